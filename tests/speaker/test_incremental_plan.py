@@ -166,10 +166,8 @@ async def check_against_a_fresh_start(speaker, cluster_view):
     announced = AnnouncedServices("a")
     announced.update(fresh, speaker.sent.generation, speaker.reported)
     assert announced.services
-    assert (speaker.announced.services, speaker.announced.interfaces) == (
-        announced.services,
-        announced.interfaces,
-    )
+    assert speaker.announced.services == announced.services
+    assert speaker.announced.interfaces == announced.interfaces
 
     assert speaker.maps.maps == await fill(speaker.new_maps(), fresh)
     assert speaker.shares == speaker.new_balancer().plan(fresh, serves=True)

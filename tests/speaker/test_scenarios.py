@@ -18,9 +18,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from speaker.dataplane.ownership.effects import (
-    Effect,
-)
+from speaker.dataplane.ownership.effects import Effect
 from speaker.ipc.availability import Serving
 from speaker.ipc.messages import DesiredState, Vip
 from tests.speaker.scenario_lines import describe

@@ -18,15 +18,7 @@ from crier.inspect.speaker_documents import HinderedServices, Mistake
 from crier_cli.why.command import explain
 from speaker.controlplane.bgp.reasons import find_unrouted
 from tests.crier_cli.builders import NODES, change_documents, cluster
-from tests.speaker.controlplane.bgp.builders import (
-    WEB4,
-    WEB6,
-    ad,
-    bgp,
-    cluster_view,
-    peer,
-    plan_routes,
-)
+from tests.speaker.controlplane.bgp.builders import WEB4, WEB6, ad, bgp, cluster_view, peer, plan_routes
 from tests.speaker.controlplane.builders import endpoint, node, service, slice_of
 
 NOT_THIRD = {

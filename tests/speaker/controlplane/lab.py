@@ -208,15 +208,8 @@ class FakeDataPlane:
         for vip in self.desired_state.vips:
             owner = next((name for name in vip.candidates if name in self.reachable), None)
             ours, lost = owner == self.node, vip.address in missing
-            status = vip_status(
-                vip.address,
-                owner,
-                answering=ours and not lost,
-                missing_interfaces=ours and lost,
-                requests_received=5,
-                responses_sent=4,
-                gratuitous_sent=3,
-            )
+            status = vip_status(vip.address, owner, requests_received=5, responses_sent=4, gratuitous_sent=3)
+            status = replace(status, answering=ours and not lost, missing_interfaces=ours and lost)
             states.append(replace(status, announces=vip.services if ours else ()))
         await self.send(VipStatuses(self.desired_state.generation, tuple(states)))
 
@@ -405,10 +398,9 @@ embedded_api_only = pytest.mark.parametrize("opened", SEEDS, indirect=True)
 """Marks tests that need faults or garbage collection, which only the embedded API has."""
 
 
-async def wait_for_status(
-    cluster: Cluster, kind: resources.Resource, name: str, **expected: Any
-) -> dict[str, Any]:
-    """Wait until the object's status has these fields, and return it."""
+async def wait_for_config_state(cluster: Cluster, **expected: Any) -> dict[str, Any]:
+    """Wait until the status of the ConfigurationState of iris1 has these fields, and return the object."""
+    kind, name = resources.CONFIGURATION_STATES, "speaker-iris1"
 
     def right(found: dict[str, Any] | None) -> bool:
         status = (found or {}).get("status", {})

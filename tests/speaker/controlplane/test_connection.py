@@ -54,7 +54,7 @@ async def test_messages_can_arrive_byte_by_byte() -> None:
 
 
 @pytest.mark.parametrize(
-    ("octets", "error"),
+    ("data", "error"),
     [
         (b"", DataPlaneGone),
         (b"\x00\x00", DataPlaneGone),
@@ -149,17 +149,12 @@ async def test_messages_are_sent_in_the_order_of_the_calls() -> None:
     """The data plane must know that it must wait before the desired state lets it take a VIP."""
     ours, theirs = trio.testing.memory_stream_pair()
     link = DataPlaneConnection(theirs)
-    for message in (
-        DesiredState(1, ()),
-        ConnectionRules(ready=False, keeps=False, spreads=False),
-        DesiredState(2, ()),
-    ):
+    wait = ConnectionRules(ready=False, keeps=False, spreads=False)
+    for message in (DesiredState(1, ()), wait, DesiredState(2, ())):
         link.send(message)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(link.send_waiting)
         await trio.testing.wait_all_tasks_blocked()
         nursery.cancel_scope.cancel()
-    expected = messages.encode(ConnectionRules(ready=False, keeps=False, spreads=False)) + messages.encode(
-        DesiredState(2, ())
-    )
+    expected = messages.encode(wait) + messages.encode(DesiredState(2, ()))
     assert await ours.receive_some() == expected

@@ -26,14 +26,7 @@ from lab.api.faults import FaultRule
 from speaker.controlplane import health as probes
 from speaker.controlplane import kube_proxy
 from speaker.controlplane.cluster.partition_timer import MIN_PARTITION_TIME
-from speaker.ipc.messages import (
-    DesiredState,
-    KubeProxyState,
-    Members,
-    MemberStatus,
-    NodeAddresses,
-    Vip,
-)
+from speaker.ipc.messages import DesiredState, KubeProxyState, Members, MemberStatus, NodeAddresses, Vip
 from tests.speaker.controlplane.lab import (
     NODES,
     SPACE,
@@ -44,9 +37,9 @@ from tests.speaker.controlplane.lab import (
     embedded_api_only,
     open_cluster,
     running,
+    wait_for_config_state,
     wait_for_events,
     wait_for_l2_statuses,
-    wait_for_status,
 )
 from tests.tools.places import free_port
 from tests.tools.virtual import on_virtual_clock
@@ -338,10 +331,9 @@ WRONG_SELECTOR = {"nodeSelectors": [{"matchLabels": {"-rack": "1"}}]}
 
 async def test_an_invalid_configuration_changes_only_the_configuration_state(cluster: Cluster) -> None:
     await cluster.make_service("web", "10.20.30.2")
-    state = (cluster, resources.CONFIGURATION_STATES, "speaker-iris1")
     async with running(cluster) as speaker:
         await speaker.wait_for_vips("10.20.30.2")
-        good = await wait_for_status(*state, result="Valid")
+        good = await wait_for_config_state(cluster, result="Valid")
         assert good["metadata"]["labels"] == {
             "metallb.io/component-type": "speaker",
             "metallb.io/node-name": "iris1",
@@ -349,7 +341,7 @@ async def test_an_invalid_configuration_changes_only_the_configuration_state(clu
         assert [each["name"] for each in good["metadata"]["ownerReferences"]] == ["speaker-iris1"]
         before = len(speaker.dataplane.desired_states)
         await cluster.make_pool("overlapping", "10.20.30.128/25")
-        bad = await wait_for_status(*state, result="Invalid")
+        bad = await wait_for_config_state(cluster, result="Invalid")
         (condition,) = bad["status"]["conditions"]
         assert (condition["type"], condition["status"]) == ("configReconcilerValid", "False")
         assert condition["reason"] == "ConfigurationError"
@@ -362,7 +354,7 @@ async def test_an_invalid_configuration_changes_only_the_configuration_state(clu
         await cluster.make_service("db", "10.20.30.3")
         await until(lambda: speaker.dataplane.addresses == ("10.20.30.2", "10.20.30.3"))
         await cluster.api.delete(resources.IP_ADDRESS_POOLS, "overlapping", namespace=SPACE)
-        mended = await wait_for_status(*state, result="Valid")
+        mended = await wait_for_config_state(cluster, result="Valid")
         assert "errorSummary" not in mended["status"]
         assert not speaker.config_is_stale
         assert b"\nmetallb_k8s_client_config_loaded_bool 1\n" in speaker.program.metrics.registry.render()
@@ -374,9 +366,7 @@ async def test_a_speaker_that_starts_leaves_out_only_what_is_invalid(cluster: Cl
     await cluster.make(resources.L2_ADVERTISEMENTS, "wrong", SPACE, spec=WRONG_SELECTOR)
     async with running(cluster) as speaker:
         await speaker.wait_for_vips("10.20.30.2")
-        bad = await wait_for_status(
-            cluster, resources.CONFIGURATION_STATES, "speaker-iris1", result="Invalid"
-        )
+        bad = await wait_for_config_state(cluster, result="Invalid")
         assert "overlapping: spec.addresses: " in bad["status"]["errorSummary"]
         assert "wrong: spec.nodeSelectors[0]." in bad["status"]["errorSummary"]
         await speaker.until_ready()
@@ -388,7 +378,7 @@ async def test_without_a_valid_configuration_the_speaker_is_not_ready(cluster: C
     await cluster.api.delete(resources.L2_ADVERTISEMENTS, "all", namespace=SPACE)
     await cluster.make(resources.L2_ADVERTISEMENTS, "wrong", SPACE, spec=WRONG_SELECTOR)
     async with running(cluster, generation=5) as speaker:
-        await wait_for_status(cluster, resources.CONFIGURATION_STATES, "speaker-iris1", result="Invalid")
+        await wait_for_config_state(cluster, result="Invalid")
         assert speaker.dataplane.desired_states == []
         status, body = await speaker.fetch("/readyz")
         assert (status, b"a valid configuration: wrong: spec.nodeSelectors[0]" in body) == (503, True)
@@ -422,12 +412,10 @@ async def test_an_overwritten_status_stops_neither_the_vip_nor_new_pools(cluster
 
 async def test_a_deleted_configuration_state_comes_back(cluster: Cluster) -> None:
     async with running(cluster):
-        first = await wait_for_status(
-            cluster, resources.CONFIGURATION_STATES, "speaker-iris1", result="Valid"
-        )
+        first = await wait_for_config_state(cluster, result="Valid")
         await cluster.api.delete(resources.CONFIGURATION_STATES, "speaker-iris1", namespace=SPACE)
         await until(
-            lambda: wait_for_status(cluster, resources.CONFIGURATION_STATES, "speaker-iris1", result="Valid"),
+            lambda: wait_for_config_state(cluster, result="Valid"),
             lambda again: again["metadata"]["uid"] != first["metadata"]["uid"],
         )
 

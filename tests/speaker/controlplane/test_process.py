@@ -160,7 +160,7 @@ def test_bad_settings_are_one_line_and_status_2(environ: dict[str, str], message
 
 
 @pytest.mark.parametrize(
-    "octets",
+    "data",
     [
         b"\xff" * 64,
         messages.encode(Hello(messages.PROTOCOL + 1, "iris1", 0, True, 1)),

@@ -36,9 +36,9 @@ from tests.speaker.controlplane.lab import (
     assigned_event,
     embedded_api_only,
     running,
+    wait_for_config_state,
     wait_for_events,
     wait_for_l2_statuses,
-    wait_for_status,
 )
 from tests.tools.waiting import until
 
@@ -312,7 +312,7 @@ async def test_failed_writes_are_repeated(cluster: Cluster) -> None:
     async with running(cluster) as speaker:
         await speaker.wait_for_vips("10.20.30.2")
         await wait_for_l2_statuses(cluster, {("iris1", "web")})
-        await wait_for_status(cluster, resources.CONFIGURATION_STATES, "speaker-iris1", result="Valid")
+        await wait_for_config_state(cluster, result="Valid")
         await wait_for_events(cluster, assigned_event("web"))
         assert speaker.program.metrics.api_errors.value("ServiceL2Status") >= 1
 
@@ -321,7 +321,7 @@ async def test_failed_writes_are_repeated(cluster: Cluster) -> None:
 async def test_unchanged_objects_are_not_written_again(cluster: Cluster) -> None:
     async with announcing(cluster) as speaker:
         await wait_for_l2_statuses(cluster, {("iris1", "web")})
-        await wait_for_status(cluster, resources.CONFIGURATION_STATES, "speaker-iris1", result="Valid")
+        await wait_for_config_state(cluster, result="Valid")
         await wait_for_events(cluster, assigned_event("web"))
 
         def writes() -> dict[str, int]:

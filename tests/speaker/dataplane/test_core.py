@@ -64,10 +64,12 @@ def test_only_a_speaker_that_stops_on_a_cordoned_node_announces_a_shutdown(
     is_cordoned: bool, end: str, stand_in_time: float, shuts_down: bool
 ) -> None:
     lan = Cluster(stand_in_time=stand_in_time)
-    lan.set_leaving(*[lan.owner] * is_cordoned)
+    lan.set_leaving(*([lan.owner] if is_cordoned else []))
     getattr(lan, end)(lan.owner)
     lan.run(2.0)
-    assert lan.speakers[lan.second].core.peers.view.list_shutting_down() == (lan.owner,) * shuts_down
+    assert lan.speakers[lan.second].core.peers.view.list_shutting_down() == (
+        (lan.owner,) if shuts_down else ()
+    )
 
 
 def test_a_stand_in_notices_within_its_deadlines_that_the_owner_has_lost_power() -> None:

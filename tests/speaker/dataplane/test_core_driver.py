@@ -36,18 +36,8 @@ class FakeGossip:
     """Takes the place of `Gossip`.  A test reports events with it, and reads what was published."""
 
     def __init__(self, config, *, joined, on_event, **other_callbacks) -> None:
-        self.members = {
-            "b": Node(
-                "b",
-                "192.0.2.102",
-                7946,
-                State.ALIVE,
-                reachable=True,
-                incarnation=1,
-                meta=META,
-                changed_at=0.0,
-            )
-        }
+        alive = {"state": State.ALIVE, "reachable": True, "incarnation": 1, "changed_at": 0.0}
+        self.members = {"b": Node("b", "192.0.2.102", 7946, meta=META, **alive)}
         self.node = self.members.get
         self.report_event = on_event
         self.report_list_of_members = lambda: joined(True)

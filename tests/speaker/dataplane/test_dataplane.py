@@ -22,14 +22,7 @@ import pytest
 from scapy.layers.l2 import ARP, Dot1Q, Ether
 
 from speaker.dataplane.l2.gratuitous import INTERVAL, ROUNDS
-from speaker.ipc.messages import (
-    PROTOCOL,
-    DataPlaneEvent,
-    DataPlaneHealth,
-    Hello,
-    VipChanges,
-    VipStatuses,
-)
+from speaker.ipc.messages import PROTOCOL, DataPlaneEvent, DataPlaneHealth, Hello, VipChanges, VipStatuses
 from tests.speaker.dataplane.on_lan import (
     ALL_GRATUITOUS,
     BROADCAST,
@@ -134,10 +127,7 @@ def test_a_new_vip_is_announced_in_all_rounds_and_then_no_more(tmp_path: Path) -
 
 def test_an_interface_added_later_responds_and_announces(pair: tuple[Station, Station, DataPlane]) -> None:
     client, a, running = pair
-    for address in (
-        f"{a.ipv4}/24",
-        f"{a.ipv6}/64",
-    ):  # otherwise only eth0 would respond, in the VIPs' subnets
+    for address in (f"{a.ipv4}/24", f"{a.ipv6}/64"):  # otherwise only eth0, in the VIPs' subnets, replies
         a.ip("address", "delete", address, "dev", "eth0")
     with client.packet_socket() as sock:
         a.attach("eth1", mac="02:00:00:00:0a:01")

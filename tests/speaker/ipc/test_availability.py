@@ -41,17 +41,9 @@ FAULTS = [serving for serving in TEST_RESULTS if serving.verdict is False]
 def views_of_both_planes(**nodes: Serving) -> tuple[PeerView, DataPlaneState]:
     """Return what both processes on node a know if the speakers have these results of their tests."""
     results: dict[str, Any] = {name: MemberMetadata(**TEST_RESULTS[each]) for name, each in nodes.items()}
+    alive = {"state": State.ALIVE, "reachable": True, "incarnation": 1, "changed_at": 0.0}
     members = {
-        name: Node(
-            name,
-            "192.0.2.1",
-            7946,
-            State.ALIVE,
-            reachable=True,
-            incarnation=1,
-            meta=member_metadata.encode(each),
-            changed_at=0.0,
-        )
+        name: Node(name, "192.0.2.1", 7946, meta=member_metadata.encode(each), **alive)
         for name, each in results.items()
     }
     peers = Peers("a", members.get, 300.0)

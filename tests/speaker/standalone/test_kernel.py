@@ -78,9 +78,7 @@ def test_the_kernel_accepts_vips_and_resets_their_connections() -> None:
         ):
             assert serving.stdout.readline() == "ready\n"
             assert calling.stdout.readline() == "connected\n"
-            assert first_answer(client, vips[0], server.ipv4) == server.ipv4, (
-                "only the speaker replies to ARP"
-            )
+            assert first_answer(client, vips[0], server.ipv4) == server.ipv4, "not for the VIP"
             serving.stdin.write("\n")
             serving.stdin.flush()
             assert calling.stdout.read() == "reset\nreset\n"

@@ -15,7 +15,7 @@ LONG = b"q83vEjRWeJCrze8SNFZ4kKvN7xI0VniQq83vEjRWeJA="
 COMMENT = b"# secret of the database VIP, keep it private\n"
 
 
-class AcceptsAllKeyForms(Delegate):
+class AllKeyForms(Delegate):
     def decrypts_all_forms(self, node: Node) -> bool:
         return True
 
@@ -28,9 +28,7 @@ async def join_and_ping(joining: Keyring, joined: Keyring) -> None:
     """Let one member join another one over TCP, and let each ping the other over UDP."""
     async with AsyncExitStack() as stack:
         a, b = [
-            await stack.enter_async_context(
-                open_member(config(name, keyring=ring), delegate=AcceptsAllKeyForms())
-            )
+            await stack.enter_async_context(open_member(config(name, keyring=ring), delegate=AllKeyForms()))
             for name, ring in (("a", joining), ("b", joined))
         ]
         assert await a.join([b.address]) == 1

@@ -58,7 +58,7 @@ class Speaker:
 
 
 @pytest.mark.parametrize(
-    ("seen", "others", "wanted"),
+    ("view", "others", "wanted"),
     [
         pytest.param(make_view(), {}, YIELDED, id="cordoned"),
         pytest.param(make_view(local=True), {}, YIELDED, id="cordoned, Local"),

@@ -57,7 +57,7 @@ def test_two_peers_at_one_address_share_a_session() -> None:
     assert session.receive == 50
     both = peer_bfd()
     both.changes([peer("a"), peer("b")], statuses())
-    assert failures(both.changes([peer("a"), peer("b")], statuses("Down", 1))) == ["a", "b"]
+    assert failures(both.changes([peer("a"), peer("b")], statuses("Down", downs=1))) == ["a", "b"]
 
 
 def test_an_unnumbered_peer_gets_bfd_when_its_address_is_known() -> None:
@@ -82,14 +82,13 @@ def test_an_internal_peer_on_another_network_gets_multihop_bfd(monkeypatch: pyte
 
 def test_a_failure_is_reported_once() -> None:
     tracker = peer_bfd()
-    assert failures(tracker.changes([peer()], statuses("Down", 5))) == []  # the earlier state is unknown
-    assert failures(tracker.changes([peer()], statuses("Up", 5))) == []
-    assert failures(tracker.changes([peer()], statuses("Up", 6))) == [
-        "tor"
-    ]  # down and up between two snapshots
-    assert failures(tracker.changes([peer()], statuses("Up", 6))) == []
-    assert failures(tracker.changes([peer()], statuses("Up", 0))) == []  # another session, from the beginning
-    assert failures(tracker.changes([peer()], statuses("Down", 1))) == ["tor"]
+    assert failures(tracker.changes([peer()], statuses("Down", downs=5))) == []  # no earlier state
+    assert failures(tracker.changes([peer()], statuses("Up", downs=5))) == []
+    # The session was down and up again between two snapshots.
+    assert failures(tracker.changes([peer()], statuses("Up", downs=6))) == ["tor"]
+    assert failures(tracker.changes([peer()], statuses("Up", downs=6))) == []
+    assert failures(tracker.changes([peer()], statuses("Up", downs=0))) == []  # a new session
+    assert failures(tracker.changes([peer()], statuses("Down", downs=1))) == ["tor"]
 
 
 def test_a_router_that_ends_bfd_on_purpose_has_not_failed() -> None:

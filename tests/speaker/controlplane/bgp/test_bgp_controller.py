@@ -147,11 +147,9 @@ async def test_an_invalid_peer_is_in_state_events_and_metrics(cluster: Cluster) 
             lambda found: any(each["reason"] == "configurationError" for each in found),
         )
         (event,) = (each for each in events if each["reason"] == "configurationError")
-        assert (event["type"], event["involvedObject"]["kind"], event["involvedObject"]["name"]) == (
-            "Warning",
-            "BGPPeer",
-            "bad",
-        )
+        assert event["type"] == "Warning"
+        assert event["involvedObject"]["kind"] == "BGPPeer"
+        assert event["involvedObject"]["name"] == "bad"
         assert [view.peer for view in speaker.program.bgp.sessions] == ["good"]
         (mistake,) = json.loads((await speaker.fetch("/status"))[1])["mistakes"]
         assert (mistake["kind"], mistake["name"]) == ("BGPPeer", "bad")

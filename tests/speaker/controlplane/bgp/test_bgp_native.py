@@ -246,9 +246,7 @@ async def test_bfd_ends_the_session_and_it_tries_again() -> None:
         backend.handle_bfd(BfdChange("tor", "Down", failed=True, counters={}))
         await until(lambda: len(router.connections) == 2 and router.prefixes() == {WEB})
         assert router.notification(0) == BFD_DOWN
-        backend.handle_bfd(
-            BfdChange("removed", "Down", failed=True, counters={})
-        )  # a peer that no longer exists
+        backend.handle_bfd(BfdChange("removed", "Down", failed=True, counters={}))  # no such peer
 
 
 async def test_a_session_that_cannot_be_created_does_not_affect_others() -> None:

@@ -30,13 +30,7 @@ from crier.kube.model.node import Node
 from crier.kube.model.service import Service
 from crier.policy.node_addresses import NodeAddress
 from speaker.controlplane.bgp.config import BgpObjects
-from speaker.controlplane.bgp.routes import (
-    NotRouted,
-    RoutePlanner,
-    Routes,
-    differences,
-    prefix_of,
-)
+from speaker.controlplane.bgp.routes import NotRouted, RoutePlanner, Routes, differences, prefix_of
 from speaker.controlplane.bgp.substitutes import Substitutes
 from tests.speaker.controlplane.bgp.builders import (
     EVERYWHERE,
@@ -68,7 +62,7 @@ ONE_ONE, ONE_TWO = 1 << 16 | 1, 1 << 16 | 2
 """The communities 1:1 and 1:2."""
 
 
-def paths_of(routes: Routes, peer_name: str = "tor") -> dict[str, Path]:
+def paths(routes: Routes, peer_name: str = "tor") -> dict[str, Path]:
     return {str(prefix): path for prefix, path in routes.by_peer[peer_name].items()}
 
 
@@ -81,7 +75,7 @@ def objection(routes: Routes, key: str = "default/web") -> Obstacle | NotRouted 
 
 def test_a_service_is_a_host_route_at_every_peer() -> None:
     routes = plan_routes(bgp(peer(), peer("other"), ad()), cluster_view())
-    assert paths_of(routes) == paths_of(routes, "other") == {f"{WEB4}/32": Path()}
+    assert paths(routes) == paths(routes, "other") == {f"{WEB4}/32": Path()}
     assert routes.decisions["default/web"].peers == ("other", "tor")
 
 
@@ -89,9 +83,9 @@ def test_an_address_that_a_node_has_gets_no_route() -> None:
     """A host route to it would lead the node's own traffic to other nodes."""
     planner, used = RoutePlanner("a", ServiceOptions()), NodeAddress("b", "eth0")
     configured = bgp(peer(), ad())
-    assert paths_of(planner.plan(cluster_view(), configured))
+    assert paths(planner.plan(cluster_view(), configured))
     routes = planner.plan(replace(cluster_view(), node_addresses={IPv4Address(WEB4): used}), configured)
-    assert not paths_of(routes)
+    assert not paths(routes)
     assert objection(routes) == UsedByNode(IPv4Address(WEB4), used)
 
 
@@ -108,10 +102,10 @@ def test_a_node_that_cannot_serve_withdraws_a_route_that_another_rack_announces(
     other = substitutes(
         node("b"), peer("far", nodeSelectors=on_node("b")), ad("far", nodeSelectors=on_node("b"))
     )
-    assert paths_of(planner.plan(snapshot, configured))
+    assert paths(planner.plan(snapshot, configured))
     routes = planner.plan(snapshot, configured, other)
-    assert (paths_of(routes), objection(routes)) == ({}, NotRouted.CANNOT_SERVE)
-    assert paths_of(planner.plan(snapshot, configured))
+    assert (paths(routes), objection(routes)) == ({}, NotRouted.CANNOT_SERVE)
+    assert paths(planner.plan(snapshot, configured))
 
 
 @pytest.mark.parametrize(
@@ -127,7 +121,7 @@ def test_a_node_that_cannot_serve_withdraws_a_route_that_another_rack_announces(
 )
 def test_a_node_that_cannot_serve_keeps_the_last_route(other: Substitutes, is_local: bool) -> None:
     snapshot = cluster_view(service("web", WEB4, local=is_local), slices=[slice_of("web", endpoint("a"))])
-    assert paths_of(RoutePlanner("a", ServiceOptions()).plan(snapshot, bgp(peer(), ad()), other))
+    assert paths(RoutePlanner("a", ServiceOptions()).plan(snapshot, bgp(peer(), ad()), other))
 
 
 def test_without_bgp_a_change_of_the_node_plans_no_route_again() -> None:
@@ -136,7 +130,7 @@ def test_without_bgp_a_change_of_the_node_plans_no_route_again() -> None:
     routes = planner.plan(before, bgp())
     after = replace(before, nodes={"a": node("a", rack="2")})
     assert planner.plan(after, bgp()) is routes
-    assert paths_of(planner.plan(cluster_view(), bgp(peer(), ad()))), (
+    assert paths(planner.plan(cluster_view(), bgp(peer(), ad()))), (
         "the first peer and advertisement take effect"
     )
 
@@ -147,15 +141,15 @@ def test_a_route_has_the_length_preference_and_communities_of_its_advertisement(
     routes = plan_routes(
         bgp(peer(), advertisement, communities=[alias]), cluster_view(service("web", "10.20.30.70"))
     )
-    assert paths_of(routes) == {"10.20.30.64/26": Path((ONE_TWO, 64500 << 16 | 7), ((1, 2, 3),), 300)}
+    assert paths(routes) == {"10.20.30.64/26": Path((ONE_TWO, 64500 << 16 | 7), ((1, 2, 3),), 300)}
 
 
 def test_as_path_prepend_is_for_external_peers() -> None:
     """An internal peer would take its own AS number in the path for a loop, and drop the route."""
     inside = peer("inside", peerASN=64500)
     routes = plan_routes(bgp(peer(), inside, ad(asPathPrepend=3)), cluster_view())
-    assert paths_of(routes) == {f"{WEB4}/32": Path(prepend=3)}
-    assert paths_of(routes, "inside") == {f"{WEB4}/32": Path()}
+    assert paths(routes) == {f"{WEB4}/32": Path(prepend=3)}
+    assert paths(routes, "inside") == {f"{WEB4}/32": Path()}
 
 
 def test_a_shared_prefix_has_the_shorter_path() -> None:
@@ -164,27 +158,27 @@ def test_a_shared_prefix_has_the_shorter_path() -> None:
     one = replace(service("web", WEB4), labels={"site": "b"})
     two = replace(service("shop", WEB4), labels={"site": "a"})
     both = [EVERYWHERE, slice_of("shop", endpoint("a"))]
-    assert paths_of(plan_routes(bgp(peer(), backup, plain), cluster_view(one))) == {
+    assert paths(plan_routes(bgp(peer(), backup, plain), cluster_view(one))) == {
         f"{WEB4}/32": Path(prepend=3)
     }
-    assert paths_of(plan_routes(bgp(peer(), backup, plain), cluster_view(one, two, slices=both))) == {
+    assert paths(plan_routes(bgp(peer(), backup, plain), cluster_view(one, two, slices=both))) == {
         f"{WEB4}/32": Path()
     }
 
 
 def test_a_peer_gets_only_its_own_family_unless_it_is_dual_stack() -> None:
     dual = cluster_view(service("web", WEB4, WEB6))
-    assert set(paths_of(plan_routes(bgp(peer(), ad()), dual))) == {f"{WEB4}/32"}
-    assert set(paths_of(plan_routes(bgp(peer(peerAddress="2001:db8::1"), ad()), dual))) == {f"{WEB6}/128"}
+    assert set(paths(plan_routes(bgp(peer(), ad()), dual))) == {f"{WEB4}/32"}
+    assert set(paths(plan_routes(bgp(peer(peerAddress="2001:db8::1"), ad()), dual))) == {f"{WEB6}/128"}
     both = bgp(peer(dualStackAddressFamily=True), ad(aggregationLengthV6=64))
-    assert set(paths_of(plan_routes(both, dual))) == {f"{WEB4}/32", "fc00:f853:ccd:e799::/64"}
+    assert set(paths(plan_routes(both, dual))) == {f"{WEB4}/32", "fc00:f853:ccd:e799::/64"}
 
 
 def test_several_advertisements_of_one_prefix_are_one_route() -> None:
     routes = plan_routes(
         bgp(peer(), ad("x", communities=["1:2"]), ad("y", communities=["1:1"])), cluster_view()
     )
-    assert paths_of(routes) == {f"{WEB4}/32": Path((ONE_ONE, ONE_TWO))}
+    assert paths(routes) == {f"{WEB4}/32": Path((ONE_ONE, ONE_TWO))}
 
 
 def test_two_lengths_are_two_routes() -> None:
@@ -192,7 +186,7 @@ def test_two_lengths_are_two_routes() -> None:
         bgp(peer(), ad("x", localPref=2), ad("y", aggregationLength=24, aggregationLengthV6=64)),
         cluster_view(),
     )
-    assert paths_of(routes) == {f"{WEB4}/32": Path(local_pref=2), "10.20.30.0/24": Path()}
+    assert paths(routes) == {f"{WEB4}/32": Path(local_pref=2), "10.20.30.0/24": Path()}
 
 
 def test_an_aggregate_lives_as_long_as_one_of_its_services() -> None:
@@ -200,9 +194,9 @@ def test_an_aggregate_lives_as_long_as_one_of_its_services() -> None:
     one, two = service("web", WEB4), service("shop", "10.20.30.2")
     shop = slice_of("shop", endpoint("b"))
     aggregate = {"10.20.30.0/24": Path()}
-    assert paths_of(plan_routes(configured, cluster_view(one, two, slices=[EVERYWHERE, shop]))) == aggregate
-    assert paths_of(plan_routes(configured, cluster_view(two, slices=[EVERYWHERE, shop]))) == aggregate
-    assert paths_of(plan_routes(configured, cluster_view(one, two, slices=[]))) == {}
+    assert paths(plan_routes(configured, cluster_view(one, two, slices=[EVERYWHERE, shop]))) == aggregate
+    assert paths(plan_routes(configured, cluster_view(two, slices=[EVERYWHERE, shop]))) == aggregate
+    assert paths(plan_routes(configured, cluster_view(one, two, slices=[]))) == {}
 
 
 # -- peers (TestPeersForService, TestNodeSelectors, TestBGPAdsForService)
@@ -210,7 +204,7 @@ def test_an_aggregate_lives_as_long_as_one_of_its_services() -> None:
 
 def test_an_advertisement_names_its_peers() -> None:
     routes = plan_routes(bgp(peer("x"), peer("y"), ad(peers=["y", "nobody"])), cluster_view())
-    assert (paths_of(routes, "x"), set(paths_of(routes, "y"))) == ({}, {f"{WEB4}/32"})
+    assert (paths(routes, "x"), set(paths(routes, "y"))) == ({}, {f"{WEB4}/32"})
     assert routes.decisions["default/web"].peers == ("y",)
 
 
@@ -240,7 +234,7 @@ def test_an_advertisement_waits_for_its_communities_alone() -> None:
     late = ad("x", communities=["later"])
     assert objection(plan_routes(bgp(peer(), late), cluster_view())) is NotRouted.WAITING
     configured = bgp(peer(), late, ad("y", communities=["1:2"]))
-    assert paths_of(plan_routes(configured, cluster_view())) == {f"{WEB4}/32": Path((ONE_TWO,))}
+    assert paths(plan_routes(configured, cluster_view())) == {f"{WEB4}/32": Path((ONE_TWO,))}
     (fault,) = configured.waiting
     assert (fault.kind, fault.name) == ("BGPAdvertisement", "x")
     assert fault.text.endswith("x: there is no community 'later'")
@@ -265,13 +259,13 @@ def test_without_peers_there_are_no_routes() -> None:
 )
 def test_a_service_that_cannot_be_announced_has_its_reason(asked: Service, wanted: NotAnnounceable) -> None:
     routes = plan_routes(bgp(peer(), ad()), cluster_view(asked))
-    assert (objection(routes), paths_of(routes)) == (wanted, {})
+    assert (objection(routes), paths(routes)) == (wanted, {})
 
 
 def test_services_of_another_class_have_no_decision() -> None:
     snapshot = cluster_view(service("web", WEB4, lb_class="theirs"))
     assert plan_routes(bgp(peer(), ad()), snapshot).decisions == {}
-    assert set(paths_of(plan_routes(bgp(peer(), ad()), snapshot, lb_class="theirs"))) == {f"{WEB4}/32"}
+    assert set(paths(plan_routes(bgp(peer(), ad()), snapshot, lb_class="theirs"))) == {f"{WEB4}/32"}
 
 
 @pytest.mark.parametrize(
@@ -288,7 +282,7 @@ def test_services_of_another_class_have_no_decision() -> None:
 def test_a_route_needs_an_advertisement_for_its_node_pool_and_service(ads, wanted):
     routes = plan_routes(bgp(peer(), *ads), cluster_view(service("web", WEB4, labels={"app": "web"})))
     assert objection(routes) is wanted
-    assert bool(paths_of(routes)) is (wanted is None)
+    assert bool(paths(routes)) is (wanted is None)
 
 
 @pytest.mark.parametrize(
@@ -303,7 +297,7 @@ def test_a_route_needs_an_advertisement_for_its_node_pool_and_service(ads, wante
 def test_an_unavailable_or_excluded_node_announces_nothing(me, rules, wanted):
     routes = plan_routes(bgp(peer(), ad(), on=me), cluster_view(nodes=[me]), **rules)
     assert objection(routes) is wanted
-    assert bool(paths_of(routes)) is (wanted is None)
+    assert bool(paths(routes)) is (wanted is None)
 
 
 @pytest.mark.parametrize(
@@ -329,7 +323,7 @@ def test_a_route_needs_a_usable_endpoint(local, endpoints, wanted):
     snapshot = cluster_view(service("web", WEB4, local=local), slices=[slice_of("web", *endpoints)])
     routes = plan_routes(bgp(peer(), ad()), snapshot)
     assert objection(routes) is wanted
-    assert bool(paths_of(routes)) is (wanted is None)
+    assert bool(paths(routes)) is (wanted is None)
 
 
 def test_no_configuration_no_routes() -> None:
@@ -339,7 +333,7 @@ def test_no_configuration_no_routes() -> None:
 def test_an_advertisement_that_adds_too_many_communities_is_overruled() -> None:
     ads = [ad(f"ad{n}", communities=[f"{n}:{m}" for m in range(60)]) for n in range(5)]
     routes = plan_routes(bgp(peer(), *ads), cluster_view())
-    assert set(paths_of(routes)[f"{WEB4}/32"].communities) >= set(range(60))
+    assert set(paths(routes)[f"{WEB4}/32"].communities) >= set(range(60))
     assert routes.decisions["default/web"].overruled[-1].startswith("ad4: spec.communities: too many")
 
 
@@ -360,11 +354,9 @@ def test_a_new_advertisement_leaves_a_route_as_it_is(spec: dict[str, Any], error
     routes = plan_routes(
         bgp(peer(), peer("y"), old, new), cluster_view(service("web", WEB4, labels={"app": "web"}))
     )
-    assert paths_of(routes) == {f"{WEB4}/32": Path()}
+    assert paths(routes) == {f"{WEB4}/32": Path()}
     assert routes.decisions["default/web"].overruled == errors
-    assert bool(paths_of(routes, "y")) is bool(errors), (
-        "it applies to the peer that the old one does not name"
-    )
+    assert bool(paths(routes, "y")) is bool(errors), "it applies to the peer that the old one does not name"
 
 
 def test_only_nodes_with_an_endpoint_attract_a_local_service_in_an_aggregate() -> None:
@@ -372,15 +364,15 @@ def test_only_nodes_with_an_endpoint_attract_a_local_service_in_an_aggregate() -
     configured = bgp(peer(dualStackAddressFamily=True), wide)
     at = [slice_of("web", endpoint("a")), slice_of("shop", endpoint("a"))]
     snapshot = cluster_view(service("web", WEB4, WEB6, local=True), service("shop", "10.20.30.2"), slices=at)
-    assert set(paths_of(plan_routes(configured, snapshot, "b"))) == {"10.20.30.0/24"}
+    assert set(paths(plan_routes(configured, snapshot, "b"))) == {"10.20.30.0/24"}
     hosts = {f"{WEB4}/32", f"{WEB6}/128"}
-    assert set(paths_of(plan_routes(configured, snapshot))) == {
+    assert set(paths(plan_routes(configured, snapshot))) == {
         "10.20.30.0/24",
         "fc00:f853:ccd:e799::/64",
         *hosts,
     }
     own = bgp(peer(), wide, ad("hosts", localPref=7))
-    assert paths_of(plan_routes(own, snapshot))[f"{WEB4}/32"] == Path(local_pref=7)
+    assert paths(plan_routes(own, snapshot))[f"{WEB4}/32"] == Path(local_pref=7)
 
 
 # -- the configuration
@@ -512,7 +504,7 @@ def drained_routes(
     services = [service("web", WEB4), service("shop", "10.20.30.2")]
     snapshot = view(services, slices, [me, node("b")], configuration())
     routes = RoutePlanner(me.name, rules).plan(snapshot, configured)
-    return paths_of(routes), routes.decisions["default/web"].objection
+    return paths(routes), routes.decisions["default/web"].objection
 
 
 def test_the_routes_of_drained_addresses_are_the_last_resort() -> None:

@@ -23,7 +23,7 @@ from tests.speaker.dataplane.l2.link_tables import PERMANENT, link_seen
 
 ETH0 = Link(2, "eth0", b"\2\0\0\0\0\1", arp=True, ndp=True, carrier=True)
 ETH1 = Link(3, "eth1", b"\2\0\0\0\0\2", arp=True, ndp=True, carrier=True)
-UNPLUGGED_ETH0 = replace(ETH0, carrier=False)
+UNPLUGGED = replace(ETH0, carrier=False)
 
 
 def test_an_interface_that_never_existed_does_not_count_as_lost() -> None:
@@ -34,7 +34,7 @@ def test_an_interface_that_never_existed_does_not_count_as_lost() -> None:
 
 
 def test_an_interface_is_lost_without_carrier_when_down_and_when_removed() -> None:
-    for links in ([UNPLUGGED_ETH0, ETH1], [ETH1]):
+    for links in ([UNPLUGGED, ETH1], [ETH1]):
         carrier = CarrierMonitor()
         carrier.update([ETH0, ETH1], 0.0)
         carrier.update(links, 5.0)
@@ -47,17 +47,17 @@ def test_an_interface_is_lost_without_carrier_when_down_and_when_removed() -> No
 
 def test_an_interface_without_carrier_from_the_start_is_lost() -> None:
     carrier = CarrierMonitor()
-    carrier.update([UNPLUGGED_ETH0], 0.0)
+    carrier.update([UNPLUGGED], 0.0)
     assert carrier.lost(None, 0.0)
 
 
 def test_an_interface_that_returns_counts_only_after_it_has_worked_for_a_while() -> None:
     carrier = CarrierMonitor()
     carrier.update([ETH0], 0.0)
-    carrier.update([UNPLUGGED_ETH0], 1.0)
+    carrier.update([UNPLUGGED], 1.0)
     carrier.update([ETH0], 2.0)
     assert carrier.lost(None, 2.5)
-    carrier.update([UNPLUGGED_ETH0], 2.6)
+    carrier.update([UNPLUGGED], 2.6)
     carrier.update([ETH0], 2.8)
     assert carrier.next_deadline() == 2.8 + SETTLE_TIME
     assert carrier.lost(None, 3.5)
@@ -76,9 +76,7 @@ def test_the_number_of_remembered_interfaces_is_bounded() -> None:
 
 
 @given(
-    st.lists(
-        st.tuples(st.floats(0, 3), st.sampled_from([(), (ETH0,), (UNPLUGGED_ETH0,), (ETH0, ETH1), (ETH1,)]))
-    )
+    st.lists(st.tuples(st.floats(0, 3), st.sampled_from([(), (ETH0,), (UNPLUGGED,), (ETH0, ETH1), (ETH1,)])))
 )
 def test_the_deadline_is_the_time_at_which_the_result_changes(steps):
     """Without updates the result changes only at `next_deadline`, and only to "works"."""
@@ -108,14 +106,14 @@ def test_without_a_link_local_address_an_interface_is_lost_for_ipv6_only() -> No
 def test_a_bridge_of_containers_replaces_no_interface() -> None:
     carrier, bridge = CarrierMonitor(), replace(ETH1, name="br-1", reach=Reach.PODS)
     carrier.update([ETH0, bridge], 0.0)
-    carrier.update([UNPLUGGED_ETH0, bridge], 1.0)
+    carrier.update([UNPLUGGED, bridge], 1.0)
     assert carrier.lost(None, 1.0)
     assert not carrier.lost(frozenset({"br-1"}), 1.0), "unless an L2Advertisement names it"
 
 
 def test_a_tunnel_replaces_no_cable() -> None:
     carrier, tunnel = CarrierMonitor(), replace(ETH1, name="vxlan7", reach=Reach.TUNNEL)
-    carrier.update([UNPLUGGED_ETH0, tunnel], 0.0)
+    carrier.update([UNPLUGGED, tunnel], 0.0)
     assert carrier.lost(None, 0.0)
     assert not carrier.lost(frozenset({"vxlan7"}), 0.0), "unless an L2Advertisement names it"
 

@@ -44,10 +44,8 @@ def test_an_address_outlives_a_change_of_its_netmask() -> None:
         table.handle(AddressSeen(2, OWN, PERMANENT, prefix))
     assert interfaces_by_subnet(table) == {"192.0.2.0/24": ("eth0",), "192.0.2.0/23": ("eth0",)}
     table.handle(AddressGone(2, OWN, 24))
-    assert (table.addresses(), interfaces_by_subnet(table)) == (
-        {"192.0.2.7": "eth0"},
-        {"192.0.2.0/23": ("eth0",)},
-    )
+    assert table.addresses() == {"192.0.2.7": "eth0"}
+    assert interfaces_by_subnet(table) == {"192.0.2.0/23": ("eth0",)}
     table.handle(AddressGone(2, OWN, 23))
     assert (table.addresses(), interfaces_by_subnet(table)) == ({}, {})
 

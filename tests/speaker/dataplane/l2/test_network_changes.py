@@ -65,15 +65,8 @@ class Station:
     def update(self, now: float, lans: AbstractSet[Subnet]) -> None:
         """Do what `Layer2Driver.update_links` does."""
         links = [
-            Link(
-                number,
-                name,
-                bytes(6),
-                arp=True,
-                ndp=name not in self.without_ipv6,
-                carrier=name not in self.down,
-            )
-            for number, name in enumerate(sorted(self.subnets))
+            Link(n, name, bytes(6), True, ndp=name not in self.without_ipv6, carrier=name not in self.down)
+            for n, name in enumerate(sorted(self.subnets))
         ]
         self.carrier.update(links, now)
         interfaces: dict[Subnet, tuple[str, ...]] = {}

@@ -36,7 +36,7 @@ from speaker.dataplane.l2.respond import (
 )
 
 OWN_MAC, OWN_MAC2 = "02:00:00:00:00:01", "02:00:00:00:00:02"
-CLIENT, OTHER_HOST = "02:00:00:00:00:09", "02:00:00:00:00:0a"
+CLIENT, STRANGER = "02:00:00:00:00:09", "02:00:00:00:00:0a"
 BROADCAST = "ff:ff:ff:ff:ff:ff"
 VIP4, ELSEWHERE4, UNKNOWN4 = "192.0.2.1", "192.0.2.2", "192.0.2.3"
 VIP6, ELSEWHERE6, UNKNOWN6 = "2001:db8::1:1", "2001:db8::1:2", "2001:db8::1:3"
@@ -80,7 +80,7 @@ def solicit(
     return packet / ICMPv6NDOptSrcLLAddr(lladdr=sender) if option else packet
 
 
-def advertise(target: str = VIP6, *, sender: str = OTHER_HOST, to: str = "33:33:00:00:00:01") -> Packet:
+def advertise(target: str = VIP6, *, sender: str = STRANGER, to: str = "33:33:00:00:00:01") -> Packet:
     destination = "ff02::1" if to.startswith("33:33") else "fe80::1"
     packet = Ether(dst=to, src=sender) / IPv6(src="fe80::a", dst=destination, hlim=255)
     return packet / ICMPv6ND_NA(tgt=target, R=0, S=0, O=1) / ICMPv6NDOptDstLLAddr(lladdr=sender)
@@ -99,7 +99,7 @@ def test_an_arp_request_gets_a_unicast_reply(to: str, ip: str) -> None:
 
 
 def test_the_reply_goes_to_the_sender_in_the_arp_message() -> None:
-    packet = Ether(dst=BROADCAST, src=OTHER_HOST) / ARP(op=1, hwsrc=CLIENT, psrc="192.0.2.9", pdst=VIP4)
+    packet = Ether(dst=BROADCAST, src=STRANGER) / ARP(op=1, hwsrc=CLIENT, psrc="192.0.2.9", pdst=VIP4)
     outcome = respond_arp(bytes(packet), tables())
     assert isinstance(outcome, Reply)
     assert Ether(outcome.frame).dst == CLIENT
@@ -111,9 +111,9 @@ def test_the_reply_goes_to_the_sender_in_the_arp_message() -> None:
         (request(op=2), Drop.ARP_REPLY),
         (request(op=2, to=OWN_MAC, target=UNKNOWN4), Drop.ARP_REPLY),
         (request(op=3), Drop.ARP_REPLY),
-        (request(to=OTHER_HOST), Drop.ETHERNET_DESTINATION),
+        (request(to=STRANGER), Drop.ETHERNET_DESTINATION),
         (request(to="01:00:5e:00:00:01"), Drop.ETHERNET_DESTINATION),
-        (request(to=OTHER_HOST, target=UNKNOWN4), Drop.ETHERNET_DESTINATION),
+        (request(to=STRANGER, target=UNKNOWN4), Drop.ETHERNET_DESTINATION),
         (request(target=UNKNOWN4), Drop.ANNOUNCE_IP),
         (request(target=ELSEWHERE4), Drop.NOT_MATCH_INTERFACE),
         (request(ip=VIP4, sender=OWN_MAC2), Drop.OWN),
@@ -146,10 +146,10 @@ def test_a_solicitation_gets_an_advertisement(to: str, destination: str, option:
 
 
 def test_options_can_have_any_order() -> None:
-    packet = solicit(option=False) / ICMPv6NDOptMTU() / ICMPv6NDOptSrcLLAddr(lladdr=OTHER_HOST)
+    packet = solicit(option=False) / ICMPv6NDOptMTU() / ICMPv6NDOptSrcLLAddr(lladdr=STRANGER)
     outcome = respond_ndp(bytes(packet), tables())
     assert isinstance(outcome, Reply)
-    assert Ether(outcome.frame).dst == OTHER_HOST
+    assert Ether(outcome.frame).dst == STRANGER
 
 
 @pytest.mark.parametrize(
@@ -158,12 +158,12 @@ def test_options_can_have_any_order() -> None:
         (solicit(UNKNOWN6, source="::", option=False, destination="ff02::1:ff01:3"), Drop.NO_SOURCE_LL),
         (solicit(source="::", option=False, sender=OWN_MAC2), Drop.OWN),
         (solicit(option=False), Drop.NO_SOURCE_LL),
-        (solicit(to=OTHER_HOST, destination=VIP6), Drop.ETHERNET_DESTINATION),
+        (solicit(to=STRANGER, destination=VIP6), Drop.ETHERNET_DESTINATION),
         (solicit(target=UNKNOWN6), Drop.ANNOUNCE_IP),
         (solicit(target=ELSEWHERE6), Drop.NOT_MATCH_INTERFACE),
         (solicit(sender=OWN_MAC2), Drop.OWN),
         (advertise(UNKNOWN6), Drop.MESSAGE_TYPE),
-        (advertise(to=OTHER_HOST), Drop.MESSAGE_TYPE),
+        (advertise(to=STRANGER), Drop.MESSAGE_TYPE),
         (advertise(sender=OWN_MAC2), Drop.OWN),
         (Ether(dst=OWN_MAC, type=0x86DD) / b"short", Drop.MALFORMED),
     ],
@@ -175,9 +175,9 @@ def test_neighbor_messages_that_get_no_reply(packet: Packet, why: Drop) -> None:
 @pytest.mark.parametrize("target", [VIP4, ELSEWHERE4])
 @pytest.mark.parametrize("op", [1, 2])
 def test_a_gratuitous_arp_of_another_sender_is_reported(op: int, target: str) -> None:
-    outcome = respond_arp(bytes(request(target, op=op, ip=target, sender=OTHER_HOST)), tables())
+    outcome = respond_arp(bytes(request(target, op=op, ip=target, sender=STRANGER)), tables())
     assert isinstance(outcome, UsedByOther)
-    assert (outcome.address, outcome.mac) == (packed(target), packed(OTHER_HOST))
+    assert (outcome.address, outcome.mac) == (packed(target), packed(STRANGER))
     # like any request, a gratuitous one gets a reply where this node responds, so its sender learns of
     # the conflict
     assert (outcome.reply is not None) is (op == 1 and target == VIP4)
@@ -186,7 +186,7 @@ def test_a_gratuitous_arp_of_another_sender_is_reported(op: int, target: str) ->
 @pytest.mark.parametrize("target", [VIP6, ELSEWHERE6])
 def test_an_unsolicited_advertisement_of_another_sender_is_reported(target: str) -> None:
     assert respond_ndp(bytes(advertise(target)), tables()) == UsedByOther(
-        packed(target), packed(OTHER_HOST), Use.ANNOUNCED
+        packed(target), packed(STRANGER), Use.ANNOUNCED
     )
 
 
@@ -202,9 +202,9 @@ def test_duplicate_address_detection_of_another_host_finds_the_vip_in_use() -> N
 
 @pytest.mark.parametrize("claimed", [VIP4, ELSEWHERE4])
 def test_an_arp_reply_from_a_vip_to_this_node_is_reported(claimed: str) -> None:
-    packet = request("192.0.2.50", op=2, to=OWN_MAC, ip=claimed, sender=OTHER_HOST)
+    packet = request("192.0.2.50", op=2, to=OWN_MAC, ip=claimed, sender=STRANGER)
     assert respond_arp(bytes(packet), tables()) == UsedByOther(
-        packed(claimed), packed(OTHER_HOST), Use.ANSWERED
+        packed(claimed), packed(STRANGER), Use.ANSWERED
     )
     own = request("192.0.2.50", op=2, to=OWN_MAC, ip=claimed, sender=OWN_MAC2)
     assert respond_arp(bytes(own), tables()) is Drop.OWN
@@ -212,7 +212,7 @@ def test_an_arp_reply_from_a_vip_to_this_node_is_reported(claimed: str) -> None:
 
 @pytest.mark.parametrize("target", [VIP6, ELSEWHERE6])
 def test_an_advertisement_to_this_node_alone_is_a_reply(target: str) -> None:
-    heard = UsedByOther(packed(target), packed(OTHER_HOST), Use.ANSWERED)
+    heard = UsedByOther(packed(target), packed(STRANGER), Use.ANSWERED)
     assert respond_ndp(bytes(advertise(target, to=OWN_MAC)), tables()) == heard
 
 
@@ -220,9 +220,9 @@ def test_another_host_that_probes_for_the_same_address_is_reported() -> None:
     """RFC 5227 section 2.1.1 and RFC 4862 section 5.4.3."""
     probing = tables()
     probing.probed = frozenset({packed(UNKNOWN4), packed(UNKNOWN6)})
-    arp_probe = request(UNKNOWN4, ip="0.0.0.0", sender=OTHER_HOST)
+    arp_probe = request(UNKNOWN4, ip="0.0.0.0", sender=STRANGER)
     assert respond_arp(bytes(arp_probe), probing) == UsedByOther(
-        packed(UNKNOWN4), packed(OTHER_HOST), Use.PROBED
+        packed(UNKNOWN4), packed(STRANGER), Use.PROBED
     )
     ndp_probe = solicit(
         UNKNOWN6,
@@ -230,10 +230,10 @@ def test_another_host_that_probes_for_the_same_address_is_reported() -> None:
         option=False,
         destination="ff02::1:ff01:3",
         to="33:33:ff:01:00:03",
-        sender=OTHER_HOST,
+        sender=STRANGER,
     )
     assert respond_ndp(bytes(ndp_probe), probing) == UsedByOther(
-        packed(UNKNOWN6), packed(OTHER_HOST), Use.PROBED
+        packed(UNKNOWN6), packed(STRANGER), Use.PROBED
     )
     own = request(UNKNOWN4, ip="0.0.0.0", sender=OWN_MAC2)
     assert respond_arp(bytes(own), probing) is Drop.OWN

@@ -10,7 +10,7 @@ SEEDS = int(os.environ.get("CRIER_SEEDS", "1"))
 seeds = pytest.mark.parametrize("seed", range(SEEDS))
 DETECTION_TIME = 0.26
 """Seconds until all nodes know of a crash, without lost packets (see "Watchers" in memberlist's README)."""
-EXTRA_DETECTION_TIME = 0.24
+EXTRA_TIME = 0.24
 """Additional seconds if the speaker returned less than 0.5 s after a suspicion, twice."""
 RESTART_TIME = 0.4
 """Shortest time in seconds from SIGKILL until the next process of the speaker opens gossip."""

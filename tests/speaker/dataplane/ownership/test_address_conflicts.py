@@ -15,6 +15,7 @@ import pytest
 from speaker.dataplane.ownership.conflicts import DEFEND_DELAY, DEFEND_INTERVAL
 from speaker.dataplane.ownership.context import RETURN_DELAY
 from speaker.dataplane.ownership.effects import RepeatGratuitous, SendRecord
+from speaker.dataplane.peers.metadata import ABILITIES
 from speaker.dataplane.peers.sender import Sender
 from speaker.settings import ConflictPolicy
 from tests.speaker.ownership_helpers import (
@@ -96,22 +97,17 @@ def test_gossip_that_arrives_just_after_the_announcement_prevents_the_defence() 
     assert ownership.next_deadline() == float("inf")
 
 
-@pytest.mark.parametrize("competitor", ["the former owner", "keeps no records"])
-def test_the_owner_announces_again_when_a_competitor_returns(competitor: str) -> None:
-    ownership = joined_speaker(
-        "a", "a", "b", others="b" if competitor == "the former owner" else "", tiers=(2,)
-    )
-    if competitor == "the former owner":
+@pytest.mark.parametrize("b_is", ["the former owner", "a speaker of MetalLB"])
+def test_the_owner_announces_again_when_a_competitor_returns(b_is: str) -> None:
+    if b_is == "the former owner":
+        ownership, speakers = joined_speaker("a", "a", "b", others="b", tiers=(2,)), {"b": ABILITIES}
         receive_record_from(ownership, "b", 0.0)
         set_reachable(ownership, set(), 0.5)
+    else:
+        ownership, speakers = joined_speaker("a", "a", "b", tiers=(2,)), {}
     ownership.tick(1.0)
     ownership.tick(2.0)
-    assert (
-        actions(
-            set_reachable(ownership, {"b"}, 5.0, speakers=None if competitor == "the former owner" else {})
-        )
-        == []
-    )
+    assert actions(set_reachable(ownership, {"b"}, 5.0, speakers=speakers)) == []
     assert ownership.next_deadline() == 5.0 + RETURN_DELAY
     assert ownership.tick(5.0 + RETURN_DELAY) == [RepeatGratuitous(VIP, None)]
     assert set_reachable(ownership, {"b", "no candidate"}, 6.0) == [SendRecord(VIP, "no candidate")]

@@ -97,16 +97,18 @@ def test_the_first_desired_state_gets_replies_without_probes_even_if_it_comes_in
 
 def test_a_takeover_never_waits_for_probes() -> None:
     """The VIP is new, but another node had to probe for it."""
-    for change in (set[str](), {"b"}):
-        ownership = speaker_without_vips()
-        assert apply_state(ownership, desired_state("b", "a", generation=2), 1.0) == []
-        if change:
-            assert actions(apply_state(ownership, desired_state("a", "b", generation=3), 1.1)) == STARTS
-        else:
-            assert actions(set_reachable(ownership, change, 1.1)) == STARTS
-            set_reachable(ownership, {"b"}, 2.0)
-            assert actions(receive_record_from(ownership, "b", 2.1)) == [StopResponding(VIP)]
-            assert actions(set_reachable(ownership, change, 7.0)) == STARTS
+    ownership = speaker_without_vips()
+    assert apply_state(ownership, desired_state("b", "a", generation=2), 1.0) == []
+    assert actions(set_reachable(ownership, set(), 1.1)) == STARTS
+    set_reachable(ownership, {"b"}, 2.0)
+    assert actions(receive_record_from(ownership, "b", 2.1)) == [StopResponding(VIP)]
+    assert actions(set_reachable(ownership, set(), 7.0)) == STARTS
+
+
+def test_a_new_vip_that_moves_here_does_not_wait_for_probes() -> None:
+    ownership = speaker_without_vips()
+    assert apply_state(ownership, desired_state("b", "a", generation=2), 1.0) == []
+    assert actions(apply_state(ownership, desired_state("a", "b", generation=3), 1.1)) == STARTS
 
 
 def test_a_speaker_that_has_not_joined_yet_does_not_probe() -> None:

@@ -29,7 +29,7 @@ from tests.speaker.ownership_helpers import (
     set_reachable,
 )
 
-WITH_PROXY, NO_PROXY, OLD = Ability.HAS_KUBE_PROXY, Ability.LACKS_KUBE_PROXY, Ability(0)
+PROXY, NO_PROXY, OLD = Ability.HAS_KUBE_PROXY, Ability.LACKS_KUBE_PROXY, Ability(0)
 
 
 class Cluster:
@@ -83,43 +83,41 @@ class Cluster:
 
 @pytest.mark.parametrize("tiers", [(3,), (1, 2)], ids=["placed node", "better tier"])
 def test_a_node_that_boots_gets_its_vip_when_its_kube_proxy_works(tiers: tuple[int, ...]) -> None:
-    cluster = Cluster("bac", tiers, a=WITH_PROXY)
-    assert cluster.run_speakers(a=WITH_PROXY, b=NO_PROXY) == "a"
-    assert cluster.run_speakers(a=WITH_PROXY, b=WITH_PROXY) == "b"
+    cluster = Cluster("bac", tiers, a=PROXY)
+    assert cluster.run_speakers(a=PROXY, b=NO_PROXY) == "a"
+    assert cluster.run_speakers(a=PROXY, b=PROXY) == "b"
 
 
-@pytest.mark.parametrize(("a", "b"), [(NO_PROXY, NO_PROXY), (OLD, NO_PROXY), (WITH_PROXY, OLD)])
+@pytest.mark.parametrize(("a", "b"), [(NO_PROXY, NO_PROXY), (OLD, NO_PROXY), (PROXY, OLD)])
 def test_vips_move_without_kube_proxy_and_beside_older_speakers(a: Ability, b: Ability) -> None:
     assert Cluster("bac", a=a).run_speakers(a=a, b=b) == "b"
 
 
 def test_metallbs_election_does_not_ask_for_kube_proxy() -> None:
-    assert Cluster("bac", (), a=WITH_PROXY).run_speakers(a=WITH_PROXY, b=NO_PROXY) == "b"
+    assert Cluster("bac", (), a=PROXY).run_speakers(a=PROXY, b=NO_PROXY) == "b"
 
 
 def test_a_move_by_a_user_waits_and_a_drain_passes_the_node_over() -> None:
-    cluster = Cluster("abc", a=WITH_PROXY, b=NO_PROXY, c=WITH_PROXY)
+    cluster = Cluster("abc", a=PROXY, b=NO_PROXY, c=PROXY)
     assert cluster.set_candidates("bac") == "a"
     assert cluster.set_candidates("bc") == "c"
     assert cluster.set_candidates("b") == "b", "no other one is left"
 
 
 def test_a_takeover_prefers_a_node_with_kube_proxy() -> None:
-    assert (
-        Cluster("abc", a=WITH_PROXY, b=NO_PROXY, c=WITH_PROXY).run_speakers(b=NO_PROXY, c=WITH_PROXY) == "c"
-    )
+    assert Cluster("abc", a=PROXY, b=NO_PROXY, c=PROXY).run_speakers(b=NO_PROXY, c=PROXY) == "c"
 
 
 def test_an_owner_keeps_its_vip_while_kube_proxy_restarts_because_the_rules_stay() -> None:
-    assert Cluster("abc", a=WITH_PROXY, b=WITH_PROXY).run_speakers(a=NO_PROXY, b=WITH_PROXY) == "a"
+    assert Cluster("abc", a=PROXY, b=PROXY).run_speakers(a=NO_PROXY, b=PROXY) == "a"
 
 
 @pytest.mark.parametrize("tiers", [(3,), (1, 2)])
 def test_an_unheard_owner_gives_the_vip_away_but_never_to_nobody(tiers: tuple[int, ...]) -> None:
-    cluster = Cluster("abc", tiers, a=WITH_PROXY, b=WITH_PROXY, c=WITH_PROXY)
-    assert cluster.run_speakers(unheard="a", a=WITH_PROXY, b=WITH_PROXY, c=WITH_PROXY) == "b"
-    assert cluster.run_speakers(unheard="abc", a=WITH_PROXY, b=WITH_PROXY, c=WITH_PROXY) == "b"
-    assert cluster.run_speakers(unheard="abc", a=WITH_PROXY) == "a"
+    cluster = Cluster("abc", tiers, a=PROXY, b=PROXY, c=PROXY)
+    assert cluster.run_speakers(unheard="a", a=PROXY, b=PROXY, c=PROXY) == "b"
+    assert cluster.run_speakers(unheard="abc", a=PROXY, b=PROXY, c=PROXY) == "b"
+    assert cluster.run_speakers(unheard="abc", a=PROXY) == "a"
 
 
 # ------------------------------------------------------------------------------------------- the evidence
@@ -204,7 +202,7 @@ def test_a_witness_reports_no_fault_if_it_hears_no_node_at_all(control_works: bo
         if control_works:
             monitor.node_answered(target, "eth0")
         findings += monitor.evaluate(now + REPLY_TIMEOUT, lambda _: "a")
-    assert [each.why for each in findings] == ["no host answers; a should"] * control_works
+    assert [each.why for each in findings] == (["no host answers; a should"] if control_works else [])
     assert monitor.is_isolated(VIP) is not control_works
 
 

@@ -145,7 +145,7 @@ def test_announcements_of_metallb_end_the_handover_however_many_there_are() -> N
 
 
 @pytest.mark.parametrize(
-    ("speaker", "wants_to_start", "answers"),
+    ("speaker", "wants_to_start", "responds"),
     [("c", True, False), ("a", True, True), ("c", False, True), ("a", False, False)],
 )
 def test_an_owner_that_hands_over_says_that_it_responds_unless_the_sender_should(

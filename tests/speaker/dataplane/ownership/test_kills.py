@@ -12,13 +12,7 @@ import random
 
 import pytest
 
-from tests.speaker.dataplane.ownership.kills import (
-    DETECTION_TIME,
-    DOWNTIMES,
-    EXTRA_DETECTION_TIME,
-    RESTART_TIME,
-    seeds,
-)
+from tests.speaker.dataplane.ownership.kills import DETECTION_TIME, DOWNTIMES, EXTRA_TIME, RESTART_TIME, seeds
 from tests.speaker.speaker_simulation import SpeakerSimulation
 
 
@@ -56,7 +50,7 @@ def test_a_killed_speaker_causes_only_the_outage_until_its_death_is_known(seed, 
     lan = SpeakerSimulation(seed=seed, size=size, vips=4, lateness=lateness)
     lan.network.loss = loss
     killed = kill_and_restart(lan, rng, kills=3)
-    bound = DETECTION_TIME + EXTRA_DETECTION_TIME + 4 * lateness + (0.1 if loss else 0.0)
+    bound = DETECTION_TIME + EXTRA_TIME + 4 * lateness + (0.1 if loss else 0.0)
     for address, since, until in lan.outages:
         assert since in killed, f"seed {seed}: {address} at {since:.3f}, for {until - since:.3f} s"
         assert until - since < bound, f"seed {seed}: {address} at {since:.3f}"

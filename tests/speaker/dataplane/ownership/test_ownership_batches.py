@@ -57,23 +57,22 @@ def cluster_of_two(me: str, other: str, *candidates: str) -> Ownership:
     return ownership
 
 
+def count_of(kind: type, effects: list[Effect]) -> int:
+    return sum(isinstance(effect, kind) for effect in effects)
+
+
 def run_due_work(ownership: Ownership, now: float) -> list[Effect]:
     """Do everything that is due, and check that each call does only a limited part of it."""
     all_effects: list[Effect] = []
     while ownership.next_deadline() <= now:
         effects = ownership.tick(now)
-        assert (
-            sum(
-                isinstance(e, StartResponding | StopGratuitous | StopResponding | RepeatGratuitous)
-                for e in effects
-            )
-            <= 2 * BATCH_SIZE
-        )
+        per_vip = StartResponding | StopGratuitous | StopResponding | RepeatGratuitous
+        assert count_of(per_vip, effects) <= 2 * BATCH_SIZE
         all_effects += effects
     return all_effects
 
 
-def test_a_takeover_of_many_vips_is_done_in_slices_the_first_at_once() -> None:
+def test_a_takeover_of_many_vips_is_done_in_batches_the_first_at_once() -> None:
     ownership = cluster_of_two("b", "a", "a", "b")
     assert not ownership.is_responding
     first = [e.address for e in set_reachable(ownership, set(), 1.0) if isinstance(e, StartResponding)]
@@ -88,17 +87,14 @@ def test_a_takeover_does_not_wait_for_the_vips_that_the_node_has_already() -> No
     apply_state(ownership, DesiredState(2, own + many_vips("a", "b").vips[len(own) :]), 1.0)
     run_due_work(ownership, 1.0)
     assert sum(map(ownership.owns, ownership.addresses())) == len(own)
-    assert sum(isinstance(e, StartResponding) for e in set_reachable(ownership, set(), 2.0)) == BATCH_SIZE
+    assert count_of(StartResponding, set_reachable(ownership, set(), 2.0)) == BATCH_SIZE
 
 
-def test_many_new_vips_are_applied_in_slices() -> None:
+def test_many_new_vips_are_applied_in_batches() -> None:
     ownership = Ownership("a", has_gossip=False)
-    assert (
-        len([e for e in apply_state(ownership, many_vips("a"), 0.0) if isinstance(e, StartResponding)])
-        == BATCH_SIZE
-    )
+    assert count_of(StartResponding, apply_state(ownership, many_vips("a"), 0.0)) == BATCH_SIZE
     assert ownership.busy
-    assert sum(isinstance(e, StartResponding) for e in run_due_work(ownership, 0.0)) == VIP_COUNT - BATCH_SIZE
+    assert count_of(StartResponding, run_due_work(ownership, 0.0)) == VIP_COUNT - BATCH_SIZE
     assert not ownership.changing
     assert apply_state(ownership, many_vips("a", generation=2), 1.0) == [], "the same again"
     assert not ownership.busy
@@ -111,21 +107,18 @@ def test_a_death_is_handled_before_waiting_changes_of_the_desired_state() -> Non
     )
     apply_state(ownership, many_vips("a", "b", "c", generation=3), 1.0)
     effects = set_reachable(ownership, set(), 1.0)
-    assert sum(isinstance(e, StartResponding) for e in effects) == BATCH_SIZE
+    assert count_of(StartResponding, effects) == BATCH_SIZE
     run_due_work(ownership, 1.0)
     assert all(ownership.owns(address(n)) for n in range(VIP_COUNT))
     assert ownership.vip("192.0.2.1") is None
 
 
-def test_many_unconfirmed_handovers_end_in_slices() -> None:
+def test_many_unconfirmed_handovers_end_in_batches() -> None:
     ownership = cluster_of_two("a", "b", "a", "b")
     effects = [*ownership.leave(1.0), *run_due_work(ownership, 1.0)]
-    assert sum(isinstance(e, StopGratuitous) for e in effects) == VIP_COUNT
+    assert count_of(StopGratuitous, effects) == VIP_COUNT
     assert ownership.is_responding
-    assert (
-        sum(isinstance(e, StopResponding) for e in run_due_work(ownership, 1.0 + HANDOVER_TIMEOUT))
-        == VIP_COUNT
-    )
+    assert count_of(StopResponding, run_due_work(ownership, 1.0 + HANDOVER_TIMEOUT)) == VIP_COUNT
     assert not ownership.is_responding
 
 
@@ -155,8 +148,8 @@ def test_a_record_that_comes_before_the_decision_ends_the_handover_at_once() -> 
 
 @settings(max_examples=25, deadline=None)
 @given(st.integers(0, 2**32))
-def test_the_result_does_not_depend_on_the_order_of_slices_and_inputs(seed: int) -> None:
-    """Compare a speaker that gets inputs between slices with one that finishes everything first."""
+def test_the_result_does_not_depend_on_the_order_of_batches_and_inputs(seed: int) -> None:
+    """Compare a speaker that gets inputs between batches with one that finishes everything first."""
     rng = random.Random(seed)
     count = 5 * BATCH_SIZE
     interrupted, uninterrupted = (Ownership("a", has_gossip=True) for _ in range(2))

@@ -89,7 +89,8 @@ def test_only_the_first_reply_to_a_recent_query_counts(fault):
     a, query = handing_over()
     if fault == "repeated":
         a.receive(OwnershipReply(query.number, ()), 1.1)
-    number, address = query.number + (fault == "not asked"), bytes(4) if fault == "other VIP" else PACKED
+    number = query.number + 1 if fault == "not asked" else query.number
+    address = bytes(4) if fault == "other VIP" else PACKED
     a.receive(OwnershipReply(number, (address,)), 1.0 + REPLY_TIMEOUT if fault == "late" else 1.2)
     assert a.ownership.is_responding
 
@@ -113,7 +114,7 @@ def test_each_version_that_is_accepted_can_be_exceeded_a_moment_later():
 
 
 @pytest.mark.parametrize(
-    ("told", "announces"), [(None, False), (Record(1, "a", "a"), True), (Record(0, "b", "b"), True)]
+    ("received", "announces"), [(None, False), (Record(1, "a", "a"), True), (Record(0, "b", "b"), True)]
 )
 def test_a_vip_is_announced_again_only_if_a_returning_speaker_has_responded_for_it(received, announces):
     a = Speaker(joined_speaker("a", "a", "b"))

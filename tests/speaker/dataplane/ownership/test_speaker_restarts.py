@@ -15,12 +15,12 @@ from functools import partial
 import pytest
 
 from memberlist import Unreachable
-from tests.speaker.dataplane.ownership.kills import DETECTION_TIME, DOWNTIMES, EXTRA_DETECTION_TIME, seeds
+from tests.speaker.dataplane.ownership.kills import DETECTION_TIME, DOWNTIMES, EXTRA_TIME, seeds
 from tests.speaker.speaker_simulation import SpeakerSimulation
 
 ARP_PING_TIME = 0.04
 """Seconds that the ARP pings to a node's kernel take after its speaker was found unreachable."""
-STAND_IN_DETECTION_TIME = 0.16
+STAND_IN_TIMEOUT = 0.16
 """Seconds until the stand-in finds out that a node died that had lived without its speaker."""
 MAX_OVERLAP = 1.1
 """Seconds for which the old and the new owner may both respond during a handover."""
@@ -78,7 +78,7 @@ def test_no_vip_moves_while_only_speakers_die_and_return(seed: int, size: int) -
     assert story.lan.moves == [], f"seed {seed}"
     for address, since, until in story.lan.outages:
         assert since in story.killed, f"seed {seed}: {address} at {since:.3f}, a stop causes no outage"
-        assert until - since < DETECTION_TIME + EXTRA_DETECTION_TIME + ARP_PING_TIME, (
+        assert until - since < DETECTION_TIME + EXTRA_TIME + ARP_PING_TIME, (
             f"seed {seed}: {address} at {since:.3f}"
         )
     check_end(story.lan)
@@ -135,8 +135,8 @@ def test_a_node_without_power_loses_its_vips_at_once(seed: int, loss: float, lat
     accidents = (*story.killed, *story.powered_off)
     bound = (
         DETECTION_TIME
-        + EXTRA_DETECTION_TIME
-        + max(ARP_PING_TIME, STAND_IN_DETECTION_TIME)
+        + EXTRA_TIME
+        + max(ARP_PING_TIME, STAND_IN_TIMEOUT)
         + 8 * lateness
         + (0.1 if loss else 0.0)
     )

@@ -14,10 +14,7 @@ from math import inf
 import pytest
 
 from speaker.dataplane.ownership.decision import TURN_TIMEOUT
-from speaker.dataplane.ownership.effects import (
-    SendRecord,
-    StartResponding,
-)
+from speaker.dataplane.ownership.effects import SendRecord, StartResponding
 from speaker.dataplane.ownership.state import IDLE
 from tests.speaker.dataplane.ownership.one_speaker import (
     STANDS_IN,

@@ -148,11 +148,9 @@ def test_other_changes_do_not_delay_the_next_probes() -> None:
 def test_a_takeover_responds_and_sends_gratuitous_arp() -> None:
     for node in (settled_speaker("b"), stand_in()):
         effects = node.set_reachable("bd")
-        assert (actions(effects), events(effects), node.recorded) == (
-            [STARTS],
-            [("took_over", "")],
-            ("b", "b"),
-        )
+        assert actions(effects) == [STARTS]
+        assert events(effects) == [("took_over", "")]
+        assert node.recorded == ("b", "b")
         assert effects[:2] == [STARTS, AnnounceTakeover(VIP)]
         assert node.ownership.frame_count_due_at == node.now, "it must find out whether the LAN reaches it"
 
@@ -161,11 +159,9 @@ def test_a_takeover_responds_and_sends_gratuitous_arp() -> None:
 def test_a_stand_in_responds_without_gratuitous_arp() -> None:
     node = settled_speaker("b")
     effects = node.set_reachable("bcd", away="a")
-    assert (actions(effects), events(effects), node.recorded) == (
-        [STANDS_IN],
-        [("stands_in", "")],
-        ("a", "b"),
-    )
+    assert actions(effects) == [STANDS_IN]
+    assert events(effects) == [("stands_in", "")]
+    assert node.recorded == ("a", "b")
     assert AnnounceTakeover(VIP) not in effects, "the clients must stay with node a"
 
 
@@ -225,10 +221,8 @@ def test_the_owner_on_the_larger_side_of_a_partition_keeps_the_vip() -> None:
 @prevents("A move leaves a gap.")
 def test_a_speaker_responds_until_its_successor_does() -> None:
     owner, standing_in = settled_speaker("a"), stand_in()
-    assert (actions(owner.set_candidates("bacd")), actions(standing_in.set_reachable("abd"))) == (
-        handover_to("b"),
-        handover_to("a"),
-    )
+    assert actions(owner.set_candidates("bacd")) == handover_to("b")
+    assert actions(standing_in.set_reachable("abd")) == handover_to("a")
     assert STOPS not in owner.wait(60) + standing_in.wait(60)
 
 
@@ -260,8 +254,6 @@ def test_the_owner_on_the_smaller_side_of_a_partition_stops() -> None:
 def test_a_speaker_without_an_interface_stops_and_releases_the_vip() -> None:
     for node, away_owner in ((settled_speaker("a"), ""), (handing_over(), ""), (stand_in(), "a")):
         effects = node.set_reachable("bd", away=away_owner, unable={node.ownership.me: {0}})
-        assert (actions(effects), events(effects), node.recorded) == (
-            [STOPS],
-            [("withdrew", "")],
-            (away_owner, ""),
-        )
+        assert actions(effects) == [STOPS]
+        assert events(effects) == [("withdrew", "")]
+        assert node.recorded == (away_owner, "")

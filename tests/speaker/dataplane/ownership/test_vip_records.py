@@ -321,13 +321,13 @@ def test_a_speaker_that_starts_waits_for_records() -> None:
 
 
 def test_a_record_can_come_before_its_vip() -> None:
-    for seconds, answers in ((1.0, False), (UNKNOWN_VIP_TTL, True)):
+    for seconds, responds in ((1.0, False), (UNKNOWN_VIP_TTL, True)):
         ownership = joined_speaker("a", others={"b"})
         apply_state(ownership, DesiredState(2, ()), 1.0)
         ownership.handle_records([(VIP, Record(5, "b", "b"))], 2.0)
         assert (
             bool(actions(apply_state(ownership, desired_state("a", "b", generation=3), 2.0 + seconds)))
-            is answers
+            is responds
         )
 
 

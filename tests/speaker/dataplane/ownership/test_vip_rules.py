@@ -219,9 +219,8 @@ def test_a_vip_does_not_move_to_a_node_without_a_speaker() -> None:
 
 
 def test_a_node_without_a_speaker_keeps_its_vip_if_no_node_is_fit() -> None:
-    assert actions(
-        settled_speaker("b").set_reachable("bcd", away="a", unheard={(name, 0) for name in "abcd"})
-    ) == [STANDS_IN]
+    unheard = {(name, 0) for name in "abcd"}
+    assert actions(settled_speaker("b").set_reachable("bcd", away="a", unheard=unheard)) == [STANDS_IN]
 
 
 @pytest.mark.parametrize("reason", ["queries", "kube-proxy"])

@@ -77,8 +77,8 @@ def test_a_fault_is_reported_once_and_so_is_its_end(me, owner, senders, result, 
     for _ in range(5):
         assert monitored.query(*senders) == []
         assert monitored.monitor.state(VIP)[1] == result.value
-    well = () if me == owner else (A,)
-    (finding,) = monitored.query(*well)
+    correct = () if me == owner else (A,)
+    (finding,) = monitored.query(*correct)
     assert isinstance(finding, Finding)
     assert finding.result is CheckResult.OK
     assert monitored.monitor.state(VIP) == (("a",), "")

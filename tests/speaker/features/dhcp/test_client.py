@@ -88,10 +88,8 @@ def test_a_refused_address_is_replaced():
 def test_without_a_nak_another_address_is_accepted_only_after_the_expiry():
     lan = Lan(HELD)
     lan.run(3500, server(OTHER))
-    assert (lan.lease.grant, lan.lease.problem) == (
-        HELD.grant,
-        f"the DHCP server {SERVER} offers {OTHER} instead",
-    )
+    assert lan.lease.grant == HELD.grant
+    assert lan.lease.problem == f"the DHCP server {SERVER} offers {OTHER} instead"
     lan.run(200, server(OTHER))
     assert lan.lease.grant.address == OTHER
 

@@ -48,6 +48,7 @@ def test_a_reply_of_scapy_is_decoded(reply):
 
 
 def test_options_may_continue_in_the_field_file():
+    """Option 52 says so.  54 is the server's address, here in two parts, and 51 the lease time."""
     file = bytes([54, 2, 2, 1, 51, 4]) + (3600).to_bytes(4) + b"\xff"
     options = [("message-type", 5), bytes([52, 1, 1, 54, 2, 192, 0]), "end"]
     assert decode(build(options=options, file=file)) == ACK
@@ -59,18 +60,14 @@ def test_options_may_continue_in_the_field_file():
 def test_scapy_decodes_the_messages_of_the_client(kind):
     frame = Ether(encode(ClientMessage(kind, 7, CHADDR, "web-default-crier", ADDRESS, SERVER), NODE_MAC))
     bootp, options = frame[BOOTP], dict(each for each in frame[DHCP].options if isinstance(each, tuple))
-    assert (frame.src, frame.dst, frame[IP].dst) == (
-        NODE_MAC.hex(":"),
-        "ff:ff:ff:ff:ff:ff",
-        "255.255.255.255",
-    )
-    assert (frame[UDP].sport, frame[UDP].dport, bootp.op, bootp.xid, int(bootp.flags)) == (
-        68,
-        67,
-        1,
-        7,
-        0x8000,
-    )
+    assert frame.src == NODE_MAC.hex(":")
+    assert frame.dst == "ff:ff:ff:ff:ff:ff"
+    assert frame[IP].dst == "255.255.255.255"
+    assert frame[UDP].sport == 68
+    assert frame[UDP].dport == 67
+    assert bootp.op == 1
+    assert bootp.xid == 7
+    assert int(bootp.flags) == 0x8000
     assert (bootp.chaddr[:6], options["client_id"]) == (CHADDR, b"\1" + CHADDR)
     assert (options["message-type"], options["server_id"]) == (kind, str(SERVER))
     expected = (str(ADDRESS), None) if kind is MessageType.RELEASE else ("0.0.0.0", str(ADDRESS))

@@ -13,11 +13,11 @@ from speaker.ipc.messages import InterfaceSubnet, LanLink, NodeAddresses
 @pytest.mark.parametrize(
     ("named", "gateways", "expected"),
     [
-        ([()], ("192.0.2.1",), "eth1"),
+        ([()], ("192.0.2.1",), "eth1"),  # one L2Advertisement that names no interface
         ([()], (), "eth0"),
         ([("vlan*",)], ("192.0.2.1",), "vlan7"),
         ([("bond0",)], ("192.0.2.1",), None),
-        ([], ("192.0.2.1",), None),
+        ([], ("192.0.2.1",), None),  # no L2Advertisement
     ],
 )
 def test_the_interface_is_the_named_one_or_that_of_the_default_gateway(named, gateways, expected):

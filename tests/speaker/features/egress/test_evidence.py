@@ -96,6 +96,7 @@ def test_inherited_entries_and_pings_are_no_evidence():
     assert node.scan().replied_at is None
 
 
+# Each acknowledgement sets the timeout in conntrack back to 86400 s.
 @pytest.mark.parametrize(("arrives", "timeout"), [(True, 86400), (False, 86400), (True, 300), (True, 86395)])
 def test_an_old_connection_is_evidence_while_its_data_is_acknowledged(arrives, timeout):
     node = Node(inherits_flows=True)

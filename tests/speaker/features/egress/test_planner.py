@@ -19,12 +19,7 @@ from crier.election.unready_senders import UnreadySenders
 from crier.kube.model.local_pod import LocalPod
 from speaker.controlplane.l2.plan import plan
 from speaker.features.egress import report
-from speaker.features.egress.problems import (
-    PROBLEM_GRACE_PERIOD,
-    LastingProblems,
-    NodeState,
-    find_bypassing,
-)
+from speaker.features.egress.problems import PROBLEM_GRACE_PERIOD, LastingProblems, NodeState, find_bypassing
 from speaker.features.egress.rules import ClusterBoundary
 from speaker.features.persistence.kernel.keys import address_key
 from speaker.features.persistence.kernel.node_ids import NO_NODE, node_id
@@ -114,9 +109,8 @@ def test_a_typing_error_ends_no_open_flow():
     update_planner(planner, wrong, pods)
     assert not planner.needs_table
     assert planner.may_keep_flows(ip_address(POD), VIP)
-    assert planner.plan_steering(wrong, set()).senders[address_key(VIPS[0])][40000 // 256 * 8 :][
-        :8
-    ] == node_id("a")
+    node_ids = planner.plan_steering(wrong, set()).senders[address_key(VIPS[0])]  # 8 bytes for each block
+    assert node_ids[40000 // 256 * 8 :][:8] == node_id("a")
     assert not update_planner(planner, wrong, []).may_keep_flows(ip_address(POD), VIP)
     assert not update_planner(planner, sources_of(service(egress=False)), pods).may_keep_flows(
         ip_address(POD), VIP

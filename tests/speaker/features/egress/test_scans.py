@@ -38,7 +38,8 @@ def test_a_burst_causes_an_early_scan_on_a_node_that_can_claim_more_ports():
 def test_early_scans_skip_the_sweep_but_cannot_starve_it():
     schedule, sweeps = ScanSchedule(), []
     for now in (*range(20), 24):
-        sweeps += [now] * schedule.begin_sweep_if_due(now)
+        if schedule.begin_sweep_if_due(now):
+            sweeps.append(now)
         schedule.note_scan(0.01, 0, now)
     assert sweeps == [0, 15, 24]
 

@@ -110,9 +110,8 @@ def test_two_installations_neither_overtake_nor_remove_each_other(interface):
         interface.start_speaker(0),
         interface.start_speaker(1, replace(interface.installation, name="crier-two")),
     )
-    assert [interface.put_first(each) for each in (one, two) * 2] == [Position.MISSING] * 2 + [
-        Position.FIRST
-    ] * 2
+    for position in (Position.MISSING, Position.FIRST):
+        assert [interface.put_first(each) for each in (one, two)] == [position] * 2
     interface.run(leftovers.remove_all, interface.installation)
     assert [each in two.ids for each in interface.list_ids()] == [True]
 

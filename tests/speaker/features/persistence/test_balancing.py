@@ -81,12 +81,8 @@ def test_a_small_table_works_beside_a_large_one(cluster, monkeypatch):
     tables = shares.Tables()
     tables.list_entries(wanted)
     assert {table.rows for table in tables.of_ports.values()} == {1024, 256}
-    assert set(
-        serving_nodes([each for port in range(2000, 2030) for each in cluster.connect(source=port)])
-    ) == {
-        "b",
-        "c",
-    }
+    opened = [each for port in range(2000, 2030) for each in cluster.connect(source=port)]
+    assert set(serving_nodes(opened)) == {"b", "c"}
 
 
 def test_connections_stay_while_shares_and_owner_change_and_nodes_disagree(cluster):

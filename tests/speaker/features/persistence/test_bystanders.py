@@ -111,12 +111,12 @@ def test_repeats_for_a_silent_node_do_not_count_as_swallowed(lan):
     assert connection.send(data=LARGE).ends_at == "c"
 
 
-@pytest.mark.parametrize("answers", [False, True])
-def test_a_node_that_has_got_only_the_syn_does_not_take_the_connection(lan, answers):
+@pytest.mark.parametrize("replies", [False, True])
+def test_a_node_that_has_got_only_the_syn_does_not_take_the_connection(lan, replies):
     """The client has repeated its SYN, and node c has accepted that one."""
     connection = lan.connect(VIPS[0], "c")
     assert connection.send("S", "b", offset=-1).ends_at == "b"
-    if answers:
+    if replies:
         connection.node = "b"
         connection.reply("SA")
     set_search_order(lan, "bc")

@@ -106,7 +106,7 @@ LEFT_ALONE = {
     "too short a header": make_frame(IP(src="10.77.0.1", dst=IPV4, ihl=4) / TCP(flags="A"), MACS["a"]),
     "a UDP port without a Service": make_frame(ip_to(IPV4) / UDP(dport=77), MACS["a"]),
     "a SYN": make_frame(stray_segment(IPV4, "S"), MACS["a"]),
-    "the answer to a SYN from the VIP": make_frame(stray_segment(IPV4, "SA"), MACS["a"]),
+    "the reply to a SYN from the VIP": make_frame(stray_segment(IPV4, "SA"), MACS["a"]),
     "an error about another host": make_frame(
         ip_to(IPV4) / ICMP(type=3) / ip_from("10.77.0.9") / TCP(), MACS["a"]
     ),

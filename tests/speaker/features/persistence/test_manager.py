@@ -477,10 +477,8 @@ async def test_a_refusal_of_the_verifier_is_loud_and_no_control_plane_tries_agai
         async with node.control_plane() as speaker:
             await trio.sleep(600)
             assert (speaker.problem, speaker.manager.is_ready) == (why, True)
-            assert (speaker.metric("crier_keep_enabled"), speaker.metric("crier_keep_working")) == (
-                {(): 1},
-                {(): 0},
-            )
+            assert speaker.metric("crier_keep_enabled") == {(): 1}
+            assert speaker.metric("crier_keep_working") == {(): 0}
             (event,) = speaker.events
             assert (event.type, event.reason, event.about.name) == ("Warning", "ConnectionsNotKept", "a")
             assert event.message.endswith(why)

@@ -161,9 +161,7 @@ def test_no_frame_circles_among_nodes_that_disagree(cluster, vip):
         for name in NODES:
             packet = stray_segment(vip)
             wire.send(packet, name)
-            trace_search(
-                wire, stray_segment(vip, ttl=1), name
-            )  # no node passes this one on, so it gets a reset
+            trace_search(wire, stray_segment(vip, ttl=1), name)  # no node passes it on, so it gets a reset
             assert len(wire.hops(packet)) == 1
 
 

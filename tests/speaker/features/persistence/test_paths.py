@@ -202,11 +202,9 @@ def test_a_silent_node_is_asked_last_until_it_is_dead(silent):
     other = "bc".replace(silent, "")
     for seconds in (0.0, WAIT - 2 * RETRY_INTERVAL):
         lan.run(seconds)
-        assert (lan.search_order(), lan.nodes_with("answers"), lan.paths.count()) == (
-            [other, silent],
-            other,
-            (1, 1),
-        )
+        assert lan.search_order() == [other, silent]
+        assert lan.nodes_with("answers") == other
+        assert lan.paths.count() == (1, 1)
     lan.run(3 * RETRY_INTERVAL)
     assert (lan.search_order(), lan.nodes_with("mac")) == ([other], other)
     lan.heal(silent)

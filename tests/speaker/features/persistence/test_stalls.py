@@ -24,10 +24,10 @@ pytestmark = pytest.mark.root
 class Stream:
     """A UDP flow that node b serves."""
 
-    def __init__(self, lan, vip, *, is_answered=True):
+    def __init__(self, lan, vip, *, has_reply=True):
         self.lan, self.vip, self.port = lan, vip, next(PORTS)
         assert self.send("b") == "b"
-        if is_answered:
+        if has_reply:
             self.reply()
 
     def send(self, owner="a"):
@@ -74,14 +74,14 @@ def test_a_burst_after_a_pause_gives_the_pod_time_to_reply(lan):
     assert {stream.send() for _ in range(9)} == {"b"}
 
 
-@pytest.mark.parametrize("answers", ["never", "rarely"])
+@pytest.mark.parametrize("replies", ["never", "rarely"])
 @pytest.mark.parametrize(("drained", "end"), [((), "b"), (VIPS[1:], "b"), (VIPS[:1], "a"), (["*"], "a")])
-def test_a_flow_that_needs_no_replies_leaves_only_a_drained_node(lan, answers, drained, end):
+def test_a_flow_that_needs_no_replies_leaves_only_a_drained_node(lan, replies, drained, end):
     lan.connect(VIPS[0], "b")  # the program sees the replies of other flows
-    stream = Stream(lan, VIPS[0], is_answered=False)
+    stream = Stream(lan, VIPS[0], has_reply=False)
     lan["b"].write_vips(scope=TrafficScope(drained=frozenset(drained)))
     assert stream.try_for(9, owner="b") == "b"
-    if answers == "rarely":
+    if replies == "rarely":
         stream.reply()
     assert stream.try_for(9) == end
 
@@ -90,7 +90,7 @@ def test_a_flow_that_needs_no_replies_leaves_only_a_drained_node(lan, answers, d
 def test_a_drained_node_keeps_its_flows_if_a_plugin_hides_replies(lan, seen):
     for sees_server in seen:
         lan.connect(VIPS[0], "b", sees_server=sees_server)
-    stream = Stream(lan, VIPS[0], is_answered=False)
+    stream = Stream(lan, VIPS[0], has_reply=False)
     lan["b"].write_vips(scope=TrafficScope(drained=frozenset("*")))
     assert stream.try_for(9) == "b"
 

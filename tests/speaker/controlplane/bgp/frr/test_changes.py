@@ -354,12 +354,10 @@ def test_no_router_gets_wrong_routes_during_a_change(history):
         after = expected_routes(peers, routes)
         for block in changes(running, wanted):
             bgpd.apply(block)
-            for neighbor_key, announced_routes in bgpd.announced_routes().items():
+            for session, announced_routes in bgpd.announced_routes().items():
                 for prefix, said in announced_routes.items():
-                    allowed = [
-                        each[neighbor_key].get(prefix) for each in (before, after) if neighbor_key in each
-                    ]
-                    assert said in allowed, (neighbor_key, prefix, said, allowed)
+                    allowed = [each[session].get(prefix) for each in (before, after) if session in each]
+                    assert said in allowed, (session, prefix, said, allowed)
         assert bgpd.announced_routes() == after
         running = after_changes(running, wanted)
         assert changes(running, wanted) == []
