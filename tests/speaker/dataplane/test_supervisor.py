@@ -142,7 +142,7 @@ async def test_a_control_plane_that_fails_in_any_way_is_restarted(ending: str) -
 
 async def test_a_missing_program_is_tried_again_with_backoff(autojump_clock: trio.testing.MockClock) -> None:
     supervised = Supervised("")
-    supervised.controlplane._command = ("/nonexistent/controlplane",)
+    supervised.controlplane._start = partial(child_process.start, ("/nonexistent/controlplane",), os.environ)
     starts: list[float] = []
 
     async def five_starts() -> None:
