@@ -280,7 +280,9 @@ class Controller:
     async def _list_reservations_to_store(self) -> list[Reservation]:
         """Return the reservations to store in the Lease, because no Service's annotation or status has them.
 
-        They include the addresses that another load balancer keeps removing from a status.
+        An `exclusive` reservation, after the removal of a pool, is in the Service's annotation.  An address
+        that another load balancer keeps removing from a status is stored, or the next controller would not
+        know it.
         """
         table = self.allocator.table
         async with self.table_lock:
@@ -423,6 +425,7 @@ class Controller:
         """Use the newest nodes, and what their speakers publish."""
         self._nodes_changed = False
         nodes, states = self.nodes.objects, self.states.objects.values()
+        # Speakers of earlier releases describe their node in their ConfigurationState instead of a Lease.
         node_leases = combine(self.node_leases.objects.values(), states)
         # No Service may get the address of a gateway, a BGP peer or an API server, or one that a node has or
         # has had until recently.

@@ -57,6 +57,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     warn_of_mistakes(settings, os.environ)
     gc.set_threshold(GC_THRESHOLD)
     try:
+        # The timeout ends a connection to an API server that has died.
         api = Api.connect(kubeconfig=settings.kubeconfig).with_dead_timeout(SHORT_CONNECTION_TIMEOUT)
     except NoCluster as problem:
         _exit_with_error(str(problem))
@@ -75,6 +76,7 @@ def _exit_with_error(reason: str) -> NoReturn:
 async def run(api: Api, settings: Settings) -> None:
     """Run all tasks until a stop signal.  Nothing needs saving, because all state is in the API."""
     only_webhook = settings.webhook_mode == "onlywebhook"
+    # The optional parts that run in every replica, such as the webhooks and pod failover.
     features = load_replica_features(api, settings)
     # `Terms` runs the leader election and the allocation, and starts both anew after a lost leadership.
     terms = Terms(api, settings, features=features)

@@ -43,7 +43,8 @@ log = logs.get(__name__)
 class Term:
     """One candidacy in the leader election, with the `Controller` that runs once the election is won.
 
-    Without leader election, the controller leads as soon as the term runs.
+    Without leader election, the controller leads as soon as the term runs.  `features` are the optional parts
+    that run in every replica, such as the webhooks; a term only shows their metrics and status.
     """
 
     def __init__(
@@ -57,6 +58,7 @@ class Term:
     ) -> None:
         self.elector: LeaderElector | None = None
         if settings.leader_elect and settings.webhook_mode != "onlywebhook":
+            # The fence refuses this controller's API writes unless it holds the Lease, by the clock `now`.
             fence = Fence(now)
             self.elector = LeaderElector(api, fence, namespace=settings.namespace, identity=identity, now=now)
             api = Api(FencedTransport(api.transport, fence))
@@ -206,7 +208,7 @@ class Terms:
         return await self._between_passes(lambda term: term.show_status(self._rivals.running))
 
     async def _between_passes(self, show: Callable[[Term], Response]) -> Response:
-        """Build a response when the allocation table is complete, which it is not during a pass."""
+        """Build a response while no allocation runs, because the table of addresses is incomplete then."""
         term = self.current
         async with term.controller.table_lock:
             return show(term)

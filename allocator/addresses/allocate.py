@@ -7,10 +7,10 @@ If an untried address turns out to be unusable, the Service gets another one.
 For example, `web` gets 192.0.2.10, and a printer replies to the probe.  That raises the address's `Risk` of a
 conflict to `UNUSABLE`.  In the next pass, `replace_unusable` gives `web` 192.0.2.11, whose trial begins.
 
-A `ServiceReview` holds what the pass has found out about one Service; stage 1 has set its `decision`.  An
-address is *pending release* if a Service has lost it, but still has it in its status.  A *leased* address is
-one that a DHCP server has granted.  The generators yield after each Service, so that the controller's other
-tasks can run.
+A `ServiceReview` holds what the pass has found out about one Service; stage 1 has set its `decision`, such as
+`Keep` or `Allocate`.  Its `resolved_request.addresses` are those that the Service requests by name, if any.
+An address is *pending release* if a Service has lost it, but still has it in its status.  A DHCP server has
+granted a *leased* address.  The generators yield after each Service, so that other tasks can run.
 """
 
 from __future__ import annotations
@@ -66,6 +66,7 @@ class NewAddresses:
     def _allocate(self, review: ServiceReview, request: AddressRequest) -> None:
         """Give a Service without addresses new ones, or note in the review why it gets none."""
         key = request.service
+        # The Service may get back an address that is pending release in its own status.
         with self._table.ignoring_pending_release(key):
             choice = choose(request, self._table)
             if isinstance(choice, Refusal):
@@ -108,6 +109,7 @@ class NewAddresses:
             return
         key, avoided = request.service, self._table.avoided
         in_use = set(review.status_addresses).difference(review.service.untried_addresses)
+        # `announced`: the last addresses that a node has announced for a Service of this name.
         used_before = in_use.union(self._trials.announced(key))
         untried = list(self._trials.addresses(key))
         # A node's own address, which a pool offers on purpose, gets no trial: no speaker probes it.
@@ -178,7 +180,7 @@ class NewAddresses:
         """Return why yet another address would not help the Service, or "" if it may."""
         if node := max(map(self._table.avoided.find_node_replying_for_all, unusable)):  # any name but ""
             return f"{node} replies for other addresses, too; in kube-proxy's IPVS mode, set strictARP"
-        return self._trials.explain_futile_retry(service)
+        return self._trials.explain_futile_retry(service)  # too many retries, or DHCP grants no other
 
     def _keep_unusable(self, review: ServiceReview, unusable: Sequence[Address], why: str) -> None:
         """End the trial of these addresses with a warning.  The Service keeps them."""

@@ -11,12 +11,21 @@ The allocator (`allocate.py`) and `crier check` use it.  The texts of refusals s
 3. The best free address of the pool that it names, or a refusal.
 4. The best free address of any pool: first of those whose serviceAllocation matches, by priority.
 
-Each address has a *risk*, which says how likely it is that another host has it.  The best has the lowest.
+The best address has the lowest `Risk` that another host uses it.  The scale runs from NONE, over "in a pod
+range" and "in spec.externalIPs", to UNUSABLE (a host has replied to an ARP probe) and CERTAIN (a node or a
+gateway has it).  A search skips addresses from `request.refused_risk` on, which is CERTAIN at first.
+
+Two checks of the table return why a Service cannot have an address, or "":
+
+- `find_conflict`: other Services have it.  Services share an address only if their `request.ports` differ and
+  their `request.key` matches.  `key.sharing` is the annotation `allow-shared-ip`, or "" without sharing.
+- `find_obstacle`: a node or another host has it, or it is reserved exclusively for another Service.
+
 Three kinds of pool entries are special:
 
-    192.0.2.7/32    a *node entry*, if a node has this address; usable on the ports that the node does not
-    need ::200-::250     *suffixes* in the LAN's IPv6 prefix; no address until a node has reported the prefix
-    0.0.0.0/32      addresses from the LAN's DHCP server, so the Service must wait for a lease
+- `192.0.2.7/32` is a *node entry* if a node has this address.  Services may use the node's free ports.
+- `::200-::250` are *suffixes* in the LAN's IPv6 prefix.  They are unusable until a node reports the prefix.
+- `0.0.0.0/32` stands for addresses from the LAN's DHCP server, so the Service must wait for a lease.
 """
 
 from __future__ import annotations
@@ -251,6 +260,8 @@ def _check_node_entries(
 ) -> Refusal | None:
     """Return the refusal if one of the addresses is a node's own, and the Service may not get or keep it."""
     for entry in filter(None, map(table.avoided.node_entries.get, addresses)):
+        # The obstacle is a port that the node needs, or a danger such as an address that moves between nodes.
+        # Unlike `ports`, `listed_ports` has the ports even if the Service does not share.
         if obstacle := entry.find_obstacle(request.listed_ports, is_new=is_new):
             # If a Service without ports would be allowed, the ports are the only obstacle.
             is_about_ports = not entry.find_obstacle((), is_new=is_new)
@@ -313,6 +324,7 @@ def check_existing(
         return refusal
     for address in addresses:
         if conflict := table.find_conflict(address, request.service, request.ports, request.key):
+            # If there is no conflict without ports, the sharing keys match, and another port is the remedy.
             may_share = not table.find_conflict(address, request.service, frozenset(), request.key)
             return Refusal(RefusalReason.IN_USE, conflict, hint=ANOTHER_PORT if may_share else "")
     return _check_node_entries(addresses, request, table, is_new=False) or pool
@@ -331,6 +343,7 @@ def _check_new(
     if refusal := _check_pool(pool, request) or _check_node_entries(addresses, request, table, is_new=True):
         return refusal
     for address in addresses:
+        # `tcp_ports` allows one exception: a Service with the API server's port may get its address.
         if obstacle := table.find_obstacle(address, request.service, request.tcp_ports):
             return Refusal(RefusalReason.IN_USE, obstacle, hint=ANOTHER_ADDRESS)
     return pool
@@ -410,6 +423,7 @@ def _explain_blocked_pool(pool: Pool, request: AddressRequest, table: Allocation
         obstacle := table.find_obstacle(pool.networks[0].network_address, request.service)
     ):
         return obstacle
+    # `skipped` gives an example, such as: "192.0.2.7" is an address of node a.
     if _has_versions(pool, request.family) and (skipped := table.explain_skipped(pool)):
         return f"{_describe_exhaustion(pool, request.family)}, and {skipped}"
     return ""
@@ -423,7 +437,10 @@ def _advise_on_full_pool(pool: Pool, request: AddressRequest) -> str:
 
 
 def _advise_on_node_entry(refusal: Refusal) -> tuple[str, str]:
-    """Return the remedy for a refused address of a node, and the pool to change ("": the Service)."""
+    """Return the remedy for a refused address of a node, and the pool to change ("": the Service).
+
+    The hint shows the cause: the node needs a port, the address is unsafe, or another Service has it.
+    """
     if refusal.hint == ANOTHER_PORT_THAN_NODE:
         return refusal.hint, ""
     if refusal.hint == ANOTHER_ADDRESS:
@@ -466,8 +483,7 @@ def _refuse_all_pools(
     request: AddressRequest,
     table: AllocationTable,
 ) -> Refusal:
-    """Return the refusal with a reason for each pool: the `usable` ones are full, and the rest was
-    skipped."""
+    """Return the refusal with a reason for each pool.  The `usable` ones are full, the others skipped."""
     reasons = dict(why_skipped)
     for pool in usable:
         reasons[pool.name] = _explain_blocked_pool(pool, request, table) or _explain_shortage(

@@ -1,9 +1,9 @@
 """Finds the IPv4 address of a Service in a pool that gets its addresses by DHCP (entry `0.0.0.0/32`).
 
-Such a pool has no free addresses: each is the lease of one *client*.  A client is a
-Service, or all Services with the same sharing key (`metallb.io/allow-shared-ip`).  If the client has no lease
-yet, the Service is pending, and `allocator/features/dynamic_pools/` lets a speaker request one.  `choose.py`
-calls `find_lease`.
+Such a pool has no free addresses: each is the lease of one *client*, and `pool.leases` maps the clients to
+their addresses.  A client is a Service, or all Services with the same sharing key (`key.sharing`, from the
+annotation `metallb.io/allow-shared-ip`).  If the client has no lease yet, the Service waits, and
+`allocator/features/dynamic_pools/` lets a speaker request one.  `choose.py` calls `find_lease`.
 """
 
 from __future__ import annotations

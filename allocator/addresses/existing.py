@@ -57,14 +57,15 @@ class ExistingAddresses:
         reviews.sort(key=self._priority)
         for review in reviews:
             key = review.service.key
-            if this_pass.is_first:
+            if this_pass.is_first:  # read what the previous controller has left in the annotations
                 state.former.restore(review.service, this_pass.now)
                 state.trials.restore(review.service)
             review.decision = self._decide(review, this_pass)
             if isinstance(review.decision, Allocate | Release) and review.old_assignment is not None:
                 state.former.reserve_released(key, review.old_assignment.addresses, this_pass.now)
+            # No other Service may get a lost address until it has left this Service's status.
             state.update_pending_release(review)
-            self._table.note_change(key, review.old_assignment)
+            self._table.note_change(key, review.old_assignment)  # waiting Services may get what is free now
             self._end_obsolete_trial(review)
             yield
 
@@ -79,7 +80,7 @@ class ExistingAddresses:
             old is not None
             and isinstance(request, AddressRequest)
             and old.ports == request.ports
-            # The table may have added the Service's namespace to the stored sharing key.
+            # `key` is what Services must have in common to share.  The table may have added the namespace.
             and (old.key == request.key or replace(old.key, namespace="") == request.key)
         )
         sequence_number = self._state.sequence_number(review.service.key)

@@ -19,7 +19,8 @@ from crier.kube.model.service import Service
 def resolve_external(request: AddressRequest, table: AllocationTable) -> AddressRequest:
     """Return the request with the addresses of spec.externalIPs that lie in one of the Service's pools.
 
-    The annotation loadBalancerIPs and spec.loadBalancerIP take precedence.
+    `request.external` has that field.  The annotation loadBalancerIPs and spec.loadBalancerIP take
+    precedence, whether they name `addresses`, request DHCP, or are `invalid`.
     """
     if not request.external or request.addresses or request.wants_dhcp or request.invalid:
         return request
@@ -29,10 +30,10 @@ def resolve_external(request: AddressRequest, table: AllocationTable) -> Address
         if not table.belongs_to_node(address)
         and (pool := table.pools.containing(address)) is not None
         and request.pool in ("", pool.name)
-        and not find_exclusion(pool, request)
+        and not find_exclusion(pool, request)  # the pool's serviceAllocation admits the Service
     )
     try:
-        check_requested(addresses)
+        check_requested(addresses)  # at most one of each IP family
     except RequestError as problem:
         return replace(request, invalid=f"spec.externalIPs: {problem}")
     return replace(request, addresses=addresses)

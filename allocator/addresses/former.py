@@ -92,6 +92,7 @@ class FormerAddresses:
         if not self._lacks_pool(present_addresses):
             self._keep_until.pop(service.key, None)
             return False
+        # ALLOCATED_FROM names the pool of its addresses, and ADDRESS_POOL the pool that it requests.
         pool = service.annotations.get(ALLOCATED_FROM, "")
         # The pool only has a mistake.  The Service waits for the repair, unless it now requests another pool.
         if pool in faulty_pools and service.annotation(ADDRESS_POOL) in ("", pool):
@@ -165,7 +166,7 @@ def is_assignable(addresses: tuple[Address, ...]) -> bool:
     The status of a Service can have any addresses, because other load balancers write there, too.
     """
     try:
-        family_of_all(addresses)
+        family_of_all(addresses)  # raises in all other cases
     except ValueError:
         return False
     return True

@@ -1,8 +1,12 @@
 """Stores in a Lease which addresses are reserved for the Services that lost them, for the next controller.
 
 For example, the Service `web` is deleted and created again, and the controller restarts in between.  The new
-controller reads the Lease at its start, and gives `web` its old address.  The Lease also has the addresses of
-a Service whose status another load balancer keeps overwriting.  It is only storage, and has no holder.
+controller reads the Lease at its start, and gives `web` its old address.  The Lease is only storage, and has
+no holder.  Its reservations are not `exclusive`: another Service gets such an address if it requests it, or
+if no other is free.
+
+A new controller learns all other addresses from the Services' statuses.  If another load balancer keeps
+overwriting a status, Crier's address is missing there, so the Lease has that address, too.
 
 A Service that has lost its addresses together with their pool has them in an annotation (`former.py`).
 """
@@ -61,7 +65,7 @@ class FormerAddressesLease:
                 await trio.sleep(backoff(failures))
 
     async def run(self, changed: Wakeup, find: Callable[[], Awaitable[Iterable[Reservation]]]) -> None:
-        """Store the result of `find` after each change.  Never returns."""
+        """Store the reservations that `find` returns, whenever `changed` is set.  Never returns."""
         failures = 0
         while True:
             await changed.wait()
@@ -73,7 +77,7 @@ class FormerAddressesLease:
                 failures = 0
             except Forbidden as problem:
                 log.warning("former_addresses_not_stored", error=problem)
-                await trio.sleep_forever()  # an older Role does not allow it
+                await trio.sleep_forever()  # the RBAC Role of an earlier release does not allow this Lease
             except ApiError as problem:
                 failures += 1
                 log.warning("former_addresses_not_stored", error=problem, attempt=failures)

@@ -151,13 +151,13 @@ class Allocator:
     def set_node_addresses(self, node_addresses: Mapping[Address, AddressUser]) -> None:
         """Replace the addresses of nodes and other hosts.  The search for free addresses skips them."""
         for address in node_addresses.keys() ^ self.table.avoided.hosts.keys():
-            self._to_recheck.update(self.table.holders(address))  # an untried address is replaced
+            self._to_recheck.update(self.table.holders(address))  # an address on trial is replaced
         self.table.set_node_addresses(node_addresses)
 
     def set_node_entries(self, entries: Mapping[Address, NodeEntry]) -> None:
         """Replace the nodes' addresses that the present pools offer on purpose, so that Services get them."""
         # An address that its node no longer reports stays in the list, marked as dangerous.  Otherwise it
-        # would become an ordinary VIP, although another host may have it now.
+        # would be announced like any other, although another host may have it now.
         entries = keep_lost_entries(self.table.avoided.node_entries, entries, self.table.pools)
         for address in self.table.set_node_entries(entries):
             self._to_recheck.update(self.table.holders(address))
@@ -168,7 +168,11 @@ class Allocator:
         subnet_addresses: Mapping[Address, str],
         taken: Mapping[Address, Taken],
     ) -> None:
-        """Replace the addresses that may be in use, which Services get last.  See `avoided.Risk`."""
+        """Replace the addresses that may be in use, which Services get last.
+
+        These are the nodes' podCIDRs, the network and broadcast addresses of their subnets, and the addresses
+        at which a host has replied to an ARP probe (`taken`).
+        """
         self.table.set_pod_ranges(pod_ranges)
         for address in self.table.set_subnet_addresses(subnet_addresses) | self.table.set_taken(taken):
             self._to_recheck.update(self.table.holders(address))
@@ -233,6 +237,7 @@ class Allocator:
         reviews = yield from self._review_existing(services, keys, this_pass)
         yield from self._new.allocate_all(reviews.values())
         # An allocation can free or share further addresses, so repeat until nothing changes.
+        # `take_new_capacity` says whether that has happened since its last call.
         while self.table.take_new_capacity():
             retries = [key for key in self._pending.list_to_retry() if key not in reviews and key not in busy]
             reviews |= yield from self._review_existing(services, retries, this_pass)
@@ -257,6 +262,7 @@ class Allocator:
             service = services.get(key)
             is_pending = service is not None and self._is_ours(service) and _lacks_address(service)
             applying = [explain_no_valid_pool(key, self._faulty_pools)] if is_pending else []
+            # `replace` stores the Events that apply to the Service, and returns only the new ones.
             new_events += self.reported.replace(key, applying)
         return tuple(new_events)
 

@@ -67,7 +67,7 @@ class AddressRequest:
     listed_ports: tuple[ServicePort, ...] = ()
     """The Service's ports, even without sharing.  They decide whether it may have a node's own address."""
     tcp_ports: tuple[int, ...] = ()
-    """The Service's first TCP ports.  They show whether it is in front of the API server."""
+    """The Service's first TCP ports.  With the API server's port, it may get the API server's address."""
     key: SharingKey = NO_KEY
     """What another Service must have in common with this one to share an address."""
     warnings: tuple[str, ...] = ()
@@ -151,6 +151,7 @@ def read_request(service: Service, namespace_labels: Mapping[str, str]) -> Addre
         invalid = str(problem)
     if (wants_dhcp := BY_DHCP in addresses) and len(addresses) > 1:
         invalid = f"{BY_DHCP} requests a DHCP lease, and a Service with a lease cannot name its IPv6 address"
+    # The controller fills `service.ports` only for a Service that shares, and else `unshared_ports`.
     if len(service.ports) > MAX_SHARED_PORTS:
         invalid = f"a Service with metallb.io/allow-shared-ip can have at most {MAX_SHARED_PORTS} ports"
     return AddressRequest(

@@ -1,7 +1,7 @@
 """Holds the state that the stages of the allocator (`reconcile.py`) share and keep from pass to pass.
 
-A *pass* handles the Services that have changed.  A *reservation* keeps
-the addresses that a Service has lost, so that it can get them back.
+A *pass* handles the Services that have changed.  A `ServiceReview` has its results for one Service.  A
+*reservation* keeps the addresses that a Service has lost, so that it can get them back.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class AllocatorState:
         """Do the same as `assign`, for other addresses than the Service has had so far."""
         before = self.table.get(request.service)
         self.assign(request, pool, addresses)
-        self.table.note_change(request.service, before)
+        self.table.note_change(request.service, before)  # waiting Services may now get or share an address
 
     def sequence_number(self, service: str) -> float:
         """Return a number that is lower for a Service that got its addresses earlier; infinity if unknown."""

@@ -33,8 +33,9 @@ class StatusWrite:
     node: str = ""
     """Value of `crier.dev/node`, the node for the VIPs, which `allocator/placement/` adds; "" removes it."""
     chosen_node: str = ""
+    """Value of the annotation that repeats `node` if Crier has chosen it, and not a user; "" removes it."""
     avoided_nodes: str = ""
-    """Values of the two annotations with the prefix `placement.crier.dev`; "" removes one."""
+    """Value of the annotation with the nodes on which clients got no replies after a move; "" removes it."""
     untried: str = ""
     """Value of the annotation that lists the addresses whose ARP probe is still to come; "" removes it."""
     foreign_entries: frozenset[str] = frozenset()

@@ -7,7 +7,9 @@
 - *pending release*: a Service has lost it, but it is still in that Service's status in the API.
 - *avoided*, because a node or another host has it, or may have it (`avoided.py`).
 
-Finding a free address takes the same time however many addresses are in use (`address_range.py`).
+The `Risk` that another host uses an address runs from NONE to CERTAIN.  An `AddressRange` is a part of a pool
+that has one base risk, for example because it lies in a podCIDR.  An address with a higher risk than its
+range is avoided.  Finding a free address takes the same time however many addresses are in use.
 
 The table also notices when an address may have become free or shareable.  The allocator asks for that with
 `take_new_capacity`, and then tries the Services again that are waiting for an address.
@@ -134,7 +136,7 @@ class AllocationTable:
         """
         match self.avoided.hosts.get(address):
             case _ if address in self.avoided.node_entries:
-                pass  # `NodeEntry.find_obstacle` decides, by the Service's ports
+                pass  # a pool offers this address of a node on purpose; `choose.py` checks the ports
             case NodeAddress(is_former=True) as node:
                 return f'"{address}" was an address of {node} a few minutes ago, and may return there'
             case OtherHost() as host if self._is_api_server_vip(address, host, tcp_ports):
@@ -151,6 +153,7 @@ class AllocationTable:
         """Return whether the address is the API server's VIP, which a Service provides on purpose.
 
         That holds for a Service with the API server's port.  Once a Service has the VIP, others may share it.
+        `host.ports` are the API server's ports, and are empty for a gateway or a BGP peer.
         """
         return host.is_behind(tcp_ports) or (bool(host.ports) and address in self._holders)
 
@@ -224,7 +227,7 @@ class AllocationTable:
         beyond_end = address_range.end + 1
         free = address_range.lowest_free() if address_range.risk is risk else None
         lowest = beyond_end if free is None else free
-        if key.sharing:
+        if key.sharing:  # the Service has the annotation `allow-shared-ip`
             lowest = self._holders.find_lowest_shareable(
                 address_range, lowest, service, ports, key, may_share
             )
@@ -234,7 +237,7 @@ class AllocationTable:
         self, address: Address, pool: str, service: str, ports: frozenset[ServicePort], key: SharingKey
     ) -> bool:
         """Return whether the address is in the pool, and nothing keeps the Service from getting it."""
-        owner = self._index.locate(address)
+        owner = self._index.locate(address)  # unlike `containing`, None for .0 and .255 with avoidBuggyIPs
         if owner is None or owner.name != pool or self.find_obstacle(address, service):
             return False
         return not self.find_conflict(address, service, ports, key)
@@ -277,6 +280,7 @@ class AllocationTable:
             if conflict := self.find_conflict(address, service, assignment.ports, assignment.key):
                 raise AssignmentError(conflict)
         self.release(service)
+        # Add the Service's namespace to the key, if the pool forbids sharing across namespaces.
         key = self._holders.scope_key(assignment.addresses[0], service, assignment.key)
         assignment = assignment if key == assignment.key else replace(assignment, key=key)
         self._assignments[service] = assignment
@@ -409,8 +413,7 @@ class AllocationTable:
         changed = self.avoided.cluster_ips.put(service, cluster_ips)
         for address in changed | self.avoided.external_ips.put(service, external_ips):
             self._update_range(address)
-        # Only a cluster IP can keep a Service pending.  An external IP merely makes an address the last
-        # choice.
+        # Only a cluster IP can leave a Service without an address.  An external IP is merely chosen last.
         if any(map(self._index.containing, changed)):
             self._has_new_capacity = True
 

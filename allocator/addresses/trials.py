@@ -37,7 +37,7 @@ announced with its first address, and a report about its second one may still be
 BGP_TRIAL_TIMEOUT: Final = 30.0
 """Seconds after which a trial ends if clients may use the address without a probe."""
 MAX_RETRIES: Final = 32
-"""Limit on the taken addresses that one Service skips.  With proxy ARP, a router replies for all of them."""
+"""Limit on the replacements for one Service.  With proxy ARP, a router replies to every probe."""
 
 
 @dataclass(slots=True)

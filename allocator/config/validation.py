@@ -82,6 +82,8 @@ def validate(objects: ConfigObjects, pools: PoolIndex) -> tuple[ConfigFinding, .
     aliases, alias_problems = read_communities(objects.communities)
     node_labels = {node.name: node.labels for node in objects.nodes}
     ads, ad_problems = read_bgp_advertisements(objects.bgp_advertisements, aliases)
+    # Match the advertisements with their pools, only to get the errors: an aggregation length that does not
+    # fit a pool, or two advertisements that give one route different attributes.
     _, conflicts = attach_bgp_advertisements(ads, pools.pools.values(), node_labels)
     kinds: list[tuple[Resource, Sequence[SpecObject[Any]], Iterable[str]]] = [
         (
@@ -118,9 +120,9 @@ def _without_secret(peer: BgpPeerObject) -> BgpPeerObject:
 
 def find_peer_errors(peers: Iterable[BgpPeerObject]) -> tuple[str, ...]:
     """Return the errors of BGPPeers that can be seen without their Secrets."""
-    # A password beside a passwordSecret is such an error.
+    # A peer with a password keeps its passwordSecret, because having both is such an error.
     checked = [peer if peer.spec.password else _without_secret(peer) for peer in peers]
-    return read_bgp_peers(checked, {}, {})[1]
+    return read_bgp_peers(checked, {}, {})[1]  # without BFDProfiles and Secrets
 
 
 def _findings(
@@ -161,13 +163,14 @@ def _find_missing(objects: ConfigObjects, alias_names: Collection[str]) -> Itera
     pools = _Targets("IPAddressPool", {pool.name for pool in objects.pools}, "the name selects nothing")
     peers = _Targets("BGPPeer", {peer.name for peer in objects.peers}, "no router gets the routes")
     profiles = _Targets("BFDProfile", {each.name for each in objects.profiles}, "BFD uses the default values")
+    # A Community defines aliases for BGP communities.  A BGPAdvertisement with an undefined alias "waits": it
+    # announces nothing until the alias is defined.
     aliases = _Targets("Community", alias_names, "the advertisement waits")
     for l2_ad in objects.l2_advertisements:
         names = l2_ad.spec.ip_address_pools
         yield from pools.check(resources.L2_ADVERTISEMENTS, l2_ad, "ipAddressPools[{}]", names)
     for ad in objects.bgp_advertisements:
-        # A community with a colon is a number and no alias.  "" skips it, and keeps the indexes of the
-        # others.
+        # A value such as 65000:1 is no alias.  "" skips it, and keeps the indexes of the other entries.
         used = ["" if ":" in text else text for text in ad.spec.communities or ()]
         yield from pools.check(
             resources.BGP_ADVERTISEMENTS, ad, "ipAddressPools[{}]", ad.spec.ip_address_pools
@@ -182,7 +185,7 @@ def _find_likely_mistakes(objects: ConfigObjects, pools: PoolIndex) -> Iterator[
     """Find ranges that cover addresses of nodes, and CIDRs such as 192.0.2.7/24 (starts at 192.0.2.0)."""
     node_in_pool: dict[str, str] = {}
     for address, node in find_node_addresses(objects.nodes, ()).items():
-        # An entry that is exactly a node's address offers it on purpose.
+        # A pool entry that is exactly a node's address, such as 192.0.2.7/32, offers it on purpose.
         if (found := pools.containing(address)) and not pools.has_single_entry(address):
             node_in_pool.setdefault(found.name, f"{address} of {node}")
     for pool in objects.pools:
@@ -204,7 +207,7 @@ def _find_likely_mistakes(objects: ConfigObjects, pools: PoolIndex) -> Iterator[
 
 
 def _check_gateways(pools: Iterable[PoolObject]) -> Iterator[ConfigFinding]:
-    """Find the pools with an invalid annotation `crier.dev/gateways`."""
+    """Find the pools with an invalid annotation `crier.dev/gateways`, the routers of their subnets."""
     for pool in pools:
         if why := explain_invalid(pool.gateways):
             yield ConfigFinding(

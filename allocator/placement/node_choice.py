@@ -112,6 +112,7 @@ class NodeChooser:
             return NodeChoice()
         # With the policy Cluster and no EndpointSlices, `elect` excludes no node for the lack of a pod.
         anywhere = replace(service, external_traffic_policy="Cluster") if service.is_local else service
+        # `elect` returns the candidates in MetalLB's order, and why each other node is none.
         decision = elect(anywhere, tuple(map(parse_address, addresses)), (), selection)
         if not decision.candidates:
             return NodeChoice()
@@ -176,7 +177,7 @@ class NodeChooser:
             prefixes = self.configuration.pools.lan_prefixes if self.configuration else ()
             # The third argument is the caller's own node, and the controller has none.
             selection = select_nodes(ads, self.nodes, "", self._options, self._subnets, prefixes)
-            if not selection.tiers:
+            if not selection.tiers:  # no node is left
                 # All nodes have the label that excludes them.  Then the speakers probably run with
                 # --ignore-exclude-lb, and the flag was forgotten for the controller.
                 options = ServiceOptions(ignore_exclude_lb=True)

@@ -151,6 +151,7 @@ class Placement:
             self._displaced.forget(key)
             return
         self._unplaced.discard(key)
+        # Start the delay after which the annotation follows.  True: that delay is already over.
         if self._displaced.note(key, announcing, annotated, is_requested=is_move_requested, now=now):
             self._due_annotations[key] = announcing  # the last write did not take effect
 
@@ -325,7 +326,7 @@ class Placement:
         )
 
     def _may_move_all(self, members: Iterable[Service], move: DueMove) -> bool:
-        if move.reason is not None and move.reason.is_urgent:
+        if move.reason is not None and move.reason.is_urgent:  # a cordoned node or a terminating pod
             # The speaker has chosen among the most preferred nodes that can serve.  With the policy Local,
             # these depend on all endpoints, which only speakers keep.
             return self.chooser.is_usable(move.node)
@@ -387,8 +388,10 @@ class Placement:
         if not group.isdisjoint(blocked):
             return
         move = self._due_moves.pop(group_key)
+        # The evidence that the move resets no connection has expired.
         if now >= move.valid_until:
             return
+        # The VIP follows its pods.  With replicas, its next such move must wait longer.
         if move.reason is MoveReason.PODS:
             self._timing.note_move_to_pods(group_key, self.endpoints.find(group))
         before = self.vips.node(group_key)
@@ -398,7 +401,7 @@ class Placement:
 
 def _write_move(service: Service, before: str, move: DueMove, now: float) -> StatusWrite:
     """Return the write that moves a Service away from the node `before`, with its Event."""
-    if move.is_undo:
+    if move.is_undo:  # clients got no replies on `before`, so the Service avoids that node for a while
         avoided_nodes, duration = failed_moves.add_failure(service, before, now)
         event = events.move_undone(service.key, before, move.node, duration)
         return replace(annotate(service, move.node, event), avoided_nodes=avoided_nodes)

@@ -122,6 +122,7 @@ class ConfigStatusWriter:
         pools = controller.pools.objects.values()
         faults = status_document.pool_findings(controller.problems, pools, self._namespace)
         self._report((*faults, *(self._validate() or ())))
+        # `configured`: valid pools are in use.  `synced`: the objects have been read from the API.
         if controller.allocator.configured:
             for key in list(controller.pools.objects):
                 await self._write_counters(key)

@@ -144,6 +144,7 @@ class NodeSelection:
 
     def _find_within(self, zones: Zones) -> NodeSelection:
         """Compute the result of `within`, with a network ID that also covers the subnets."""
+        # For each VIP, the subnets that contain it.  `NO_ZONE6` counts as zone 0, which has none.
         subnets = [self.subnets.zones[max(zone, 0)] for zone in zones]
         # Reversed, so that the reason names the subnet of the first address that a node lacks.
         outside = {
@@ -169,7 +170,7 @@ class NodeSelection:
         )
 
     def find_draining(self, vips: Iterable[str]) -> tuple[str, ...]:
-        """Return the nodes that are drained of one of a Service's VIPs, and so of the whole Service."""
+        """Return the nodes that `crier drain` has told to give up one of a Service's VIPs, and so all."""
         if not self.draining:
             return ()
         return tuple(node for node, drained in self.draining.items() if not drained.isdisjoint(vips))

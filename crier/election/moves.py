@@ -68,6 +68,7 @@ def find_ready_nodes(slices: Iterable[EndpointSlice]) -> frozenset[str]:
 
 def should_avoid(node: Node, service: Service, slices: Sequence[EndpointSlice]) -> bool:
     """Return whether routers should send a Service's new connections to other nodes than this one."""
+    # `find_only_nodes` is None unless the policy is Local and the endpoints name their nodes.
     is_local = find_only_nodes(service, slices) is not None
     reason = find_reason(node, find_ready_nodes(slices), is_local=is_local)
     return reason is not None and reason.is_urgent
@@ -79,8 +80,8 @@ class GroupMember(NamedTuple):
     service: Service
     slices: Sequence[EndpointSlice]
     preferred: AbstractSet[str] | None
-    """Its most preferred candidates, the only ones to which the controller can move it.  None if no node
-    announces it, so that it does not restrict the move."""
+    """The most preferred of the nodes that may announce it.  The controller moves it only to these.  None if
+    no node announces it, so that it does not restrict the move."""
 
 
 class Move(NamedTuple):
@@ -127,7 +128,10 @@ def _needs_local_pod(member: GroupMember) -> bool:
 def _find_allowed_nodes(
     group: Sequence[GroupMember], nodes: Mapping[str, Node], now: float
 ) -> frozenset[str]:
-    """Return the nodes that are not about to leave, that all Services prefer, and that none avoids."""
+    """Return the nodes that are not about to leave, that all Services prefer, and that none avoids.
+
+    A Service avoids a node for a while if its clients got no replies after a move there.
+    """
     allowed = frozenset(nodes)
     for member in group:
         if member.preferred is not None:

@@ -68,8 +68,8 @@ class SubnetNodes:
     selected: frozenset[str] = frozenset()
     """The nodes that may announce VIPs at all."""
     failed: Mapping[Network, frozenset[str]] = field(default_factory=dict)
-    """For each subnet, the nodes that have no working interface there now.  They can still be in `nodes`,
-    because gossip reports sooner whether an interface works."""
+    """For each subnet, the nodes that have no working interface there now.  They can still be in `nodes`:
+    speakers learn by gossip whether an interface works, which is faster than these reports."""
     zones: list[tuple[Network, ...]] = field(init=False, compare=False)
     """The subnets of each zone, by the zone's number; zone 0 has none.  Within a zone, the subnets with the
     most nodes come first, and among those the smallest.
@@ -127,6 +127,7 @@ class SubnetNodes:
             sole_reporter = self._weak_zone_reporters.get(zone)
             if sole_reporter not in (None, placed_on) and self._may_keep_vips(zone, placed_on):
                 zone = 0
+            # `selected` is empty if no node has reported subnets.  Then IPv6 gets no special zone either.
             if zone == 0 and address.version == 6 and self.selected:
                 zone = NO_ZONE6
             located.append(zone)

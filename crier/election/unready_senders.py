@@ -35,6 +35,7 @@ class UnreadySenders:
 
     def add_endpoints(self, view: ClusterView) -> ClusterView:
         """Return the view with the artificial endpoints.  An invalid egress annotation counts as none."""
+        # Views are numbered snapshots of the cluster.  None: the changes are unknown, so check all Services.
         changed = view.changed_services(self._view_number)
         self._view_number = view.number
         for key in view.services.keys() | self._slices.keys() if changed is None else changed:

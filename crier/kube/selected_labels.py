@@ -25,7 +25,10 @@ class SelectedLabels:
     def mirror(
         self, decode: Callable[[bytes, AbstractSet[str]], T], *, keep_changes: bool = False
     ) -> Mirror[T]:
-        """Return a new mirror. `decode` gets an object's JSON and the keys of the labels to keep."""
+        """Return a new mirror. `decode` gets an object's JSON and the keys of the labels to keep.
+
+        With `keep_changes`, the mirror also records which objects have changed.
+        """
         mirror = Mirror(lambda data: decode(data, self._keys), keep_changes=keep_changes)
         self._mirrors.append(mirror)
         return mirror

@@ -56,7 +56,8 @@ def _list_lan_networks(pool: Pool) -> Iterator[Network]:
 def find_newest_results(reports: Iterable[LanReport]) -> dict[int, LeaseResult]:
     """Return the newest result of each lease, by its revision.
 
-    Two nodes can report the same lease, because the last report of a dead node stays in the API.
+    A result says what a speaker has got from the DHCP server.  The revision identifies one version of one
+    lease.  Two nodes can report the same lease, because the last report of a dead node stays in the API.
     """
     results = (result for report in reports for result in report.leases)
     return {result.revision: result for result in sorted(results, key=lambda each: each.at)}

@@ -156,6 +156,7 @@ class _EntryRules:
         # or keepalived.
         if host is not None and not _is_first_address(address, node):
             return f"but it is a floating address of {host}"
+        # `dropping_cilium` is the version of the node's Cilium if that has the fault below, else "".
         if version := self._reports.get(node.name, SpeakerReport()).dropping_cilium:
             return (
                 f"and Cilium {version} would drop all its other ports, which cuts the node off; upgrade "

@@ -24,7 +24,7 @@ CONFLICT_LIFETIME: Final = 86400.0
 
 
 class ConflictLimit:
-    """The recent conflicts of all pools.  A pool with `MAX_RETRIES` of them declines no further address."""
+    """The recent conflicts of all pools.  A pool with `MAX_RETRIES` (32) declines no further address."""
 
     def __init__(self, stored: Iterable[Conflict]) -> None:
         self.conflicts = tuple(stored)

@@ -133,9 +133,12 @@ class DhcpLeases:
             return lease
         address, trials, table = lease.grant.address, allocator.trials, allocator.table
         holders = table.holders(address)
+        # The allocator suspends the trial of an address that has failed it, and waits for another address.  A
+        # risk from `UNUSABLE` on means that the address probably does not work, as after an ARP reply.
         if not any(map(trials.is_suspended, holders)) or table.avoided.find(address).risk < UNUSABLE:
             return lease
         taken = table.taken.get(address)
+        # `taken` is that reply.  Declines are rate-limited, or proxy ARP would empty the server's range.
         allowed_at = self.limit.find_earliest_decline(lease.pool, taken.mac) if taken else now
         if any(address not in trials.addresses(service) for service in holders):
             allocator.keep_leased_address(address, "another Service uses it already")

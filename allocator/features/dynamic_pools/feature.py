@@ -65,6 +65,7 @@ class DynamicPools(PassFeature):
 
     @property
     def pool_inputs(self) -> object:
+        """The published addresses.  When they change, the controller calls `resolve_pools` again."""
         return self._watch.state.addresses
 
     def resolve_pools(self, pools: tuple[Pool, ...]) -> tuple[Pool, ...]:
@@ -93,7 +94,7 @@ class DynamicPools(PassFeature):
         changed: Collection[str],  # noqa: ARG002
         now: float,
     ) -> Iterable[ServiceEvent]:
-        if self._watch.is_read.is_set() and self._context.allocator.configured:
+        if self._watch.is_read.is_set() and self._context.allocator.configured:  # it has valid pools
             self._decide(services, now)
         return ()
 
@@ -106,6 +107,7 @@ class DynamicPools(PassFeature):
         # The UID of kube-system identifies the cluster, so that two clusters make up different MAC addresses.
         cluster_id = namespaces["kube-system"].uid if "kube-system" in namespaces else ""
         dhcp.update(allocator, services, self._reports, cluster_id=cluster_id, now=now)
+        # The reasons why Services get no DHCP lease become Events, in a further pass.
         if allocator.set_lease_problems(dhcp.problems):
             self._context.request_pass()
         prefixes = choose_prefixes(pools, before.prefixes, self._reports)

@@ -144,7 +144,7 @@ class PodFailover:
     @property
     def inactive(self) -> str:
         """Why the cluster is too old or too small for pod failover, which is no fault; "" if it is not."""
-        if self._policies.problem == TOO_OLD:
+        if self._policies.problem == TOO_OLD:  # this Kubernetes has no admission policies
             return TOO_OLD
         speakers = self._count_speakers()
         # A majority would need the dead node's own speaker.
@@ -210,6 +210,7 @@ class PodFailover:
     def _evidence(self) -> Evidence:
         return Evidence(
             reports={report.speaker: report.down for report in self._reports.objects.values()},
+            # In a large cluster, only some chosen speakers report each dead node.
             chosen={report.speaker for report in self._reports.objects.values() if report.is_chosen},
             speakers=self._count_speakers(),
             nodes={name: node.ready for name, node in self._nodes.objects.items()},

@@ -2,7 +2,8 @@
 
 With egress, the pods of a Service connect out from the Service's address, on whichever node they run.  Two
 nodes must not use the same source port then, so each node *claims* blocks of 256 ports.  It first lists a
-block as *requested*, and later as *held*, after which it uses the ports (`speaker/features/egress/ports.py`).
+block as *requested*, so that other nodes see the request.  Later it lists the block as *held*, and uses the
+ports (`speaker/features/egress/ports.py`).
 
 The annotation has `ADDRESS=SERIAL/HELD/REQUESTED` for each address, separated by commas.  The last two are
 hexadecimal bitmasks, whose bit n stands for the ports 256 n to 256 n + 255.  So `192.0.2.10=7/30/40` says

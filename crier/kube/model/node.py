@@ -113,6 +113,7 @@ class Node:
     kubelet_port: int = 0
     """The TCP port of the kubelet's API; 0 if it is unknown."""
     distribution: Distribution = KUBEADM
+    """Its Kubernetes distribution, such as K3s."""
     restores_exclude_label: bool = False
     """True if its distribution has set `EXCLUDE_LABEL`, and sets it again if a user removes it."""
 

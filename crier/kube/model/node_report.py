@@ -27,7 +27,7 @@ ANNOTATION: Final = "crier.dev/down-nodes"
 CHOSEN_ANNOTATION: Final = "crier.dev/chosen-reporter"
 """Annotation that is `true` if the speaker reports only the nodes for which it is one of the `REPORTERS`."""
 REPORTERS: Final = 30
-"""In a cluster of more than twice this size, only this number of chosen speakers report each dead node."""
+"""In a cluster of more than twice this size, only this many speakers report a dead node, to save writes."""
 PREFIX: Final = "speaker-"
 """The Lease of a speaker has this prefix and the name of its node. An admission policy checks this."""
 MAX_NODES: Final = 256

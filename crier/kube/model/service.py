@@ -288,7 +288,7 @@ class Service(Namespaced):
             load_balancer_ip=known_annotations.shorten(spec.load_balancer_ip or ""),
             external_ips=external_ips,
             selector=_limit_selector(spec.selector or NO_LABELS),
-            # Only Services that share an address may not have the same ports.
+            # Ports can conflict only between Services that share an address.
             ports=ports if may_share else (),
             unshared_ports=() if may_share else ports,
             tcp_ports=_list_tcp_ports(spec),

@@ -264,7 +264,8 @@ class ServiceL2Status(ServiceStatus):
     unanswered: tuple[str, ...] = ()
     """The clients that have had no reply since the VIPs moved here, each as `PROTOCOL/PORT/ADDRESS`."""
     answered_before_by: str = ""
-    """The node that had the VIPs before, if one of these clients got replies from it.  It writes this."""
+    """The node that had the VIPs before, if one of these clients got replies there.  That node's speaker
+    writes this annotation."""
 
     @classmethod
     def decode(cls, data: bytes) -> ServiceL2Status:
