@@ -94,6 +94,7 @@ def _read_flags(command: Sequence[str]) -> dict[str, str]:
 
     The parser of our settings would refuse the flags of other versions.
     """
+    # `restore_dashes` repairs flags whose `--` a text editor has turned into a typographic dash.
     words = restore_dashes(word for part in command for word in part.split())  # a part may be a shell script
     flags = {}
     for word, following in zip_longest(words, words[1:], fillvalue=""):

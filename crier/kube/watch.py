@@ -229,6 +229,7 @@ async def watch(
                     if not started:
                         started = True
                         task_status.started()
+                # When the network has returned, `api.restart_watches` ends this block to reconnect.
                 with api.restartable():
                     await watcher.follow()
             # A watch that `read_again` has cancelled is no failure.

@@ -135,7 +135,7 @@ def useless_on_node_address(
         yield f'annotation "{key}" has no effect for this address: {reason}, and gets no SNAT'
     if len(own) < len(addresses):
         return  # the remaining annotations apply to the address of the other IP family
-    if service.is_pinned:
+    if service.is_pinned:  # a user has chosen its node
         yield f'annotation "{NODE_ANNOTATION}" has no effect: {reason}, and cannot move'
     if read_choice(annotations, BALANCE_ANNOTATION) == "true":
         key = BALANCE_ANNOTATION
@@ -197,7 +197,7 @@ def _explain_values(annotations: Annotations) -> Iterator[str]:
     """Yield a warning for each known annotation whose value is silently ignored."""
     for prefix in (PREFIX, OLD_PREFIX):
         key = Name(prefix + ALLOW_SHARED_IP)
-        if variable := find_variable(annotations.get(key, "")):
+        if variable := find_variable(annotations.get(key, "")):  # such as ${NAME}
             yield f'annotation "{key}" contains {variable}, which nothing has replaced by its value'
     for key in sorted(DECLARED.keys() & annotations.keys()):
         if (choices := DECLARED[key].choices) and not read_choice(annotations, key):

@@ -5,6 +5,9 @@ style and this script, by their digests.  All text from the cluster is escaped.
 
 The `Overview` has one *line* for each VIP, node, pool and controller, and the problems that the diagnosis has
 found.  A VIP's *owner* is the node that responds to ARP and NDP for it.
+
+`tag` renders a state as a badge, `node` a node's name in its colour, and `folded` a collapsed block.  In a
+`table`, a heading that begins with `#` marks a column of numbers.
 """
 
 from __future__ import annotations

@@ -157,8 +157,8 @@ class StatusPage:
 
         async def count(speaker: Speaker) -> None:
             with suppress(Unreachable):
-                # `keeping` is the part of the speaker's status about connection persistence, whose BPF
-                # program tracks the connections.
+                # `keeping` is the part of the speaker's status about connection persistence, which keeps
+                # connections open when a VIP moves, and so tracks them.  `view=own` shortens the document.
                 path = "/status?connections=now#view=own"
                 document = await self._pods.fetch(speaker.pod, path, SpeakerDocument, COUNT_TIMEOUT)
                 if document.keeping.connections is not None:
@@ -190,6 +190,7 @@ async def _in_thread(work: Callable[[], T]) -> T:
 
 def _as_json(state: Overview) -> Response:
     """Return the document.  In a large cluster, only `crier status --json` lists the nodes for each VIP."""
+    # `candidates` are the nodes that may announce a VIP, and `shares` their parts of its connections.
     if len(state.vips) * len(state.nodes) > MAX_LISTED:
         state = replace(state, vips=tuple(replace(vip, candidates=(), shares={}) for vip in state.vips))
     document = msgspec.to_builtins(state, enc_hook=tuple)

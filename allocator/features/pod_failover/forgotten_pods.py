@@ -102,6 +102,7 @@ class ForgottenPods:
         evidence = replace(
             self._evidence(),
             reports={report.speaker: report.down for report in reports},
+            # In a large cluster, only some chosen speakers report each dead node.
             chosen={report.speaker for report in reports if report.is_chosen},
         )
         if node in find_reported(evidence):

@@ -31,7 +31,7 @@ POLICY_INTERVAL: Final = 1.0
 RECHECK_INTERVAL: Final = 30.0
 """Replaces `POLICY_INTERVAL` while they have an effect."""
 POLICIES: Final = ("crier-controller", "crier-speaker")
-"""Names of the admission policies, without the namespace."""
+"""Names of the admission policies that limit the controller and the speakers, without the namespace."""
 FORBIDDEN_CHANGE: Final = {"status": {"message": "Crier tries whether its admission policy has an effect."}}
 """A change of a pod that the policy `crier-controller` refuses."""
 TOO_OLD: Final = "it needs Kubernetes 1.30 or newer, whose admission policies limit its permission"

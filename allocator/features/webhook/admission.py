@@ -122,6 +122,8 @@ def _find_advertisement_problems(objects: Sequence[Any], existing: ExistingObjec
     # The faults of pools are reported when a user changes these pools.
     pools, _ = read_pools(existing[IP_ADDRESS_POOLS])
     ads, problems = read_bgp_advertisements(objects, {})
+    # Matching them with the pools finds further errors: an aggregation length that does not fit a pool, or
+    # two advertisements that give one route different attributes.
     return (*problems, *attach_bgp_advertisements(ads, pools, nodes)[1])
 
 

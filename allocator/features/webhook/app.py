@@ -95,6 +95,7 @@ class Webhook:
 
 
 def _needs(rule: Rule, request: reviews.AdmissionRequest) -> Sequence[Resource]:
+    """Return the kinds whose existing objects the rule needs to validate this request."""
     return rule.needs if request.operation in rule.operations else ()
 
 
@@ -125,8 +126,7 @@ async def serve_webhook(
                 pem = _read(Path(directory)) if directory else await manager.ensure_certificate()
                 if pem != loaded:
                     load_pem(context, pem)
-                    # The server starts with the first certificate.  Later ones replace it in the same TLS
-                    # context.
+                    # The server starts with the first certificate.  Later ones replace it in `context`.
                     if not loaded:
                         server = server_for(Webhook(api, namespace), context)
                         bound = await nursery.start(server.serve, "", port)

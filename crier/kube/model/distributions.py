@@ -1,7 +1,8 @@
 """Lists what differs between Kubernetes distributions, and recognizes a node's distribution.  Does no I/O.
 
-Remedies, the preflight, the protected ports of a node's own address, and `make image` read this table.  Its
-facts come from the source of each distribution; docs/distributions.md has the steps for users.
+Crier uses this table to suggest the right commands in its messages, to check a cluster before installation,
+to keep Services off a node's management ports, and to load its image (`make image`).  The facts come from the
+source of each distribution; docs/distributions.md has the steps for users.
 
 `hack/deliver.py` imports this module without a virtual environment, so it uses only the standard library.
 """

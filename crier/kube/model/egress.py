@@ -87,8 +87,7 @@ def _check_spec(service: Service) -> None:
     if not service.selector:
         reason = f"{EGRESS_ANNOTATION} needs it to find the pods"
         raise EgressMistake("spec.selector", reason, "add their labels")
-    # In a pod's copy of the Service, a selector that was too long has been replaced by one entry with the key
-    # "".
+    # The controller and the speakers decode a selector that is too long as one entry with the key "".
     if len(service.selector) > MAX_SELECTOR or "" in service.selector:
         reason = f"{EGRESS_ANNOTATION} reads at most {MAX_SELECTOR} labels"
         raise EgressMistake("spec.selector", reason, "remove some")

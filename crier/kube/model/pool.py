@@ -192,7 +192,7 @@ class Pool:
     uses_dhcp: bool = False
     """True if the pool gets its IPv4 addresses from a DHCP server."""
     leases: Mapping[str, IPv4Address] = field(default_factory=dict, hash=False)
-    """The address of each DHCP client, which is a Service or a sharing key.  `networks` has them, too."""
+    """The address of each DHCP client: a Service, or Services that share it.  `networks` has them, too."""
     max_leases: int = DEFAULT_MAX_LEASES
     max_namespace_leases: int = DEFAULT_MAX_NAMESPACE_LEASES
 
