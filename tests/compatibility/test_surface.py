@@ -1,4 +1,9 @@
-"""Everything on which users and programs could rely in an earlier release is still there."""
+"""Everything on which users and programs could rely in an earlier release is still there.
+
+Each `*.txt` in this folder lists what one release offered, one thing to a line: flags, metrics, fields,
+routes, reasons of Events.  `surface()` makes the same list of the present source.  A line "needs A: B" says
+that users of A must give the argument or field B.
+"""
 
 from __future__ import annotations
 
@@ -22,6 +27,7 @@ def test_nothing_is_missing(release: Path, today: set[str]) -> None:
     before = {line for line in release.read_text("utf-8").splitlines() if not line.startswith("needs ")}
     gone = before - today
     texts = surface.texts() if gone else set()
+    # The source may now build a reason or a route in a way that `surface()` misses, so its text suffices.
     found = {line for line in gone if line.startswith(("Event ", "crier-controller /", "crier-speaker /"))}
     gone -= {line for line in found if line.split()[-1] in texts}
     assert not gone

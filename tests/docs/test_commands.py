@@ -1,4 +1,8 @@
-"""Runs the commands in the documents, and checks the resources in them with a real API server."""
+"""Runs the commands in the documents, and checks the resources in them with a real API server.
+
+`BLOCKS` has the fenced blocks of all documents.  The mark of a block is the HTML comment above it: `run:
+MODE` or `not run: WHY`.  This file runs the modes `here` (no cluster) and `kube`.  `shell` asserts success.
+"""
 
 from __future__ import annotations
 

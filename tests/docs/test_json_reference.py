@@ -33,7 +33,7 @@ def list_fields(kind: str) -> list[str]:
     return [field.name for field in fields(form)]
 
 
-def test_the_reference_has_each_kind_and_none_is_a_dictionary() -> None:
+def test_the_reference_has_each_kind_and_no_command_prints_a_plain_dictionary() -> None:
     documents = dict(find_documents())
     assert {*documents, "Check"} == set(REFERENCE.DOCUMENTS)
     assert not [kind for kind, content in documents.items() if isinstance(content, ast.Dict)]

@@ -2,6 +2,8 @@
 
 No kube-proxy runs.  Without the speaker's program in front of it, the plugin resets each connection whose
 packets reach another node (tests/lab/node/test_plugin.py).
+`client.connect(n, nodes)` opens at least n connections to each VIP, until each of these nodes serves one.
+`check` (`send`, then `receive`) asserts that each open connection still gets a response from the same node.
 """
 
 from __future__ import annotations

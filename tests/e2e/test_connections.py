@@ -1,4 +1,10 @@
-"""Keeps connections open through a whole cluster while addresses and routes move, and nodes fall silent."""
+"""Keeps connections open through a whole cluster while addresses and routes move, and nodes fall silent.
+
+`open_client` starts three nodes with one Service.  `client.connect(n, nodes)` opens at least n connections to
+each VIP, until each of these nodes serves one.  `check` (`send`, then `receive`) asserts that each open
+connection still gets a response from the same node.  `settle` waits until connection persistence works on all
+nodes, and returns the owner of the VIPs.  A silent `cut` drops all frames of a node, but leaves its carrier.
+"""
 
 from __future__ import annotations
 
@@ -16,6 +22,7 @@ pytestmark = pytest.mark.system
 
 
 async def update(client, **more):
+    """Replace each speaker, with these environment variables, and check the connections at each step."""
     for name in client.cluster.lan.nodes:
         await client.cluster.stop_speaker(name)
         client.check()
@@ -58,7 +65,7 @@ async def test_layer_2_connections_survive_moves_silences_and_changes_of_the_set
 
 
 async def test_connections_outlive_the_speaker_of_a_cordoned_node_and_are_reset_at_its_power_off():
-    """`--connection-wait` is ten minutes here, so only the announcement can explain the resets."""
+    """`--connection-wait` is ten minutes here, so only the notice of the shutdown explains the resets."""
     async with open_client(("IPv4",)) as client:
         cluster = client.cluster
         node = await client.settle()

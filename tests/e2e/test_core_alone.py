@@ -1,4 +1,7 @@
-"""Runs real speakers from a copy of the source in which the optional features' folders are deleted."""
+"""Runs real speakers from a copy of the source in which the optional features' folders are deleted.
+
+`stage.owners()` waits until one node answers ARP for each VIP, and returns these nodes by address.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Runs the demo, and checks its report and that nothing is left afterwards."""
+"""Runs the demo, and checks its report and that nothing is left afterwards.
+
+`run_demo` asserts that `crier demo` succeeds and leaves nothing, and returns its report (docs/demo.md).  Each
+scenario strikes one `node`, while a client keeps 100 connections open.  `left_of` lists the namespaces, files
+and processes of a run that still exist, and `sweep` removes those of all ended runs.
+"""
 
 from __future__ import annotations
 
@@ -66,7 +71,7 @@ def test_all_scenarios_on_three_nodes(tmp_path: Path) -> None:
     assert len(list(picture.iter("{http://www.w3.org/2000/svg}rect"))) > 20
 
 
-def test_the_story_loses_connections_only_with_the_power(tmp_path: Path) -> None:
+def test_the_default_scenarios_reset_connections_only_at_the_power_off(tmp_path: Path) -> None:
     report = run_demo(tmp_path, "--record", str(tmp_path / "demo.svg"))
     assert [scenario["name"] for scenario in report["scenarios"]] == list(STORY)
     _check(report, services=1)
@@ -88,11 +93,11 @@ def test_a_server_outside_sees_the_address_while_the_owner_fails(tmp_path: Path)
     (scenario,) = run_demo(tmp_path, "--scenario", "egress", "--services", "web")["scenarios"]
     off, back = scenario["outgoing"], scenario["afterwards"]["outgoing"]
     assert off["sources"] == back["sources"] == {"172.30.0.200": 100}
-    assert off["connections_reset"] in (33, 34)
+    assert off["connections_reset"] in (33, 34)  # those of the pod on the dead node, one of three
     assert (back["connections_open"], back["connections_reset"]) == (100, 0)
 
 
-def test_metallb_has_the_same_accidents(tmp_path: Path) -> None:
+def test_the_comparison_runs_the_same_scenarios_with_metallb(tmp_path: Path) -> None:
     report = run_demo(tmp_path, "--compare", "metallb", "--scenario", "power-off,return,drain")
     theirs = json.loads((tmp_path / "metallb/report.json").read_text(encoding="utf-8"))
     assert theirs["problems"] == []
@@ -134,6 +139,7 @@ def test_keys_cause_faults_in_a_terminal(tmp_path: Path) -> None:
         with closing(HTTPConnection("127.0.0.1", int(port), timeout=PATIENCE)) as browser:
             browser.request("GET", "/")
             assert b"172.30.0.200" in browser.getresponse().read()
+        # A digit or an arrow selects a node.  b: bring back, p: power off, d: cordon, k: kill, c: cut.
         press(b"b", f"{node} has no fault")
         press(b"p", f"{node}  no power.*(?s:.*)gratuitous ARP: 172.30.0.200")
         press(b"b", rf"{node} boots +\d")
@@ -213,7 +219,7 @@ def test_a_killed_demo_is_cleaned_up_by_the_next(tmp_path: Path) -> None:
         processes = run.processes()
         assert len(processes) > 8, "the API, the controller, the client, and three on each node"
         before = left_of(run)
-        assert len(run.namespaces()) == 5
+        assert len(run.namespaces()) == 5  # switch, client, control plane and two nodes
         sweep()
         assert left_of(run) == before, "a living run is not touched"
         assert len(left_of(run, processes)) > len(before) + 8  # commands such as `ip` end by themselves

@@ -1,4 +1,11 @@
-"""Pods send from the address of their Service, as a server outside sees it.  The tests share one cluster."""
+"""Pods send from the address of their Service, as a server outside sees it.  The tests share one cluster.
+
+`lab` has node-1 to node-3.  `start_pods` turns egress on for the Service `mail`, and starts its pods.
+`open_calls` opens TCP and UDP flows from them to a server outside.  `check` asserts that the server replies
+and sees the VIP as the source, and returns the address and port that it sees for each flow.  `source` returns
+the address that a server sees on a new flow.  `move` gives the VIPs to a node; `settle` waits until they have
+one owner, and returns it.  `NARROW_SERVER` has a small path MTU.
+"""
 
 from __future__ import annotations
 
@@ -21,8 +28,8 @@ from tests.tools.waiting import PATIENCE, eventually, wait_until
 pytestmark = pytest.mark.system
 
 CLUSTER_IPS = ("10.96.0.1", "fd00:96::1")
-CUT = 2.0
-FIRST_WITH_EGRESS = "4121519"
+CUT = 2.0  # seconds for which a node is cut off
+FIRST_WITH_EGRESS = "4121519"  # the commit of that release
 HOLD_BACK_TIME = float(os.environ.get("CRIER_HOLD_BACK_TIME", "4"))
 
 
@@ -78,7 +85,7 @@ def test_icmp_errors_and_fragments_reach_the_pod(lab):
     calls = lab.open_calls(pods, protocols=["UDP"])
     lab.check(calls, size=5000)
     for call in calls:
-        call.sock.connect((call.server, 9))
+        call.sock.connect((call.server, 9))  # a closed port
     assert {answer.error for answer in ask(calls, PATIENCE).values()} == {"Connection refused"}
 
 

@@ -1,4 +1,10 @@
-"""A speaker finds pods whose packets bypass conntrack, also if that begins after SNAT has worked."""
+"""A speaker finds pods whose packets bypass conntrack, also if that begins after SNAT has worked.
+
+`start_pods` turns egress on for the Service `mail`, and starts its pods.  `open_calls` opens TCP and UDP
+flows from them to a server outside.  `check` asserts that the server replies and sees the VIP as the source,
+and returns the address and port that it sees for each flow.  In `/status`, `replying` lists the networks from
+which replies have come.
+"""
 
 from __future__ import annotations
 

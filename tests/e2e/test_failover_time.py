@@ -1,4 +1,8 @@
-"""Follows `--failover-time` from the flag to the watchers of a whole cluster."""
+"""Tests that `--failover-time` sets the timeouts after which the speakers take each other for dead.
+
+The timeouts are read from `/status`.  A short time applies only to a node that owns a VIP, and only while all
+speakers have connection persistence, which `CRIER_REMOVE_BPF` ends.
+"""
 
 import pytest
 
@@ -22,7 +26,7 @@ async def read_timeouts(cluster):
         for other, seconds in dataplane["failure_timeouts"].items():
             timeouts[name, other] = seconds - dataplane["times_for_pauses"].get(other, 0.0)
     assert len(owners) == 1
-    assert len(timeouts) == 6
+    assert len(timeouts) == 6  # each of three nodes watches the two others
     return owners[0], timeouts
 
 

@@ -1,4 +1,8 @@
-"""Breaks five nodes in several ways, one after the other, and checks that VIPs move only if they must."""
+"""Breaks five nodes in several ways, one after the other, and checks that VIPs move only if they must.
+
+A client probes the VIPs, and their owners are the nodes that answer its ARP or NDP.  `steady` waits until the
+cluster has recovered, and `until_moved` until other nodes serve all VIPs of a node.
+"""
 
 from __future__ import annotations
 

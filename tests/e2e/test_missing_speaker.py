@@ -1,4 +1,4 @@
-"""Keeps the speaker away from the node of a VIP, as MetalLB's end-to-end suite does."""
+"""Tests that a VIP leaves a node whose speaker a taint keeps away, as in MetalLB's end-to-end suite."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ BLOCK = {"key": "example.org/block", "value": "true", "effect": "NoSchedule"}
 NODE = "crier.dev/node"
 
 
-async def test_a_taint_moves_the_vips_until_it_is_gone() -> None:
+async def test_a_vip_leaves_a_tainted_node_without_a_speaker_and_returns_with_the_speaker() -> None:
     async with open_cluster(nodes=3) as cluster:
         api = cluster.kubelet.api
 

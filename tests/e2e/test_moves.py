@@ -1,4 +1,9 @@
-"""Checks in a whole cluster that VIPs leave nodes that work for a reason, and that no move harms a client."""
+"""Checks in a whole cluster that a VIP leaves a healthy node only for a reason, and harms no client.
+
+The controller chooses a VIP's node, and writes it into `NODE_ANNOTATION`.  Before a move, the owner tests the
+target; afterwards it watches whether clients are still answered.  The speakers report the results in
+annotations of the ServiceL2Status (`read_report`).  Persistence lets connections survive a move.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Serves a dual-stack Service on a node's own addresses with the real programs, and then rolls them back."""
+"""Serves a dual-stack Service on a node's own addresses with the real programs, and then rolls them back.
+
+A pool may list a node's own address.  No speaker announces it, and a Service must not take a port that the
+node uses.  `stage.addresses` reads a Service's status, and `stage.serves` tries it from the client.
+"""
 
 from __future__ import annotations
 
@@ -83,6 +87,7 @@ async def test_a_service_on_the_addresses_of_a_node(tmp_path: Path) -> None:
 
         ports = stage.object("service/dual")["spec"]["ports"]
         ssh = {"name": "ssh", "port": 22}  # the lab's nodes run no SSH server
+        # Gossip has the first port, and a program of the node the second.
         for taken in ({"protocol": "UDP", "port": 7000}, {"port": NODE_PORT}):
             stage.api.merge(service, {"spec": {"ports": [*ports, {"name": "taken", **taken}]}})
             await until(lambda: not stage.addresses("dual"))

@@ -51,7 +51,7 @@ async def test_new_vips_are_spread_evenly_and_do_not_move_twice() -> None:
         assert all(5 <= count <= 7 for count in spread.values()), spread
         for number in range(30):
             create_service(cluster, f"all-{number}", "IPv6")
-        await until(lambda: len(owners()) == 61)
+        await until(lambda: len(owners()) == 61)  # with the lab's own Service
         spread = Counter(owners().values())
         assert all(11 <= count <= 13 for count in spread.values()), spread
         starts: Counter[str] = Counter()

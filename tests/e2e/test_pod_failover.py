@@ -1,4 +1,8 @@
-"""Checks that `--pod-failover` takes pods out of the Services only if their node is down."""
+"""Checks that `--pod-failover` takes pods out of the Services only if their node is down.
+
+With that flag, the controller marks the pods of a node as unready when the speakers report it dead.  The test
+first causes faults that only look like that.  `steady` waits until the cluster has recovered.
+"""
 
 from __future__ import annotations
 

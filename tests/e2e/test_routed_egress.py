@@ -1,4 +1,9 @@
-"""Pods send from the address of their Service behind a BGP router, which gives answers to all nodes."""
+"""Pods send from the address of their Service behind a BGP router, which gives answers to all nodes.
+
+`start_pods` turns egress on for the Service `mail`, and starts its pods.  `open_calls` opens TCP and UDP
+flows from them to a server outside.  `check` asserts that the server replies and sees the VIP as the source,
+and returns the address and port that it sees for each flow.
+"""
 
 from __future__ import annotations
 

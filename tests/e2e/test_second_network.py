@@ -1,4 +1,10 @@
-"""The VIPs are on the LAN, the nodes' default route is on the fabric, and the router is stateful."""
+"""Tests symmetric routing on nodes with two networks, behind a stateful router.
+
+The VIPs are in 172.30.0.0/24, but the default route is in 172.31.0.0/24 (the fabric).  So the router's
+firewall drops the replies, until the pool's `crier.dev/gateways` sends them back the way the requests came.
+`lab.open_calls` opens flows from pods with egress to `SERVER`, a host behind the router, and `lab.check`
+asserts that it sees the VIP.  `lab.move` gives a Service's VIPs to a node.
+"""
 
 from types import SimpleNamespace
 
@@ -78,6 +84,7 @@ def call_from_outside(lab, service, protocols=("TCP", "UDP")):
 
 
 def sources(calls, patience=PATIENCE):
+    """Return the client addresses that the pods see on these flows; "" for a flow without a reply."""
     return {each.address for each in ask(calls, patience).values()}
 
 
@@ -128,6 +135,7 @@ def test_the_annotation_makes_routing_symmetric_and_leaves_nothing(lab):
     assert sources(incoming) == {*SERVER}
     lab.cluster.start_speaker("node-3")
     set_gateways(lab, GATEWAYS, ["active"] * 2)
+    # The speaker must restore its rule and its table, which have these numbers by default.
     netns.ip(lab.lan.nodes["node-2"].netns, "rule delete pref 201", "route flush table 7946")
     set_gateways(lab, "172.30.0.1", ["active"] * 2)
     assert "has no prefix length" in wait_until(lambda: warnings(lab, "InvalidGateways"))[0]
@@ -175,7 +183,7 @@ def test_speakers_of_the_last_release_and_of_now_share_egress_and_gateways(lab, 
 def test_an_unusable_gateway_gives_an_event_and_changes_nothing(lab):
     set_gateways(lab, "172.30.0.77/24", ["no_reply"])
     assert "172.30.0.77/24 does not reply" in wait_until(lambda: warnings(lab, "GatewayUnusable"))[0]
-    assert "proto 199" not in " ".join(routing_of(lab, "node-1"))
+    assert "proto 199" not in " ".join(routing_of(lab, "node-1"))  # the mark of Crier's routes
 
 
 def test_local_services_share_an_address_and_one_survives_the_node_of_the_other(lab):

@@ -1,4 +1,8 @@
-"""Three machines without Kubernetes share a VIP: accidents, mistakes and what a client sees."""
+"""Tests three machines that share a VIP without Kubernetes: faults, mistakes, and what a client sees.
+
+`lab.speakers.start` runs a standalone speaker with `VIP4` and the other machines as its peers.  A candidate
+is a machine that may take the VIP; `CHECK` makes that depend on its web server.
+"""
 
 from __future__ import annotations
 
@@ -39,6 +43,7 @@ class Machines:
         self.speakers = StandaloneSpeakers(run, self.lan, self.processes)
         self._anchors = {}
         for node in NODES:
+            # `holders` finds the network namespace of a machine through this process.
             anchor = self.processes.start(f"anchor-{node}", ["sleep", "600"], namespace=self.host(node).netns)
             self._anchors[node] = anchor.pid
             self.start_web(node)

@@ -293,7 +293,7 @@ async def test_each_vip_is_announced_in_its_subnet_and_reached_from_both() -> No
             ("none in b", lambda: lan.disconnect("node-2", "eth2"), ""),
             ("another subnet", lambda: lan.renumber("node-1"), "node-1"),
         )
-        for what, change, loser in changes:
+        for what, change, loser in changes:  # only the VIPs of `loser` may move, once each
             before, published = lab.moves(), lab.published()
             change()
             await lab.until(lambda: lab.published() != published, what)  # noqa: B023

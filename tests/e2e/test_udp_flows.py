@@ -68,7 +68,7 @@ async def check(flows: list[Flow]) -> None:
 
 
 async def settle(cluster: Cluster, is_expected=lambda owners: True) -> None:
-    """Wait until all nodes ask each other, and the set of the VIPs' owners is the expected one."""
+    """Wait until connection persistence works on all nodes, and the VIPs have the expected owners."""
     async for attempt in eventually():
         with attempt:
             owners = []
@@ -78,7 +78,7 @@ async def settle(cluster: Cluster, is_expected=lambda owners: True) -> None:
                 assert [member["keeps"] for member in status["members"]] == [True] * 3
                 assert status["keeping"]["problem"] == ""
                 owners += [name for vip in status["vips"] if vip["answering"]]
-            assert len(owners) == 2 * len(SERVICES)
+            assert len(owners) == 2 * len(SERVICES)  # one VIP for each IP family
             assert is_expected(set(owners))
 
 
@@ -105,7 +105,7 @@ async def rebalance(cluster: Cluster) -> None:
 
 
 async def upgrade(cluster: Cluster) -> None:
-    await gather(cluster, "node-3")  # so all flows need the programs of two nodes
+    await gather(cluster, "node-3")  # so all flows pass the BPF programs of two nodes
     for name in cluster.lan.nodes:
         await cluster.stop_speaker(name)
         cluster.start_speaker(name)

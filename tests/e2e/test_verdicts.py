@@ -1,4 +1,9 @@
-"""`crier why` agrees with what clients and pods get.  `long/verdicts.py` tries random topologies."""
+"""`crier why` agrees with what clients and pods get.  `long/verdicts.py` tries random topologies.
+
+`search.examine` wires a cluster as the `Topology` says, makes real connections, and compares them with `crier
+why`.  `false_verdicts` lists the disagreements.  `conclusions[0]` is what `why` says about a Service for
+clients, and `conclusions[1]` about one whose pods send from its address (egress).
+"""
 
 from __future__ import annotations
 
@@ -43,6 +48,7 @@ def test_one_port_of_many_is_named_if_it_is_dead_or_filtered():
     many = Topology(
         platform=Platform(single_node=True), workload="no-pods", protocols=("TCP", "UDP"), extra_ports=50
     )
+    # The 31st port has no listener, names no port of the pod, or is filtered for one client.
     faults = {"closed": "UDP", "unnamed": "TCP", "router-filter": "TCP", "client-filter": "TCP"}
     with open_search(many.platform) as search:
         healthy = search.examine(many)

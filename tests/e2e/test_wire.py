@@ -1,4 +1,9 @@
-"""Captures packets on the LAN of a whole cluster, and checks gossip, announcements and take-overs."""
+"""Captures packets on the LAN of a whole cluster, and checks gossip, announcements and take-overs.
+
+Three nodes serve the Services web, voice and web6, and a client probes them.  `prober.result` returns its
+measurements by VIP, and its own delays.  `steady` waits until the cluster has recovered.  Each speaker has
+two processes: the data plane answers ARP and gossips, and restarts the control plane (`_planners`).
+"""
 
 from __future__ import annotations
 
@@ -68,7 +73,7 @@ async def test_gossip_is_encrypted_as_in_metallb(shared: Shared) -> None:
     kinds = set()
     for datagram in gossip:
         assert datagram[0] in (0, 1), "memberlist's encryption version"
-        kinds.add(ours.decrypt(datagram[1:13], datagram[13:], b"")[0])
+        kinds.add(ours.decrypt(datagram[1:13], datagram[13:], b"")[0])  # version, nonce, ciphertext
         with pytest.raises(InvalidTag):
             other.decrypt(datagram[1:13], datagram[13:], b"")
     assert kinds <= set(range(14)), "memberlist's message types"
@@ -129,14 +134,16 @@ async def _planners(lab: Lab) -> dict[str, int]:
     return {node: int(status["controlplane"]["pid"]) for node, status in statuses.items()}
 
 
-async def test_without_planners_nothing_moves_and_a_failover_still_happens(shared: Shared) -> None:
+async def test_after_all_control_planes_are_killed_only_the_vips_of_a_failed_node_move(
+    shared: Shared,
+) -> None:
     async with shared() as lab:
         snapshot: Snapshot = await lab.runner.steady()
         owners = {address: vip.owners for address, vip in snapshot.vips.items()}
         at = time.monotonic()
         for pid in (first := await _planners(lab)).values():
             os.kill(pid, signal.SIGKILL)
-        # Stop all control planes, then cut the power of the node with the most VIPs.
+        # The control planes are dead.  Now cut off the owner of the first VIP.
         victim = next(iter(owners.values()))[0]
         lab.cluster.lan.cut(victim, silent=True)
         cut_at = time.monotonic()
@@ -178,7 +185,7 @@ def _events(lab: Lab, reason: str) -> list[tuple[str, int]]:
     return [(each["message"], each["count"]) for each in ours]
 
 
-async def test_after_sigkill_another_speaker_answers_with_the_address_of_the_living_node(
+async def test_after_sigkill_another_speaker_answers_with_the_mac_of_the_living_node(
     shared: Shared,
 ) -> None:
     async with shared() as lab:

@@ -1,4 +1,4 @@
-"""The archives that `make release` writes."""
+"""Tests hack/archives.py, which writes the tar files and the image archive of `make release`."""
 
 from __future__ import annotations
 
@@ -30,6 +30,7 @@ def test_the_same_files_give_the_same_archive(tmp_path: Path) -> None:
     """Whenever they were written, and in whatever order."""
     names = ("usr/bin/crier", "etc/passwd", "LICENSE")
     first = ARCHIVES["tar"](fill(tmp_path / "1", names, 1), MOMENT, prefix="x/")
+    # The first name stays first, because the link points to it; the others are reversed.
     second = ARCHIVES["tar"](fill(tmp_path / "2", names[:1] + names[:0:-1], 2), MOMENT, prefix="x/")
     assert first == second
     assert ARCHIVES["compress"](first) == ARCHIVES["compress"](second)

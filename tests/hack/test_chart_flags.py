@@ -1,4 +1,4 @@
-"""A new value of the chart gets the limits of its flag, or the generator refuses it."""
+"""Tests hack/chart_flags.py: a chart value gets the limits of the flag with its name, or is reported."""
 
 import pytest
 

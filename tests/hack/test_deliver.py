@@ -26,6 +26,8 @@ IMPORT = "ctr --namespace k8s.io images import - <archive"
 def calls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Return the file in which `ssh` and `docker` write their arguments and their input."""
     nodes = [{"metadata": {"name": name}, "status": {"nodeInfo": {"architecture": "arm64"}}} for name in "ab"]
+    # Each stand-in logs its call, and fails if the file `down` exists.  A script for `sh` on a node runs
+    # here, with the temporary directory as /var/lib.  kubectl lists the nodes a and b.
     record = f'echo "${{0##*/}} $* <$([ "$1" = push ] || cat)" >>{tmp_path}/calls; [ ! -e {tmp_path}/down ]'
     record = f'case "$*" in *" sh") sed "s|/var/lib/|{tmp_path}/|" | sh; exit;; esac; {record}'
     kubectl = (

@@ -13,11 +13,11 @@ import pytest
 BENCHMARK = Path(__file__).parents[2] / "bench/endpoint_change.py"
 
 
-def test_a_load_that_still_falls_after_the_start_is_not_taken_for_the_rest(
+def test_a_falling_background_load_does_not_distort_the_cost_of_a_change(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(sys, "path", [*sys.path])  # the benchmark extends it
-    background = count(0.040, -0.002)
+    background = count(0.040, -0.002)  # CPU seconds of each step; a change adds 0.008
 
     def step(change: Callable[[], float] = lambda: 0.0) -> float:
         return next(background) + change()

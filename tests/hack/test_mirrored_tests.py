@@ -1,4 +1,4 @@
-"""The selection of `make quick`, in a small repository."""
+"""Tests which test files `make quick` selects for a changed file, in a small repository."""
 
 import subprocess
 from pathlib import Path

@@ -1,4 +1,9 @@
-"""Tests that the faults of `lab.faults` can be made and mended, without a LAN and without programs."""
+"""Tests that the faults of `lab.faults` can be made and mended, without a LAN and without programs.
+
+A fault is a test case for the diagnosis of `crier`: steps that inject and repair it, and patterns for the
+cause and the remedy that `crier` must print.  A `Statement` has a subcommand, a state, a text and a remedy.
+`run_remedy` runs the command in a remedy; its argument is a sed script for `kubectl edit`.
+"""
 
 from __future__ import annotations
 

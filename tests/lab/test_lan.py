@@ -1,4 +1,8 @@
-"""Tests the LAN of network namespaces: its addresses, its faults, and its removal."""
+"""Tests the LAN of network namespaces: its addresses, its faults, and its removal.
+
+The fabric is an optional second network for nodes and control plane, with the addresses `internal4` and
+`internal6`.  `pings` tries one ping, and `reaches` tries for 30 s.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +34,7 @@ def _namespaces(run_id: str) -> list[str]:
 @given(st.integers(MIN_NODES, MAX_NODES))
 def test_no_two_hosts_share_anything(nodes: int) -> None:
     hosts = plan_hosts(Run("abcdef"), nodes)
-    assert len(hosts) == nodes + 2
+    assert len(hosts) == nodes + 2  # with client and control plane
     for values in zip(*((h.name, h.netns, h.mac, h.ipv4, h.ipv6) for h in hosts), strict=True):
         assert len(set(values)) == len(hosts)
     assert all(h.ipv4 in NETWORK4 and h.ipv6 in NETWORK6 for h in hosts)
@@ -187,7 +191,7 @@ def test_an_unknown_host_is_named() -> None:
 
 
 @pytest.mark.netns
-def test_a_cut_leaves_the_fabric_and_a_power_off_does_not(tmp_path: Path) -> None:
+def test_the_fabric_works_during_a_cut_but_not_during_a_power_off(tmp_path: Path) -> None:
     with open_lan(tmp_path, 2, fabric=True) as (lan, _, _):
         node, other = lan.nodes.values()
         assert reaches(lan.client, node.ipv4)

@@ -74,7 +74,7 @@ In MetalLB, a sidecar serves the metrics of FRR.  In Crier, the speaker serves t
 
 
 def speaker(native: bool = True, *, keeping: bool = False) -> Metrics:
-    """`keeping`: add the metrics of the kernel's rules, whose values cannot be read here."""
+    """Return a speaker's metrics.  `keeping`: also those of persistence and egress, without values."""
     dataplane = DataPlaneState(
         Hello(protocol=1, node="n", generation=0, membership=True, controlplane_starts=1)
     )
@@ -143,6 +143,8 @@ def test_metallbs_alerts_are_all_there() -> None:
     }  # fmt: skip
 
 
+# For each alert: series in promtool's notation ("0+5x20" starts at 0 and adds 5 in each of 20 minutes), and
+# the labels with which it must fire.
 TIMES: dict[str, dict[str, Any]] = {
     "CrierMembersMissing": {
         "series": {
@@ -254,10 +256,11 @@ def test_prometheus_takes_the_rules_and_the_page(tmp_path: Path) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
     page = speaker()
     page.count(DataPlaneEvent(0.0, "conflict", "192.0.2.1", mac='"\\\n'))
+    # Status 3 is promtool's complaint about names, which are MetalLB's.
     assert promtool("check", "metrics", stdin=page.registry.render().decode()).returncode in (0, 3)
 
 
-def test_the_dashboard_is_one_grafana_can_load() -> None:
+def test_panels_have_unique_ids_fit_the_grid_and_use_the_datasource_variable() -> None:
     assert DASHBOARD["uid"] == "crier"
     assert len({panel["id"] for panel in DASHBOARD["panels"]}) == len(DASHBOARD["panels"])
     for panel in DASHBOARD["panels"]:

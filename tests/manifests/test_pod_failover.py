@@ -1,4 +1,8 @@
-"""Tests the admission policies of components/pod-failover on a real API server."""
+"""Tests the admission policies of components/pod-failover on a real API server.
+
+When speakers report a node as dead in their Leases, the controller sets `Ready` of its pods to False.  The
+policies must allow that and its undoing, and nothing else.
+"""
 
 from __future__ import annotations
 
@@ -122,6 +126,7 @@ def wait_for_policy(api: Api) -> None:
 def test_the_controller_makes_pods_unready_and_ready_again(accounts: Accounts, web: Object) -> None:
     api = accounts.controller
     (condition,) = [pod for pod in list_conditions(api, NODE, cached=False) if pod.pod == "web"]
+    # `Written` counts the changed pods.
     assert write_conditions(api, deque([condition]), ready=False, now=0.0) == Written(1)
     unready = accounts.kube.rest.get("/api/v1/namespaces/default/pods/web") or {}
     assert ready(unready)["status"] == "False"

@@ -65,7 +65,7 @@ def test_both_charts_keep_their_names_and_differ_in_nothing_else(dist: Path, tmp
     assert len(rendered) == 1
 
 
-def test_no_controller_waits_for_a_node_that_cannot_take_it(dist: Path) -> None:
+def test_the_spread_of_the_controllers_allows_for_tainted_nodes(dist: Path) -> None:
     """Of two nodes, one usually has the taint of the control plane."""
     pod = find(read(dist / "crier.yaml"), "Deployment", "controller")["spec"]["template"]["spec"]
     (spread,) = pod["topologySpreadConstraints"]

@@ -29,7 +29,7 @@ CHECKOUT = MANIFESTS.parent
 pytestmark = pytest.mark.usefixtures("helm_program")
 OPERATOR = "monitoring.coreos.com"
 """API group of the Prometheus operator.  An API server without the operator does not know its kinds."""
-FOR_KEEPING = ["NET_ADMIN", "BPF", "PERFMON"]
+FOR_KEEPING = ["NET_ADMIN", "BPF", "PERFMON"]  # the capabilities for connection persistence
 HOST_PATHS = {
     "/run/crier": ("/run/crier", "DirectoryOrCreate"),
     "/run/crier-bpffs": ("/sys/fs/bpf", "Directory"),
@@ -277,7 +277,7 @@ def test_crier_finds_their_pods(documents: tuple[Document, ...]) -> None:
     assert sorted(components) == sorted(pods(documents)) != []
 
 
-def test_names_meet(documents: tuple[Document, ...]) -> None:
+def test_each_object_that_a_manifest_refers_to_exists(documents: tuple[Document, ...]) -> None:
     """Accounts, roles, Secrets and ConfigMaps that a manifest names exist, or the controller creates them."""
     by_kind: dict[str, set[str]] = {}
     for document in documents:
@@ -550,7 +550,7 @@ def test_the_chart_warns_of_limits_for_metallb(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("values", "settings", "has_net_admin"),
     [
-        ({}, (True, 5, False), True),
+        ({}, (True, 5, False), True),  # keep_connections, connection_wait, balance
         ({"balance": True, "connectionWait": 0}, (True, 0, True), True),
         ({"keepConnections": False}, (False, 5, False), True),
         ({"netAdmin": False}, (True, 5, False), False),
@@ -747,7 +747,7 @@ def test_workloads_are_found_for_the_lab() -> None:
     assert workloads.template("controller")["serviceAccountName"] == "controller"
 
 
-def test_schema_is_about_these_values() -> None:
+def test_the_schema_has_exactly_the_top_level_values() -> None:
     values = yaml.safe_load((helm.CHART / "values.yaml").read_text(encoding="utf-8"))
     schema = json.loads((helm.CHART / "values.schema.json").read_text(encoding="utf-8"))
     assert schema["additionalProperties"] is False

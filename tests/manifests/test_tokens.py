@@ -162,7 +162,8 @@ def test_a_long_name_gives_the_same_rights(stolen: Stolen, size: int) -> None:
     api.close()
 
 
-def test_a_stand_in_writes_the_l2_status_of_another_node(stolen: Stolen) -> None:
+def test_a_speaker_may_write_the_l2_status_of_another_node(stolen: Stolen) -> None:
+    """A speaker stands in for a node whose speaker is away."""
     path = SERVICE_L2_STATUSES.path(SYSTEM)
     stolen.speaker.call("POST", path, body=make_status(SERVICE_L2_STATUSES, OTHER))
     stolen.speaker.call("DELETE", f"{path}/x-{OTHER}")

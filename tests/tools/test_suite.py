@@ -1,4 +1,8 @@
-"""Tests the rules of the suite itself: the guard, skips, second tries, imports and hypothesis."""
+"""Tests the rules of the suite itself: the guard, skips, second tries, imports and hypothesis.
+
+hack/tests.py runs a part of the suite: `test`, `extended` or `system`.  It repeats a failed system test, and
+calls it unsteady if it then passes.  The guard fails other tests that start a real program such as helm.
+"""
 
 from __future__ import annotations
 
@@ -159,6 +163,7 @@ def test_examples_do_not_depend_on_imported_modules(
     monkeypatch.syspath_prepend(tmp_path)
     importlib.import_module("more_constants")
     same = examples() == before
+    # Only the profile "random" takes examples from the constants of imported modules.
     assert same != (pytestconfig.getoption("hypothesis_profile") == "random")
 
 

@@ -1,4 +1,8 @@
-"""Runs the preflight's steps with Helm and kubectl, and compares the cluster with what the preflight said."""
+"""Runs the preflight's steps with Helm and kubectl, and compares the cluster with what the preflight said.
+
+The preflight is `crier check --cluster` on a cluster with MetalLB.  It prints the shell commands (steps) that
+migrate to Crier, and the objects that these delete.  `source(version)` is the source tree of MetalLB.
+"""
 
 import json
 
@@ -112,6 +116,7 @@ def test_a_release_keeps_its_frr_k8s_and_settings_and_loses_its_tight_limits(use
     (controller,) = user.read_pod("deployment/metallb-controller")["containers"]
     assert controller["resources"]["limits"] == {"memory": "512Mi"}
     own, sidecar = pod["containers"]
+    # The chart's own two tolerations come first.
     assert (pod["tolerations"][2:], sidecar["image"]) == ([TOLERATION], SIDECAR["image"])
     assert own["resources"]["limits"] == {"memory": "512Mi"}
     variables = {each["name"]: each.get("value") for each in own["env"]}
@@ -151,6 +156,7 @@ def test_a_kind_that_may_not_be_listed_makes_the_result_incomplete(user):
         kubectl create clusterrolebinding reader --clusterrole=reader --serviceaccount=default:reader"""
     )
     finished = crier(user.kube.kubeconfig_of("default", "reader"), "check", "--cluster", "--timeout=60")
+    # Exit status 6 means a partial result.
     assert (finished.returncode, "Could not read secrets, so" in finished.stdout) == (6, True)
 
 

@@ -2,6 +2,10 @@
 
 Crier's speakers get the settings of the preflight's steps, and the preflight must predict both sides.
 CRIER_FIRST_SEED moves the seeds of the long run.
+The preflight is `crier check --cluster`, which prints the commands (steps) of a migration and their effects.
+`generate(seed)` draws nodes, pools and Services.  Its `newcomers` are further Services that each controller
+gets one at a time.  A Service may lose an address or an announcement only in a case that
+docs/compatibility.md describes, so the `find_..._exception` functions return a quotation from that page.
 """
 
 import copy
@@ -207,7 +211,7 @@ async def test_services_stay_served_as_the_preflight_predicts(
     cluster = Cluster(Api(Transport(access)), access)
     async with cluster.watched():
         with run_metallb(metallb.programs(progress), kube):
-            for _ in range(2):  # MetalLB's first pass over all Services may begin with the marker
+            for _ in range(2):  # `rest` awaits a marker Service, which MetalLB may handle first
                 await cluster.rest()
             from_metallb = [await try_service(cluster, each) for each in generated.newcomers]
         before = read_services(kube)

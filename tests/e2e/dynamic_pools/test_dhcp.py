@@ -1,4 +1,10 @@
-"""Runs a pool that gets its addresses from real DHCP servers, and rolls a cluster with dynamic pools back."""
+"""Runs a pool that gets its addresses from real DHCP servers, and rolls a cluster with dynamic pools back.
+
+`open_home(n)` runs Crier on n nodes, beside a client and a home router.  `wait_until_served` waits until a
+Service has the address and the client gets a response there.  `fetch` returns the node that responds, and
+`messages` the texts of Events.  The pool entry 0.0.0.0/32 means "ask DHCP".  The server at 172.30.0.1 offers
+.120 to .149.
+"""
 
 from __future__ import annotations
 
@@ -157,6 +163,7 @@ async def test_a_rollback_takes_no_address_of_another_host(tmp_path):
             return {vip["address"] for status in statuses for vip in status["vips"]}
 
         present = home.cluster.programs
+        # This release has no dynamic pools, so it takes both entries for ordinary addresses.
         await replace_programs(releases.programs("a0bf7c2", tmp_path))
         await until(list_addresses, lambda found: found == ["0.0.0.0", "::200"])
         fixed = {*home.addresses("web"), *home.addresses("web6")}

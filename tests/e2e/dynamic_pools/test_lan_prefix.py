@@ -1,4 +1,9 @@
-"""Runs a pool of IPv6 suffixes beside a real radvd whose prefix changes."""
+"""Runs a pool of IPv6 suffixes beside a real radvd whose prefix changes.
+
+`open_home(n)` runs Crier on n nodes, beside a client and a home router.  `wait_until_served` waits until a
+Service has the address and the client gets a response there.  The pool entry ::200-::250 gives only the host
+part; the prefix comes from the router's advertisements.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Checks the content of the image, and that all of our modules can be loaded in it."""
+"""Checks the content of the image, and that all of our modules can be loaded in it.
+
+The fixture `image` is a directory with the image's file system, as hack/rootfs.py builds it.
+"""
 
 from __future__ import annotations
 
@@ -88,7 +91,7 @@ def test_the_bpf_programs_are_in_the_image(image: Path) -> None:
         assert (image / SITE / program.relative_to(CHECKOUT)).read_bytes() == program.read_bytes()
 
 
-def test_there_is_nothing_to_break_out_with(image: Path) -> None:
+def test_the_image_has_no_other_programs_and_no_setuid_or_world_writable_files(image: Path) -> None:
     lines = CONFIG["options.entry_points"]["console_scripts"].strip().splitlines()
     scripts = {line.partition("=")[0].strip() for line in lines}
     programs = {path.name for path in files(image) if path.parent.name in ("bin", "sbin")}

@@ -1,4 +1,9 @@
-"""Runs controller and speakers from the image's file system, with the settings in the rendered manifests."""
+"""Runs controller and speakers from the image's file system, with the settings in the rendered manifests.
+
+`open_stage` starts a cluster in network namespaces, with a client that probes the VIPs.  `stage.owners()`
+waits until one node answers ARP or NDP for each VIP, and returns these nodes by address.  "Keeping" is the
+name of connection persistence in `/status`.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +34,7 @@ from tests.tools.waiting import PATIENCE, eventually
 
 pytestmark = pytest.mark.system
 
-NET_ADMIN, NET_RAW, SYS_NICE = 1 << 12, 1 << 13, 1 << 23
+NET_ADMIN, NET_RAW, SYS_NICE = 1 << 12, 1 << 13, 1 << 23  # bits of a capability set
 PERFMON, BPF = 1 << 38, 1 << 39
 OF_SPEAKER = NET_ADMIN | NET_RAW | SYS_NICE | PERFMON | BPF
 
@@ -213,7 +218,9 @@ def init_of(process: LabProcess) -> int:
     pytest.fail(f"{process.name} has no container: {process.tail()}")
 
 
-async def test_they_work_under_a_runtimes_seccomp_profile(image: Path, kube_programs: KubePrograms) -> None:
+async def test_the_pods_work_under_a_runtimes_seccomp_profile(
+    image: Path, kube_programs: KubePrograms
+) -> None:
     assert shutil.which("runc") or shutil.which("runc", path="/usr/sbin"), "install the Debian package runc"
     profile = download_profile()
     workloads = RuncWorkloads(kustomize(), image, profile)

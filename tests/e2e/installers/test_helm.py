@@ -1,4 +1,10 @@
-"""Tests what only a release of Helm has: the ownership of CRDs, parent charts, and refusals."""
+"""Tests what only a release of Helm has: the ownership of CRDs, parent charts, and refusals.
+
+`site` is a real API server and a user's shell.  `site.serve` runs the controller and returns a new Service's
+address.  `refusal_of` asserts that an action fails and changes nothing, and returns its output.
+`check_workloads` asserts that the workloads equal newly installed ones.  `inject_ca` writes what MetalLB's
+running controller would.  `PREPARE`, `KEEP_FRR_K8S` and similar scripts are from docs/migrating.md.
+"""
 
 import re
 import shutil
@@ -125,7 +131,7 @@ def test_an_upgrade_from_a_chart_without_pools(site, tool):
     assert has_changed_crd(site)
     assert site.serve("web") == "192.0.2.200"
     tool.helm("rollback lb 1")
-    assert len(site.list(CRDS)) == 9
+    assert len(site.list(CRDS)) == 9  # the rollback has deleted none of Crier's CRDs
 
 
 @pytest.mark.parametrize("alias", [pytest.param("crier", marks=pytest.mark.long), "metallb"])

@@ -1,4 +1,12 @@
-"""Runs each operation with each tool, on a real API server of each version."""
+"""Installs, upgrades and uninstalls Crier, and migrates from MetalLB, with Helm, kubectl and kustomize.
+
+`site` is a real API server and a user's shell.  `site.serve` runs the controller and returns a new Service's
+address.  `refusal_of` asserts that an action fails and changes nothing, and returns its output.
+`check_workloads` asserts that the workloads equal newly installed ones.  `inject_ca` writes what MetalLB's
+running controller would.  `PREPARE`, `KEEP_FRR_K8S` and similar scripts are from docs/migrating.md.
+`undisturbed` asserts that its block deletes no CRD, configuration, Service or Secret of the user, and that
+the rollout stops at most one speaker at a time.
+"""
 
 import json
 import re

@@ -1,4 +1,8 @@
-"""Tests two members with the same name: other members report the conflict and keep the first one."""
+"""Tests two members with the same name: other members report the conflict and keep the first one.
+
+`gather` starts and joins one process for each kind: `go` is a version of hashicorp/memberlist, and "python"
+is our library.  `departures` lists the members that a peer has seen die or leave.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +35,7 @@ async def test_name_conflict_is_reported(programs: Programs, go: str) -> None:
 async def reported(witness: Peer, original: Peer, impostor: Peer, since: int) -> None:
     wanted = (original.name, original.host, impostor.host)
 
-    def effects() -> bool:  # events about the second member that came before its start
+    def effects() -> bool:
         conflicts = witness.seen("conflict", since)
         return wanted in [
             (each["existing"]["name"], each["existing"]["address"], each["other"]["address"])

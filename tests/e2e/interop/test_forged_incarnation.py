@@ -1,4 +1,9 @@
-"""A forged message with the highest incarnation, which hashicorp/memberlist accepts and cannot replace."""
+"""Tests a forged gossip message with the highest incarnation number, which hashicorp/memberlist accepts.
+
+A member refutes a message about itself with a higher incarnation number, and here none is left.  Our member
+must recover anyway.  `gather` starts and joins one process for each kind: `go` is a version of
+hashicorp/memberlist, and "python" is our library.
+"""
 
 from __future__ import annotations
 

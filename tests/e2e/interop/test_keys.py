@@ -1,4 +1,8 @@
-"""Tests that the encryption key of a cluster can be changed while its members send messages."""
+"""Tests that the encryption key of a cluster can be changed while its members send messages.
+
+`gather` starts and joins one process for each kind: `go` is a version of hashicorp/memberlist, and "python"
+is our library.  `departures` lists the members that a peer has seen die or leave.
+"""
 
 from __future__ import annotations
 
@@ -46,7 +50,7 @@ async def test_key_rotation_under_load(programs: Programs, go: str) -> None:
 
 
 class Talk:
-    """Sends messages between all members continuously, and counts lost ones."""
+    """Sends messages between all members continuously.  Only those sent over TCP must arrive."""
 
     def __init__(self, peers: Sequence[Peer]) -> None:
         self.peers = peers

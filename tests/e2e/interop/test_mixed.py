@@ -1,4 +1,9 @@
-"""Tests clusters of members of hashicorp/memberlist and ours, with all drivers, encryptions and labels."""
+"""Tests clusters of members of hashicorp/memberlist and ours, with all drivers, encryptions and labels.
+
+`go` is a version of hashicorp/memberlist; "python" (trio), "asyncio" and "blocking" are our drivers.
+`everything` asserts that all members join, exchange messages, metadata and state, and notice when one leaves,
+crashes or returns.  `watch` turns our fast failure detector on.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Tests that our library can decode all datagrams of real members, and encodes them to the same bytes."""
+"""Tests that our library can decode all datagrams of real members, and encodes them to the same bytes.
+
+`gather` starts and joins members of hashicorp/memberlist in version `go`.  With `capture`, each reports its
+datagrams.  `wire` is one combination of encryption key and label.
+"""
 
 from __future__ import annotations
 
@@ -63,5 +67,5 @@ def captured(cluster: Cluster) -> Iterator[bytes]:
 
 
 def nonce_of(datagram: bytes, packets: Packets) -> bytes:
-    start = len(packets.label_header) + 1
+    start = len(packets.label_header) + 1  # one byte has the version of the encryption
     return datagram[start : start + NONCE_SIZE] if packets.encrypting else b""

@@ -1,4 +1,9 @@
-"""Tests members that cannot reach each other directly.  Indirect pings and TCP pings must keep them alive."""
+"""Tests members that cannot reach each other directly.  Indirect pings and TCP pings must keep them alive.
+
+`gather` starts and joins one process for each kind: `go` is a version of hashicorp/memberlist, and "python"
+is our library.  The command `mute` lets a Go member drop its UDP packets, to and from `peers` or all.
+`departures` lists the members that a peer has seen die or leave.
+"""
 
 from __future__ import annotations
 
@@ -65,7 +70,7 @@ async def test_tcp_pings_keep_a_member_without_udp_alive(programs: Programs, go:
 
 
 async def lost_pings(muted: Peer, target: Peer, *, sender: Peer | None = None) -> None:
-    """Wait until the muted member has dropped this many pings to the target."""
+    """Wait until the muted member has dropped `ROUNDS` pings to `target`: its own, or those of `sender`."""
     host = target.host if sender is None else sender.host
     direction = "out" if sender is None else "in"
     packets = Packets()
@@ -85,7 +90,7 @@ async def lost_pings(muted: Peer, target: Peer, *, sender: Peer | None = None) -
 
 
 def fields(peer: Peer, text: str) -> int:
-    """Return the number of events of this kind."""
+    """Return the number of lines in a member's log that contain this text."""
     return sum(text in event["line"] for event in peer.seen("log"))
 
 

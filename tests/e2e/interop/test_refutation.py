@@ -1,4 +1,9 @@
-"""Tests that a member which did not answer for a moment is suspected, and then refutes the suspicion."""
+"""Tests that a member which did not answer for a moment is suspected, and then refutes the suspicion.
+
+`gather` starts and joins one process for each kind: `go` is a version of hashicorp/memberlist, and "python"
+is our library.  `freeze` stops a process until `thaw`, and `expect` waits for an event.  `departures` lists
+the members that a peer has seen die or leave.
+"""
 
 from __future__ import annotations
 

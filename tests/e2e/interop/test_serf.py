@@ -1,6 +1,8 @@
 """Tests one of our members with a Serf agent.  It contains a very old memberlist, which also checks versions.
 
 `CRIER_SERF_SECONDS=60` runs it for a minute.
+`cluster.start("python", ...)` runs our library in a process.  `expect` waits for an event of it, or for a
+line in the log of Serf.  `departures` lists the members that a peer has seen die or leave.
 """
 
 from __future__ import annotations

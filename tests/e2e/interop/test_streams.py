@@ -1,4 +1,8 @@
-"""Tests TCP messages between our library and real members of hashicorp/memberlist."""
+"""Tests TCP messages between our library and real members of hashicorp/memberlist.
+
+The test itself plays our side with the codec, and connects in both directions.  `go` is the version of the
+real member, and `wire` one combination of encryption key and label.
+"""
 
 from __future__ import annotations
 
@@ -102,6 +106,7 @@ async def receive(
         data += chunk
         message = reader.feed(bytes(chunk))
         if message is not None:
+            # The nonce follows the label, the message type and length (5 bytes), and the version (1 byte).
             start = (len(wrapping.label_header) if accepted else 0) + 5 + 1
             nonce = data[start : start + NONCE_SIZE]
             assert stream.encode(message, wrapping, dialling=accepted, nonce=nonce).hex() == data.hex()

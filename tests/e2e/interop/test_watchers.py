@@ -1,4 +1,8 @@
-"""Tests the fast failure detector of all drivers beside a Go member.  It reports a crash before SWIM does."""
+"""Tests the fast failure detector of all drivers beside a Go member.  It reports a crash before SWIM does.
+
+`gather` starts and joins a member of hashicorp/memberlist (`go`) and one for each of our drivers.  The fast
+detector reports "unreachable", and SWIM "leave".  `come_back` restarts the victim.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +14,9 @@ from tests.e2e.interop.story import come_back, gather
 
 
 @in_parallel(go=MODULE_FILES)
-async def test_watchers_beside_go_members(programs: Programs, go: str) -> None:
+async def test_our_members_report_a_crash_as_unreachable_before_swim_declares_it_dead(
+    programs: Programs, go: str
+) -> None:
     async with open_cluster(programs, {"watch": True, "logs": True}) as cluster:
         theirs, *ours = await gather(cluster, [go, "python", "asyncio", "blocking"])
         for victim in (*ours, theirs):

@@ -1,4 +1,4 @@
-"""Runs the tests of the egress table on Debian's kernels, which differ in NAT and conntrack."""
+"""Boots Debian's kernels in an emulator, and runs the tests of egress SNAT's nftables table in each."""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Tests how the output of a machine and of a verifier is read."""
+"""Tests two helpers of the tests that load Crier's BPF program in virtual machines.
+
+`read_report` gets the emulator's exit status (None if it hung) and console.  The guest prints `BEGINS` before
+it first uses BPF, so an earlier failure is the emulator's.  `read_effort` returns the instructions that the
+BPF verifier has processed, and the bytes of stack.
+"""
 
 from __future__ import annotations
 
@@ -35,11 +40,11 @@ def test_a_refusal_is_a_report_and_no_crash():
     ("line", "stack"), [("100+90+10+0", 128 + 96), ("100+10+40+40", 128 + 64 + 64), ("max 208", 208)]
 )
 def test_the_stack_is_that_of_the_deepest_chain_of_calls(line, stack):
-    """Function 0 calls 1 and 2, and 2 calls 3."""
+    """Function 0 calls 1 and 2, and 2 calls 3.  `line` has the stack of each, which is rounded up to 32."""
 
     def call(distance):
-        return struct.pack("<BB2xi", 0x85, 0x10, distance)
+        return struct.pack("<BB2xi", 0x85, 0x10, distance)  # BPF_CALL of a function of the program
 
-    leave = struct.pack("<B7x", 0x95)
+    leave = struct.pack("<B7x", 0x95)  # BPF_EXIT
     program = b"".join([call(2), call(2), leave, leave, call(1), leave, leave])
     assert read_effort(f"stack depth {line}\nprocessed 77 insns (limit 1000000)", program) == (77, stack)

@@ -1,6 +1,8 @@
-"""Boots Debian's kernels.  Each must load the program, pass frames through it, and log no warning.
+"""Boots Debian's kernels.  Each must run the BPF program of connection persistence, and log no warning.
 
 `ARGS="tests/e2e/kernels -rP"` shows the verifier's effort on each kernel.
+In the virtual machine, `guest.py` loads the program on two nodes, a and b, opens flows to a, and then sends
+their packets to b.  Its report has `refusal` if the kernel has refused the program.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Runs Crier on the newest Kubernetes: manifests, chart, and the lab with kube-proxy in nftables mode."""
+"""Runs Crier on the newest Kubernetes: manifests, chart, and the lab with kube-proxy in nftables mode.
+
+`run_demo` runs `crier demo`, asserts that it finds no problem, and returns its report (docs/demo.md).  `vips`
+lists the client's results for a fault and for its end.
+"""
 
 from __future__ import annotations
 
@@ -53,6 +57,6 @@ def test_failover(flags: tuple[str, ...], tmp_path: Path) -> None:
 def test_egress(tmp_path: Path) -> None:
     report = run_demo(tmp_path, *WITH_KUBE_PROXY, "--services", "web", "--scenario", "egress")
     (scenario,) = report["scenarios"]
-    off, back = scenario["outgoing"], scenario["afterwards"]["outgoing"]
+    off, back = scenario["outgoing"], scenario["afterwards"]["outgoing"]  # power-off, and return
     assert off["sources"] == back["sources"] == {"172.30.0.200": 100}
     assert (back["connections_open"], back["connections_reset"]) == (100, 0)

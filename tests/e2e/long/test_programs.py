@@ -54,7 +54,7 @@ def run(*arguments: str) -> int:
         "verdicts --seeds 50",
     ],
 )
-def test_crier_survives(command: str) -> None:
+def test_a_program_that_injects_faults_finds_no_problem(command: str) -> None:
     assert run("-m", *f"tests.e2e.long.{command}".split()) == 0
 
 

@@ -1,6 +1,9 @@
 """Moves a cluster from MetalLB to Crier and back, node by node, as docs/migrating.md describes.
 
 Meanwhile a client sends probes.  MetalLB's programs are the real ones, built from its Go module.
+`stage.owners()` waits until one node answers ARP or NDP for each VIP, and returns these nodes by address.
+`stage.records(since)` is what the client has measured.  `label` sets or removes the label that excludes a
+node from load balancers.  `change_controller` asserts that the new controller changes no address.
 """
 
 from __future__ import annotations
@@ -73,7 +76,7 @@ def check_others(node: str, before: dict[str, str], after: dict[str, str]) -> No
     assert {address: after[address] for address in untouched} == untouched
 
 
-async def test_there_and_back_again(
+async def test_vips_keep_their_addresses_and_owners_from_metallb_to_crier_and_back(
     metallb_programs: Programs, kube_programs: KubePrograms, progress: Callable[[str], None]
 ) -> None:
     """Some speakers are replaced as in a rolling update, the others with a label."""

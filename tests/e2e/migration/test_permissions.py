@@ -64,7 +64,7 @@ def rights(account: str, documents: Iterable[Document]) -> Iterator[Right]:
 
 
 def includes(given: Right, needed: Right) -> bool:
-    every = ("", "*", "*", "", "*")
+    every = ("", "*", "*", "", "*")  # the wildcard for each part of a Right
     return all(mine in (other, all_) for mine, other, all_ in zip(given, needed, every, strict=True))
 
 

@@ -3,6 +3,9 @@
 While versions mix, all VIPs move between nodes of both versions, and a node of each fails and returns.  After
 each change, one node answers for each VIP.  A VIP that need not move has no second owner at any time, and
 keeps its connections.
+`stage.owners()` waits until one node answers ARP or NDP for each VIP, and returns these nodes by address.
+`stage.records(since)` is what the client has measured.  `label` sets or removes the label that excludes a
+node from load balancers.  `change_controller` asserts that the new controller changes no address.
 """
 
 from __future__ import annotations
@@ -77,7 +80,9 @@ async def fail(stage: Stage, node: str, programs: Programs) -> None:
     "version",
     [*(pytest.param(old, marks=pytest.mark.long) for old in releases.RELEASES[:-1]), releases.RELEASES[-1]],
 )
-async def test_there_and_back(version: str, tmp_path: Path) -> None:
+async def test_an_update_and_a_rollback_disturb_no_vip_that_need_not_move(
+    version: str, tmp_path: Path
+) -> None:
     old, new = releases.programs(version, tmp_path), our_programs()
     async with open_stage(ClusterSettings(3, SERVICES, programs=old)) as stage:
         cluster, nodes = stage.cluster, tuple(stage.cluster.lan.nodes)
@@ -87,7 +92,7 @@ async def test_there_and_back(version: str, tmp_path: Path) -> None:
         async def step(
             what: str, stays: Callable[[str], bool], *, keeps: bool = False
         ) -> AsyncIterator[None]:
-            """Check that a change disturbs no VIP whose owner `stays` accepts.  `keeps`: ends nothing."""
+            """Check that VIPs whose owner `stays` accepts are undisturbed.  `keeps`: no VIP has a reset."""
             owners, since = await settle(stage), time.monotonic()
             yield
             await settle(stage)

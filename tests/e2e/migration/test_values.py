@@ -1,4 +1,4 @@
-"""Gives the values files of MetalLB's charts to ours."""
+"""Tests that Crier's chart accepts the values files of MetalLB's charts, apart from documented changes."""
 
 from __future__ import annotations
 

@@ -1,5 +1,11 @@
-"""Tests the routes that routers get: next hops, attributes, selectors.  FRR has eBGP sessions, and BIRD
-iBGP."""
+"""Tests the routes that real routers get from the speakers: next hops, attributes, selectors and drains.
+
+`stage` has speakers on node-1 to node-3, and the routers FRR (eBGP) and BIRD (iBGP).  `hops` waits until a
+router's kernel has exactly these next hops: `stage.addresses` (all nodes) or `stage.at(...)`.  `make` creates
+a resource from its spec, and `towards` is the spec of a BGPPeer.  `peers` creates a BGPPeer for each router.
+`serving` sends requests through a router, and returns the nodes that answered.  `known` lists all paths that
+a router has received.
+"""
 
 from __future__ import annotations
 
@@ -291,7 +297,7 @@ def test_a_change_of_one_object_leaves_the_sessions_alone(stage: Stage) -> None:
     assert since == {node: stage.session(node, "frr")["since"] for node in stage.lan.nodes}
 
 
-def test_layer_2_and_bgp_together_and_each_alone(stage: Stage) -> None:
+def test_an_l2_advertisement_comes_and_goes_beside_bgp(stage: Stage) -> None:
     stage.make("BGPPeer", "frr", **stage.towards(stage.frr))
     stage.make("BGPAdvertisement", "ad")
     stage.service("web", WEB)
@@ -315,7 +321,7 @@ def test_layer_2_and_bgp_together_and_each_alone(stage: Stage) -> None:
     stage.hops(stage.frr, WEB, stage.addresses)
 
 
-def test_a_drained_node_is_the_last_resort_and_then_none(stage: Stage) -> None:
+def test_a_drained_node_is_the_last_resort_and_an_excluded_one_withdraws(stage: Stage) -> None:
     stage.peers()
     stage.make("BGPAdvertisement", "ad", localPref=200)
     stage.service("web", WEB)
@@ -327,7 +333,7 @@ def test_a_drained_node_is_the_last_resort_and_then_none(stage: Stage) -> None:
     stage.hops(stage.bird, WEB, stage.at("node-2", "node-3"))
     first = str(stage.lan.nodes["node-1"].ipv4)
     leaving = {route.next_hop: route for route in stage.bird.known(f"{WEB}/32")}[first]
-    assert (leaving.local_pref, set(leaving.communities)) == (0, {"65535:0"})
+    assert (leaving.local_pref, set(leaving.communities)) == (0, {"65535:0"})  # GRACEFUL_SHUTDOWN
     stage.hops(stage.bird, DB, stage.addresses)
     label = "node.kubernetes.io/exclude-from-external-load-balancers"
     stage.rest.merge(node, {"metadata": {"labels": {label: ""}}})
@@ -339,6 +345,7 @@ def test_a_drained_node_is_the_last_resort_and_then_none(stage: Stage) -> None:
 
 
 def drain(stage: Stage, verb: str, node: str, status: int, *more: str) -> dict[str, Any]:
+    """Run `crier VERB NODE`, and assert its exit status.  Return its JSON, with its stderr as "said"."""
     out, err = io.StringIO(), io.StringIO()
     words = [verb, node, "--json", "--kubeconfig", str(stage.outside), "--move-timeout", "4", *more]
     with redirect_stdout(out), redirect_stderr(err):
@@ -396,7 +403,7 @@ def test_a_node_whose_speaker_is_dead_is_not_undrained(stage: Stage) -> None:
     stage.hops(stage.bird, WEB, stage.addresses)
 
 
-def test_a_drain_keeps_what_no_other_nodes_sessions_carry(stage: Stage) -> None:
+def test_a_drain_is_refused_if_no_other_node_has_a_session(stage: Stage) -> None:
     announced_by_all(stage)
     # The other nodes announce the Service, but no router accepts their sessions.
     for router in stage.routers:

@@ -1,4 +1,9 @@
-"""Tests that routers send no new connections to a cordoned node."""
+"""Tests that routers send no new connections to a cordoned node.
+
+`stage` has three speakers and two real routers.  `hops` waits until a router's kernel has exactly these next
+hops: `stage.addresses` (all nodes) or `stage.at(...)`.  `serving` sends requests through a router, and
+returns the nodes that answered.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,10 @@
-"""Tests changes of BGPPeers and BFDProfiles while all nodes announce a Service."""
+"""Tests changes of BGPPeers and BFDProfiles while all nodes announce a Service.
+
+`stage` has speakers on node-1 to node-3, and a real FRR router.  `hops` waits until a router's kernel has
+exactly these next hops: `stage.addresses` (all nodes) or `stage.at(...)`.  `make` creates a resource from its
+spec, and `towards` is the spec of a BGPPeer.  `session` reads a speaker's `/status`.  If an edit needs new
+sessions, the speakers reconnect one at a time; `held` says why one still waits.
+"""
 
 from __future__ import annotations
 
@@ -69,7 +75,7 @@ def test_other_edits_renew_one_session_after_the_other(stage: Stage) -> None:
     stage.change("BGPPeer", "frr", holdTime="30s")
     wait_until(renewed)
     stage.hops(stage.frr, WEB, stage.addresses)
-    assert paths <= {2, 3}
+    assert paths <= {2, 3}  # at most one of the three next hops was missing at a time
 
 
 def test_a_wrong_edit_ends_one_session_and_a_dead_speaker_stops_nobody(stage: Stage) -> None:

@@ -1,4 +1,10 @@
-"""Tests that real routers without BFD drop a dead node, because the others announce a lower MED."""
+"""Tests that real routers without BFD drop a dead node, because the others announce a lower MED.
+
+`stage` has speakers on node-1 to node-3, and the routers FRR (eBGP) and BIRD (iBGP).  `hops` waits until a
+router's kernel has exactly these next hops: `stage.addresses` (all nodes) or `stage.at(...)`.  `known` lists
+all paths that a router has received.  `set_gossip_failover` annotates a BGPPeer, so that the speakers report
+a dead node by the MED of their own routes.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Tests that `crier` reports routes that the router has not received."""
+"""Tests that `crier` reports routes that the router has not received.
+
+`stage` has speakers on node-1 to node-3, and a real FRR router, which `stage.frr.do` configures.  `make`
+creates a resource from its spec, and `towards` is the spec of a BGPPeer.  `hops` waits until the router has a
+route through the given nodes.
+"""
 
 from __future__ import annotations
 
@@ -60,7 +65,7 @@ def told(stage: Stage, *commands: str, undo: tuple[str, ...]) -> Iterator[None]:
             stage.frr.do(f"router bgp {stage.frr.asn}", *(each.format(address) for each in undo))
 
 
-def test_what_the_router_does_not_receive_is_no_health(stage: Stage) -> None:
+def test_a_vip_whose_route_the_router_does_not_accept_is_unanswered(stage: Stage) -> None:
     stage.make("BFDProfile", "calm", receiveInterval=350, transmitInterval=350)
     towards = stage.towards(stage.frr, dualStackAddressFamily=True, bfdProfile="calm")
     stage.make("BGPPeer", "frr", **towards)
@@ -110,7 +115,7 @@ def test_bfd_that_never_comes_up_is_reported(stage: Stage) -> None:
     assert advice.endswith("tcpdump -eni any udp port 3784 or 4784")
 
 
-def test_doctor_and_why_say_how_long_a_death_would_last(stage: Stage) -> None:
+def test_doctor_and_why_warn_of_slow_failover_until_gossip_failover_is_on(stage: Stage) -> None:
     def list_states() -> list[str]:
         checks, steps = crier(stage, "doctor")["checks"], crier(stage, "why", "web")["steps"]
         return [each["state"] for each in (*checks, *steps) if "bgp-failover" in each.values()]

@@ -1,4 +1,11 @@
-"""Tests failing BGP sessions, which must not affect the other sessions."""
+"""Tests failing BGP sessions, which must not affect the other sessions.
+
+`stage` has speakers on node-1 to node-3, and the routers FRR (172.30.0.120, AS 65000, eBGP) and BIRD
+(172.30.0.121, iBGP).  `hops` waits until a router's kernel has exactly these next hops: `stage.addresses`
+(all nodes) or `stage.at(...)`.  `make` creates a resource from its spec, and `towards` is the spec of a
+BGPPeer.  `stage.session` reads a speaker's `/status`; an unchanged `since` shows that the session has stayed
+up.
+"""
 
 from __future__ import annotations
 
@@ -234,7 +241,7 @@ def test_each_bad_field_is_named_and_nothing_else_changes(stage: Stage) -> None:
         restore = {key: before["spec"].get(key) for key in spec}
         stage.change(kind, name, **restore)
         valid(stage)
-    assert asked >= 12
+    assert asked >= 12  # so many of the bad fields pass the CRD and reach the speaker
     assert since == {peer: stage.session(NODE, peer)["since"] for peer in ("frr", "bird")}
     assert stage.frr.fib()[WEB] == stage.bird.fib()[WEB] == stage.addresses
     assert stage.metric(NODE, "metallb_k8s_client_config_stale_bool") == 0

@@ -1,5 +1,11 @@
-"""Tests the routers' routes when a control plane, a speaker or a node ends, with and without graceful
-restart."""
+"""Tests the routes when a control plane, a speaker or a node ends, with and without graceful restart.
+
+`stage` has speakers on node-1 to node-3, and the routers FRR (eBGP) and BIRD (iBGP).  `hops` waits until a
+router's kernel has exactly these next hops: `stage.addresses` (all nodes) or `stage.at(...)`.  `peers`
+creates a BGPPeer for each router.  `session` reads a speaker's `/status`.  `watch_fib` logs each change of a
+router's kernel routes.  A speaker has two processes: the control plane runs BGP, and the data plane runs BFD
+and restarts the control plane.
+"""
 
 from __future__ import annotations
 
@@ -41,6 +47,7 @@ def bfd_up(stage: Stage) -> None:
 
 
 def said(stage: Stage, node: str, what: str) -> list[Any]:
+    """Return one field of a node's two sessions."""
     return [stage.session(node, peer).get(what) for peer in ("frr", "bird")]
 
 
@@ -232,7 +239,7 @@ def test_a_stopped_speaker_drains_then_withdraws_then_ends_the_session(stage: St
         tcpdump.send(signal.SIGINT)
         tcpdump.popen.wait(10)
         said = updates(capture, str(host.ipv4), stage.bird.address)
-        assert said == ["last resort", "withdrawn", "notification 6/2"]
+        assert said == ["last resort", "withdrawn", "notification 6/2"]  # Administrative Shutdown
     finally:
         stage.start_speaker(NODE)
     for router in stage.routers:
@@ -268,14 +275,14 @@ def updates(capture: Any, source: str, to: str) -> list[str]:
             octets[packet[TCP].seq] = bytes(packet[TCP].payload)
     data = b"".join(octets[seq] for seq in sorted(octets))
     said: list[str] = []
-    at = data.find(b"\xff" * 16)
+    at = data.find(b"\xff" * 16)  # a BGP header: this marker, length (2 bytes), type (1 byte)
     while 0 <= at < len(data) - 18:
         length, kind = int.from_bytes(data[at + 16 : at + 18], "big"), data[at + 18]
         body = data[at + 19 : at + length]
         at += length
-        if kind == 2 and body[:2] != b"\0\0":
+        if kind == 2 and body[:2] != b"\0\0":  # an UPDATE with withdrawn routes
             said.append("withdrawn")
-        elif kind == 2:
+        elif kind == 2:  # 65535:0 is the community GRACEFUL_SHUTDOWN
             said.append("last resort" if b"\xff\xff\0\0" in body else "announced")
         elif kind == 3:
             said.append(f"notification {body[0]}/{body[1]}")

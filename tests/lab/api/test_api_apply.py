@@ -1,4 +1,7 @@
-"""Tests server-side apply by several field managers, as a load balancer uses it for status conditions."""
+"""Tests server-side apply by several field managers, as a load balancer uses it for status conditions.
+
+Each test runs against the lab's imitation (`lab.api`) and a real kube-apiserver, so both must behave alike.
+"""
 
 from __future__ import annotations
 

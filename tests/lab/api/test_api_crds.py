@@ -1,4 +1,7 @@
-"""Tests CustomResourceDefinitions on each kind of API server."""
+"""Tests CustomResourceDefinitions on each kind of API server.
+
+Each test runs against the lab's imitation (`lab.api`) and a real kube-apiserver, so both must behave alike.
+"""
 
 from __future__ import annotations
 
@@ -68,7 +71,7 @@ def widgets(api_server: ApiServer) -> Iterator[str]:
     delete_widgets(api_server)
 
 
-def test_a_crd_opens_its_routes(api_server: ApiServer, widgets: str) -> None:
+def test_a_crd_serves_its_versions_and_its_status(api_server: ApiServer, widgets: str) -> None:
     body = {
         "apiVersion": "lab.example.com/v1",
         "kind": "Widget",
@@ -99,7 +102,7 @@ def test_a_crd_is_discovered(api_server: ApiServer, widgets: str) -> None:
     assert "widgets/status" in by_name
 
 
-def test_a_crd_takes_its_objects_along(api_server: ApiServer, widgets: str) -> None:
+def test_deleting_a_crd_deletes_its_objects(api_server: ApiServer, widgets: str) -> None:
     api_server.call(
         "POST", widgets, {"metadata": {"name": "w"}, "apiVersion": "lab.example.com/v1", "kind": "Widget"}
     )

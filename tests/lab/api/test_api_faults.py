@@ -1,4 +1,4 @@
-"""Tests the faults that the embedded API server can simulate, over real sockets."""
+"""Tests the faults that the lab's imitation of kube-apiserver can simulate, over real sockets."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ async def test_a_watch_from_a_compacted_revision_is_refused() -> None:
             assert [event["object"]["metadata"]["name"] async for event in watcher.lines()] == ["b"]
 
 
-async def test_a_list_in_progress_is_forgotten_too() -> None:
+async def test_a_continue_token_expires_with_the_history() -> None:
     async with open_api() as api:
         for name in ("a", "b", "c"):
             await call(api.url, "POST", MAPS, config_map(name))
@@ -204,7 +204,7 @@ def hits(seed: int) -> list[bool]:
     return [faults.judge("get", "pods", "p").error is not None for _ in range(500)]
 
 
-def test_a_share_is_chance_from_a_seed() -> None:
+def test_a_rule_with_a_share_hits_requests_at_random_and_the_seed_repeats_them() -> None:
     assert hits(1) == hits(1)
     assert hits(1) != hits(2)
     assert 100 < sum(hits(1)) < 200

@@ -1,4 +1,7 @@
-"""Tests metadata, conflicts, status, patches and deletion of objects on each kind of API server."""
+"""Tests metadata, conflicts, status, patches and deletion of objects on each kind of API server.
+
+Each test runs against the lab's imitation (`lab.api`) and a real kube-apiserver, so both must behave alike.
+"""
 
 from __future__ import annotations
 
@@ -128,13 +131,13 @@ def test_defaults_of_metallbs_kinds(api_server: ApiServer, namespace: str) -> No
     assert made == {"aggregationLength": 24, "aggregationLengthV6": 128}
 
 
-def test_a_body_may_have_three_mebibytes(api_server: ApiServer, namespace: str) -> None:
+def test_a_body_of_more_than_three_mebibytes_is_refused(api_server: ApiServer, namespace: str) -> None:
     body = config_map("big", a="x" * (3 * 1024 * 1024 + 1))
     answer = api_server.call("POST", f"/api/v1/namespaces/{namespace}/configmaps", body)
     assert (answer.status, answer.json["reason"]) == (413, "RequestEntityTooLarge")
 
 
-def test_an_update_from_an_old_reading_conflicts(api_server: ApiServer, namespace: str) -> None:
+def test_an_update_with_an_old_resource_version_conflicts(api_server: ApiServer, namespace: str) -> None:
     path = pools(namespace) + "/a"
     first = api_server.call("POST", pools(namespace), pool("a")).json
     second = api_server.call("PUT", path, {**first, "spec": {"addresses": ["10.1.0.0/24"]}}).json
@@ -178,7 +181,9 @@ def test_generation_counts_the_spec_only(api_server: ApiServer, namespace: str) 
     assert changed["status"] == status
 
 
-def test_status_and_spec_have_a_door_each(api_server: ApiServer, namespace: str) -> None:
+def test_only_the_status_subresource_writes_the_status_and_it_writes_nothing_else(
+    api_server: ApiServer, namespace: str
+) -> None:
     path = pools(namespace) + "/a"
     made = api_server.call("POST", pools(namespace), pool("a")).json
     status = {"assignedIPv4": 1, "assignedIPv6": 0, "availableIPv4": 255, "availableIPv6": 0}

@@ -1,4 +1,4 @@
-"""Tests the embedded API server as a process: start, readiness, sockets and end."""
+"""Tests the lab's imitation of kube-apiserver as a process: start, readiness, sockets and end."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Tests default values and validation of Services on each kind of API server."""
+"""Tests default values and validation of Services on each kind of API server.
+
+Each test runs against the lab's imitation (`lab.api`) and a real kube-apiserver, so both must behave alike.
+"""
 
 from __future__ import annotations
 
@@ -97,7 +100,7 @@ def test_an_external_name_has_no_address(api_server: ApiServer, namespace: str) 
     assert not {"clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"} & set(spec)
 
 
-def test_an_update_without_them_keeps_the_address(api_server: ApiServer, namespace: str) -> None:
+def test_an_update_without_cluster_ips_keeps_them(api_server: ApiServer, namespace: str) -> None:
     made = make(api_server, namespace, type="LoadBalancer", ports=[PORT])
     bare = {"metadata": {"name": "s"}, "spec": {"type": "LoadBalancer", "ports": [PORT]}}
     updated = api_server.call("PUT", services(namespace) + "/s", bare)
@@ -105,7 +108,9 @@ def test_an_update_without_them_keeps_the_address(api_server: ApiServer, namespa
     assert updated.json["spec"]["clusterIPs"] == made["spec"]["clusterIPs"]
 
 
-def test_the_type_changes_and_takes_its_fields_along(api_server: ApiServer, namespace: str) -> None:
+def test_a_change_of_the_type_removes_or_adds_the_external_traffic_policy(
+    api_server: ApiServer, namespace: str
+) -> None:
     made = make(api_server, namespace, type="LoadBalancer", externalTrafficPolicy="Local", ports=[PORT])[
         "spec"
     ]

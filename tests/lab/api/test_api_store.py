@@ -1,4 +1,4 @@
-"""Tests store, patches and selectors of the embedded API server."""
+"""Tests store, patches and selectors of the lab's imitation of kube-apiserver."""
 
 from __future__ import annotations
 
@@ -141,7 +141,7 @@ def test_the_history_is_bounded_and_has_no_holes(limit: int, writes: int, start:
         assert len(changes) <= 2 * limit
 
 
-def test_positions_survive_forgetting() -> None:
+def test_only_revisions_before_a_compaction_are_forgotten() -> None:
     log = ChangeLog(10, 0)
     assert log.position(0) == log.end == 0
     log.forget(7)

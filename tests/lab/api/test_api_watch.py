@@ -1,4 +1,7 @@
-"""Tests lists and watches on each kind of API server."""
+"""Tests lists and watches on each kind of API server.
+
+Each test runs against the lab's imitation (`lab.api`) and a real kube-apiserver, so both must behave alike.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,7 @@ def names(listed: Any) -> list[str]:
     return [thing["metadata"]["name"] for thing in listed["items"]]
 
 
-def test_a_list_names_itself(api_server: ApiServer, namespace: str) -> None:
+def test_a_list_has_a_kind_and_a_resource_version(api_server: ApiServer, namespace: str) -> None:
     listed = api_server.call("GET", config_maps(namespace)).json
     assert (listed["kind"], listed["apiVersion"]) == ("ConfigMapList", "v1")
     assert int(listed["metadata"]["resourceVersion"]) > 0
@@ -110,7 +113,7 @@ def test_all_pages_have_one_revision(api_server: ApiServer, namespace: str) -> N
     assert collected == [f"c{number:03}" for number in range(7)]
 
 
-def test_remaining_items_are_counted_when_nothing_is_selected(api_server: ApiServer, namespace: str) -> None:
+def test_remaining_items_are_counted_only_without_a_selector(api_server: ApiServer, namespace: str) -> None:
     fill(api_server, namespace, 5)
     path = f"{config_maps(namespace)}?limit=2"
     whole = len(api_server.call("GET", config_maps(namespace)).json["items"])
@@ -144,7 +147,9 @@ def test_a_watch_without_revision_begins_with_all_objects(
     ]  # fmt: skip
 
 
-def test_coming_to_match_is_added_and_ceasing_to_is_deleted(api_server: ApiServer, namespace: str) -> None:
+def test_an_object_is_added_and_deleted_as_it_enters_and_leaves_a_selector(
+    api_server: ApiServer, namespace: str
+) -> None:
     fill(api_server, namespace, 1)
     revision = api_server.call("GET", config_maps(namespace)).json["metadata"]["resourceVersion"]
     path = config_maps(namespace) + "/c000"

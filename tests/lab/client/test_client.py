@@ -1,4 +1,8 @@
-"""Tests the lab's client: its statistics, its frames (with scapy), and the whole process on a LAN."""
+"""Tests the lab's client: its statistics, its frames (with scapy), and the whole process on a LAN.
+
+The client measures outages: it sends UDP probes, HTTP requests and ARP or NDP requests to each VIP, and logs
+which nodes reply to each attempt.  A `Claim` is a frame which says that an IP address is at a MAC address.
+"""
 
 from __future__ import annotations
 
@@ -138,17 +142,19 @@ def test_a_log_forgets_the_oldest_and_ignores_unknown_numbers() -> None:
         (["b", "bc", "a", "b"], 2),
     ],
 )
-def test_another_node_that_begins_to_answer_is_a_move(responders: list[str], moves: int) -> None:
+def test_a_move_is_counted_when_a_node_other_than_the_home_node_begins_to_answer(
+    responders: list[str], moves: int
+) -> None:
     segments = [Segment(float(n), n + 1.0, tuple(nodes)) for n, nodes in enumerate(responders)]
     assert count_moves(segments, "a") == moves
 
 
-def test_the_newest_attempt_of_an_asker() -> None:
+def test_newest_finds_the_last_attempt_number_with_a_remainder() -> None:
     log = AttemptLog(0.1)
     assert log.newest(64, 3) is None
     for n in range(70):
         log.send(float(n))
-    assert log.newest(64, 3) == 67
+    assert log.newest(64, 3) == 67  # 67 % 64 == 3
     assert log.newest(64, 6) == 6
 
 
@@ -217,7 +223,7 @@ def test_another_hosts_query_is_no_claim() -> None:
 
 
 @given(st.binary(max_size=120), st.sampled_from([b"", b"\x08\x06", b"\x86\xdd"]))
-def test_any_octets_are_a_claim_or_none_or_a_bad_frame(data: bytes, ethertype: bytes) -> None:
+def test_any_bytes_decode_or_raise_bad_frame(data: bytes, ethertype: bytes) -> None:
     with suppress(frames.BadFrame):
         frames.decode(bytes(12) + ethertype + data if ethertype else data)
 
@@ -243,7 +249,7 @@ def test_a_backends_answer_is_read() -> None:
 
 
 def test_a_target_has_a_family() -> None:
-    assert ProbeTarget.parse('{"address": "fd00::1", "udp": 8000, "tcp": null}').family == 10
+    assert ProbeTarget.parse('{"address": "fd00::1", "udp": 8000, "tcp": null}').family == 10  # AF_INET6
 
 
 # -------------------------------------------------------------------------------- the whole process

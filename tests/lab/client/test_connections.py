@@ -44,13 +44,13 @@ def test_a_reset_connection_has_ended_and_is_opened_again(server: socket.socket)
     _send_until(connection, is_open=False, at=2.0)
     _send_until(connection, is_open=True, at=3.0)
     assert connection.at(0.5) is None
-    assert connection.at(1.5) == Lifetime(1.0, 2.0)
+    assert connection.at(1.5) == Lifetime(1.0, 2.0)  # opened at 1.0, ended at 2.0
     assert connection.at(2.5) is None
     assert connection.at(3.5) == Lifetime(3.0, float("inf"))
     connection.end(4.0)
 
 
-def test_a_connection_that_stands_still_is_unanswered(server: socket.socket) -> None:
+def test_a_connection_whose_server_does_not_read_is_stalled_but_open(server: socket.socket) -> None:
     connection = _open(server, 1.0)
     assert not connection.is_stalled()
     for _ in range(ENOUGH):

@@ -1,4 +1,8 @@
-"""Runs the capture filter in the kernel, on a pair of Unix sockets."""
+"""Runs the capture filter in the kernel, on a pair of Unix sockets.
+
+`crier demo` captures at each switch port, here that of `HOST`.  A frame is taken at its sender's port, but a
+frame of the `FAILING` node at its receiver's.  The client's ARP requests come from `ARP_SOURCE_MAC`.
+"""
 
 import socket
 
@@ -27,7 +31,7 @@ def is_captured(frame):
             return False
 
 
-def test_tcp_does_not_fill_the_buffer():
+def test_arp_icmp_and_udp_are_captured_and_tcp_is_not():
     ether = Ether(src=HOST, dst=OTHER)
     wanted = [QUERY, IPV4 / ICMP(), IPV4 / UDP(), IPV6 / ICMPv6ND_NA(), IPV6 / UDP()]
     assert all(is_captured(ether / packet) for packet in wanted)

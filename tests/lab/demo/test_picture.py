@@ -1,4 +1,8 @@
-"""Tests the demo's picture, its ending, its recording and its choice of frames, without a LAN."""
+"""Tests what `crier demo` shows, from invented measurements and without a LAN.
+
+`draw` renders the terminal's live view, with a timeline for each node.  `ending` writes the final summary,
+and `Recording` an animated SVG.  A `Segment` has a start, an end, and the nodes that replied in between.
+"""
 
 from __future__ import annotations
 
@@ -25,6 +29,7 @@ from lab.demo.wire import Frame, describe, pick
 from memberlist.wire.packet import Wire
 
 VIP = "fd00:c71e:7::200"
+# An outage of 62 ms, requests that failed for 358 ms, 33 of 100 connections reset, an ARP gap of 61 ms.
 RESULT = VipResult(
     "default/web", VIP, 62, 9, 1, 9, 1, 358, 100, 33, 61, 0, 60, ("node-1",), ("node-10",), True
 )
@@ -82,6 +87,7 @@ def test_nothing_is_cut_off(width: int, height: int, nodes: int, systems: list[s
 
 
 def test_the_ending_numbers_all_events():
+    # Five scenarios, and the end of the drain.
     assert [line.plain[0] for line in ending.summarize_story({"Crier": _report()})] == list("123456")
 
 

@@ -1,4 +1,9 @@
-"""Tests the report's schema, the picture, the views, and the rules for a steady lab."""
+"""Tests the JSON report of `crier demo`, its SVG timeline, and its rules for a steady lab.
+
+The demo waits before and after each fault until the lab is steady.  `find_problem` gets a snapshot of the
+speakers' `/status` and of the client's view, and the nodes that should be alive.  It returns why the lab is
+not steady yet, or None.  `keeping` has the nodes with connection persistence.
+"""
 
 from __future__ import annotations
 
@@ -173,9 +178,6 @@ def test_the_magnified_part_shows_the_change(change_at: float | None, span: floa
     assert timeline.zoom_span([row], Mark(10.0, "", {}, {}), 25.0) == pytest.approx(span)
 
 
-# --------------------------------------------------------------------------------------- the views
-
-
 # ------------------------------------------------------------------------------------- what is steady
 
 NODES = frozenset({"node-1", "node-2"})
@@ -215,7 +217,7 @@ def _second(**status: Any) -> Snapshot:
 ALONE = frozenset({"node-2"})
 
 
-def test_a_steady_lab_has_no_trouble() -> None:
+def test_a_steady_lab_has_no_problem() -> None:
     assert find_problem(_snapshot(), NODES) is None
 
 
@@ -260,7 +262,7 @@ def test_a_vip_must_leave_a_cordoned_node_if_that_resets_no_connection(
     assert find_problem(snapshot, NODES, cordoned=frozenset({cordoned})) == complaint
 
 
-def test_a_dead_nodes_answer_is_trouble() -> None:
+def test_the_lab_is_not_steady_while_a_dead_node_answers() -> None:
     assert find_problem(_second(reach=ALONE), ALONE) == "node-1 still answers for 172.30.0.200"
 
 

@@ -1,4 +1,9 @@
-"""Tests that a new run removes the remains of ended runs, but no run that is still active."""
+"""Tests that a new run removes the remains of ended runs, but no run that is still active.
+
+A run is one use of the lab.  Its directory lists its processes, and names its owner by process id and start
+time.  `create` and `sweep` remove the runs of dead owners.  `start_time` is None for a process that has
+ended.
+"""
 
 from __future__ import annotations
 
@@ -53,7 +58,7 @@ def _command(pid: int) -> str:
 def test_the_next_run_removes_what_a_killed_run_left(tmp_path: Path, tie: str) -> None:
     process, dead, pids = _owner(tmp_path, tie)
     try:
-        assert len(dead.namespaces()) == 5
+        assert len(dead.namespaces()) == 5  # switch, client, control plane and two nodes
         # The kernel ends the programs with their parent only after each has started.
         wait_until(lambda: all(_command(pid) == "sleep" for pid in pids))
         process.kill()
@@ -105,7 +110,7 @@ def test_a_run_left_up_on_purpose_is_removed_only_by_name(tmp_path: Path) -> Non
     assert not any(map(start_time, pids))
 
 
-def test_a_process_id_that_came_round_again_is_not_the_owner(tmp_path: Path) -> None:
+def test_a_reused_process_id_is_not_the_owner(tmp_path: Path) -> None:
     run = run_directory.create(tmp_path)
     started = start_time(os.getpid())
     assert started is not None
@@ -115,7 +120,7 @@ def test_a_process_id_that_came_round_again_is_not_the_owner(tmp_path: Path) -> 
     assert run_directory.sweep(tmp_path) == [run.id]
 
 
-def test_a_recorded_process_id_that_came_round_again_is_not_killed(tmp_path: Path) -> None:
+def test_a_process_with_a_reused_id_is_not_killed(tmp_path: Path) -> None:
     stranger = subprocess.Popen(["sleep", "60"])
     try:
         run = run_directory.create(tmp_path)
@@ -130,7 +135,7 @@ def test_a_recorded_process_id_that_came_round_again_is_not_killed(tmp_path: Pat
         stranger.wait(timeout=PATIENCE)
 
 
-def test_a_run_that_was_never_born_is_removed_when_its_maker_is_dead(tmp_path: Path) -> None:
+def test_a_half_created_run_is_removed_only_if_its_owner_is_dead(tmp_path: Path) -> None:
     run_directory.create(tmp_path).remove()
     unborn = tmp_path / ".new-123456"
     unborn.mkdir()

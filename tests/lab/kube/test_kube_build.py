@@ -62,7 +62,7 @@ def go(machine: Path) -> Callable[..., Path]:
     return put
 
 
-def test_a_staging_module_is_replaced_by_its_published_twin() -> None:
+def test_go_mod_replaces_each_staging_module_by_its_published_version() -> None:
     text = render_go_mod("1.34.4")
     assert "require k8s.io/kubernetes v1.34.4\n" in text
     assert "\tk8s.io/apiserver => k8s.io/apiserver v0.34.4\n" in text
@@ -94,7 +94,7 @@ def test_programs_of_the_kubernetes_test_tools_are_used(
     )
 
 
-def test_a_server_on_path_brings_its_neighbours(machine: Path) -> None:
+def test_kube_proxy_is_found_beside_a_server_on_path(machine: Path) -> None:
     for name in ("etcd", *BUILT):
         executable(machine / "bin" / name)
     assert programs(print).proxy == machine / "bin" / "kube-proxy"
@@ -156,6 +156,6 @@ def test_without_access_to_the_source_the_build_is_not_possible(
 
 
 @pytest.mark.system
-def test_the_built_server_has_the_right_version(kube_programs: KubePrograms) -> None:
+def test_the_server_reports_a_version_of_kubernetes(kube_programs: KubePrograms) -> None:
     done = subprocess.run([kube_programs.apiserver, "--version"], capture_output=True, text=True, timeout=60)
     assert done.stdout.startswith("Kubernetes v1.")

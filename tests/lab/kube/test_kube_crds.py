@@ -1,4 +1,7 @@
-"""Tests that a real API server accepts Crier's CRDs, and that they refuse the same objects as MetalLB's."""
+"""Tests that a real API server accepts Crier's CRDs, and that they refuse the same objects as MetalLB's.
+
+The fixtures `system` and `kube` are an administrator's access to a server with Crier's manifests.
+"""
 
 from __future__ import annotations
 
@@ -314,7 +317,7 @@ def test_the_node_of_a_status_cannot_change(system: ApiServer, plural: str) -> N
         assert (answer.status, "Value is immutable" in answer.text) == (422, True), answer.text
 
 
-def test_a_pools_counters_come_together(system: ApiServer) -> None:
+def test_the_status_of_a_pool_needs_all_four_counters(system: ApiServer) -> None:
     path = collection("ipaddresspools")
     system.call("POST", path, thing("ipaddresspools", "counted", POOL))
     counters = {"assignedIPv4": 1, "assignedIPv6": 0, "availableIPv4": 255, "availableIPv6": 0}

@@ -2,6 +2,8 @@
 
 Controller and control planes run on a real API server, each with its service account.  A missing permission
 fails the test that needs it.  The last test finds permissions that no test has used.
+`running` starts a speaker's real control plane with a simulated data plane, which reports the owners of its
+VIPs at `confirm_state`.  `refusals` reads the forbidden requests from the audit log.
 """
 
 from __future__ import annotations
@@ -303,7 +305,7 @@ def announcements(rest: Rest) -> list[str]:
 
 
 @pytest.mark.usefixtures("furnished")
-async def test_control_planes_order_report_and_clean_up(kube: Kube) -> None:
+async def test_control_planes_write_and_delete_their_statuses(kube: Kube) -> None:
     rest = kube.rest
     create_web(rest)
     statuses = partial(web_statuses, rest)
@@ -341,7 +343,7 @@ async def test_control_planes_order_report_and_clean_up(kube: Kube) -> None:
     assert refusals(kube) == []
 
 
-# ------------------------------------------------------------------------------------ neither too much
+# ------------------------------------------------------------------------------- no further permissions
 
 
 DENIED: Final = [
@@ -458,7 +460,7 @@ def test_all_granted_permissions_are_used(
     ran = {item.name for item in request.session.items if item.path == request.path}
     needed = (
         test_the_controller_gives_addresses_and_reports,
-        test_control_planes_order_report_and_clean_up,
+        test_control_planes_write_and_delete_their_statuses,
         test_speakers_may_read_exactly_the_secrets_that_peers_refer_to,
     )
     if not ran >= {test.__name__ for test in needed}:

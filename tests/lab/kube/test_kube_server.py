@@ -53,7 +53,7 @@ def test_it_ends_with_its_parent(number: signal.Signals) -> None:
             directory = Path(parent.stdout.readline().strip().partition("=")[2]).parent
             assert f"{SYSTEM}-controller" in parent.stdout.readline()
             processes = {pid: start_time(pid) for pid in descendants(parent.pid)}
-            assert len(processes) == 2
+            assert len(processes) == 2  # etcd and kube-apiserver
             parent.send_signal(number)
             assert parent.wait(PATIENCE) == (-number if number == signal.SIGKILL else 0)
         wait_until(
@@ -70,7 +70,7 @@ def test_it_ends_with_its_parent(number: signal.Signals) -> None:
 
 @pytest.mark.netns
 def test_the_demo_runs_on_a_real_api_server(kube_programs: KubePrograms, tmp_path: Path) -> None:
-    """The programs use real service accounts, and a VIP is still served after its speaker was killed."""
+    """The programs use real service accounts, and a VIP is still served after its speaker has stopped."""
     data_path = "lab" if kube_programs.proxy is None else "kube-proxy"
     arguments = ("--nodes", "2", "--services", "web", "--scenario", "stop")
     report = run_demo(tmp_path, "--api", "kube", "--data-path", data_path, *arguments)

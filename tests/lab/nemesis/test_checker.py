@@ -1,4 +1,12 @@
-"""The three promises, each with histories that break it and with similar ones that do not."""
+"""Tests the checker of the chaos test (the nemesis), with histories that break a guarantee or nearly do.
+
+The guarantees: a connection ends only if a node that it needs was dead, or silent for over 5 s; a flow on
+healthy nodes loses nothing; at rest, each VIP has one owner that serves it.  A `Story` invents one flow on
+the nodes A, B and C; times are seconds.  `exchange(at, node)` is a request that the node serves.  `send`,
+`lose` and `reset` take the VIP's owner, then hops as (sender, receiver, TTL).  `act` is an event; `fail` also
+silences the node.  `judge` returns the broken guarantees (`HarmKind`), and the names of the exceptions in
+docs/persistence-internals.md that excuse harm.  `found` is its expected result.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +19,7 @@ from lab.nemesis.harm import HarmKind
 from lab.nemesis.history import UnexpectedExit, VipState
 from tests.lab.nemesis.story import VIP, A, B, C, Story
 
-TAKE_TTL, ASK = 9, 10
+TAKE_TTL, ASK = 9, 10  # between nodes, the TTL is a signal: "serve this" and "is this flow yours?"
 
 
 def open_flow(protocol, *, pod=A, **settings):
@@ -80,7 +88,7 @@ def test_only_its_owner_and_its_server_may_lose_a_datagram(node, found):
 
 
 @pytest.mark.parametrize("kind", [Kind.DRAIN, Kind.UPGRADE, Kind.CRASH, Kind.PROXY, Kind.MOVE])
-def test_a_node_stays_healthy_during(kind):
+def test_a_planned_event_or_a_restart_excuses_no_lost_datagram(kind):
     story = open_flow("UDP")
     story.act(kind, A, 10, 12)
     story.lose(11, A)
@@ -96,7 +104,7 @@ def test_a_node_that_starves_is_silent_without_an_event(at, found):
 
 
 @pytest.mark.parametrize(("balance", "ttl", "found"), [(False, ASK, [HarmKind.LOST]), (True, TAKE_TTL, [])])
-def test_a_new_flow_needs_another_node_only_as_that_of_its_share(balance, ttl, found):
+def test_a_new_flow_may_fail_with_another_node_only_if_balancing_chose_that_node(balance, ttl, found):
     story = Story("UDP", balance=balance)
     story.fail(C, 0.5, 2)
     story.lose(1, A, (A, C, ttl))

@@ -1,4 +1,8 @@
-"""Networks and events from seeds."""
+"""Tests how the chaos test (the nemesis) draws a network and its events from a seed.
+
+Events are faults and operations on nodes, and come in rounds.  `PROFILES[kind].parts` are the parts of a node
+that an event occupies while it lasts.  A `mixed` network also runs speakers of the last release.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +39,7 @@ def test_each_setting_varies_and_each_event_happens():
     assert {event.kind for events in rounds for event in events} == set(Kind)
 
 
-def test_the_last_release_never_meets_pods_that_send():
+def test_no_network_has_both_egress_and_mixed_releases():
     assert not any(network.egress and network.mixed for network in map(draw_network, SEEDS))
 
 

@@ -1,4 +1,10 @@
-"""Each exception of the checker is a documented limit, and allows no more than that."""
+"""Tests that each exception of the chaos test's checker is documented, and excuses no more than it says.
+
+A `Story` invents one flow on the nodes A, B and C; times are seconds.  `exchange(at, node)` is a request that
+the node serves.  `send`, `lose` and `reset` take the VIP's owner, then hops as (sender, receiver, TTL).
+`act` is an event; `fail` also silences the node.  `judge` returns the broken guarantees (`HarmKind`), and the
+names of the exceptions in docs/persistence-internals.md that excuse harm.  `found` is its expected result.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +21,7 @@ from lab.nemesis.reboots import REBOOT_LIMITS
 from tests.lab.nemesis.story import A, B, C, Story
 
 DOCUMENT = Path(__file__).parents[3] / "docs/persistence-internals.md"
-ASK = 10
+ASK = 10  # the TTL with which a node asks another whether it serves a flow
 
 
 @pytest.mark.parametrize(
@@ -36,7 +42,7 @@ def test_the_manual_names_each_exception_and_no_other(title, limits):
         ("tc", B, 20, HarmKind.ENDED),
     ],
 )
-def test_new_filter(hook, node, at, found):
+def test_a_reset_is_excused_just_after_the_owners_plugin_has_added_a_tc_filter(hook, node, at, found):
     story = Story("TCP", plugin=True, hook=hook)
     story.exchange(9, A)
     story.act(Kind.PROXY, node, 10, 11)
@@ -45,7 +51,7 @@ def test_new_filter(hook, node, at, found):
 
 
 @pytest.mark.parametrize(("node", "found"), [(A, "former-node"), (C, HarmKind.MOVED)])
-def test_former_node(node, found):
+def test_a_udp_flow_may_return_only_to_a_node_that_it_has_left(node, found):
     story = Story("UDP")
     story.exchange(9, A)
     story.fail(A, 10, 11)
@@ -69,7 +75,7 @@ def test_a_former_node_may_have_chosen_the_pod_of_a_failed_node(fails, found):
 
 
 @pytest.mark.parametrize(("failed", "found"), [(C, "repeat"), (None, HarmKind.LOST)])
-def test_repeat(failed, found):
+def test_a_segment_may_be_lost_only_if_the_asked_node_has_failed(failed, found):
     story = Story("TCP")
     story.exchange(9, A)
     if failed:
@@ -82,7 +88,7 @@ def test_repeat(failed, found):
 @pytest.mark.parametrize(
     ("restarts", "at", "found"), [(B, 10, "no-spare"), (A, 10, HarmKind.LOST), (B, 2, HarmKind.LOST)]
 )
-def test_no_spare(restarts, at, found):
+def test_a_datagram_may_be_lost_at_a_failed_node_while_the_owners_speaker_restarts(restarts, at, found):
     story = Story("UDP")
     story.exchange(9, A)
     story.restart(Kind.UPGRADE, restarts, at, at + 2)
@@ -100,7 +106,7 @@ def test_no_spare(restarts, at, found):
         (Kind.POWER, B, 20, HarmKind.ENDED),
     ],
 )
-def test_booting(kind, node, at, found):
+def test_a_reset_is_excused_only_while_the_owner_boots(kind, node, at, found):
     story = Story("TCP")
     story.exchange(9, A)
     story.restart(kind, node, 5, 12)
@@ -112,7 +118,7 @@ def test_booting(kind, node, at, found):
     ("old", "fails", "found"),
     [(B, True, "old-program"), (C, True, HarmKind.ENDED), (B, False, HarmKind.ENDED)],
 )
-def test_old_program(old, fails, found):
+def test_an_owner_with_an_old_release_may_reset_only_if_a_third_node_fails(old, fails, found):
     story = Story("TCP")
     story.history.speaker_starts.append(SpeakerStart(0.0, old, is_old=True))
     story.exchange(9, A)
@@ -125,7 +131,7 @@ def test_old_program(old, fails, found):
 @pytest.mark.parametrize(
     ("first", "at", "found"), [(C, 11, "handshake"), (A, 11, HarmKind.ENDED), (C, 20, HarmKind.ENDED)]
 )
-def test_handshake(first, at, found):
+def test_a_new_connection_may_be_reset_if_its_syns_have_reached_two_nodes(first, at, found):
     story = Story("TCP")
     story.fail(first, 8.9, 9.1, Kind.LOSSY)
     story.send(9, first, flags="S")
@@ -139,7 +145,7 @@ def test_handshake(first, at, found):
     ("node", "fails", "found"),
     [(A, True, "restart"), (B, True, "restart"), (C, True, HarmKind.MOVED), (A, False, HarmKind.MOVED)],
 )
-def test_restart(node, fails, found):
+def test_a_udp_flow_may_move_if_a_node_fails_while_a_speaker_of_the_flow_restarts(node, fails, found):
     story = Story("UDP")
     story.exchange(9, A)
     story.restart(Kind.UPGRADE, node, 9.5, 12)

@@ -1,4 +1,12 @@
-"""The promises for the flows that pods open."""
+"""Tests the chaos test's checker with flows that pods open from the address of their Service (egress).
+
+A `Story` invents one flow on the nodes A, B and C; times are seconds.  `exchange(at, node)` is a request that
+the node serves.  `send`, `lose` and `reset` take the VIP's owner, then hops as (sender, receiver, TTL).
+`act` is an event; `fail` also silences the node.  `judge` returns the broken guarantees (`HarmKind`), and the
+names of the exceptions in docs/persistence-internals.md that excuse harm.  `found` is its expected result.
+The pod is on A, so the requests here are the packets that come back from outside.  TTL 9 means "serve this",
+and 10 "is this flow yours?".
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,12 @@
-"""The guarantees of a planned reboot, and their exceptions."""
+"""Tests how the checker of the chaos test judges a planned reboot.
+
+Node A reboots at the times of `REBOOT`.  Connections opened a second after the cordon must end only with
+their pod, others must be reset within 2 s of the power-off, and new ones must open.  A `Story` invents one
+flow on the nodes A, B and C; times are seconds.  `exchange(at, node)` is a request that the node serves.
+`send`, `lose` and `reset` take the VIP's owner, then hops as (sender, receiver, TTL).  `act` is an event;
+`fail` also silences the node.  `judge` returns the broken guarantees (`HarmKind`), and the names of the
+exceptions in docs/persistence-internals.md that excuse harm.  `found` is its expected result.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +29,7 @@ REBOOT = Reboot(
     on=30,
     booted=31,
     uncordoned=35,
-    busy=0.5,
+    busy=0.5,  # the share of the machine's CPU time that was used
 )
 
 
@@ -162,7 +170,7 @@ def test_a_udp_flow_leaves_an_evicted_pod_and_a_node_that_shuts_down(server, pod
         ("cluster", 13, HarmKind.NEEDS_CORDONED),
     ],
 )
-def test_pinned(service, at, found):
+def test_a_vip_that_a_user_has_just_pinned_may_stay_on_the_cordoned_node(service, at, found):
     story = end_with_the_node(12)
     story.history.event_runs.append(EventRun(at, at + 0.1, Event(0.0, Kind.MOVE, A, service=service)))
     assert story.judge() == [found]
@@ -175,7 +183,7 @@ def test_a_pin_excuses_no_late_reset():
 
 
 @pytest.mark.parametrize(("drained", "found"), [((B, C), "no-candidate"), ((B,), HarmKind.NEEDS_CORDONED)])
-def test_no_candidate(drained, found):
+def test_a_vip_may_stay_on_the_cordoned_node_if_all_others_are_drained(drained, found):
     story = end_with_the_node(12)
     for node in drained:
         story.act(Kind.DRAIN, node, 9, 13)
@@ -186,7 +194,7 @@ def test_no_candidate(drained, found):
     ("at", "found"), [(9, "second-fault"), (3, HarmKind.NEEDS_CORDONED), (13, HarmKind.NEEDS_CORDONED)]
 )
 @pytest.mark.parametrize("fault", ["cut", "upgrade"])
-def test_second_fault(fault, at, found):
+def test_only_a_second_fault_at_the_same_time_suspends_the_guarantees(fault, at, found):
     story = end_with_the_node(12)
     if fault == "cut":
         story.fail(C, at, at + 0.5)
@@ -198,7 +206,7 @@ def test_second_fault(fault, at, found):
 @pytest.mark.parametrize(
     ("node", "found"), [(B, "old-speaker"), (A, HarmKind.LATE_RESET), (C, HarmKind.LATE_RESET)]
 )
-def test_old_speaker(node, found):
+def test_an_old_speaker_on_the_new_owner_excuses_a_late_reset(node, found):
     story = end_with_the_node(5, reset_at=26)
     story.history.speaker_starts.append(SpeakerStart(0.0, node, is_old=True))
     assert story.judge() == [found]
@@ -213,5 +221,5 @@ def test_old_speaker(node, found):
         (5, 26.3, HarmKind.LATE_RESET),
     ],
 )
-def test_busy(opened_at, reset_at, found):
+def test_a_busy_machine_gets_2_s_more(opened_at, reset_at, found):
     assert end_with_the_node(opened_at, reset_at=reset_at, busy=1.0).judge() == [found]

@@ -1,4 +1,8 @@
-"""The tap's decoder, with scapy as the reference."""
+"""Tests the decoder for the frames that the chaos test captures at the switch, with scapy as the reference.
+
+The VIPs are 192.0.2.1 and 2001:db8::1.  A `Frame` has: time, client's port, sender, receiver, whether it goes
+to the VIP, TTL, size, flags (D for data), sequence number, acknowledgement, and the start of a D-SACK.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Tests the data path: its plan, its rules, and where real packets go."""
+"""Tests the lab's imitation of kube-proxy: its plan, its rules, and where real packets go.
+
+`plan` turns Services and EndpointSlices into frontends (a port of a VIP with its backends), and `render`
+these into nftables rules.  `lost_backends` names the UDP ports whose conntrack entries need a check.
+"""
 
 from __future__ import annotations
 
@@ -98,7 +102,7 @@ def test_only_load_balancers_with_an_address_are_planned() -> None:
 
 
 @given(st.permutations([_slice("IPv4"), _slice("IPv6"), _slice("IPv4", (False, False))]))
-def test_the_same_world_gives_the_same_plan(slices: list[dict[str, Any]]) -> None:
+def test_the_order_of_the_slices_does_not_change_the_plan(slices: list[dict[str, Any]]) -> None:
     assert plan([_service()], slices, "node-1") == plan([_service()], slices[::-1], "node-1")
 
 
@@ -107,13 +111,13 @@ def test_nothing_planned_is_still_a_whole_ruleset() -> None:
     assert render([]).count("delete table") == 2
 
 
-def test_a_front_without_backends_is_dropped_not_forwarded() -> None:
+def test_packets_for_a_frontend_without_backends_are_dropped() -> None:
     ruleset = render([Frontend(VIP4, "tcp", 80, ())])
     assert "dnat to" not in ruleset
     assert ruleset.count(f"ip daddr {{ {VIP4} }} drop") == 2
 
 
-def test_only_a_new_udp_port_or_a_lost_backend_is_worth_forgetting() -> None:
+def test_lost_backends_lists_udp_ports_that_are_new_or_have_lost_a_backend() -> None:
     one, two = Backend(IPv4Address("172.30.0.11"), 9080), Backend(IPv4Address("172.30.0.12"), 9080)
     before = [Frontend(VIP4, "udp", 8000, (one, two)), Frontend(VIP4, "tcp", 80, (one,))]
     assert lost_backends(before, before) == {}
@@ -179,7 +183,7 @@ def test_several_backends_share(network: tuple[Lan, Processes], vip: IPv4Address
 
 @pytest.mark.netns
 @pytest.mark.parametrize(("node", "source"), [("node-1", "client"), ("node-2", "node-1")])
-def test_the_source_is_kept_here_and_masked_for_elsewhere(
+def test_snat_applies_only_to_a_backend_on_another_node(
     network: tuple[Lan, Processes], node: str, source: str
 ) -> None:
     """A backend on the same node sees the client's address.

@@ -1,4 +1,4 @@
-"""Tests `lab.node.endpoints` on both API servers."""
+"""Tests the lab's imitation of the EndpointSlice controller, on the imitated and on a real API server."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Each node has its own /run/crier and bpffs, and leaves nothing on this machine."""
+"""Tests that each node of the lab has its own /run/crier and bpffs, which this machine does not see."""
 
 from __future__ import annotations
 

@@ -123,7 +123,7 @@ def test_flows_keep_their_backend_over_a_restart(hook: str, tmp_path: Path) -> N
         stage.send_to(here)
         stage.start_plugin(here, here)
         local = stage.connect(stack)
-        assert [*map(ask, local), *stage.ask_udp()] == 4 * [here.name]
+        assert [*map(ask, local), *stage.ask_udp()] == 4 * [here.name]  # TCP and UDP, for both VIPs
         before = netns.inside(here.netns, lambda: list_programs("eth0"))
 
         stage.start_plugin(here, there)

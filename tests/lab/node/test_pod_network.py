@@ -1,4 +1,7 @@
-"""Pods in network namespaces of their own, and the server outside, without Crier."""
+"""Tests the lab's pods, which have network namespaces of their own, and its server outside, without Crier.
+
+`sources` returns the addresses that servers see of a pod. node-1 has 172.30.0.11 and the pods 10.244.1.0/24.
+"""
 
 from __future__ import annotations
 
@@ -52,4 +55,4 @@ async def test_pods_see_each_other_and_leave_with_the_address_of_their_node(tmp_
         await until(lambda: all(each.has_logged(SERVING) for each in servers))
         assert sources(one, two.addresses) == {"10.244.1.2", "fd00:244:1::2"}
         assert sources(one, outside.SERVER) == {"172.30.0.11", "fd00:c71e:7::11"}
-        assert sources(one, outside.NARROW_SERVER) == {"Connection refused"}
+        assert sources(one, outside.NARROW_SERVER) == {"Connection refused"}  # no server runs there

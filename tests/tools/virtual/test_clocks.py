@@ -1,4 +1,8 @@
-"""Tests the promises of the virtual clock and of the steady clock."""
+"""Tests the promises of the virtual clock and of the steady clock.
+
+The virtual clock jumps to the next timer, and a seed decides the order of events.  The steady clock is the
+real one without the pauses of the machine.
+"""
 
 from __future__ import annotations
 
@@ -49,5 +53,6 @@ def test_a_pause_of_the_machine_lets_no_timeout_expire(monkeypatch: pytest.Monke
             await trio.sleep(0.02)
 
     with monkeypatch.context() as patch:
+        # Each reading is an hour later.
         patch.setattr(time, "monotonic", partial(next, itertools.count(step=3600)))
         steady.run(main)
