@@ -125,11 +125,11 @@ async def test_the_controller_gives_addresses_and_reports(kube: Kube, furnished:
         (owner,) = secret["metadata"]["ownerReferences"]
         assert (owner["kind"], owner["name"]) == ("Deployment", "controller")
 
-        def told() -> list[str]:
+        def allocation_messages() -> list[str]:
             events = rest.request("GET", "/api/v1/namespaces/default/events")["items"]
             return [event["message"] for event in events if event["reason"] == "IPAllocated"]
 
-        await until(told, lambda found: 'Assigned IP ["203.0.113.0"]' in found)
+        await until(allocation_messages, lambda found: 'Assigned IP ["203.0.113.0"]' in found)
 
         def document() -> Any:
             # controllers wait for speakers that do not exist here, so the wait is cut off
