@@ -28,8 +28,10 @@ def test_nothing_is_missing(release: Path, today: set[str]) -> None:
     gone = before - today
     texts = surface.texts() if gone else set()
     # The source may now build a reason or a route in a way that `surface()` misses, so its text suffices.
-    found = {line for line in gone if line.startswith(("Event ", "crier-controller /", "crier-speaker /"))}
-    gone -= {line for line in found if line.split()[-1] in texts}
+    events_and_routes = {
+        line for line in gone if line.startswith(("Event ", "crier-controller /", "crier-speaker /"))
+    }
+    gone -= {line for line in events_and_routes if line.split()[-1] in texts}
     assert not gone
 
 
@@ -39,5 +41,5 @@ def test_nothing_that_existed_needs_more(release: Path, today: set[str]) -> None
     before = release.read_text("utf-8").splitlines()
     new = [line for line in today.difference(before) if line.startswith("needs ")]
     owners = {line: line.removeprefix("needs ").partition(": ")[0] for line in new}
-    known = {line: re.compile(rf"{re.escape(owner)}\b") for line, owner in owners.items()}
-    assert not [line for line, owner in known.items() if any(map(owner.match, before))]
+    owner_patterns = {line: re.compile(rf"{re.escape(owner)}\b") for line, owner in owners.items()}
+    assert not [line for line, owner in owner_patterns.items() if any(map(owner.match, before))]

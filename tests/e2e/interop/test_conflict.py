@@ -35,11 +35,11 @@ async def test_name_conflict_is_reported(programs: Programs, go: str) -> None:
 async def reported(witness: Peer, original: Peer, impostor: Peer, since: int) -> None:
     wanted = (original.name, original.host, impostor.host)
 
-    def effects() -> bool:
+    def has_reported_conflict() -> bool:
         conflicts = witness.seen("conflict", since)
         return wanted in [
             (each["existing"]["name"], each["existing"]["address"], each["other"]["address"])
             for each in conflicts
         ]
 
-    await witness.until(effects, within=MESSAGE_SECONDS, what=f"a conflict of {wanted}")
+    await witness.until(has_reported_conflict, within=MESSAGE_SECONDS, what=f"a conflict of {wanted}")
