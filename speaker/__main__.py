@@ -44,6 +44,7 @@ SHARED_MODULES: Final = (
 
 def _load_features(settings: Settings) -> list[DataPlaneFeature]:
     """Create the data plane's part of each configured feature."""
+    # `each.dataplane` names a class, or is empty.  `import_class` returns None if it is not installed.
     configured = (each for each in FEATURES if each.dataplane and each.is_configured(Situation(settings)))
     classes = (import_class(each.dataplane) for each in configured)
     return [feature_class(settings) for feature_class in classes if feature_class is not None]
@@ -81,11 +82,13 @@ def main() -> None:
     except OSError as problem:
         sys.stderr.write(f"{PROGRAM}: packet sockets: {problem.strerror}; add the capability NET_RAW\n")
         raise SystemExit(1) from None
+    # Tune glibc's malloc to save memory, before any thread starts.
     heap.limit_growth()
     early_port.listen(PROBES_HOST, settings.health_port)
     features = _load_features(settings)
     capabilities.drop(Capability.PERFMON)  # only the BPF verifier needs it
     command = settings.controlplane_command or (sys.executable, "-m", "speaker.controlplane", *sys.argv[1:])
+    # The control plane inherits these, for example to write the maps of a BPF program.
     descriptors = [fd for feature in features for fd in feature.list_descriptors()]
     start_controlplane = partial(child_process.start, command, os.environ, descriptors)
     first_controlplane = _start_first_controlplane(settings, start_controlplane)

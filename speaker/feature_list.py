@@ -63,7 +63,7 @@ def _has_gateways(situation: Situation) -> bool:
 
 
 def _has_egress_leftovers(situation: Situation) -> bool:
-    """Return whether an earlier speaker on this node ran with `--egress`, and this speaker does not."""
+    """Return whether this speaker runs without `--egress`, but its Lease still has that feature's reports."""
     lease = situation.node_lease
     if situation.settings.egress or lease is None:
         return False
@@ -89,12 +89,14 @@ def _has_bgp_failover(situation: Situation) -> bool:
     return is_annotated or situation.has_published_med
 
 
+# Keeps connections alive when a VIP moves, with a BPF program.
 PERSISTENCE: Final = FeatureEntry(
     "persistence.feature:ConnectionPersistence",
     # Even if it is turned off, it reports that, and serves the connections of its predecessor to their end.
     is_configured=lambda _: True,
     dataplane="persistence.dataplane:BpfProgramHolder",
 )
+# Lets a VIP move between two working nodes only if that harms no client.
 HANDOVERS: Final = FeatureEntry("handovers.feature:Handovers", lambda _: True, needs=(PERSISTENCE,))
 SYMMETRIC_ROUTING: Final = FeatureEntry("symmetric_routing.feature:SymmetricRouting", _has_gateways)
 EGRESS: Final = FeatureEntry(
@@ -104,6 +106,7 @@ EGRESS: Final = FeatureEntry(
 )
 EGRESS_CLEANUP: Final = FeatureEntry("egress.cleanup:EgressCleanup", _has_egress_leftovers)
 NODE_ENTRIES: Final = FeatureEntry("node_entries.feature:NodeEntries", _needs_node_entry_report)
+# Reports dead nodes, so that their pods leave the Services within seconds.
 POD_FAILOVER: Final = FeatureEntry(
     "pod_failover.feature:PodFailover", is_configured=lambda situation: situation.settings.pod_failover
 )

@@ -57,7 +57,7 @@ class Installation:
 
     @property
     def egress_table(self) -> str:
-        """The name of the nftables table of `--egress`."""
+        """The name of the nftables table with which pods send from their Service's address (`--egress`)."""
         return f"{self.name}-egress"
 
     @property

@@ -97,6 +97,7 @@ class Metrics:
     def count(self, event: DataPlaneEvent) -> None:
         self.events.add(event.what)
         self.failovers.record(event)
+        # Another host has announced the VIP `event.subject`.
         if event.what == "conflict":
             if event.mac in self._conflicting_hosts or len(self._conflicting_hosts) < MAX_HOSTS:
                 self._conflicting_hosts.add(event.mac)

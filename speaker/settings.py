@@ -76,6 +76,7 @@ def _node_name(text: str) -> str:
 
 
 def _mark_mask(text: str) -> int:
+    """Parse the bits of the packet mark that may store the gateway through which a request came."""
     mask = int(text, 0) if re.fullmatch(r"0[xX][0-9a-fA-F]{1,8}|[1-9][0-9]{0,9}", text) else 0
     if mask >> 32 or not re.fullmatch("1{3,10}0*", f"{mask:b}"):
         raise ValueError(f"{text[:40]!r} is not a mask of 3 to 10 adjacent bits, such as 0x7c")

@@ -11,6 +11,7 @@ from typing import Final
 
 COUNTERS: Final = Path("/proc/net/dev")
 _PACKETS, _MULTICAST = 1, 7
+"""The columns with the received packets and multicast frames, counted after the interface's name."""
 
 
 def count_received(interfaces: Container[str], path: Path = COUNTERS) -> int:

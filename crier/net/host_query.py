@@ -23,7 +23,7 @@ async def probe_host(
     """Return those of the addresses, all of one family, for which the host with this MAC address replies.
 
     Only that host gets the frames.  Linux replies to an ARP probe for an address of any of its interfaces,
-    unless `arp_ignore` is set, and never as a proxy.  Takes `TIMEOUT`, and raises OSError.
+    unless `arp_ignore` is set, and never as a proxy.  Waits `TIMEOUT` seconds, and raises OSError.
     """
     own_mac, receiver = hardware_address(interface), bytes.fromhex(mac.replace(":", ""))
     index, first = socket.if_nametoindex(interface), next(iter(addresses))

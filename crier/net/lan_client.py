@@ -241,6 +241,7 @@ def own_address(interface: str, target: IPv4Address | IPv6Address) -> IPv4Addres
         raise OSError(errno.EADDRNOTAVAIL, f"{interface} has no IPv{target.version} address")
     best = max(
         own,
+        # `universal`: the scope is global.  `preferred`: not deprecated, temporary or tentative.
         key=lambda each: (
             target in ip_network((each.ip, each.prefix_length), strict=False), each.universal, each.preferred,
         ),

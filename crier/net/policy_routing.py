@@ -1,7 +1,8 @@
-"""Reads and writes routing rules and tables, as `ip rule` and `ip route` do, for symmetric routing.
+"""Reads and writes routing rules and tables, as `ip rule` and `ip route` do.
 
-It also lets the kernel resolve a gateway's MAC address, and sets the sysctl `src_valid_mark`.  All functions
-raise OSError.  They wait for the kernel's RTNL lock, so call them in a thread.
+With them, replies leave through the gateway from which the request came (symmetric routing).  The module also
+lets the kernel resolve a gateway's MAC address, and sets the sysctl `src_valid_mark`.  All functions raise
+OSError.  They wait for the kernel's RTNL lock, so call them in a thread.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ class Rule(NamedTuple):
     table: int = 0
     goto: int = 0
     suppresses_default: bool = False
-    """`suppress_prefixlength 0`."""
+    """`suppress_prefixlength 0`: the rule ignores the table's default route."""
     protocol: int = RTPROT_CRIER
 
 
@@ -111,6 +112,7 @@ def _encode_rule(rule: Rule) -> bytes:
 def list_routes(version: int, table: int) -> list[Route]:
     routes = []
     with suppress(FileNotFoundError):  # the table has never had a route
+        # Kind 0 means routes of all types.
         for route in dump_routes(_FAMILIES[version], table, kind=0, most=MAX_ENTRIES):
             ifindex, gateway = route.hops[0]
             destination = ip_network((route.destination, route.prefix))

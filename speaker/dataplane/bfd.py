@@ -159,6 +159,7 @@ class Sessions:
         elif change.old is State.UP:
             session.downs += 1
             if change.peer_admin_down:
+                # The router has ended the session on purpose, so the path still works.
                 session.why = REMOTE_ADMIN_DOWN
             self._happened("bfd_down", session.peer.address, session.why)
         self._changed()
@@ -199,6 +200,7 @@ def _same_socket(before: BfdPeer, after: BfdPeer | None) -> bool:
 
 def _profile(peer: BfdPeer) -> Profile:
     return Profile(
+        # `BfdPeer` has milliseconds.
         transmit_interval=peer.transmit / 1000,
         receive_interval=peer.receive / 1000,
         detect_multiplier=peer.multiplier,

@@ -110,7 +110,7 @@ def start(
 ) -> ChildProcess:
     """Start a control plane as a new program.  Raises OSError if that fails.
 
-    `descriptors`: the file descriptors that it inherits from the features.
+    `descriptors`: further file descriptors to inherit, such as those of BPF maps.
 
     Call this only from the main thread.  The kernel kills the child when the *thread* that started it ends,
     and trio would use a worker thread, which ends after ten idle seconds.
@@ -121,6 +121,7 @@ def start(
             process = subprocess.Popen(
                 [sys.executable, "-I", "-S", "-c", _WRAPPER, str(os.getpid()), *command],
                 stdin=subprocess.DEVNULL,
+                # `early_port`: the listening socket for the kubelet's probes, which the child serves.
                 pass_fds=[theirs.fileno(), *early_port.inherited(environ), *descriptors],
                 env={**environ, FD_VARIABLE: str(theirs.fileno())},
             )

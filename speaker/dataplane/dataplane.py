@@ -160,15 +160,19 @@ class DataPlane:
                 await self._apply_desired_state(state)
             case Seeds(addresses) if self.gossip is not None:
                 self.gossip.set_seeds(addresses)
+            # A user wants to see who replies for these VIPs.  A *self-check* is an ARP request for one.
             case AskLan(addresses):
                 self.core.self_checks.request(addresses, trio.current_time())
                 self._wakeup.set()
             case KubeProxyState():
                 self._perform(self.core.set_kube_proxy(message, trio.current_time()))
+            # The nodes that should get this node's VIPs if this speaker stops.
             case Successors():
                 self.ownership.prefer_successors(message.nodes)
+            # The MED of this node's BGP routes, for the gossip metadata.
             case PublishBid(bid):
                 self._perform(self.core.set_bid(bid, trio.current_time()))
+            # The state of the BPF program that keeps connections alive when a VIP moves.
             case ConnectionRules():
                 self._perform(self.core.set_bpf_program(message, trio.current_time()))
 
@@ -176,6 +180,7 @@ class DataPlane:
         # `lans`: the subnets that contain VIPs.  `texts` has the packed VIPs as its keys.
         self.l2.lans = state.lans
         self.l2.set_vips(state.texts)
+        # `decided` counts the decisions about VIPs.
         decisions_before = self.ownership.decided
         await self._perform_in_batches(self.core.apply_desired_state(state, trio.current_time))
         if self.ownership.decided - decisions_before >= _FREEZE_THRESHOLD:
@@ -189,6 +194,7 @@ class DataPlane:
         self._perform(self.core.set_ranks(ranks, trio.current_time()))
 
     def set_minimum_members(self, minimum: int) -> None:
+        """Respond for no VIP while fewer members are reachable, including this speaker."""
         self._perform(self.core.set_minimum_members(minimum, trio.current_time()))
 
     # ----------------------------------------------------------------------------------- from gossip
@@ -355,7 +361,7 @@ class DataPlane:
                 self._set_filter(effect)
 
     def _set_filter(self, effect: SetPacketFilter) -> None:
-        """Let the kernel pass only frames about VIPs, and the replies to ARP pings.
+        """Let the kernel pass only frames about VIPs, and the replies to ARP pings of other nodes.
 
         The filter works with *blocks*: small, aligned ranges of addresses, by the address length in bytes.
         """
@@ -388,6 +394,8 @@ class DataPlane:
     async def leave(self) -> None:
         """Let other speakers respond for all VIPs, and wait until they confirm it, or for a timeout."""
         self._perform(self.core.stop(trio.current_time()))
+        # `leaves_gossip` is False if the node keeps its VIPs and only the speaker stops.  Otherwise, first
+        # hand over the VIPs with a chosen successor: after the leave, any peer could take them.
         while self.core.leaves_gossip and self.ownership.awaits_preferred_successor:
             await self._performed.wait()
         async with trio.open_nursery() as nursery:

@@ -135,7 +135,7 @@ class DataPlaneCore:
         self.leaves_gossip = False
         """True if the driver must announce that this member leaves.  `stop` sets it."""
         self._followed_view = self.peers.view
-        """The last view of the peers that `_follow_view` has handled."""
+        """The last *view*, a snapshot of which nodes work, that `_follow_view` has handled."""
         self._pinged_nodes: frozenset[bytes] = frozenset()
         """The IP addresses of other nodes whose ARP replies the packet filter lets through."""
         self._next_generation = 0
@@ -210,6 +210,7 @@ class DataPlaneCore:
         keeps its traffic: peers stand in, and respond with this node's MAC address.  In that case this
         speaker does not leave gossip, so that its peers treat it as after a crash.
         """
+        # `vips_can_stay`: stand-ins are enabled, and all running speakers support them.
         node_stays = (
             self.peers.away_nodes.vips_can_stay and self._settings.node_name not in self.peers.leaving
         )
@@ -246,6 +247,7 @@ class DataPlaneCore:
         if addresses is None:
             removed = [address for address in self.ownership.addresses() if address not in state.entries]
             addresses = (*removed, *state.entries)
+        # An *entry* lists the nodes that may own a VIP.  Services that share a VIP can have one each.
         changes: dict[str, tuple[Vip, ...]] = {}
         for number, address in enumerate(addresses, 1):
             wanted = state.entries.get(address, ())
@@ -257,6 +259,7 @@ class DataPlaneCore:
                 yield Command.CHECKPOINT
         self._next_generation = state.generation
         yield from self._emit(self.ownership.apply_changes(changes, clock()), clock())
+        # `changing`: some of these changes still wait for their batch.
         while self.ownership.changing:
             yield Command.CHECKPOINT
             yield from self._emit(self.ownership.tick(clock()), clock())
@@ -391,7 +394,9 @@ class DataPlaneCore:
         metadata = msgspec.structs.replace(
             self.own.describe(now),
             failover_ms=self.failover.published,
+            # The speaker obeys the controller's choice of a node for each VIP.
             follows_placement=not self._settings.metallb_election,
+            # The LANs on which this node's ARP replies get lost, and those on which it gets none either.
             unheard=self.self_checks.own_node.faulty_networks,
             cut_off=self.self_checks.own_node.cut_off_networks,
         )
@@ -429,6 +434,7 @@ class DataPlaneCore:
                 case SendGossip():
                     yield Command.FLUSH_GRATUITOUS
                     yield effect
+                # These two carry a peer's self-check result: it got no reply for the VIP, or it got one.
                 case CheckVipReplies(address, speaker):
                     yield from self.self_checks.handle_peer_got_no_reply(address, speaker, now)
                 case NoteVipReply(address):
@@ -462,12 +468,14 @@ class DataPlaneCore:
             self.self_checks.check_vip_of_away_node(name, now)
 
     def _update_pinged_nodes(self) -> Effects:
+        """Let the packet filter pass the replies of all nodes that get ARP pings."""
         pinged = self.peers.away_nodes.addresses | self.self_checks.control_addresses
         if pinged != self._pinged_nodes:
             self._pinged_nodes = pinged
             yield SetPacketFilter(self.desired.blocks, pinged)
 
     def _update_failover_time(self) -> None:
+        """Choose the failover time that is safe with these peers, and time the ARP pings to match."""
         self.failover.update(self.peers.view)
         self.peers.away_nodes.times = self.failover.derive_arp_ping_times()
         self.own.failover_time = FailoverTime(self.failover.setting, self.failover.in_use)

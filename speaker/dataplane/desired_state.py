@@ -7,7 +7,8 @@ The decoder works in batches, so that the event loop is never blocked.  It does 
 again, unless a node has changed.
 
 An *entry* is one `Vip` of the message; an address has several if Services with different candidates share it.
-A *network ID* is a hash of the interfaces and subnets that a VIP uses, so it identifies the VIP's LAN.
+A *network ID* is a hash of the interfaces and subnets that a VIP uses, so it identifies the VIP's LAN.  A
+*tier* is a set of equally preferred candidates.
 """
 
 from __future__ import annotations
@@ -241,6 +242,7 @@ def _decode_grouped(
         order = rank(vip.hashed, nodes)
     else:
         order = add_nodes(cached.order, vip.hashed, new_nodes) if new_nodes else cached.order
+    # Keep the nodes of the VIP's group, sorted by tier and then by `order`.  None if no node is left.
     decoded = add_candidates(vip, cluster, order)
     if cached is not None and decoded == cached.vip:
         decoded = cached.vip  # reuse the equal object that the failover code holds, to save memory

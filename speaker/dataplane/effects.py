@@ -33,7 +33,7 @@ class Command(Enum):
     REPLY_TO_PENDING = auto()
     """Reply to the ARP and NDP requests that wait in the sockets."""
     READ_FRAME_COUNTER = auto()
-    """Call `DataPlaneCore.handle_frame_count`."""
+    """Pass the number of received frames to `handle_frame_count`.  It shows whether this node is cut off."""
     READ_LINKS = auto()
     """Call `DataPlaneCore.set_links`, because an interface that had failed has worked for long enough."""
     CHECKPOINT = auto()
@@ -76,7 +76,7 @@ class SetPacketFilter(Struct, frozen=True):
     """Let the kernel drop all frames that are neither about VIPs nor replies to ARP pings."""
 
     vip_blocks: Mapping[int, AbstractSet[int]]
-    """The address blocks that contain VIPs, by the address length in bytes."""
+    """The numbers of the small, aligned address ranges that contain VIPs, by the address length in bytes."""
     pinged_nodes: frozenset[bytes]
     """The IP addresses of the nodes that get a `ResolveNode`."""
 
@@ -88,7 +88,7 @@ class SetMemberMacs(Struct, frozen=True):
 
 
 class MarkNodesLost(Struct, frozen=True):
-    """Tell the BPF program of connection persistence that these nodes have failed."""
+    """Tell the BPF program that forwards connections between nodes that these nodes have failed."""
 
     names: AbstractSet[str]
 

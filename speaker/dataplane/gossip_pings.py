@@ -150,6 +150,7 @@ async def check_udp(member: PingMember, settings: Settings) -> UdpResult:
             for _ in range(PING_ATTEMPTS):
                 for form in wire.choose_forms(target, trio.current_time()):
                     await ping(sock, SERIES_LENGTH + form, form)
+                # The numbers of the first pings are at least 20, so an ack is never 0.
                 if acked_number := await receive(sock, range(SERIES_LENGTH, 2 * SERIES_LENGTH), PING_TIMEOUT):
                     break
             else:

@@ -64,6 +64,7 @@ async def serve(
     pings = GossipPings(settings, reports.outbox.add_event)
 
     async def handle(message: LazyControlPlaneMessage) -> None:
+        # A diagnostic request to test another speaker's gossip port.
         if isinstance(message, PingMember):
             pings.add(message)
         else:
@@ -97,7 +98,7 @@ async def serve(
 
 
 async def start_tasks(program: trio.Nursery, dataplane: DataPlane) -> None:
-    """Start layer 2, timers and reports, but not gossip.  Raises OSError if layer 2 is not available."""
+    """Start ARP and NDP (layer 2), timers and reports.  Raises OSError if layer 2 is not available."""
     await program.start(dataplane.l2.run)
     program.start_soon(dataplane.run_timers)
     program.start_soon(dataplane.reports.run)

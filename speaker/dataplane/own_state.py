@@ -34,7 +34,7 @@ class OwnState:
         self.addresses: Mapping[str, str] = {}
         """The interface of each IP address that this node has."""
         self.bpf_program = ConnectionRules(ready=True, keeps=False, spreads=False)
-        """Without that feature, there is nothing to wait for, so it starts as ready."""
+        """The BPF program's state.  It starts as `ready`, in case there is no program to wait for."""
         self.kube_proxy = KubeProxyState(works=False)
         self.ranks: tuple[tuple[int, int], ...] = ()
         """Without Kubernetes: pairs of a VIP's number and this machine's rank among its candidates."""
@@ -43,6 +43,7 @@ class OwnState:
         self.bid = MedBid()
         """The MED of this node's BGP routes."""
         self.failover_time = FailoverTime()
+        """The setting `--failover-time`, and the time in use."""
         self.metadata = MemberMetadata()
         """The metadata that was published last."""
 
@@ -62,6 +63,7 @@ class OwnState:
         macs = member_metadata.list_macs(links, ipv4)
         return MemberMetadata(
             macs=tuple(macs)[: member_metadata.MAX_MACS],
+            # The failed network IDs; inverted if they are too many.
             unable=member_metadata.list_unable(failed, {vip.network_id for vip in examples}),
             addresses=tuple(macs.values())[: member_metadata.MAX_MACS],
             missing=tuple(sorted(missing))[: member_metadata.MAX_MISSING],
@@ -75,12 +77,14 @@ class OwnState:
         # Until its BPF program is ready, this node would reset the connections of other nodes.  It claims to
         # lack kube-proxy, because all releases give such a node no new VIP.
         can_serve = self.kube_proxy.works and self.bpf_program.ready
+        # The feature flags that every speaker of this version has.
         abilities = member_metadata.ABILITIES
         abilities |= Ability.HAS_KUBE_PROXY if can_serve else Ability.LACKS_KUBE_PROXY
         if self.kube_proxy.has_failed:
             abilities |= Ability.KUBE_PROXY_FAILED
         if self.bpf_program.keeps:
             abilities |= Ability.KEEPS_CONNECTIONS
+        # `spreads`: this node also serves new connections that a VIP's owner passes on (`--balance`).
         if self.bpf_program.spreads:
             abilities |= Ability.BALANCES
         return abilities

@@ -19,5 +19,6 @@ PRIORITY: Final = 1
 
 
 def use_realtime_priority() -> None:
+    # If the system refuses, `use_priority` tries the best nice value instead, and returns the reason.
     if why := use_priority(PRIORITY):
         log.info("realtime_refused", why=why, nice=os.getpriority(os.PRIO_PROCESS, 0))

@@ -21,6 +21,7 @@ class DataPlaneSettings(msgspec.Struct, frozen=True):
     stand_in_time: float = 0.0
     """How long a node keeps its VIPs without its speaker, while a peer does proxy ARP for it."""
     failover_time: float = DEFAULT_FAILOVER_TIME
+    """Target time from a node's failure until other nodes take its VIPs."""
     metallb_election: bool = False
     """True if owners are elected by MetalLB's hash alone, without the controller's placement."""
     balance: bool = False

@@ -178,6 +178,7 @@ class Supervisor:
         return "closed its socket"
 
     async def _send_messages(self, stream: trio.abc.SendStream) -> str:
+        # The outbox queues the data plane's reports.  A new control plane needs all state again.
         self._outbox.mark_all()
         message: EncodedDataPlaneMessage = self._hello(self.starts)
         began = trio.current_time()

@@ -26,6 +26,8 @@ def add_candidates(
     group = cluster.groups[vip.group]
     # The node that the controller has chosen comes first in its tier.  "" if it chose none, or a deleted one.
     placed_on = vip.placed_on if vip.placed_on in cluster.nodes else ""
+    # Sort the group's nodes by tier, and within a tier by `order`.  `only_on` and `not_on` narrow the group
+    # for this VIP.  The resulting `tiers` are the sizes of the tiers.
     candidates, tiers = sort_candidates(order, group.tiers, placed_on, only_on=vip.only_on, not_on=vip.not_on)
     if not candidates:
         return None

@@ -41,8 +41,8 @@ class DataPlaneConnection:
         self._stream = stream
         self._frames = FrameReader(stream)
         self._waiting: dict[type[ControlPlaneMessage] | PingMember, ControlPlaneMessage] = {}
-        """The messages to send, by their type.  A `PingMember` is its own key, so pings of different members
-        do not replace each other.
+        """The messages to send, by their type.  A `PingMember`, the request to test another speaker's gossip
+        port, is its own key, so pings of different members do not replace each other.
         """
         self._news = trio.Event()
         self._sent_state: DesiredState | None = None

@@ -37,6 +37,7 @@ class DataPlaneState:
     """The newest reports of the data plane.  A field is None until its first report arrives."""
 
     hello: Hello
+    """The data plane's first message, with the name of this node and whether gossip is enabled."""
     members: Members | None = None
     vips: VipStatuses | None = None
     bfd: BfdStatuses | None = None
@@ -96,7 +97,8 @@ class DataPlaneState:
     def can_serve(self) -> bool | None:
         """Return whether this node can serve packets that reach it; None if that is not known yet.
 
-        It is None again while kube-proxy restarts.  Keep the last result then.  See `Availability.judge`.
+        It is False if kube-proxy has failed, and None again while kube-proxy restarts.  The caller should
+        keep the last result then.
         """
         if not self.knows_members:
             return None

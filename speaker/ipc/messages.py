@@ -546,9 +546,10 @@ class DataPlaneEvent(_Message, frozen=True):
     `member_joined`, `member_left`, `member_unreachable`, `member_reachable`, `interface_added`,
     `interface_removed`, `conflict` (another host uses the VIP), `contradicted` (another speaker announced a
     VIP of this node), `unanswered`, `answered_twice`, `answered_by_wrong_host`, `answered_well` (changed
-    results of queries), `unheard` (other speakers get no answers from this node), `cut_off` and
+    results of self-checks), `unheard` (other speakers get no answers from this node), `cut_off` and
     `connected` (this node gets none from them, or gets some again), `taken` (another host has an untried
-    VIP), `name_conflict`, ..."""
+    VIP), `name_conflict`, ...
+    """
     subject: str
     """The VIP, member, interface or router that the event is about."""
     why: str = ""

@@ -15,10 +15,12 @@ from speaker.ipc.sorted_vips import find_changed_addresses, find_entries, is_wor
 
 def shorten(before: DesiredState | None, after: DesiredState) -> DesiredState | DesiredStateChanges:
     """Return the message that takes a data plane from the state `before` to the state `after`."""
+    # `after.vips` are VIPs with their own lists of candidates, which a message of changes cannot carry.
     if before is None or after.vips or _without_vips(before) != _without_vips(after):
         return after
     vips = after.grouped.vips
     changed = sorted(find_changed_addresses(before.grouped.vips, vips))
+    # Send everything if many VIPs have changed, or if the list is short anyway.
     if not is_worth_sending_changes(len(changed), len(vips)):
         return after
     entries = tuple(entry for address in changed for entry in find_entries(vips, address))
@@ -26,4 +28,5 @@ def shorten(before: DesiredState | None, after: DesiredState) -> DesiredState | 
 
 
 def _without_vips(state: DesiredState) -> DesiredState:
+    """Return the state without the parts that may differ: `grouped.vips` and the serial number."""
     return replace(state, generation=0, grouped=replace(state.grouped, vips=()))

@@ -54,6 +54,7 @@ class AcceptedVips:
         """
         self._released.pop(address, None)
         self._owned.add(address)
+        # This kernel would reset the old owner's connections, so forward their packets for a while.
         if old_owner is not None and old_owner.version == address.version and address not in self._forwarding:
             self._forward(address, old_owner)
         self._add_or_extend(address)
@@ -119,9 +120,9 @@ class AcceptedVips:
             await self.remove(address)
 
     def _silence_arp(self) -> None:
-        """Set the interface's ARP settings again if they are lost.
+        """Restore `arp_ignore` and `arp_announce`, which keep the kernel from replying for the VIPs.
 
-        This happens if the interface is deleted and created again, or if a program sets all sysctls.
+        They get lost if the interface is deleted and created again, or if a program sets all sysctls.
         """
         with suppress(OSError):  # there is no such interface at the moment
             if kernel.silence_arp(self._interface):

@@ -4,9 +4,14 @@ It runs the health checks, publishes this machine's rank for each VIP by gossip 
 data plane the resulting order of candidates.  The data plane, in the same process, responds to ARP and NDP
 and does the failover.  `Standalone` also serves `/healthz`, `/status` and `/metrics`.
 
-A VIP's *candidates* are the machines that may own it, and the one with the lowest *rank* does.  The *desired
+A VIP's *candidates* are the machines that may own it, and the one with the lowest *rank* does.  A machine
+whose check begins to succeed takes a rank behind all healthy machines, so it preempts none.  The *desired
 state* is the list of VIPs with their candidates, and its *generation* a serial number.  The *seeds* are the
 peers' addresses for gossip.  The messages are those between the two processes of a speaker in Kubernetes.
+
+With `needs_majority` (`--quorum`), a machine owns VIPs only while it reaches a majority of the peers.  That
+applies once it has seen a majority (`had_majority`), so that the first machine of a new cluster works alone.
+`Election.minimum` is the number of machines that it must reach, and `may_own` says whether it does.
 """
 
 from __future__ import annotations
@@ -62,6 +67,7 @@ checks count as failed until they succeed again."""
 PROBE_TIME: Final = 0.6
 """Seconds for which ARP probes test whether another host uses a VIP."""
 SELF_CHECK_INTERVAL: Final = 60
+"""Seconds between two ARP requests for each VIP, which test that only its owner replies."""
 MAJORITY_FILE: Final = "had-majority"
 """The file whose existence tells a restarted speaker that a majority of the peers was reachable before."""
 
@@ -93,6 +99,7 @@ class Standalone:
         self.dataplane = DataPlane(
             DataPlaneSettings(
                 self._node,
+                # Do not announce a new VIP while the probes find another host with it.
                 ConflictPolicy.YIELD,
                 probe_time=PROBE_TIME,
                 self_check_interval=SELF_CHECK_INTERVAL,
@@ -102,6 +109,8 @@ class Standalone:
             Excluded([f"^(?!{re.escape(interface)}$)"]),  # all other interfaces
             on_responding=self._on_responding_changed,
         )
+        # `DataPlaneState` needs the greeting that a data plane process would send.  `membership`: gossip is
+        # on.
         hello = Hello(messages.PROTOCOL, self._node, generation=0, membership=True, controlplane_starts=0)
         self._state = DataPlaneState(hello)
         """The newest reports of the data plane."""
@@ -163,8 +172,7 @@ class Standalone:
                 self.metrics.count(message)
                 continue
             if isinstance(message, EncodedVipStatuses):
-                # The entries are already encoded for a socket, so decode them again.  `HEADER` is the length
-                # prefix.
+                # The entries are encoded for a socket, so decode them.  `HEADER` is the length prefix.
                 decoded = messages.decode(messages.encode(message)[messages.HEADER :])
                 assert isinstance(decoded, messages.VipStatuses)
                 self._state.record(decoded)
@@ -188,6 +196,7 @@ class Standalone:
         assert self.dataplane.gossip is not None
         owner = next((sent.candidates[0] for sent in self._sent_vips or () if sent.address == str(vip)), "")
         for node in self.dataplane.gossip.nodes():
+            # A speaker that stops leaves gossip (LEFT).  One that crashes is declared dead instead.
             if node.name == owner and node.state is State.LEFT:
                 address = ip_address(node.address)
                 return address if address.version == vip.version else None
@@ -217,6 +226,7 @@ class Standalone:
 
     async def _decide(self) -> None:
         """Update ranks and desired state."""
+        # `may_respond` is False after the start, until a peer is reached or the wait for one times out.
         if not self.dataplane.ownership.may_respond:
             return  # other machines may be found soon
         election, machines = self._election, tuple(self._machines())
@@ -235,6 +245,7 @@ class Standalone:
             await self._send(DesiredState(self._generation, vips))
 
     def _machines(self) -> Iterator[Machine]:
+        """Yield the other machines, each with the ranks from its gossip metadata."""
         assert self.dataplane.gossip is not None
         for node in self.dataplane.gossip.nodes():
             if node.name != self._node:
@@ -286,6 +297,7 @@ class Standalone:
         return StandaloneDocument(
             node=self._node,
             version=__version__,
+            # True once this machine has reached a peer, or has stopped waiting for one.
             joined=self.dataplane.ownership.may_respond,
             majority=Majority(
                 reachable=self._election.reachable,

@@ -25,7 +25,7 @@ def derive(content: bytes) -> SuccessorKey:
 
 def begins_with_secret(content: bytes) -> bool:
     """Return False if the file starts with a comment or blanks, which makes the fallback key guessable."""
-    # `text_lines` leaves out comments and blank lines.  So compare the secret's first character with the
-    # first one that it finds in the file's first 16 bytes.
+    # `text_lines` leaves out comments and blank lines.  The fallback key counts as secret enough if the
+    # secret starts within the file's first 16 bytes, which are half of that key.
     secret_start = text_lines(content)[0][:1]
     return "".join(text_lines(content[:16])).startswith(secret_start)

@@ -44,9 +44,9 @@ ADDRESS_INTERVAL: Final = 1.0
 
 
 async def serve(settings: Settings, vips: Sequence[VipSettings], keyring: Keyring) -> bool:
-    """Run until a stop signal.  Return True if it must be called again, because the interface has changed.
+    """Run until a stop signal.  Return True if this machine's address has moved to another interface.
 
-    Raises SettingsError if a VIP cannot work in the subnet of this machine.
+    Then the caller must call it again.  Raises SettingsError if a VIP cannot work in this machine's subnet.
     """
     if not keyring:
         log.warning("gossip_not_encrypted", why="no --key-file: any host on the LAN can move the VIPs")
@@ -67,6 +67,7 @@ async def serve(settings: Settings, vips: Sequence[VipSettings], keyring: Keyrin
             )
         # Set `arp_ignore` and `arp_announce`, so that the kernel does not reply for the VIPs on `lo`.
         changed = kernel.silence_arp(interface)
+        # `watch` enables gossip's fast failure detector, and `ping_hosts` its pings of the members' hosts.
         config = Config.lan(
             name=name_machine(me),
             bind=(str(me), settings.gossip_port),
@@ -75,6 +76,7 @@ async def serve(settings: Settings, vips: Sequence[VipSettings], keyring: Keyrin
             ping_hosts=True,
         )
         standalone = Standalone(settings, vips, me, interface, config, stop=asked_to_stop.set)
+        # `accepted` manages the VIPs on `lo`, where they make the kernel accept their packets.
         for vip in vips:  # left by an earlier process that was killed
             await standalone.accepted.remove(vip.address)
         await start_tasks(program, standalone.dataplane)
@@ -86,6 +88,7 @@ async def serve(settings: Settings, vips: Sequence[VipSettings], keyring: Keyrin
         program.start_soon(
             serve_when_free, standalone.handlers(), str(settings.status_address), settings.status_port
         )
+        # An automatic garbage collection could delay a failover, so collect only on a timer.
         gc_tuning.disable_collector()
         program.start_soon(gc_tuning.collect_regularly, COLLECT_INTERVAL)
         log.info(
@@ -193,6 +196,7 @@ def main(arguments: Sequence[str]) -> None:
     for why in find_without_effect(settings, vips):
         log.warning("setting_without_effect", why=why)
     keyring = Keyring([key.derive(secret)]) if secret else Keyring()
+    # The gossip key is a hash of the secret, but earlier versions use the file's first 32 bytes.
     if secret and not key.begins_with_secret(secret):
         why = "the file's first 32 bytes are a key, too, for earlier versions; anyone can guess a comment"
         fix = "when all machines run this version, put the secret on the first line, and restart them"

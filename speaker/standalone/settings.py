@@ -233,6 +233,7 @@ def find_without_effect(settings: Settings, vips: Sequence[VipSettings]) -> Iter
     if why := explain_empty_check(vips):
         yield why
     any_check = next((vip.check for vip in vips if vip.check), None)  # --vips-file can have the checks
+    # This finds flags whose `needs` is not met, and unexpanded variables.  {}: no environment variables.
     yield from find_mistakes(replace(settings, check=any_check), {})
 
 

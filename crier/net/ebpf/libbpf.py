@@ -1,6 +1,6 @@
 """Loads the programs and maps of an object file into the kernel, with the library libbpf.
 
-Connection persistence loads its BPF program with it.  The library is called through ctypes.
+The speaker loads the program that keeps connections alive when a VIP moves.  ctypes calls the library.
 """
 
 from __future__ import annotations

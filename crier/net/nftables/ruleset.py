@@ -79,7 +79,8 @@ class Set(NamedTuple):
     type: SetType
     elements: frozenset[Element] = frozenset()
     version: object = None
-    """If this changes, the set is flushed and filled again."""
+    """Any value.  If it changes, the set is flushed and filled again, which drops elements that rules added.
+    """
 
 
 class Hook(NamedTuple):

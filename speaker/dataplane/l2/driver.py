@@ -108,7 +108,7 @@ class Layer2Driver:
         """The interfaces that lead to a LAN, sorted by index."""
         self.gateways: frozenset[Gateway] = frozenset()
         self.lans: AbstractSet[Subnet] = frozenset()
-        """The subnets of the LANs with VIPs.  If this node loses its interface in one, it remembers that."""
+        """The subnets with VIPs.  One in which this node loses its interface enters `subnets.lost`."""
         self.counted: set[bytes] = set()
         """VIPs whose frame counters have changed since the set was last cleared."""
         self._on_used, self._on_node_replied = on_used, on_node_replied
@@ -183,7 +183,7 @@ class Layer2Driver:
         self._gratuitous_due.set()
 
     def probe(self, address: bytes, interfaces: Interfaces) -> None:
-        """Send a probe for a new VIP.  `on_used` reports hosts that have the address or probe for it."""
+        """Probe whether a new VIP is in use.  `on_used` reports hosts that have it or probe for it."""
         effects, sends = self.layer2.probe(address, interfaces)
         self._apply(effects)
         self._send_once(sends)
@@ -299,6 +299,7 @@ class Layer2Driver:
             self._node_addresses = addresses
             self._on_addresses(addresses)  # first: the speaker must not respond for them on a new interface
         routes, self.gateways = read_routes()
+        # The interfaces that can announce VIPs: up, not excluded, and no port of a bridge or bond.
         links = self._table.qualified(routes)
         self.lan_links = tuple(link for link in links if link.on_lan)
         self._apply(self.layer2.set_links(links, now))
@@ -409,6 +410,7 @@ class Layer2Driver:
                 self.counted.add(response.address)
                 if self._send(sockets, response.frame):
                     counter.responses_sent += 1
+            # Another host or speaker uses a VIP.  Its frame may also be a request that needs a reply.
             elif isinstance(response, UsedByOther):
                 if response.reply is not None:
                     self._send(sockets, response.reply)

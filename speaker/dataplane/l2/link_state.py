@@ -26,7 +26,8 @@ class LinkState(msgspec.Struct, frozen=True):
         """Return whether the interfaces of this node for a VIP have failed.
 
         If several nodes report a subnet with the VIP (`in_subnet`), the interface in that subnet decides.
-        Otherwise, any interface that the L2Advertisements allow will do.
+        Otherwise, any interface that the L2Advertisements allow will do: `carrier.lost` is True if this node
+        had some of them, and none works now.
         """
         address, names = pack(vip.address), None if vip.interfaces is None else frozenset(vip.interfaces)
         if vip.in_subnet:

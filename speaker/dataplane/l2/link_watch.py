@@ -119,6 +119,7 @@ async def watch_links(
     with socket.socket(
         socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.NETLINK_ROUTE
     ) as sock:
+        # The filter drops the events about routes of routing daemons, which can be a million.
         bpf.attach(sock, routes.EVENTS)
         sock.bind((0, _GROUPS))
         sock.send(follower.ask())
@@ -134,6 +135,7 @@ async def watch_links(
                 if not reported_version:
                     task_status.started()
                 reported_version = table.version
+            # Pause as long as this work took, so that a flood of events cannot starve other tasks.
             await yield_after(began)
 
 

@@ -273,6 +273,7 @@ class LinkTable:
         return {subnet: tuple(names) for subnet, names in names_by_subnet.items()}
 
     def _find_topology(self, routes: Mapping[int, AbstractSet[Subnet]]) -> Topology:
+        """Return where the interfaces lead.  That depends on which have a subnet, by address or by route."""
         routed = {index for index, subnets in routes.items() if any(each.can_have_vips for each in subnets)}
         return Topology(self._links, self._had_subnet | routed)
 

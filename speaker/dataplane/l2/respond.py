@@ -192,6 +192,7 @@ def _respond_to_probe(message: ndp.NeighbourSolicitation, tables: ReplyTables) -
     """Respond to the duplicate address detection of another host (RFC 4862 sections 5.4.3 and 5.4.4)."""
     if message.target in tables.ndp:
         # The asker has no address yet, so the advertisement goes to all nodes (RFC 4861 section 7.2.4).
+        # The advertised MAC address is another node's if this speaker does proxy NDP for that node.
         owner = tables.ndp[message.target].link_layer
         return Reply(message.target, ndp.unsolicited(tables.mac, message.target, owner))
     if message.target in tables.probed:

@@ -72,8 +72,9 @@ class Subnets:
     ) -> Iterator[tuple[Subnet, tuple[str, ...]]]:
         """Yield the subnets on the LAN of an address, the best first, with this node's interfaces in each.
 
-        `lan`: the subnets that the cluster knows on this LAN.  If it has none of this IP version, this node's
-        own subnets that contain the address count.  `interfaces`: those that may respond; None means all.
+        `lan`: the subnets that the nodes report for this LAN, the best first.  If it has none of this IP
+        version, this node's own subnets that contain the address count.  `interfaces`: those that may
+        respond; None means all.
         """
         for subnet in [each for each in lan if each.size == len(address)] or self._containing(address):
             names = self.interfaces.get(subnet) or self._find_similar(subnet)

@@ -107,6 +107,7 @@ class Topology:
 
     def _follow_port(self, port: LinkSeen, *, has_subnet: bool, visited: set[int]) -> Reach:
         """Return where a port of a bridge leads.  A bridge of pods has a subnet, too."""
+        # In a bridge, a tap device (kind `tun`) leads to a virtual machine, and netkit to a pod.
         if port.kind in ("tun", "netkit") or (port.kind == "veth" and _CONTAINER_PORT.match(port.name)):
             return Reach.PODS
         return self._follow(port, has_subnet=has_subnet, visited=visited)

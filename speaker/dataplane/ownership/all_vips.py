@@ -161,6 +161,7 @@ class Ownership:
             # A restarted speaker gets all records when it joins gossip.  A packet from each of hundreds of
             # owners would only flood it.
             needs_records = change.returned - was_away
+        # Urgent are the VIPs without a responder, and those of nodes that have failed or lost an interface.
         urgent = self._context.without_responder
         if change.may_have_lost_vips:
             urgent = urgent | self._list_vips_of(change.may_have_lost_vips)
@@ -236,6 +237,7 @@ class Ownership:
         # During a partition, the sender may have responded for this node's VIP, too.  Then it first sends its
         # own record, and after it has stopped, this speaker's.  The hosts on its side still have its MAC
         # address, so repeat the gratuitous ARP.
+        # `Owned` is the *phase* of the VIP's state machine in which this node owns the VIP and responds.
         interfaces = vip.phase.interfaces if isinstance(vip.phase, Owned) else None
         if record.speaker in (sender, self.me) and self._election.has_returned(sender, now, interfaces):
             self._context.schedule_gratuitous(vip, now)
@@ -338,6 +340,8 @@ class Ownership:
         After the loss of a peer, a number that does not grow suggests that this node itself is cut off.
         """
         election = self._election
+        # `provisional` gives recent takeovers back if no frames arrive.  `lan_activity` decides which of two
+        # lone owners keeps a VIP after a partition.
         if now >= election.provisional.due_at:
             election.provisional.count(frames, now, has_majority=election.had_majority(now))
         if now >= election.lan_activity.due_at:
@@ -482,7 +486,7 @@ class Ownership:
         return {vip.owner: vip.address for vip in on_lan if vip.owner}
 
     def is_witness(self, address: str) -> bool:
-        """Return whether this speaker is among a VIP's first ten running candidates, which check the VIP."""
+        """Return whether this speaker is among a VIP's first ten running candidates, which monitor it."""
         vip = self._vips.get(address)
         return vip is None or self._election.is_witness(vip.entry)
 
@@ -541,6 +545,7 @@ class Ownership:
         machine.advance(self._context, vip, cause, now, effects)
 
     def _handle(self, vip: VipState, event: Input, now: float, effects: list[Effect]) -> None:
+        """React to a frame, message or timer, and decide again if the reaction returns a reason to."""
         self.unreported.add(vip.address)
         if (cause := Inputs(self._context, now, effects).handle(vip, event)) is not None:
             self._advance(vip, cause, now, effects)

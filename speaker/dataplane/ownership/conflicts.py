@@ -69,8 +69,8 @@ DEFEND_INTERVAL: Final = 10.0
 
 
 def defend(address: str, sender: Sender, policy: ConflictPolicy) -> Iterator[Effect]:
-    """Report a conflict, and send gratuitous ARP.  With the policy `REPORT`, send none against a foreign
-    host.
+    """Yield the instructions to report a conflict and to send gratuitous ARP.  With
+    `--conflict-policy=report`, send none against a host that is certainly no speaker (`is_other_host`).
     """
     if sender.speaker:
         yield ReportEvent("contradicted", address, f"speaker {sender.speaker} also announced it", sender.mac)

@@ -41,7 +41,9 @@ class Context:
         self.subnets = Subnets()
         self.node_addresses: Mapping[str, str] = {}
         """The addresses that this node has itself, with their interfaces."""
+        # Each VIP has at most one timer of each class in the union `Timer`.
         self.timers: Timers[Timer] = Timers(get_args(Timer))
+        # Repeats the messages with new records, because datagrams can be lost.
         self.retransmitter = RecordRetransmitter()
         self.repeat_gratuitous = TimerQueue()
         """For each VIP that had a split brain, the time of the next gratuitous ARP."""
@@ -64,6 +66,7 @@ class Context:
         """Return whether the VIP's Services get another address if an ARP probe finds a host with this
         address.
         """
+        # `untried`: the controller has just chosen the address.  Without a record, no speaker has used it.
         return vip.record is None and self.probe_interval > 0 and all(entry.untried for entry in vip.entries)
 
     def may_start(self, vip: VipState) -> bool:
@@ -71,6 +74,7 @@ class Context:
 
         If the node has the address itself, its kernel responds instead.
         """
+        # `vip.entry` is the entry whose candidates count: the first for which some speaker can respond.
         me = self.election.me
         return (
             self.may_respond

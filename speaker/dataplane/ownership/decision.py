@@ -283,6 +283,7 @@ def _wins_partition(vip: VipState, facts: Facts, now: float) -> bool:
     """Return whether a partition separated the record's responder from this speaker, and this side keeps the
     VIP.
     """
+    # `written_at`: when this speaker last wrote the record.
     was_owner_before = facts.partitioned_at is not None and vip.written_at < facts.partitioned_at
     if facts.side is Side.ALONE:
         # A lone node wins only against another lone node.  And if no frame has reached it, it has probably
@@ -292,6 +293,7 @@ def _wins_partition(vip: VipState, facts: Facts, now: float) -> bool:
         return True  # the rival was alone; this speaker need not even have noticed the partition
     if facts.partitioned_at is None:
         return False  # it has never missed the rival: it has hung itself, or the rival stands in for it
+    # `CONVERGENCE_TIME`: the seconds in which gossip notices all returns after a partition.
     if now < vip.reasserted_at + CONVERGENCE_TIME:
         return False  # it has just reasserted; two sides that both count a majority would do so forever
     if facts.side is Side.HALF:
@@ -307,13 +309,13 @@ def _find_turn(vip: VipState, turn: int, now: float) -> float:
     return (now if vip.awaits_turn_since is None else vip.awaits_turn_since) + turn * TURN_TIMEOUT
 
 
-# ---------------------------------------------------------------------------------------- collecting the
-# facts
+# -------------------------------------------------------------------------------------- collecting the facts
 
 
 def collect_facts(context: Context, vip: VipState, now: float) -> Facts:
     """Return the facts about a VIP."""
     election, record = context.election, vip.record or NO_RECORD
+    # `vip.entry` has the VIP's candidates, and `network_id` identifies its LAN.
     me, peers, network_id = election.me, election.peers, vip.entry.network_id
     owner_works = peers.works(record.node, network_id)
     has_other_responder = record.speaker not in ("", me)  # "" means that there is no responder
@@ -389,6 +391,7 @@ def _add_partition(facts: Facts, context: Context, vip: VipState, now: float) ->
     sides = election.history.count_side(election.peers.abilities, rival, interfaces, now)
     facts.side = sides.side
     facts.is_alone = sides.side is Side.ALONE and sides.known > 2
+    # The *gap* is the last period in which this speaker did not reach the rival.
     if rival is not None and (gap := election.history.find_gap(rival, interfaces)).is_recent(now):
         facts.partitioned_at = gap.began
         # Of two speakers, each was alone.

@@ -179,6 +179,7 @@ class OwnerElection:
     def had_majority(self, now: float) -> bool:
         """Return whether this speaker still reached most nodes when it last took a VIP over."""
         node, interfaces = self._last_takeover
+        # `count_side` counts the nodes on this side of the partition.  `abilities` has all known speakers.
         return self.history.count_side(self.peers.abilities, node, interfaces, now).side is Side.MAJORITY
 
     def has_ability(self, speaker: str, ability: Ability) -> bool:
@@ -242,6 +243,7 @@ class OwnerElection:
         if not vip.tiers:  # without tiers, the election is MetalLB's, which ignores the nodes' health checks
             return next(self.list_speakers(vip, without), None)
         others = (name for name in vip.candidates if name != without)
+        # The first that can respond, preferring nodes that pass their tests of kube-proxy and of the LAN.
         return find_speaker(self.peers, others, vip.network_id)
 
     def find_successor(self, vip: Vip) -> str | None:
@@ -263,6 +265,7 @@ class OwnerElection:
         has_new_first_candidate = vip.candidates[0] != state.first_candidate_at_takeover
         is_provisional = owner == self.me and state.address in self.provisional
         prefer_first = has_new_first_candidate or is_provisional
+        # The owner also loses the VIP if it cannot serve it, or if a node of a better tier can.
         return find_owner(
             self.peers, vip.candidates, vip.network_id, vip.tiers, owner, prefer_first=prefer_first
         )

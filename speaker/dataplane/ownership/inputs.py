@@ -70,6 +70,7 @@ class Inputs:
                 self._handle_query(vip, event)
             case ReplyReceived():
                 return self._handle_reply(vip, event)
+            # The remaining inputs are timers.  This one: the peer that should respond has had its time.
             case Overdue():
                 return Cause(f"{vip.owner} does not answer")
             case HandoverOffer(speaker, record) if record == vip.record:
@@ -80,6 +81,7 @@ class Inputs:
                 return self._repeat_query(vip)
             case NextProbe():
                 return self._probe_again(vip)
+            # Reply to another sender's use of the VIP with gratuitous ARP, and report the conflict.
             case Defence(sender) if isinstance(vip.phase, Owned):
                 vip.phase.defended_at = self._now
                 self._effects.extend(defend(vip.address, sender, self._context.policy))
@@ -111,6 +113,7 @@ class Inputs:
             return None
         if isinstance(phase, Owned):
             self._plan_defence(vip, phase, sender)
+        # MetalLB's speaker never confirms a handover, so its gratuitous ARP counts as the confirmation.
         if isinstance(phase, HandingOver) and self._legacy.end_handover_on_frame(vip, phase, sender):
             return None
         self._resolve_split_brain(vip, phase, sender.speaker)
@@ -175,6 +178,7 @@ class Inputs:
                 # The peer has missed the record, and would repeat its query forever.
                 self._actions.send_record(vip, query.speaker)
             return
+        # `InUse`: the ARP probes have found another host with the address.
         if query.wants_to_start or isinstance(vip.phase, InUse) or not self._context.may_start(vip):
             return
         # Accept only if this speaker elects itself, too.  If both knew different candidates, the VIP would

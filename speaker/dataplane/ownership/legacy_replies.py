@@ -63,6 +63,7 @@ class LegacyReplies:
 
     def query_announcer(self, vip: VipState, phase: Responding, speaker: str) -> None:
         """Send an ownership query to a legacy speaker that has sent gratuitous ARP for a VIP of this node."""
+        # In both cases, ownership queries are already open or planned.
         if isinstance(phase, HandingOver) or isinstance(phase.queries, FinalQueries):
             return
         if not ignores_queries(self._election, speaker):
@@ -78,6 +79,7 @@ class LegacyReplies:
         if isinstance(queries, FinalQueries) and not queries.sent:
             return None  # the reply belongs to an earlier query
         queries.speakers -= {speaker}
+        # `Waiting`: this speaker has asked before it starts to respond.
         if isinstance(vip.phase, Waiting):
             if reply.responds:
                 # No record exists yet.  Note locally, as version 1, that the peer is owner and responder.

@@ -34,6 +34,7 @@ def ignores_queries(election: OwnerElection, speaker: str) -> bool:
 def adapt_facts(election: OwnerElection, vip: VipState, facts: Facts, now: float) -> Facts:
     """Correct the facts that hold only for speakers with records."""
     responder = facts.record.speaker
+    # `responder_runs_until` is finite if the responder has sent a message, but gossip lists it as down.
     is_reached_by_gossip = facts.responder_runs and facts.responder_runs_until == NEVER
     if is_reached_by_gossip and ignores_queries(election, responder):
         # MetalLB's speaker stops silently as soon as its election names another node.
@@ -55,6 +56,7 @@ def adapt_decision(
     election: OwnerElection, vip: VipState, facts: Facts, cause: Cause, decision: Decision, now: float
 ) -> Decision:
     """Keep this speaker from starting while a legacy speaker may respond without a record."""
+    # STAND_IN is proxy ARP for a node whose speaker is down.  AWAIT_RECORD is a short wait before a start.
     wants_to_respond = decision.result in (Result.RESPOND, Result.STAND_IN, Result.AWAIT_RECORD)
     # Every other trigger, such as a handover or the end of ARP probes, already shows that the VIP is free.
     if vip.is_responding or not wants_to_respond or cause.trigger is not Trigger.CHANGE:
@@ -66,7 +68,8 @@ def adapt_decision(
         return decision
     acts_out_of_turn = facts.me not in (facts.first_speaker, facts.record.speaker)
     if acts_out_of_turn and is_legacy(election, facts.first_speaker or ""):
-        # The elected speaker seems to have missed its turn only because it writes no record.
+        # The elected speaker seems to have missed its turn only because it writes no record.  ASSIGN writes
+        # the record on its behalf.
         return Decision(Result.ASSIGN, facts.first_speaker, cause.why)
     return decision
 
@@ -77,6 +80,7 @@ def _list_unqueried(election: OwnerElection, vip: VipState) -> frozenset[str]:
     legacy = frozenset(
         name for name in running if is_legacy(election, name) and not ignores_queries(election, name)
     )
+    # In the phase `Waiting`, the queries are out, and `queries.speakers` have not replied yet.
     return legacy & vip.phase.queries.speakers if isinstance(vip.phase, Waiting) else legacy
 
 

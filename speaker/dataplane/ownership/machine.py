@@ -76,6 +76,7 @@ def advance(context: Context, vip: VipState, cause: Cause, now: float, effects: 
     # Services that share the address may differ in their candidate nodes; choose whose candidates count.
     vip.entry = election.choose_entry(vip.entries)
     for _ in range(MAX_STEPS):
+        # The *facts* are the record and which speakers run.  `adapt_*` correct for legacy speakers.
         facts = legacy_speakers.adapt_facts(election, vip, collect_facts(context, vip, now), now)
         decision = decide(vip, facts, cause, now)
         decision = legacy_speakers.adapt_decision(election, vip, facts, cause, decision, now)
@@ -335,10 +336,11 @@ class Actions:
         self.write(step.vip, step.vip.stand_in_for or self._me, self._me, was_alone=_is_lone_owner(step))
 
     def reassert_record(self, step: Step) -> None:
-        """Outbid the rival's record, and win back the hosts that have received the rival's gratuitous ARP."""
+        """Outbid the record of a second responder, the *rival*, and win its clients back."""
         self.write_record(step)
         if step.facts.record.speaker != self._me:
             step.vip.reasserted_at = self._now
+            # None: as many frames as after a takeover.
             self._effects.append(RepeatGratuitous(step.vip.address, None))
 
     def mark_record_alone(self, step: Step) -> None:

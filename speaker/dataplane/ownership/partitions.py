@@ -104,4 +104,5 @@ class NodeHistory:
         # A missed node was on the other side if it has returned, or was lost when the partition began or
         # later.
         other_side = sum(gap.ended < NEVER or gap.began >= began - CONVERGENCE_TIME for gap in missed)
+        # The nodes reached, and all nodes of both sides.
         return Connectivity(own_side, own_side + other_side + (rival is not None))

@@ -87,6 +87,7 @@ class PeerProtocol:
             case Conflict() | Lagged():
                 return []
             case _:
+                # A member has joined, left, failed or changed.  Only mark it for `apply_member_changes`.
                 self._peers.notice(event.node.name)
                 return []
 
@@ -104,6 +105,7 @@ class PeerProtocol:
                 # The away nodes come first.  Otherwise their VIPs would seem to have no owner that works.
                 # That costs a new view of the peers, so it happens only if the message names some.
                 effects = self._handle_away_nodes(message, now) if message.away else []
+                # `ungroup` yields each address and record.  It needs the time to reject absurd versions.
                 return effects + self._handle_records(ungroup(groups, unix_time), sender or None, now)
             case messages.OwnershipQuery(number, sender, addresses, wants_to_start):
                 vips = self._to_texts(addresses)
@@ -123,6 +125,7 @@ class PeerProtocol:
                 self._peers.mark_failed(owner)
             case messages.SilentSpeaker(name):
                 self._peers.away_nodes.handle_silent_speaker(name, now)
+            # A peer has sent an ARP request for a VIP as a test, and got no reply, or got one.
             case messages.VipRepliesMissing(sender, address):
                 return [CheckVipReplies(vip, sender) for vip in self._to_texts([address])]
             case messages.VipRepliesArrive(address):
@@ -203,6 +206,7 @@ class PeerProtocol:
                     records_to_send.setdefault(speaker, {})[pack(address)] = self._ownership.record(address)
                 case SendGossip():
                     encoded_messages.append(effect)
+                # The third field is the away node whose MAC address the replies contain, or None.
                 case StartResponding(_, _, away) if away:
                     # This speaker does proxy ARP for the away node, so it pings that node at the full rate.
                     self._peers.away_nodes.stand_in(away, now)

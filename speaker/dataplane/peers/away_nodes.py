@@ -5,7 +5,7 @@ Then the node keeps its VIPs, and no connection is reset.  To find out, this nod
 ARP requests or neighbor solicitations for one of the node's own addresses.  No ping is sent while all
 speakers run.
 
-A starting speaker does not know the away nodes.  Its peers report them together with the ownership records,
+A starting speaker does not know the away nodes.  Its peers report them when they tell it the VIPs' owners,
 and it then pings them itself.
 
 If the kernel stops replying, the node loses its VIPs until its speaker runs again.  New ARP replies are not
@@ -110,6 +110,7 @@ class Peer:
     @classmethod
     def of(cls, node: Node) -> Peer:
         metadata = member_metadata.read(node.meta)
+        # Two parallel lists.  An interface's address can be empty, and overlong metadata omits them all.
         interfaces = zip(metadata.addresses, metadata.macs, strict=False)
         return cls(
             name=node.name,

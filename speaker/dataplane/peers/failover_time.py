@@ -37,7 +37,7 @@ class FailoverTimes:
 
     @property
     def published(self) -> int:
-        """The value of `MemberMetadata.failover_ms`."""
+        """The setting for the gossip metadata, in milliseconds; 0 stands for the default."""
         return 0 if self.setting == DEFAULT_FAILOVER_TIME else round(1000 * self.setting)
 
     @property
@@ -71,6 +71,7 @@ class FailoverTimes:
         default = ArpPingTimes()
         stretch = max(1.0, self.in_use / DEFAULT_FAILOVER_TIME)
         return ArpPingTimes(
+            # `HostTiming` has the intervals of gossip's own pings of a host, for this failover time.
             first_interval=min(HostTiming.derive(self.in_use).retry_interval, default.first_interval),
             retry_interval=stretch * default.retry_interval,
             interval=stretch * default.interval,

@@ -216,6 +216,7 @@ class Gossip:
 
     @property
     def health(self) -> int:
+        """Lifeguard's local health score; 0 is healthy."""
         return self._member.health if self._member is not None else 0
 
     def statistics(self) -> Statistics | None:

@@ -90,6 +90,7 @@ def _keyring(settings: Settings) -> Keyring | None:
         raise SettingsError(f"--ml-secret-key-path: {file.parent}: {problem.strerror}") from None
     except OSError as problem:
         raise SettingsError(f"--ml-secret-key-path: {file}: {problem.strerror}") from None
+    # Derive the key from the Secret as MetalLB does, so that both kinds of speakers can talk.
     return Keyring.metallb(secret)
 
 

@@ -58,12 +58,12 @@ class Ability(enum.IntFlag):
     STANDS_IN = 2
     """It stands in, with proxy ARP, for a speaker that is down while its node works."""
     ALL_KEY_FORMS = 4
-    """It can decrypt both forms of the gossip key (`memberlist.wire.keyring.MetallbKey`)."""
+    """It accepts both gossip keys that MetalLB's versions derive from one Secret."""
     # Never set 8 and 32.  Earlier releases would then send lists of connections, which this one cannot read.
     READS_NODE_FACTS = 16
-    """It reads the facts about other nodes from Leases (`crier/kube/model/node_facts.py`)."""
+    """It reads other nodes' addresses and subnets from Leases, and not from annotations."""
     KEEPS_RECORDS = 64
-    """It knows which node owns each VIP (`ownership.record`)."""
+    """It shares versioned records of which node owns each VIP (`ownership.record`)."""
     KEEPS_CONNECTIONS = 128
     """Its BPF program does connection persistence: it tells other nodes whether it has a connection."""
     BALANCES = 256
@@ -71,7 +71,7 @@ class Ability(enum.IntFlag):
     HAS_KUBE_PROXY = 512
     """Its node's kube-proxy works, and has written its rules."""
     LACKS_KUBE_PROXY = 1024
-    """Its kube-proxy does not work, or its BPF program does not decide yet.  Earlier releases set neither
+    """Its kube-proxy does not work, or its BPF program is not ready yet.  Earlier releases set neither
     flag.
     """
     KUBE_PROXY_FAILED = 2048
@@ -124,8 +124,9 @@ class MemberMetadata(msgspec.Struct, frozen=True, array_like=True):
     away_nodes: Annotated[tuple[AwayNode, ...], msgspec.Meta(max_length=MAX_AWAY_NODES)] = ()
     """Only earlier releases send this.  Each change would make every speaker notify all its peers."""
     ranks: Annotated[tuple[tuple[_Uint32, _Rank], ...], msgspec.Meta(max_length=MAX_RANKS)] = ()
-    """Without Kubernetes: for each VIP whose check has succeeded here, its number and this machine's rank
-    among the candidates.  See `speaker/standalone/election.py`."""
+    """Without Kubernetes: for each VIP whose health check has succeeded here, a hash of the VIP and this
+    machine's rank.  The machine with the lowest rank owns the VIP.
+    """
     follows_placement: bool = False
     """True if the speaker obeys the annotation `crier.dev/node`, in which the controller names a VIP's node.
     If one speaker does not, all must elect owners as MetalLB does.
@@ -153,7 +154,7 @@ class MemberMetadata(msgspec.Struct, frozen=True, array_like=True):
     failover_ms: _Uint32 = 0
     """The speaker's `--failover-time` in milliseconds; 0 for the default."""
     bid: MedBid = MedBid()
-    """The MED of the speaker's BGP routes (`speaker/features/bgp_failover`)."""
+    """The MED of the speaker's BGP routes.  When a node dies, its peers lower theirs to beat its routes."""
 
 
 _encoder: Final = msgspec.msgpack.Encoder()

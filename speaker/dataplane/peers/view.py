@@ -81,7 +81,7 @@ class Peers:
         self.minimum = 0
         """The quorum: this speaker responds for no VIP while it reaches fewer nodes, including its own."""
         self.is_disabled = False
-        """True if this speaker must respond for no VIP."""
+        """True if this speaker must respond for no VIP, because its node has lost its gossip address."""
         self.find_interface: Callable[[bytes], str | None] = lambda _: None
         """Returns this node's interface in the subnet of an address, or None."""
         self._replying_macs: Mapping[str, Mapping[str, bytes]] = {}
@@ -133,6 +133,7 @@ class Peers:
 
     def tick(self, now: float) -> list[Target]:
         """Return the targets of the ARP pings that are due."""
+        # `away_nodes.present` are the speakers that count as running, and `away_nodes.nodes` the away nodes.
         pings = self.away_nodes.tick(now)
         self.is_outdated |= (
             self.away_nodes.present != self.view.reachable or self.away_nodes.nodes != self._replying_macs
@@ -250,6 +251,7 @@ class Peers:
             del self._macs[name]
         for name, macs in away.items():
             self._macs.setdefault(name, MemberMacs(name, "", tuple(macs.values())))
+        # The first three fields: the reachable speakers, each node's failed networks, and the away nodes.
         return PeerView(
             running,
             unable,

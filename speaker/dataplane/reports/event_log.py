@@ -39,7 +39,7 @@ class EventLog:
     def report(self, what: str, subject: str, why: str, mac: str = "") -> None:
         """Queue an event: its name, the VIP, member or interface that it is about, and the reason."""
         if len(self._waiting) == MAX_WAITING:
-            # The full queue drops its oldest event.
+            # The full queue drops its oldest event.  A metric reports the count.
             self._outbox.lost += 1
         self._waiting.append(DataPlaneEvent(time.time(), what, subject, why, mac))
         self._wakeup.set()
@@ -58,4 +58,5 @@ class EventLog:
                 await self._wakeup.wait()
             began = trio.current_time()
             self.forward(_BATCH_SIZE)
+            # Pause as long as the logging took, so that other tasks get half of the time.
             await yield_after(began)

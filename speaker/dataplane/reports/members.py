@@ -64,9 +64,7 @@ class MemberReport:
 
 
 def _describe(node: Node, metadata: MemberMetadata) -> MemberStatus:
-    """Return a member's status from its metadata, as if it were reachable.  `MemberStatus` explains the
-    fields.
-    """
+    """Return a member's status from its metadata, as if it were reachable."""
     abilities, is_member = Ability(metadata.abilities), node.state not in (State.DEAD, State.LEFT)
     # An older speaker reads other nodes' addresses and subnets from annotations, and not from Leases.
     is_older = member_metadata.is_crier(node.meta) and Ability.READS_NODE_FACTS not in abilities
@@ -76,15 +74,21 @@ def _describe(node: Node, metadata: MemberMetadata) -> MemberStatus:
         port=node.port,
         state=node.state.name.lower(),
         reachable=True,
+        # The networks in which the node has no working interface.
         unable=metadata.unable,
+        # The speaker ignores the controller's choice of a node for each VIP.
         metallb_election=is_member and not metadata.follows_placement,
+        # Whether it serves connections that other nodes pass on, and keeps connections when a VIP moves.
         balances=Ability.BALANCES in abilities,
         keeps=Ability.KEEPS_CONNECTIONS in abilities,
         needs_annotations=is_member and is_older,
+        # The networks in which its ARP replies get lost; in which it gets none either; and for which it lacks
+        # the configured interfaces.
         unheard=metadata.unheard,
         cut_off=metadata.cut_off,
         missing=metadata.missing,
         stopping=metadata.stopping,
+        # The MED of its BGP routes.
         bid=metadata.bid,
     )
 

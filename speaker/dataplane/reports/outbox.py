@@ -1,7 +1,8 @@
 """Keeps the messages that wait for the control plane.  Their number is limited, even if it reads nothing.
 
 Only the newest snapshot of each kind matters.  So the outbox only notes that a snapshot is due, and creates
-it when the control plane is ready to read it.  Events are kept until there are too many.
+it when the control plane is ready to read it.  Events, such as a takeover or the result of a diagnostic ping
+(`MemberPinged`), are kept until there are too many.
 
 The outbox is in the speaker's data plane process.  A *snapshot* is the complete present state of one kind,
 such as all gossip members.

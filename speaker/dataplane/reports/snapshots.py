@@ -144,7 +144,9 @@ class VipReport:
             answered_by=answered_by,
             answered_at=0.0 if answered_at is None else round(self._epoch + answered_at, 1),
             anomaly=anomaly,
+            # No other node replies on this LAN either, so the missing reply proves nothing.
             is_isolated=monitor is not None and monitor.is_isolated(vip.address),
+            # The owner, if its speaker is down and this speaker does proxy ARP for it.
             stand_in_for=vip.stand_in_for or "",
             announces=self._announced_services(vip),
             why=vip.phase.why if isinstance(vip.phase, Responding) else "",
@@ -187,7 +189,7 @@ class StatusReports:
         self._node = ownership.me
         self._member_report = MemberReport(ownership.me)
         self._newly_checked_vips = monitor.changed
-        """VIPs for which the result of the monitor's queries has changed."""
+        """The VIPs with a new self-check result.  The monitor fills this set, and the reports empty it."""
         self._started_at = trio.current_time()
         self._vip_report = VipReport(ownership, l2.layer2, monitor, macs)
         self.subnets: frozenset[tuple[Subnet, str]] = frozenset()
@@ -261,6 +263,8 @@ class StatusReports:
         peers, joined = self._ownership.peers, self._ownership.may_respond
         members, macs = self._member_report.make(peers, self._own.metadata)
         problem = self._gossip.problem if self._gossip is not None else ""
+        # `joined`: this speaker may respond for VIPs.  It may know all members earlier, while it waits for
+        # its BPF program.
         complete = joined or self._own.knows_members
         return Members(
             members, joined, complete, macs, problem, peers.connectivity, peers.list_shutting_down()
@@ -297,6 +301,7 @@ class StatusReports:
 
     async def _vip_changes(self) -> VipChanges | EncodedVipStatuses:
         """Return the VIPs whose counters or query results have changed, or all VIPs if these are many."""
+        # `counted`: the packed VIPs whose frame counters have changed since the last report.
         if len(self._l2.counted) + len(self._newly_checked_vips) > _BATCH_SIZE:
             return await self._all_vips()
         changed = self._newly_checked_vips | {str(ip_address(address)) for address in self._l2.counted}
@@ -334,6 +339,7 @@ def _gossip_status(statistics: Statistics | None) -> GossipStatus | None:
             "unsent": statistics.packets_unsent,
         },
         failure_timeouts={to_text(name): round(statistics.failure_timeouts[name], 3) for name, _ in watched},
+        # The part of each failure timeout that a member gets because it has paused before.
         times_for_pauses={
             to_text(name): seconds
             for name, _ in watched

@@ -44,7 +44,8 @@ def choose_control(
 
 
 def _list_on_lan(peer: Peer, subnets: Subnets, interfaces: Interfaces) -> Iterator[Target]:
-    # A kernel may ignore requests for an address of another interface (`arp_ignore`), which proves nothing.
+    # `peer.targets` are the addresses of all of the peer's interfaces.  Keep those on this LAN: a kernel may
+    # ignore requests for an address of another interface (`arp_ignore`), which would prove nothing.
     for target in peer.targets:
         name = subnets.find_interface(target.address)
         # A peer publishes its IPv6 link-local address only for an interface without an IPv4 address.  Such an

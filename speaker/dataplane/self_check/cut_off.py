@@ -89,7 +89,7 @@ class CutOffTest:
         these networks.
         """
         self._hold_downs: dict[int, HoldDown] = {}
-        """Dampens flapping: if a network fails again soon, its retests must succeed for longer."""
+        """`is_down` ends with one successful retest, or with several if the fault has returned soon."""
         self._requesters: dict[str, dict[str, float]] = {}
         """For each VIP, the speakers that want to know whether this node gets a reply, and since when."""
 
@@ -121,6 +121,7 @@ class CutOffTest:
             # VIPs.  A node that is cut off returns only after successful retests.  That would delay its
             # return when the carrier is back, so begin no suspicion.
             return {}
+        # `SUSPICION_TIMEOUT` is the time within which the evidence must be complete.
         self._quiet_until[network_id] = now + SUSPICION_TIMEOUT
         vip_by_owner = self._ownership.pick_vip_per_owner(network_id)
         own_vip = vip_by_owner.pop(self._ownership.me, None)
@@ -171,6 +172,7 @@ class CutOffTest:
             # Gossip metadata is limited to 512 bytes, so it lists at most `MAX_FAULTY_NETWORKS` such
             # networks.
             has_room = len(self._retests) < MAX_FAULTY_NETWORKS
+            # `may_give_up`: more than half of the speakers would still serve this LAN.
             is_allowed = has_room and may_give_up(self._ownership.me, network_id, speakers, given_up_by_node)
             is_refuted = (
                 self._find_replying_vip(suspicion.comparison_vips, suspicion.since) != ""

@@ -87,7 +87,7 @@ class LostRepliesTest:
         for comparison_vip in suspicion.comparison_vips:
             self._monitor.check_soon(comparison_vip, now)
         if not suspicion.comparison_vips:
-            # No other node has a VIP to compare with, so query other nodes' own addresses.
+            # No other node has a VIP to compare with.  A *control* queries other nodes' own addresses.
             self._monitor.check_soon(address, now, with_control=True)
         return [name for name in other_candidates if name != reporter][:MAX_PEERS_CONSULTED]
 
@@ -123,6 +123,7 @@ class LostRepliesTest:
         self.network_ids = tuple(each for each in self.network_ids if each != network_id)
 
     def _lan_carries_replies(self, suspicion: _Suspicion) -> bool:
+        """Return whether condition 2 holds: this node gets replies from other nodes."""
         if not suspicion.comparison_vips:
             return self._monitor.has_working_control(suspicion.address, suspicion.since)
         return any(self._monitor.got_reply(address, suspicion.since) for address in suspicion.comparison_vips)

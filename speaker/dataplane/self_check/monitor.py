@@ -8,9 +8,9 @@ VIP is queried about once per interval, less often in a large cluster, and only 
 ten running speakers that could own it.  The owner queries its own VIPs too, and then no host should reply.
 
 A fault is reported if two queries in a row find it while the owner is the same.  The time between them is
-longer than a handover takes.  After a missing reply, the next query has a *control*: ARP requests for other
-nodes' own addresses.  If those get no reply either, the switch isolates the nodes, and the VIP is not at
-fault.
+longer than a planned move of a VIP takes, in which two nodes may reply.  After a missing reply, the next
+query has a *control*: ARP requests for other nodes' own addresses.  If those get no reply either, the switch
+isolates the nodes, and the VIP is not at fault.
 """
 
 from __future__ import annotations
@@ -139,7 +139,7 @@ class VipMonitor:
         self.unanswered: list[Query] = []
         """The queries of the last `evaluate` that have found or confirmed the fault `UNANSWERED`."""
         self.replied_by_speaker: list[Query] = []
-        """The queries of the last `evaluate` to which another speaker has replied."""
+        """The queries of the last `evaluate` that got a reply with the MAC address of another speaker."""
 
     def time_to_next_round(self) -> float:
         """Return the seconds until the next round.  They are random, so that not all nodes query at once."""
@@ -191,7 +191,7 @@ class VipMonitor:
         self._needs_control &= addresses
 
     def check_soon(self, address: str, now: float, *, with_control: bool = False) -> None:
-        """Request a query for this VIP in the next round."""
+        """Request a query for this VIP in the first round at or after the time `now`."""
         self._recheck_at[address] = now
         if with_control:
             self._needs_control.add(address)
@@ -272,6 +272,7 @@ class VipMonitor:
     def refutes(self, address: str, mac: str, since: float) -> bool:
         """Return True if a query after `since` got a reply, but not from the MAC address `mac`."""
         history = self._histories.get(address)
+        # A query is evaluated at least `REPLY_TIMEOUT` after it was sent.
         if history is None or history.evaluated_at <= since + REPLY_TIMEOUT:
             return False
         return bool(history.answered_by) and mac not in history.answered_by

@@ -77,8 +77,9 @@ class SelfChecks:
                 # nothing.
                 effects += self._peer_protocol.fail_away_node(owner)
         for query in self.monitor.replied_by_speaker:
-            # A stand-in's reply has arrived, so nodes can reach each other on the VIP's LAN.  If the away
-            # owner's kernel is silent there, it has lost that LAN.
+            # A speaker has replied to these queries, so nodes reach each other on the VIP's LAN.  If the
+            # owner is away, the reply was its stand-in's.  An away owner whose kernel replies only on other
+            # LANs has lost this LAN, and so loses its VIPs.
             if self._peers.replies_only_on_other_lans(query.owner, query.interfaces):
                 effects += self._peer_protocol.fail_away_node(query.owner)
         return effects + self.own_node.evaluate(now)
@@ -128,6 +129,7 @@ class SelfChecks:
             self._check_soon(address, now)
 
     def _check_soon(self, address: str, now: float) -> None:
+        """Query a VIP in the next round, and bring that round forward."""
         self.monitor.check_soon(address, now)
         self.round_at = min(self.round_at, now + self.monitor.time_to_next_round())
 
@@ -138,7 +140,7 @@ class SelfChecks:
             self._check_as_witness(address, now)
 
     def _check_moved(self, now: float) -> None:
-        """Check soon who responds for VIPs that are new or have moved, unless these are many."""
+        """Check soon who responds for VIPs that are new or have moved, if one round can query them all."""
         addresses = self._ownership.addresses()
         if len(addresses) > MAX_VIPS_FOR_MOVE_CHECKS:
             return
@@ -150,6 +152,7 @@ class SelfChecks:
             return
         for address in moved:
             if self._ownership.is_witness(address):
+                # The time is the earliest for the query.  By then, the old owner has stopped replying.
                 self.monitor.check_soon(address, now + RECHECK_AFTER)
 
     def request(self, addresses: Iterable[str], now: float) -> None:
@@ -162,13 +165,17 @@ class SelfChecks:
     # ------------------------------------------------------------------------------------------ queries
 
     def _make_query(self, address: str, subnets: Subnets) -> Query | None:
+        """Return the query for a VIP; None if no owner is expected to reply."""
         owner = self._expected_owner(address)
         if owner is None:
             return None
+        # Each entry lists *candidates*, the nodes that may own the VIP.  There are several entries if
+        # Services with different candidates share the address.
         entries = self._ownership.entries(address)
         candidates = next((entry.candidates for entry in entries if owner in entry.candidates), ())
         own_entries = [entry for entry in entries if self._ownership.me in entry.candidates]
         interfaces = self._ownership.select_interfaces(own_entries or entries)
+        # A control is needed after an unanswered query, or if `OwnNodeTests` has asked for one.
         if not self.monitor.needs_control(address):
             return Query(address, owner, candidates, interfaces)
         others = (name for name in candidates if name != self._ownership.me)
@@ -185,5 +192,6 @@ class SelfChecks:
         if vip is None or vip.stand_in_for:
             return None
         is_elected = vip.owner == self._ownership.me
+        # `vip.owner` is the elected node.  `owns` says whether this node really responds as the owner.
         is_moving = is_elected != self._ownership.owns(address)
         return None if is_moving else vip.owner
