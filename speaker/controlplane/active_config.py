@@ -101,7 +101,7 @@ class ActiveConfig:
         )
         undecoded = (f"{key}: {text}" for key, text in sorted(errors.items()))
         self._problems = "; ".join((*undecoded, *pool_problems, *ad_problems))
-        # There are L2Advertisements, but no valid one selects a pool.
+        # There are L2Advertisements, but no valid one selects a pool (`attached` has them by pool).
         lacks_ads = bool(advertisements) and not any(configuration.attached.values())
         self.unusable = self._problems if lacks_ads or not configuration.pools.pools else ""
         return configuration
@@ -114,6 +114,7 @@ class ActiveConfig:
         if self.in_use is None or not self._faulty_pools:
             return ""
         for service in services:
+            # The controller notes in this annotation from which pool the addresses come.
             pool = service.annotations.get(ALLOCATED_FROM, "")
             ips = addresses(service) if pool in self._faulty_pools else ()
             if ips and self.in_use.pools.locate_all(ips) is None:

@@ -200,6 +200,7 @@ class ControlPlane:
         while True:
             await self._plan_due.wait(self.planner.next_deadline)
             await trio.sleep(PLAN_DELAY)
+            # Load features before the plan, which they can affect, and again for those that its view needs.
             self.features.load_configured()
             view = await self.planner.update(self.features)
             self.features.load_configured(view)
@@ -281,7 +282,8 @@ class ControlPlane:
     def _store_state(self, message: _StateReport) -> None:
         """Store a report, log a changed connectivity, and plan again if the kind of election has changed.
 
-        All speakers elect owners by MetalLB's hash while any of them knows no other way.
+        Normally the controller chooses each VIP's node.  While a speaker of MetalLB or of an old Crier runs,
+        all speakers use MetalLB's hash instead.
         """
         had_metallb_election = self.planner.has_metallb_election
         # `side`: whether this speaker reaches a majority of the speakers, half, a minority, few or none.

@@ -43,8 +43,8 @@ class HttpEndpoints:
         """Serve the public paths on the metrics port, until cancelled."""
         settings, api = self._context.settings, self._context.api
         handlers = {path: self._handlers[path] for path in PUBLIC_PATHS}
-        # Only an authenticated request can make this speaker send SYNs to other nodes.
-        # So only here is `/why` wrapped in `LanCheck`, which tests a Service over the LAN on request.
+        # `LanCheck` extends `/why`: on request, it tests a Service with SYNs to other nodes.  That must need
+        # authentication, so the plain HTTP server lacks it.
         why = cast("Queried", handlers["/why"])
         handlers["/why"] = LanCheck(
             why, api, self._context.dataplane, lambda: self._planner.plan, balance=settings.balance

@@ -43,6 +43,8 @@ class FeatureSet:
     def load_configured(self, view: ClusterView | None = None) -> None:
         """Load the features that the settings, the objects in the API or the newest view now call for."""
         context, cluster = self._context, self._context.cluster
+        # All that decides whether a feature is needed.  `has_published_med`: gossip still says that this
+        # speaker takes part in BGP failover.  `has_node_entries`: a pool offers a node's own address.
         situation = Situation(
             context.settings,
             cluster.pools.objects.values(),

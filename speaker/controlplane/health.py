@@ -1,4 +1,9 @@
-"""Serves the kubelet's liveness and readiness probes of the speaker, `/healthz` and `/readyz`."""
+"""Serves the kubelet's liveness and readiness probes of the speaker, `/healthz` and `/readyz`.
+
+A rollout waits for readiness.  So a new speaker stays unready while it cannot announce what the old one did.
+The *data plane* is the speaker's other process, which runs ARP and gossip, and the *plan* lists the VIPs with
+the nodes that may own them.
+"""
 
 from __future__ import annotations
 
@@ -107,7 +112,7 @@ class Probes:
         return []
 
     def _find_unusable(self) -> str:
-        """Return the errors because of which this speaker cannot do what its peers do; "" if it can."""
+        """Return the errors that leave no usable pool, advertisement or BGPPeer, or drop a VIP in use."""
         services = self._watches.services.objects.values()
         return self._config.unusable or self._bgp.unusable or self._config.find_lost_service(services)
 

@@ -93,7 +93,7 @@ class KubeProxyWatch:
         """Run one health check, and report a changed result."""
         host, port = HEALTH
         response = await http_get(host, port, "/healthz")
-        if response.state == "absent":
+        if response.state == "absent":  # nothing listens on the port
             response = await http_get(host := "::1", port, "/healthz")  # K3s with IPv6
         # On a node that is being deleted, /healthz fails and /livez succeeds: kube-proxy works, but wants no
         # new connections (KEP-3836).

@@ -58,8 +58,8 @@ async def run(settings: Settings, fd: int) -> None:
 def main() -> None:
     """Run the control plane, in a fork of the data plane or as `python -m speaker.controlplane`."""
     heap.limit_growth()
-    # Only the data plane needs CAP_PERFMON, to load its BPF program.  It drops the capability, but outside a
-    # pod, root gets it back with each new program.
+    # Only the data plane needs CAP_PERFMON, to load its BPF program, and drops it afterwards.  But outside a
+    # pod, a root process regains it with each exec.
     capabilities.drop(Capability.PERFMON)
     settings = speaker_settings.parse_or_exit()
     logs.configure(settings.log_level, blocking=False)

@@ -59,9 +59,7 @@ class Planner:
 
     @property
     def has_metallb_election(self) -> bool:
-        """True if all speakers must elect owners by MetalLB's hash alone, and ignore the controller's
-        placement.
-        """
+        """True if MetalLB's hash and not the controller chooses each VIP's node, as during a migration."""
         nodes = self._watches.nodes.objects
         return self._settings.metallb_election or self._dataplane.has_metallb_election(nodes)
 
@@ -77,6 +75,7 @@ class Planner:
         # meanwhile.  The configuration waits, or that advertisement would match no Service.
         if self._watches.read_selected_labels():
             self._update_config(features.find_pool_resolver())
+        # The view is a snapshot of all objects.  Optional features, such as egress SNAT, may add to it.
         view = features.adjust_view(self._make_view())
         # BGP first: its plan takes less time, and the routers get the routes during the layer 2 plan.
         if features.may_announce_routes():  # otherwise the routes stay as they are

@@ -72,6 +72,7 @@ class Reporter:
             # None holds the writer back until the data plane has applied the newest plan.
             lambda: announced.interfaces if announced.is_current else None,
             on_error,
+            # The Services for which this speaker does proxy ARP, because their node's speaker is down.
             lambda: announced.stand_ins,
         )
         self.bgp_statuses = ServiceStatusWriter(
@@ -132,6 +133,7 @@ class Reporter:
 
     def _is_reporter(self, node: str) -> bool:
         """Return whether this speaker writes the Event about a node's fault, which all speakers see."""
+        # The node's own speaker does, or the first reachable one by name if that is down.
         has_gossip = self._dataplane.availability.reachable is not None
         speakers = frozenset() if has_gossip else self._watches.speaker_nodes()
         return self._dataplane.reports_node(node, speakers)

@@ -48,6 +48,7 @@ class StateSender:
         if self._must_keep_previous_state():
             return
         plan, before = self._planner.plan, self.desired_state
+        # `leaving`: cordoned, being deleted, or not ready.
         leaving = tuple(sorted(name for name, node in self._watches.nodes.objects.items() if node.leaving))
         # `find_claimed`: the VIPs that other nodes report as addresses of hosts, which the data plane must
         # verify.

@@ -3,6 +3,7 @@
     persistence/        connection persistence and `--balance`: a BPF program keeps each flow on its node
     symmetric_routing/  sends the replies from a pool through its gateway (`crier.dev/gateways`)
     egress/             SNATs pods to their Service's address (`--egress`).  It needs the two above.
+    handovers/          tests the target node before a VIP's planned move, and its clients afterwards
     node_entries/       reports what the controller must know before Services get a node's own address
     pod_failover/       reports dead nodes, so that the controller takes their pods out of the Services
     bgp_failover/       makes a dead node's BGP routes lose, by a lower MED (`crier.dev/gossip-failover`)

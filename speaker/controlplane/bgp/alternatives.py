@@ -49,7 +49,7 @@ class Alternatives:
     """The other nodes that may announce routes."""
 
     staying: Substitutes = NO_SUBSTITUTES
-    """Those that can take new connections, and are not leaving."""
+    """Those that can take new connections, and are not cordoned, being deleted or unready."""
     resetting: Substitutes = NO_SUBSTITUTES
     """Those that would reset this node's open connections."""
 
@@ -60,7 +60,7 @@ class Alternatives:
         """Sort the cluster's nodes into both groups."""
         working = [nodes[name] for name in sorted(nodes.keys() & others.working)]
         staying = (node for node in working if node.name in others.serving and not node.leaving)
-        # A node still announces its routes during `crier drain`.
+        # `Substitutes` omits drained nodes.  But these still announce routes, so clear that field.
         resetting = (
             replace(node, drained=frozenset()) for node in working if node.name not in others.persistent
         )
@@ -89,8 +89,8 @@ class Alternatives:
 class OtherNodesWatch:
     """Reads `OtherNodes`, and asks for a new plan when they differ from those that the last plan has read.
 
-    It polls, because the paths between nodes come up and fail without an event.  It sleeps on a node whose
-    routes do not depend on other nodes.
+    It polls, because no event says that a peer begins or ceases to forward connections.  It sleeps on a node
+    whose routes do not depend on other nodes.
     """
 
     def __init__(

@@ -91,6 +91,7 @@ def _reason(decision: RouteDecision | None) -> tuple[str, str]:
         return "serviceDeleted", "it was deleted, or has another loadBalancerClass now"
     if decision.peers:
         return "loadBalancerIPChanged", "its addresses changed"
-    # `objection` is None if only a peer is missing.  `root` may then say why.
+    # `objection` is why this node must not announce the Service.  It is None if only a BGP peer is missing.
+    # `root`, the root cause, may then say why.
     objection = decision.objection or decision.root or NotRouted.NO_PEER
     return objection.reason, objection.text

@@ -20,6 +20,7 @@ SessionView: TypeAlias = SpeakerBgpSession
 
 def find_lasting_peers(peers: Sequence[BgpPeer], node: Node) -> tuple[BgpPeer, ...]:
     """Return the peers that keep this node's routes from the end of a speaker to the start of the next."""
+    # A next speaker is uncertain if the node is cordoned, deleted or unready, or the DaemonSet excludes it.
     has_successor = not node.leaving and not node.without_speaker
     return tuple(peer for peer in peers if peer.graceful_restart and has_successor)
 

@@ -97,7 +97,7 @@ class PeerBfd:
         return state.downs > self._downs.get(key, state.downs) and state.diagnostic != REMOTE_ADMIN_DOWN
 
     def _is_off_link(self, peer: BgpPeer) -> bool:
-        """Return whether an internal peer is on none of this node's networks, and so needs multihop BFD.
+        """Return whether an iBGP peer is on none of this node's networks, and so needs multihop BFD.
 
         The first result is kept, because the node has no address on the network while the link is down.
         """

@@ -173,7 +173,7 @@ class BgpController:
         if view.configuration is None or self._config.active is None:
             return
         node = view.nodes.get(self._me, Node(name=self._me, leaving=True))
-        self._other_nodes.forget()
+        self._other_nodes.forget()  # stop polling them, unless this plan asks for alternatives again
         routes = self._route_planner.plan(
             view, self._config.active, self._find_substitutes(view), lambda: self._find_alternatives(view)
         )
@@ -209,6 +209,7 @@ class BgpController:
         return Substitutes.read(nodes, self._read_objects(), self._options)
 
     def _find_alternatives(self, view: ClusterView) -> Alternatives:
+        """Return the nodes that would get this node's traffic, and which of them would reset connections."""
         return Alternatives.read(self._other_nodes.read(), view.nodes, self._read_objects(), self._options)
 
     def handle_members(self) -> bool:
@@ -309,6 +310,7 @@ class BgpController:
     def sessions(self) -> Sequence[SessionView]:
         """The state of all sessions.  `held` says why a session still has its old settings."""
         held = self._turns.held
+        # `bfd_time`: the seconds in which BFD detects a failure.
         profiles = ((peer.name, peer.bfd) for peer in self._peers if peer.bfd)
         bfd_times = {name: bfd.transmit_interval * bfd.detect_multiplier / 1000 for name, bfd in profiles}
         return [
@@ -396,6 +398,7 @@ class BgpController:
 
 def _find_conflict_faults(routes: Routes) -> tuple[Fault, ...]:
     """Return each conflict between BGPAdvertisements once, with an affected Service as an example."""
+    # `overruled`: the errors of advertisements that contradict an older one for the same route.
     conflicts = ((why, key) for key, decision in routes.decisions.items() for why in decision.overruled)
     # The last pair wins, so each conflict keeps its first Service by name.
     examples = dict(sorted(conflicts, reverse=True))

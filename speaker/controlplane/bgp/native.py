@@ -1,4 +1,7 @@
-"""The native BGP backend: one `bgp_lite` session for each BGPPeer, in this process."""
+"""The native BGP backend: one `bgp_lite` session for each BGPPeer, in this process.
+
+`bgp_lite` is Crier's own BGP library.  A `Path` is the attributes of a route.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +33,7 @@ _NO_ROUTES: Final[PeerRoutes] = {}
 
 
 class NativeBackend:
-    """Runs the BGP sessions in this process: see `BgpBackend`.
+    """Runs the BGP sessions in this process, as an alternative to FRR.
 
     `changed` is called when the result of `sessions` has changed.
     """
@@ -75,6 +78,7 @@ class NativeBackend:
             else:
                 log.info("bgp_session_renewed", peer=name)
                 self._end(session, None if _keeps_routes(session.peer, peer) else Cease.CONFIG_CHANGE)
+                # The successor waits for the old session's end, and inherits its counters.
                 self._begin(session.successor(peer, peer_routes))
         self.set_meds(self._meds)
         self._changed()

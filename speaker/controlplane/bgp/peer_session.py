@@ -1,7 +1,7 @@
-"""Runs the `bgp_lite` session with one BGPPeer for the native backend: connects, reconnects and reports.
+"""Runs the session with one BGPPeer for the native backend: connects, reconnects and reports.
 
-`Session` is the BGP state machine, and `Driver` does its I/O.  BFD runs in the speaker's other process, whose
-reports arrive at `handle_bfd`.
+In Crier's BGP library `bgp_lite`, `Session` is the state machine, and `Driver` does its I/O.  BFD runs in the
+speaker's other process, whose reports arrive at `handle_bfd`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Explains why this node announces Services to no BGP peer, for the speaker's status document.
 
-Each reason comes with a remedy, which the `crier` command prints.
+A reason is a `NotRouted`, which concerns only BGP, or an `Obstacle`, such as an address in no pool.  Each
+comes with a remedy, the advice that the `crier` command prints.  `Fix` and `NodeExclusion` name these texts.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ _REMEDIES: Final[dict[Obstacle | NotRouted, Fix | NodeExclusion]] = {
     NotRouted.NETWORK_UNAVAILABLE: NodeExclusion.NETWORK_UNAVAILABLE,
     NotRouted.EXCLUDED: NodeExclusion.EXCLUDED,
 }
-"""For each reason, the key under which `find_remedy` knows the remedy.  Any other reason is its own key."""
+"""The remedy for each reason.  For all other reasons, `describe_obstacle` knows the remedy itself."""
 
 
 def find_unrouted(decisions: Iterable[RouteDecision], node: str) -> tuple[HinderedServices, ...]:

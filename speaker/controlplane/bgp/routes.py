@@ -4,7 +4,8 @@ All nodes that may announce a Service announce it, and the routers distribute th
 So BGP needs no election.  If this node does not announce a Service, the `RouteDecision` has the reason: an
 `Obstacle`, which applies to layer 2 as well, or a `NotRouted`.
 
-A route is a prefix and a `Path`, its BGP attributes.  A node can ask the routers to avoid it in three ways:
+A `ClusterView` is a numbered snapshot of the cluster's objects.  A route is a prefix and a `Path`, its BGP
+attributes.  A node can ask the routers to avoid it in three ways:
 
 - During `crier drain`, its paths get the community GRACEFUL_SHUTDOWN (RFC 8326).
 - After a cordon, or when its pods terminate, it *yields* a Service: the path gets that community, and a
@@ -257,6 +258,7 @@ class RoutePlanner:
     def _can_yield(self, planned: _PlannedService, view: ClusterView) -> bool:
         """Return whether other nodes can take over a Service that this node announces."""
         service, slices = planned.service, planned.slices
+        # The Service's addresses and their pool, or else an `Obstacle`.
         located = locate_pool(service, view.configuration, view.node_addresses, self._options.lb_class)
         if self._alternatives is None or not isinstance(located, tuple):
             return False
@@ -516,6 +518,7 @@ def _find_advertisements(
         return NotRouted.NO_ADVERTISEMENT
     if (reason := _find_why_not_served(service, ips, view, node, options)) is not None:
         return reason
+    # `unknown`: the advertisement names communities that no Community object defines.
     usable = tuple(sorted((ad for ad in ads if not ad.unknown), key=by_age))
     return (ips, usable) if usable else NotRouted.WAITING
 
@@ -526,7 +529,8 @@ def _find_why_not_served(
     """Return why the node must get no packets for a Service, whatever the advertisements say."""
     if node.network_unavailable:
         return NotRouted.NETWORK_UNAVAILABLE
-    # A drained node with the label has finished its drain, so `ignore_exclude_lb` does not apply.
+    # `excluded`: the label exclude-from-external-load-balancers.  On a drained node it marks the end of the
+    # drain, so `--ignore-exclude-lb` does not apply.
     if node.excluded and (not options.ignore_exclude_lb or _drains(node, ips)):
         return NotRouted.EXCLUDED
     slices = view.slices.get(service.key, ())

@@ -107,11 +107,12 @@ class Watches:
         self._settings = settings
         self._endpoints = EndpointTable(self.slices, self.nodes, settings.node_name)
         """Condenses the EndpointSlices to the nodes that have endpoints."""
+        # Restores Crier's addresses in Services whose status another load balancer has overwritten.
         self._overwritten = OverwrittenStatuses()
         self._views = 0
         """Number of views so far."""
         self._configuration: Configuration | None = None
-        """The configuration for which the next three were found."""
+        """The pools and advertisements for which `claimed_addresses` and `_node_addresses` were found."""
         self.claimed_addresses: Mapping[Address, AddressUser] = {}
         """The addresses that lie in a pool, and that a speaker claims for its node or another host."""
         self._node_addresses: dict[Address, AddressUser] = {}
@@ -235,7 +236,8 @@ class Watches:
     ) -> ClusterView:
         """Return the present objects of the cluster, and the changes since the last call.
 
-        `without_speaker`: the nodes on which no speaker is meant to run any more.
+        `metallb_election`: only MetalLB's hash chooses the VIPs' nodes.  `without_speaker`: the nodes on
+        which no speaker is meant to run any more.
         """
         nodes = dict(self.nodes.objects)
         nodes |= {name: replace(nodes[name], without_speaker=True) for name in without_speaker & nodes.keys()}
@@ -250,7 +252,7 @@ class Watches:
             dict(self._endpoints.by_service),
             nodes,
             configuration,
-            # An API server's address may be a Service's VIP on purpose.
+            # An API server's address may be a Service's VIP on purpose, and must then stay announced.
             without_own_api_servers(self._node_addresses, services.values()),
             metallb_election,
             self._subnets,
@@ -315,7 +317,7 @@ class Watches:
         return "\n".join(extras.data.get(EXTRAS_KEY, "") for extras in self.extras.objects.values())
 
     def seeds(self) -> tuple[str, ...]:
-        """Return the addresses of the other speakers."""
+        """Return the addresses of the other speakers, through which gossip joins the cluster."""
         own = str(self._settings.ml_bind_addr)
         return tuple(sorted(ip for _, ip in self._list_speaker_pods() if ip != own))
 

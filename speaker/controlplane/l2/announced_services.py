@@ -211,10 +211,12 @@ def _read_state(plan: L2Plan, statuses: tuple[VipStatus, ...], key: str) -> _Loc
         return _LocalState(refusal=planned.objection)
     if planned.objection is not None:
         return _UNINVOLVED
+    # An address has several statuses if Services with different candidates share it.
     vips = [vip for address in sorted(planned.addresses) for vip in find_entries(statuses, address)]
     owned = [vip for vip in vips if key in vip.announces]
     responding = [vip for vip in owned if not vip.missing_interfaces]
     without_interface = tuple(vip.address for vip in owned if vip.missing_interfaces)
+    # `selections[planned.ads]`: the nodes and interfaces that the Service's L2Advertisements select.
     interfaces = _interfaces(plan.selections[planned.ads].interfaces, responding)
     if responding:
         announced = Announced(planned.addresses, interfaces, responding[0].why)

@@ -131,7 +131,7 @@ class L2Plan:
         )
 
     def find_vips(self, address: str) -> Iterator[Vip]:
-        """Yield the entries of one address that have candidates."""
+        """Yield the VIP with its sorted candidates, once for each set of candidates among its Services."""
         for vip in find_entries(self.grouped.vips, address):
             with_candidates = add_candidates(vip, self.grouped, rank(vip.hashed, self.grouped.nodes))
             if with_candidates is not None:
@@ -182,6 +182,7 @@ class L2Planner:
         self._groups: dict[tuple[int, Zones], int] = {}
         """For each index in `_selections` and the zones of the addresses, the index of the `NodeGroup`."""
         self._annotated_nodes = AnnotatedNodes()
+        """Reads each Service's `placed_on` from its annotation.  Services that share an address agree."""
         self._metallb_election = False
         self._vips = VipTable()
         self._message_budget = MessageBudget()
@@ -380,7 +381,7 @@ class L2Planner:
                 hashed=texts[0],  # so all VIPs of a Service get the same node
                 placed_on=placed_on if placed_on in self._nodes else "",
                 only_on=only_on,
-                untried=text in untried,
+                untried=text in untried,  # the controller still replaces it if another host has it
             )
             for text in texts
         )
@@ -388,8 +389,9 @@ class L2Planner:
         return self._assign_groups(planned)
 
     def _assign_groups(self, planned: PlannedService) -> PlannedService:
-        """Set the fields of the Service's VIPs that depend on subnets and on drained VIPs."""
+        """Set each VIP's group, and `not_on`: the nodes from which `crier drain` has removed the Service."""
         selection = self._selections[planned.ads]
+        # One zone for each address.  It `is_certain` if several nodes report its subnet.
         zones = selection.subnets.locate(planned.ips, planned.placed_on)
         group = self._groups.setdefault((planned.ads, zones), len(self._groups))
         not_on = selection.find_draining(planned.addresses)

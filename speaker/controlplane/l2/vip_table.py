@@ -47,6 +47,7 @@ class VipTable:
                 merged += _prefer_common_nodes(_merge(by_service), find_created)
             else:
                 del self._by_service[address]
+        # Replace the entries of the changed addresses, and remove the addresses that no Service has.
         self.vips = replace_entries(self.vips, merged, self._changed.difference(self._by_service))
         self._changed.clear()
 

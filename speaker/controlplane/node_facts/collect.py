@@ -64,7 +64,7 @@ class FactCollector:
             return ""
         api_servers = set(self._api_server)
         speakers = (facts.node for facts in self._watches.node_leases.objects.values())
-        # Only a few speakers publish the API's endpoints, because these change often.
+        # Only the first few speakers by name publish the API's endpoints, because these change often.
         if other_hosts.reports_endpoints(self._node, speakers):
             api_servers |= other_hosts.read_endpoints(self._watches.api_endpoints.objects.values())
         return format_annotation(other_hosts.list_gateways(addresses, configuration.pools), api_servers)
@@ -94,6 +94,7 @@ class FactCollector:
         """Return the VIPs that Leases list as addresses of other hosts, and that this speaker must verify by
         ARP.
         """
+        # One node's word must not silence a VIP, so another speaker checks it.  Skip this node's own.
         claimed = (
             str(address)
             for address, user in self._watches.claimed_addresses.items()

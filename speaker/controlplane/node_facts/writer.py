@@ -135,7 +135,7 @@ def _list_written_fields(lease: NodeFacts) -> tuple[object, ...]:
 
 
 class NodeLeaseWriter(Writer):
-    """Keeps this node's Lease in the API up to date."""
+    """Keeps this node's Lease up to date.  The base class calls `write` after each `wake`."""
 
     kind = resources.LEASES.kind
 
@@ -163,6 +163,7 @@ class NodeLeaseWriter(Writer):
         self._new_taken: dict[Address, Taken] = {}
         """The results of ARP probes that the Lease in the API does not have yet."""
         self.node_macs = NodeMacs()
+        """Finds out by ARP which hosts that use a VIP are nodes, so that messages can name them."""
 
     def identify(self, mac: str) -> None:
         """Publish the name of a host that uses a VIP, if it is a node."""

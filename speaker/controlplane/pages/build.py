@@ -133,6 +133,7 @@ class Snapshot:
             count = max(1, len(speakers), len(self._dataplane.member_statuses))
             head = replace(head, answers=self._list_arp_replies(count))
             vips = self._choose_vips_for_own_view()
+            # Local Services with a pod here, but without a BGP route.  Only this node knows why.
             unrouted = [each for each in decisions.values() if each.is_local]
         else:
             unannounced = yield from self._find_unannounced(has_bgp=bool(head.bgp))
@@ -161,6 +162,7 @@ class Snapshot:
         unreachable = [each for each in statuses if not each.reachable and each.name != self._node]
         members = tuple(map(_describe_member, (by_name[self._node], *unreachable[:MAX_UNUSUAL])))
         is_truncated = len(unreachable) > MAX_UNUSUAL
+        # `reaches_others`: each speaker that is not listed is reachable.
         return replace(head, members=members, reaches_others=not is_truncated, lacks_members=is_truncated)
 
     def _choose_vips_for_own_view(self) -> list[GroupedVip]:
@@ -317,6 +319,7 @@ def find_shares(weights: NodeWeights) -> dict[str, float]:
 def _describe_member(member: MemberStatus, bypassed_nodes: Container[str] = ()) -> SpeakerMember:
     fields = asdict(member)
     del fields["stopping"], fields["bid"]  # only BGP failover reads them, and its result is in the sessions
+    # `yields`: the node works, but owns none of the VIPs that the controller has placed on it.
     return SpeakerMember(**fields, yields=member.name in bypassed_nodes and (member.reachable or member.away))
 
 

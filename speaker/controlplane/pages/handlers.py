@@ -107,9 +107,10 @@ class Documents:
         )
 
     async def _status_with_query(self, query: Mapping[str, str]) -> Response:
-        """Return a view of `/status`.  With `lan`, first test VIPs by ARP; with `connections`, count those.
+        """Return a view of `/status`.  With `lan`, first send ARP requests for VIPs, and see who replies.
 
-        If there are many VIPs, this node tests only those whose last results are the oldest.
+        If there are many VIPs, only those with the oldest results are tested.  With `connections`, the
+        document also has the number of open connections of each VIP.
         """
         connections = await self._features.count_connections() if "connections" in query else None
         # An interval of 0 disables all ARP requests for VIPs.

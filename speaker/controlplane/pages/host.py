@@ -77,6 +77,7 @@ async def document(
     neighbours = path_check.SharedNeighbours()
 
     async def add_excluded() -> None:
+        """Read the patterns of the interfaces on which the speaker must not announce."""
         nonlocal exclude_problem
         try:
             excluded.extend(await trio.to_thread.run_sync(read_patterns_in_child, settings.exclude_l2_file))

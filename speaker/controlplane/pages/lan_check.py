@@ -4,8 +4,9 @@ A connection through this node's kernel would never leave the node, because kube
 once.  So this module sends raw frames.  The *hop* of a test is the IP address that it resolves by ARP or NDP
 to get the destination MAC address: the VIP for its owner, and otherwise the node's own address.
 
-The response also says whether the Service has replied to real clients lately, which it reads from this node's
-conntrack table.
+A `LanConnection` names a node, VIP and port to test.  After the test, it counts the SYNs that were sent,
+accepted and refused.  The response also says whether the Service has replied to real clients lately, which it
+reads from this node's conntrack table.
 """
 
 from __future__ import annotations

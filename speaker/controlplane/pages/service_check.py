@@ -90,7 +90,7 @@ async def try_connections(api: Api, service: str, node: str) -> tuple[Connection
         results[target] = await send(target.address, target.port)
 
     targets = find_targets(current, slices, node)
-    # UDP goes first, because its test takes longest.
+    # The tests start one by one, and run concurrently.  UDP goes first, because it takes longest.
     await run_paced(attempt, sorted(targets, key=lambda target: target.protocol == "TCP"))
     tried = (target for target in targets if results[target] is not None)
     return tuple(msgspec.structs.replace(target, error=results[target]) for target in tried)
@@ -101,6 +101,7 @@ def find_targets(service: Service, slices: Iterable[EndpointSlice], node: str) -
 
     There is at most one pod of each node.
     """
+    # The first few TCP and UDP ports, TCP first.  The pods are tested only on the first.
     ports = select_ports(service.ports)
     if not ports:
         return []

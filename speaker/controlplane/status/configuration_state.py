@@ -41,6 +41,7 @@ RESULT_FIELD_MANAGER: Final = "configurationStateReconciler"
 
 def with_problems(condition: Condition, problems: str) -> Condition:
     """Return a condition that also contains these problems of the configuration, if there are any."""
+    # `find_condition` makes a condition from an error text, and puts `ERROR` in front of it.
     earlier_problems = condition.message.removeprefix(ERROR)
     return (
         find_condition(CONDITION, "; ".join(filter(None, (earlier_problems, problems))))

@@ -3,8 +3,9 @@
 The rules are MetalLB's.  A Service has one ServiceL2Status, written by the node that owns its VIP, which
 also deletes the objects of earlier owners.  It has a ServiceBGPStatus for each node that is configured to
 announce it to a peer, whatever the state of the session.  A speaker makes an object in two writes: first the
-object, then its status.  The objects belong to the speaker's Pod, so that Kubernetes deletes them together
-with it.
+object, whose labels name the node and the Service (`node_label`, `service_key`), then its status, which names
+both again (`node`, `status_service_key`).  The objects belong to the speaker's Pod, so that Kubernetes
+deletes them together with it.
 """
 
 from __future__ import annotations

@@ -3,8 +3,9 @@
 The objects may change while a write is under way.  So each writer performs one write, and then compares
 everything again before it decides on the next write.
 
-A *mirror* is the local copy of objects that a watch keeps up to date.  It is `synced` after the first
-complete list.
+A `Writer` task calls `write` after each `wake`, after an error, and at the deadline that the last `write` has
+returned.  A *mirror* is the local copy of objects that a watch keeps up to date.  It is `synced` after the
+first complete list.
 """
 
 from __future__ import annotations
@@ -135,6 +136,7 @@ class ServiceStatusWriter(Writer, Generic[S]):
         # speaker's pod.
         if node != self._node:
             pod = None
+        # Delete the Service's surplus objects, create this node's if it is missing, or correct it.
         action = next_action(kind, details, self._objects.groups.get(service, ()), node, pod)
         try:
             match action:

@@ -89,12 +89,13 @@ class Bidder:
     def update(self, peers: int, speakers: Mapping[str, Speaker], stale_time: float, now: float) -> None:
         """Decide again.
 
-        `peers`: see `MedBid.peers`.  `stale_time`: the seconds for which routers keep a dead node's routes.
+        `peers`: the hash of the BGPPeers to which this speaker can send a MED; 0 for none.  `stale_time`: the
+        seconds for which routers keep a dead node's routes.
         """
         self._follow(speakers, stale_time, now)
         working = sum(each.state in (State.RUNNING, State.AWAY) for each in speakers.values())
         has_half = 2 * (working + 1) >= len(speakers) + 1
-        # A speaker that has just lost half of the others still bids, because the other side does.
+        # One last bid is allowed on falling below half, because the other side of the partition bids too.
         self._lower(may_bid=has_half or self._had_half, now=now)
         self._had_half = has_half
         self._decide(peers, has_half=has_half)
@@ -121,8 +122,8 @@ class Bidder:
             until = now + stale_time if State.AWAY in (old.state, state) else old.until
             until = until if until is not None and now < until else None
             if name in speakers or until is not None:
-                # Newer metadata does not count, or a speaker that still gets it from third ones would outbid
-                # a living node again and again.
+                # Keep the old bid.  A node that only this speaker has lost adopts each new MED, and other
+                # speakers relay that.  With its newer bids, it would be outbid again and again.
                 lost[name] = _Lost(_find_next_state(old.state, state), old.bid, until)
         self._running, self._lost = running, lost
 

@@ -1,9 +1,10 @@
 """Attaches BGP failover by gossip (`crier.dev/gossip-failover` on a BGPPeer) to the control plane.
 
 When a node dies, the other speakers announce their routes with a lower MED, so routers stop using the dead
-node's routes before the hold time ends.  `Bidder` decides on the MED, from the *bids* in the gossip metadata
-of the speakers that have sessions with these BGPPeers (`Participants`).  `Publisher` decides when this
-speaker's own bid goes into its metadata.
+node's routes before the hold time ends.  `Bidder` decides on the MED, from the *bids* of the speakers that
+have sessions with these BGPPeers (`Participants`).  A bid is gossip metadata: a speaker's MED, and `peers`, a
+hash of the BGPPeers to which it is ready to send it (0: not ready).  `Publisher` delays this speaker's own
+bid in a large cluster.
 
 A new MED goes straight to the BGP backend.  No route is planned again, so the time hardly depends on the
 number of Services.
@@ -86,7 +87,7 @@ class BgpFailover(Feature):
         self._update()
 
     def may_announce_routes(self) -> bool:
-        """Hold the first routes back until the MED is known.  Without it, they would get all the traffic."""
+        """Hold the first routes back until the MED is known.  A route without MED beats all others."""
         return self._bidder is not None
 
     def add_status(self, document: SpeakerDocument) -> SpeakerDocument:
@@ -121,6 +122,7 @@ class BgpFailover(Feature):
             dataplane.member_statuses, context.cluster.speaker_nodes(), nodes
         )
         speakers.pop(self._me, None)
+        # `stale_time`: the seconds for which routers keep a dead node's routes.
         self._bidder.update(peers, speakers, participants.stale_time, now)
         med = self._bidder.med
         meds = {} if med is None else dict.fromkeys(participants.names, med)

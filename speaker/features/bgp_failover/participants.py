@@ -25,6 +25,7 @@ class Participants:
         self.names = frozenset(peer.name for peer in self.peers)
         self.digest = (zlib.crc32(" ".join(sorted(self.names)).encode()) or 1) if self.names else 0
         """A hash of the names, by which speakers check that they mean the same BGPPeers; 0 for none."""
+        # Parse without BFDProfiles ({}) and Secrets (None): only node selectors and timers matter here.
         valid, _ = read_bgp_peers(self.peers, {}, None)
         # An invalid BGPPeer stays in use in its last valid version, which may select any node.
         self._valid = valid if len(valid) == len(self.peers) else None
@@ -53,7 +54,8 @@ class Participants:
         for name in self._selected.keys() - nodes.keys():
             del self._selected[name]
         speakers = dict.fromkeys(with_pod, Speaker(State.UNKNOWN))
-        # A member without an address is a node that is away, and whose speaker gossip has forgotten.
+        # A `bid` is the MED that a speaker has published by gossip.  A member without an address has none:
+        # gossip has forgotten its speaker.
         speakers |= {
             each.name: Speaker(_find_state(each), each.bid if each.address else None) for each in members
         }
@@ -63,6 +65,6 @@ class Participants:
 def _find_state(member: MemberStatus) -> State:
     if member.reachable:
         return State.RUNNING
-    if member.away:
+    if member.away:  # the speaker is down, but its node works
         return State.AWAY
     return State.STOPPED if member.stopping or member.state == "left" else State.FAILED

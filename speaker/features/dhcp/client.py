@@ -37,7 +37,7 @@ class DhcpClient:
         return max(self._quiet_until, min((lease.due_at for lease in self.leases.values()), default=inf))
 
     def set_wanted(self, wanted: Iterable[WantedLease], now: float) -> None:
-        """Run these leases from now on.  Others end without a RELEASE: another speaker may continue them."""
+        """Run the leases that the controller wants.  Others get no RELEASE: another speaker may keep them."""
         before, self.leases = self.leases, {}
         for each in wanted:
             key = each.pool, each.chaddr
@@ -46,6 +46,7 @@ class DhcpClient:
 
     def next_message(self, now: float) -> ClientMessage | None:
         """Return the message that has been due for the longest time, if one may be sent now."""
+        # A due lease may send nothing, and pause after a timeout instead.  Then try the next one.
         while self.next_deadline <= now:
             if message := min(self.leases.values(), key=lambda lease: lease.due_at).next_message(now):
                 self._quiet_until = now + MESSAGE_INTERVAL

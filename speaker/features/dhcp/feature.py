@@ -1,9 +1,14 @@
 """Runs the DHCP client that gets the VIPs of Services from the LAN, if this speaker is chosen for that.
 
-The controller lists the DHCP leases that it wants, and one speaker for each pool gets and renews them.  Each
-speaker says in its *LAN report*, an annotation of its Kubernetes Lease, for which pools it has an interface.
-Of these speakers, the first by node name that gossip reaches is the client.  The node that has the VIP would
-not do, because no node has the VIP of a Service without endpoints.
+A pool with the entry `0.0.0.0/32` gets its addresses by DHCP.  The controller lists the leases that it wants
+(`WantedLease`), and one speaker for each pool gets and renews them.  Each speaker says in its *LAN report*,
+an annotation of its Kubernetes Lease, for which pools it has an interface.  Of these speakers, the first by
+node name that gossip reaches is the client.  The node that has the VIP would not do, because no node has the
+VIP of a Service without endpoints.
+
+`DynamicPools` is the link to the controller for all pools whose addresses come from the LAN.  Its `pools` has
+each such pool with this node's interface on that LAN, its `state.leases` the wanted leases, and it writes the
+LAN report.
 
 A successor renews all leases that the controller lists, so nothing is handed over.
 """
@@ -101,6 +106,7 @@ class Dhcp(Feature):
         return not any(pool in decode_report(each.lan_report).pools for each in rivals)
 
     def _find_subnets(self, link: LanLink) -> tuple[IPv4Network, ...]:
+        """Return the interface's IPv4 subnets.  The client ignores offers of addresses outside them."""
         own = self._context.dataplane.addresses
         subnets = (each.subnet for each in (own.subnets if own else ()) if each.interface == link.name)
         return tuple(IPv4Network(subnet) for subnet in subnets if ":" not in subnet)
@@ -115,6 +121,7 @@ class Dhcp(Feature):
                 if problem is None or lease.wanted.is_released:
                     continue
                 result = before.get(revision)
+                # `grant`: the address, server and lease time of the server's ACK; None without one.
                 if result is None or (result.grant, result.problem) != (lease.grant, problem):
                     result = LeaseResult(revision, unix_time(), lease.grant, problem)
                 self._results[revision] = result

@@ -11,7 +11,8 @@ and because a Service should keep its address even if the server has forgotten t
 One run through these steps is an *attempt*.  It ends with an ACK, or with a problem and a pause.
 
 The lease is for a Service's VIP.  `WantedLease` is the controller's order: the made-up MAC address, the known
-*grant* (address, server and lease time), and whether to release the lease or to decline an address.
+*grant* (address, server and lease time), and whether to release the lease or to decline an address that
+another host uses.  Its `revision` changes with each change of the order.
 """
 
 from __future__ import annotations

@@ -3,7 +3,8 @@
 Such a pool uses DHCP, or has IPv6 *suffixes* that are appended to the LAN's prefix.  The features `dhcp` and
 `lan_prefix` learn the DHCP leases and the prefixes.  This module writes their results as a `LanReport` into
 this node's Kubernetes Lease.  The controller decides from all reports, and publishes a `DynamicState`, which
-this module watches and gives to the speaker's planner.
+has each pool's prefix or DHCP leases.  This module watches it, and gives its addresses to the planner, the
+part of the speaker that decides which VIPs to announce.
 """
 
 from __future__ import annotations
@@ -110,6 +111,7 @@ class DynamicPools(Feature):
         if view is None or view.configuration is None or node is None or own is None:
             return
         pools: dict[str, PoolOnLan] = {}
+        # `attached`: the L2Advertisements that select each pool.
         for name, pool in view.configuration.pools.pools.items():
             if pool.is_dynamic and (link := find_lan_link(view.configuration.attached[name], node, own)):
                 pools[name] = PoolOnLan(pool, link)

@@ -19,8 +19,9 @@ def find_lan_link(
 ) -> LanLink | None:
     """Return the node's interface for a pool; None if the pool's L2Advertisements select none.
 
-    Of several interfaces, that of the default gateway wins, and then that of the node's InternalIP.  An
-    interface with neither is used only if an L2Advertisement names it.
+    `own`: this node's interfaces (`links`), subnets and gateways.  Of several interfaces, that of the default
+    gateway wins, and then that of the node's InternalIP.  An interface with neither is used only if an
+    L2Advertisement names it.
     """
     selecting = [each for each in advertisements if each.selects_node(node.labels)]
     links = {

@@ -1,7 +1,7 @@
 """Indexes the source ports that all nodes have claimed for egress SNAT.
 
 All nodes SNAT to the same VIP, so each lists its own blocks of ports, its *claim*, in an annotation of its
-Lease.  Only annotations that have changed are parsed again.
+Lease.  A `Claim` has these blocks for one VIP.  Only annotations that have changed are parsed again.
 """
 
 from __future__ import annotations

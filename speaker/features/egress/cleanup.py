@@ -26,6 +26,7 @@ class EgressCleanup(Feature):
     def __init__(self, context: Context) -> None:
         self._installation = Installation.of(context.settings)
         """The names of the kernel objects that belong to this installation of Crier."""
+        # This task calls `after` in a thread, and then removes the claims from the Lease.
         self._claims = ClaimsWriter(context)
         self._claims.release(after=self._remove_snat)
 

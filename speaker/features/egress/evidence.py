@@ -12,7 +12,8 @@ conntrack, and the pod, whose ACK completes the handshake.
 One flow proves the last two.  The first is a fault only for TCP, and only if a dead server cannot explain it.
 A network is *doubtful* if this node's routes suggest that it has no return path (`doubtful_networks.py`).
 
-All times are seconds of CLOCK_MONOTONIC, as in the BPF program.
+A `Flow` is a conntrack entry, whose `address` is the VIP to which it is SNATed.  A `Destination` is a server
+with protocol and port.  All times are seconds of CLOCK_MONOTONIC, as in the BPF program.
 """
 
 from __future__ import annotations
@@ -166,7 +167,7 @@ class ReplyEvidence:
         """The entries of the last scan; None if they are unknown."""
         self._scanned_at = -math.inf
         self._cluster: dict[int, _Watch] = {}
-        """By conntrack ID."""
+        """The watched flows, by conntrack ID."""
         self._histories: dict[bytes, _History] = defaultdict(_History)
         """By packed VIP."""
 
@@ -174,6 +175,7 @@ class ReplyEvidence:
         return [each.flow for each in self._cluster.values()]
 
     def begin_scan(self, now: float) -> ScanSample:
+        """Return an empty sample.  The scan adds the replies to new flows, and some flows worth watching."""
         return ScanSample(now, self._seen, frozenset(self._cluster))
 
     def end_scan(self, sample: ScanSample, arrivals: Mapping[int, Arrival], now: float) -> None:
@@ -250,8 +252,8 @@ class ReplyEvidence:
         """
         # Servers are grouped by these networks.  A default route (prefix length 0) would group them all.
         known = {*subnets, *(each.network for each in doubts if each.network.prefixlen)}
-        # Except for the kind "other_interface", a doubtful network is directly connected.  So ARP or NDP
-        # shows which of its hosts are up.
+        # The kind "other_interface" lies behind a router.  All other doubtful networks are directly
+        # connected, so ARP or NDP shows which of their hosts are up.
         doubtful_lans = [each.network for each in doubts if each.kind != "other_interface"]
         history = self._histories[vip.packed]
         doubtful_hosts = {host for host in alive if any(host in each for each in doubtful_lans)}

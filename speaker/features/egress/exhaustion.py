@@ -46,8 +46,8 @@ class ExhaustedPorts:
     ) -> None:
         """Apply a scan of conntrack.
 
-        `usage`: the flows from each VIP.  `ports`: the number of this node's source ports for each VIP.
-        `failed_inserts`: the present value of `insert_failed`.
+        `usage`: for each VIP, its number of flows by destination.  `ports`: the number of this node's source
+        ports for each VIP.  `failed_inserts`: the present value of `insert_failed`.
         """
         drops = 0 if self._failed_inserts is None else failed_inserts - self._failed_inserts
         self.drops = Counter({address: self.drops[address] for address in ports})

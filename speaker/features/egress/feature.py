@@ -10,7 +10,8 @@ of Services, pods or Leases leads to three writes:
 
 A second task scans conntrack, to count the ports in use and to find lost replies.
 
-A node is *dead* if both the API and gossip have lost it; its claims are void.  The *boundary* tells the
+The *sources* are the Services with egress SNAT.  A *claimer* requests and releases this node's ports of one
+VIP.  A node is *dead* if both the API and gossip have lost it; its claims are void.  The *boundary* tells the
 destinations inside the cluster from those that get SNAT.  A *return path* is a route by a pool's gateway.
 """
 
@@ -251,6 +252,7 @@ class Egress(Feature):
 
     def _build_table(self, wanted: SnatPlan) -> Table:
         if self._built is None or self._built[0] != wanted:
+            # The table outlasts `stand_in_time`, for which a node keeps its VIPs without its speaker.
             table = rules.build_table(wanted, self._settings.stand_in_time + LEASE_MARGIN)
             marks = Marks(self._settings.return_path_mask)
             self._built = wanted, add_gateway_marks(table, wanted, self._return_paths, marks)
@@ -261,6 +263,7 @@ class Egress(Feature):
         if trio.current_time() >= self._renewed_at + RENEW_INTERVAL:
             self._renewed_at = trio.current_time()
             with suppress(FileNotFoundError):
+                # The rules match only while this nftables set, whose elements time out, is not empty.
                 await trio.to_thread.run_sync(self._table.refill, rules.LEASE, rules.LEASE_ELEMENTS)
 
     async def _write_table(self) -> None:
@@ -293,6 +296,7 @@ class Egress(Feature):
         """Scan conntrack and review the problems, now and then.  Never returns."""
         review_at = trio.current_time() + REVIEW_INTERVAL
         while True:
+            # While ports are shared with other nodes, a burst of flows must soon lead to a larger claim.
             poll_interval = BURST_POLL_INTERVAL if self._planner.fewest_shared_ports else math.inf
             await self._scan_due.wait(min(review_at, trio.current_time() + poll_interval))
             if self._is_scan_due():
@@ -303,6 +307,7 @@ class Egress(Feature):
             await self._review()
 
     def _is_scan_due(self) -> bool:
+        """Return whether the schedule calls for a scan, or a claimer must learn if its ports are idle."""
         planner = self._planner
         if not planner.claimers or self._written is None:
             return False

@@ -31,6 +31,7 @@ class Flow(NamedTuple):
     """One conntrack entry.  Addresses are packed.  The identifier of a ping counts as its source port."""
 
     pod: bytes
+    """The source address before SNAT."""
     address: bytes
     """The source address after SNAT."""
     port: int

@@ -7,8 +7,10 @@ with its fwmark.  This module adds the chains that set this mark on a flow's fir
 The mark is set before routing, when the next hop is unknown, so it may also hit a flow to another node's pod.
 That is harmless: only the default route is replaced, and the route to the pod stays.
 
-These sets come from `rules.py`: `LEASE`, which is empty once no speaker renews the table; `lans`, the LAN
-interfaces; and `inside-*`, the addresses of nodes and pods.
+A `PodSnat` has a pod's VIP (`address`), and the networks that get SNAT (`destinations`; empty for all) or
+none (`exceptions`).  In a rule, `+` joins the matches and the action.  These sets come from `rules.py`:
+`LEASE`, which is empty once no speaker renews the table; `lans`, the LAN interfaces; and `inside-*`, the
+addresses of nodes and pods.
 """
 
 from __future__ import annotations
@@ -70,6 +72,7 @@ def add_gateway_marks(table: Table, wanted: SnatPlan, paths: Sequence[ReturnPath
 def _build_mark_rules(pod_snat: PodSnat, path: ReturnPath, marks: Marks) -> Iterator[bytes]:
     """Yield the rules that mark a Service's flows to the destinations that its annotations select."""
     leaves_by_lan = nft.fib_oifname(source=False) + nft.in_set("lans")
+    # The conntrack mark has the gateway's number, and says that this is an egress flow.
     mark = leaves_by_lan + nft.ct_mark_set(marks.mask, marks.encode(path.number, FlowKind.EGRESS))
     # Symmetric routing marks the later packets, which it recognizes by their SNAT.  The first packet has no
     # SNAT yet, so mark it here.  MAIN_FIRST: use the main table, except for its default route.

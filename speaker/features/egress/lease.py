@@ -27,7 +27,7 @@ class _Annotations(NamedTuple):
 
 
 class ClaimsWriter(Writer):
-    """The task that writes the two annotations.  It writes nothing before `publish` or `release`."""
+    """The task that calls `write` after each `wake`.  It writes nothing before `publish` or `release`."""
 
     kind = resources.LEASES.kind
 

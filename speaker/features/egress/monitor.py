@@ -9,7 +9,9 @@ Egress SNAT gives pods their Service's VIP as source.  That can fail in two ways
   packets, and the pod then counts as *bypassing*.
 
 A *doubt* is a network from which this node's routes suggest no way back to the VIP.  The `ClusterBoundary`
-tells the destinations that get SNAT from those in the cluster.  `problems.py` words the results.
+tells the destinations that get SNAT from those in the cluster.  The planner's `claimers` are keyed by the
+VIPs for which this node reserves source ports, and its `pod_snats` by the pods that get SNAT.  `problems.py`
+words the results.
 """
 
 from __future__ import annotations
@@ -114,6 +116,7 @@ class EgressMonitor:
         `doubts`: for each Service, the networks that may have no route back to its VIP.
         """
         self._exhausted = exhausted
+        # A doubt is `disproved` once a TCP handshake with its network has completed.
         await self._update_verdicts(
             boundary, {each for found in doubts.values() for each in found} - self._problems.disproved
         )
@@ -153,7 +156,8 @@ class EgressMonitor:
             self._node,
             planner.ports.keys(),
             {each.address: each.owner for each in self._dataplane.vip_statuses if each.owner},
-            # The nodes that cannot forward replies here: all, if the local BPF program does not work.
+            # The nodes that cannot forward replies here, because no test frame returns from them.  That is
+            # all nodes if the local BPF program does not work.
             set(manager.paths.find_unreached_nodes()) if manager.works else {each.name for each in running},
             # The nodes that forward no replies: they lack the BPF program (`keeps`), or `--egress`.
             {each.name for each in running if not each.keeps or each.name not in planner.claims.nodes},

@@ -2,8 +2,10 @@
 
 It also finds the *doubtful networks*, which may have no route back to a Service's VIP.
 
-Egress SNAT gives pods their Service's VIP as source.  A *return path* is a route by the gateway of the VIP's
-pool (`crier.dev/gateways`), which replaces the default route for such flows.
+Egress SNAT gives pods their Service's VIP as source.  The `ClusterBoundary` has the LAN interfaces, and the
+addresses and next hops inside the cluster, which get no SNAT.  A `source` is a Service with egress SNAT, and
+its `request` has the destinations that its annotations select.  A *return path* is a route by the gateway of
+the VIP's pool (`crier.dev/gateways`), which replaces the default route for such flows.
 """
 
 from __future__ import annotations
@@ -77,7 +79,7 @@ def describe_lan_addresses(own: NodeAddresses) -> str:
 def find_doubts(
     pods: NodePods, boundary: ClusterBoundary, paths: Sequence[ReturnPath] = ()
 ) -> dict[str, tuple[DoubtfulNetwork, ...]]:
-    """Return the doubtful networks of each Service.  Call it in a thread."""
+    """Return the doubtful networks of each Service with SNATed (`chosen`) pods.  Call it in a thread."""
     return {
         key: find_doubtful_networks(selected.source, boundary, _find_exits(selected, boundary, paths))
         for key, selected in pods.of_services.items()

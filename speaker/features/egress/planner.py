@@ -7,7 +7,9 @@ The pods of a Service with `crier.dev/egress` send from the Service's VIP.  The 
 - the *steering*: the BPF maps that forward each reply to the node that has its port.
 
 All nodes SNAT to the same VIP, and the replies arrive at one of them.  That is why each node needs its own
-ports.  A claim has blocks that the node *holds*, and blocks that it has only *requested* so far.
+ports.  A claim has blocks that the node *holds*, and blocks that it has only *requested* so far.  It gets a
+requested block unless another node's Lease lists it first.  A `PortBlockClaimer` does that for one VIP, and
+`for_new_flows` has the held blocks that SNAT may use.
 """
 
 from __future__ import annotations
@@ -57,6 +59,7 @@ class EgressPlanner:
     def set_pods(self, pods: Iterable[LocalPod]) -> None:
         """Apply all pods of this node.  Call it after a change of `sources`, too."""
         before, self.pods = self.pods, choose_services(self.sources, pods)
+        # `expected`: the pods that need SNAT, but have no known IP address yet.
         self._pod_generation += bool(self.pods.expected - before.expected)
         # At the first call, continue with the claims that the previous speaker has left in the Lease.
         if not self.knows_pods:
@@ -100,6 +103,7 @@ class EgressPlanner:
             self._pods_at_last_plan, self.pod_snats = self.pods, find_pod_snats(self.pods, self.ports)
 
     def _add_ports(self, address: Address, claimer: PortBlockClaimer) -> None:
+        # Leave out the ports on which the VIP's Services listen.  `reserve`: blocks only for bursts.
         ports = list_source_ports(claimer.for_new_flows, self.sources.ports[address], claimer.reserve)
         if ports.assignable:
             self.ports[address] = ports

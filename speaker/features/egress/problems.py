@@ -1,8 +1,9 @@
 """Finds and words the reasons why pods of this node cannot send from their Service's VIP.  Does no I/O.
 
 With egress SNAT, a pod's packets leave from its own node, but the replies arrive at the VIP's owner.  That
-node's BPF program must forward them over a *path*: a layer 2 connection that test frames have verified.  Each
-problem goes to the speaker's status, and a new one also becomes a Kubernetes Event.
+node's BPF program must forward them over a *path*: a route to this node's MAC address, verified by a test
+frame that the other node's program returns.  Each problem goes to the speaker's status, and a new one also
+becomes a Kubernetes Event.
 """
 
 from __future__ import annotations
@@ -67,6 +68,7 @@ def find_problems(selected: SelectedPods, state: NodeState) -> Iterator[EgressPr
     `selected` has the Service (`source`), the pods that get SNAT (`chosen`), and those that cannot
     (`refused`).
     """
+    # `make_problem` takes the problem's kind, the names or addresses that it concerns, and its text.
     yield from _find_refusals(selected)
     if not selected.chosen:
         return

@@ -5,6 +5,7 @@ While a speaker restarts, its node forwards by the old claims, so a reply to a n
 Speakers do not acknowledge claims, because that would cost each of them a write for each claim.
 
 All nodes SNAT to the same VIP.  Each lists its own *blocks* of source ports, its *claim*, in its Lease.
+`Blocks` is a bitmask with one bit for each block.
 """
 
 from __future__ import annotations

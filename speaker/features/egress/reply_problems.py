@@ -54,6 +54,7 @@ def describe_fault(
             "firewall drops them on their way to the pod"
         )
         return make_problem("replies_not_forwarded", fault.networks, text)
+    # The remaining case: no reply reaches the node at all.  A doubt about the network may explain that.
     affected = list(filter(None, (find_doubt(each, doubts) for each in fault.networks)))
     cause = f"a firewall or anti-spoofing filter blocks {vip}, or there is no route back to it"
     text = (
@@ -72,6 +73,7 @@ def describe_doubts(request: EgressRequest, doubts: Sequence[DoubtfulNetwork]) -
         yield make_problem("doubtful_network", networks, text, _exempt(request, networks))
     if default_routes := [each for each in doubts if not each.network.prefixlen]:
         text = f"replies from beyond the default route may not arrive: {_explain(default_routes[0])}"
+        # Suggest SNAT only towards the VIP's own subnet.
         annotation = _annotate(
             EGRESS_TO_ANNOTATION, filter(None, (each.vip_subnet for each in default_routes))
         )

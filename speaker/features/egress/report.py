@@ -44,6 +44,7 @@ class Facts(NamedTuple):
 
 def describe(facts: Facts) -> EgressStatus:
     selected = sorted(facts.pods.of_services.items())
+    # True: the feature is turned on.
     return EgressStatus(True, tuple(_describe_service(key, each, facts) for key, each in selected))
 
 

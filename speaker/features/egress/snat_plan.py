@@ -80,6 +80,7 @@ def _plan_pod_snat(source: Source, version: int, ports: Mapping[Address, SourceP
         return PodSnat(
             None, source.service.key, source.request.destinations, exceptions=source.request.exceptions
         )
+    # A pod that sends from its Service's own UDP port, as SIP does, keeps that port if possible.
     udp_ports = _list_udp_ports(source.udp_ports, ports[address].preserved)
     return PodSnat(
         address, source.service.key, source.request.destinations, udp_ports, source.request.exceptions
@@ -107,7 +108,8 @@ def list_source_ports(
 ) -> SourcePorts:
     """Return the port ranges of these blocks, without the ports on which Services of the VIP listen.
 
-    `reserve`: the blocks among them that only bursts of new flows use.
+    `reserve`: the blocks among them that only bursts of new flows use.  The result's first field has the
+    ports that SNAT assigns, and its second those that a flow may keep.
     """
     service_ports = sorted({port.port for port in of_services})
     if blocks != CATCH_ALL:
@@ -115,8 +117,8 @@ def list_source_ports(
             _choose_largest(_list_ranges(each, service_ports)) for each in (blocks & ~reserve, reserve)
         )
         return SourcePorts(steady + for_bursts, reserve=for_bursts if steady else ())
-    # The bootstrap blocks stay unused, so that a second node can start at once.  SNAT never assigns a
-    # privileged port, but may preserve one.
+    # The bootstrap blocks, the highest ports, stay unused, so that a second node can claim them at once.
+    # SNAT never assigns a privileged port, but may preserve one.
     usable = _choose_largest(_list_ranges(UNPRIVILEGED & ~BOOTSTRAP_BLOCKS, service_ports))
     preserved = _choose_largest(_list_ranges(_PRIVILEGED, [0, *service_ports])) + usable
     return SourcePorts(usable, preserved)

@@ -5,7 +5,7 @@ deletion, the next datagram gets the right source.  A TCP connection would not s
 
 Egress SNAT gives pods their Service's VIP as source.  All nodes share the VIP, so each *holds* its own blocks
 of source ports, as a bitmask in which `CATCH_ALL` means all unclaimed blocks.  A *sweep* is one pass over
-conntrack.
+conntrack.  A `Flow` has the source `pod` and `pod_port` before SNAT, and `address` and `port` after it.
 """
 
 from __future__ import annotations
@@ -64,6 +64,7 @@ def find_mismatch(
     pod_snat = plan.snat_plan.pod_snats.get(pod)
     if pod_snat is None or pod_snat.address is None or flow.is_to_service:
         return None
+    # SNAT applies if the Service's annotations select the server, and the packet leaves the cluster.
     gets_snat = pod_snat.selects(server) and boundary.is_outside(server)
     if gets_snat:
         if (next_hop := route(server, pod)) is None:
@@ -75,6 +76,7 @@ def find_mismatch(
         return None
     if not plan.held[pod_snat.address] & (CATCH_ALL | 1 << flow.port // PORTS_IN_BLOCK):
         return Mismatch.FOREIGN_PORT
+    # The source ports that SNAT leaves unchanged, including the Service's own UDP ports.
     preserved = (*plan.snat_plan.ports[pod_snat.address].preserved, *(own for own, _ in pod_snat.udp_ports))
     is_rewritten = flow.port != flow.pod_port and any(flow.pod_port in each for each in preserved)
     return Mismatch.REWRITTEN_PORT if is_rewritten else None

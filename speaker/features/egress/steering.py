@@ -44,6 +44,7 @@ def plan_steering(
     `sources`: the Services with egress SNAT.  `dead`: the nodes that both gossip and the API have lost.
     """
     senders, ports = {}, {}
+    # `sources.ports`: for each VIP with egress, the ports of its Services.  Skip VIPs without any claim.
     for address in islice(filter(claims.of_address, sources.ports), MAX_ADDRESSES):
         of_nodes, text = claims.of_address(address), str(address)
         senders[widen(address.packed)] = _list_nodes(frozenset(of_nodes.items()))
@@ -56,7 +57,7 @@ def plan_steering(
 
 
 def _find_only_sender(claims: Mapping[str, Claim], dead: AbstractSet[str]) -> bytes:
-    """Return the only node with pods for a VIP, or `NO_NODE`.  Only then do pods send from Service ports."""
+    """Return the only live node with a claim, or `NO_NODE`.  Only its pods may send from Service ports."""
     live_nodes = claims.keys() - dead
     return node_id(live_nodes.pop()) if len(live_nodes) == 1 else NO_NODE
 

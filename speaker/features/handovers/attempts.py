@@ -88,6 +88,7 @@ def look_up(flows: Collection[FlowTuple]) -> list[Attempt]:
         for flow in flows:
             client, vip, entry = ip_address(flow.source), ip_address(flow.destination), conntrack.find(flow)
             hop = find_hop(client)
+            # Clients behind a router are judged apart from those on the LAN: a fault may hit only one kind.
             is_routed = hop is None or hop.gateway is not None
             kind = ClientKind(str(vip), PROTOCOL_NAMES[flow.protocol], flow.destination_port, is_routed)
             attempts.append(Attempt(kind, str(client), entry is not None and is_answered(entry)))

@@ -3,9 +3,10 @@
 A node can pass all tests of other nodes, and still fail real clients, for example by a firewall rule.  So
 for two minutes after the controller has moved a Service here, the Service is on *probation*.  This task
 samples the clients' *attempts*, their SYNs and UDP datagrams, and looks up in conntrack whether they got a
-reply.  If they did not, and the VIP's former owner still works, it lists the clients in an annotation of the
-Service's ServiceL2Status.  The former owner confirms that it has served them, and the controller moves the
-VIP back.  `probation.py` has the exact rule.  The task sleeps while no Service is on probation.
+reply.  If they did not, although the VIP's former owner accepts a test SYN from this node, it lists the
+clients in an annotation of the Service's ServiceL2Status.  The former owner confirms that it has served them,
+and the controller moves the VIP back.  Clients are not reported if a similar one has got a reply: for the
+same port, and likewise on the LAN or behind a router.  The task sleeps while no Service is on probation.
 """
 
 from __future__ import annotations
@@ -57,14 +58,15 @@ class ClientWatch:
         self._plan, node = plan, self._context.settings.node_name
         for change in changes:
             move, after = read_move(change), change.after
-            # After a failover, the annotation follows the VIP, and there is no way back.
+            # After a failover, the controller records the new node too.  But the old one is unreachable and
+            # cannot take the VIP back, so that move gets no probation.
             if (
                 move
                 and move.new_node == node
                 and self._context.dataplane.availability.is_reachable(move.old_node)
             ):
                 self._probations[change.key] = Probation(move.old_node, trio.current_time() + PROBATION_TIME)
-            elif after is None or after.placed_on != node:
+            elif after is None or after.placed_on != node:  # the controller has chosen another node
                 self._probations.pop(change.key, None)
         self.wake()
 
@@ -99,6 +101,7 @@ class ClientWatch:
         interfaces: dict[str, tuple[str, ...]] = {}
         for key in self._probations:
             for address in self._plan.services[key].addresses:
+                # A shared address may have several statuses.  `announces`: this node's Services.
                 for status in find_entries(self._context.dataplane.vip_statuses, address):
                     if key in status.announces:
                         watched.setdefault(address, []).append(key)
@@ -107,7 +110,7 @@ class ClientWatch:
         self._sampler.watch(interfaces)
 
     def _take_flows(self) -> list[FlowTuple]:
-        """Return the flows of the clients' new attempts.  The tests of other nodes never complete."""
+        """Return the flows of clients' new attempts.  Skip nodes, whose test SYNs complete no handshake."""
         if not (flows := self._sampler.take()):
             return []
         vips = {address.packed for address in valid_addresses(self._watched)}
@@ -136,7 +139,7 @@ class ClientWatch:
             self._sampler.take()  # these attempts began before the tests
 
     async def _is_way_back_open(self, key: str, former_owner: str) -> bool:
-        """Return whether the Service has a ready pod, may return to its former owner, and works there."""
+        """Return whether the former owner may take the Service back, and accepts a test SYN for it."""
         plan, planned = self._plan, self._plan.services.get(key)
         if planned is None or not find_ready_nodes(planned.slices):
             return False
@@ -164,8 +167,9 @@ class ClientWatch:
 
 
 def _may_be_for(planned: PlannedService, attempt: Attempt) -> bool:
-    """Return whether an attempt is for a port of the Service.  Without persistence, only TCP's are known."""
+    """Return whether an attempt may be for a port of the Service."""
     service, kind = planned.service, attempt.kind
+    # `ports` is read only with connection persistence.  Otherwise only `tcp_ports` is known.
     if service.ports:
         return any((port.protocol, port.port) == (kind.protocol, kind.port) for port in service.ports)
     return kind.protocol != "TCP" or kind.port in service.tcp_ports

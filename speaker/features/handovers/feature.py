@@ -1,8 +1,9 @@
 """Attaches the checks around a planned move of a VIP, such as after a cordon, to the control plane's hooks.
 
-Before the move, `HandoverReporter` tests the target node.  After it, `ClientWatch` on the new node reports
-clients that get no replies, and `FormerOwner` on the old node confirms that they used to.  The controller
-reads these reports, and moves the VIP or moves it back.
+Before the move, `HandoverReporter` sends test SYNs to the target node, and checks that the move would reset
+no connection.  After it, `ClientWatch` on the new node reports clients that get no replies, and `FormerOwner`
+on the old node confirms that they used to.  The controller reads these reports, and moves the VIP or moves it
+back.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ class Handovers(Feature):
 
     def __init__(self, context: Context, persistence: ConnectionPersistence) -> None:
         self._plan = L2Plan()
+        # Persistent peers are the nodes that would forward a moved VIP's open connections back here.
         self._reporter = HandoverReporter(context, persistence.find_persistent_peers)
         self._client_watch = ClientWatch(context)
         self._former_owner = FormerOwner(context)
@@ -33,6 +35,7 @@ class Handovers(Feature):
         nursery.start_soon(self._former_owner.run)
 
     def handle_plan(self, plan: L2Plan, view: ClusterView) -> None:
+        # The plan lists all Services, each with the node that the controller has chosen for it.
         changes, self._plan = plan.list_changes(self._plan), plan
         self._reporter.handle_plan(plan, view.nodes, changes)
         self._client_watch.handle_plan(plan, changes)

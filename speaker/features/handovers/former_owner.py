@@ -52,6 +52,7 @@ class FormerOwner:
 
     def handle_changes(self, changes: Iterable[ServiceChange]) -> None:
         for change in changes:
+            # The old and the new node if the controller has moved the Service; None if a user has.
             move = read_move(change)
             if (
                 move is not None
@@ -95,6 +96,7 @@ class FormerOwner:
         confirmation = {ANSWERED_BEFORE_ANNOTATION: self._context.settings.node_name}
         for status in reports:
             was_served = any((vip, each) in served for vip in vips[status.name] for each in status.unanswered)
+            # If the write fails, the report stays unchecked, and is answered again.
             if not was_served or await statuses.annotate(self._context, status, confirmation):
                 self._checked[status.service_key] = status.unanswered
 

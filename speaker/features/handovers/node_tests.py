@@ -1,7 +1,9 @@
 """Tests whether another node would serve a Service's clients, with SYNs to its MAC address.
 
 The SYN-ACK comes from the VIP, so the test covers the node's kube-proxy, its way to the pods, and a switch or
-hypervisor that filters source addresses.  No connection is completed, and the pod's program sees none.
+hypervisor that filters source addresses.  No connection is completed, and the pod's program sees none.  A
+`LanConnection` names a node, VIP and port to test.  After the test, it counts the SYNs `sent`, `accepted` and
+`refused`.
 """
 
 from __future__ import annotations
@@ -43,12 +45,14 @@ class NodeTest(NamedTuple):
 
 def choose_test(plan: L2Plan, services: Sequence[PlannedService], node: str) -> NodeTest:
     """Return the test of a node for Services that share an address."""
+    # A Service is testable if it has a TCP port and no source ranges.  The policy Local is preferred.
     if service := move_tests.choose_service(each.service for each in services if each.vips):
         planned = plan.services[service.key]
         # A terminating pod may have closed its port already.  Then a reset shows that the way works.
         needs_accept = bool(find_ready_nodes(planned.slices))
         return NodeTest(_list_targets(planned, node), needs_accept, has_same_pods=not service.is_local)
-    # Other Services on the same LAN show at least that the node may send from the pool's addresses.
+    # None is testable.  Other Services with the same eligible nodes (`group`), and so on the same LAN, show
+    # at least that the node may send from the pool's addresses.
     lan = services[0].vips[0].group
     others = (
         each
@@ -77,6 +81,7 @@ async def is_no_worse(context: Context, test: NodeTest) -> bool:
         return True
     if not test.has_same_pods or not all(each.refused for each in results):
         return False
-    # The pods' port may be closed.  Otherwise this completes a connection, which their program sees.
+    # The pods' port may be closed, which is not the node's fault.  So connect from this node, too.  If that
+    # succeeds, the pod's program does see a connection.
     outcomes = [await connect(each.address, each.port, SYN_TIMEOUT) for each in results]
     return all(isinstance(each, ConnectionRefusedError) for each in outcomes)

@@ -10,11 +10,12 @@ good that the kind is served, so a client or a pod that fails later is not blame
 other kind are reported in three steps:
 
 1. Their attempts fail.
-2. The former owner passes a test, so the pods work, and the way back is open.
-3. Attempts that began after this test fail, too.
+2. This node sends a test SYN for the Service to the MAC address of the *former owner*, the node that had the
+   VIP before, and gets a SYN-ACK.  So the pods work, and the VIP could move back: the *way back is open*.
+3. Attempts that began after this test fail, too.  So the fault lies with this node.
 
-Anybody can forge attempts.  So the controller acts only if the former owner has served one of the same
-addresses (`former_owner.py`), and then keeps the VIP away from this node for a time.
+Anybody can forge attempts.  So the controller moves the VIP back only if the former owner finds one of the
+reported clients in its own conntrack.  It then keeps the VIP away from this node for a time.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ class Attempt(NamedTuple):
 
 
 def describe_client(protocol: str, port: int, address: str) -> str:
-    """Return an entry of `ServiceL2Status.unanswered`."""
+    """Return a client as the report in the ServiceL2Status lists it, such as `TCP/443/198.51.100.7`."""
     return f"{protocol}/{port}/{address}"
 
 
@@ -62,6 +63,7 @@ class NodeChange(NamedTuple):
 
 def read_move(change: ServiceChange) -> NodeChange | None:
     """Return the nodes if Crier has moved the Service.  A user's choice is never undone, so it is no move."""
+    # The Service before and after a change.  `placed_on` is its node; `is_pinned`: a user has chosen it.
     _, before, after = change
     if before is None or after is None or after.service.is_pinned:
         return None

@@ -1,8 +1,9 @@
 """Tells the controller which VIPs of this node can move to another node without harm.
 
 A VIP *waits* when it should leave this node, for example after a cordon.  A *handover* is its move to one
-*target* node.  That is *safe* if the target has accepted a test SYN, and if no connection would be reset:
-either the target forwards open connections back to this node, or the VIP is *idle* and has none.
+*target* node, together with the Services that share the address.  That is *safe* if the target has accepted a
+test SYN, and if no connection would be reset: either the target forwards open connections back to this node,
+or the VIP is *idle* and has none.
 
 Each *round* runs the tests that `SafeHandovers` asks for, and writes the safe handovers into annotations of
 the Services' ServiceL2Statuses.  It also tells the data plane which node, the *successor*, gets each of these
@@ -50,7 +51,7 @@ BATCH_SIZE: Final = 20
 
 
 class HandoverReport(NamedTuple):
-    """The fields `safe_handover_to`, `idle_at` and `failed_targets` of a ServiceL2Status."""
+    """The safe target; when the VIPs were seen idle, if safety rests on that; and targets that fail."""
 
     target: str = ""
     idle_at: str = ""
@@ -112,6 +113,7 @@ class HandoverReporter:
         return pause
 
     def _review(self) -> Review:
+        """Choose each waiting VIP's target, and learn which are `tested`, `failed` or still `to_test`."""
         context = self._context
         peers = self._find_persistent_peers() if self._handovers.waiting else frozenset()
         review = self._handovers.review(
@@ -129,6 +131,7 @@ class HandoverReporter:
             services = [each for each in map(plan.services.get, handover.services) if each and each.vips]
             if services:
                 chosen = node_tests.choose_test(plan, services, handover.target)
+                # It passes if the target accepts the SYNs, or if this node's connections are refused too.
                 has_passed = await node_tests.is_no_worse(self._context, chosen)
                 self._handovers.note_test(handover, unix_time(), has_passed=has_passed)
 

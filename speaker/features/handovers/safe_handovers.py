@@ -1,7 +1,9 @@
 """Finds the VIPs that should leave this node, and chooses the node that gets each.  Does no I/O.
 
-The controller moves such a VIP only if its speaker reports the *handover* as *safe*.  That takes two things.
-The target must have passed a test (`node_tests.py`).  And the move must reset no connection:
+A VIP should leave if this node is cordoned, if it needs a local pod and that terminates, or if all its ready
+pods are on one other node (`find_move`).  The controller moves such a VIP only if its speaker reports the
+*handover* as *safe*.  That takes two things.  The target must have accepted a test SYN that this node has
+sent to its MAC address.  And the move must reset no connection:
 
 - The target's BPF program would forward the open connections back to this node (connection persistence).
 - Or the VIPs are *idle*: they have no connections.  That can change at any moment, so the controller acts
@@ -98,7 +100,7 @@ def can_take_over(plan: L2Plan, planned: PlannedService, node: str, availability
 
 
 def find_preferred(plan: L2Plan, planned: PlannedService) -> frozenset[str] | None:
-    """Return a Service's most preferred candidates, among which speakers obey the controller; or None."""
+    """Return the most preferred of the nodes that may own a Service's VIPs; None without any."""
     return next(iter(plan.find_candidates(planned.vips[0]).tiers), None) if planned.vips else None
 
 
@@ -137,7 +139,7 @@ class SafeHandovers:
         if has_node_changed:
             touched.update(address for key in self._placed_here for address in self._shared.addresses(key))
         for group in self._shared.groups(touched):
-            # The time only limits the targets, which do not matter here.
+            # `now` only ends the time for which a Service avoids a target.  Targets do not matter here.
             if self._find_move(group, now=inf) is None:
                 self.waiting -= group
             else:
@@ -171,7 +173,8 @@ class SafeHandovers:
                 for target in group.move.rank_targets(vip_counts)
                 if all(can_take_over(self.plan, each, target, availability) for each in group.announced)
             ]
-            # A target that is being tested keeps its place, although the numbers of VIPs change.
+            # Prefer targets that keep connections, then those with a ready pod, then those already being
+            # tested.  The sort is stable, so the fewest VIPs decide among the rest.
             options.sort(
                 key=lambda each: (
                     each.target not in persistent_peers,

@@ -17,6 +17,7 @@ log = logs.get(__name__)
 
 
 def list_own(context: Context) -> list[ServiceL2Status]:
+    """Return the ServiceL2Statuses that name this node as the one that announces their Service."""
     statuses = context.cluster.l2_statuses.objects.values()
     return [status for status in statuses if status.node_label == context.settings.node_name]
 

@@ -1,4 +1,7 @@
-"""Reads the flows of clients to VIPs from conntrack."""
+"""Reads the flows of clients to VIPs from conntrack.
+
+Around a VIP's move, they show whether it has open connections, and whether its clients get replies.
+"""
 
 from __future__ import annotations
 
@@ -25,6 +28,7 @@ def read_entries(vips: Collection[str]) -> Iterator[tuple[str, conntrack.Entry]]
     by_packed = {address.packed: vip for vip, address in addresses.items()}
     for version in sorted({address.version for address in addresses.values()}):
         for body in conntrack.dump(version):
+            # `vips` may shrink between two yields, when the caller knows enough about a VIP.
             if not vips:
                 return
             vip = by_packed.get(conntrack.peek_original_destination(body, version))

@@ -50,7 +50,7 @@ class InterfacePrefixes(NamedTuple):
     refreshed: dict[IPv6Network, float]
     """The prefixes from router advertisements, and the last refresh of each, in seconds since boot."""
     static: set[IPv6Network]
-    """The global prefixes of the other addresses."""
+    """The global unicast prefixes of manually configured addresses."""
 
 
 def find_prefixes(
@@ -63,6 +63,7 @@ def find_prefixes(
     prefixes = InterfacePrefixes({}, set())
     for prefix, inside in by_prefix.items():
         preferred, route = [address for address in inside if address.is_preferred], routes.get(prefix)
+        # `is_lan_prefix`: global unicast or unique local.
         if not is_lan_prefix(prefix) or (inside and not preferred):
             continue  # the route of a deprecated prefix stays for hours
         if _is_advertised(inside, route):

@@ -35,6 +35,7 @@ class LanPrefix(Feature):
     """Watches the prefixes of the interfaces on which this node may announce a pool of suffixes."""
 
     def __init__(self, context: Context, dynamic_pools: DynamicPools) -> None:  # noqa: ARG002
+        # It knows this node's interface for each pool of suffixes, and passes reports to the controller.
         self._dynamic_pools = dynamic_pools
         self._trackers: dict[LanLink, tuple[kernel.PrefixReader, PrefixTracker]] = {}
         self._pools_changed = Wakeup()

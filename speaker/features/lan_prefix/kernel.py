@@ -1,6 +1,7 @@
 """Reads the IPv6 addresses and routes of an interface from the kernel, and sends router solicitations.
 
-`feature.py` polls them for pools of IPv6 suffixes, whose VIPs follow the LAN's prefix.
+A pool such as `::200-::250` has only the host part of its VIPs, and follows the LAN's /64 prefix.  From the
+addresses and routes, `find_prefixes` tells the prefixes that a router has advertised from static ones.
 """
 
 from __future__ import annotations

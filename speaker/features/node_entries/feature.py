@@ -64,8 +64,9 @@ class NodeEntries(Feature):
             self._writer.wake()
 
     def _find_offered_addresses(self, pools: PoolIndex) -> list[Address]:
-        """Return all addresses of this node if a pool offers one of them, so that a second needs no scan."""
+        """Return all addresses of this node if a pool offers one of them; otherwise none."""
         node = self._cluster.nodes.objects.get(self._node)
+        # With all of them, the ports are already known when a pool offers a second address.
         addresses = list_node_addresses(node) if node else []
         return addresses if any(map(pools.has_single_entry, addresses)) else []
 
@@ -114,6 +115,7 @@ class ReportWriter(Writer):
         except OSError as problem:
             log.warning("listening_ports_not_read", error=problem)
             return None
+        # `ListeningPorts` keeps a closed port for some minutes, so that its program can restart.
         if self._ports is None:
             earlier = SpeakerReport.parse(self.read_published() or "") or SpeakerReport()
             self._ports = ListeningPorts(trio.current_time(), earlier.listening_ports or ())
@@ -121,6 +123,7 @@ class ReportWriter(Writer):
         return ports if len(ports) <= MAX_LISTENING_PORTS else None
 
     async def _read_cilium(self) -> str:
+        """Return Cilium's version if it would drop the other traffic to the node's address; else ""."""
         # Cilium leaves Services alone that have the loadBalancerClass of another program.
         if not self._has_class and trio.current_time() - self._cilium_read_at >= CILIUM_INTERVAL:
             self._dropping_cilium = await find_dropping_cilium(self._api)

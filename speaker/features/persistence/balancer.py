@@ -1,8 +1,13 @@
 """Runs `--balance`, with which the owner of a VIP spreads new connections over all nodes that can serve them.
 
-`plan.py` computes each node's *share* of a port's connections.  This module supplies its inputs: the nodes
-that accept test connections (`paths.py`), and the new endpoints that their kube-proxy does not serve yet,
-which it polls by HTTP (`new_endpoints.py`).
+The *owner* is the node that replies to ARP for the VIP.  Its BPF program forwards each new connection to a
+node, by the weights of that VIP and port: its *shares*.  `SharePlanner` computes them from the `L2Plan`, the
+list of all Services and their VIPs.  This module supplies the two inputs that need the network:
+
+- A peer *serves* while it accepts test SYNs, which `Paths` sends to its MAC address.  The *test ports* are
+  the Service ports that these SYNs go to.
+- A new endpoint of a Service with the policy Local *waits* until its node's kube-proxy reports it on the
+  `healthCheckNodePort`, or for five seconds.  `run` polls that port.
 """
 
 from __future__ import annotations
@@ -56,7 +61,7 @@ class Balancer:
     def __init__(self, dataplane: DataPlaneState, paths: Paths, changed: Callable[[], None]) -> None:
         """Start without shares.
 
-        `paths` tests which peers accept forwarded connections.  `changed` is called when `plan` would have
+        `dataplane` has the gossip members and the VIPs' owners.  `changed` is called when `plan` would have
         another result.
         """
         self._dataplane, self._paths, self._changed = dataplane, paths, changed
@@ -74,8 +79,9 @@ class Balancer:
         """Return the shares of all ports.  `serves`: this node may get new connections itself."""
         if self._planner.read_plan(l2_plan):
             self._services_version += 1
-        # New shares can make further endpoints wait, and new test ports can change which nodes serve.
-        # Neither result changes again without news from outside, so the loop ends after a few rounds.
+        # Each step can change an input.  Computing the shares finds new endpoints, which then wait.  A peer
+        # without test ports counts as serving, and stops when it gets some that it has not accepted yet.
+        # Nothing else changes meanwhile, so the loop ends after a few rounds.
         while True:
             inputs = self._read_share_inputs(serves=serves)
             if inputs != self._share_inputs:

@@ -28,6 +28,7 @@ async def sweep_regularly(program: PersistenceProgram, tables: FlowTables) -> No
     while True:
         added = program.read_counters().added
         try:
+            # `sweep` returns the number of connections that remain.
             connections = await trio.to_thread.run_sync(tables.sweep)
             if await trio.to_thread.run_sync(tables.connections.make_room, connections):
                 log.info("connection_table_grown", connections=connections, limit=tables.full_size)

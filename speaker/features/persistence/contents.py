@@ -10,7 +10,8 @@ other nodes in turn, until one has the flow.  The speaker tells the program all 
     ping_ranges     a VIP and a client range   nothing: the entry allows pings from that range
     peers, orders   the other nodes, and the order of a search; `Paths.list_entries` makes these
 
-Only the maps whose inputs have changed are computed again, because a cluster may have 10,000 VIPs.
+A *path* is a peer's MAC address that has returned a test frame.  Only the maps whose inputs have changed are
+computed again, because a cluster may have 10,000 VIPs.
 """
 
 from __future__ import annotations
@@ -87,7 +88,7 @@ class VipInputs(NamedTuple):
     announced: AbstractSet[str] | None = None
     """The VIPs that this node announces, in layer 2 or by BGP; None for all."""
     scope: TrafficScope | None = None
-    """Says which VIPs `crier drain` has moved off this node."""
+    """Says which VIPs `crier drain` has moved off this node.  Their UDP flows may leave it."""
 
 
 def list_vips(inputs: VipInputs) -> Entries:
@@ -147,9 +148,9 @@ def list_ports(inputs: PortInputs) -> Entries:
     for port in islice(ports, vips.MAX_PORTS):
         flags = inputs.service_ports.get(port, PortFlag(0))
         if port in inputs.balanced and inputs.balanced[port].sticky:
-            flags |= PortFlag.STICKY
+            flags |= PortFlag.STICKY  # session affinity
         if port in inputs.egress_ports:
-            flags |= PortFlag.OF_SERVICE
+            flags |= PortFlag.OF_SERVICE  # its packets come from clients, and are no egress replies
         # The entry says where new flows go.  With `rows` above 0, its field `table` is the ID of a hash
         # table.  With 0 rows, the field is the ID of the one node that gets them all, or `NO_NODE`.
         if (sending_node := inputs.egress_ports.get(port, NO_NODE)) != NO_NODE:
@@ -219,6 +220,7 @@ class WantedContents:
         `--balance`, whose flows other nodes than the owner have too.
         """
         members, owners = self._dataplane.member_statuses, self._owners
+        # The peers that have just lost a VIP to another peer.  `owners.former` is by VIP.
         former_owners = owners.update(self._dataplane.vip_statuses)
         is_large = len(members) > SMALL_CLUSTER_SIZE
         if is_large and former_owners:
@@ -245,6 +247,7 @@ class WantedContents:
         steering = steering or Steering()
         if wanted is not self._shares and wanted != self._shares:
             self.maps |= await trio.to_thread.run_sync(self._tables.list_entries, wanted)
+            # Nodes whose share has shrunk keep their open flows, so a search begins there.
             self._paths.prefer(self._tables.nodes_losing_rows, now)
         self._shares = wanted
         inputs = PortInputs(self._service_facts.ports, wanted, self._tables.of_ports, steering.ports)

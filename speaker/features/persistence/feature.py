@@ -92,6 +92,7 @@ class ConnectionPersistence(Feature):
         # If the table of flows was full lately, this node may not recognize all of its connections.
         if not works or program is None or program.was_full():
             return frozenset()
+        # The nodes that run the program, and have returned a test frame to this node.
         return self.manager.paths.find_reached_nodes()
 
     async def _warn_of_local_sharing(self) -> None:

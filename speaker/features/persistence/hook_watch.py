@@ -164,6 +164,7 @@ class HookWatch:
 
     async def _test(self, hooks: Mapping[int, LanLink]) -> set[int]:
         """Let a frame arrive on each of these interfaces.  Return those on which the program has seen it."""
+        # Each frame poses as the reply to a numbered test, because the program records such replies.
         tests = {self._rng.randrange(1, 1 << 32): hook for hook in hooks}
         try:
             for number, hook in tests.items():

@@ -12,7 +12,8 @@ Until the takeover, the node is not *ready*: it takes no VIPs and announces no r
 other nodes' connections.  If persistence is turned off, the program is removed when no flow needs it.
 
 `manager.py` calls the `note_*` methods, and acts on the decisions.  A *plan* is the speaker's list of VIPs,
-so the first plan shows that the speaker has read the API.
+so the first plan shows that the speaker has read the API.  A *path* is a peer's MAC address that has returned
+a test frame.
 """
 
 from __future__ import annotations
@@ -99,7 +100,7 @@ class Lifecycle:
         self._tests_began_at = min(self._tests_began_at, now)
 
     def note_needed(self, count: int, now: float) -> None:
-        """Apply the number of packets that have needed the program until now."""
+        """Apply the program's counter of packets that would not have reached their flow without it."""
         if count != self._needed_count:
             self._needed_count = count
             self._needed_at = now

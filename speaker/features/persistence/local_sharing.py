@@ -2,7 +2,8 @@
 
 That annotation lets Services with externalTrafficPolicy Local share a VIP although their pods run on
 different nodes.  The VIP's owner must then forward each port to the nodes of its own Service, which needs
-`--balance`.  Each problem becomes a Kubernetes Event.  Does no I/O.
+`--balance`.  The `L2Plan` lists all Services, each as a `PlannedService` with its VIPs.  Each problem becomes
+a Kubernetes Event.  Does no I/O.
 """
 
 from __future__ import annotations

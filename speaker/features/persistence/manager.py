@@ -8,8 +8,9 @@ stops by itself some minutes after the last speaker.
 
 `lifecycle.py` decides when each step is due, and `writer.py` fills the maps meanwhile.
 
-A *path* is a tested layer 2 route to a peer's MAC address.  A *hook* is an interface to which the program is
-attached.  The *data plane* is the speaker's parent process, which runs ARP, NDP and gossip.
+A *path* is a peer's MAC address that has returned a test frame.  The *plan* lists all Services and VIPs.  A
+*hook* is an interface to which the program is attached.  The *data plane* is the speaker's parent process,
+which runs ARP, NDP and gossip.
 """
 
 from __future__ import annotations
@@ -279,6 +280,7 @@ class ProgramManager:
             return True
 
     def _may_take_over(self, program: PersistenceProgram) -> bool:
+        """Return whether the maps list the peers, and all have a path or the wait for that is over."""
         return self._lifecycle.may_take_over(
             trio.current_time(),
             reaches_all=self._writer.reaches_all,
@@ -320,7 +322,9 @@ class ProgramManager:
         lifecycle = self._lifecycle
         lifecycle.note_can_serve(self._dataplane.can_serve())
         if lifecycle.may_renew(is_attached=self._hooks is not None and self._hooks.is_attached):
+            # `stand_in_time`: the seconds for which a node keeps its VIPs without its speaker.
             program.renew(self._list_settings(), self._settings.stand_in_time + LEASE_MARGIN)
+        # With persistence turned off, the program is removed once this counter of packets stands still.
         lifecycle.note_needed(program.read_counters().needed, trio.current_time())
         self._publish_state()
         self._changed.set()

@@ -45,7 +45,7 @@ from speaker.features.persistence.kernel.state_file import KnownPath
 from speaker.ipc.messages import LanLink, MemberStatus
 
 MAX_ASKED: Final = int(Bound.MAX_ASKED)
-"""Largest number of nodes that a search visits."""
+"""Largest number of nodes that a *search*, the forwarding of one packet from peer to peer, visits."""
 MAX_LISTENING: Final = 4096
 """The size of the map `listening`."""
 MAX_MISSES: Final = 2
@@ -419,7 +419,7 @@ class Paths:
         misses = path.syn.unanswered
         if misses:
             path.port_index += 1
-        # `misses` counts the unanswered SYNs before this one.
+        # `misses` counts the unanswered SYNs before this one.  `version` grows only once in a series.
         if path.serves and misses > MAX_MISSES:
             path.serves = False
         if misses == MAX_MISSES + 1:
@@ -521,7 +521,8 @@ class Paths:
     def _describe_order(self, link: int) -> Order:
         nodes = b"".join(self._order(link))
         paths = (path for (index, _), path in self._paths.items() if index == link and path.is_up)
-        # The checksum is the order's version, by which the program notices a change.
+        # The checksum is the order's version, by which the program notices a change.  The last field says
+        # whether all peers can confirm UDP flows.
         return Order(nodes, zlib.crc32(nodes) & 0xFFFF, all(path.confirms for path in paths))
 
     def _order(self, link: int) -> list[bytes]:

@@ -64,7 +64,7 @@ class _VipClass(NamedTuple):
     endpoints: frozenset[tuple[str, int]]
     """The number of endpoints on each node, if they decide about the shares."""
     ready_nodes: frozenset[str]
-    """Those of these nodes that have a ready pod."""
+    """The nodes in `endpoints` that have a ready pod."""
     is_local: bool
 
 
@@ -190,6 +190,7 @@ class SharePlanner:
             return _ServicePorts(planned)
         endpoints = [endpoint for each in planned.slices for endpoint in each.endpoints]
         counts = count_endpoints(endpoints)
+        # `prefers_same_node`: trafficDistribution is PreferSameNode, so a node uses its own pods.
         if not service.is_local and not service.prefers_same_node:
             # With the policy Cluster, each node forwards to any pod, so the nodes get equal weights (no
             # counts).  But if all pods are on one node, that node gets everything: another would only add a
@@ -224,7 +225,10 @@ def _find_eligible(vip_class: _VipClass, cluster: GroupedVips) -> frozenset[str]
 
 
 def _find_nodes_to_leave(vip_class: _VipClass, cordoned: Iterable[Node]) -> set[str]:
-    """Return the cordoned nodes on which new connections to a class of VIPs should not depend."""
+    """Return the cordoned nodes that new connections should avoid.
+
+    Those are all, except a node with the only ready pods.  With the policy Local and no ready pod, none.
+    """
     ready_nodes, is_local = vip_class.ready_nodes, vip_class.is_local
     return {node.name for node in cordoned if find_reason(node, ready_nodes, is_local=is_local)}
 

@@ -1,12 +1,12 @@
 """Encodes and sends the frames with which connection persistence tests its paths to other nodes.
 
 There are two kinds: a test of the path itself, which the peer's BPF program returns, and with `--balance` a
-SYN for a Service, which the peer's kernel accepts.  The frame's TTL tells the peer's program what to do.
-The local BPF program records the replies.
+SYN for a Service, which the peer's kernel accepts.  The frame's TTL, a `Signal`, tells the peer's program
+what to do: TEST means return it, as TESTED.  The local BPF program records the replies.
 
 A *path* leads from an interface of this node to a peer's MAC address, and carries the packets of connections
-that the peer serves.  A `Probe` describes one test, and the reply repeats its number in the TCP
-acknowledgment.
+that the peer serves.  A `Probe` describes one test (without a `port`: of the path), and the reply repeats its
+number in the TCP acknowledgment.
 """
 
 from __future__ import annotations
@@ -67,6 +67,7 @@ def encode_own_test(mac: bytes, number: int) -> bytes:
 
 
 def _encode_reset(number: int, signal: Signal) -> bytes:
+    # The last two fields are the sequence number and the acknowledgment number.
     return Segment(SOURCE, TARGET, _choose_port(number), _DISCARD, RST, 0, number).encode(signal)
 
 

@@ -2,9 +2,9 @@
 
 One BPF program does both.  It forwards a packet of an unknown flow to the other nodes in turn, until one has
 the flow.  The metrics call that a *search*, each of its frames a *question*, and the copy of a UDP datagram
-that is kept meanwhile a *spare*.  A *path* leads to another node's MAC address, and has passed a test.  With
-`--balance`, a node's *share* is its part of the new flows.  In metrics and JSON, persistence is called `keep`
-and `keeping`.
+that is kept meanwhile a *spare*.  A *path* is another node's MAC address that has returned a test frame.
+With `--balance`, a node's *share* is its part of the new flows.  In metrics and JSON, persistence is called
+`keep` and `keeping`.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class Report:
         problem, unreached_nodes = (
             (obstacle, ()) if (obstacle := self._find_obstacle()) else self._find_partial_failure()
         )
-        # True: the feature is turned on.
+        # Here and in `BalancingStatus`, the first field says that the feature is turned on.
         return KeepingStatus(True, problem, connections, unreached_nodes)
 
     def describe_balancing(self) -> BalancingStatus:
@@ -88,6 +88,7 @@ class Report:
             return self._dataplane.availability.judge(self._dataplane.hello.node).value, ()
         if refusing := tuple(self._manager.paths.find_refusing()):
             return f"a connection that it passes on to {some(refusing)} gets no answer", refusing
+        # A node without a path gets no share either.
         return self._find_partial_failure() if self._manager.paths.find_unreached_nodes() else ("", ())
 
     def metrics(self) -> Iterator[Family]:

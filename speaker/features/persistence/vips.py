@@ -176,6 +176,7 @@ class Owners:
 
     def update(self, statuses: tuple[VipStatus, ...]) -> set[bytes]:
         """Read the data plane's newest report.  Return the peers that have lost a VIP to another peer."""
+        # A status has a VIP's address and its present owner.  `find_entries` looks up those of an address.
         changed = find_changed_addresses(self._statuses, statuses)
         self._statuses = statuses
         owners = {each.address: each.owner for address in changed for each in find_entries(statuses, address)}

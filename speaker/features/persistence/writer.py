@@ -1,9 +1,9 @@
 """Keeps the BPF maps of connection persistence up to date.  `contents.py` says what they must contain.
 
 The BPF program forwards packets of open connections to the node that has them.  With `--balance`, it also
-spreads new connections over the nodes.  The maps list the interfaces, the VIPs, and the *paths*: the tested
-MAC addresses of the peers.  No failover waits for a write, because all nodes have all VIPs in their maps
-before one moves.
+spreads new connections over the nodes.  The maps list the interfaces, the VIPs, and the *paths*: the peers'
+MAC addresses that have returned a test frame.  No failover waits for a write, because all nodes have all VIPs
+in their maps before one moves.
 
 The inputs are the gossip members and:
 
@@ -217,6 +217,7 @@ class MapWriter:
 
     async def _write(self, program: PersistenceProgram) -> dict[int, LanLink]:
         """Write the newest interfaces and nodes, and all other changes.  Return the program's interfaces."""
+        # The interfaces to attach the program to: each LAN interface, or the ports of its bridge.
         hooks = list_hooks(self.links)
         self._wanted.update_links()
         if self.knows_members:

@@ -25,6 +25,7 @@ class PodFailover(Feature):
     async def start(self, nursery: trio.Nursery) -> None:
         async def start_when_nodes_are_known() -> None:
             await self._knows_nodes.wait()
+            # One task connects to the nodes that gossip has lost, and the other writes the silent ones.
             nursery.start_soon(self.writer.probe_nodes)
             nursery.start_soon(self.writer.run)
 
@@ -38,5 +39,5 @@ class PodFailover(Feature):
         self.writer.update()
 
     def handle_speaker_pods(self) -> None:
-        """Check again, because in a large cluster the speakers' pods decide who reports which node."""
+        """Check again: in a large cluster, the list of speakers decides which few of them report a node."""
         self.writer.update()

@@ -39,8 +39,9 @@ MAX_CONCURRENT_PROBES: Final = 16
 def choose_nodes(me: str, speakers: frozenset[str]) -> frozenset[str] | None:
     """Return the nodes that this speaker reports; None in a small cluster, where it reports all.
 
-    These nodes follow this node in a ring that is sorted by hash.  So the reporters of a node are not in one
-    rack.  `speakers`: the nodes that have a speaker's pod.  Gossip's members would differ in a partition.
+    To save writes, each node has only `REPORTERS` reporters.  This speaker's nodes follow it in a ring that
+    is sorted by hash.  So the reporters of a node are not in one rack.  `speakers`: the nodes that have a
+    speaker's pod.  Gossip's members would differ in a partition.
     """
     if len(speakers) <= 2 * REPORTERS:
         return None

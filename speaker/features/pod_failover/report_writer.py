@@ -2,7 +2,8 @@
 
 The controller then takes the pods of such a node out of all Services
 (`allocator/features/pod_failover/driver.py`).  A probe is a TCP connection to the node's gossip port;
-`lost_nodes.py` decides when to send one.
+a live kernel accepts or refuses it even without a speaker.  `LostNodes` schedules the probes, and lists a
+node as `down` if its port has replied before and is now silent.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ FIELD_MANAGER: Final = "crier-speaker"
 
 
 class NodeReportWriter(Writer):
-    """Runs the probes, and writes the report."""
+    """Runs the probes.  The base class calls `write` after each `wake`, and again after an error."""
 
     kind = resources.LEASES.kind
 

@@ -99,6 +99,7 @@ class SymmetricRouting(Feature):
 
     async def _update(self, worker: Worker) -> None:
         """Run one round of the worker, and report the gateways whose status has changed."""
+        # The cluster's pools and nodes, and this node's interfaces and subnets.
         view, own = self._view, self._dataplane.addresses
         if view is None or own is None:  # the rules of the previous speaker stay
             return

@@ -97,6 +97,7 @@ def build_table(paths: Iterable[ReturnPath], node_addresses: Collection[Address]
     A pool may contain the `node_addresses`, but their flows are not for a Service.
     """
     path_rules = [_PathRules(path, node_addresses, marks) for path in paths]
+    # `meta_mark` and `ct_mark` match a packet's and a flow's mark, by a mask and a value.
     unmarked_packet, unmarked_flow = nft.meta_mark(marks.gateway_mask, 0), nft.ct_mark(marks.gateway_mask, 0)
     clear = (unmarked_packet + nft.ACCEPT, *(rule for each in path_rules for rule in each.clear()))
     chains = {
@@ -156,6 +157,7 @@ class _PathRules:
         self.is_egress_flow = self._is_flow_kind(FlowKind.EGRESS) + self._is_from_pool
 
     def admit(self) -> tuple[bytes, ...]:
+        """Return the rules that give a packet for the pool the gateway's mark, unless it is for the node."""
         return (*self._skip_own_addresses, self._mark_packet(RoutingMode.GATEWAY))
 
     def undo_admit(self) -> tuple[bytes, ...]:
@@ -190,6 +192,7 @@ class _PathRules:
 
         return (
             nft.ct_direction(reply=True) + nft.goto(f"reply-{self.name}"),
+            # The main table leads back to this client by the same interface, so rp_filter needs no mark.
             self._has_arrived + self._is_flow_kind(FlowKind.SYMMETRIC) + set_own_bits(0),
             self._has_arrived
             + to_other_node

@@ -80,6 +80,7 @@ class Worker:
             replying = await _find_replying({each.uplink for each in wanted if each.uplink})
             # Give no gateway a number whose fwmark another program uses.
             self._planner.avoid(await trio.to_thread.run_sync(self._kernel.read_foreign_marks))
+            # The uplinks whose gateway has replied in the last seconds, each with its number.
             paths = self._planner.plan(wanted, replying, trio.current_time())
             addresses = [ip_address(each.address) for each in own.addresses]
             await trio.to_thread.run_sync(self._kernel.write, paths, addresses, self._planner.numbers)

@@ -229,7 +229,8 @@ class FrrBackend:
 
     async def close(self) -> None:
         self._closing = True
-        # Reconciling removes all of Crier's other neighbors, with a NOTIFICATION.
+        # Keep only the peers with graceful restart, if a next speaker will come.  Reconciling removes Crier's
+        # other neighbors, with a NOTIFICATION.
         self._peers = find_lasting_peers(self._peers, self._node)
         self._peer_settings = render(self._peers, self._node)
         self._routes = {peer.name: self._routes.get(peer.name, {}) for peer in self._peers}
@@ -444,8 +445,8 @@ class FrrBackend:
     def _view(self, peer: BgpPeer) -> SessionView:
         """Return the state of a peer's session, with the most relevant error.
 
-        That is the first of: withheld routes, a refusal, an unreachable FRR, the session's own error, and a
-        refused command that belongs to no peer.
+        That is the first of: routes of an IP version that the session does not carry (*withheld*), a refusal,
+        an unreachable FRR, the session's own error, and a refused command that belongs to no peer.
         """
         key = (vrf_of(peer), peer_id(peer))
         refused = self._peer_settings.refused.get(peer.name) or self._refused.get(peer.name, _NO_REFUSAL).text

@@ -126,7 +126,7 @@ class FrrK8sBackend:
         if ordered != self._peers:
             self._unsupported_fields = frozenset()  # FRR-K8s may be newer than at the last try
         self._peers, self._routes = ordered, dict(routes)
-        # Only the check for conflicts is used here, not FRR's lines.
+        # `render` finds the peers that FRR cannot combine, such as two AS numbers in one VRF.
         self._conflicts = render(self._peers, node).refused
         self._update_wanted()
         self._wakeup.set()

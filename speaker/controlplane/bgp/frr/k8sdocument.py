@@ -67,7 +67,7 @@ def unsupported_setting(peer: BgpPeer, missing_fields: AbstractSet[str]) -> str:
 
 def ignored_setting(routes: Mapping[Prefix, Path], missing_fields: AbstractSet[str]) -> str:
     """Return the setting that has no effect on the routes of a peer, or ""."""
-    # A cordoned node prepends once of its own accord, together with GRACEFUL_SHUTDOWN.
+    # A cordoned node adds one prepend together with GRACEFUL_SHUTDOWN.  Only further ones are a user's.
     configured = (path.prepend > int(GRACEFUL_SHUTDOWN in path.communities) for path in routes.values())
     if PREPEND in missing_fields and any(configured):
         return f"asPathPrepend has no effect: update FRR-K8s to {_MIN_VERSION[PREPEND]} or newer"

@@ -4,8 +4,9 @@ The program must be the first, because a network plugin's program would reset co
 know.  It is loaded twice: to move to the front without a gap, one *copy* is attached before the other is
 detached.  The methods block, so call them in a thread.
 
-There are two ways to attach: tcx (Linux 6.6), whose programs all run first, and classic tc filters.  An
-*installation* is one deployment of Crier; several can share a node.
+A *hook* is the ingress or the egress of one interface.  There are two ways to attach: tcx (Linux 6.6), whose
+programs all run first, and classic tc filters.  An *installation* is one deployment of Crier; several can
+share a node.
 """
 
 from __future__ import annotations

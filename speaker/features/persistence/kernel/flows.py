@@ -196,6 +196,7 @@ class FlowTables:
         by_port = Counter[tuple[bytes, bytes, int]]()
         has_adopted = False
         for key, flags in self._list_own_connections():
+            # Only conntrack knows whether an adopted connection is still open.
             if flags & _ADOPTED:
                 has_adopted = True
             elif flags not in _CLOSED_FLAGS:

@@ -2,7 +2,8 @@
 
 The program forwards packets to the node that has their flow.  The speaker writes its settings, the VIPs and
 the peers, and renews its *lease*: the time at which the program stops working without a speaker.  The speaker
-also sends numbered *test* frames, whose replies the program records in the map `tests`.
+also sends numbered *test* frames, which show whether a peer's program is reachable, and whose replies the
+program records in the map `tests`.
 
 `bpf/shared.h` defines the entries.  The methods raise OSError if the kernel refuses.
 """
@@ -64,7 +65,7 @@ def make_settings(node: str, connection_wait: int, *, spreads: bool) -> layout.S
         questions=limit_rate(20_000, 250_000),
         # New flows and searches for each UDP port.
         udp_port=limit_rate(1_000, 20_000),
-        # Above this rate, the cache of recent connections may forget one too early.
+        # New connections.  Above this rate, the cache of recent ones may forget one too early.
         handshakes=limit_rate(8_000, 16_000),
         pings=limit_rate(1_000, 1_000),
         connection_wait=connection_wait,

@@ -129,6 +129,7 @@ def _list_sharing(shares: Shares) -> Entries:
 
 def choose_sizes(tables: Mapping[bytes, Sized]) -> dict[bytes, int]:
     """Return the size of each table.  If there are too many, those with the fewest nodes shrink first."""
+    # Allow ever fewer rows for each node, until all tables fit.  0 gives each the smallest size.
     for rows_per_node in (*SIZES, 4, 1, 0):
         sizes = {
             table: min((size for size in SIZES if size >= rows_per_node * len(nodes)), default=SIZES[0])
