@@ -1,6 +1,7 @@
-"""Code that the controller, the speaker and the command share.
+"""Code that Crier's three programs share: the controller, the speaker on each node, and the command.
 
-`setup.cfg` has the order of its layers.  `cli` only forwards released module names to `crier_cli`.
+`setup.cfg` says which subpackage may import which.  `cli` only keeps the module names of earlier releases
+working; the command is in `crier_cli`.
 """
 
 __version__: str

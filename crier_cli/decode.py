@@ -16,6 +16,7 @@ def main(argv: list[str]) -> int:
     parser: argparse.ArgumentParser = Parser(prog="crier")
     subparsers = parser.add_subparsers(required=True)
     decode.add_parser(subparsers)
+    # During a shell's Tab completion, this hands the parser over and does not return.
     complete(subparsers.choices["decode"])
     options = parser.parse_args(["decode", *argv])
     options.program = "crier decode"

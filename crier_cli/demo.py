@@ -21,5 +21,6 @@ def main(argv: list[str]) -> int:
             raise
         Output(sys.stderr).say("crier demo: the demo is not in this image; run `make demo` in a checkout")
         return Exit.USAGE
+    # During a shell's Tab completion, this hands the parser over and does not return.
     complete(parser())
     return run_demo(argv)

@@ -58,6 +58,8 @@ class Permission:
 
 
 _ASKING: Final = "every subcommand that asks speakers"
+# `SOURCES` are the kinds of objects that all subcommands read.  To read the speakers' status, `crier` uses
+# the pod proxy, with a token of the service account `VIEWER`.
 PERMISSIONS: Final = (
     *(
         Permission("list", source.resource, "every subcommand", in_own_namespace=source.in_own_namespace)
@@ -92,7 +94,9 @@ class Check:
     command: str = ""
     """The shell command with which `advice` ends, ready to paste; "" if there is none."""
     grade: str = ""
-    """How sure the cause is: `seen`, `follows` or `possible`; "" if nothing was found."""
+    """How sure the cause is: `seen` (observed), `follows` (from the configuration) or `possible`; "" if
+    nothing was found.
+    """
 
     @classmethod
     def of(cls, finding: Finding) -> Check:
@@ -150,6 +154,7 @@ def print_checks(command: Command, report: Report) -> None:
 async def examine(command: Command, cluster: ClusterState) -> Report:
     """Run all checks.  `cluster` must have been read with `host=True`."""
     permissions = (replace(each, check="permissions") for each in await check_permissions(command))
+    # Hints about options for a faster failover that are off.  `crier status` does not show them.
     advice = (*without_pod_failover(cluster), *describe_bgp_failover(cluster))
     checks = tuple(map(Check.of, (*permissions, *diagnose(cluster), *advice)))
     return Report(checks, count_states(checks))

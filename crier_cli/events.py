@@ -43,6 +43,7 @@ async def show(command: Command) -> Exit:
         raise CliError(Exit.FORBIDDEN if cluster.forbidden else Exit.WRONG, f"cannot read Events: {reason}")
     # The argument is called `service`, but can name any object.
     about: str | None = command.options.service
+    # `command.scope` is the namespace that -n selects, or "" for all.
     events = [event for event in cluster.events if _is_about(event, about, command.scope)]
     if command.options.warnings:
         events = [event for event in events if event.type == "Warning"]

@@ -50,6 +50,7 @@ def main(argv: list[str]) -> int:
     parser.add_argument(
         "--program", default=str(Path(sys.executable).with_name("crier-speaker")), help="program of the unit"
     )
+    # During a shell's Tab completion, this hands the parser over and does not return.
     complete(parser)
     options, flags = parser.parse_known_args(restore_dashes(argv))
     is_pod = options.kind == "api-server"
@@ -85,6 +86,7 @@ def _choose_defaults(flags: Sequence[str], *, is_pod: bool) -> list[str]:
     Raises SettingsError.
     """
     settings, vips = parse(flags)
+    # An empty check in `--vips-file` is usually an unset variable, so it gets no default, but an error.
     if why := explain_empty_check(vips):
         raise SettingsError(why)
     given, defaults = flag_names(flags), []

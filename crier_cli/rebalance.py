@@ -6,7 +6,8 @@ sends test SYNs through the new node.
 
 A VIP is an address of a Service, and the speakers are Crier's pods on the nodes.  They list each VIP's
 candidate nodes, best first; the annotation makes a node the first candidate.  The owner is the node that has
-the VIP now.  VIPs that must stay together move as a group.
+the VIP now.  VIPs that must stay together move as a group.  If clients get no replies after a move, the
+controller undoes it.
 """
 
 from __future__ import annotations
@@ -165,8 +166,10 @@ async def rebalance(
 async def _find_refusal(command: Command, cluster: ClusterState, move: Relocation) -> str:
     """Return why a planned move must not be made; "" if it may."""
     services = await _read_services(command, move)
+    # Pinned: a user, not Crier, has written the annotation `crier.dev/node`.
     if any(service.is_pinned for service in services):
         return "a user has chosen its node meanwhile"
+    # A Service can be tested only if it has a TCP port and no loadBalancerSourceRanges.
     if (service := move_tests.choose_service(services)) is None:
         return ""
     failed = await _test_node(command, cluster, service, sender=move.before, target=move.after)

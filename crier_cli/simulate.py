@@ -192,6 +192,7 @@ def _shift_by_cordon(
         for name in bgp_nodes
         if not is_local or name in ready_nodes
     )
+    # `should_avoid` is False if the Service needs this node anyway, as when all its ready pods are there.
     is_avoided = has_substitute and should_avoid(view.nodes[node], view.services[key], slices)
     bgp_after = tuple(name for name in bgp_nodes if name != node or not is_avoided)
     outcome: Outcome = "none"
@@ -241,8 +242,10 @@ class _LaterMove(NamedTuple):
 def _find_later_move(
     election: Election, decision: ServiceDecision, owner: str, vip_counts: Counter[str]
 ) -> _LaterMove:
-    if not decision.tiers:  # the speakers are in MetalLB's mode, and ignore the controller
+    if not decision.tiers:  # the speakers elect by MetalLB's hash, and ignore the controller
         return _LaterMove(why_not="a hash elects the owner")
+    # None means that the controller wants no move.  `rank_targets` prefers nodes with a ready pod, and then
+    # those with the fewest VIPs.
     due = election.find_due_move(decision, owner)
     if due is None:
         return _LaterMove(why_not="its pods need this node")

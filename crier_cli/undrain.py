@@ -147,7 +147,9 @@ async def undrain(command: Command, cluster: ClusterState, node: str, *, verify:
 
 
 def _find_addresses_that_avoid(cluster: ClusterState, node: str) -> set[str]:
-    """Return the VIPs for which routers prefer other nodes even without a drain, as after a cordon."""
+    """Return the VIPs whose routes this node marks with GRACEFUL_SHUTDOWN even without a drain, because it is
+    cordoned or its local pods are terminating.
+    """
     slices, node_object = group_by_service(cluster.slices), cluster.nodes.get(node)
     return {
         address
@@ -188,7 +190,8 @@ async def _restore(
 
     result = await steps.wait_for_check(check, command.options.move_timeout)
     peers, fault = result.names, result.fault
-    # `fault` can be set without a failure, if the routes could not be checked because FRR runs the sessions.
+    # `names` are the BGP peers that should have the routes.  `fault` can be set without a failure, if the
+    # routes could not be checked because FRR runs the sessions.
     if result.failed:
         return Stuck(group.addresses, group.services, fault)
     if not becomes_owner and not peers:

@@ -38,7 +38,7 @@ class Admission:
 
     @property
     def blocks_all_clients(self) -> bool:
-        """True if the policies admit no address outside the cluster."""
+        """True if the policies admit no address outside the cluster: no ingress rule allows an IP range."""
         all_policies = (*self.policies, *self.possible_policies)
         return bool(self.policies) and not any(find_networks(policy, self.ports) for policy in all_policies)
 
@@ -98,7 +98,9 @@ class Admissions:
     def __init__(self, cluster: ClusterState) -> None:
         self._policies: dict[str, list[tuple[NetworkPolicy, Selector]]] = {}
         for policy in cluster.surroundings.policies:
+            # A policy `restricts` if it has the type Ingress.
             if policy.restricts:
+                # The last two arguments are for error messages, which are not needed here.
                 pods = parse_selector(policy.spec.pod_selector, "spec.podSelector", [])
                 self._policies.setdefault(policy.metadata.namespace or "", []).append((policy, pods))
         self._slices: dict[str, list[EndpointSlice]] = {}

@@ -74,7 +74,9 @@ class RouteReceivers:
         }
 
     def problems(self, peers: PeersByNode, address: str) -> dict[str, RouteFault]:
-        """Return the nodes whose route to this address has reached no peer, each with the first reason."""
+        """Return the nodes whose route to this address has reached no peer, each with its first peer and the
+        reason.
+        """
         problems: dict[str, RouteFault] = {}
         for node, names in peers.items():
             faults = [RouteFault(name, self.problem(node, name, address)) for name in names]

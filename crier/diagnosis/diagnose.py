@@ -5,7 +5,8 @@ node.  A finding names what it concerns in `subjects`, its own `symptom`, and th
 The subcommands of `crier` and the status page all call `diagnose`, and select from its result.
 
 Subjects are the nodes, addresses, Services and BGP peers that a finding concerns.  Its `suspects` are further
-places where its cause can be.  The grade `possible` marks a finding whose cause is only a guess.
+places where its cause can be.  The grade `possible` marks a finding whose cause is only a guess.  `symptom`
+and `explains` are bit flags.  A `Survey` is the cluster's state with the tables that all checks share.
 """
 
 from __future__ import annotations

@@ -19,7 +19,7 @@ from crier.inspect.objects import Event
 from crier.kube.model.announcement import BEGAN, ENDED, WHY
 
 OUTAGE_START_REASONS: Final = frozenset({ENDED, "addressUnanswered"})
-"""Reasons of Events after which no node serves a Service."""
+"""Reasons of Events after which no node serves a Service: it is not announced, or gets no ARP reply."""
 OUTAGE_END_REASONS: Final = frozenset({BEGAN, "addressAnsweredWell"})
 """Reasons of Events after which a node serves the Service again."""
 

@@ -84,6 +84,7 @@ def read_mistake(message: str, cluster: ClusterState) -> Mistake:
     text = message.removeprefix(ERROR)
     if peer := _PEER.search(text):
         return Mistake(text, "BGPPeer", peer[1])
+    # The text has the form `NAME: FIELD: TEXT`.
     name = find_object(text)
     # The kind is known only if exactly one object has this name.
     kinds = ["BGPAdvertisement" for each in cluster.bgp_advertisements if each.name == name]

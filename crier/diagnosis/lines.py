@@ -75,7 +75,8 @@ class NodeLine:
     """The longest delay of the speaker's event loop since its start, in milliseconds."""
     failure_timeout_ms: float
     """Milliseconds of silence after which other nodes take over the node's VIPs; 0 if unknown.  The time is
-    longer for some minutes after the node or the network has stood still."""
+    longer for some minutes after the node's replies were late.
+    """
     away: bool = False
     """True if the speaker does not run, for example during an update, but the node keeps its VIPs."""
 
@@ -185,6 +186,7 @@ def node_lines(cluster: ClusterState, vips: Iterable[VipLine]) -> tuple[NodeLine
     }
     reports = {name: states for name, states in cluster.member_reports.items() if states}
     vip_counts = Counter(node for vip in vips for node in vip.answering)
+    # Several speakers watch each node.  The longest of their timeouts is shown.
     timeouts: dict[str, float] = {}
     for document in cluster.documents.values():
         for name, seconds in document.dataplane.failure_timeouts.items():
@@ -213,7 +215,9 @@ def _node_line(
     vips: int,
     failure_timeout: float,
 ) -> NodeLine:
-    """Summarise a node.  `reports` counts the other speakers by the state in which they see this node."""
+    """Summarise a node.  `reports` counts the other speakers by the state in which they see this node.
+    `failure_timeout` is in seconds.
+    """
     document = speaker.document if speaker else None
     line = NodeLine(
         name=name,
@@ -310,6 +314,7 @@ def _family_lines(pool: PoolObject, counters: Counters, state: DynamicState) -> 
     }
     for name, (assigned, available) in numbers.items():
         entries = tuple(entry for entry in pool.spec.addresses or () if (":" in entry) == (name == "IPv6"))
+        # For a pool that gets its addresses from the LAN: the DHCP server or the IPv6 prefix.
         origin = describe_origin(pool, 6 if name == "IPv6" else 4, state)
         if assigned or available or origin:
             used = _percent(assigned, available)

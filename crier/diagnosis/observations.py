@@ -51,7 +51,7 @@ class Observations:
     pool: str = ""
     """The IPAddressPool that contains the address; "" if none does."""
     now: float
-    """Unix time of the judgement."""
+    """Unix time at which the cluster was read."""
     reports: Mapping[str, SpeakerVip] = field(default_factory=dict)
     """Each speaker's report about the VIP, by node."""
     reporting_nodes: AbstractSet[str] = frozenset()
@@ -79,6 +79,7 @@ class Observations:
     has_kube_proxy: bool = False
     """False if a network plugin replaces kube-proxy, or if no speaker has found kube-proxy."""
     distribution: Distribution = KUBEADM
+    """The Kubernetes distribution, on which some remedies depend."""
     connections: Mapping[str, Sequence[Connection]] = field(default_factory=dict)
     """Each speaker's test connections for `crier why`, to the VIP and to the pods behind it.  Failures that
     prove nothing, for example because of a NetworkPolicy, are left out.

@@ -7,7 +7,7 @@ to this machine's clock, and drops those that prove nothing.  `checks/vip/` then
 and the status page.
 
 In layer 2, a VIP's owner is the node that gets its packets.  The other speakers test it with ARP requests or
-neighbor solicitations, and report an `anomaly` if they get a wrong reply or none.
+neighbor solicitations (self-checks), and report an `anomaly` if they get a wrong reply or none.
 """
 
 from __future__ import annotations
@@ -71,6 +71,7 @@ class _Observer:
         self._arp_proxies = cluster.arp_proxies
         self._planned_peers = planned_peers(cluster.bgp_statuses)
         """For each Service and node, the BGP peers to which the node should announce the Service."""
+        # Says from the state of the BGP sessions whether these routes were really sent.
         self._receivers = RouteReceivers(cluster.speakers)
         self._connections = {each.node: each.why.connections for each in cluster.speakers if each.why}
         self._tested_addresses = {each.address for tried in self._connections.values() for each in tried}
@@ -214,6 +215,7 @@ def read_kube_proxies(cluster: ClusterState) -> dict[str, KubeProxyStatus]:
     it is expected on all.  If it works on none, a network plugin may have replaced it.
     """
     works_somewhere = any(document.kube_proxy.state == "works" for document in cluster.documents.values())
+    # `proxy_mode` is the mode in kube-proxy's ConfigMap, or "" without one.
     has_config_map = bool(cluster.surroundings.proxy_mode)
     statuses = {}
     for node, document in cluster.documents.items():
@@ -236,7 +238,7 @@ def _correct_clock_skew(vips: Sequence[SpeakerVip], node_time: float, now: float
 
 
 def pool_index(cluster: ClusterState) -> PoolIndex:
-    """Return an index of what is valid in the pools."""
+    """Return an index of the pools' valid addresses, including those from DHCP or the LAN's IPv6 prefix."""
     return PoolIndex(resolve_pools(cluster.dynamic_pools, read_pools(cluster.pools.values())[0]))
 
 

@@ -27,7 +27,7 @@ from crier.policy.node_addresses import NodeAddress
 
 
 class Fix(Enum):
-    """A remedy whose shell command depends on the Service, so that only the reader of a report can add it.
+    """A remedy whose shell command depends on the Service, so that `crier` adds it, not the speaker.
 
     Speakers report the member's name, and older speakers its value, so neither may change.
     """
@@ -74,6 +74,7 @@ def find_remedy(reason: object, node: str = "") -> Fix | Remedy:
     match reason:
         case Fix():
             return reason
+        # The VIP is also a node's own address, but not the main one that its kubelet reports.
         case UsedByNode(user=NodeAddress(node=user_node, is_main=False)):
             return Remedy(f"{_ANOTHER_ADDRESS}; or, if {user_node} does not need it, remove it there")
         case NodeExclusion.NETWORK_UNAVAILABLE:
@@ -109,6 +110,7 @@ def find_obstacle(decision: ServiceDecision, *, has_bgp: bool = False) -> Hinder
     # The Service has a node's own address, for which that node's kernel replies.
     if isinstance(objection, ServedByNode):
         return None
+    # The Service itself could be announced, but each node is excluded for a reason of its own.
     if objection is L2Objection.NO_CANDIDATE and decision.excluded:
         return _explain_nodes(decision.excluded)
     if objection is L2Objection.NO_ADVERTISEMENT and has_bgp:

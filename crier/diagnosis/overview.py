@@ -1,7 +1,7 @@
 """Summarises a cluster for `crier status` and the status page: its problems, nodes, pools and VIPs.
 
 `overview` runs all checks on the state that was read, and keeps the findings that are causes, not effects. A
-VIP is an address of a LoadBalancer Service.
+VIP is an address of a LoadBalancer Service, and its owner the node that has it in layer 2.
 
 `-o json` prints these dataclasses, and their field docstrings are the text of docs/json.md.  New fields may
 be added, but no field may be removed or get another meaning.
@@ -54,7 +54,7 @@ class Problem:
     command: str = ""
     """The shell command with which `remedy` ends, ready to paste; "" if there is none."""
     grade: str = ""
-    """How sure the cause is: `seen`, `follows` or `possible`."""
+    """How sure the cause is: `seen` (observed), `follows` (from the configuration) or `possible`."""
 
     @classmethod
     def of(cls, finding: Finding) -> Problem:
@@ -129,6 +129,7 @@ class Overview:
 
 def overview(cluster: ClusterState) -> Overview:
     """Run all checks, and return the summary of the cluster."""
+    # A `Survey` computes the table rows of nodes, pools and VIPs, which the checks use, too.
     survey = Survey(cluster)
     findings = [finding for finding in diagnose(survey) if finding.severity != "ok" and not finding.is_effect]
     owners = {service: vip.owner for vip in survey.vips for service in vip.services}

@@ -53,7 +53,7 @@ def find_moves(
     """Return the moves that are due, and those that spread the rest over the `usable` nodes.
 
     `owners`: the node of each healthy VIP.  A VIP moves only to a node that `preferredNodeSelectors` prefers
-    as much as the present one.  If the speakers ignore the annotation `crier.dev/node`, no VIP moves.
+    as much as the present one.  If the speakers elect owners by MetalLB's hash alone, no VIP moves.
     """
     choices = _NodeChoices(cluster, usable)
     slices = group_by_service(cluster.slices)
@@ -71,8 +71,11 @@ def find_moves(
         members = [
             GroupMember(cluster.services[key], slices.get(key, ()), candidates) for key in group.services
         ]
+        # Pinned: a user has chosen the Service's node.
         if any(member.service.is_pinned for member in members):
             continue
+        # The due move, if any.  Its `targets` are the allowed nodes, and `rank_targets` prefers those with a
+        # ready pod, and then those with the fewest VIPs.
         move = find_move(owner, members, cluster.nodes, cluster.at)
         if move is not None and move.targets:
             failed = {node for key in group.services for node in failed_targets.get((key, owner), ())}
@@ -82,6 +85,7 @@ def find_moves(
             counts.update({owner: -size, target: size})
         elif owner not in choices.leaving:
             nodes = _find_spread_nodes(owner, members, choices.omit_leaving(candidates), cluster.at)
+            # A `Mobility` is a group's number of addresses, and the nodes that may have it.
             movable[group] = owner, Mobility(size, nodes)
     return (*due, *_find_spreading_moves(movable, counts))
 
@@ -163,8 +167,10 @@ def _find_spread_nodes(
     if frozenset[str]().union(*ready) == {owner}:
         return frozenset({owner})  # all its ready pods are there
     for member, ready_nodes in zip(group, ready, strict=True):
+        # For a while, a Service avoids a node on which it has failed after an earlier move.
         if avoided := member.service.list_avoided_nodes(now):
             nodes = nodes.difference(avoided)
+        # With externalTrafficPolicy Local, only nodes with a pod can serve it.
         if find_only_nodes(member.service, member.slices):
             nodes &= ready_nodes  # a node with only terminating pods is still a candidate
     return nodes if owner in nodes else nodes | {owner}

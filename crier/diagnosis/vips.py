@@ -38,7 +38,7 @@ class Cause:
     detail: str = ""
     """The evidence, and the possible causes."""
     grade: str = ""
-    """How sure the cause is: `seen`, `follows` or `possible`."""
+    """How sure the cause is: `seen` (observed), `follows` (from the configuration) or `possible`."""
 
     @classmethod
     def of(cls, finding: Finding) -> Cause:
@@ -96,6 +96,7 @@ class VipLine:
 def make_vip_line(observed: Observations, layer2: Sequence[str], vip_health: VipHealth) -> VipLine:
     """Summarise a VIP.  `layer2`: the nodes whose ServiceL2Status says that they announce its Services."""
     reports = observed.reports.values()
+    # `serving_node` is set only if the VIP is a node's own address.
     owner = observed.serving_node or _find_owner(observed, layer2)
     candidates = next((report.candidates for report in reports), ())
     interfaces = {name for report in reports if report.answering for name in report.interfaces or ()}

@@ -107,7 +107,7 @@ class ClusterState:
     unknown_kinds: tuple[str, ...] = ()
     """The resources in `read_errors` whose CRD is not installed."""
     unread: Mapping[str, str] = field(default_factory=dict)
-    """The inputs that were not read although nothing is wrong, each with the reason.
+    """The inputs that the subcommand does not need, or optional ones that it may not read; with reasons.
 
     The keys are plural names of resources, or "other namespaces".  The key "annotations" says that the
     Services were decoded without most annotations, labels and selectors (`ReadOptions.summary`).
@@ -168,6 +168,7 @@ class ClusterState:
 
     @cached_property
     def distribution(self) -> Distribution:
+        # The Kubernetes distribution, such as K3s or Talos, on which some remedies depend.
         return choose_for_cluster(node.distribution for node in self.nodes.values())
 
     @cached_property
@@ -220,7 +221,7 @@ class ClusterState:
         return self.speakers[0].pod.flag(name) if self.speakers else ""
 
     def with_services(self, services: Mapping[str, Service]) -> ClusterState:
-        """Add the Services, and drop the Events of deleted ones that had the same names."""
+        """Return the state with these Services, without the Events of deleted ones of the same names."""
         uids = {("Service", key): service.uid for key, service in services.items()}
         events = (
             event
@@ -234,7 +235,7 @@ class ClusterState:
         return (service.load_balancer_class or "") == self.speaker_flag("lb-class")
 
     def placements(self, service: str) -> dict[str, ServicePlacement]:
-        """Return what each speaker plans for a Service, by node.  `service`: `namespace/name`."""
+        """Return each speaker's list of the nodes that may announce a Service, given as `namespace/name`."""
         plans = {speaker.node: speaker.why.services for speaker in self.speakers if speaker.why}
         return {node: services[service] for node, services in plans.items() if service in services}
 
@@ -247,7 +248,9 @@ class ClusterState:
 
     @cached_property
     def down_nodes(self) -> Mapping[str, str]:
-        """The nodes that most speakers report as down, each with the controller's reaction, sorted."""
+        """The nodes that most speakers report as down, sorted, each with a text that says whether the
+        controller has taken their pods out of the Services.
+        """
         documents = [controller.document for controller in self.controllers if controller.document]
         return dict(sorted(pair for document in documents for pair in document.down_nodes.items()))
 

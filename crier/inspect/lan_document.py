@@ -28,7 +28,9 @@ RECENT_REPLY: Final = 60
 
 
 def select_ports(ports: Iterable[ServicePort]) -> list[ServicePort]:
-    """Return the ports to which a serving node connects, TCP first.  It tests the pods on only the first."""
+    """Return the ports on which a node tests a Service that it serves, TCP first.  The node also connects
+    directly to the pods, but only for the first of these ports.
+    """
     testable = (port for port in ports if port.protocol in ("TCP", "UDP"))
     return sorted(testable, key=lambda port: port.protocol)[:MAX_PORTS]
 

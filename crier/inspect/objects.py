@@ -104,6 +104,7 @@ class Event:
     def decode(cls, data: bytes) -> Event:
         """Decode a JSON object.  Raises DecodeError."""
         event = wire.decode(_EVENT, data)
+        # `named` raises DecodeError if the name or the namespace is missing.
         meta = wire.named(event.metadata, namespaced=True)
         about = event.involved_object or _AboutWire()
         source = event.source or _SourceWire()

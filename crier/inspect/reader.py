@@ -5,7 +5,7 @@ when a part of the cluster is broken.
 
 To keep the documents of a large cluster small, a few speakers return the view `all`, which covers the whole
 cluster.  The rest return the short view `own`, with only their own part, and `DocumentCompleter` fills in
-what that leaves out.
+what that leaves out.  A speaker is Crier's pod on a node, and a VIP an address of a Service.
 """
 
 from __future__ import annotations
@@ -158,7 +158,9 @@ class ClusterReader:
         )
 
     async def _read_dynamic_pools(self) -> DynamicState:
-        """Read the addresses that pools have from the LAN, if there is such a pool."""
+        """Read the addresses that pools have got by DHCP or from the LAN's IPv6 prefix.  The controller
+        stores them in the Lease `STATE_LEASE`.
+        """
         if not any(pool.is_dynamic for pool in self._objects.get("ipaddresspools", ())):
             return DynamicState()
         try:
@@ -326,6 +328,7 @@ class ClusterReader:
         self._speakers[pod.name] = speaker
 
     async def _fetch_status(self, pod: ProgramPod, options: ReadOptions, view: str) -> SpeakerDocument:
+        # The query after `#` is sent in a header, which older speakers ignore.
         path = "/status?lan=now" if options.recheck_lan and view == "all" else "/status"
         document = await self._pods.fetch(pod, f"{path}#view={view}", SpeakerDocument)
         # A short view is completed later, after all full views have arrived.
@@ -335,6 +338,7 @@ class ClusterReader:
         self, pod: ProgramPod, options: ReadOptions, view: str, status: SpeakerDocument
     ) -> WhyDocument | None:
         """Return the speaker's `/why`; None if it is not wanted.  See `ReadOptions.why_only`."""
+        # Without `why_only`, the document has an entry for each VIP and node.
         is_small = len(status.vips) * len(status.members) <= MAX_LISTED
         is_affordable = bool(options.why_only) or (view == "all" and is_small)
         if not options.why or not is_affordable:
@@ -366,6 +370,7 @@ class ClusterReader:
         ports = (port for each in self._speakers.values() if each.host for port in each.host.gossip)
         closed = {port.name for port in ports if port.is_faulty}
         suspects = [each for each in self._speakers.values() if each.document and each.node in closed]
+        # Reread only the first few pods, to limit the requests.
         for speaker in suspects[:FULL_VIEW_SPEAKERS]:
             if await self._reread_pod(speaker.pod) != speaker.pod:
                 self._speakers[speaker.pod.name] = replace(
@@ -412,6 +417,7 @@ class ClusterReader:
 
 def _decode_service_summary(data: bytes) -> Service:
     """Decode a Service without most of its annotations and labels, which saves memory."""
+    # The empty set names the labels to keep.
     return Service.decode_for_speaker(data, frozenset())
 
 

@@ -10,7 +10,8 @@ So `ClusterReader` requests two short forms, and this module restores what they 
 - The view `own`, from the rest, has only the speaker's own part, without candidates.  These are copied from a
   view `all`.
 
-With `--balance`, several nodes serve a VIP, and its *shares* say which part of the connections each gets.
+A VIP's `owner` is the candidate that has it now.  With `--balance`, several nodes serve a VIP, and its
+*shares* say which part of the connections each gets.
 """
 
 from __future__ import annotations
@@ -66,6 +67,8 @@ class DocumentCompleter:
         rule = vip.rule
         if rule is not None and 0 <= rule.group < len(groups):  # the view `all`
             group = groups[rule.group]
+            # A lazy sequence: the group's nodes that are in `only_on` and not in `not_on`.  Each tier is
+            # sorted by a hash with the address `hashed`, but the node `placed_on` comes first.
             candidates = Candidates(group.tiers, rule.hashed, rule.placed_on, rule.only_on, rule.not_on)
             # `unable` are the group's nodes that are not known to be able to serve.
             self._full_reports[vip.address] = replace(vip, candidates=candidates, unable=group.unable)

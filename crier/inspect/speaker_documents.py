@@ -3,17 +3,21 @@
 The controller allocates the VIPs, the addresses of Services.  The speakers, one on each node, announce them,
 and watch each other as members of a gossip cluster.  In layer 2, one of a VIP's candidate nodes is its owner,
 and that node's speaker responds to ARP and NDP.  The other speakers send ARP requests or neighbor
-solicitations for the VIP to see who replies (self-checks).  In a large cluster, `/status` has the short views
-`all` and `own`; see `short_documents.py`.
+solicitations for the VIP to see who replies (self-checks).
 
 The command `crier` and the status page read the documents, and so do users' scripts: field names never
 change.  Unknown fields are ignored and missing fields have defaults, so that older and newer pods can be
 read.
 
+The full `/status` of a large cluster is huge, so a client can request one of two short *views*.  `?view=all`
+still has every VIP and member, but lists each set of candidates only once.  `?view=own` has only the node's
+own VIPs, and what looks wrong from there.
+
 A *network ID* identifies the set of interfaces on which some VIPs are announced, such as one VLAN.  With
 `--balance`, several nodes serve a VIP, each a *share* of its connections.  *Connection persistence*
-("keeping" in field names) keeps connections open when a VIP moves.  *Egress* is the SNAT of a Service's pods
-to its VIP.  An "older" pod runs an earlier release of Crier.
+("keeping" in field names) keeps connections open when a VIP moves.  For both, and for egress, nodes pass
+packets on to each other, and check that path with *test frames*, which the peer sends back.  *Egress* is the
+SNAT of a Service's pods to its VIP.  An "older" pod runs an earlier release of Crier.
 """
 
 from __future__ import annotations
@@ -43,17 +47,16 @@ class SpeakerMember(msgspec.Struct, frozen=True):
     address: str = ""
     port: int = 0
     state: str = ""
-    """State of SWIM: alive, suspect, dead or left."""
+    """State in SWIM, the gossip protocol: alive, suspect, dead or left."""
     reachable: bool = False
     unable: tuple[int, ...] = ()
-    """The network IDs for which the member has no working interface.
-    """
+    """The network IDs for which the member has no working interface."""
     away: bool = msgspec.field(default=False, name="living")
     """True if the speaker does not run, but its node works and keeps its VIPs."""
     yields: bool = False
     """True if the node is back after a failure, and leaves its former VIPs to the nodes that took them."""
     metallb_election: bool = False
-    """True if all speakers elect owners as MetalLB does, because of this member."""
+    """True if all speakers elect owners by a hash, as MetalLB does, because this member needs that."""
     balances: bool = False
     """True if the node takes part in `--balance`."""
     keeps: bool = False
@@ -82,7 +85,7 @@ class CandidateGroup(msgspec.Struct, frozen=True):
 
 
 class CandidateRule(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """Derives a VIP's ordered candidates from a `CandidateGroup`; see `crier.election.candidate_list`."""
+    """Derives a VIP's ordered candidates from a `CandidateGroup`.  Only the view `all` has it."""
 
     group: int
     """Index in `SpeakerDocument.groups`."""
@@ -185,7 +188,9 @@ class SpeakerBgpSession(msgspec.Struct, frozen=True):
     bfd_time: float = 0.0
     """Seconds after which BFD fails, by the BFDProfile.  The router may ask for more.  0 without BFD."""
     med: int = 0
-    """The MED of the routes, with failover by gossip; 0 if they have none."""
+    """The MED of the routes; 0 if they have none.  With failover by gossip, speakers lower it when a node
+    dies, so that routers prefer the surviving nodes.
+    """
     failover_problem: str = ""
     """Why failover by gossip is not in effect, although the BGPPeer turns it on."""
 
@@ -201,16 +206,19 @@ class DataPlaneStatus(msgspec.Struct, frozen=True):
     health: int = 0
     """The local health score of SWIM's Lifeguard extension; 0 is healthy."""
     controlplane_starts: int = 0
+    """How often it has started the speaker's second process."""
     failure_timeouts: dict[str, float] = {}
     """For each node that this speaker watches, the seconds of silence after which it counts as failed."""
     gossip_problem: str = ""
     """Why gossip does not run; "" if it runs or is disabled."""
     times_for_pauses: dict[str, float] = {}
-    """For each watched node that has paused recently, the seconds that this adds to its failure timeout."""
+    """For each watched node whose replies were late recently, the seconds that this adds to its failure
+    timeout.
+    """
     failover_time: float = 0.0
     """`--failover-time` in seconds; 0 if the speaker has no such flag."""
     failover_time_in_use: float = 0.0
-    """The time that applies: the default, if `failover_time` is shorter and a node lacks connection
+    """The failover time that applies.  A value below the default is used only if all nodes have connection
     persistence.
     """
 
@@ -221,6 +229,7 @@ class ControlPlaneStatus(msgspec.Struct, frozen=True):
     pid: int = 0
     uptime: float = 0.0
     synced: bool = False
+    """True once it has read all API objects."""
 
 
 class BalancingStatus(msgspec.Struct, frozen=True):
@@ -270,13 +279,13 @@ fwmark that routes a pool's replies to one gateway.
 
 
 class GatewayStatus(msgspec.Struct, frozen=True):
-    """Says whether a node sends the replies from a pool to one of its `crier.dev/gateways`."""
+    """Says whether a node sends a pool's replies to a router in its annotation `crier.dev/gateways`."""
 
     pool: str = ""
     gateway: str = ""
     interface: str = ""
     state: str = ""
-    """`active`, `waiting`, or a fault: `no_interface`, `no_reply`, `no_mark`, `mark_conflict`, `refused`."""
+    """`active`, `waiting` (not usable, but too new to be a fault), or a key of `_GATEWAY_PROBLEMS`."""
     error: str = ""
     """The reason for `mark_conflict` and `refused`."""
 
@@ -384,7 +393,7 @@ class HinderedServices(msgspec.Struct, frozen=True):
     command: str | None = None
     """The command with which the remedy ends; None if the pod is older."""
     fix: str = ""
-    """The name of a `crier.diagnosis.obstacles.Fix`, if the command depends on the Service."""
+    """The kind of remedy, such as `ADVERTISE`, if `crier` must build the command for each Service."""
     labeled_node: str = ""
     """If the remedy is to remove the label that excludes a node from load balancers: that node."""
 
@@ -430,11 +439,13 @@ class DesiredStateStatus(msgspec.Struct, frozen=True):
 
 
 class SpeakerDocument(msgspec.Struct, frozen=True):
-    """`/status` of a speaker.  `?view=all` and `?view=own` are short forms; see `short_documents.py`."""
+    """`/status` of a speaker."""
 
     node: str
     version: str = ""
     joined: bool = False
+    """True if the speaker may respond for VIPs: it has reached a peer by gossip, or has waited long enough.
+    """
     members: tuple[SpeakerMember, ...] = ()
     vips: tuple[SpeakerVip, ...] = ()
     dataplane: DataPlaneStatus = DataPlaneStatus()
@@ -551,6 +562,7 @@ class WhyDocument(msgspec.Struct, frozen=True):
 
     node: str
     configuration: str = ""
+    """State of the newest pools and advertisements: `in use`, `not seen yet`, or their error."""
     services: dict[str, ServicePlacement] = {}
     time: float = 0.0
     """Unix time of the document, by the clock of its node."""
@@ -623,7 +635,7 @@ class HostDocument(msgspec.Struct, frozen=True):
     sysctls: dict[str, dict[str, int]] = {}
     """The values of net.ipv4.conf.INTERFACE.NAME, by interface and name."""
     exclude_l2: tuple[str, ...] = ()
-    """The expressions in `excludel2.yaml`, in Go's syntax."""
+    """The regular expressions (Go's syntax) in `excludel2.yaml`: interfaces on which nothing is announced."""
     exclude_l2_problem: str = ""
     """Why `excludel2.yaml` is invalid.  The speaker reads it when it starts."""
     kube_proxy: str = ""
@@ -633,6 +645,7 @@ class HostDocument(msgspec.Struct, frozen=True):
     routes: tuple[KernelRoute, ...] = ()
     """Empty if the speaker is older, or the node has too many routes to report."""
     realtime_refused: bool = False
+    """True if the speaker wants real-time scheduling (SCHED_FIFO), but the kernel has refused it."""
     kernel: dict[str, int] = {}
     """Settings for the whole node, by their names for sysctl."""
     rp_filter_drops: int | None = None
@@ -667,13 +680,17 @@ class ControllerDocument(msgspec.Struct, frozen=True):
     pools: tuple[PoolUsage, ...] = ()
     services: tuple[ServiceAllocation, ...] = ()
     pending: tuple[str, ...] = ()
+    """The Services that wait for an address, as `namespace/name`."""
     refusals: tuple[HinderedServices, ...] = ()
     """The Services that get no address."""
     problems: tuple[str, ...] = ()
+    """The mistakes in the pools."""
     down_nodes: dict[str, str] = {}
     """The nodes that most speakers report as down, each with the controller's reaction."""
     pod_failover: str = ""
-    """The reason why `--pod-failover` does not work.  Empty if it works, is inactive or is off."""
+    """Why `--pod-failover`, which takes a dead node's pods out of the Services, does not work.  Empty if it
+    works, is inactive or is off.
+    """
     pod_failover_enabled: bool | None = None
     """None if the controller is of an earlier version."""
     pod_failover_inactive: str = ""

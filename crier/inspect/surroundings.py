@@ -115,6 +115,7 @@ async def read_surroundings(api: Api, namespace: str) -> Surroundings:
             with suppress(DecodeError):
                 webhooks += decode_webhooks(kind.kind, item)
     text = await _read_config_map(api, "kube-system", "kube-proxy", "config.conf")  # only kubeadm has it
+    # MetalLB 0.12 was configured by the key "config" of the ConfigMap "config".
     is_old = is_old_configuration(await _read_config_map(api, namespace, "config", "config"))
     mode = re.search(r"^\s*mode:\s*\"?([a-z]+)", text, re.MULTILINE)
     strict_arp = re.search(r"^\s*strictARP:\s*true", text, re.MULTILINE) is not None

@@ -23,8 +23,8 @@ Callback = Callable[[str, dict[str, int]], None]
 def freeze_after_slow_collections(limit: float = SLOW_COLLECTION) -> Callback:
     """Make the garbage collector skip all existing objects after each run longer than `limit` seconds.
 
-    Most of these objects are copies of API objects. They have no reference cycles, so Python frees them
-    without the garbage collector. Returns the function that was added to `gc.callbacks`.
+    `gc.freeze` does that.  Most of these objects are copies of API objects. They have no reference cycles, so
+    Python frees them without the garbage collector. Returns the function that was added to `gc.callbacks`.
     """
     started_at = 0.0
 

@@ -14,8 +14,8 @@ LARGE_BLOCK: Final = 128 * 1024
 def limit_growth() -> None:
     """Use one heap for all threads, and keep large blocks out of it.  Call this before a thread starts.
 
-    By default, the thread of each watch gets a heap of its own, and glibc raises the threshold for large
-    blocks after the first long API response.
+    By default, each thread, such as one for each watch of the Kubernetes API, gets a heap of its own, and
+    glibc raises the threshold for large blocks after the first long API response.
     """
     with suppress(AttributeError):
         mallopt = ctypes.CDLL(None).mallopt

@@ -14,6 +14,7 @@ def subnet_edge(address: IPv4Address | IPv6Address, subnets: Iterable[IPv4Networ
     other addresses.
     """
     for subnet in subnets:
+        # In a point-to-point subnet such as a /31 or /127, all addresses are usable.
         if subnet.version != address.version or subnet.max_prefixlen - subnet.prefixlen < 2:
             continue
         if address.version == 6 and address == subnet[0]:

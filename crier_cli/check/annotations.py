@@ -54,8 +54,8 @@ _VALUE_TESTS: Final[Mapping[str, tuple[Callable[[str], object], str]]] = {
 
 
 def find_useless_annotations(document: Fields, lb_class: str) -> Iterator[Remark]:
-    """Yield a remark for each annotation without effect on one object.  Services of another class are
-    skipped.
+    """Yield a remark for each annotation without effect on one object.  Services whose loadBalancerClass is
+    not `lb_class` are skipped.
     """
     kind, spec = str(document.get("kind")), get_mapping(document, "spec")
     if kind == "Service" and (spec.get("loadBalancerClass") or "") != lb_class:
@@ -85,6 +85,7 @@ def _check_name(kind: str, path: str, key: str) -> tuple[str, str] | None:
     if declared is None:
         return _check_spelling(kind, key)
     is_copied = (kind, declared.kind) == ("Gateway", "Service")  # the Gateway's controller copies it
+    # An annotation that only Crier writes is never a user's mistake.
     if not declared.set_by_users or is_copied or (kind, path) == (declared.kind, _ANNOTATIONS):
         return None
     if kind in names.BOOKKEEPING_KINDS and key == names.NODE_ANNOTATION:
@@ -143,7 +144,7 @@ def find_useless_gateways(document: Fields, pool: Pool) -> Iterator[Remark]:
 
 
 def uses_frr_k8s(document: Fields) -> bool:
-    """Return whether an object is a DaemonSet of speakers that give their routes to FRR-K8s."""
+    """Return whether an object is a DaemonSet of speakers that leave BGP to the separate program FRR-K8s."""
     containers = get_mapping(document, "spec", "template", "spec").get("containers")
     lists = (get_mapping(each).get("env") for each in containers) if isinstance(containers, list) else ()
     variables = (get_mapping(each) for env in lists if isinstance(env, list) for each in env)
@@ -151,7 +152,9 @@ def uses_frr_k8s(document: Fields) -> bool:
 
 
 def find_unsupported_failover(document: Fields, peer: BgpPeerObject) -> Iterator[Remark]:
-    """Find the annotation for failover by gossip on a BGPPeer of speakers that use FRR-K8s."""
+    """Find a BGPPeer's annotation that turns on failover by gossip, for speakers that use FRR-K8s.  That
+    failover steers routers away from a dead node with the MED, which FRR-K8s cannot set.
+    """
     if peer.gossip_failover:
         annotations, key = get_mapping(document, "metadata", "annotations"), names.GOSSIP_FAILOVER_ANNOTATION
         cause = f"{_ANNOTATIONS}: {key} has no effect: {NO_MED_IN_FRR_K8S}"

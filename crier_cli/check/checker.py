@@ -6,7 +6,9 @@ compares the objects, for example for pools that overlap, or an L2Advertisement 
 `services.py` checks the addresses that Services request.
 
 `Fields` is a YAML mapping that knows the line of each key.  A `Source` is such a document with its file, and
-a `Remark` a warning about one line.  BGPPeers have two API versions, `conversion.OLD` and `conversion.NEW`.
+a `Remark` a warning about one line.  `Manifests` collects the decoded objects and the findings.  A reference
+to a missing object is an error only if the input has objects of that kind, and none was unreadable
+(`incomplete_kinds`).  BGPPeers have two API versions, `conversion.OLD` and `conversion.NEW`.
 """
 
 from __future__ import annotations
@@ -149,6 +151,7 @@ class Checker:
             self._add_service(source)
         elif version == "v1" and kind in _CORE_KINDS:
             self._decode(source, _CORE_KINDS[kind], "default")
+        # A workload creates pods, as a Deployment does.  It is kept to check the egress SNAT of these pods.
         elif workload := read_workload(kind, source.document):
             self._manifests.workloads.append((source, workload))
             self._uses_frr_k8s |= uses_frr_k8s(source.document)
@@ -323,8 +326,10 @@ class Checker:
                 self._manifests.report(
                     source, mistake.text, _FIX_FIELD, error=mistake.reason != LIKELY_MISTAKE
                 )
+        # BFDProfiles ({}) were checked above.  The first result has the valid peers.
         for peer in read_bgp_peers(objects.peers, {}, self._secrets)[0]:
             # `blocked`: the peer has no usable password.  That is a mistake only if the input has the Secret.
+            # The last entry of `waiting` says what is wrong with it.
             if peer.blocked and f"{self._namespace}/{peer.password_secret}" in self._secrets:
                 cause = f"spec.passwordSecret: {peer.waiting[-1].splitlines()[0].strip()}"
                 fix = f"give the Secret the type {BASIC_AUTH} and the key password"

@@ -75,6 +75,7 @@ def main(argv: list[str]) -> int:
     flags.add_argument(
         "--lb-class", metavar="NAME", help="the controller's --lb-class; default with --cluster: MetalLB's"
     )
+    # During a shell's Tab completion, this hands the parser over and does not return.
     complete(flags)
     options = flags.parse_intermixed_args(argv)
     # Exactly one of the two must be given.
@@ -97,6 +98,7 @@ def _check_files(flags: Parser, options: argparse.Namespace) -> int:
         flags.error(f"cannot read {error.filename or '-'}: {error.strerror}")
     finally:
         gc.enable()
+    # `seen` counts all Kubernetes objects, and `checked` those that concern Crier.
     if not checker.seen and not findings:  # in a pipe, the shell hides that the first command has failed
         fix = "check the path, or the command that prints the manifests"
         findings = [Finding(options.files[0], 1, "error", "", "there is no Kubernetes object", fix)]

@@ -5,8 +5,10 @@ Services request 192.0.2.10 without a common sharing key: the first one gets it,
 A manifest lacks what only a cluster knows, such as cluster IPs, the LAN's IPv6 prefix and objects in other
 files.  The module assumes the best for these, or reports only a warning.
 
-A `Source` is one object of the input: its YAML `document`, and the `decoded` Service.  `choose` returns the
-addresses for a request (a `Choice`), or else a `Refusal`.
+A `Source` is one object of the input: its YAML `document`, and the `decoded` Service.  An `AddressRequest` is
+what a Service asks for: `addresses`, a `pool`, a DHCP lease, and its IP `family`; `invalid` is the error if
+its addresses cannot be parsed.  `choose` returns the addresses for a request (a `Choice`), or else a
+`Refusal`.
 """
 
 from __future__ import annotations
@@ -60,6 +62,7 @@ class ServiceChecker:
         for request, source in sorted(requests, key=lambda pair: not pair[0].addresses):
             service = _assume_families(source.decoded, request, self._pools)
             self._report_annotations(source, useless_annotations(service))
+            # A Service that requests nothing specific can get any free address, and is not checked.
             if request.addresses or request.wants_dhcp or request.pool or request.invalid:
                 self._allocate(source, request)
         self._check_labels()
@@ -79,6 +82,7 @@ class ServiceChecker:
             table.assign(
                 Assignment(request.service, choice.pool, choice.addresses, request.ports, sharing_key)
             )
+            # On a node's own address, the annotations for egress, placement and balancing have no effect.
             warnings = useless_on_node_address(source.decoded, choice.addresses, table.avoided.node_entries)
             self._report_annotations(source, warnings)
         elif choice.awaited_lease is None:  # a Service that only waits for a DHCP lease is no mistake
@@ -96,6 +100,8 @@ class ServiceChecker:
     def _report_refusal(self, source: Source, request: AddressRequest, refusal: Refusal) -> None:
         """Report why a Service gets no address.  It is only a warning if other files can change that."""
         error = True
+        # The requested pool or address is not in the input.  If the input has no pools, or an unreadable one,
+        # it may be defined elsewhere.
         if refusal.reason in (RefusalReason.UNKNOWN_POOL, RefusalReason.NOT_ALLOWED):
             error = self._manifests.has_all_objects_of(api.IP_ADDRESS_POOLS)
         elif refusal.reason is RefusalReason.NOT_COMPATIBLE:
@@ -123,6 +129,8 @@ class ServiceChecker:
         """Report mistakes with `crier.dev/egress`, which makes a Service's pods connect out from
         its address.
         """
+        # Collects the Services with egress, to find selected pods with hostNetwork, or with two such
+        # Services.
         senders = Senders()
         for source in self._services:
             try:

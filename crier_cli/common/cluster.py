@@ -81,8 +81,9 @@ async def fetch_from_speakers(
 ) -> tuple[dict[str, T], dict[str, str]]:
     """Fetch a document from all these speakers in parallel.  Return the documents and the errors, by node.
 
-    The first few speakers report the whole cluster, and the rest only their own part; see
-    `crier.inspect.short_documents`.  `only` limits `/why` to these Services.
+    To keep the responses small, only the first few speakers report the whole cluster (the view `all`), and
+    the rest their own node (`own`).  `only` limits the page `/why`, which has an entry for each Service, to
+    these Services.
     """
     documents: dict[str, T] = {}
     errors: dict[str, str] = {}

@@ -49,7 +49,9 @@ ANY_NODE: Final = ""
 
 
 class DueMove(NamedTuple):
-    """A move that should happen, by `crier/election/moves.py`."""
+    """A move that should happen: to the node with all ready pods, off a cordoned node, or off a node whose
+    local pods are terminating.
+    """
 
     move: Move
     """Its `targets` are only those that can get the VIPs now."""
@@ -62,7 +64,9 @@ class Election:
     """The result of the election, and its inputs."""
 
     view: ClusterView
+    """The Services, EndpointSlices, nodes, pools and advertisements."""
     options: ServiceOptions
+    """The speakers' flags `--lb-class` and `--ignore-exclude-lb`."""
     plan: L2Plan
     """The decision for each Service."""
     speakers: Availability
@@ -78,7 +82,9 @@ class Election:
     failed_targets: Mapping[tuple[str, str], tuple[str, ...]]
     """The nodes through which a test connection fails, by the Service's key and the testing owner."""
     has_egress: bool = False
-    """True if speakers run with `--egress`.  Then they announce some Services without a ready pod."""
+    """True if speakers SNAT pods to their Service's VIP (`--egress`).  Such a Service stays announced without
+    a ready pod, because its unready pods need their replies.
+    """
 
     def repeat(self, view: ClusterView) -> Election:
         """Run the election again for a changed cluster."""
@@ -89,7 +95,9 @@ class Election:
         return self.plan.decisions.get(key) or ServiceDecision(key)
 
     def owner(self, decision: ServiceDecision) -> str:
-        """Return the node that should have a Service's VIPs, or "" if there is none."""
+        """Return the node that should have a Service's VIPs, or "".  The present owner keeps them, unless it
+        cannot serve them, or a node of a better tier can.
+        """
         present_owner = next(filter(None, map(self.owners.get, decision.addresses)), None)
         return (
             find_owner(self.speakers, decision.candidates, decision.network_id, decision.tiers, present_owner)
@@ -117,6 +125,7 @@ class Election:
         if (move := find_move(owner, members, self.view.nodes, self.at)) is None:
             return None
         services = (member.service for member in members)
+        # Pinned: a user, not the controller, has written the node into the annotation.
         if any(each.is_pinned and each.annotations.get(NODE_ANNOTATION) == owner for each in services):
             return DueMove(
                 move._replace(targets=frozenset()), f"a user has set the annotation {NODE_ANNOTATION}"
@@ -202,9 +211,10 @@ def elect(cluster: ClusterState) -> Election:
         cluster.pools.values(), cluster.l2_advertisements, partial(resolve_pools, cluster.dynamic_pools)
     )
     pools = configuration.pools
+    # Ignore addresses that another load balancer has written into a Service's status.
     services = {key: with_own_addresses(each, pools) for key, each in cluster.services.items()}
     # No speaker announces an address that certainly belongs to a gateway, a BGP peer, an API server or a
-    # node.
+    # node.  The exception is an API server that is reached through a LoadBalancer Service.
     hosts = find_confirmed_hosts(cluster.node_leases, cluster.peers)
     node_addresses = find_confirmed_addresses(cluster.nodes.values(), cluster.node_leases)
     speakers = read_availability(cluster)
@@ -232,7 +242,9 @@ def elect(cluster: ClusterState) -> Election:
 
 
 def _plan(view: ClusterView, options: ServiceOptions, *, has_egress: bool) -> L2Plan:
-    """Compute the candidates of all Services.  With egress, some unready pods count as endpoints."""
+    """Compute the candidates of all Services.  `UnreadySenders` gives egress Services without a ready pod a
+    placeholder endpoint.
+    """
     return plan(UnreadySenders().add_endpoints(view) if has_egress else view, ANY_NODE, options)
 
 

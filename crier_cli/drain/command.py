@@ -2,12 +2,14 @@
 
 VIPs move in groups, because the addresses of one Service must stay together.  For each group, the command
 adds the VIPs to the Node's annotation `crier.dev/drain`.  The speakers (Crier's pods on the nodes) then hand
-them over, and the command waits until they confirm that.  At the end, it labels the Node, which then also
-withdraws its BGP routes.  Pods are not touched.
+them over, and the command waits until they confirm that.  With BGP, the node marks their routes with
+GRACEFUL_SHUTDOWN, so that routers prefer other nodes.  At the end, the command labels the Node, which then
+withdraws its routes.  Pods are not touched.
 
 In layer 2, a VIP's owner is the node that has it.  A `DrainMark` is the Node's annotation together with its
 label.  Before it changes anything, the command simulates the drain: each Service gets a `Shift`, with its
-owner `before` and `after`, its BGP nodes, and the outcome `lost` if no other node can serve it.
+owner `before` and `after`, its BGP nodes, and the outcome `lost` if no other node can serve it.  A
+`CheckResult` has the `names` of the nodes that have a group now, and a `fault` if the move is not confirmed.
 """
 
 from __future__ import annotations

@@ -108,6 +108,7 @@ class Verifier:
         self.checks += findings.check_speakers(cluster)
         targets, checks = objects.choose_targets(cluster, self.command.options.pool)
         self.checks += checks
+        # For each node with a working speaker, the image that the node has already pulled.
         images = {
             speaker.node: speaker.pod.image
             for speaker in cluster.speakers
@@ -154,6 +155,7 @@ class Verifier:
         checks = list(findings.check_clients(clients))
         if checks:
             return checks  # the pods are still starting, or they never will
+        # Also fetch which nodes the speakers choose for the Services in the test's namespace.
         cluster = await read_cluster(self.command, ReadOptions(why=True, why_only=f"{stage.name}/"))
         for vip in vips:
             service = cluster.services.get(f"{stage.name}/{vip.target.name}")
@@ -165,6 +167,7 @@ class Verifier:
             checks.append(findings.check_service(vip, clients))
             if findings.is_in_layer2(explanation):
                 checks.append(findings.check_lan(vip, clients, explanation.owner))
+                # With `--balance`, several nodes serve a VIP.  Check that each of them replies to clients.
                 checks += filter(None, [findings.check_shares(vip, clients, explanation)])
             if self.command.options.bgp:
                 routes = await read_announcements(self.command, cluster.speakers, [vip.address])

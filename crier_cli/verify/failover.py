@@ -50,6 +50,7 @@ async def restart_owner(command: Command, stage: Stage, vips: tuple[CheckedVip, 
     speakers = (await read_cluster_best_effort(command, _SPEAKERS)).speakers
     owners = await read_owners(command, speakers, [vip.address for vip in vips])
     for vip in vips:
+        # The one node that replies to ARP or NDP for this address, or "".  The () would name its Services.
         owner = owners.only_owner(AddressGroup((vip.address,), ()))
         speaker = next((speaker for speaker in speakers if speaker.node == owner), None)
         if speaker is not None:
@@ -79,6 +80,7 @@ async def _restart(command: Command, stage: Stage, vip: CheckedVip, speaker: Spe
             Remedy("look at its pod", kubectl(command.namespace, "get", "pods", "-o", "wide")),
             grade="possible",
         )
+    # The longest time without a connection over the LAN, and the node whose client has measured it.
     gap, node = longest_gap(clients, vip.address, earlier)
     parts = [
         f"longest time without an answer {gap:.2f} s (asked from {node})" if node else "no node could ask"

@@ -72,7 +72,8 @@ def choose_targets(cluster: ClusterState, only: Collection[str]) -> tuple[list[T
         return [], [step(StepName.POOLS, "error", "there is no IPAddressPool", remedy, grade="follows")]
     targets = []
     for each in pools:
-        # Skip a pool whose `serviceAllocation` would refuse the test's namespace or labels.
+        # Skip a pool whose `serviceAllocation` would refuse the test's namespace, the namespace's labels
+        # ({}), or the Service's labels.
         if each.allocation and (reason := each.allocation.objection(NAMESPACE_PREFIX, {}, LABELS)):
             checks.append(
                 step(StepName.POOLS, "skipped", f"pool {each.name} {reason.replace(NAMESPACE_PREFIX, '')}")

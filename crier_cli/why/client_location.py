@@ -56,8 +56,9 @@ def find_location(cluster: ClusterState, machine: Machine, address: str, source:
         )
     route = machine.find_route(address)
     if route is None or route.gateway or route.network.endswith("/0"):
-        # The address is in no subnet of this machine.  The test still counts if this machine is on the nodes'
-        # LAN, and the nodes announce the address there although it is in none of their subnets.
+        # The address is in no subnet of this machine.  A failure still counts if this machine is on the
+        # nodes' LAN, and the nodes reply to ARP for the address there although it is in none of their subnets
+        # (`is_off_subnet`).  This machine is then where the clients are.
         is_conclusive = _is_beside_nodes(cluster, machine, nodes) and is_off_subnet(cluster, address)
         doubt = "" if is_conclusive else "it may have no route there"
         return ClientLocation(source, doubt=doubt, gateway=route.gateway if route else "")

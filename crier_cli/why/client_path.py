@@ -10,7 +10,8 @@ Each row is one port, and has an outcome for each of four places:
 Speakers, Crier's pods on the nodes, have run the first three tests; `speaker.why` has a speaker's own
 connections.  The results also become steps, the lines of the output.  This module words those that have
 passed; `crier/diagnosis/checks/client/` explains a failure, and decides whether it is a fault or only
-inconclusive.
+inconclusive.  An outcome is `ok`, `partial`, `fail`, `inconclusive` (a client need not fail), or "" without a
+test.  A `LanConnection` counts the SYNs that were `sent` to one port of one node, and those `accepted`.
 """
 
 from __future__ import annotations
@@ -150,11 +151,14 @@ class ClientPath:
         replies = []
         for node in sorted(self._vip.serving & clients.keys()):
             asymmetry = find_asymmetry(self._cluster, node, self._vip)
-            # A gateway in `crier.dev/gateways` routes the replies back the way that the requests came.  Its
-            # rules apply to every flow in conntrack, so with an active gateway these flows are symmetric.
+            # An asymmetry means that replies leave by another interface than the requests came in.  A gateway
+            # in the pool's annotation `crier.dev/gateways` routes the replies back the way that the requests
+            # came.  Its rules apply to every flow in conntrack, so with an active gateway these flows are
+            # symmetric.
             is_asymmetric = asymmetry is not None and not asymmetry.has_active_gateway
             for flows in (flows for flows in clients[node] if flows.address == self._vip.address):
                 row = self._get_row(flows.protocol, flows.port)
+                # `is_routed`: these clients are behind a router.
                 may_be_dropped = flows.protocol == "UDP" and flows.is_routed and is_asymmetric
                 if flows.replied <= flows.unreplied:  # at most half of the flows got a reply
                     row = replace(row, clients=row.clients or "inconclusive")

@@ -5,8 +5,9 @@ it from this machine.  `explain` turns the results into a list of steps on the p
 and a verdict.  The rest of the module prints them.  A VIP is an address of the Service, and its owner is the
 node that has it in layer 2.
 
-Each step has a grade, which says how sure its cause is.  Egress is the feature with which a Service's pods
-connect out from its VIP (SNAT).
+Each step has a grade, which says how sure its cause is: `seen` (observed), `follows` (from the configuration)
+or `possible`.  The verdict is `works`, `unconfirmed` (no fault, but no proof), `partial` or `broken`.  Egress
+is the feature with which a Service's pods connect out from its VIP (SNAT).
 """
 
 from __future__ import annotations
@@ -188,6 +189,8 @@ async def _test_service(command: Command) -> Explanation:
     if reason := cluster.read_errors.get("services"):
         raise CliError(Exit.FORBIDDEN, f"cannot read Services: {reason}")
     service = find_service(cluster, command.options.service)
+    # First the serving nodes connect to the Service themselves.  Then other nodes send SYNs to them over the
+    # LAN, and report the flows of real clients in their conntrack.
     cluster = await check_service(command, cluster, service)
     lan_reports = await connect_as_client(command, cluster, service)
     tests = {node: each.over_lan for node, each in lan_reports.items()}
@@ -225,9 +228,12 @@ def explain(
     """
     # Drop the failures of a node's connections to itself if other hosts reach the same port.
     cluster, disproved = drop_disproved(cluster, tests or {}, local)
+    # `path` has the steps that the cluster's state shows, and the `findings` of `crier doctor` that concern
+    # the Service.  `find_cause` picks the finding that explains a failed step.
     path = ServicePath(cluster, service)
     client_steps, rows, replies = _judge_client_tests(path, service, tests or {}, local, clients or {})
     steps = [*path.steps(), *disproved, *client_steps]
+    # Senders are the nodes whose pods use egress.
     senders = find_senders(cluster, service)
     if {vip.protocols for vip in path.vips} != {(NODE_PROTOCOL,)}:  # a node's own address has no egress
         steps += describe_senders(cluster, service, senders, path.findings)

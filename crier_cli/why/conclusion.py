@@ -9,9 +9,11 @@ the results of the test connections.  There are three kinds of first lines:
 - "Not confirmed: other nodes connect to it over the LAN, but no client has tested 192.0.2.10" says how far
   the tests have got, if there is neither a fault nor that proof.
 
-Steps and the results of the cluster's checks are `Finding`s.  A finding's `symptom` is what was observed, and
-`explains` names the symptoms that it can cause.  Its grade is `possible` if its cause is only a guess.  A
-Service is *idle* if it only provides SNAT for pods (egress), and has no pod at the moment.
+Steps and the results of the cluster's checks (`path.findings`) are `Finding`s, and `check` is their name:
+`PORT` is a node's own connection to the Service, `CLIENT` a connection over the LAN, and `HERE` a test from
+this machine that proves nothing.  A finding's `symptom` is what was observed, and `explains` names the
+symptoms that it can cause.  Its grade is `possible` if its cause is only a guess.  A Service is *idle* if it
+only provides SNAT for pods (egress), and has no pod at the moment.
 """
 
 from __future__ import annotations
@@ -61,7 +63,9 @@ PROGRESS: Final = {
 FAILS_ON_OTHER_NODE: Final = Finding(
     "skipped", "a node's own connection to it fails", Remedy("run all checks", DOCTOR_COMMAND)
 )
-"""The reason if only the table of ports has a failure, that of a node which did not count as the owner."""
+"""The last resort for a missing proof: no step has failed, but a row has a failed connection of a node that
+did not count as having the address.
+"""
 
 
 class Conclusion(NamedTuple):
@@ -88,11 +92,14 @@ class Results(NamedTuple):
 
 def conclude(results: Results) -> Conclusion:
     """Return the verdict.  Name the most basic fault, or else the first missing proof, or else the proof."""
+    # A fault is an error, or a test in which only some connections have worked.
     faults, doubts = list(filter(is_fault, results.steps)), list(_find_doubts(results))
     has_tested_all_addresses = {row.address for row in results.rows} == set(results.path.addresses)
     is_proven = proves_all_ports(results.rows) and has_tested_all_addresses and not doubts
     verdict = decide_verdict(has_fault=bool(faults), is_proven=is_proven, passes_any=_passes_any(results))
     if faults:
+        # `find_cause` leads from a failed step to the check that explains it.  `rank` sorts the most basic
+        # first, such as a dead node before its effects.
         cause = min((find_cause(step, results.path.findings) for step in faults), key=rank)
         return _describe_fault(verdict, _choose_opening(results, verdict, is_proven=is_proven), cause)
     risks = sorted((step for step in results.steps if step.explains & UNTESTED_SYMPTOMS), key=rank)

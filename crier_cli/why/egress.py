@@ -117,6 +117,7 @@ def describe_senders(
         yield step(StepName.EGRESS, "skipped", "it has no address to SNAT its pods to")
     elif not any(sender.problems for sender in senders):
         yield step(StepName.EGRESS, "skipped", f"no speaker reports a pod with SNAT to {addresses}")
+    # A hint that a pod keeps its UDP source port reliably only with externalTrafficPolicy Local.
     yield from check_udp_source_ports(service)
     not_responding = {speaker.node for speaker in cluster.speakers if not speaker.document}
     if nodes := some(sorted(not_responding & find_pod_nodes(cluster)[service.key])):

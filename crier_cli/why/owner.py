@@ -48,6 +48,7 @@ class OwnerExplainer:
     def _check_subnet(self) -> Iterator[Finding]:
         """Warn if only one node has an interface in the subnet of the addresses, and it is not the owner."""
         plan = self._election.plan
+        # `planned` has the Service's addresses (`ips`), and the index of its L2Advertisements (`ads`).
         planned = plan.services.get(self._service.key)
         if planned is None or not planned.ips:
             return
@@ -99,6 +100,8 @@ class OwnerExplainer:
 
     def _describe_due_move(self) -> str:
         """Return why the addresses should leave their owner, and what they wait for, as a clause; or ""."""
+        # A move is due if all ready pods are on another node, the owner is cordoned, or its local pods are
+        # terminating.  `why_not` is set if no other node can take over.
         due = self._election.find_due_move(self._decision, self._owner)
         if due is None:
             return self._describe_stay_on_cordoned_node()

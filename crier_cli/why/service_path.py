@@ -8,7 +8,9 @@ findings of the cluster-wide checks follow, as far as they concern this Service 
 
 The speakers, Crier's pods on the nodes, elect the owner; `elect` repeats that election.  An *obstacle* is a
 reason why no node may announce the Service, such as a missing L2Advertisement.  A finding `explains` the
-symptoms that its fault can cause.  `speaker.why` has the test connections of a speaker.
+symptoms that its fault can cause.  `speaker.why` has the test connections of a speaker.  `step` takes the
+printed name, the severity and the text.  A `Survey` holds the cluster's table of VIPs, and `diagnose` runs
+all checks on it.
 """
 
 from __future__ import annotations
@@ -103,6 +105,8 @@ class ServicePath:
         self.is_idle = has_egress_but_no_pod(cluster, service, self._slices)
         """True if the Service has egress and no pod, as between two Jobs.  Then no port has to be open."""
         self.owner = next((vip.owner for vip in self.vips if vip.owner), "") or election.owner(self._decision)
+        # One row for each node: its rank, why it cannot serve now (`obstacle`), its `share` of the
+        # connections with `--balance`, and whether its speaker `agrees` with this election.
         self.roles = (
             tuple(find_roles(cluster, service, election, self.vips, self.owner)) if self.addresses else ()
         )
@@ -257,6 +261,7 @@ class ServicePath:
             can_serve = not election.obstacle(decision, first)
             if can_serve and election.owner(decision) != first:
                 yield step(StepName.LAYER2, "ok", f"{first} returned after a failure; VIPs do not move back")
+        # After an invalid change of a pool or advertisement, speakers keep announcing with the old version.
         elif not self._planned_peers and not may_use_last_valid_config(election, decision):
             cause = self._find_obstacle()
             yield replace(cause, check=StepName.BGP if cause.symptom & Symptom.NO_ROUTE else StepName.LAYER2)
@@ -322,6 +327,7 @@ class ServicePath:
         for vip, vip_health in self.vips_with_health:
             if vip.health == "unserved" and vip_health.cause:
                 about, ports = vip.address, select_ports(self.service.ports)
+                # The pods were tested only on the first port, so name that one.
                 if vip_health.cause.symptom & Symptom.PODS_FAIL and len(ports) > 1:
                     about += f" port {ports[0].port}"
                 yield replace(vip_health.cause, check=StepName.PORT, about=about)

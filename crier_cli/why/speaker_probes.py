@@ -5,6 +5,7 @@ other nodes that may own the VIP (its candidates) send new ARP or NDP requests f
 the VIP's ports and to the pods.  In `connect_as_client`, other nodes send TCP SYNs to node-1 over the LAN.
 
 A speaker runs the tests when its page `/why` is requested with `service=`, and for the SYNs also with `to=`.
+A VIP's `health` is `unknown` if no other node has recently got an ARP or NDP reply for it.
 """
 
 from __future__ import annotations

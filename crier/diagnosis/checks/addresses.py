@@ -12,7 +12,8 @@ node.  A VIP's health has at most one `cause`, a finding that says why the VIP d
 
 A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
 it) or `possible` (only a symptom was observed).  A finding with a `symptom` counts as the effect of another
-finding that `explains` this symptom at the same node, address or Service.
+finding that `explains` this symptom at the same node, address or Service.  `merge_findings` joins the equal
+findings of several nodes or Services into one.
 """
 
 from __future__ import annotations
@@ -60,11 +61,12 @@ def _group_vips_by_cause(survey: Survey) -> Iterator[Finding]:
 def _merge_vips(group: Sequence[tuple[VipLine, Finding]]) -> Finding:
     """Return one finding for all VIPs that have the same cause.
 
-    A single VIP becomes the finding's `about`, its printed heading.  For several VIPs, a cause that has a
-    heading keeps it, because it names the faulty node or host.
+    A single VIP becomes the finding's `about`, its printed heading, with the VIP's own short text (`note`).
+    For several VIPs, a cause that has a heading keeps it, because it names the faulty node or host.
     """
     first, cause = group[0]
     vips = [vip for vip, _ in group]
+    # `subjects` are what a finding concerns, and `suspects` further places where its cause can be.
     suspects = tuple(dict.fromkeys(suspect for _, each in group for suspect in each.suspects))
     cause = replace(cause, subjects=_subjects(vips), suspects=suspects)
     if len(vips) == 1:
@@ -258,13 +260,15 @@ def uneven(survey: Survey) -> Iterator[Finding]:
         # Crier puts a VIP on the node that has all its pods, even if the spread becomes uneven.  Without the
         # EndpointSlices, such an intended placement would be reported as a fault.
         return
-    # A move with `is_due` follows pods or leaves a cordoned node, and is no sign of an uneven spread.
+    # These are the moves that `crier rebalance` would make.  One with `is_due` follows pods or leaves a
+    # cordoned node, and is no sign of an uneven spread.
     moves = uneven_vips(survey.cluster, survey.vips, survey.nodes)
     spreading_moves = sum(not move.is_due for move in moves)
     if survey.vips and spreading_moves * VIPS_PER_REPORTED_MOVE >= len(survey.vips):
         counts = some((f"{node.name} has {node.vips}" for node in survey.nodes if node.responding), 10)
         text = f"are not spread evenly ({counts}); `crier rebalance` moves {len(moves)} of them"
         remedy = Remedy("spread them evenly", shell("crier", "rebalance"))
+        # If a node that should get VIPs is down (`NODE_SILENT`), this note becomes an effect of that fault.
         target_nodes = named("Node", *(move.after for move in moves))
         yield Finding(
             "note",

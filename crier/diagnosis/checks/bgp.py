@@ -2,6 +2,8 @@
 
 Each function with `@check` is one check of `crier doctor`, and yields a finding for each fault.  Each speaker
 (Crier's pod on a node) reports its sessions with an explanation of the last error, which the findings repeat.
+`cluster.speakers` has these reports, and `survey.vips` the addresses of Services, each with the nodes that
+announce it by BGP (`bgp_nodes`).
 
 A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
 it) or `possible` (only a symptom was observed).  A finding with a `symptom` counts as the effect of another
@@ -57,6 +59,8 @@ def _find_failed(survey: Survey) -> Iterator[Finding]:
     """Yield the failed sessions.  The severity is only a warning if another node's session with the peer
     works.
     """
+    # `session_problem` is "" if a session is established and has sent all routes.  Older speakers report an
+    # error only as one text, which `read_session_error` splits into problem and remedy.
     all_sessions = list(_find_sessions(survey))
     reachable_peers = {session.peer for _, session, _ in all_sessions if not session_problem(session)}
     failed = [

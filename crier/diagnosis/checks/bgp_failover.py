@@ -4,8 +4,9 @@ A router drops a dead node's routes after BGP's hold time, or sooner with BFD.  
 which an annotation of the BGPPeer turns on, the speakers (Crier's pods on the nodes) notice the death
 themselves.  The surviving ones then lower the MED of their routes, so that the router prefers them.
 
-This is no `@check`, because `crier status` runs all checks, and should not remind users each time of an
-option that they have left off.  `crier doctor` and `crier why` call it.
+Only `crier doctor` and `crier why` call this: `crier status` should not remind users each time of an option
+that they have left off.  A finding's grade is `seen` if it was observed, and `follows` if the configuration
+proves it.
 """
 
 from __future__ import annotations
@@ -33,6 +34,8 @@ def describe_bgp_failover(
     if len({node for node, _ in sessions}) < 2:
         return  # no other node could take the traffic
     annotated = {peer.name for peer in cluster.peers if peer.gossip_failover}
+    # Validate the BGPPeers for their hold times, which need no BFDProfiles ({}) or Secrets (None).  The
+    # second result has the errors.
     peers = {peer.name: peer for peer in read_bgp_peers(cluster.peers, {}, None)[0]}
     findings: dict[str, Finding] = {}
     # A peer's first hint stays, and a later `ok` replaces an earlier one.  Sessions with failover by gossip
@@ -59,6 +62,7 @@ def _list_established(
 
 def _describe(session: SpeakerBgpSession, peer: BgpPeer, namespace: str, *, is_annotated: bool) -> Finding:
     outage = "a dead node would get its share of the traffic"
+    # Only with failover by gossip do the routes have a MED.
     if session.med and not session.failover_problem:
         text = f"{outage} for less than a second (failover by gossip), if the router compares the MED"
         return Finding("ok", text, check=StepName.BGP_FAILOVER)

@@ -7,7 +7,8 @@ findings have the grade `follows`: the configuration proves them.  With `seen`, 
 Crier's controller allocates the VIPs (addresses of Services), and its speakers, one pod on each node,
 announce them.  `@check` takes the check's printed name, the text to print if it finds nothing (`ok`), and the
 inputs without which it is skipped (`needs`).  A finding with a `symptom` counts as the effect of another
-finding that `explains` this symptom at the same node, address or Service.
+finding that `explains` this symptom at the same node, address or Service.  `merge_findings` joins the equal
+findings of several nodes or Services into one.
 """
 
 from __future__ import annotations
@@ -79,6 +80,7 @@ def mistakes(survey: Survey) -> Iterator[Finding]:
 @check("pools", needs=["ipaddresspools"])
 def pools(survey: Survey) -> Iterator[Finding]:
     """Report a cluster without pools, pools that are full, and CIDRs with host bits."""
+    # The old configuration is the ConfigMap of MetalLB 0.12, which Crier does not read.
     if not survey.pools and survey.cluster.surroundings.has_old_configuration:
         remedy, about = Remedy(OLD_CONFIG_MAP_FIX), "ConfigMap config"
         yield Finding("warning", OLD_CONFIG_MAP, remedy, grade="follows", about=about)
@@ -156,6 +158,7 @@ def other_namespaces(survey: Survey) -> Iterator[Finding]:
 def webhooks(survey: Survey) -> Iterator[Finding]:
     """Report admission webhooks for pools, advertisements and peers that no pod serves."""
     cluster = survey.cluster
+    # These controllers can be endpoints of a webhook's Service, but do not listen on its port.
     idle_pods = {each.pod.ip for each in cluster.controllers if each.pod.flag("webhook-mode") == "disabled"}
     unserved = find_unserved_webhooks(
         cluster.surroundings.webhooks, cluster.services, cluster.slices, idle_pods
@@ -168,6 +171,7 @@ def annotations_(survey: Survey) -> Iterator[Finding]:
     """Report annotations of Services that have no effect, and invalid drain annotations of nodes."""
     yield from merge_findings("Service", _find_useless_annotations(survey))
     for name, node in sorted(survey.cluster.nodes.items()):
+        # `crier drain` lists a node's drained addresses in an annotation.  This is its parse error.
         if node.drain_fault:
             remedy = Remedy(
                 "drain it again", f"{shell('crier', 'undrain', name)} && {shell('crier', 'drain', name)}"
@@ -200,6 +204,7 @@ def _find_useless_annotations(survey: Survey) -> Iterator[tuple[str, Finding]]:
     for key, service in sorted(survey.cluster.services.items()):
         if not service.is_load_balancer or not survey.cluster.serves(service):
             continue
+        # A Service that has a node's own address cannot use annotations for egress, placement or balancing.
         on_node = useless_on_node_address(service, valid_addresses(service.ingress_ips), entries)
         for mistake in (*useless_annotations(service), *on_node):
             remedy = Remedy("correct or remove the annotation", edit_service(key))
@@ -232,7 +237,8 @@ def _judge_policies(survey: Survey, admissions: Admissions, key: str) -> Finding
 
     The caller appends "to" and the names of the Services to the text.
     """
-    # `admission.policies` are those that certainly select the Service's pods.
+    # `admission.policies` are those that certainly select the Service's pods, and `networks` the IP ranges
+    # that they admit.  `is_open_by` says whether they admit every address.
     admission = admissions.of(survey.cluster.services[key])
     if not admission.policies or admission.is_open_by(admission.policies):
         return None

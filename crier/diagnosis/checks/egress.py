@@ -4,14 +4,14 @@ Say a pod on node-2 connects to a server, and node-1 announces the VIP.  The spe
 SNATs the packets to the VIP.  The replies arrive at node-1, which passes them on to node-2.  Each function
 with `@check` turns the speakers' reports about this into findings of `crier doctor`.
 
-`cluster.documents` has the reports by node.  They list problems, and what conntrack shows for each VIP:
-`unreplied` are the servers whose last flow got no reply, `replying` the networks from which replies have
-arrived, and `reply_age` is None without any recent reply.
+`cluster.documents` has the reports by node, and `survey.vips` the VIPs.  The reports list problems, and what
+conntrack shows for each VIP: `unreplied` are the servers whose last flow got no reply, `replying` the
+networks from which replies have arrived, and `reply_age` is None without any recent reply.
 
-Faults of egress do not harm the Service's clients, so the findings explain no other symptom.  Their only
-subject is the Service: with a node as their subject, `crier why` would show them for other Services, too.  A
-finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
-it) or `possible` (only a symptom was observed).
+Faults of egress do not harm the Service's clients, so the findings explain no other symptom.
+`merge_findings` files each under its Service alone: filed under a node, it would also appear in `crier why`
+for that node's other Services.  A finding's `grade` says how sure its cause is: `seen` (it was observed),
+`follows` (the configuration proves it) or `possible` (only a symptom was observed).
 """
 
 from __future__ import annotations
@@ -42,15 +42,20 @@ from crier.ops.text import printable, some
 from crier.policy.network_policy import is_within
 
 EXCLUDED_POD_PROBLEMS: Final = frozenset({"host_network", "two_services"})
-"""The kinds of problems that exclude some pods from SNAT.  The Service's remaining pods are not affected."""
+"""The kinds of problems that exclude only some pods from SNAT: they have hostNetwork, or an older Service
+with egress selects them, too.
+"""
 _REPLY_PATH_PROBLEMS: Final = frozenset({"no_path", "not_passed_on"})
-"""The kinds of problems of the nodes that receive the replies, and must pass them on."""
+"""The kinds of problems of the nodes that receive the replies, and must pass them on: they do not return the
+sender's test frames, or lack `--egress` or the BPF program.
+"""
 _FATAL_PROBLEMS: Final = _REPLY_PATH_PROBLEMS | {
     *("pool", "no_ports", "no_rules", "bypassed", "ports_exhausted"),
     *("replies_dropped", "replies_not_forwarded", "no_replies"),
 }
-"""The kinds of problems with which flows fail, or leave with the wrong source address.  `EgressProblem.kind`
-defines all kinds.
+"""The kinds of problems with which flows fail, or leave with the wrong source address.  For example, the
+VIP's pool is not allowed (`pool`), the node has got no source ports (`no_ports`), the kernel refuses the
+nftables rules (`no_rules`), or the pods' packets bypass netfilter (`bypassed`).
 """
 _FIXES: Final = {
     "pool": f"choose an allowed pool with {PREFIX}{ADDRESS_POOL}, or let an administrator add this pool to "
@@ -94,7 +99,8 @@ def egress(survey: Survey) -> Iterator[Finding]:
 
 def _read_requests(survey: Survey) -> tuple[list[str], list[tuple[str, Finding]]]:
     """Return the Services that ask for egress, and a finding for each one that does so wrongly."""
-    # The check `annotations` says that egress from a node's own address has no effect.
+    # Skip Services whose VIP is a node's own address (`NODE_PROTOCOL`).  The check `annotations` reports that
+    # egress has no effect for them.
     announced = {key for vip in survey.vips if NODE_PROTOCOL not in vip.protocols for key in vip.services}
     only_on_node_address = {key for vip in survey.vips for key in vip.services} - announced
     egress_services, mistakes = [], []

@@ -2,7 +2,7 @@
 
 The speakers, Crier's pods on the nodes, detect failures by pings: a few speakers (the watchers) ping each
 node, and another node takes over its addresses if the replies stop.  Each function with `@check` is one check
-of `crier doctor`.
+of `crier doctor`, and yields a `Finding` with its severity, text, remedy and nodes.
 
 `cluster.documents` has each speaker's `/status` report, by node.  Its `dataplane` part describes the
 process that sends the pings, and `keeping` is the state of connection persistence, which keeps connections

@@ -3,16 +3,19 @@
 Speakers are Crier's pods on the nodes.  They detect each other's failures by gossip (SWIM, over one TCP and
 UDP port, encrypted with a shared key).  For `crier doctor`, each speaker tests the gossip ports of other
 speakers.  Only the tests in both directions together show whether a port is closed, or in which direction
-packets get lost.  Each function with `@check` is one check, and yields a finding for each fault.
+packets get lost.
 
-`cluster.documents` has each speaker's `/status` report, by node.  `survey.gossip_tests` has the port
-tests. In a test, `node_answers` says whether the target node replies on any TCP port; it is None if the
-testing speaker is too old to check that.
+Each function with `@check` is one check, with its printed name and its text for success (`ok`).  It is
+skipped without the input that it `needs`: "speakers" are the speakers' own states (`cluster.documents`), and
+"hosts" their nodes' interfaces (`cluster.hosts`) and port tests (`survey.gossip_tests`).  In a test,
+`node_answers` says whether the target node replies on any TCP port; it is None if the testing speaker is too
+old to check that.
 
-A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
-it) or `possible` (only a symptom was observed).  A finding with a `symptom` counts as the effect of another
-finding that `explains` this symptom at the same node, address or Service.  The usual one here is
-`SPLIT_BRAIN`: speakers disagree about which speakers run, or which node has an address.
+A `Finding` has a severity, a text, a remedy, and the nodes that it concerns; `about` is only its printed
+heading.  Its `grade` is `seen` if the cause was observed, and else `possible`.  Findings are linked later, so
+that one fault is printed once: "node-1 does not reach node-2" has the `symptom` `SPLIT_BRAIN` (speakers
+disagree about which speakers run), and becomes an effect of "node-2's port is closed", which `explains` that
+symptom.  The cause must concern one of the effect's nodes, or of its further `suspects`.
 """
 
 from __future__ import annotations
@@ -91,6 +94,7 @@ def _explain_unreached(survey: Survey, node: str, peers: list[str]) -> Finding:
         named("Node", node),
         grade="possible",
         about=node,
+        # This is both the effect of a closed port, and the cause of an address that is on two nodes.
         symptom=Symptom.SPLIT_BRAIN,
         suspects=named("Node", *peers),
         explains=Symptom.SPLIT_BRAIN,
@@ -126,6 +130,7 @@ def _select_tests(survey: Survey) -> PortTests:
     """
     running = {node for node, each in survey.cluster.documents.items() if not each.dataplane.gossip_problem}
     running -= {speaker.node for speaker in survey.cluster.speakers if speaker.pod.terminating}
+    # Tests to and from nodes that share a MAC address fail at random.
     running -= find_nodes_with_same_mac(survey)
     return {pair: port for pair, port in survey.gossip_tests.items() if {*pair} <= running}
 
@@ -300,10 +305,12 @@ def _advise_firewall(port: str, sources: list[str], targets: list[str]) -> str:
 
 def _check_mtu(survey: Survey, port_tests: PortTests) -> Iterator[Finding]:
     """Report nodes that small packets reach, but packets of full size do not."""
+    # `lost_size` is the size in bytes of the large packets that got lost, or 0.
     lost = {pair: port for pair, port in port_tests.items() if port.lost_size}
     for senders, receivers in _group_pairs(lost):
         fault = _explain_mtu(survey, senders, receivers, lost[senders[0], receivers[0]])
         yield replace(fault, explains=Symptom.SPLIT_BRAIN | Symptom.CLIENTS_FAIL)
+    # Speakers that are too old to report `node_answers` do not test large packets either.
     if not lost and any(port.node_answers is not None for port in port_tests.values()):
         yield Finding("ok", "packets of full size arrive between all nodes", check="mtu")
 

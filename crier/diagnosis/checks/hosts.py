@@ -8,7 +8,7 @@ Service.
 
 A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
 it) or `possible` (only a symptom was observed).  `explains` names the symptoms, found by other checks, that
-the fault causes.
+the fault causes.  `merge_findings` joins the equal findings of several nodes or Services into one.
 """
 
 from __future__ import annotations
@@ -72,6 +72,7 @@ def strict_arp(survey: Survey) -> Iterator[Finding]:
     }
     not_strict = find_without_strict_arp(survey)
     subjects, explains = named("Node", *not_strict), Symptom.SECOND_RESPONDER
+    # Some Kubernetes distributions have their own way to set strictARP, which `set_strict_arp` describes.
     distribution = survey.cluster.distribution
     if not modes:
         yield Finding("ok", "no speaker has found kube-proxy on its node; a network plugin may do its work")

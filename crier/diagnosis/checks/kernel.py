@@ -1,8 +1,10 @@
 """Checks the nodes' kernels: real-time priority, IP forwarding, and the limits that a large cluster needs.
 
-Each speaker (Crier's pod on a node) reports the values, which `cluster.hosts` has by node.  The
-speakers detect each other's failures by gossip over UDP, and sometimes send a message to all nodes at once.
-Each function with `@check` is one check of `crier doctor`, and yields a finding for each fault.
+Each speaker (Crier's pod on a node) reports the values, which `cluster.hosts` has by node.  The speakers
+detect each other's failures by gossip over UDP, and sometimes send a message to all nodes at once.  Each
+function with `@check` is one check of `crier doctor`, and yields a finding for each fault.  `ok` is its text
+for success, and `needs=["hosts"]` skips it if no speaker has reported.  `merge_findings` joins the equal
+findings of several nodes.
 
 A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
 it) or `possible` (only a symptom was observed).  `explains` names the symptoms that the fault causes, and
@@ -35,7 +37,7 @@ def _advise_sysctl(settings: dict[str, int]) -> Remedy:
 
 @check("realtime", ok="no speaker was refused real-time priority", needs=["hosts"])
 def realtime(survey: Survey) -> Iterator[Finding]:
-    """Report speakers to which the kernel has refused real-time scheduling priority."""
+    """Report speakers without real-time priority.  Busy pods can delay them until they seem dead."""
     remedy = Remedy(
         "give the speaker CAP_SYS_NICE; if it has it, the kernel gives pods none (CONFIG_RT_GROUP_SCHED), "
         "and a larger CPU request helps on a busy node"
@@ -93,6 +95,7 @@ def _check_neighbor_tables(host: HostDocument, node_count: int) -> Iterator[Find
     """Check the table of each IP family in which a speaker gossips.  An unreported sysctl is large enough."""
     entries = node_count + SPARE_NEIGHBOR_ENTRIES
     size = 2 ** math.ceil(math.log2(entries))
+    # `host.gossip` lists the other speakers' gossip addresses.
     for family in sorted({"ipv6" if ":" in port.address else "ipv4" for port in host.gossip}):
         # The kernel removes entries early above gc_thresh2, and refuses new ones above gc_thresh3.
         thresh1, thresh2, thresh3 = (f"net.{family}.neigh.default.gc_thresh{number}" for number in (1, 2, 3))

@@ -2,7 +2,8 @@
 
 For `crier doctor`, each speaker (Crier's pod on a node) sends UDP pings to other speakers.  It reports how
 many got lost, and which MAC address its kernel has for each of these nodes; `survey.gossip_tests` has the
-results.  Each function with `@check` is one check, and yields a finding for each fault.
+results, by the testing and the tested node.  Each function with `@check` is one check, and yields a finding
+for each fault.  `ok` is its text for success, and `needs=["hosts"]` skips it if no speaker has reported.
 
 `cluster.documents` has each speaker's `/status` report (its own state), and `cluster.hosts` its
 `/host` report (the node's interfaces, routes and sysctls), both by node.  In these reports, a `PortCheck` is

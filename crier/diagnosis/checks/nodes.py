@@ -2,7 +2,8 @@
 
 With the option `--pod-failover`, the speakers (Crier's pods on the nodes) report a dead node, and the
 controller takes that node's pods out of the Services.  Each function with `@check` is one check of `crier
-doctor`, and yields a finding for each fault.
+doctor`, and yields a finding for each fault.  `ok` is its text for success, and `needs` names the API objects
+without which it is skipped.
 
 `cluster.nodes` has the Node objects of the API, by name.  `survey.nodes` has the rows of the table of
 nodes in `crier status`, which add what the speakers report.  `cluster.documents` has the `/status`
@@ -61,7 +62,8 @@ def same_address(survey: Survey) -> Iterator[Finding]:
         for address in node.internal_ips if node.ready else ():
             by_address.setdefault(address, set()).add(node.name)
     for address, names in sorted(item for item in by_address.items() if len(item[1]) > 1):
-        # Their speakers do not find each other, so each of them responds for the same VIPs.
+        # Their speakers do not find each other, so each of them responds to ARP for the same VIPs (addresses
+        # of Services).  Name the unhealthy VIPs that these nodes have.
         vips = (vip.address for vip in survey.vips if vip.health != "ok" and vip.owner in names)
         yield Finding(
             "error",
@@ -93,7 +95,7 @@ def drains(survey: Survey) -> Iterator[Finding]:
 
 @check("pod-failover")
 def down(survey: Survey) -> Iterator[Finding]:
-    """Report the nodes that most speakers consider dead, with the controller's reaction."""
+    """Report the nodes that most speakers consider dead.  The text says what the controller has done."""
     for name, text in survey.cluster.down_nodes.items():
         next_step = Remedy(
             "see whether its kubelet still reports", shell("kubectl", "describe", "node", name)

@@ -2,15 +2,15 @@
 
 Both features use a BPF program that passes packets between nodes.  Persistence keeps connections open when a
 Service's address moves, and balancing (`--balance`) spreads new connections over all nodes.  Each function
-with `@check` is one check of `crier doctor`.
+with `@check` is one check of `crier doctor`.  Speakers call persistence `keeping`.
 
 Each speaker (Crier's pod on a node) reports in `cluster.documents` whether a feature is on, and its problem.
 The problem is only a text, so this module recognizes it by some of its words.  One kind of problem is that
 the speaker's test frames, which have a low TTL, do not come back from other nodes.
 
-A finding's grade is `seen` if the cause was observed, and `possible` if the remedy only helps to find it.
-With the symptom `NODE_SILENT`, it counts as an effect if another check explains why one of its `suspects`
-does not reply.
+A finding's grade is `seen` if the cause was observed, and `possible` if the remedy only helps to find it.  If
+peers do not return test frames, they are the finding's `suspects`, with the symptom `NODE_SILENT`.  It then
+counts as a mere effect if another check finds out why these peers do not reply.
 """
 
 from __future__ import annotations

@@ -77,6 +77,7 @@ def _find_failed_tests(survey: Survey) -> Iterator[tuple[tuple[str, str], Findin
     if not statuses:
         return
     slices = group_by_service(cluster.slices)
+    # Each Service without a known fault, with the node that has its VIP (the owner).
     working = {
         (key, vip.owner) for vip in survey.vips if vip.health in ("ok", "unknown") for key in vip.services
     }

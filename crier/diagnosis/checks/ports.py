@@ -3,6 +3,9 @@
 kube-proxy finds the endpoints of a port by its name and protocol, in the EndpointSlices of the address's IP
 family.  Kubernetes leaves a port out of a slice if the pods have no port with the name in `targetPort`.  The
 API's objects prove such a fault, so it explains failed connections before any guess about the network does.
+
+This is the check `ports` of `crier doctor`; it is skipped without the API objects in `needs`.  Its findings
+have the grade `follows` (the configuration proves them), and `explains` names the symptoms that they cause.
 """
 
 from __future__ import annotations
@@ -48,7 +51,7 @@ def _check_vip(service: Service, vip: VipLine, slices: Sequence[EndpointSlice]) 
 
 
 def _check_local_pods(service: Service, vip: VipLine, slices: Sequence[EndpointSlice]) -> Finding | None:
-    """Check each node that gets the VIP's packets alone, for externalTrafficPolicy Local.
+    """Check each node that gets the VIP's packets separately, for externalTrafficPolicy Local.
 
     Such a node uses only its own pods.  During a rollout, they can lack a port that the pods elsewhere have.
     """

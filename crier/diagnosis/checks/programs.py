@@ -3,14 +3,17 @@
 The controller allocates the addresses of Services.  The speakers, one pod on each node, announce them, and
 watch each other by gossip.  A node is "away" while its speaker is down but the node still works and keeps its
 addresses, as in a rolling update.  Each function with `@check` is one check of `crier doctor`, and yields a
-finding for each fault.
+finding for each fault.  `ok` is its text for success, and `needs` names the API objects without which it is
+skipped.
 
 `cluster.documents` has each speaker's `/status` report, by node.  `survey.nodes` has a summary of each
 node, in which `responding` says that its speaker has responded to `crier`.  A VIP is an address of a Service.
 
 A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
 it) or `possible` (only a symptom was observed).  A finding with a `symptom` counts as the effect of another
-finding that `explains` this symptom at the same node, address or Service.
+finding that `explains` this symptom at the same node, address or Service.  `NODE_SILENT` means that a node
+does not reply to some hosts, `NODE_DOWN` that it replies to none, and `SPLIT_BRAIN` that speakers disagree
+about which speakers run.  `merge_findings` joins the equal findings of several nodes or Services into one.
 """
 
 from __future__ import annotations
@@ -126,6 +129,7 @@ def _find_affected_services(survey: Survey, dead: Container[str]) -> Iterator[st
 def _find_faulty_speakers(survey: Survey) -> Iterator[tuple[str, Finding]]:
     """Yield each node whose speaker is missing or does not work, with the most specific reason."""
     pods = {speaker.pod.name: speaker.pod for speaker in survey.cluster.speakers}
+    # For each node: the other speakers' tests of its gossip port, with the address that they have tried.
     tests: dict[str, list[PortCheck]] = {}
     for port in survey.gossip_tests.values():
         tests.setdefault(port.name, []).append(port)
@@ -136,6 +140,7 @@ def _find_faulty_speakers(survey: Survey) -> Iterator[tuple[str, Finding]]:
     for node in survey.nodes:
         pod, ports = pods.get(node.speaker), tests.get(node.name, [])
         if pod is None:
+            # `state` is the node's state in gossip.
             if node.state != "alive" and node.name in survey.cluster.nodes:
                 yield node.name, Finding("note", "has no speaker pod", grade="seen")
             continue
@@ -145,7 +150,7 @@ def _find_faulty_speakers(survey: Survey) -> Iterator[tuple[str, Finding]]:
 
 
 def _is_starting(survey: Survey, pod: ProgramPod) -> bool:
-    """Return whether a pod starts or ends, as in an update."""
+    """Return whether a pod starts or ends, as in an update.  `pod.changed` is when its readiness changed."""
     grace_period_start = format_time(survey.cluster.at - STARTUP_GRACE_PERIOD)
     return pod.terminating or (
         not pod.ready and pod.changed >= grace_period_start and pod.restarts <= MAX_RESTARTS
@@ -258,7 +263,7 @@ def lateness(survey: Survey) -> Iterator[Finding]:
 
 @check("kube-proxy")
 def kube_proxies(survey: Survey) -> Iterator[Finding]:
-    """Report nodes whose kube-proxy does not work."""
+    """Report nodes whose kube-proxy does not work, by its health port, which each speaker polls."""
     has_kube_proxy = survey.cluster.has_kube_proxy
     faults = (
         (node, kube_proxy_fault(node, problem, survey.cluster.distribution, has_kube_proxy=has_kube_proxy))

@@ -6,12 +6,13 @@ Each speaker, Crier's pod on a node, reports its routes and the state of these g
 `@check` is a check of `crier doctor`; `crier why` also calls `find_asymmetry`.
 
 `cluster.hosts` has each node's routes and the mode of its kube-proxy ("" without one), and
-`cluster.documents` the state of its gateways, which is `active` if the node uses the gateway.  The owner is
-the node that has a VIP in layer 2.
+`cluster.documents` the state of its gateways, which is `active` if the node uses the gateway.  A VIP's
+`owner` is the node that has it in layer 2, `answering` are the nodes that reply to ARP or NDP for it, and
+`bgp_nodes` those that announce it by BGP.
 
 A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
 it) or `possible` (only a symptom was observed).  `explains` names the symptoms that the fault causes, and
-`scope` the only VIPs that it affects.
+`scope` the only VIPs that it affects.  `merge_findings` joins the equal findings of several nodes.
 """
 
 from __future__ import annotations

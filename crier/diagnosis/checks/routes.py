@@ -3,9 +3,10 @@
 For example, a pool has 198.51.100.0/28, but the nodes are in 192.0.2.0/24 and have no default route.  A node
 then replies to ARP for 198.51.100.1, but cannot send a packet back to a client in that subnet.
 
-Each function with `@check` is one check of `crier doctor`, and yields a finding for each fault.
-`cluster.hosts` has each node's main routing table, which its speaker (Crier's pod there) reports.  In layer
-2, a VIP's candidates are the nodes that may announce it, and its owner is the one that does.
+Each function with `@check` is one check of `crier doctor`, and yields a finding for each fault.  `ok` is its
+text for success, and `needs=["hosts"]` skips it if no speaker has reported.  `cluster.hosts` has each node's
+main routing table, which its speaker (Crier's pod there) reports.  In layer 2, a VIP's candidates are the
+nodes that may announce it, and its owner is the one that does.
 
 A finding's `grade` says how sure its cause is: `follows` (the configuration proves it) or `possible` (it is a
 guess).  `explains` names the symptoms, found by other checks, that the fault causes.
@@ -51,7 +52,8 @@ def _read_routes(survey: Survey) -> dict[Network, dict[str, KernelRoute]]:
 @check("routes", ok="every VIP is in a subnet of the nodes that may announce it", needs=["hosts"])
 def routes_back(survey: Survey) -> Iterator[Finding]:
     """Report layer 2 VIPs whose subnet a candidate node reaches only through a router, or not at all."""
-    # A VIP in the subnet of a symmetric routing gateway needs no route in the main table.
+    # A pool's annotation `crier.dev/gateways` can name a router for its replies.  A VIP in that router's
+    # subnet needs no route in the main table.
     subnets = survey.cluster.gateway_subnets
     in_layer2 = [vip for vip in survey.vips if vip.candidates and not is_within(vip.address, subnets)]
     for best_routes, vips in _group_by_routes(survey, in_layer2):
@@ -212,6 +214,7 @@ def subnet_edges(survey: Survey) -> Iterator[Finding]:
                     about=some(services),
                     explains=Symptom.VIP_UNREACHABLE,
                 )
+            # No Service has the address yet, but a pool could allocate it.
             elif mistake and (pool := survey.pool_index.locate(edge)):
                 remedy = Remedy(
                     f"remove {edge} from it", edit("ipaddresspool", survey.cluster.namespace, pool.name)

@@ -72,7 +72,7 @@ def check_node_annotation(cluster: ClusterState, service: Service) -> Iterator[F
 
 
 def explain_owner_outside_subnet(owner: str, subnet: str, node_in_subnet: str) -> Finding:
-    """Return the warning if only one node has an interface in the Service's subnet, and is not its owner."""
+    """Return the warning if the only node with an interface in the Service's subnet is not the owner."""
     text = f"only {node_in_subnet} has an interface in {subnet}, but the addresses stay on {owner}"
     text += f"; {NODE_ANNOTATION}={node_in_subnet} moves them"
     return step(StepName.SUBNET, "warning", text, grade="seen")
@@ -103,10 +103,11 @@ def explain_untested_ports(service: Service, address: str, speaker: Speaker) -> 
 
 
 def check_udp_source_ports(service: Service) -> Iterator[Finding]:
-    """Hint that a pod with egress (SNAT to its Service's address) may not keep its UDP source port.
+    """Hint that a pod whose outgoing packets are SNATed to its Service's address may lose its source port.
 
-    With externalTrafficPolicy Cluster, kube-proxy masquerades a peer that sends first, and that flow takes
-    the conntrack tuple which the pod's own flow would need.
+    Say the Service has UDP port 5060, and a remote host sends to it first.  With externalTrafficPolicy
+    Cluster, kube-proxy masquerades that flow.  The flow then occupies the conntrack tuple that the pod needs
+    to send from port 5060 to that host.
     """
     ports = some(str(each.port) for each in service.ports if each.protocol == "UDP")
     if ports and service.external_traffic_policy != "Local":

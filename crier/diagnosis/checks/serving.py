@@ -2,11 +2,12 @@
 
 Each speaker (Crier's pod on a node) tests whether its node sends and receives ARP or NDP on each network.  A
 node that fails the test gets addresses there only as a last resort.  Each function with `@check` is one check
-of `crier doctor`, and yields a finding for each fault.
+of `crier doctor`, and yields a finding for each fault.  It is skipped without the input that it `needs`.
 
-`cluster.documents` has each speaker's `/status` report, by node.  A finding's `grade` says how sure
-its cause is: `seen` (it was observed), `follows` (the configuration proves it) or `possible` (only a symptom
-was observed).  `explains` names the symptoms, found by other checks, that the fault causes.
+`cluster.documents` has each speaker's `/status` report, by node; its `cannot_serve` lists the failed tests.
+A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
+it) or `possible` (only a symptom was observed).  `explains` names the symptoms, found by other checks, that
+the fault causes.
 """
 
 from __future__ import annotations

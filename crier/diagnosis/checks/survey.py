@@ -31,8 +31,9 @@ class Survey:
         }
         """Each speaker's test of another speaker's gossip port, by the testing node and the tested node."""
         self.pool_index = pool_index(cluster)
+        """Finds the IPAddressPool that contains an address."""
         self.vips_with_health = tuple(judge_vips(cluster))
-        """For each VIP, its table row and its health."""
+        """For each VIP, its row in `crier status`, and its health: whether clients reach it, or why not."""
         self.vips = tuple(line for line, _ in self.vips_with_health)
         self.nodes = node_lines(cluster, self.vips)
         """A table row for each node, with what the speakers report.  `cluster.nodes` has the Node objects."""

@@ -61,8 +61,9 @@ QUERY_COST: Final = 0.002
 BATCH_TIME: Final = 0.005
 """Seconds of CPU time after which a long response lets other tasks run."""
 OPTIONAL_QUERY: Final = "x-crier-query"
-"""A header with further query parameters.  Older pods ignore it, but would misread them in the URL."""
+"""A header with further query parameters.  Older releases ignore it, but would misread them in the URL."""
 _CHUNK: Final = 16 * 1024
+"""Bytes that are read from a socket at a time."""
 _MAX_UNSTREAMED: Final = 256 * 1024
 """A long response of up to this size, in bytes, is sent with a Content-Length instead of in chunks."""
 
@@ -241,6 +242,7 @@ class _Page:
             if response.rest is not None:
                 return _begin(response, self._for_page)
             self._last = response
+            # With `MAX_LOAD` 0.1, a page that took 50 ms to compute is served from the cache for 500 ms.
             self._valid_until = time.monotonic() + (time.thread_time() - started_at) / MAX_LOAD
         return response
 
@@ -448,6 +450,7 @@ class _Connection:
 
 
 async def _listen(host: str, port: int) -> list[trio.SocketListener]:
+    # The program may have opened this port at its very start, so that health probes wait instead of failing.
     sock = early_port.take(port)
     if sock is None and host:
         return list(await trio.open_tcp_listeners(port, host=host, backlog=early_port.BACKLOG))

@@ -49,7 +49,7 @@ def parse_duration(text: str) -> Fraction:
 
 
 def parse_seconds(text: str, *, minimum: str, maximum: str) -> float:
-    """Return the seconds of a duration between two others.  Raises ValueError for any other text."""
+    """Parse a duration into seconds.  Raises ValueError unless it is from `minimum` to `maximum`."""
     try:
         seconds = parse_duration(text)
     except ValueError:

@@ -1,7 +1,8 @@
 """Finds settings that a program accepts, but that have no effect, so that it can warn of them at its start.
 
 Examples are a flag that needs another flag, a misspelled environment variable, and an unsubstituted
-`$(NAME)`.
+`$(NAME)`.  A flag's `needs` is `--other-flag`, `--other-flag=VALUE|VALUE`, or `NEVER` if Crier only accepts
+the flag for MetalLB's manifests.
 """
 
 from __future__ import annotations

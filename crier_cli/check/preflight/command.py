@@ -3,7 +3,8 @@
 The output lists the Services that would change, the findings, the nodes that announce each Service before and
 after, the objects that would be deleted, and the steps: a shell script that does the migration.
 
-A workload is MetalLB's controller Deployment or speaker DaemonSet.
+A workload is MetalLB's controller Deployment or speaker DaemonSet.  FRR-K8s is a BGP daemon that can be
+installed with MetalLB.  `result.unread` lists the kinds of objects that could not be read.
 """
 
 from __future__ import annotations

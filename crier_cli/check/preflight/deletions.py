@@ -2,7 +2,9 @@
 
 Helm, Flux and Argo CD (the installer) prune each object of a release that the new source does not have.  That
 is intended for MetalLB's own leftovers, but not for a user's objects in the same release, nor for an FRR-K8s
-that still runs the BGP sessions.  `snapshot.inventory` lists the members of the release.
+that still runs the BGP sessions.  `snapshot.inventory` lists the objects of the release (`members`), and the
+custom resources of each of its CRDs (`instances`).  The workloads are MetalLB's controller Deployment and
+speaker DaemonSet.
 """
 
 from __future__ import annotations
@@ -105,7 +107,7 @@ def _list_pruned(
         if origin == "frr-k8s" and keeps_frr_k8s:
             continue
         if origin == "user" and tool is Tool.FLUX_KUSTOMIZATION:
-            continue  # the steps replace only MetalLB's part of the source
+            continue  # the migration replaces only MetalLB's part of the source
         yield Deletion(member.kind, meta.namespace, meta.name, origin)
         if member.kind == "CustomResourceDefinition":
             yield from (

@@ -53,7 +53,7 @@ _SAME_VALUE_IN_BOTH_CHARTS: Final = re.compile(
     """,
     re.VERBOSE,
 )
-"""Matches the settings that both charts derive from the same values."""
+"""Matches the settings that MetalLB's and Crier's chart derive from Helm values of the same names."""
 _SET_BY_CRIER: Final = re.compile(
     r"""replicas | strategy | serviceAccountName | terminationGracePeriodSeconds | command | imagePullPolicy
     | (liveness|readiness|startup)Probe | args\[--health-probe-port\] | securityContext\[.*\] | ports\[.*\]
@@ -130,9 +130,9 @@ def find_differences(workload: Workload, *, has_chart: bool) -> list[Difference]
 
 def _decide(workload: Workload, setting: Setting, *, has_chart: bool) -> Difference:
     """Return the fate of one setting.  The first rule that applies decides."""
-    # With a chart, a setting that nobody has edited by hand comes from the user's Helm values.  A field such
-    # as `tolerations` has the same value in Crier's chart.  Flags and variables come from many different
-    # values, so for them only `_SAME_VALUE_IN_BOTH_CHARTS` can tell.
+    # With a chart, a setting that nobody has edited by hand comes from the user's Helm values.  For a field
+    # such as `tolerations`, Crier's chart reads the same Helm value (`has_chart_value`).  Flags and variables
+    # come from many different values, so for them only `_SAME_VALUE_IN_BOTH_CHARTS` can tell.
     is_from_chart = has_chart and not is_edited(workload, setting)
     is_in_values = is_from_chart and has_chart_value(setting) and setting.field not in ("args", "env")
     if why := _find_why_too_tight(setting, workload.component):

@@ -174,10 +174,12 @@ def check_managers(snapshot: Snapshot) -> Iterator[ClusterFinding]:
     see = "see docs/migrating.md#other-managers"
     for workload in snapshot.workloads.values():
         title, meta = workload.title, workload.metadata
+        # Such as an operator, Rancher or a K3s HelmChart, for which the script has no commands.
         if reconciler := find_unsupported_manager(meta, snapshot.related.helm_charts):
             cause = f"it is managed by {reconciler}, which would apply MetalLB again"
             yield ClusterFinding("error", title, cause, f"stop it without deleting anything; {see}")
             continue
+        # By `managedFields`, an installer has written the whole workload, and an editor only its pods.
         for name in list_unknown_installers(meta):
             cause = f"it is managed by {name}, which Crier does not know, and which may apply MetalLB again"
             yield ClusterFinding(

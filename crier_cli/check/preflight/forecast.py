@@ -1,7 +1,8 @@
 """Predicts which addresses the Services have after a migration from MetalLB to Crier.  Does no I/O.
 
 For `crier check --cluster`, this module runs the allocator of Crier's controller on a copy of the cluster's
-Services, and compares the addresses before and after.
+Services, and compares the addresses before and after.  The allocator does no I/O either: `reconcile` returns
+the `writes` to Services' statuses, and the Events, that the controller would send.
 """
 
 from __future__ import annotations
@@ -137,6 +138,6 @@ def _apply_all_writes(
 
 
 def _explain(events: Iterable[ServiceEvent]) -> str:
-    """Return the first reason that the controller would record."""
+    """Return the reason in the first Event about a Service's address.  A warning of a typo is no reason."""
     reasons = (each.why or each.message for each in events if each.reason != "UnknownAnnotation")
     return next(reasons, "its status does not match the address, pool or IP families that it asks for")

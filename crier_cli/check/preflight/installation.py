@@ -1,12 +1,13 @@
 """Writes the steps of a migration from MetalLB to Crier: a shell script that `crier check --cluster` prints.
 
 The steps are those of docs/migrating.md for the tool that installed MetalLB (kubectl, Helm, Flux or Argo CD),
-with the user's own settings carried over.  `migration.py` has decided what to carry over and to protect.
-This module does no I/O.
+with the user's own settings carried over.  `migration.differences` has these settings, each with its `fate`,
+such as `RELAXED` for a resource limit that is too tight for Crier.  This module does no I/O.
 
 A workload is MetalLB's controller Deployment or speaker DaemonSet, the two components.  `migration.release`
 is the name of the Helm release, or "" if MetalLB came from manifests.  `make image` writes Crier's manifests
-and chart into `dist/`.  The admission policies in them need Kubernetes 1.30.
+and chart into `dist/`.  The admission policies in them need Kubernetes 1.30.  `snapshot` is the cluster as it
+was read, and `snapshot.inventory.members` are the objects that were installed together with MetalLB.
 """
 
 from __future__ import annotations

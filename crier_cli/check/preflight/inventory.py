@@ -1,7 +1,8 @@
 """Lists all objects of MetalLB's Helm release, Flux Kustomization or Argo CD Application (a `Bundle`).
 
-`crier check --cluster` needs them to predict what the installer deletes when Crier replaces MetalLB.  The
-module discovers every kind that the API has, and reads only the metadata of the objects.
+`crier check --cluster` needs them to predict what the installer deletes when Crier replaces MetalLB.  A
+bundle is recognized by the labels and annotations that its installer puts on each object.  The module
+discovers every kind that the API has, and reads only the metadata of the objects.
 """
 
 from __future__ import annotations

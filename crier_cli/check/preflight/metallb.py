@@ -4,7 +4,8 @@
 `ShouldAnnounce` in MetalLB's speaker/layer2_controller.go and bgp_controller.go.  They are written out here,
 and not borrowed from Crier's own code, so that a difference between both shows.
 
-A speaker is MetalLB's pod on a node.  `excluded` is True for a node with the label
+A speaker is MetalLB's pod on a node.  An `Announcement` has a Service's addresses, the nodes that may reply
+to ARP or NDP (best first), and its BGP routes.  `excluded` is True for a node with the label
 `node.kubernetes.io/exclude-from-external-load-balancers`.
 """
 
@@ -134,6 +135,7 @@ class MetallbSpeakers:
 
     def announce(self, service: Service) -> Announcement:
         """Return the nodes that announce a Service, in layer 2 and to each BGP peer."""
+        # The {} would name addresses of nodes and other hosts, which only Crier refuses to announce.
         located = locate_pool(service, self._configuration, {}, self._behavior.lb_class)
         # `locate_pool` returns the addresses with their pool, or else the reason why the Service is not
         # announced, such as another class or no pool.
@@ -183,6 +185,7 @@ class MetallbSpeakers:
         may_share = not _SHARING_ANNOTATIONS.isdisjoint(service.annotations)
         if may_share and self._behavior.refuses_selected_sharing and any(ad.service_selectors for ad in ads):
             return ()
+        # `rank` sorts the nodes by MetalLB's hash.  `preferred` are the weighted `preferredNodeSelectors`.
         order = rank(address, nodes & frozenset[str]().union(*map(self._select_nodes, ads)))
         preferences = [(self._select_nodes(ad), each) for ad in ads for each in ad.preferred]
 

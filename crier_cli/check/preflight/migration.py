@@ -5,8 +5,10 @@ tool that installed MetalLB.  A component is the controller or the speaker, whic
 This module does no I/O.
 
 Each of the user's settings has a `Fate`, which says what the steps do with it: `KEPT` by the user's Helm
-values, or `ADDED` because Crier needs it, for example.  A setting `survives` if Crier's workload has it
-afterwards.  FRR-K8s is the separate program that may run MetalLB's BGP sessions.
+values, or `ADDED` because Crier needs it, for example.  A `Difference` is a setting with its fate; it
+`survives` if Crier's workload has it afterwards.  Helm, Flux and Argo CD delete (prune) the objects of
+MetalLB's release that Crier's lacks, unless an annotation protects them.  FRR-K8s is the separate program
+that may run MetalLB's BGP sessions.
 """
 
 from __future__ import annotations
@@ -157,6 +159,7 @@ def _report_frr_k8s(snapshot: Snapshot, migration: Migration) -> Iterator[Cluste
         cause = "if Crier spoke BGP itself, FRR-K8s would keep the sessions, with routes that nobody updates"
         yield ClusterFinding("warning" if migration.release else "error", "FRR-K8s", cause, fix)
     for peer in snapshot.configuration.peers if migration.keeps_frr_k8s else ():
+        # Failover by gossip steers routers away from a dead node with the MED, which FRR-K8s cannot set.
         if peer.gossip_failover:
             cause = f"{GOSSIP_FAILOVER_ANNOTATION} will have no effect: {NO_MED_IN_FRR_K8S}"
             yield ClusterFinding("warning", f"BGPPeer {peer.name}", cause, "use BFD instead")

@@ -1,8 +1,8 @@
 """Reads the further objects that affect a migration from MetalLB to Crier, for `crier check --cluster`.
 
 Besides MetalLB's workloads and configuration, these are its optional ConfigMaps, FRRConfigurations,
-LimitRanges, ResourceQuotas, and the Helm objects of K3s and Flux.  Most clusters have few of them.
-A kind that cannot be read is noted, and does not end the check.
+LimitRanges, ResourceQuotas, and the Helm objects of K3s and Flux.  An FRRConfiguration configures FRR-K8s,
+the BGP daemon that MetalLB can use.  A kind that cannot be read is noted, and does not end the check.
 
 The private structs mirror the API's JSON.  A speaker is MetalLB's pod on a node.
 """
@@ -29,6 +29,7 @@ from crier_cli.check.preflight.workloads import Metadata
 T = TypeVar("T")
 
 EXCLUDED_INTERFACES: Final = "metallb-excludel2"
+"""The ConfigMap that lists the interfaces on which nothing is announced."""
 _ADDRESS_POOLS: Final = Resource(resources.METALLB, "v1beta1", "addresspools", "AddressPool")
 _FRR_CONFIGURATIONS: Final = Resource("frrk8s.metallb.io", "v1beta1", "frrconfigurations", "FRRConfiguration")
 _HELM_CHARTS: Final = Resource("helm.cattle.io", "v1", "helmcharts", "HelmChart")

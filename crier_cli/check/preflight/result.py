@@ -6,7 +6,9 @@ that also carries the user's settings over.  The "plain commands" of the migrati
 predicted: `with_script` and `with_guide`.
 
 A speaker is MetalLB's or Crier's pod on a node, which announces the addresses.  `migration.differences` has
-the user's own settings of the controller and of the speakers.
+the user's own settings of the controller and of the speakers.  A setup (`MetallbSetup`, `SpeakerSetup`) says
+on which nodes the speakers run, and with which flags.  `MetallbSpeakers` and `CrierSpeakers` compute from it
+which nodes announce a Service.
 """
 
 from __future__ import annotations
@@ -192,6 +194,8 @@ def _report_unknown_version(snapshot: Snapshot, metallb: MetallbSetup) -> Iterat
     speaker = snapshot.workloads.get("speaker")
     if speaker is None or speaker.version or speaker.runs_crier:
         return
+    # The prediction assumes the newest version.  The oldest also announces from some nodes that newer ones
+    # exclude.
     oldest = replace(metallb.behavior, version=OLDEST)
     nodes = (each for each in snapshot.configuration.nodes if each.name in metallb.nodes)
     if names := [

@@ -97,6 +97,8 @@ class CrierSpeakers:
             each.name: replace(each, without_speaker=each.name not in setup.nodes) for each in objects.nodes
         }
         configuration, _ = Configuration.read(objects.pools, objects.l2_advertisements)
+        # The planners' input, with the assumed endpoints.  `allocation` has the Services with their predicted
+        # addresses, and the addresses of other `hosts`.  During a migration, Crier elects by MetalLB's hash.
         self._view = ClusterView(
             services,
             dict.fromkeys(services, _ON_EVERY_NODE),

@@ -1,6 +1,8 @@
 """Finds the webhook configurations that a migration from MetalLB to Crier must delete.  Does no I/O.
 
-They are recognized by their rules and their server, because their name differs between MetalLB's versions.
+They are recognized by their rules and their server, because their name differs between MetalLB's versions.  A
+webhook `is_dedicated` if it covers only MetalLB's resources, and `is_blocking` if a failed call refuses the
+change.  "The steps" are the migration script that `crier check --cluster` prints.
 """
 
 from __future__ import annotations

@@ -2,7 +2,8 @@
 
 On the VIP's LAN, `crier why` sends ARP requests or neighbor solicitations.  Exactly one node should reply:
 the VIP's owner.  The faults are no reply, several replies, a reply from a foreign host, and a neighbor table
-that still had the previous owner.  Each result is one step of the output, with the name `lan`.
+that still had the previous owner.  Each result is a `Finding`, which is printed as one line (a step) under
+the name in `check`; `step` makes a simple one.
 
 `location.doubt` is the reason why a failure from this machine proves nothing, such as a router in between; it
 is "" on the nodes' LAN.  Most findings have the grade `possible`: the test shows only a `symptom`, for which
@@ -68,10 +69,13 @@ def _find_nodes_with_mac(cluster: ClusterState, mac: str) -> list[str]:
 
 
 def judge_replies(cluster: ClusterState, vip: VipLine, answer: Answer, location: ClientLocation) -> Finding:
-    """Return the step that says which nodes or foreign hosts reply to this machine's requests."""
+    """Return the step that says which nodes or foreign hosts reply to this machine's requests.  `answer` has
+    the MAC addresses that replied, and for each its node or "".
+    """
     address, nodes, foreign_macs = vip.address, sorted(set(filter(None, answer.nodes))), answer.foreign_macs
     if answer.problem:
         return step(StepName.LAN, "skipped", f"{address}: {answer.problem}")
+    # A router that does proxy ARP, as in a private VLAN, forwards the packets, and so is no conflict.
     if foreign_macs and cluster.arp_proxies >= set(foreign_macs):
         text = f"a router ({some(foreign_macs)}) answers {THIS_MACHINE} by local proxy ARP"
         return step(StepName.LAN, "ok", f"{address}: {text}")
@@ -82,7 +86,7 @@ def judge_replies(cluster: ClusterState, vip: VipLine, answer: Answer, location:
     if nodes:
         return _explain_several_replies(address, "nodes", nodes)
     # On the nodes' LAN, several unknown MAC addresses may be nodes whose speakers have not responded to
-    # `crier`.
+    # `crier`.  But if only BGP announces the VIP (`is_only_routed`), they are routers.
     if len(foreign_macs) > 1 and not location.doubt and not vip.is_only_routed:
         return _explain_several_replies(address, "hosts", foreign_macs)
     if foreign_macs:
@@ -91,6 +95,7 @@ def judge_replies(cluster: ClusterState, vip: VipLine, answer: Answer, location:
 
 
 def _explain_conflict(cluster: ClusterState, address: str, nodes: Sequence[str], foreign_mac: str) -> Finding:
+    # This says what the host is, such as a router or a node without a speaker, with the fitting remedy.
     cause = explain_other_host(
         foreign_mac, address, cluster.routers, cluster.nodes_without_speaker, cluster.namespace
     )

@@ -6,9 +6,14 @@ fault only if a real client would fail, too.  For example, if port 80 refuses no
 loadBalancerSourceRanges admits only 198.51.100.0/24, the step is `skipped`.
 
 `location.doubt` is the reason why a failure from this machine proves nothing, such as a router in between; it
-is "" on the nodes' LAN.  Such a failure has the step name `here`, and a real fault the name `client`.  The
-findings have the grade `possible`: a test shows only a `symptom`.  `crier why` then looks for a finding of
-the cluster's checks that `explains` this symptom.
+is "" on the nodes' LAN.  Each result is a `Finding`, printed as one line (a step): under the name `here` for
+such a failure, and `client` for a real fault.  The findings have the grade `possible`: a test shows only a
+`symptom`.  `crier why` then looks for a finding of the cluster's checks that `explains` this symptom.
+`PORT_FAILS` means that the node does not accept a connection, and `CLIENTS_FAIL` that the fault can also lie
+on the way to the node.
+
+A `LanConnection` counts the SYNs that were `sent` to one port, `accepted` and `refused`.  `vip.serving` are
+the nodes that get the VIP's packets.
 """
 
 from __future__ import annotations

@@ -31,8 +31,8 @@ def judge_vips(cluster: ClusterState) -> Iterator[tuple[VipLine, VipHealth]]:
     """Yield the table row and the health of each VIP, sorted by address."""
     announcing, slices = _announcing_nodes(cluster.l2_statuses), group_by_service(cluster.slices)
     has_slices = "endpointslices" not in cluster.read_errors and bool(cluster.slices)
-    # An obstacle is the speakers' reason why no node may announce a Service.  Its real cause can be an object
-    # that Crier refuses as invalid.
+    # An obstacle is the speakers' reason why no node may announce a Service.  Its real cause can be a pool,
+    # advertisement or peer that Crier refuses as invalid (`refused`).
     obstacles = read_obstacles(cluster)
     refused = find_refused(cluster) if obstacles else []
     for reported in observe_vips(cluster):
@@ -49,7 +49,7 @@ def judge_vips(cluster: ClusterState) -> Iterator[tuple[VipLine, VipHealth]]:
 
 
 def _announcing_nodes(statuses: Iterable[ServiceStatus]) -> dict[str, set[str]]:
-    """Return the nodes that announce each Service, by `namespace/name`."""
+    """Return the nodes that announce each Service, by `namespace/name`, from the ServiceL2Status objects."""
     nodes: dict[str, set[str]] = {}
     for status in statuses:
         if status.node:

@@ -3,8 +3,9 @@
 The speakers, Crier's pods on the nodes, report the MAC address of a host that sends ARP or NDP messages for a
 VIP.  This module finds out which kind of host that is, and words the remedy.
 
-`health.py` calls `find_conflict` for each VIP, with what the speakers have `observed` about it.  The grade
-`seen` says that a finding's cause was observed.
+`health.py` calls `find_conflict` for each VIP, with what the speakers have `observed` about it.  Its result,
+a `VipHealth`, is a state such as `conflict`, with the `Finding` that explains it and an optional short note.
+The grade `seen` says that a finding's cause was observed, and `about` is its printed heading.
 """
 
 from __future__ import annotations

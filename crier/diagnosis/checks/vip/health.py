@@ -15,8 +15,11 @@ wrong reply or none.  The health is:
 - `several` if two speakers say that they respond, and `moving` if the responder is not the owner that
   speakers name.
 
-`symptom_finding` describes a fault whose cause was not observed; its last arguments are the nodes on which
-the cause can be.
+`unhealthy` takes the health, the `Finding` with its cause, and optionally a short note for the table of VIPs.
+`symptom_finding` makes a finding whose cause was not observed: a text, a next step for the user, the
+`Symptom` by which another check's finding can be linked as the cause, and the nodes on which that cause can
+be.  `observed.reports` has each speaker's report about the VIP, by node; its `candidates` are the nodes that
+may own it.
 """
 
 from __future__ import annotations
@@ -56,8 +59,8 @@ def _judge_path(observed: Observations) -> VipHealth:
         )
     if responders:
         return _judge_owner(observed, responders[0])
-    # Without candidates, the VIP is not meant for layer 2.  `announced_by` and `route_faults` show that it is
-    # meant for BGP.
+    # Without candidates, the VIP is not meant for layer 2.  It is meant for BGP if nodes have sent its route
+    # (`announced_by`), or have failed to (`route_faults`).
     has_candidates = any(report.candidates for report in observed.reports.values())
     if not has_candidates and (observed.announced_by or observed.route_faults):
         return _judge_routes(observed)
@@ -128,6 +131,7 @@ def _judge_without_confirmation(observed: Observations, responder: str, owner: s
         text = f"its owner is {owner}, whose speaker did not respond"
         return unhealthy("unknown", symptom_finding(text, observed.test_from_lan))
     note = _describe_responder(observed, responder, owner)
+    # `is_isolated`: this speaker gets no ARP reply from any node on that LAN, so the silence proves nothing.
     if isolated := sorted(node for node, report in observed.reports.items() if report.is_isolated):
         why = f"on its LAN, no other node answers {some(isolated)} (isolated ports?)"
         return VipHealth("ok", note, evidence=f"{responder} answers; the nodes cannot test that: {why}")
@@ -210,6 +214,7 @@ def _explain_no_reply(observed: Observations, owner: str, testers: Sequence[str]
     ]
     if ":" in observed.address:
         causes.insert(0, "MLD snooping without a querier")
+    # The owner reaches other speakers in the VIP's subnet, so its switch port works.
     is_connected = owner in observed.nodes_on_lan
     return Finding(
         "error",

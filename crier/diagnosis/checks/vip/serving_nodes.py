@@ -6,8 +6,10 @@ state of kube-proxy's health port and, for `crier why`, the test connections tha
 pod there) has opened to the VIP and directly to the pods.  The check `kube-proxy` uses `kube_proxy_fault`,
 too.
 
-The health `unserved` means that the VIP reaches a node which does not forward it.  A finding with the grade
-`possible` reports only a symptom, with its usual `causes` and a command that tells them apart.
+The health `unserved` means that the VIP reaches a node which does not forward it.  `unhealthy` combines a
+health with the `Finding` that explains it.  A finding with the grade `possible` reports only a `symptom`,
+with its usual `causes` and a command that tells them apart.  It is later linked to a finding that `explains`
+this symptom on one of its `suspects`.
 """
 
 from __future__ import annotations
@@ -76,6 +78,7 @@ def _name_ports(connections: Sequence[Connection]) -> str:
 def _blame_proxy(observed: Observations, node: str, problem: str, effect: str) -> Finding:
     """Return the finding for a VIP on a node whose kube-proxy has a problem.  `effect` ends the sentence."""
     text = f"the address reaches {node}, whose {_name_proxy(has_kube_proxy=observed.has_kube_proxy)} {effect}"
+    # Reuse the remedy of the node's finding, but make this one its effect, so that it is printed once.
     fault = kube_proxy_fault(node, problem, observed.distribution, has_kube_proxy=observed.has_kube_proxy)
     return replace(
         fault, text=text, explains=Symptom.NONE, symptom=Symptom.PORT_FAILS, suspects=named("Node", node)

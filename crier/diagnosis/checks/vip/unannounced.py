@@ -68,7 +68,9 @@ def read_obstacles(cluster: ClusterState) -> dict[str, HinderedServices]:
 
 
 def _may_be_routed(cluster: ClusterState, fix: Fix | None) -> bool:
-    """Return whether a Service for which layer 2 needs this fix may be meant for BGP."""
+    """Return whether a Service that only lacks an L2Advertisement may be meant for BGP.  The speaker then
+    advises to create an L2Advertisement (`ADVERTISE`) or, with BGP peers, a BGPAdvertisement (`ROUTE`).
+    """
     if cluster.bgp_advertisements:
         return fix in (Fix.ADVERTISE, Fix.ROUTE)
     return fix is Fix.ROUTE and "bgpadvertisements" in cluster.unread
@@ -78,6 +80,7 @@ def _explain_unrouted(reasons: Mapping[str, HinderedServices]) -> HinderedServic
     """Return why no node announces a Service by BGP.  `reasons` has each speaker's own reason, by node."""
     if not reasons:
         why = "no node says that it announces it, by BGP or in layer 2, and no speaker names the cause"
+        # `ASK` tells the user to read each node's reason in `crier why`.
         return HinderedServices(why, fix=Fix.ASK.name)
     # A node that the BGPAdvertisement selects has a more specific reason than "not selected".
     best = min(reasons.values(), key=lambda group: group.fix == Fix.ROUTE_FROM_NODES.name)
@@ -133,7 +136,7 @@ def _describe_misplaced(cluster: ClusterState, fix: Fix | None) -> str:
 
 
 def add_command(fix: Fix, service: str, pool: str, namespace: str) -> Remedy:
-    """Return a fix with the shell command for this Service.  `pool` is the Service's pool, or ""."""
+    """Return a fix's words (its value) with the shell command for a Service.  `pool` is its pool, or ""."""
     if fix in (Fix.ADVERTISE, Fix.ROUTE):
         return Remedy(
             fix.value, _create_advertisement_command("BGP" if fix is Fix.ROUTE else "L2", pool, namespace)
@@ -163,7 +166,8 @@ def _create_advertisement_command(protocol: str, pool: str, namespace: str) -> s
 
 
 def _advise_on_restored_label(cluster: ClusterState, labeled_node: str) -> Remedy | None:
-    """Return the remedy for a node whose distribution restores its exclude label; None for any other node.
+    """Return the remedy if the Kubernetes distribution would restore a node's label
+    `exclude-from-external-load-balancers`, so that removing it does not help; else None.
 
     A speaker cannot give this advice itself, because it does not know the names of Crier's workloads.
     """
