@@ -1,7 +1,8 @@
 """The effects that `Core` returns, such as a packet to send.  The driver or a simulation carries them out.
 
 `Core` is the gossip protocol of one member, without I/O.  A *push/pull* is an exchange of whole member lists,
-and a *stream* is a TCP connection.  The last two effects serve the fast failure detector.
+and a *stream* is a TCP connection.  The last two effects serve the fast failure detector, which notices a
+failed host by ICMP pings, and an ended process by its closed TCP connection.
 """
 
 from __future__ import annotations
@@ -51,11 +52,9 @@ class Notify:
 
 @dataclass(frozen=True, slots=True)
 class BroadcastFinished:
-    """Report that a broadcast was sent as often as planned.  `Core.update` or `Core.leave` returned its
-    token.
-    """
+    """Report that a gossiped message was sent as often as planned."""
 
-    token: int
+    token: int  # the number that `Core.update` or `Core.leave` has returned for the message
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,7 +1,8 @@
 """The counters of a member, for monitoring.
 
 SWIM *probes* one member at a time.  The optional *fast failure detector* pings a few *watched* members much
-more often.  A *pause* is a silence from which a member has recovered.
+more often.  A *pause* is a silence from which a member has recovered.  A *broadcast* is a message that waits
+to be gossiped.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ class Statistics:
     members: int
     """Number of members that are alive or suspect, including the local one."""
     health: int
-    """Lifeguard's health score of this member.  0 is healthy."""
+    """This member's health score (Lifeguard): 0 is healthy.  It grows if its probes fail or it is accused."""
     queued: int
     """Number of messages in the broadcast queue."""
     probes: int

@@ -147,6 +147,7 @@ class Simulation:
         for number in range(size):
             self.start(f"n{number}")
         if joined:
+            # The member list of the whole cluster.  False: it is no request to join.
             members = PushPull(False, tuple(h.core.table.me.push_state() for h in self.hosts.values()))
             for host in self.hosts.values():
                 now = self.now + host.clock

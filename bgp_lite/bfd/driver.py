@@ -189,6 +189,7 @@ class Driver:
         if self._tasks is not None and running.sockets is not None:
             self._tasks.start_soon(self._receive, running, running.sockets)
             if running.sockets.echo is not None:
+                # Only a session that offers BFD's echo function has this socket.
                 self._tasks.start_soon(self._return_echoes, running.sockets.echo)
 
     async def _receive(self, running: Running, sockets: Sockets) -> None:

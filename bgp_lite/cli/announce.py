@@ -123,8 +123,10 @@ def run(arguments: argparse.Namespace) -> int:
         _validate_flags(arguments)
         configs = [_config(arguments, peer=peer) for peer in arguments.peer]
         configs += [_config(arguments, interface=name) for name in arguments.interface]
+        # The path attributes that all routes have.
         base = read_path({"community": arguments.community})
-        # Refuse a mistake in a route before anything starts.
+        # Refuse a mistake in a route before anything starts.  This is a dry run, with a throwaway table of
+        # routes, no disable file, and no checks started.
         Routes([AdjRibOut()], base, arguments.check, "", lambda _: None).read_options(arguments.prefix)
         report = Report(as_json=arguments.json)
         if not arguments.router_id:
@@ -166,6 +168,7 @@ class _Peer:
         self._report("state", peer=self.config.name, old=change.old.name, new=change.new.name, why=change.why)
 
     def report_synced(self) -> None:
+        # The reason why some routes are not sent, such as a family that the router lacks; or "".
         withheld = self.session.withheld()
         why = {"why": withheld} if withheld else {}
         self._report("synced", peer=self.config.name, prefixes=len(self.session.rib.sent), **why)
@@ -266,9 +269,10 @@ async def _run_sessions(
         ribs = [peer.session.rib for peer in peers]
         routes = Routes(ribs, base, arguments.check, arguments.disable_file, start)
         routes.read_options(arguments.prefix)
-        with anyio.move_on_after(arguments.check_interval * TIMEOUT):  # so that the first `synced` has them
+        with anyio.move_on_after(arguments.check_interval * TIMEOUT):  # so the first `synced` has the routes
             await watcher.wait_decided(routes.services)
         for peer in peers:
+            # With graceful restart, hold the end-of-RIB back until `complete` below.
             peer.session.rib.is_complete = arguments.graceful_restart is None
             tasks.start_soon(peer.driver.run)
         # This scope ends when stdin ends or pauses.  Then the first routes count as complete.
@@ -296,6 +300,7 @@ async def _end_sessions(
 
     A second signal ends the graceful shutdown early.  The routes are withdrawn even then.
     """
+    # None closes the connections without a NOTIFICATION, so that routers keep the routes.
     cease = None if arguments.restart else Cease.ADMIN_SHUTDOWN
 
     async def stop(graceful: float) -> None:
@@ -389,6 +394,7 @@ def _validate_flags(arguments: argparse.Namespace) -> None:
 
 def _find_without_effect(arguments: argparse.Namespace) -> Iterator[str]:
     """Yield a warning for each flag that was given, but has no effect with the other flags."""
+    # Each of the `conditions` has a flag, whether it is useless, and the end of the warning.
     options = " ".join(arguments.prefix)
     lacks_check = not arguments.check and "check=" not in options
     lacks_file = not arguments.disable_file and "disable-file=" not in options

@@ -1,7 +1,9 @@
 """Runs the health checks of the command `announce`, so that only working services are announced.
 
 A `Service` is a health check, a *disable file* whose existence withdraws routes, or both, with the routes
-that depend on it.  Its `form` says how these routes are sent: normally, as a last resort, or not at all.
+that depend on it.  Its `state` is DISABLED while the file exists, else UP or DOWN as the check says, and
+UNKNOWN before the first result.  Its `form` says how the routes are sent: normally while it is UP, with the
+community GRACEFUL_SHUTDOWN for `graceful` seconds after the file has appeared, and otherwise not at all.
 """
 
 from __future__ import annotations
@@ -41,11 +43,13 @@ class Watcher:
                 await self._progress.wait()
 
     async def watch(self, service: Service) -> None:
-        """Run the check of a service as long as it has routes."""
+        """Run the check of a service, and poll its disable file, as long as it has routes."""
+        # The outer loop starts again if the service gets a new route while its check is being cancelled.
         while service.routes:
             async with anyio.create_task_group() as tasks:
                 if service.check is not None:
-                    # `TIMEOUT` is the number of intervals that one check may take.
+                    # One check may take `TIMEOUT` intervals.  `repeat` runs it in each interval, and calls
+                    # `checked` once `rise` or `fall` results in a row agree.
                     once = partial(run_once, service.check, self.interval * TIMEOUT)
                     checked = partial(self._checked, service)
                     tasks.start_soon(
@@ -56,16 +60,20 @@ class Watcher:
                         is_disabled = await _exists(service.disable_file)
                         service.set_disabled(is_disabled, anyio.current_time(), self.graceful)
                     self._update(service)
+                    # Wake up often enough to end a graceful shutdown in time.
                     await anyio.sleep(min(self.interval, self.graceful or self.interval))
                 tasks.cancel_scope.cancel()
-        service.is_watched = False
+        service.is_watched = False  # so that the service's next route starts `watch` again
 
     def _checked(self, service: Service, reason: str) -> None:
+        """Store a result of the check: the reason for its failure, or "" for a success."""
         service.checked(reason)
         self._update(service)
 
     def _update(self, service: Service) -> None:
+        """Report a new state of the service, and call `changed` if its routes must be sent differently."""
         old_form, old_state = service.form, service.state
+        # `update` computes `state` and `form` again, and returns True if `state` has changed.
         if service.update(anyio.current_time()):
             self.report("health", check=service.name, old=old_state, new=service.state, why=service.why)
             self._progress.set()

@@ -31,7 +31,7 @@ class Report:
 
 
 def report_problem(report: Report, peer: str, running: Running) -> None:
-    """Print why a BFD session is not up."""
+    """Print why a BFD session is not up.  `running` is the session; its `problem` may be empty."""
     if running.problem:
         report("bfd_not_up", peer=peer, why=running.problem)
 

@@ -95,9 +95,10 @@ class Routes:
         disable_file: str,
         start: Callable[[Service], None],
     ) -> None:
-        """`base` has the communities of every route.  `check` and `disable_file` are the default options.
+        """Start without routes.  `ribs` has the routes to send, one table for each router.
 
-        `start` is called for a new service.
+        `base` has the communities of every route.  `check` and `disable_file` are the default options.
+        `start` is called for a service whose check does not run yet.
         """
         self._ribs, self._base, self._start = ribs, base, start
         self._defaults = {"check": [check], "disable-file": [disable_file]}

@@ -27,7 +27,7 @@ class Found(NamedTuple):
     """Source and destination, each with its port."""
     time: float
     """Seconds since 1970 at which the last byte was captured."""
-    frame: tuple[Type, bytes] | PeerError | str
+    frame: tuple[Type, bytes] | PeerError | str  # type and body; an invalid header; or a text about a gap
 
 
 @dataclass(slots=True)
@@ -122,6 +122,7 @@ class _Stream:
                 frame = framer.next_frame()
             except PeerError as problem:
                 yield self._found(problem)
+                # Skip a byte of the bad header, and search for the next marker.
                 del self.data[0]
                 self.in_message = False
                 continue

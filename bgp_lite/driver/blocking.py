@@ -1,4 +1,8 @@
-"""Runs a session in a thread of its own, for programs without an event loop."""
+"""Runs a session in a thread of its own, for programs without an event loop.
+
+A `Driver` runs the BGP session with one router, and reconnects if it fails.  A *portal* is anyio's way to
+call into the event loop of another thread.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,7 @@ def open_blocking_session(
 ) -> Iterator[BlockingDriver]:
     """Do the same as `open_session`, for a program without an event loop.
 
-    The session runs in a thread of its own, which also calls `changed`.
+    The session runs in a thread of its own, which also calls `changed` with each change of its state.
     """
     with (
         start_blocking_portal(name="bgp_lite") as portal,
@@ -50,17 +54,21 @@ class BlockingDriver:
         return self._driver.session.last_error
 
     def announce(self, prefix: PrefixLike, path: Path = Path()) -> None:  # noqa: B008 - it is immutable
-        """See `Driver.announce`."""
+        """Announce a route, or change its path attributes.  Raises UsageError for an invalid route."""
         self._portal.call(self._driver.announce, prefix, path)
 
     def withdraw(self, prefix: PrefixLike) -> None:
-        """See `Driver.withdraw`."""
+        """Withdraw a route.  Do nothing if it was not announced."""
         self._portal.call(self._driver.withdraw, prefix)
 
     def wait_sent(self, timeout: float = 30.0) -> None:
-        """See `Driver.wait_sent`."""
+        """Wait until all changes were sent to the router.  Raises Timeout after `timeout` seconds."""
         self._portal.call(self._driver.wait_sent, timeout)
 
     def stop(self, cease: Cease | None, text: str = "", *, graceful: float = 0.0) -> None:
-        """See `Driver.stop`."""
+        """End the session with a NOTIFICATION of the subcode `cease`, or with none if that is None.
+
+        `text` is for the router's operator.  For `graceful` seconds before, the router is asked to prefer
+        other paths (RFC 8326).
+        """
         self._portal.call(partial(self._driver.stop, cease, text, graceful=graceful))

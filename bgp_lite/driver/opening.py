@@ -16,7 +16,7 @@ from bgp_lite.errors import Cease
 from bgp_lite.session import Changed, Session
 
 FIRST_ROUTES: Final = 5.0
-"""Seconds after which a program that does not call `wait_sent` has announced its first routes."""
+"""Seconds after which the routes count as complete, even if the program has not called `wait_sent`."""
 
 
 @asynccontextmanager
@@ -69,6 +69,7 @@ async def _run_session(driver: Driver) -> AsyncIterator[Driver]:
             failure = problem
         finally:
             with anyio.CancelScope(shield=True):
+                # None sends no NOTIFICATION, which would make the router drop the routes.
                 await driver.stop(None if keeps_routes else Cease.ADMIN_SHUTDOWN)
             running.cancel()
             tasks.cancel_scope.cancel()

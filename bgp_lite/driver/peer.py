@@ -124,6 +124,7 @@ class Driver:
         check_seconds("timeout", timeout)
         self.complete()
         with anyio.move_on_after(timeout):
+            # `withheld` gives the reason if some routes cannot be sent, such as a missing next hop.
             while not self._is_settled or self.session.withheld():
                 await self._progress.wait()
             return
@@ -148,6 +149,7 @@ class Driver:
             await self._progress.wait()
 
     async def _drain(self, seconds: float) -> None:
+        """Ask the router to prefer other paths for `seconds` (RFC 8326), then withdraw all routes."""
         rib = self.session.rib
         try:
             rib.export(Export.LAST_RESORT)
@@ -174,7 +176,7 @@ class Driver:
         return self.session.synced and not self._writing
 
     def accept(self, stream: Connection | trio.SocketStream, framer: Framer, theirs: Open) -> None:
-        """Use a connection that the peer has opened, instead of the present one.  See `Session.accepted`."""
+        """Switch to a connection that the peer has opened.  `framer` has the bytes after its OPEN."""
         self._adopted = Connection.take(stream)
         self._local = local_addresses(self._adopted)
         self.perform(self.session.accepted(self._now(), self._local, framer, theirs))

@@ -1,7 +1,8 @@
 """Finds the link-local address of an unnumbered peer from its IPv6 router advertisements.
 
-The logic is in `wire/router_discovery.py`.  This module does the I/O with a raw ICMPv6 socket, which needs
-CAP_NET_RAW.
+`Discovery` takes the router's address from its advertisements, and decides when this host sends router
+solicitations and advertisements of its own, which FRR requires.  This module does the I/O with a raw ICMPv6
+socket, which needs CAP_NET_RAW.
 
 An *unnumbered* BGP peer is configured only by its interface.
 """
@@ -34,7 +35,7 @@ class RouterFinder:
         self._interface, self._rng = interface, rng
         self._core: Discovery | None = None
         self._changed = anyio.Event()
-        self._rearm = anyio.Event()
+        self._rearm = anyio.Event()  # set to make the timer task read the deadline again
         self.problem = ""
         """Reason why the interface cannot be used, or "" if it can."""
 

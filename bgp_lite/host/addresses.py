@@ -26,7 +26,7 @@ _UNUSABLE: Final = _TEMPORARY | _DEPRECATED | _TENTATIVE
 """Flags of addresses that must not be next hops.  Privacy addresses expire before the routes (RFC 8981).  The
 kernel does not use an address until duplicate address detection has finished.  For IPv4, the flag
 `_TEMPORARY` means "secondary address"."""
-_IFADDRMSG: Final = struct.Struct("=BBBBI")
+_IFADDRMSG: Final = struct.Struct("=BBBBI")  # family, prefix length, flags, scope, interface index
 _GLOBAL_SCOPE: Final = 0
 
 

@@ -55,6 +55,7 @@ def encode_solicitation(mac: bytes) -> bytes:
 
 def encode_advertisement(mac: bytes) -> bytes:
     """Encode a router advertisement with router lifetime 0."""
+    # 64 is the usual hop limit for hosts.
     return _ADVERTISEMENT.pack(ADVERTISEMENT, 0, 0, 64, 0, 0, 0, 0) + _link_address(mac)
 
 
@@ -63,12 +64,14 @@ def decode(data: bytes) -> int | None:
 
     Return None for other types and for invalid messages (RFC 4861 §6.1).
     """
+    # Byte 0 is the type, and byte 1 the code, which must be 0.  A solicitation has 8 bytes.
     if len(data) < 8 or data[1] != 0 or data[0] not in (SOLICITATION, ADVERTISEMENT):
         return None
     options = _ADVERTISEMENT.size if data[0] == ADVERTISEMENT else 8
     if len(data) < options:
         return None
     at = options
+    # The second byte of each option is its length, in units of 8 bytes.
     while at < len(data):
         if at + 2 > len(data) or data[at + 1] == 0:
             return None

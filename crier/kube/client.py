@@ -244,7 +244,7 @@ class Api:
     ) -> bytes:
         """Send a request and return the response. This blocks the thread, so use it only with `in_thread`.
 
-        For `max_size`, see `Transport.request`.
+        Raises `TooLarge` if the response has more than `max_size` bytes; 0 means the default, 128 MiB.
         """
         encoded = None if body is None else msgspec.json.encode(body)
         return self.transport.request(

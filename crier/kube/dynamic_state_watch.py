@@ -2,7 +2,8 @@
 
 A dynamic pool gets its addresses from the LAN: by DHCP, or in its IPv6 prefix.  The `DynamicState` in the
 Lease has the present DHCP leases and prefixes.  The controller and the speakers, Crier's pods on the nodes,
-run this watch only if such a pool exists.  A `Mirror` is the local copy of the watched objects.
+run this watch only if such a pool exists.  A `Mirror` is the local copy of the watched objects; `watch` keeps
+it current, and calls back after changes.
 """
 
 from __future__ import annotations
@@ -32,11 +33,11 @@ class DynamicStateWatch:
         self._mirror = Mirror(StateLease.decode)
         self.state = DynamicState()
         self.is_read = trio.Event()
-        """Set when `state` is that of the Lease, or there is no Lease that may be read."""
+        """Set after the first read, also if the Lease is missing, invalid or forbidden."""
 
     @property
     def lease(self) -> StateLease | None:
-        """The Lease as it is in the API; None if it does not exist."""
+        """The Lease as it is in the API; None if it does not exist.  Its `state` is None if it is damaged."""
         return self._mirror.objects.get(f"{self._namespace}/{STATE_LEASE}")
 
     async def run(self) -> None:

@@ -89,7 +89,7 @@ class Aggregator:
     def __init__(self) -> None:
         self._recent: OrderedDict[_RepetitionKey, Event] = OrderedDict()
         """The last event with each key, the least recently used first."""
-        self._limit = RateLimit(BURST, REFILL, MAX_REMEMBERED)
+        self._limit = RateLimit(BURST, REFILL, MAX_REMEMBERED)  # a token bucket for each object
         self._serial = 0
 
     def offer(
@@ -116,6 +116,7 @@ class Aggregator:
             self._serial += 1
             # The serial number makes the name unique in this process, and the time makes it unique among all
             # processes.
+            # The object's name is cut, so that the result has at most 253 characters.
             name = f"{about.name[:200].rstrip('.-')}.{int(now * 1e6):x}{self._serial:x}"
             event = Event(name, about, kind, reason, message, now, annotations)
         self._recent[same] = event

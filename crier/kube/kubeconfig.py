@@ -50,6 +50,7 @@ class ClientAccess:
         self._refreshing = threading.Lock()
 
     def open_pool(self, dead_timeout: float) -> urllib3.PoolManager:
+        """Return a pool whose connections end after `dead_timeout` seconds without a packet from the API."""
         self._configuration.socket_options = socket_options(dead_timeout)
         return RESTClientObject(self._configuration).pool_manager
 
@@ -81,6 +82,7 @@ def from_kubeconfig(path: str | Path | None = None, context: str | None = None) 
     """
     configuration = _new_configuration()
     with _as_no_cluster():
+        # `Files` merges the files as kubectl does: `merged` has the entries of each list by their names.
         files = Files(find_files(path))
         if not context and not files.merged["current-context"]:
             raise NoCluster("no current-context is set; `kubectl config use-context` sets one")
@@ -127,7 +129,10 @@ def _as_no_cluster() -> Iterator[None]:
 
 
 def _find(files: Files, kind: str, field: str, context: Mapping[str, Any]) -> tuple[Mapping[str, Any], Path]:
-    """Return the cluster or the user of a context, and the directory of its file."""
+    """Return the cluster or the user of a context, and the directory of its file.
+
+    `kind` is the kubeconfig's list, such as "users", and `field` the key in its entries and in the context.
+    """
     entry = files.merged[kind].get(context.get(field))
     if entry is None:
         return {}, Path()

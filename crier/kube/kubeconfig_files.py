@@ -40,6 +40,7 @@ def find_files(given: str | Path | None = None) -> list[str]:
 
 def _suggest_file() -> str:
     """Return the command with which the user gets the kubeconfig of a distribution on this machine."""
+    # Kubernetes distributions, such as k3s, each with the path of its administrator's kubeconfig.
     for each in DISTRIBUTIONS:
         if not each.kubeconfig or not _may_exist(each.kubeconfig):
             continue

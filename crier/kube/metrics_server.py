@@ -63,7 +63,7 @@ async def serve(
     stamp = tls.stamp()
     context = tls.context()
     await tls.load(context)
-    guard = Reviewer(api).review
+    guard = Reviewer(api).review  # the server calls it before each request, which it can refuse
     async with trio.open_nursery() as nursery:
         task_status.started(
             await nursery.start(functools.partial(http.serve, routes, host, port, guard=guard, tls=context))

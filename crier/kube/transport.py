@@ -90,7 +90,7 @@ class _Connection(HTTPSConnection):
         """Wait longer for the TLS handshake than for the TCP connection.
 
         The host's kernel accepts the TCP connection at once.  The handshake needs the API server, which may
-        be slow.  If the host dies meanwhile, the kernel closes the connection (see `socket_options`).
+        be slow.  If the host dies meanwhile, TCP keepalives end the connection.
         """
         connected = super()._new_conn()
         connected.settimeout(CONNECT_TIMEOUT)
@@ -105,9 +105,7 @@ class Transport:
     """Sends requests to one API server. Several threads can use it at the same time."""
 
     def __init__(self, access: Access, *, dead_timeout: float = DEAD_CONNECTION_TIMEOUT) -> None:
-        """Open a pool.  A silent API server counts as dead after `dead_timeout` seconds (see
-        `socket_options`).
-        """
+        """Open a pool.  TCP keepalives end a connection to a silent server after `dead_timeout` seconds."""
         self.host = access.host
         self._access = access
         self._pool = access.open_pool(dead_timeout)

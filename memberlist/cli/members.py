@@ -41,6 +41,7 @@ def run(args: argparse.Namespace) -> int:
     try:
         if not 0 < args.timeout <= 3600:
             raise ConfigError("--timeout: from 0 to 3600 seconds")
+        # `Wire` has the encryption keys and the label, the cluster's name in front of each message.
         wire = Wire(keyring(args), args.label)
         host, port = parse_address(args.address, "HOST")
     except (MemberlistError, OSError) as problem:

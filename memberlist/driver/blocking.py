@@ -1,7 +1,8 @@
 """Runs a member in a thread of its own, for programs without an event loop.
 
-The *delegate* has the application's hooks, and *observers* are its callbacks for events.  A *portal* is
-anyio's way to call into the event loop of another thread.
+The *delegate* has the application's hooks, and *observers* are its callbacks for events.  A `Member` is this
+program's membership in a gossip cluster.  A *portal* is anyio's way to call into the event loop of another
+thread.
 """
 
 from __future__ import annotations
@@ -80,75 +81,75 @@ class BlockingMember:
 
     @property
     def address(self) -> Address:
-        """See `Member.address`."""
+        """The address that other members send to."""
         return self._member.address
 
     @property
     def health(self) -> int:
-        """See `Member.health`."""
+        """Lifeguard's health score of this member: 0 is healthy."""
         return self._member.health
 
     @property
     def isolated(self) -> bool:
-        """See `Member.isolated`."""
+        """True if this member receives no packets from any other member."""
         return self._member.isolated
 
     def members(self) -> tuple[Node, ...]:
-        """See `Member.members`."""
+        """Return the members that are alive or suspect, including the local one."""
         return self._call(self._member.members)
 
     def nodes(self) -> tuple[Node, ...]:
-        """See `Member.nodes`."""
+        """Return all known members, also those that are dead or have left."""
         return self._call(self._member.nodes)
 
     def node(self, name: str) -> Node | None:
-        """See `Member.node`."""
+        """Return the member with this name, or None."""
         return self._call(lambda: self._member.node(name))
 
     def statistics(self) -> Statistics:
-        """See `Member.statistics`."""
+        """Return the counters and the state of this member."""
         return self._call(self._member.statistics)
 
     def join(self, addresses: Iterable[Seed]) -> int:
-        """See `Member.join`."""
+        """Join the cluster of the members at these addresses.  Return how many of them replied."""
         return self._wait(self._member.join, addresses)
 
     def keep_joined(self, addresses: Iterable[Seed]) -> None:
-        """See `Member.keep_joined`."""
+        """Join the members at these addresses in the background, and again after a partition."""
         self._call(lambda: self._member.keep_joined(addresses))
 
     def leave(self, timeout: float | None = None) -> None:
-        """See `Member.leave`."""
+        """Announce that this member leaves, and wait until that was gossiped."""
         self._wait(self._member.leave, timeout)
 
     def update(self, timeout: float | None = None) -> None:
-        """See `Member.update`."""
+        """Announce the delegate's new metadata, and wait until it was gossiped."""
         self._wait(self._member.update, timeout)
 
     def ping(self, name: str, timeout: float | None = None) -> float:
-        """See `Member.ping`."""
+        """Send one UDP ping, and return the seconds until its reply."""
         return self._wait(self._member.ping, name, timeout)
 
     def send(self, name: str, payload: bytes) -> None:
-        """See `Member.send`."""
+        """Send a user message in one datagram, which may get lost."""
         self._call(lambda: self._member.send(name, payload))
 
     def send_many(self, names: Iterable[str], payload: bytes) -> None:
-        """See `Member.send_many`."""
+        """Do the same as `send` for several members."""
         self._call(lambda: self._member.send_many(names, payload))
 
     def send_reliable(self, name: str, payload: bytes) -> None:
-        """See `Member.send_reliable`."""
+        """Send a user message over TCP."""
         self._wait(self._member.send_reliable, name, payload)
 
     def observe(self, callback: Callable[[Event], None]) -> Callable[[], None]:
-        """See `Member.observe`.  The member's thread calls `callback`, such as the `put` of a queue."""
+        """Let the member's thread call `callback` with each event.  Return a function that stops this."""
         return self._member.observe(callback)
 
     def events(self, capacity: int = 1024) -> Iterator[Event]:
         """Return an iterator over all events from now on, which waits for the next one.
 
-        `capacity`: see `Member.events`.
+        Up to `capacity` events wait for a slow reader.  Further ones are dropped, and reported as `Lagged`.
         """
         return self._iterate(self._call(lambda: self._member.events(capacity)))
 

@@ -4,6 +4,9 @@
 thread of its own, and wakes up the event loop only when the state of a host changes.  The thread takes a
 third of the CPU time that a task of the event loop would take.  While all hosts reply, it runs a shorter loop
 that bypasses the monitor.
+
+The detector *watches* a few members: it pings their processes often, over UDP.  A host's kernel replies to
+ICMP even while the process is busy, so a silent host is a faster and surer sign of a failure.
 """
 
 from __future__ import annotations
@@ -119,6 +122,7 @@ class _PingSocket:
 
     def _is_own_packet(self, quoted: bytes) -> bool:
         """Return whether the packet that an ICMP error quotes came from the local member's port."""
+        # An IPv6 header has 40 bytes.  The UDP header after it begins with the source port.
         start = _ipv4_header(quoted) if self._protocol is _ICMP else 40
         return quoted[start : start + 2] == self._port
 
@@ -258,7 +262,8 @@ class HostPings:
                 if not is_readable and not reply_timeout_ms:  # `poll` cannot wait for a part of a millisecond
                     is_readable = _wait(host.readable, reply_timeout)
                 received = host.read() if is_readable else _Received.NOTHING
-                # Bring the monitor up to date, which has seen none of these pings, and leave this loop.
+                # The monitor has seen none of these pings.  Tell it when the next round is due, and which
+                # pings have no reply yet, and leave this loop.
                 if received is not _Received.ECHO_REPLY:
                     monitor.skip_to(pinged_at + self._clock_offset + interval)
                     for unread in due[number:]:

@@ -219,7 +219,7 @@ class Member:
         self._check_open()
         timeout = self._core.broadcast_time() if timeout is None else timeout
         check_seconds("timeout", timeout)
-        self._reconnector.replace((), 0)
+        self._reconnector.replace((), 0)  # no addresses to join again, so the port does not matter
         await self._wait(self._core.leave(self._now()), timeout)
 
     async def update(self, timeout: float | None = None) -> None:
@@ -459,6 +459,7 @@ class Member:
                 return  # the member has an IPv6 address and we have none
             host = "::ffff:" + host
         try:
+            # A peer whose form of the key is not known yet gets the packet twice, in two forms.
             for form in wire.choose_forms(effect.to, self._now()):
                 packet = wire.seal(parts, crc=effect.crc, nonce=next(self._nonces), form=form)
                 self._udp.sendto(packet, (host, port))

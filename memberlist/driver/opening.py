@@ -72,6 +72,7 @@ async def _run_member(config: Config, delegate: Delegate | None, rng: random.Ran
             verify_incoming=config.verify_incoming,
             verify_outgoing=config.verify_outgoing,
             skip_label=config.skip_inbound_label_check,
+            # Only protocol version 1 uses the older format of encryption.
             encryption_version=0 if config.protocol_version == 1 else 1,
         )
         now = clock()()
@@ -81,12 +82,14 @@ async def _run_member(config: Config, delegate: Delegate | None, rng: random.Ran
         effects = core.start(now, incarnation=int(time.time()))
         async with anyio.create_task_group() as tasks:
             member = Member(config, core, wire, udp, udp_poller, tasks, rng)
+            # The effects are the core's instructions for I/O, such as packets to send.
             member._perform(effects)
             listener = tcp.Listener(listening, wire, timeout=config.tcp_timeout, serve=member._serve)
             tasks.start_soon(member._run)
+            # The fast failure detector can also send ICMP pings to the members' hosts.
             if config.watch and config.ping_hosts:
                 await tasks.start(member._ping_hosts)
-            tasks.start_soon(member._reconnector.run)
+            tasks.start_soon(member._reconnector.run)  # joins again after a partition
             tasks.start_soon(listener.run)
             try:
                 yield member
@@ -95,7 +98,7 @@ async def _run_member(config: Config, delegate: Delegate | None, rng: random.Ran
             except BaseException as problem:  # noqa: BLE001 - raised below, so that no ExceptionGroup wraps it
                 failure = problem
             finally:
-                member._send_backlog()
+                member._send_backlog()  # the packets that still wait for their turn
                 member.ended = True
                 for events in tuple(member._streams):
                     events.close()

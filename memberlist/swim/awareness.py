@@ -26,6 +26,7 @@ class Awareness:
         self.score = min(max(self.score + delta, 0), self._limit - 1)
 
     def scale(self, interval: float) -> float:
+        """Return the probe interval for the present score."""
         return interval * (self.score + 1)
 
 

@@ -39,10 +39,12 @@ class PingServer:
 
     def handle_ping(self, ping: Ping, source: Address, now: float) -> SendPacket:
         """Return the packet with the ack for a ping to the local member."""
+        # The delegate has the application's hooks, and may add bytes to each ack.
         ack = Ack(ping.seq_no, self._delegate.ack_payload())
         sender = self._table.members.get(ping.source_node)
         if sender is None:
             return self._piggyback.with_piggyback(return_address(ping, source), ack)
+        # `sender.to` is the address in the member table.  A ping names its own address for the reply.
         has_moved = (ping.source_addr, ping.source_port) != (sender.addr, sender.port)
         to = return_address(ping, source) if has_moved else sender.to
         # The fast failure detector pings often.  If each ack carried broadcasts, one receiver would use up
@@ -54,7 +56,8 @@ class PingServer:
         is_entry_stale = sender.gone if to == sender.to else self._table.may_move(sender, now)
         if is_entry_stale and not self._config.observe:
             # The table lists the sender as dead, or with its old address.  The dead message makes the sender
-            # announce itself again.  hashicorp/memberlist sends only the ack.
+            # announce itself again.  A member that only observes accuses nobody.  hashicorp/memberlist sends
+            # only the ack.
             return SendPacket(to, (ack, Dead(sender.incarnation, sender.name, self._config.name)))
         return self._piggyback.with_piggyback(to, ack)
 

@@ -13,7 +13,7 @@ class Probe:
     incarnation: int
     """The version number of the target's state when the probe began.  A suspicion names this version."""
     seq_no: int
-    """Sequence number of the direct ping, the indirect pings and the TCP ping.  Any reply ends the probe."""
+    """Sequence number of the direct ping, the indirect pings and the TCP ping.  Any reply is a success."""
     started_at: float
     indirect_at: float
     """Time at which other members are asked to ping the target."""

@@ -149,6 +149,7 @@ class Prober:
     def _ping_indirectly(self, probe: Probe, member: MemberEntry) -> list[Effect]:
         """Request pings to the target from a few random members, and ping the target over TCP."""
         probe.indirect = True
+        # The request has the target's address and name, and then this member's own, for the reply.
         me = self._table.me
         effects: list[Effect] = []
         for helper in self._table.sample(

@@ -16,6 +16,8 @@ from memberlist.wire.messages import Address, PushPull
 
 def check_can_merge(remote: PushPull, table: MemberTable, delegate: SafeDelegate, *, join: bool) -> None:
     """Raise JoinError if the protocol versions are incompatible, or if the application refuses the join."""
+    # `vsn` has a member's lowest, highest and current version.  Each member's current version must lie in the
+    # ranges of all living members.
     versions = [(state.name, state.state, state.vsn) for state in remote.nodes]
     versions += [(member.name, int(member.state), member.vsn) for member in table.members.values()]
     if (reason := incompatible(versions)) is not None:
@@ -38,5 +40,5 @@ def check_duplicate_name(remote: PushPull, source: Address, me: MemberEntry) -> 
             address = (address_text(state.addr), state.port)
             # A list with one entry can only describe its sender, even if NAT has changed the address.
             is_sender = address == source or len(remote.nodes) == 1
-            if is_sender and address != me.to:
+            if is_sender and address != me.to:  # `me.to` is the local member's own address
                 raise JoinError(f"it has the name {me.name!r}, too; give each member its own Config.name")

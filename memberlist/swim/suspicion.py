@@ -58,6 +58,7 @@ class Suspicion:
         self._senders.add(sender)
         self.confirmed += 1
         elapsed = now - self.started_at
+        # The whole time falls from `longest` to `shortest` with the logarithm of the confirmations.
         left = timing.remaining_suspicion(
             self.confirmed, self._wanted, elapsed, self._shortest, self._longest
         )

@@ -63,7 +63,7 @@ class NotifySuspect:
 
 @dataclass(frozen=True, slots=True)
 class Unrefutable:
-    """Other members may have an incarnation of this member that it cannot exceed.  See `IncarnationReset`."""
+    """Others may believe a forged incarnation that this member cannot exceed.  It must leave and return."""
 
     incarnation: int
 
@@ -96,7 +96,7 @@ class MemberTable:
         self.leaving = False
         """True after this member has announced that it leaves."""
         self.generation = 0
-        """Counts how often a member has become reachable or unreachable."""
+        """Counts how often a member has become reachable or unreachable, so that caches notice changes."""
         self.population = 0
         """Counts how often a member was added."""
 
@@ -166,6 +166,7 @@ class MemberTable:
         member = self.members.get(message.node)
         if member is not None and message.incarnation <= member.incarnation:
             endpoint = (message.addr, message.port)
+            # `former` is the member's previous address and port.
             if endpoint in ((member.addr, member.port), member.former):
                 return []  # the message is old, which is the most frequent case
         if self._refuse_alive is not None and self._refuse_alive(_new_entry(message, now).node()) is not None:

@@ -1,6 +1,7 @@
 """Decides when an urgent message goes directly to all members, because gossip would take too long.
 
-Urgent are refutations, new metadata, and the messages that this member has joined or leaves.
+Urgent are this member's messages about itself: that it has joined, leaves, has new metadata, or is alive
+although another member suspects it.
 """
 
 from __future__ import annotations

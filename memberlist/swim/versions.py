@@ -8,7 +8,7 @@ from typing import TypeAlias
 from memberlist.wire.messages import State
 
 Claim: TypeAlias = tuple[str, int, bytes]
-"""Name, state and announced versions (see `Config.vsn`) of a member."""
+"""Name, state and announced versions of a member.  The versions are six bytes, called `vsn`."""
 
 
 def incompatible(claims: Iterable[Claim]) -> str | None:
@@ -20,7 +20,7 @@ def incompatible(claims: Iterable[Claim]) -> str | None:
     claims = list(claims)
     alive = [vsn for _, state, vsn in claims if state == State.ALIVE and len(vsn) >= 6]
     # `vsn` has the lowest, highest and current version: from byte 0 for the protocol, from byte 3 for the
-    # application.
+    # application, which hashicorp/memberlist calls the delegate.
     for layer, offset in (("protocol", 0), ("delegate", 3)):
         low = max((vsn[offset] for vsn in alive), default=0)
         high = min((vsn[offset + 1] for vsn in alive), default=255)

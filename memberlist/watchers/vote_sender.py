@@ -8,6 +8,8 @@ members that must act on the failure.  The rest of the cluster gets it 10 ms lat
 not delay the failover.
 
 A *watch interval* is the time between two regular pings.  A member is `gone` if it is dead or has left.
+`Suspected` is the watcher's record of one suspect: when the vote is next sent, and how often it went to all
+members.
 """
 
 from __future__ import annotations
@@ -52,7 +54,7 @@ class VoteSender:
         self._inform_first = inform_first
 
     def vote(self, member: MemberEntry) -> Suspect:
-        """Return the local member's vote against `member`."""
+        """Return the local member's vote against `member`.  The incarnation is the version of its state."""
         return Suspect(member.incarnation, member.name, self._config.name)
 
     def start(self, member: MemberEntry, state: Suspected, now: float) -> list[Effect]:

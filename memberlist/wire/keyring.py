@@ -8,8 +8,9 @@ formats, with the lengths in bytes:
 
 Members with protocol version 1 send version 0.  All members can read both.
 
-MetalLB derives its key from a secret, in three ways so far.  So a key can have several forms (`MetallbKey`).
-All forms are tried to decrypt.  `PeerForms` chooses the form that encrypts for a member.
+MetalLB derives its key from a secret, in three ways so far.  So a key can have several *forms*: 0 is the key
+itself, 1 its `second_form`, and 2 its `short_form`.  All forms are tried to decrypt.  `PeerForms` chooses the
+form that encrypts for a member.
 """
 
 from __future__ import annotations

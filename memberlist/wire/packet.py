@@ -112,14 +112,14 @@ class Wire:
         if self.keyring is None or self.keyring.forms < 2 or not self.verify_outgoing:
             return FIRST
         if not self.peer_forms.knows(to) and isinstance(self.keyring.primary, SuccessorKey):
-            return ALL  # even a member that knows both of MetalLB's forms may not know this key
+            return ALL  # this key has replaced the one from MetalLB's secret, and the peer may lack it
         return self.peer_forms.choose(to, now)
 
     def seal(self, parts: Sequence[bytes], *, crc: bool, nonce: bytes, form: int = 0) -> bytes:
         """Build a datagram from 1 to `MAX_PARTS` encoded messages.
 
         `crc` adds a checksum, which needs a receiver with protocol version 5.  Never use a `nonce` twice.
-        `form`: see `Keyring.encrypt`.
+        `form` selects the variant of the key.
         Raises ValueError if the number of messages or the length of one is invalid.
         """
         data = parts[0] if len(parts) == 1 else compound(parts)
@@ -149,6 +149,7 @@ class Wire:
         """
         opened = OpenedPacket()
         data = datagram
+        # 0xf4 marks a label, and 0x0c below a checksum.
         if self.label_octets or self.skip_label or data[:1] == b"\xf4":
             label, data = split_label(data)
             self.check_label(label)

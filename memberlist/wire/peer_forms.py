@@ -76,4 +76,5 @@ class PeerForms:
         # The form is unknown, or has just changed, so send each form that the peer may need.
         if last is None or now < self._all_forms_until.get(peer, now):
             return (*ALL, SHORT) if last == SHORT else ALL
+        # The peer gets only its own form.
         return (last,) if last else FIRST

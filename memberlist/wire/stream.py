@@ -17,6 +17,8 @@ The *label* is the name of the cluster, in front of each packet.  A *push/pull* 
 lists over TCP.  A *form* is the number of a variant of the key: versions of MetalLB derive different keys
 from one secret.  A function that returns `Steps` is a generator that pauses during long work, so that other
 tasks can run; `finish` runs it to its end.
+
+`Wire` has a member's keys, its label, and its settings for encryption and compression.
 """
 
 from __future__ import annotations
@@ -71,7 +73,7 @@ def encode(message: StreamMessage, wire: Wire, *, dialling: bool, nonce: bytes, 
     """Encode a message for a TCP connection.
 
     Set `dialling` on the side that has opened the connection; it sends the label.  Never use a `nonce` twice.
-    `form`: see `Keyring.encrypt`.  Raises ValueError if the message is invalid or too large.
+    `form` selects the variant of the key.  Raises ValueError if the message is invalid or too large.
     """
     return finish(encode_in_steps(message, wire, dialling=dialling, nonce=nonce, form=form))
 

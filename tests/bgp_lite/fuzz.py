@@ -105,6 +105,7 @@ def session(data: bytes) -> Hashable:
     core.rib.announce(parse_prefix("203.0.113.1"), Route())
     core.start(0.0)
     core.connected(0.0, {Family.IPV4: bytes(4)})
+    # The first byte chooses the session's state: OpenSent, OpenConfirm or Established.
     before = (b"", ROUTERS[0], ROUTERS[1] + encode(Keepalive()))[data[0] % 3 if data else 0]
     effects = core.received(before, 0.0) + core.received(data[1:], 0.0)
     state = core.state

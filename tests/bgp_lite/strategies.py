@@ -78,7 +78,7 @@ opens = st.builds(
 plain_attributes = st.builds(
     RawAttribute,
     flags=st.sampled_from((0x40, 0x80, 0xC0, 0xE0)),
-    type=st.integers(0, 255).filter(lambda kind: kind not in (14, 15)),
+    type=st.integers(0, 255).filter(lambda kind: kind not in (14, 15)),  # MP_REACH and MP_UNREACH
     value=st.binary(max_size=300),
 )
 updates = st.builds(

@@ -2,7 +2,8 @@
 
 `session_up(families)` starts a session, with an end-of-RIB due for each of these families.
 `rib.messages(encoding)` yields the UPDATEs for all changes since the last call.  `GOLDEN` has the expected
-UPDATEs for some routes, in hex and without their marker.
+UPDATEs for some routes, in hex and without their marker.  `rib.wanted` has the routes to announce, and
+`rib.sent` those that the peer has.  `AsNumbers` takes the local and the peer's AS.
 """
 
 from __future__ import annotations
@@ -113,6 +114,7 @@ def test_the_peer_ends_with_the_wanted_routes(history: list[tuple[str, object, o
         peer.receive(message)
     assert not rib.pending
     assert peer.routes.keys() == rib.sent.keys()
+    # A route can be sent only with a next hop: that of the session, or its own.
     assert {p: communities(a) for p, a in peer.routes.items()} == {
         p: w.communities for p, w in rib.wanted.items() if p.family in hops or w.next_hop
     }
@@ -136,6 +138,7 @@ def test_ten_thousand_host_routes_are_thirteen_messages() -> None:
     for n in range(10_000):
         rib.announce(parse_prefix(f"10.0.{n >> 8}.{n & 255}"), Path())
     messages = list(rib.messages(encoding()))
+    # A /32 takes 5 bytes, so about 810 fit into a message of 4,096 bytes.
     assert len(messages) == 13
     assert sum(map(len, messages)) <= 60_000
     rib.replace({})
@@ -166,6 +169,8 @@ def test_a_family_without_next_hop_is_not_announced() -> None:
 MARKER = "ff" * 16
 IPV4_HOP = bytes((10, 9, 0, 2))
 IPV6_HOP = bytes.fromhex("fd090000000000000000000000000002")
+# Each case has the AS numbers, the path attributes, the prefixes, and the UPDATE.  That begins with its
+# length, type 2, no withdrawals, and the length of the attributes; the IPv4 prefixes come last.
 GOLDEN = {
     "eBGP, IPv4, communities of both kinds": (
         AsNumbers(65001, 65000, four_octet_as=True),

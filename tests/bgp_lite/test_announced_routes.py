@@ -3,7 +3,8 @@
 A `Service` is a health check, a disable file, or both, with the routes that depend on it.
 `service.checked("")` reports a success, and any other text a failure.  `set_disabled(exists, now, graceful)`
 reports the file; routes then carry GRACEFUL_SHUTDOWN for `graceful` seconds before they are withdrawn.
-`table.update` applies this to `rib.wanted`, the routes to announce.
+`table.update` applies this to `rib.wanted`, the routes to announce.  `BASE` has the path attributes of every
+route.  The command's input line "+ PREFIX" announces, and "- PREFIX" withdraws.
 """
 
 from __future__ import annotations
@@ -110,12 +111,14 @@ def test_a_failed_or_new_service_is_disabled_at_once() -> None:
     table = Table("tcp://127.0.0.1:80", "/run/maintenance")
     table.routes.read_line("+ 192.0.2.80")
     (web,) = table.services
+    # The routes were never announced, so there is no graceful shutdown.
     web.set_disabled(True, 0, 5)
     web.checked("")
     table.update(web, 1)
     assert not table.rib.wanted
     web.set_disabled(False, 10, 5)
     table.update(web, 10)
+    # The check fails during the graceful shutdown, which ends it early.
     web.set_disabled(True, 20, 5)
     web.checked("refused")
     table.update(web, 21)

@@ -6,7 +6,9 @@ delivers messages to the session, and `wait` lets virtual time pass.  `perform` 
 effects, and collects what it sends in `received_messages`.
 
 `open_from_router` lets the router open a second connection and send an OPEN.  It raises PeerError if the
-session refuses that connection; otherwise `session.accepted` switches to it.
+session refuses that connection; otherwise `session.accepted(now, local addresses, ...)` switches to it, with
+the effects `Close` for the old connection, whose `last` is its final message, and `Adopt` for the new one.
+NOTIFICATION code 6 is Cease.
 """
 
 from __future__ import annotations

@@ -28,6 +28,7 @@ def test_new_inputs_are_decoded_or_refused(name: str) -> None:
 
 
 def test_the_opens_of_real_routers_are_understood() -> None:
+    # `_read` decodes chunks of a TCP stream; the first item of its result is the list of messages.
     frr, bird, gobgp = (fuzz._read([encoded])[0][0] for encoded in fuzz.ROUTERS)
     for message, hold in ((frr, 9), (bird, 240), (gobgp, 9)):
         assert isinstance(message, Open)

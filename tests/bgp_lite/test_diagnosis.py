@@ -34,7 +34,7 @@ NEWLINE = PeerConfig(
         (4, 0, "", "Hold Timer Expired (4/0)"),
         (5, 3, "", "Finite State Machine Error/Unexpected Message in Established (5/3)"),
         (6, 1, "0001 01 00000064", "Cease/Maximum Number of Prefixes Reached (6/1): at most 100"),
-        (6, 2, "07 6279651b5b306d", "Administrative Shutdown (6/2): bye[0m"),
+        (6, 2, "07 6279651b5b306d", "Administrative Shutdown (6/2): bye[0m"),  # the escape byte is removed
         (6, 200, "", "Cease (6/200)"),
         (99, 1, "", "Unknown Error (99/1)"),
     ],
@@ -62,6 +62,7 @@ def test_every_known_notification_has_its_cause_and_remedy() -> None:
         (CONFIG, errno.EADDRNOTAVAIL, "does not have the source address 10.0.0.9"),
         (CONFIG, errno.EPERM, "a firewall on this host"),
         (CONFIG, errno.ENODEV, "there is no interface"),
+        # None is a timeout.  A router drops packets with a wrong TCP MD5 signature silently.
         (CONFIG, None, "the router expects a password"),
         (KEYED, errno.ENOPROTOOPT, "the kernel has no TCP MD5 signatures"),
         (KEYED, None, "the router has another password for this neighbor, or none"),
@@ -81,5 +82,6 @@ def test_a_failed_connection_has_its_cause_and_remedy(
 
 @pytest.mark.parametrize(("hold_time", "cause"), [(90, "full-sized packets are lost"), (0, "is down")])
 def test_missing_tcp_acks_point_to_the_mtu_unless_the_hold_timer_is_off(hold_time: int, cause: str) -> None:
+    """The hold timer would have noticed a dead router first, so its small KEEPALIVEs must still arrive."""
     problem = OSError(errno.ETIMEDOUT, os.strerror(errno.ETIMEDOUT))
     assert cause in str(diagnosis.connection_lost(problem, hold_time=hold_time))

@@ -1,4 +1,8 @@
-"""Tests the table of BGP's state machine: `TRANSITIONS[state][event]` is the action and the next state."""
+"""Tests the table of BGP's state machine: `TRANSITIONS[state][event]` is the action and the next state.
+
+An event without an entry is ignored.  `BROKEN` is an invalid message or a failed path.  The actions `NOTIFY`
+and `UNEXPECTED` send a NOTIFICATION; `UNEXPECTED_SUBCODE` has the latter's subcode for each state.
+"""
 
 from __future__ import annotations
 

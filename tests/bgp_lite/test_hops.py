@@ -31,6 +31,8 @@ FAR, GUARDED, OPEN, OLD = "10.12.0.2", "10.9.0.40", "10.9.0.41", "10.9.0.42"
 
 
 class Stage:
+    """The routers and hosts of the diagram.  `frr.ask` runs a show command, and `frr.do` configures."""
+
     def __init__(self, lan: Rig) -> None:
         self.lan = lan
         far = frr_neighbor(FAR, "ebgp-multihop 5", "bfd", "bfd profile fast")
@@ -132,7 +134,7 @@ def test_a_router_with_2_octet_as_numbers_learns_our_4_octet_one(stage: Stage) -
     ip("-n", stage.near, "addr", "replace", f"{OLD}/24", "dev", "eth0")
     words = ("--peer", "10.9.0.4", "--source", OLD, "--hold", "9")
     announcer = Announcer(stage.lan, stage.near, *words, local_as="4200000001")
-    announcer.say("+ 203.0.113.42")  # to it AS_TRANS, and AS4_PATH beside it
+    announcer.say("+ 203.0.113.42")  # sent with AS_TRANS in AS_PATH, and the real number in AS4_PATH
     wait_until(lambda: stage.bird.count("n_old") == 1)
     assert "BGP.as_path: 4200000001" in stage.bird.routes("n_old")
     announcer.stop()
@@ -141,7 +143,7 @@ def test_a_router_with_2_octet_as_numbers_learns_our_4_octet_one(stage: Stage) -
 @pytest.mark.parametrize(("hold_time", "timeout"), [(30, 30), (0, 90)])
 @pytest.mark.parametrize("family", [socket.AF_INET, socket.AF_INET6])
 def test_tcp_gives_up_after_the_hold_time(family: socket.AddressFamily, hold_time: int, timeout: int) -> None:
-    """Without a hold timer, only TCP keepalives notice that the router has lost power."""
+    """Without a hold timer, only TCP keepalives notice a router without power; the limit is then 90 s."""
     peer = "192.0.2.1" if family is socket.AF_INET else "2001:db8::1"
     config = PeerConfig(
         peer=peer, local_as=65001, peer_as=65000, router_id="1.1.1.1", hold_time=hold_time, ttl_security=True

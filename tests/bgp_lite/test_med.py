@@ -31,6 +31,7 @@ def take_meds(router: Router) -> dict[object, list[RawAttribute]]:
 def test_a_new_med_sends_all_routes_again() -> None:
     router = Router()
     router.session.rib.replace(ROUTES)
+    # Without a connection there is nothing to send yet.  `RawAttribute` takes flags, type and value.
     assert router.session.set_med(0x01020304) == []
     router.establish()
     assert take_meds(router) == {prefix: [RawAttribute(0x80, 4, b"\1\2\3\4")] for prefix in ROUTES}
@@ -44,12 +45,14 @@ def test_a_new_med_sends_all_routes_again() -> None:
 
 
 def test_many_routes_share_few_updates_in_sorted_order() -> None:
+    """With the same order on all hosts, the router gets their routes to a prefix at about the same time."""
     router = Router()
     routes = {parse_prefix(f"10.0.{number >> 8}.{number & 255}/32"): Path() for number in range(10_000)}
     router.session.rib.replace(dict(reversed(routes.items())))
     router.establish()
     router.received_messages.clear()
     router.perform(router.session.set_med(1))
+    # A /32 takes 5 bytes, so about 810 fit into a message of 4,096 bytes.
     assert len(router.received_messages) == 13
     assert list(take_meds(router)) == list(routes)
 

@@ -70,6 +70,7 @@ class Stage:
         subprocess.run(["ip", "netns", "exec", middle, "sysctl", "-qw", "net.ipv4.ip_forward=1"], check=True)
         for router in (frr, bird, gobgp):
             ip("-n", router.host, "route", "add", "10.8.0.0/24", "via", "10.9.0.30")
+        # FRR drops the large packets of one host, as a link with a small MTU would.
         rules = (
             "add table ip path",
             "add chain ip path input { type filter hook input priority 0; }",

@@ -1,7 +1,9 @@
 """Tests that the library refuses a wrong argument in the call that has it, not later in a running session.
 
 `rib(method, ...)` and `config(field=...)` return a call of `AdjRibOut` or `PeerConfig` for later.  In an
-expected text, `...` stands for any text.  `OUR_CONFIG` is a valid `PeerConfig`.
+expected text, `...` stands for any text.  `OUR_CONFIG` is a valid `PeerConfig`.  `AdjRibOut` has the routes
+for one peer.  `Path` has a route's attributes, and takes communities and large communities first.  A `Prefix`
+has its family and its NLRI: a length byte, then the address.
 """
 
 from __future__ import annotations
@@ -161,6 +163,8 @@ def test_lists_and_sets_are_accepted_for_tuples() -> None:
 def test_the_longest_path_fits_into_a_message() -> None:
     table = AdjRibOut()
     table.session_up([])
+    # Nearly the largest attributes that are allowed.  `drain` adds the community GRACEFUL_SHUTDOWN, and a
+    # router with 2-octet AS numbers gets the AS path twice.
     path = Path(MANY, tuple((1, 2, n) for n in range(150)), prepend=190, next_hop=HOP_6 * 2)
     table.announce(PREFIX_6, path)
     table.drain()
@@ -174,6 +178,7 @@ def test_a_next_hop_that_the_router_cannot_read_is_reported() -> None:
     router.session.rib.announce(PREFIX_4, Path(next_hop=HOP_6))
     theirs = replace(ROUTER_OPEN.capabilities, extended_next_hop=False)
     router.establish(replace(ROUTER_OPEN, capabilities=theirs))
+    # `Router` plays the peer.  Nothing is left to send, and `withheld` says why the route was not sent.
     assert router.session.synced
     assert not router.session.rib.sent
     assert "their next hop is an IPv6 address" in router.session.withheld()

@@ -1,7 +1,9 @@
 """Tests a session with random changes of its routes and a model of the router, in virtual time.
 
 The router loses the session, requests all routes again, or reads nothing for a while.  In the end, it must
-have exactly the wanted routes.  No message may be longer than 4,096 bytes.
+have exactly the wanted routes.  No message may be longer than 4,096 bytes.  The session does no I/O:
+`next_octets` returns its next bytes to write, and it is `synced` when none are left.  Its `rib` has the
+`wanted` and the `sent` routes.
 """
 
 from __future__ import annotations
@@ -42,13 +44,14 @@ class Router:
 
     session: Session
     routes: dict[Prefix, tuple[RawAttribute, ...]] = field(default_factory=dict)
-    ended: set[Family] = field(default_factory=set)
+    ended: set[Family] = field(default_factory=set)  # the families whose end-of-RIB has come
     messages: int = 0
     unread: bytearray = field(default_factory=bytearray)
     _framer: Framer = field(default_factory=Framer)
     now: float = 0.0
 
     def perform(self, effects: list[Effect]) -> None:
+        """Forget everything if the session closes the connection."""
         if any(isinstance(effect, Close) for effect in effects):
             self.routes, self.ended, self._framer = {}, set(), Framer()
             self.unread.clear()
@@ -62,7 +65,7 @@ class Router:
         self.perform(self.session.connected(self.now, LOCAL))
         open_message = self.session.open_message()
         theirs = replace(open_message.capabilities, asn=65000, extended_message=False)
-        message = Open(65000, 90, 0x0A000001, theirs)
+        message = Open(65000, 90, 0x0A000001, theirs)  # AS, hold time, router ID, capabilities
         self.perform(self.session.received(encode(message) + encode(Keepalive()), self.now))
 
     def read(self, writes: int) -> None:
@@ -159,7 +162,7 @@ def test_the_router_ends_with_the_wanted_routes(seed: int, steps: list[str]) -> 
 
 
 def test_a_route_that_is_withdrawn_before_it_was_sent_is_never_announced() -> None:
-    """The router reads half of the routes.  Then the others are withdrawn before they were sent."""
+    """The router reads some of the routes.  Then the others are withdrawn before they were sent."""
     session = Session(OUR_CONFIG, rng=random.Random(1))
     router = Router(session)
     session.rib.replace({prefix: PATHS[number % 97 % 4] for number, prefix in enumerate(PREFIXES)})

@@ -102,9 +102,11 @@ def test_an_example_works_as_the_readme_says(stage: Stage, block: dict[str, str]
     if block["language"] == "python":
         script = f"exec python -c '{script}'"
     if block["mark"] == "run: here":
+        # That example decodes a KEEPALIVE.
         assert stage.start(script).communicate(timeout=PATIENCE)[0] == "keepalive\n"
         return
     output = run_until_announced(stage, script, signal.Signals[block["mark"].rpartition(" ")[2]])
+    # The blocking example prints no states.
     assert "ESTABLISHED" in output or "open_blocking_session" in script
 
 

@@ -291,6 +291,8 @@ def test_a_router_with_another_as_number_is_refused(routers: Routers, started: E
 
 
 def bfd_up(routers: Routers, host: int, *, frr: bool = True) -> None:
+    """Wait until BIRD and, with `frr`, FRR have a BFD session with this host that is up."""
+
     def status() -> list[str]:
         peers = routers.frr.ask("show bfd peers") or []
         return [each["status"] for each in peers if each["peer"] == address(host)]
@@ -334,6 +336,7 @@ def test_a_crash_with_graceful_restart_changes_no_route(routers: Routers, starte
     for name, net in itertools.product(("frr", "bird"), ("203.0.113.29", "203.0.113.30")):
         wait_until(lambda name=name, net=net: routers.line(name, net))  # type: ignore[misc]
     wait_until(lambda: "203.0.113.29/32" in gobgp.prefixes())
+    # A `FibMonitor` records each change of the routes in a router's kernel.
     monitors = [FibMonitor(routers.lan, router.host) for router in (frr, bird)]
     first.process.kill()
     first.process.wait(5)
@@ -394,6 +397,7 @@ def test_bfd_removes_the_failed_one_of_two_paths(routers: Routers, started: Exit
 
     wait_until(has_both_paths)
     bfd_up(routers, ECMP)
+    # With BFD, the announcer must take real-time priority if this machine allows it.
     may_be_realtime = (
         subprocess.run(["chrt", "-f", "1", "true"], capture_output=True, check=False).returncode == 0
     )
@@ -462,6 +466,7 @@ def test_an_unnumbered_peer_gets_routes_and_bfd(routers: Routers, started: ExitS
 def test_twenty_sessions_of_one_process_announce_to_a_range_of_neighbors(
     routers: Routers, started: ExitStack, name: str
 ) -> None:
+    # The program `crowd` runs a session from each of twenty addresses, and announces one prefix in each.
     us = routers.host(96)
     for number in range(1, crowd.COUNT):
         where = ["ip", "-n", us, "addr", "replace", f"{crowd.source(number)}/24", "dev", "eth0"]

@@ -6,7 +6,8 @@ delivers messages to the session, and `wait` lets virtual time pass.  `perform` 
 effects, and collects what it sends in `received_messages`.
 
 NOTIFICATIONs are given as (code, subcode): 1 is an error in the header, 2 in the OPEN and 3 in an UPDATE, 4
-the hold timer, 5 an unexpected message, and 6 Cease.
+the hold timer, 5 an unexpected message, and 6 Cease.  `RouteRefresh` takes AFI, SAFI and subtype.
+`session.withheld()` says why routes are not sent, and `last_error` why the last connection ended.
 """
 
 from __future__ import annotations
@@ -140,7 +141,7 @@ def test_the_send_hold_timer_ends_the_session_with_a_peer_that_does_not_read() -
         now += 1
         session.received(encode(Keepalive()), now)
         session.tick(now)
-    assert now == 31
+    assert now == 31  # 30 s after the write began
     assert session.last_error.startswith("send hold timer expired: ")
 
 
@@ -157,7 +158,7 @@ def test_our_own_router_id_is_refused_in_the_same_as() -> None:
     router = Router(replace(OUR_CONFIG, peer_as=65001))
     router.connect()
     capabilities = replace(ROUTER_OPEN.capabilities, asn=65001)
-    router.send(Open(65001, 9, 0x0A000002, capabilities))
+    router.send(Open(65001, 9, 0x0A000002, capabilities))  # AS, hold time, router ID 10.0.0.2
     assert router.notifications() == [(2, 3)]
 
 
@@ -200,6 +201,7 @@ def test_retries_are_quick_at_first_and_bounded_later() -> None:
             router.perform(router.session.failed(router.now, "refused"))
         router.wait(0.01)
     pauses = [b - a for a, b in itertools.pairwise(attempts)]
+    # Pauses grow from 0.2 s to `connect_time`, and are shortened at random by up to a quarter.
     assert pauses[0] <= 0.22
     assert max(pauses) <= OUR_CONFIG.connect_time + 0.02
     assert min(pauses[-5:]) >= 0.75 * OUR_CONFIG.connect_time - 0.02
@@ -245,6 +247,7 @@ def test_a_session_that_is_refused_as_soon_as_it_is_up_is_retried_less_and_less_
             sessions += 1
             router.send(Notification(3, 1))
         router.wait(0.01)
+    # With constant pauses of 0.2 s, there would be about 100.
     assert sessions <= 12
 
 
@@ -274,7 +277,7 @@ def test_a_router_without_the_multiprotocol_capability_gets_only_ipv4() -> None:
     router = Router()
     for text in ("203.0.113.1", "2001:db8::1"):
         router.session.rib.announce(parse_prefix(text), Path())
-    old = bytes.fromhex("04 fde8 0009 0a000001 00")
+    old = bytes.fromhex("04 fde8 0009 0a000001 00")  # version, AS, hold time, router ID, no parameters
     message = decode(Type.OPEN, old)
     assert isinstance(message, Open)
     router.establish(message)
@@ -297,6 +300,7 @@ def test_a_refusal_explains_connections_that_the_router_closes_after_it() -> Non
     router.perform(router.session.start(0))
 
     def closed() -> str:
+        """Let the router accept and close the next connection.  Return the session's explanation."""
         router.wait(10)
         router.perform(router.session.connected(router.now, LOCAL))
         router.perform(router.session.lost(router.now))
@@ -342,8 +346,8 @@ def test_route_refresh_sends_a_family_again() -> None:
     assert (begins, ends) == (RouteRefresh(1, 1, 1), RouteRefresh(1, 1, 2)), "the markers of RFC 7313"
     assert isinstance(again, Update)
     assert [str(prefix) for prefix in again.announced] == ["203.0.113.1/32"]
-    assert router.session.counters.updates_sent == 5
-    router.send(RouteRefresh(25, 70))
+    assert router.session.counters.updates_sent == 5  # two routes, two end-of-RIBs, and the repetition
+    router.send(RouteRefresh(25, 70))  # EVPN, which the session does not have
     assert router.session.state is State.ESTABLISHED
 
 
@@ -351,6 +355,7 @@ def test_a_refresh_during_a_long_update_has_all_routes_between_its_markers() -> 
     """The router deletes each route that is not between them (RFC 7313 §4)."""
     router = Router()
     router.establish()
+    # Each route has its own community, and so its own UPDATE.  One write has `BATCH` of them.
     routes = {parse_prefix(f"203.0.113.{number}"): Path((number,)) for number in range(2 * BATCH)}
     router.session.rib.replace(routes)
     assert router.session.next_octets(router.now)
@@ -433,6 +438,7 @@ def test_connect_is_asked_for_once_per_attempt() -> None:
 def test_received_updates_are_counted_and_not_decoded() -> None:
     router = Router()
     router.establish()
+    # The header of the longest UPDATE, whose 4073 bytes of attributes are only zeros.
     big = (
         b"\xff" * 16
         + (4096).to_bytes(2, "big")

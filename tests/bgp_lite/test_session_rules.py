@@ -7,7 +7,13 @@ effects, and collects what it sends in `received_messages`.  `LOCAL` and `MOVED`
 host.
 
 NOTIFICATIONs are given as (code, subcode): 1 is an error in the header, 2 in the OPEN and 3 in an UPDATE, 4
-the hold timer, 5 an unexpected message, and 6 Cease.  `RouteRefresh` takes AFI, SAFI and subtype.
+the hold timer, 5 an unexpected message, and 6 Cease.  `RouteRefresh` takes AFI, SAFI and subtype.  The effect
+`Flush` tells the driver to write, and `Close` to close the connection.  `session.withheld()` says why routes
+are not sent, and `moved` reports new addresses of this host.
+
+The pauses between attempts to connect grow from `FIRST_RETRY` (0.2 s) to `RETRY_EARLY_CAP` (5 s) in the first
+minute (`RETRY_EARLY`), and then to `connect_time`.  Each is shortened at random by up to a quarter.  After a
+rejection, the pause is at least 30 s.  A session is stable once it has lasted for a hold time.
 """
 
 from __future__ import annotations
@@ -115,7 +121,7 @@ def next_hops(router: Router) -> set[bytes]:
 
 
 def begin_long_update(router: Router) -> None:
-    """Write only the first of many UPDATEs."""
+    """Announce `BATCH` + 5 routes with an UPDATE each, and let the session write only the first `BATCH`."""
     for number in range(BATCH + 5):
         router.session.rib.announce(parse_prefix(f"198.51.100.{number}"), Path(communities=[number]))
     assert router.session.next_octets(router.now)
@@ -229,6 +235,7 @@ def test_a_router_may_read_nothing_for_twice_the_hold_time(hold_time: int, send_
         router.now = session.next_deadline()
         session.received(encode(Keepalive()), router.now)
         session.tick(router.now)
+    # The least send hold time is `MIN_SEND_HOLD`, 30 s.
     assert router.now == send_hold_time
     assert "send hold timer" in session.last_error
 
@@ -325,6 +332,7 @@ def test_a_first_start_is_no_restart() -> None:
         (Cease.ADMIN_RESET, "bye", b"\x03bye"),
         (Cease.ADMIN_RESET, "", b""),
         (Cease.REJECTED, "bye", b""),
+        # The text is cut to 255 bytes, at the end of a whole character.
         (Cease.ADMIN_SHUTDOWN, "é" * 200, b"\xfe" + "é".encode() * 127),
     ],
     ids=["reset", "no text", "other subcode", "long text"],
@@ -463,6 +471,7 @@ def test_the_real_4_octet_as_number_counts_and_not_as_trans() -> None:
     assert router.session.change(replace(router.session.config, connect_time=7))
     other = Router()
     other.connect()
+    # In a collision with equal router IDs, the connection of the higher AS number wins.
     assert other.session.prefers(replace(open_with(asn=asn), asn=AS_TRANS, router_id=0x0A000002))
 
 

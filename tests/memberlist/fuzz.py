@@ -142,11 +142,12 @@ FUZZER: Final = Fuzzer(
     targets={target.__name__: target for target in _ALL},
     errors=(DecodeError, pcap.PcapError),
     more_seeds=more_seeds,
+    # Bytes for mutations: message types, and the first bytes of MessagePack's types.
     interesting=tuple(
         bytes((byte,)) for byte in bytes.fromhex("000107090a0c7f808190a0c0c1c4c7cfd3d9dbdcdddff4ff")
     ),
     longest=20_000,
-    accident=r"\b[0-9a-f]{8}\b|\d+",
+    accident=r"\b[0-9a-f]{8}\b|\d+",  # checksums and numbers, which do not make an error text a new one
 )
 
 if __name__ == "__main__":

@@ -4,7 +4,9 @@
 others, at 10.0.0.2 and so on.  Packets come from `SENDER`, 10.9.9.9.  `find_sent(Type, effects)` lists the
 receiver and the content of each sent message of a type.  `sent_messages` does so for all types.  The number
 in `Alive`, `Suspect` and `Dead` is the member's incarnation, the version of its state; `Dead(1, "x", "y")`
-means that y declares x dead, and `Dead(1, "x", "x")` that x leaves.
+means that y declares x dead, and `Dead(1, "x", "x")` that x leaves.  `Ping` has a sequence number, the
+target's name, and optionally the sender's address, port and name.  An ack carries queued gossip
+(*broadcasts*) or a dead message at most once in 0.5 s for each sender.
 """
 
 from typing import Any
@@ -36,7 +38,7 @@ def test_three_pings_in_one_datagram_are_three_answers() -> None:
 
 
 def test_broadcasts_are_piggybacked_on_some_answers() -> None:
-    """If all answers carried broadcasts, a watcher's frequent pings would use up all transmissions."""
+    """A broadcast is sent only a few times.  A member that pings often would otherwise get all of them."""
     core = add_members(start_core(), "x")
     core.handle_packet([Alive(1, "y", bytes((10, 0, 0, 3)), 7946)], SENDER, 1.0)
     ping = Ping(1, "me", bytes((10, 0, 0, 2)), 7946, "x")
@@ -68,6 +70,7 @@ def test_a_dead_member_that_pings_learns_that_it_is_dead() -> None:
 
 
 def test_an_observer_does_not_send_dead_messages() -> None:
+    """A member with `observe` only shows the cluster, and must not influence it."""
     core = add_members(start_core(observe=True), "x")
     core.handle_packet([Dead(1, "x", "x")], SENDER, 1.0)
     ping = Ping(1, "me", bytes((10, 0, 0, 2)), 7946, "x")
@@ -109,4 +112,5 @@ def test_a_packet_stays_within_the_buffer_size() -> None:
     (effect,) = core.handle_packet([Ping(7, "me")], SENDER, 1.0)
     assert isinstance(effect, SendPacket)
     sizes = [len(part) for part in effect.parts if isinstance(part, bytes)]
+    # In a packet, each message has a length field of 2 bytes.
     assert 1200 < sum(2 + size for size in sizes) <= 1400

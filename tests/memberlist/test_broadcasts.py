@@ -2,7 +2,7 @@
 
 `take(overhead, limit, transmit_limit)` returns the messages for one packet of `limit` bytes, in which each
 costs its length and `overhead`.  A message leaves the queue after `transmit_limit` packets, and `finished`
-then returns its token.
+then returns its token, a number that the caller of `queue` has chosen.  `prune(n)` keeps n messages.
 """
 
 import pytest

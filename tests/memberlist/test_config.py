@@ -17,20 +17,20 @@ WRONG: list[tuple[str, Any]] = [
     ("advertise", ("10.0.0.300", 1)),
     ("label", "x" * 256),
     ("label", b"blue"),
-    ("compress", 1),
+    ("compress", 1),  # a switch must be True or False
     ("verify_incoming", None),
     ("verify_outgoing", "yes"),
     ("skip_inbound_label_check", 0),
     ("protocol_version", 0),
     ("protocol_version", 6),
     ("delegate_version", (0, 0)),
-    ("delegate_version", (2, 5, 1)),
+    ("delegate_version", (2, 5, 1)),  # lowest, highest, current
     ("delegate_version", (0, 256, 0)),
     ("udp_buffer_size", 100),
     ("probe_interval", -1.0),
     ("probe_interval", float("nan")),
     ("probe_timeout", 0.0),
-    ("probe_timeout", 1.5),
+    ("probe_timeout", 1.5),  # longer than the probe interval
     ("indirect_checks", -1),
     ("tcp_pings", 1),
     ("suspicion_mult", 0),
@@ -44,7 +44,7 @@ WRONG: list[tuple[str, Any]] = [
     ("tcp_timeout", 0),
     ("dead_node_reclaim_time", -0.1),
     ("require_node_names", 1),
-    ("cidrs_allowed", ("10.0.0.1/8",)),
+    ("cidrs_allowed", ("10.0.0.1/8",)),  # host bits are set
     ("watch", 1),
     ("observe", 0),
     ("ping_hosts", 1),
@@ -94,6 +94,7 @@ def test_the_profiles_are_those_of_hashicorp_memberlist() -> None:
     assert values(Config.local()) == [1, 1, 2, 3, 6, 15, 1, 0.2, 8, 3, 0.1, 15]
     lan = Config.lan()
     assert (lan.protocol_version, lan.udp_buffer_size, lan.bind) == (2, 1400, ("0.0.0.0", 7946))
+    # The lowest, highest and current version of the protocol, then the same of the application (delegate).
     assert lan.vsn == bytes((1, 5, 2, 0, 0, 0))
 
 
@@ -105,4 +106,5 @@ def test_valid_settings_are_accepted() -> None:
         bind=("::", 0),
     )
     assert config.vsn == bytes((1, 5, 2, 2, 5, 4))
+    # 0 turns probes off, so the timeout may exceed it.
     assert Config.lan(probe_interval=0).probe_timeout == 0.5

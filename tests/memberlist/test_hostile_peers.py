@@ -3,7 +3,9 @@
 `with_drivers` runs a test with trio, with asyncio, and with a `BlockingMember`, or with the drivers that it
 names.  `config(name)` has settings for a free port on loopback, and `address_of(member)` is the text for
 `join`.  `PATIENCE` is a timeout that only a failing test reaches.  `open_cluster` opens members that have
-joined each other.  `tcp.exchange` sends one message and returns the reply.
+joined each other.  `tcp.exchange` sends one message and returns the reply; `Wire()` means no encryption.  On
+TCP, the first byte is the type: 0x06 a member list (`PushPull`), 0x07 a compound, 0x09 compressed, and 0x0a
+encrypted, with a length after it.
 """
 
 import gc
@@ -113,6 +115,7 @@ async def test_a_host_without_the_key_takes_no_memory() -> None:
 
 @with_drivers("trio", "asyncio")
 async def test_junk_connections_do_not_fill_the_log(caplog: pytest.LogCaptureFixture) -> None:
+    """The same event is logged at most once in 10 s."""
     async with open_member(config("a")) as a:
         for _ in range(20):
             async with await anyio.connect_tcp(*a.address) as connection:

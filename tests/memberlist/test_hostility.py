@@ -1,7 +1,10 @@
 """Tests that no received message, however strange, causes an exception in a member.
 
 Hypothesis sends a sequence of messages, with a pause before each, to the protocol core of the member "me",
-which knows x and y.  Names, numbers and addresses come from a few valid and invalid values.
+which knows x and y.  Names, numbers and addresses come from a few valid and invalid values.  The core does no
+I/O: it returns effects, such as packets to send.  `watch` turns on its fast failure detector.  The number in
+a message is a sequence number or, in `Suspect`, `Dead` and `Alive`, the version of a member's state.  `Alive`
+ends with metadata (at most 512 bytes) and six version bytes.
 """
 
 from hypothesis import given, settings

@@ -154,5 +154,6 @@ def test_a_hook_may_refuse_with_a_bool_but_not_return_a_text_for_a_list(
     assert gate.refuse_alive is not None
     assert gate.refuse_alive(node) is None
     assert gate.refuse_alive(Node("b", "10.0.0.1", 7946, State.ALIVE, True, 1, None, 0.0)) == "True"
+    # This hook must return names of members.  A single text is logged as an error, and counts as none.
     assert gate.inform_first("a") == ()
     assert "delegate_failed" in caplog.messages

@@ -25,6 +25,7 @@ def test_leave_ends_when_the_last_other_member_leaves() -> None:
 
 @pytest.mark.parametrize("settings", [{"gossip_interval": 0.5}, {"retransmit_mult": 9}])
 def test_the_default_timeout_follows_the_settings(settings: dict[str, float]) -> None:
+    """`broadcast_time` is the default timeout.  With these settings, gossip takes more than a second."""
     core = add_members(start_core(probe_interval=0, **settings), "a")
     finished = BroadcastFinished(core.update(0.0)[0])
     assert finished not in run_timers(core, 0.0, 1.0)

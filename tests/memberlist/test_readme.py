@@ -45,6 +45,7 @@ def test_an_example_joins_the_cluster_and_reports_a_crash(program: str, tmp_path
         )
         assert running.stdout is not None
         assert "name='first'" in running.stdout.readline()
+    # The block has ended without a leave, so the example sees a crash of "first".
     deadline = threading.Timer(PATIENCE, running.kill)
     deadline.start()
     try:

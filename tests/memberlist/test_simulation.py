@@ -8,6 +8,8 @@ votes against nobody.
 `first_reports(simulation, Event)` has the time of the first such event for each pair (reporter, subject).
 `all_agree` is true if each running member reaches exactly the running ones.  `crash` turns a host off,
 `freeze` stops a process for some seconds, and `jump` sets its clock forward.  `lateness` delays all timers.
+`view(name)` is a member's table of members, and `wait_until_unreachable` returns the seconds after which each
+member reports a failure.  A *push/pull* is the exchange of whole member lists over TCP.
 
 CRIER_SEEDS=n runs each test with n seeds.  A failure shows its seed, which repeats the same run.
 """
@@ -106,7 +108,7 @@ def test_the_crash_of_eight_of_twenty_members_is_detected_in_about_a_second(seed
 def test_crashes_are_detected_although_the_cache_of_watcher_rankings_is_too_small(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    places = 19  # of one ranking among twenty
+    places = 19  # a ranking lists the other 19 members as possible watchers of one; the cache gets room for 3
     monkeypatch.setattr(watcher_assignment, "MAX_RANKED", 3 * places)
     simulation = start_cluster(seed, 20)
     rack = [f"n{number}" for number in range(6)]
@@ -209,6 +211,7 @@ def test_members_that_are_always_late_still_detect_a_crash(seed: int, size: int,
     simulation.run(10.0)
     unreachable, died = first_reports(simulation, Unreachable), first_reports(simulation, Died)
     assert set(unreachable) == set(died) == {(who, "n1") for who in simulation.running}
+    # The usual times, 0.26 s and 5 s, plus the lateness of each timer on the way.
     assert max(unreachable.values()) - at < 0.26 + 4 * lateness
     assert max(died.values()) - at < 5.0 + 8 * lateness
 
@@ -386,6 +389,7 @@ def test_a_member_that_returns_by_tcp_during_an_isolation_is_reachable_afterward
     assert detector.isolated
     simulation.start("n1")
     simulation.heal()
+    # n0 gets no UDP packets, so it stays isolated while n1 joins it over TCP.
     simulation.network.lossy = {(name, "n0"): 1.0 for name in ("n1", "n2", "n3")}
     simulation.join("n1", "n0")
     simulation.join("n1", "n2")
@@ -411,6 +415,7 @@ def test_a_returning_member_does_not_make_others_unreachable(seed: int, tenths: 
 def test_a_repeated_dead_message_leaves_a_member_that_replies_reachable() -> None:
     simulation = start_cluster(0, 3)
     host = simulation.hosts["n1"]
+    # n0 declares n2 dead.
     dead = Dead(host.core.table.members["n2"].incarnation, "n2", "n0")
     for _ in range(2):
         host.core.handle_packet([dead], simulation.hosts["n0"].address, simulation.now + host.clock)
@@ -550,6 +555,7 @@ def test_metadata_reaches_all_members(seed: int) -> None:
 
 @for_each_seed
 def test_churn_ends_in_agreement(seed: int) -> None:
+    """Random crashes, restarts and partitions must kill no healthy member, and all must agree in the end."""
     simulate_churn(seed, (9, 3, 14)[seed % 3])
 
 

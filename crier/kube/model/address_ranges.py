@@ -101,6 +101,7 @@ def _guess(text: str) -> str:
     """Return the valid entry that is closest to an invalid one, or "" if there is none."""
     if len(text) > MAX_SHOWN:
         return ""
+    # Undo the usual mistakes of copied text: typographic dashes, stray characters, leading zeros.
     plain = _NOT_IN_ENTRIES.sub("", text.translate(_DASHES))
     first, dash, last = (_LEADING_ZEROS.sub("", part) for part in plain.partition("-"))
     start, end = first.partition("/")[0], last.partition("/")[0]

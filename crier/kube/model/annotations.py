@@ -73,11 +73,11 @@ prefix differs, because older controllers would warn of an unknown name that beg
 NODE_ANNOTATION: Final = _declare("crier.dev/node")
 """The node that should own the addresses.  The controller writes it, and users may change it."""
 CHOSEN_NODE_ANNOTATION: Final = _declare("placement.crier.dev/chosen-node", set_by_users=False)
-"""Repeats `NODE_ANNOTATION` if Crier has chosen that node.  See `field_managers.py`."""
+"""Repeats `NODE_ANNOTATION` if Crier has chosen that node, to tell it from a user's choice."""
 AVOIDED_NODES_ANNOTATION: Final = _declare("placement.crier.dev/avoided-nodes", set_by_users=False)
 """The controller lists the nodes on which the Service has failed after a move.  See `avoided_nodes.py`."""
 BALANCE_ANNOTATION: Final = _declare("crier.dev/balance", choices=("false", "true"))
-"""With "false", the node that has an address serves all new connections, in spite of `--balance`."""
+"""With "false", the address's node serves all new connections, although `--balance` would spread them."""
 SHARE_LOCAL_ANNOTATION: Final = _declare("crier.dev/share-local", choices=("true", "false"))
 """With "true" on each of them, Services share an address whatever their policies and selectors."""
 EGRESS_ANNOTATION: Final = _declare("crier.dev/egress")
@@ -97,7 +97,7 @@ MAX_LEASES_ANNOTATION: Final = _declare("crier.dev/max-leases", kind="IPAddressP
 MAX_NAMESPACE_LEASES_ANNOTATION: Final = _declare("crier.dev/max-leases-per-namespace", kind="IPAddressPool")
 """Limits those of the leases that the Services of one namespace have."""
 GOSSIP_FAILOVER_ANNOTATION: Final = _declare("crier.dev/gossip-failover", kind="BGPPeer")
-"""With "true", the speakers make a dead node's routes lose by their MED.  `bgppeer.py` checks its value."""
+"""With "true", the living nodes lower their BGP MED when a node dies, so that routers avoid its routes."""
 DRAIN_ANNOTATION: Final = _declare("crier.dev/drain", kind="Node")
 """The Service addresses that the node hands over, separated by commas; "*" for all.  `node.py` checks it."""
 

@@ -40,7 +40,7 @@ _LONG_PASSWORD: Final = f"a password has at most {MAX_PASSWORD} bytes"
 _PORT: Final = re.compile(r"([0-9.]+|\[[0-9A-Fa-f:.]+\]):[0-9]+")
 """Matches an address with a port, which users write into `peerAddress` by mistake."""
 NO_MED_IN_FRR_K8S: Final = "the speakers use FRR-K8s, whose FRRConfiguration has no field for the MED"
-"""Why `GOSSIP_FAILOVER_ANNOTATION` has no effect in that mode."""
+"""Why `GOSSIP_FAILOVER_ANNOTATION`, which makes routers avoid a dead node by the MED, has no effect there."""
 BASIC_AUTH: Final = "kubernetes.io/basic-auth"
 
 
@@ -81,7 +81,7 @@ class BgpPeerObject(SpecObject[_SpecWire], spec=_SpecWire, annotations=(GOSSIP_F
 
     @property
     def gossip_failover(self) -> bool | None:
-        """True if the annotation turns failover by gossip on; None if its value is invalid."""
+        """True if living nodes must lower their MED when one dies; None if the annotation is invalid."""
         return parse_switch(self.annotations.get(GOSSIP_FAILOVER_ANNOTATION, "false"))
 
 

@@ -30,6 +30,7 @@ class _StatusWire(msgspec.Struct, frozen=True, gc=False, rename="camel"):
     desired_number_scheduled: int = 0
 
 
+# Decodes metadata, spec and status.  The `...Wire` structs mirror the needed parts of the API's JSON.
 _DECODER: Final = ObjectDecoder(MetaWire, _SpecWire, _StatusWire)
 
 

@@ -150,7 +150,7 @@ class EndpointNodes(Namespaced):
     namespace: str
     name: str
     service_key: str
-    """See `EndpointSlice`."""
+    """`namespace/name` of the Service. Empty if the slice belongs to no Service."""
     ready: bytes = b""
     """For each endpoint that is ready, the hash of its node's name as a 64-bit number, sorted.
 

@@ -13,8 +13,9 @@ CONTROLLER_LEASE: Final = "crier-controller"
 """Name of the Lease that the leading controller holds."""
 READS_NODE_FACTS_ANNOTATION: Final = "crier.dev/reads-records"
 """With this annotation, the leader tells the speakers (Crier's pods on the nodes) that it reads their nodes'
-addresses and subnets from their own Leases.  A leader of an older release reads only ConfigurationStates.  It
-removes the annotation, and then the speakers write these facts there, too.
+addresses and subnets from their own Leases.  A leader of an older release reads only MetalLB's status objects
+of the kind ConfigurationState.  It removes the annotation, and then the speakers write these facts there,
+too.
 """
 
 

@@ -48,7 +48,7 @@ FORMER_ADDRESSES_ANNOTATION: Final = "crier.dev/former-node-addresses"
 CONFIRMED_ANNOTATION: Final = "crier.dev/confirmed-node-addresses"
 """Annotation with addresses of other nodes that this speaker has found in use on the LAN."""
 OTHER_HOSTS_ANNOTATION: Final = "crier.dev/other-hosts"
-"""Annotation with the node's gateways and the API servers.  `other_hosts.py` describes the format."""
+"""Annotation with the addresses of the node's gateways and the API servers, which no Service may get."""
 NODE_ENTRY_REPORT_ANNOTATION: Final = "crier.dev/node-entry-report"
 """While a pool offers a node's own address: the node's ports; see `node_entry_report.py`."""
 EGRESS_PORTS_ANNOTATION: Final = "crier.dev/egress-ports"
@@ -56,7 +56,7 @@ EGRESS_PORTS_ANNOTATION: Final = "crier.dev/egress-ports"
 LAN_ADDRESSES_ANNOTATION: Final = "crier.dev/lan-addresses"
 """With `--egress`: the addresses that other nodes may use as next hop to this one, separated by commas."""
 LAN_REPORT_ANNOTATION: Final = "crier.dev/lan-report"
-"""Annotation with what the node sees on the LANs of dynamic pools; see `dynamic_pools.py`."""
+"""Annotation with the IPv6 prefixes and DHCP results that the node sees for dynamic pools, as JSON."""
 MAX_ADDRESSES: Final = 100
 """Limit for the addresses in each annotation."""
 
@@ -70,7 +70,10 @@ class NodeFacts(PublishedFacts, Namespaced):
     former: Mapping[Address, float] = field(default_factory=dict, hash=False)
     """The addresses that the node had until recently, and the Unix time at which it lost each."""
     confirmed: frozenset[Address] = frozenset()
-    """Addresses that another node has published, and that this speaker has found in use on the LAN."""
+    """Addresses that another node has published, and that this speaker has found in use on the LAN.
+
+    A second node's word makes such a claim credible.
+    """
     other_hosts: str = ""
     """Value of `OTHER_HOSTS_ANNOTATION`."""
     node_entry_report: str = ""
@@ -145,7 +148,7 @@ def facts_document(
     Args:
         uid: the UID of the Node, with which Kubernetes deletes the Lease.
         facts: the values of annotations by their names; None for one that is not in use.
-        former, confirmed, other_hosts, taken, node_macs: see `NodeFacts`.
+        former, confirmed, other_hosts, taken, node_macs: the fields of `NodeFacts` with these names.
     """
     newest = sorted(former, key=lambda address: (-former[address], str(address)))[:MAX_ADDRESSES]
     lists = {

@@ -24,7 +24,7 @@ class Role(Enum):
 
     GATEWAY = "gateway"
     API_SERVER = "api"
-    BGP_PEER = "peer"
+    BGP_PEER = "peer"  # never in the annotation: the BGPPeers name these hosts
 
 
 class OtherHost(Struct, frozen=True):

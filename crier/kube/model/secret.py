@@ -33,7 +33,7 @@ class Secret(Namespaced):
     type: str = "Opaque"
     data: Mapping[str, bytes] = field(default_factory=dict, repr=False)
     problem: str = ""
-    """The reason why the Secret could not be read. Empty if there is no error."""
+    """Set by a caller that could not read the Secret: the reason. Empty if there is no error."""
 
     @classmethod
     def decode(cls, data: bytes) -> Secret:

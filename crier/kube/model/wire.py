@@ -246,7 +246,7 @@ class SpecObject(Namespaced, Generic[Spec]):
     annotations: Mapping[str, str] = field(default=NO_LABELS)
     """Only those that the subclass names."""
     since: str = field(default="", compare=False)
-    """See `ConfigMetaWire.since`."""
+    """The time of the last change of the spec (RFC 3339).  In a conflict, the older object wins."""
     spec: Spec
 
     _decoder: ClassVar[ObjectDecoder[ConfigMetaWire, Any, Skipped]]

@@ -43,6 +43,8 @@ def test_decoding_reverses_encoding(packet: ControlPacket) -> None:
 
 def test_a_packet_has_the_format_of_rfc_5880() -> None:
     packet = ControlPacket.decode(
+        # Version 1, state Up with the C bit, multiplier 3, length 24; then both discriminators, and the
+        # intervals to send, to receive and for echoes, in microseconds.
         bytes.fromhex("20c80318 00000001 00000002 0000c350 0000c350 00000000".replace(" ", ""))
     )
     assert packet == ControlPacket(
@@ -90,7 +92,7 @@ def test_two_running_ends_always_reach_up(a: State, b: State) -> None:
     assert (a, b) == (State.UP, State.UP)
 
 
-FAST = Profile(transmit_interval=0.05, receive_interval=0.05)
+FAST = Profile(transmit_interval=0.05, receive_interval=0.05)  # the defaults are 0.3 s, and multiplier 3
 
 
 class Link:
@@ -150,6 +152,7 @@ def test_two_ends_come_up_and_stay_up(seed: int, profile: Profile) -> None:
     link = Link(profile, FAST, seed=seed)
     link.run(5)
     assert link.states == [State.UP, State.UP]
+    # Each end goes from Down to Up, at most by way of Init.
     assert len(link.changes) <= 5, link.changes
     settled = len(link.changes)
     link.run(20)
@@ -165,6 +168,7 @@ def test_a_failure_is_detected_within_the_detection_time() -> None:
         link.run(1)
         at, who, change = link.changes[-1]
         assert (who, change.new, change.diagnostic) == (0, State.DOWN, Diagnostic.DETECTION_TIME_EXPIRED)
+        # The detection time of 3 x 50 ms runs from the last packet, which came up to 50 ms before.
         assert 0.099 <= at - died <= 0.152, f"seed {seed}"
 
 
@@ -174,7 +178,7 @@ def test_the_larger_interval_of_both_ends_applies() -> None:
     before = link.sent[0]
     link.run(60)
     assert 60 <= link.sent[0] - before <= 85, "one packet each 0.75 to 1 s"
-    assert link.ends[1].detection_time == 3.0
+    assert link.ends[1].detection_time == 3.0  # three intervals of 1 s
 
 
 def test_admin_down_is_not_a_failure() -> None:
@@ -234,7 +238,7 @@ def test_a_packet_without_our_discriminator_does_not_end_a_session() -> None:
 def test_a_restarted_peer_comes_up_again() -> None:
     link = Link(FAST, FAST)
     link.run(5)
-    link.ends[1] = Session(FAST, 77, rng=random.Random(5), now=link.now)
+    link.ends[1] = Session(FAST, 77, rng=random.Random(5), now=link.now)  # 77 is its new discriminator
     link.run(5)
     assert link.states == [State.UP, State.UP]
     assert link.ends[0].remote_discr == 77

@@ -21,6 +21,7 @@ from tests.tools.waiting import PATIENCE
 
 @on_both_loops
 async def test_echo_packets_of_a_peer_are_returned_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    # BFD's two UDP ports, for control and for echo packets, may be in use on this machine.
     for name in ("SINGLE_HOP", "ECHO"):
         monkeypatch.setattr(sockets, name, free_port())
     driver = Driver(rng=random.Random(1))
@@ -36,6 +37,7 @@ async def test_echo_packets_of_a_peer_are_returned_once(monkeypatch: pytest.Monk
             with anyio.fail_after(PATIENCE):
                 await anyio.wait_readable(peer)
             data, ancillary, _, _ = peer.recvmsg(100, 100)
+            # `_ancillary` reads the packet's TTL, which is 254 on the way back.
             assert (data, _ancillary(ancillary)[0]) == (b"echo", sockets.RETURNED_TTL)
             with pytest.raises(BlockingIOError):
                 other.recv(100)

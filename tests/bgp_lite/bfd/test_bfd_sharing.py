@@ -65,6 +65,7 @@ def frr(lan: Rig, number: int, *peers: str, multiplier: int = 100, bfd: bool = T
 
 
 def bfd_of(router: Frr, peer: str) -> dict[str, object]:
+    """Return FRR's description of its BFD session with a peer, or {}."""
     shown = router.ask("show bfd peers") or []
     return next((session for session in shown if session["peer"] == peer), {})
 

@@ -35,6 +35,7 @@ def lan(tmp_path: Path) -> Iterator[Rig]:
 
 
 def test_bfd_is_named_as_the_reason(lan: Rig) -> None:
+    """The explanation for the closed connections changes once the router sends BFD packets."""
     router, us = lan.host(1), lan.host(2)
     lan.spawn(router, [sys.executable, "-c", CLOSES])
     announcer = Announcer(lan, us, "--peer", "10.9.0.1")

@@ -157,6 +157,7 @@ def test_decode_reassembles_the_tcp_stream_of_a_capture(
         # Without the right checksum, and padded as short frames are.
         return ETHER / ip / TCP(sport=port, dport=40000, seq=1000 + start, flags="A") / stream[start:end]
 
+    # The last segment belongs to another port, and must be ignored.
     cut = [segment(0, 30), segment(100, 170), segment(30, 100), segment(30, 70), segment(0, 19, port=80)]
     capture = tmp_path / "some.pcap"
     wrpcap(str(capture), cut)
@@ -208,11 +209,13 @@ def announcing() -> Iterator[subprocess.Popen[str]]:
         peer, _ = server.accept()
         ended.enter_context(peer)
         capabilities = Capabilities(families=frozenset({Family.IPV4}), asn=65000)
+        # AS 65000, hold time 0 (so no KEEPALIVEs are needed later), router ID 0.0.0.1.
         peer.sendall(encode(Open(65000, 0, 1, capabilities)) + encode(Keepalive()))
         yield process
 
 
 def until_synced(process: subprocess.Popen[str], prefixes: int) -> None:
+    """Read events until `synced` says that the router has been sent this number of prefixes."""
     assert process.stdout is not None
     events = (json.loads(line) for line in process.stdout)
     assert any((each["event"], each.get("prefixes")) == ("synced", prefixes) for each in events)
@@ -247,7 +250,7 @@ def test_each_input_is_followed_by_the_event_synced_also_without_a_final_newline
 def test_a_flag_without_effect_gets_a_warning(
     flags: str, warning: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    # the last flag ends it before it connects
+    # 601 s is invalid, so the command ends after its warnings and before it connects.
     main(["announce", *f"{VALID_FLAGS} {flags} --graceful-shutdown 601".split()])
     assert warning in capsys.readouterr().err
 
@@ -268,6 +271,6 @@ def test_the_flags_of_a_check_get_no_warning_with_one(
 def test_bfd_warns_of_a_minimum_ttl_without_multihop(
     flags: str, warns: bool, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    # the multiplier ends it before it sends a packet
+    # The multiplier 0 is invalid, so the command ends before it sends a packet.
     assert main(["bfd", "--peer", "127.0.0.2", "--multiplier", "0", *flags.split()]) == 2
     assert ("no effect without --multihop" in capsys.readouterr().err) == warns

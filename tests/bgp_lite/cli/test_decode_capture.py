@@ -37,6 +37,7 @@ Decode = Callable[..., tuple[int, list[dict[str, Any]]]]
 
 
 def frame_update(body: str) -> bytes:
+    """Return an UPDATE.  `body` is hex: withdrawals and attributes, each after its length, then prefixes."""
     payload = bytes.fromhex(body)
     return MARKER + (HEADER + len(payload)).to_bytes(2, "big") + b"\2" + payload
 
@@ -45,6 +46,7 @@ WITH_IDS = frame_update(
     "0009 00000007 20 c0000209  0007 40010100 400200  00000001 18 cb0071  00000002 18 cb0071"
 )
 """Withdraws 192.0.2.9/32 with the path identifier 7, and announces two paths to 203.0.113.0/24."""
+# Announces 0.0.0.0/0 with the path identifiers 1 and 2.  The bytes are also valid as plain prefixes.
 MANY_DEFAULTS = frame_update("0000 0007 40010100 400200  00000001 00  00000002 00")
 
 
@@ -72,6 +74,7 @@ def decode(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Decode:
 def test_messages_of_both_sides_have_times_and_their_order(decode: Decode) -> None:
     opened = encode(ROUTER_OPEN)
     status, messages = decode(
+        # The sequence number wraps around within this segment.
         (10.0, 179, 2**32 - 5, opened[:30]),
         (11.0, 40000, 7, opened + KEEPALIVE),
         (12.5, 179, 25, opened[30:]),
@@ -104,6 +107,7 @@ def test_path_identifiers_are_read_as_negotiated(decode: Decode) -> None:
     guessed.
     """
     one, other = encode(OPEN_WITH_ADD_PATH), encode(ROUTER_OPEN)
+    # No withdrawals, the attribute ORIGIN, one prefix, and its next hop.
     ipv6 = encode(Update((), (RawAttribute(0x40, 1, b"\0"),), (parse_prefix("2001:db8::/32"),), bytes(16)))
     _, messages = decode(
         (1, 179, 1, one),

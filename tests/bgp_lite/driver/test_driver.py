@@ -2,7 +2,8 @@
 
 A `Driver` does the I/O of one BGP session, and a `Listener` hands it the connections that a router opens.
 The test plays the router with `Peer`, and sends `ROUTER_OPEN` (AS 65000).  `PATIENCE` is a timeout that only
-a failing test reaches.
+a failing test reaches.  `Notification` takes code (1: bad header, 6: Cease), subcode and data.  The session's
+`rib` has its routes.
 """
 
 from __future__ import annotations
@@ -159,6 +160,7 @@ async def test_unknown_peers_are_disconnected_and_invalid_messages_answered() ->
             await invalid_peer.stream.send(b"GET / HTTP/1.1\r\n\r\n")
             assert await invalid_peer.receive(Notification) == Notification(1, 1)
             invalid_peer.stream.close()
+            # 127.0.0.2 is not the configured peer.
             with socket.socket() as raw:
                 raw.bind(("127.0.0.2", 0))
                 raw.connect(("127.0.0.1", port))
@@ -185,6 +187,7 @@ async def test_a_planned_end_drains_withdraws_and_sends_cease() -> None:
             announced = await peer.receive(Update)
             await peer.receive(Update)  # end-of-RIB for IPv4 and for IPv6
             await peer.receive(Update)
+            # For `graceful` seconds, the routes are "drained": sent with the community GRACEFUL_SHUTDOWN.
             tasks.start_soon(partial(our_end.driver.stop, Cease.ADMIN_SHUTDOWN, "bye", graceful=100))
             drained = await peer.receive(Update)
             rib.withdraw(failed)

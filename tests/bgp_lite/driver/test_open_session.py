@@ -3,6 +3,8 @@
 The fixture `opened` opens a session in each of the three ways.  The test plays the router on loopback:
 `router.accept` takes the connection and sends OPEN and KEEPALIVE.  With graceful restart (`restart_time`), a
 router keeps the routes unless it gets a NOTIFICATION, and drops old ones at the end-of-RIB.
+`driver.wait_sent` waits until all routes were sent.  `PATIENCE` is a timeout that only a failing test
+reaches.
 """
 
 from __future__ import annotations
@@ -165,6 +167,7 @@ def test_an_asyncio_program_opens_and_closes_in_different_tasks(router: Router) 
 def test_a_late_first_route_comes_before_the_end_of_rib(
     opened: Open, router: Router, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # Turn off the timer that would release the end-of-RIB after 5 s, so that only `wait_sent` does.
     monkeypatch.setattr("bgp_lite.driver.opening.FIRST_ROUTES", math.inf)
     with opened(config(router.port, restart_time=120)) as driver:
         router.accept()

@@ -44,6 +44,7 @@ def test_the_next_hop_follows_the_prefix_of_the_lan(lan: Rig) -> None:
     announcer.say("+ 203.0.113.9", "+ 2001:db8::9")
 
     def via(hop: str) -> bool:
+        """Return whether the router's IPv6 route has this next hop or, for "", whether it is gone."""
         line = next((x for x in lan.routes(router.host, six=True).splitlines() if "2001:db8::9" in x), "")
         return f"via {hop} " in line if hop else not line
 

@@ -20,12 +20,14 @@ LINK_LOCAL = ipaddress.ip_address("fe80::2")
 
 
 def on_interface(ip: Ip, *, index: int = 2, preferred: bool = True) -> Address:
+    """Return an address of interface `index`.  It is not `preferred` if temporary, tentative or secondary."""
     return Address(index, ip, 24, universal=not ip.is_link_local, preferred=preferred)
 
 
 def test_the_kernel_lists_the_loopback_address() -> None:
     loopback = ipaddress.ip_address("127.0.0.1")
     (found,) = [each for each in addresses() if each.ip == loopback]
+    # `universal` means global scope.
     assert (found.index, found.prefix_length, found.universal, found.preferred) == (1, 8, False, True)
     assert found.permanent
 
@@ -45,6 +47,7 @@ def test_temporary_addresses_are_not_next_hops() -> None:
     temporary = on_interface(ipaddress.ip_address("fd09::aaaa"), preferred=False)
     assert next_hops(IPV4, [on_interface(IPV4), temporary, on_interface(IPV6)])[Family.IPV6] == IPV6.packed
     assert Family.IPV6 not in next_hops(IPV4, [on_interface(IPV4), temporary])
+    # An address from a router advertisement (SLAAC) can expire, so a configured one is better.
     advertised = replace(on_interface(ipaddress.ip_address("fd09::bbbb")), permanent=False)
     assert next_hops(IPV4, [on_interface(IPV4), advertised, on_interface(IPV6)])[Family.IPV6] == IPV6.packed
     assert next_hops(IPV4, [on_interface(IPV4), advertised])[Family.IPV6] == advertised.ip.packed, (

@@ -60,7 +60,7 @@ def server(
     ("answer", "reason"),
     [
         (b"HTTP/1.1 200 OK\r\n\r\nok", ""),
-        (b"HTTP/1.1 401 Unauthorized\r\n\r\n", ""),
+        (b"HTTP/1.1 401 Unauthorized\r\n\r\n", ""),  # the server works; the check has no credentials
         (b"HTTP/1.1 500 Internal Server Error\r\n\r\n", "the server answers with status 500"),
         (b"HTTP/1.1 404 Not Found\r\n\r\n", "the server answers with status 404"),
         (b"SSH-2.0-OpenSSH\r\n", "the answer is not HTTP"),
@@ -118,13 +118,14 @@ async def test_a_command_that_hangs_is_killed_with_its_children(tmp_path: Path) 
             tasks.cancel_scope.cancel()
         state = anyio.Path("/proc", (await child.read_text()).strip(), "stat")
         with suppress(FileNotFoundError, ProcessLookupError):
-            await until(state.read_text, lambda text: text.split()[2] == "Z")
+            await until(state.read_text, lambda text: text.split()[2] == "Z")  # a zombie has ended
 
 
 @on_both_loops
 async def test_no_further_command_starts_while_a_killed_one_has_not_ended() -> None:
     check = CommandCheck(("/bin/true",))
     async with await anyio.open_process(["/bin/cat"]) as process:
+        # `cat` plays a process that SIGKILL has not ended.
         check._killed.append(process)
         assert "has not ended" in await run_once(check, PATIENCE)
     assert await run_once(check, PATIENCE) == ""
@@ -202,6 +203,7 @@ async def test_a_first_failure_is_retried_soon_and_only_the_second_is_reported(
     check: Callable[[], Awaitable[str]] = run
     with trio.move_on_after(7):
         await repeat(check, 1.0, lambda reason: reports.append((trio.current_time() - began, reason)))
+    # A first failure is retried after a quarter of the interval, and is not reported itself.
     assert reports[:6] == [(0, ""), (1, ""), (2.25, ""), (3.5, "refused"), (4.5, "refused"), (5.5, "")]
 
 

@@ -1,4 +1,8 @@
-"""Tests netlink dumps and acknowledged requests.  A socket pair plays the kernel; 20 is RTM_NEWADDR."""
+"""Tests netlink dumps and acknowledged requests.  A socket pair plays the kernel; 20 is RTM_NEWADDR.
+
+`encode` takes a message's type, flags and body.  `dump(socket, type, body, keep)` requests all objects of a
+type, and `confirm` waits for the acknowledgement, an ERROR message whose 4-byte error number is 0.
+"""
 
 from __future__ import annotations
 

@@ -34,6 +34,7 @@ FRR = bytes.fromhex("8600 0000 4000 0708 00000000 00000000 0101 02aabbccddee".re
 
 
 def test_solicitations_and_advertisements_have_the_expected_bytes() -> None:
+    # 0x85 and 0x86 are the ICMPv6 types, 0x40 is the hop limit for hosts, and 0101 the option with the MAC.
     assert encode_solicitation(MAC).hex() == "8500000000000000" + "0101" + MAC.hex()
     assert encode_advertisement(MAC).hex() == "860000004000000000000000" + "00000000" + "0101" + MAC.hex()
     assert decode(encode_solicitation(MAC)) == SOLICITATION
@@ -68,8 +69,8 @@ def test_solicitations_stop_when_a_router_answers() -> None:
         (FRR, ROUTER, 254),  # a router has forwarded it
         (FRR, "2001:db8::1", 255),  # a router speaks from its link-local address (RFC 4861 §6.1.2)
         (FRR, "nonsense", 255),
-        (FRR[:12], ROUTER, 255),
-        (FRR[:1] + b"\x01" + FRR[2:], ROUTER, 255),
+        (FRR[:12], ROUTER, 255),  # cut off
+        (FRR[:1] + b"\x01" + FRR[2:], ROUTER, 255),  # the ICMP code must be 0
         (FRR[:-8] + bytes((1, 0)) + FRR[-6:], ROUTER, 255),  # an option of length 0 would never end
         (encode_solicitation(MAC), ROUTER, 255),
     ],
@@ -86,6 +87,7 @@ def test_solicitations_become_rarer_and_never_end() -> None:
         now = core.next_deadline()
         at += [now for send in core.tick(now) if send.to == ALL_ROUTERS]
     pauses = [b - a for a, b in itertools.pairwise(at)]
+    # The pauses double from 4 s to 60 s, and vary at random by a tenth.
     assert pauses[0] == pytest.approx(4, rel=0.11)
     assert pauses[-1] == pytest.approx(60, rel=0.11)
     core.received(FRR, ROUTER, 255, at[-1])

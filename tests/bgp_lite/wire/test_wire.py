@@ -44,6 +44,7 @@ def frame(message: Message) -> tuple[Type, bytes]:
     return next_frame
 
 
+# Each message with its bytes after the marker: length, type, body.  `Open` takes AS, hold time and router ID.
 GOLDEN: list[tuple[Message, str]] = [
     (Keepalive(), "0013 04"),
     (Notification(6, 2, b"\x03bye"), "0019 03 06 02 03627965"),
@@ -90,18 +91,18 @@ def test_extended_optional_parameters_are_understood() -> None:
 @pytest.mark.parametrize(
     ("data", "code", "subcode", "extra"),
     [
-        ("00" * 16 + "001304", 1, 1, ""),
-        (MARKER + "0012 04", 1, 2, "0012"),
+        ("00" * 16 + "001304", 1, 1, ""),  # a wrong marker
+        (MARKER + "0012 04", 1, 2, "0012"),  # shorter than a header
         (MARKER + "0014 04 00", 1, 2, "0014"),  # a KEEPALIVE is exactly 19 bytes
-        (MARKER + "1001 02", 1, 2, "1001"),  # 4097 without capability 6
-        (MARKER + "0013 06", 1, 3, "06"),
-        (MARKER + "001d 01 03 fde9 005a 0a090002 00", 2, 1, "0004"),
-        (MARKER + "001d 01 04 fde9 0002 0a090002 00", 2, 6, ""),
-        (MARKER + "001d 01 04 fde9 005a 00000000 00", 2, 3, ""),
-        (MARKER + "001f 01 04 fde9 005a 0a090002 02 0100", 2, 4, ""),
-        (MARKER + "001f 01 04 fde9 005a 0a090002 02 0201", 2, 0, ""),
-        (MARKER + "0017 02 0001 0000", 3, 1, ""),
-        (MARKER + "0017 02 0000 0001", 3, 1, ""),
+        (MARKER + "1001 02", 1, 2, "1001"),  # 4097 bytes, without extended messages
+        (MARKER + "0013 06", 1, 3, "06"),  # an unknown type
+        (MARKER + "001d 01 03 fde9 005a 0a090002 00", 2, 1, "0004"),  # BGP version 3
+        (MARKER + "001d 01 04 fde9 0002 0a090002 00", 2, 6, ""),  # hold time 2 s
+        (MARKER + "001d 01 04 fde9 005a 00000000 00", 2, 3, ""),  # router ID 0
+        (MARKER + "001f 01 04 fde9 005a 0a090002 02 0100", 2, 4, ""),  # an unknown optional parameter
+        (MARKER + "001f 01 04 fde9 005a 0a090002 02 0201", 2, 0, ""),  # a parameter that is cut off
+        (MARKER + "0017 02 0001 0000", 3, 1, ""),  # withdrawals longer than the message
+        (MARKER + "0017 02 0000 0001", 3, 1, ""),  # attributes longer than the message
         (MARKER + "0019 02 0000 0000 2101", 3, 10, ""),  # a prefix of 33 bits
     ],
 )
@@ -134,6 +135,7 @@ def test_decoding_reverses_encoding(message: Message) -> None:
 
 @given(st.sampled_from(Type), st.binary(max_size=400))
 def test_any_body_is_a_message_or_a_peer_error(kind: Type, body: bytes) -> None:
+    # `Framer` refuses shorter bodies, so `decode` never gets them.
     least = {Type.OPEN: 10, Type.UPDATE: 4, Type.NOTIFICATION: 2, Type.KEEPALIVE: 0, Type.ROUTE_REFRESH: 4}
     with contextlib.suppress(PeerError):
         decode(kind, body.ljust(least[kind], b"\0") if kind is not Type.KEEPALIVE else b"")
@@ -193,7 +195,7 @@ def test_scapy_reads_our_update() -> None:
     (encoded,) = rib.messages(encoding)
     update = scapy_bgp.BGPHeader(encoded)[scapy_bgp.BGPUpdate]
     kinds = [attribute.type_code for attribute in update.path_attr]
-    assert kinds == [1, 2, 3, 8]
+    assert kinds == [1, 2, 3, 8]  # ORIGIN, AS_PATH, NEXT_HOP, COMMUNITIES
     assert update.path_attr[2].attribute.next_hop == "10.9.0.2"
     assert update.path_attr[1].attribute.segments[0].segment_value == [65001]
     assert update.nlri[0].prefix == "203.0.113.9/32"

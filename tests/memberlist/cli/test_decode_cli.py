@@ -2,7 +2,9 @@
 
 `cli(*flags, stdin=TEXT)` runs the command with TEXT on stdin and returns its output; `cli.json` parses it.
 `Wire.seal` builds a packet, and `NACK` is an encoded nack with the sequence number 8.  A `Vector` is a packet
-or TCP stream that was recorded from hashicorp/memberlist, with its expected content.
+or TCP stream that was recorded from hashicorp/memberlist, with its expected content.  A packet's *layers* are
+its wrappers: the label (the cluster's name), encryption, checksum, compression, and compound (several
+messages).  0x63 is no valid message type.
 """
 
 from __future__ import annotations
@@ -118,6 +120,7 @@ def test_packets_are_shown_as_text(cli: Cli) -> None:
 
 
 def test_a_push_pull_is_shown_as_text() -> None:
+    # One entry of a member list: name, address, port, metadata, incarnation, and state 1 (suspect).
     state = PushNodeState("a", bytes((10, 0, 0, 1)), 7946, None, 3, 1)
     assert render(describe(PushPull(True, (state,), b"hi"), on_stream=True)) == (
         "pushPull user_state=6869 Join=true Nodes=1 UserStateLen=2 "
@@ -131,6 +134,7 @@ def test_a_packet_without_layers_has_no_brackets(cli: Cli) -> None:
 
 
 def test_missing_parts_are_reported(cli: Cli) -> None:
+    # A compound of two parts, with 9 and 10 bytes.  Only the first follows.
     cut = "07020009000a" + NACK.hex()
     (result,) = cli.json(stdin=cut)
     assert result["messages"] == [{"type": "nackResp", "SeqNo": 8}]
@@ -202,6 +206,8 @@ def test_plain_packets_are_decoded_although_a_key_is_given(cli: Cli) -> None:
 
 def test_ciphertext_is_not_shown_as_a_ping(cli: Cli) -> None:
     """Some encrypted packets start with the same bytes as a ping: its type and the header of a map."""
+    # The first byte of an encrypted packet, its version 0 or 1, is also the type of a ping or an indirect
+    # ping.  The nonce follows, and 0x80 to 0x8F, 0xDE and 0xDF begin a MessagePack map.
     for first in (0x7F, *range(0x80, 0x91), 0xDE, 0xDF):
         nonce = bytes((first,)) + NONCE[1:]
         for version in (0, 1):

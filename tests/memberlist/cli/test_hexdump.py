@@ -1,7 +1,8 @@
 """Tests that `bgp_lite decode` and `memberlist decode` read packets in the forms in which people copy them.
 
 `bgp_lite` and `memberlist` are the `main` functions of both commands.  `FORMS` has a function for each form,
-such as Wireshark's or xxd's, which prints bytes as that program does.
+such as Wireshark's or xxd's, which prints bytes as that program does.  `hexdump.read(file, is_whole)` yields
+each packet or an error text; `is_whole` tells it whether some bytes are a complete packet.
 """
 
 from __future__ import annotations
@@ -196,6 +197,9 @@ def pcapng(frame: bytes, order: str, *, old: bool = False, simple: bool = False)
         size = struct.pack(order + "I", 12 + len(content))
         return struct.pack(order + "I", kind) + size + content + size
 
+    # Option 9 of an interface is its time unit, here 10 ** -9 s.  The block types below: 1 is an interface, 5
+    # statistics (to be skipped), and 6 a packet; 2 and 3 are its `old` and its `simple` form, which has no
+    # time.
     nanoseconds = struct.pack(order + "HHB3xHH", 9, 1, 9, 0, 0)
     units = 1_700_000_000_250_000_000
     times = units >> 32, units & 0xFFFFFFFF

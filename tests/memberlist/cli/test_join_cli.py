@@ -26,6 +26,7 @@ from tests.tools.places import loopback_network
 from tests.tools.waiting import PATIENCE, eventually
 
 PORT = 17460
+# Name, address, port, state, reachable, incarnation (the version of the state), metadata, time of change.
 NODE = Node("n", "10.0.0.1", 7946, State.ALIVE, True, 3, b"\x01", 0.0)
 
 
@@ -92,6 +93,7 @@ def test_members_report_a_join_a_crash_and_a_leave(
     with (
         join("--name", "a", "--bind", a, *common) as first,
         join("--name", "b", "--bind", b, "--join", a, *common) as second,
+        # An observer never suspects a member, but reports what the others find.
         join("--name", "c", "--bind", c, "--join", a, b, "--observe", *common) as third,
     ):
         fields = first.until("join", "b")
@@ -119,6 +121,7 @@ def test_members_report_a_join_a_crash_and_a_leave(
 
 @pytest.mark.system
 def test_keys_are_rotated_by_sighup(tmp_path: Path) -> None:
+    """The first key in a file encrypts, and all decrypt.  In the end, c joins with only the new key."""
     old, new = bytes(32).hex(), bytes(range(32)).hex()
     files = {name: tmp_path / name for name in "abc"}
     files["a"].write_text(old)
@@ -220,6 +223,7 @@ def test_a_negative_port_is_refused() -> None:
 
 
 def test_conflicts_user_messages_and_lags_have_their_json_fields() -> None:
+    """`Conflict`: a second address uses a member's name.  `Lagged`: events were dropped."""
     fields = describe(Conflict(NODE, "10.0.0.9", 80))
     assert (fields["event"], fields["other_addr"], fields["other_port"]) == ("conflict", "10.0.0.9", 80)
     assert describe(UserMessage(b"\x01"))["payload"] == "01"

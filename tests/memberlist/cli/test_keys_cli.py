@@ -2,7 +2,8 @@
 
 The same text can be a valid key in hexadecimal, in base64 and as raw bytes.  `readings` returns all of these
 keys, the most likely first.  `from_file` reads the flag `--secret-file`, and `load` is the library's
-function.
+function, which returns only the most likely reading of each key.  With `metallb`, the key is derived from the
+file's exact bytes, as MetalLB does.
 """
 
 import base64
@@ -97,7 +98,7 @@ def test_several_keys_are_lines_or_a_list_the_primary_first(tmp_path: Path, endi
         (f"{KEYS[0].hex()}\nsecret", "key 2 of 2 is neither hexadecimal nor base64 of 16, 24 or 32 bytes"),
         (json.dumps([5, KEYS[0].hex()]), "key 1 of 2 is neither"),
         ("[]", "a JSON list of no keys"),
-        ("[" * 20000, "20000 bytes that are neither a raw key"),
+        ("[" * 20000, "20000 bytes that are neither a raw key"),  # too deep for the JSON parser
         ("two\nwords", "9 bytes that are neither a raw key"),
     ],
 )

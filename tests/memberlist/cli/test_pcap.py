@@ -1,7 +1,8 @@
 """Tests the reader of pcap files, and `memberlist decode FILE`, with frames that scapy has built.
 
 `capture` puts frames into a pcap file; its `link` is pcap's link type, such as 1 for Ethernet.  `NACK` is an
-encoded gossip message.
+encoded gossip message.  A `Datagram` has the time, the source and its port, the destination and its port, and
+the payload.
 """
 
 from __future__ import annotations
@@ -61,8 +62,9 @@ def test_both_byte_orders_and_both_time_units_are_read(order: str, nanoseconds: 
         (ETHER / Dot1AD(vlan=7) / Dot1Q(vlan=8) / V6 / GOSSIP, 1, NAMES_V6),
         (ETHER / V6 / IPv6ExtHdrHopByHop() / IPv6ExtHdrDestOpt() / GOSSIP, 1, NAMES_V6),
         (ETHER / IP(src="10.0.0.1", dst="10.0.0.2", options=[b"\x01"] * 8) / GOSSIP, 1, NAMES_V4),
+        # Segmentation offload leaves the length at 0.
         (ETHER / IPv6(src="fd00::1", dst="fd00::2", plen=0) / GOSSIP, 1, NAMES_V6),
-        (V4 / GOSSIP, 101, NAMES_V4),
+        (V4 / GOSSIP, 101, NAMES_V4),  # raw IP
         (V6 / GOSSIP, 101, NAMES_V6),
         (CookedLinux(proto=0x800) / V4 / GOSSIP, 113, NAMES_V4),
         (CookedLinuxV2(proto=0x86DD) / V6 / GOSSIP, 276, NAMES_V6),
@@ -111,9 +113,9 @@ def test_incomplete_packets_are_reported() -> None:
         (b"", "no pcap"),
         (b"\xd4\xc3\xb2\xa1", "no pcap"),
         (bytes(24), "no pcap"),
-        (b"\x0a\x0d\x0d\x0a" + bytes(20), "a block is too short"),
+        (b"\x0a\x0d\x0d\x0a" + bytes(20), "a block is too short"),  # pcapng's magic number
         (b"\x0a\x0d\x0d\x0a", "ends within"),
-        (capture(link=105), "link type 105"),
+        (capture(link=105), "link type 105"),  # Wi-Fi
         (capture(b"x")[:-1], "ends within"),
         (capture(b"x")[:-5], "ends within"),
         (capture() + struct.pack("<4I", 0, 0, MAX_CAPTURE + 1, 0), "at most"),
@@ -126,6 +128,7 @@ def test_other_files_are_refused(data: bytes, reason: str) -> None:
 
 @given(st.binary(max_size=200), st.sampled_from([1, 101, 113, 276]))
 def test_any_frame_is_read_or_ignored(frame: bytes, link: int) -> None:
+    # These beginnings look like Ethernet or raw IP, so that the random bytes reach the deeper code.
     for head in (b"", bytes(12) + b"\x08\x00", bytes(12) + b"\x86\xdd", b"\x45", b"\x60"):
         read_all(capture(head + frame, link=link))
 

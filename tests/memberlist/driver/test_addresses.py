@@ -1,6 +1,7 @@
 """Tests how a member parses the addresses of `join`, and chooses the address that it advertises to peers.
 
-`advertised(bind, advertise, port)` gets the two settings, and the port that was really bound.
+`advertised(bind, advertise, port)` gets the two settings, and the port that was really bound.  A join address
+is `[name/]host[:port]`; the name is that of the member, and is ignored.
 """
 
 import ipaddress

@@ -1,7 +1,9 @@
 """Tests the idle TCP connections with which a member notices at once that a peer's process has ended.
 
 `Connections.keep` and `tcp.keep_connection` open them, and call back with True when one is open and with
-False when it has ended.  A listener holds at most `MAX_HELD_OPEN` of them.
+False when it has ended.  Each begins with a ping and its ack.  A listener holds at most `MAX_HELD_OPEN` of
+them, and closes further ones after the ack; `keep_connection` then returns False.  A *watcher* is the member
+that opens one.  `Wire()` means no encryption.
 """
 
 import socket
@@ -81,4 +83,5 @@ async def test_an_idle_connection_has_tcp_keepalive() -> None:
 def timer_of(port: int) -> str:
     """Return the timer of the inbound connection to this port."""
     rows = (line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:])
+    # Columns 1, 3 and 5 are the local address, the state (01 is established), and the timer.
     return next(row[5][:2] for row in rows if row[1].endswith(f":{port:04X}") and row[3] == "01")

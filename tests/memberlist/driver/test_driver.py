@@ -4,7 +4,8 @@
 names.  `config(name)` has settings for a free port on loopback, and `address_of(member)` is the text for
 `join`.  `PATIENCE` is a timeout that only a failing test reaches.  `open_cluster` opens members that have
 joined each other.  `next_event` skips `TIMING_EVENTS`, which a busy machine can cause at any time.  A
-`Delegate` has the application's hooks.
+`Delegate` has the application's hooks.  The *label* is the cluster's name in each packet, `watch` the fast
+failure detector, and an *incarnation* the version number of a member's state.
 """
 
 import dataclasses
@@ -90,6 +91,7 @@ async def test_the_first_incarnation_is_the_unix_time() -> None:
 @with_drivers()
 async def test_join_counts_the_members_that_answered() -> None:
     async with open_member(config("a")) as a, open_member(config("b")) as b:
+        # The member's own address and the closed port do not count.
         assert await b.join([address_of(b), address_of(a), "127.0.0.1:1"]) == 1
         assert await b.join([address_of(b)]) == 0
         async with open_member(config("c")) as c:
@@ -280,6 +282,7 @@ async def test_a_blocked_event_loop_causes_no_suspicion() -> None:
         with anyio.move_on_after(0.4):  # two detection times
             await anyio.sleep_forever()
         assert [event for event in observed if isinstance(event, Unreachable)] == []
+        # `late_max` is the longest delay of a timer, so the members did notice the stall.
         assert max(member.statistics().late_max for member in members) > 0.2
 
 
@@ -537,6 +540,7 @@ async def test_statistics_count_what_happens() -> None:
                 statistics = a.statistics()
                 assert statistics.members == 2
                 assert set(statistics.rtts) == {"b"}
+                # b is watched, and not suspected.
                 assert statistics.watched == {"b": False}
                 assert not statistics.isolated
                 assert 0 < statistics.rtts["b"] < PATIENCE

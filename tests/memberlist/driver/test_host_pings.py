@@ -1,7 +1,9 @@
 """Tests `HostPings`, the thread that sends ICMP echo requests to the hosts of other members, on loopback.
 
 It reports a host as RESPONSIVE, as SILENT, or with PORT_CLOSED after an ICMP error for a gossip packet.
-`Reports.wait_for` fails unless that report comes.  The tests need the capability CAP_NET_RAW.
+`Reports.wait_for` fails unless that report comes.  `HostPings` takes the local member's address and port, and
+a callback.  A host is RESPONSIVE after it has replied to all pings for 0.5 s.  The tests need the capability
+CAP_NET_RAW.
 """
 
 import contextlib
@@ -99,6 +101,7 @@ async def test_old_answers_do_not_hide_that_a_host_is_silent(monkeypatch: pytest
         await reports.wait_for(pings, "127.0.0.1", HostState.RESPONSIVE)
         is_responsive = True
         await reports.wait_for(pings, "127.0.0.1", HostState.SILENT)
+        # If only one of the 50 replies were read in each round, the silence would show after 50 rounds.
         assert rounds_since_responsive < 40, "each old reply was taken for that to a later ping"
 
 

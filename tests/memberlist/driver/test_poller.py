@@ -65,6 +65,7 @@ async def test_the_deadline_can_change_during_a_wait(any_poller: Poller) -> None
             nursery.start_soon(any_poller.wait)
             await trio.testing.wait_all_tasks_blocked()
             any_poller.set(trio.current_time())
+        # Now postpone the deadline during a wait.  If the wait has ended already, try with more time.
         for lead in (0.01, 0.1, 1.0, 10.0):  # a busy machine may take this long to set the deadline
             ended = trio.Event()
 

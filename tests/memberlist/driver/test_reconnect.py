@@ -1,7 +1,9 @@
 """Tests that a member connects again to each *seed*, an address given to `join`, that is not a member now.
 
 The first tests run a `Reconnector` in virtual time, against the fake `Cluster`.  `choose(missing, members,
-rng)` picks the seeds that one member dials in one round.  The last tests use real members on loopback.
+rng)` picks the seeds that one member dials in one round.  In each round, about `DIALS` members of the cluster
+dial `DIALS` seeds each.  A seed that refuses is left alone for `REFUSAL_DELAY` seconds.  The last tests use
+real members on loopback; `config(name)` has their settings.
 """
 
 import random

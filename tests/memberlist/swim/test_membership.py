@@ -5,6 +5,12 @@ method of the table takes a message and the time, and returns broadcasts and eve
 `Suspect` and `Dead` is the member's incarnation, the version of its state; `Dead(1, "x", "y")` means that y
 declares x dead, and `Dead(1, "x", "x")` that x leaves.  A member *refutes* such a message about itself with a
 higher incarnation.
+
+In a cluster of two, a suspect has 4 s to refute, and gets two notices in the last 0.5 s; in a larger one it
+has longer, until other members confirm the suspicion.  Incarnations have 32 bits, so a forged high one could
+never be exceeded.  Accusations above `MAX_ACCUSED_INCARNATION` are therefore ignored, and alive messages may
+go beyond it only in steps of `MAX_STEP`.  `Unrefutable` says that "me" must start an `IncarnationReset`: it
+leaves, and returns with a low incarnation, at first on another port.
 """
 
 import dataclasses
@@ -101,6 +107,7 @@ def test_changed_metadata_is_an_update() -> None:
 @pytest.mark.parametrize(
     "change",
     [
+        # `vsn` has six bytes.  The first two are the lowest and highest protocol version, from 1 on.
         {"vsn": b"\x01"},
         {"vsn": b"\x01\x05\x02"},
         {"vsn": bytes(6)},
@@ -122,7 +129,7 @@ def test_invalid_alive_messages_are_ignored(change: dict[str, Any]) -> None:
 def test_a_member_without_versions_is_accepted() -> None:
     table = start_table()
     table.alive(alive(vsn=b""), 1.0)
-    assert not table.members["x"].speaks(3)
+    assert not table.members["x"].speaks(3)  # protocol version 3
 
 
 def test_port_0_means_our_own_port() -> None:
@@ -156,6 +163,7 @@ def test_our_own_name_elsewhere_is_a_conflict() -> None:
 
 
 def test_an_ipv4_mapped_address_counts_as_another_address() -> None:
+    """hashicorp/memberlist compares the bytes, too."""
     table = table_with_x()
     mapped = bytes(10) + b"\xff\xff" + X
     assert isinstance(table.alive(alive(2, addr=mapped), 1.0)[0], Conflict)
@@ -172,6 +180,7 @@ def test_a_dead_name_is_reclaimed_only_after_its_time() -> None:
 
 
 def test_an_unreachable_member_may_return_from_another_address() -> None:
+    """`watch` is the fast failure detector, which marks a member unreachable long before it is dead."""
     table = table_with_x(watch=True)
     other = bytes((10, 0, 0, 3))
     assert isinstance(table.alive(alive(5, addr=other), 1.0)[0], Conflict), "both are alive"
@@ -341,6 +350,7 @@ def test_a_suspect_is_notified_before_a_late_confirmation_kills_it() -> None:
     warning = [NotifySuspect(table.members["x"], Suspect(1, "x", "me"))]
     assert table.tick(10.0) == warning
     table.delay_suspicions(1.0)
+    # The second notice follows 0.25 s after the first, plus the delay.  Death follows 0.25 s after that.
     assert table.next_deadline() == 11.25
     assert table.tick(11.25) == warning
     assert table.tick(11.49) == []
@@ -379,7 +389,7 @@ def test_a_suspicion_can_be_delayed() -> None:
     table = table_with_x()
     table.suspect(Suspect(1, "x", "y"), 10.0)
     table.delay_suspicions(3.0)
-    assert table.next_deadline() == 16.5
+    assert table.next_deadline() == 16.5  # the first notice, otherwise at 13.5
 
 
 def test_a_second_dead_message_is_ignored() -> None:
@@ -409,6 +419,7 @@ def test_a_leave_is_not_a_death() -> None:
 
 
 def list_entry(name: str, state: int, incarnation: int = 1, last_byte: int = 9) -> PushNodeState:
+    """Return an entry of another member's list, as it comes in a push/pull (an exchange over TCP)."""
     return PushNodeState(name, bytes((10, 0, 0, last_byte)), 7946, None, incarnation, state)
 
 
@@ -423,7 +434,7 @@ def test_dead_members_in_a_push_pull_become_suspects() -> None:
         *table.merge(list_entry("n3", State.DEAD, 1, 3), 1.0),
         *table.merge(list_entry("n4", State.LEFT, 1, 4), 1.0),
         *table.merge(list_entry("n5", State.ALIVE, 2, 5), 1.0),
-        *table.merge(list_entry("n6", 17, 2, 6), 1.0),
+        *table.merge(list_entry("n6", 17, 2, 6), 1.0),  # an unknown state
     ]
     states = {name: member.state for name, member in table.members.items() if name != "me"}
     assert states == {
@@ -463,6 +474,7 @@ def test_a_single_member_probes_no_other() -> None:
 
 
 def test_members_are_removed_some_time_after_their_death() -> None:
+    """That is after 30 s, when a new round of probes begins."""
     table = table_with_x()
     table.alive(alive(name="y", addr=bytes((10, 0, 0, 3))), 0.0)
     table.dead(Dead(1, "x", "z"), 0.0)

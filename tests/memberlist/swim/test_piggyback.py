@@ -5,7 +5,8 @@ others, at 10.0.0.2 and so on.  Packets come from `SENDER`, 10.9.9.9.  `run_time
 virtual time pass, and returns the effects.  `find_sent(Type, effects)` lists the receiver and the content of
 each sent message of a type.  `sent_messages` does so for all types.  The number in `Alive`, `Suspect` and
 `Dead` is the member's incarnation, the version of its state; `Dead(1, "x", "y")` means that y declares x
-dead, and `Dead(1, "x", "x")` that x leaves.  A `Delegate` has the application's hooks.
+dead, and `Dead(1, "x", "x")` that x leaves.  A `Delegate` has the application's hooks.  A *broadcast* is a
+queued message for all members, which gossip sends every 0.2 s; `broadcasts.prune(0)` empties the queue.
 """
 
 from itertools import pairwise
@@ -41,11 +42,13 @@ def test_gossip_goes_to_recently_dead_members_but_not_to_those_that_left() -> No
         return {to for to, _ in sent_messages(run_timers(core, now, now + 0.5))} - {"10.0.0.7"}
 
     news = Alive(1, "new", bytes((10, 0, 0, 7)), 7946)
+    # The dead member, 10.0.0.2, gets gossip for 30 s.
     assert gossip_receivers(20.0, news) == {"10.0.0.2"}
     assert gossip_receivers(40.0, news) == set()
 
 
 def test_a_checksum_is_sent_to_members_that_support_it() -> None:
+    # The second byte is the member's highest protocol version.  Checksums need 5.
     for vsn, crc in ((VSN, True), (bytes((1, 4, 2, 0, 0, 0)), False)):
         core = add_members(start_core(probe_interval=0), "x", vsn=vsn)
         (effect,) = core.send_user(["x"], b"hello")
@@ -109,6 +112,7 @@ def test_an_outdated_suspicion_is_answered_with_the_refutation() -> None:
 
 
 def test_an_urgent_broadcast_is_repeated_and_never_postponed() -> None:
+    """An urgent message goes directly to all members.  A stream of new ones leaves once in 0.2 s."""
     urgent = UrgentBroadcast()
     for _ in range(5):
         urgent.start(b"first", 10.0)
@@ -140,7 +144,7 @@ def test_gossip_stops_unless_the_delegate_may_have_messages() -> None:
     settings: dict[str, Any] = {"probe_interval": 0, "push_pull_interval": 0}
     for delegate in (None, WithoutBroadcasts()):
         core = add_members(start_core(delegate, **settings), "x")
-        assert core.next_deadline() > 1e9
+        assert core.next_deadline() > 1e9  # never
         assert not find_sent(User, run_timers(core, 0.0, 1.0))
     patched = WithoutBroadcasts()
     patched.broadcasts = lambda overhead, limit: [b"x"]  # type: ignore[method-assign]

@@ -4,7 +4,9 @@
 others, at 10.0.0.2 and so on.  Packets come from `SENDER`, 10.9.9.9.  `run_timers(core, start, end)` lets
 virtual time pass, and returns the effects.  `find_sent(Type, effects)` lists the receiver and the content of
 each sent message of a type.  The health score is 0 while "me" is healthy.  A helper sends a *nack* if it
-cannot reach the target either, so missing nacks raise the score.
+cannot reach the target either, so missing nacks raise the score.  A score of N makes a probe last N + 1
+seconds.  `run_until_probe` returns the time, the ping and the effects of the first probe.  `Suspect(1, "x",
+"y")` means that y suspects x in its incarnation (version) 1; x refutes that by an `Alive` with a higher one.
 """
 
 import pytest
@@ -76,6 +78,7 @@ def test_all_nacks_leave_our_health_alone() -> None:
 
 
 def test_a_failed_probe_among_members_without_nack_support_adds_one_to_the_score() -> None:
+    # These members know protocol versions 1 to 2.  TCP pings need 3, and nacks 4.
     core = add_members(start_core(), "x", "a", vsn=bytes((1, 2, 2, 0, 0, 0)))
     now, _, _ = run_until_probe(core)
     effects = run_timers(core, now, now + 1.0)
@@ -124,6 +127,7 @@ def test_bad_health_delays_the_suspicion_but_not_the_indirect_pings() -> None:
 
 def test_a_failed_probe_does_not_delay_the_next_one() -> None:
     """The next probe starts on time.  hashicorp/memberlist skips it."""
+    # `awareness_max=1` keeps the health score at 0.
     core = add_members(start_core(awareness_max=1), "x", "a")
     now, _, _ = run_until_probe(core)
     assert len(find_sent(Ping, run_timers(core, now, now + 3.0))) == 3

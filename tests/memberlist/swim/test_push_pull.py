@@ -5,7 +5,9 @@ others, at 10.0.0.2 and so on.  Packets come from `SENDER`, 10.9.9.9.  `run_time
 virtual time pass, and returns the effects.  `find_sent(Type, effects)` lists the receiver and the content of
 each sent message of a type.  `sent_messages` does so for all types.  `core.serve` handles a peer's request,
 and `core.merge` its reply.  `vsn` has the lowest, highest and current version of the protocol, then the same
-for the application.
+for the application.  Each member's current version must lie in the ranges of all others; "me" has (1, 5, 2,
+0, 0, 0).  `leave` returns a token, and `BroadcastFinished(token)` says that the message was gossiped often
+enough.  `Dead(1, "x", "y")` means that y declares x dead, and `Dead(1, "x", "x")` that x leaves.
 """
 
 import random
@@ -23,6 +25,7 @@ from tests.memberlist.one_core import SENDER, add_members, find_sent, run_timers
 
 
 def member_list(*names: str, vsn: bytes = VSN, state: int = State.ALIVE, user: bytes = b"") -> PushPull:
+    """Return a request to join, with these members and the application's state `user`."""
     states = (PushNodeState(n, bytes((10, 0, 1, i)), 7946, None, 1, state, vsn) for i, n in enumerate(names))
     return PushPull(True, tuple(states), user)
 
@@ -132,7 +135,7 @@ def test_push_pulls_go_to_one_live_member() -> None:
     core.handle_packet([Dead(1, "y", "z")], SENDER, 0.0)
     effects = run_timers(core, 0.0, 200.0)
     started = [e for e in effects if isinstance(e, StartPushPull)]
-    assert 5 <= len(started) <= 7
+    assert 5 <= len(started) <= 7  # one in 30 s
     assert {e.to for e in started} == {("10.0.0.2", 7946)}
 
 

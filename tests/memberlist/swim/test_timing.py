@@ -2,7 +2,9 @@
 computed.
 
 A `Suspicion` ends at `due_at`.  Each other member that confirms it moves this time from `longest` towards
-`shortest`, which `wanted` confirmations reach.
+`shortest`, which `wanted` confirmations reach.  The steps are logarithmic.  In a row of `TABLES`, `n` is the
+number of members, but for the remaining time that of the confirmations, of which `k` are wanted.  `mult` is a
+configured factor.
 """
 
 import json
@@ -54,6 +56,7 @@ def test_the_wanted_confirmations_spare_one_member_of_a_small_cluster(
     members: int, mult: int, wanted: int
 ) -> None:
     """Of four members, one is the suspect and one the accuser.  Only one of the other two must confirm."""
+    # The number is `mult` - 2, but at most `members` - 3.
     assert timing.confirmations_wanted(members, mult=mult) == wanted
 
 
@@ -87,6 +90,7 @@ def test_a_late_confirmation_makes_it_due_at_once() -> None:
 
 @given(st.lists(st.integers(-20, 20)), st.integers(1, 10))
 def test_the_health_score_stays_in_range(deltas: list[int], limit: int) -> None:
+    """A member's score is 0 while it is healthy.  A higher one stretches its probe interval."""
     health = Awareness(limit)
     for delta in deltas:
         before = health.score
@@ -96,6 +100,7 @@ def test_the_health_score_stays_in_range(deltas: list[int], limit: int) -> None:
 
 
 def test_a_late_process_may_extend_deadlines_only_so_often() -> None:
+    """`LatenessBudget` is a token bucket.  Without it, a late process might never detect a failure."""
     budget = LatenessBudget(0.0)
     assert [budget.take(0.1) for _ in range(MAX_EXTENSIONS + 1)] == [*[True] * MAX_EXTENSIONS, False]
     assert not budget.take(0.1 + EXTENSION_INTERVAL / 2)

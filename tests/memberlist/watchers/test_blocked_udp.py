@@ -1,7 +1,8 @@
 """Tests that a member whose UDP port is blocked stays reachable, as long as it answers over TCP.
 
 `Simulation` runs the members n0, n1, ... in virtual time, with the fast failure detector (`watch`).  Its
-`log` has the time, the reporting member and the event.  With `ping_hosts`, members also send ICMP pings.
+`log` has the time, the reporting member and the event.  With `ping_hosts`, members also send ICMP pings.  A
+member that does not reply over UDP is pinged over TCP before it is suspected, and then about once a second.
 """
 
 import pytest

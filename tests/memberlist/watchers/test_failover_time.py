@@ -1,10 +1,13 @@
 """Tests that the setting `failover_time` determines all timeouts of the fast failure detector.
 
-`Timing.derive(failover_time, watch_interval, round_trip)` computes them.  The other tests simulate members
-n0, n1, ... that also ping each other's hosts.  `crash` turns a host off, `kill` ends only the member's
-process, `freeze` stops the process for some seconds, and `pause` the whole host.  `first_reports(simulation,
-Event)` has the time of the first such event for each pair (reporter, subject).  `wait_until_unreachable`
-returns the seconds after which each member reports that.
+The failover time is the longest time from the failure of a host until all members report it.  A few members,
+the *watchers*, ping each member every `watch_interval`, and vote against it if it stays silent.
+`Timing.derive(failover_time, watch_interval, round_trip)` computes the timeouts: `host` for ICMP pings,
+`silent_host` until the vote if the host is silent too, and `silent_process` if only the process is.  The
+other tests simulate members n0, n1, ... that also ping each other's hosts.  `crash` turns a host off, `kill`
+ends only the member's process, `freeze` stops the process for some seconds, and `pause` the whole host.
+`first_reports(simulation, Event)` has the time of the first such event for each pair (reporter, subject).
+`wait_until_unreachable` returns the seconds after which each member reports that.
 """
 
 from typing import Any
@@ -94,7 +97,7 @@ def test_a_long_time_bridges_a_pause(seed: int, size: int, failover_time: float,
 def test_a_long_time_does_not_delay_the_end_of_a_process(seed: int) -> None:
     simulation = start_with_host_pings(seed, 3, failover_time=10.0)
     simulation.kill("n1")
-    assert max(wait_until_unreachable(simulation, "n1")) < 0.05
+    assert max(wait_until_unreachable(simulation, "n1")) < 0.05  # its kernel closes the watchers' connections
 
 
 @for_each_seed
@@ -102,7 +105,7 @@ def test_a_short_time_gives_a_busy_process_as_long_as_the_default(seed: int) -> 
     simulation = start_with_host_pings(seed, 3, failover_time=0.02)
     simulation.log.clear()
     for _ in range(20):
-        simulation.freeze("n1", 0.14)
+        simulation.freeze("n1", 0.14)  # the default allows 0.16 s
         simulation.run(0.4)
     assert not first_reports(simulation, Unreachable)
 
@@ -115,6 +118,7 @@ def test_slow_replies_during_the_start_do_not_delay_the_first_failover(seed: int
         timeouts = (host.core.detector.failure_timeouts(simulation.now) for host in simulation.hosts.values())
         return max(timeout for each in timeouts for timeout in each.values())
 
+    # A round trip of 4 ms stretches the failover time to 40 ms, until faster replies are measured.
     simulation.network.latency = (0.002, 0.002)
     simulation.run(0.52)  # the times are reviewed twice a second
     simulation.network.latency = (0.0001, 0.0003)

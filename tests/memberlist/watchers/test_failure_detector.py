@@ -2,7 +2,9 @@
 
 Three *watchers* ping each member every 80 ms.  After 160 ms without an ack, a watcher *votes* against it by a
 `Suspect(incarnation, suspect, voter)`, and two votes make it unreachable.  A silence that has ended is
-remembered as a *pause*, and lengthens the member's timeout.
+remembered as a *pause*, and lengthens the member's timeout to `PAUSE_MARGIN` (1.5) times the pause.  If the
+member's host is silent, too (`HostReport`), the vote comes after 56 ms.  Such a sign is called *evidence*.  A
+ping may leave early by the fraction `COALESCING` of its interval, to save a wake-up.
 
 `start_detector(N)` returns n0, which knows n1 to nN at 10.0.1.1 and so on.  `core.tick` and `run_timers` let
 virtual time pass.  `find_sent(Type, effects)` lists the receiver and the content of the sent messages of a
@@ -155,6 +157,7 @@ def test_old_votes_do_not_count() -> None:
     victim = next(name for name in core.table.members if name not in (*detector.watched_names, "n0"))
     first, second, _ = watchers(detector, victim)
     core.handle_packet([Suspect(1, victim, first)], SENDER, 1.0)
+    # A vote counts for 2.5 s, and not after the member has announced a higher incarnation (version).
     assert reachability_events(core.handle_packet([Suspect(1, victim, second)], SENDER, 4.0)) == []
     addr = core.table.members[victim].addr
     core.handle_packet([Alive(5, victim, addr, 7946)], SENDER, 5.0)
@@ -206,6 +209,7 @@ def test_pings_due_soon_are_sent_after_a_received_packet() -> None:
     ack_pings(core, core.tick(core.next_deadline()), core.next_deadline())
     due = detector.next_deadline()
     early = due - COALESCING * 0.08
+    # `Ack(1)` is just any packet.
     assert not find_sent(Ping, core.handle_packet([Ack(1)], SENDER, early - 0.001))
     pings = ack_pings(core, core.handle_packet([Ack(1)], SENDER, early + 0.001), early + 0.001)
     assert {ping.node for ping in pings} == set(detector.watched_names)
@@ -247,6 +251,7 @@ def test_a_late_process_still_suspects_a_silent_member(lateness: float) -> None:
     if lateness == 0:
         assert took == pytest.approx(0.16, abs=0.005)
     else:
+        # A late process extends the timeout at most `MAX_EXTENSIONS` times in a row.
         assert took < 0.16 + (MAX_EXTENSIONS + MIN_MISSED_PINGS) * lateness
 
 
@@ -272,7 +277,7 @@ def test_a_pause_extends_the_deadlines_once() -> None:
         if core.prober.probe is None:
             ack_pings(core, sent, now + 0.001)
     now = end = core.next_deadline() + 3.0
-    core.tick(now, drained=False)
+    core.tick(now, drained=False)  # packets still wait in the socket
     core.connection_changed(watched.member.to, now, is_open=False)
     core.tick(now)
     while not watched.suspected:
@@ -328,6 +333,7 @@ def time_of_vote_against_silent_host(core: Core, vote_at: float) -> float:
 
 
 def test_watchers_agree_at_once_if_the_host_is_silent_for_both() -> None:
+    # Alone, n0 votes 56 ms after 0.03.
     assert time_of_vote_against_silent_host(start_detector(5)[0], 9.0) == pytest.approx(0.086)
     assert time_of_vote_against_silent_host(start_detector(5)[0], 0.075) == pytest.approx(0.075)
 
@@ -381,6 +387,7 @@ def test_a_silent_member_gets_extra_pings_after_40_ms_and_indirect_ones_after_80
 
 
 def test_a_long_round_trip_time_extends_the_steps() -> None:
+    """The steps grow by the factor (rtt + 4 * deviation) / 40 ms, but at most fourfold."""
     assert make_watched(rtt=0.08).next_step_at() == pytest.approx(10.16)
     assert make_watched(rtt=0.04, rtt_deviation=0.01).next_step_at() == pytest.approx(10.16)
     assert make_watched(rtt=9.0).next_step_at() == pytest.approx(10.32)

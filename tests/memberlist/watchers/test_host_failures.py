@@ -6,6 +6,8 @@ once two of them *vote* against it.  A silent host or a closed connection makes 
 `crash` turns a host off, `kill` ends only the member's process, `freeze` stops the process for some seconds,
 and `pause` the whole host.  `first_reports(simulation, Event)` has the time of the first such event for each
 pair (reporter, subject).  `wait_until_unreachable` returns the seconds after which each member reports that.
+`all_agree` is true if each running member reaches exactly the running ones.  A member that hears nobody is
+*isolated*.
 """
 
 from collections.abc import Collection, Iterable
@@ -40,6 +42,7 @@ def test_the_failure_of_a_host_is_detected_sooner(seed: int, size: int) -> None:
     simulation = start_with_host_pings(seed, size)
     simulation.crash("n1")
     seconds = wait_until_unreachable(simulation, "n1")
+    # A watcher votes 56 ms after the host's first unanswered ping, which leaves within one interval.
     assert min(seconds) > 0.05
     assert max(seconds) < 0.06 + DEFAULT_HOST_TIMING.interval + 0.005
 
@@ -219,6 +222,7 @@ def test_after_one_or_two_longer_pauses_a_member_gets_more_time(seed: int, size:
     simulation.crash("n1")
     simulation.run(1.0)
     # The silence of a host that pauses so often proves nothing.  The next ping to the member counts.
+    # A ping may be late by the fraction `COALESCING`, and the timeout is `PAUSE_MARGIN` times the pause.
     next_ping = (1 + COALESCING) * simulation.hosts["n0"].core.config.watch_interval
     assert (
         max(first_reports(simulation, Unreachable).values()) - at

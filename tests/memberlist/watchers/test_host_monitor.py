@@ -1,7 +1,10 @@
 """Tests `HostMonitor`, which decides when to ping hosts (ICMP), and reports them as responsive or silent.
 
 Firewalls often rate-limit pings.  So a host counts as responsive only after a *probation* in which it replies
-to all of them, and each silence doubles that time.  `FAST` has the times for a failover time of 20 ms.
+to all of them, and each silence doubles that time.  The first probation takes 0.5 s.  By default, a host is
+pinged every 40 ms (`INTERVAL`), a lost ping is repeated after 8 ms, and the host is silent after 22 ms.
+`FAST` has the times for a failover time of 20 ms, with a ping every 7 ms.  `tick(now)` is due at `due_at`,
+and returns the hosts to ping and the reports.
 """
 
 import itertools
@@ -80,6 +83,7 @@ def test_ticks_may_be_left_out_while_all_hosts_answer() -> None:
     before = monitor.are_all_responsive
     monitor.reply_received("b")
     assert (before, monitor.are_all_responsive) == (False, True)
+    # The caller has pinged by itself meanwhile, and says when the next pings are due.
     monitor.skip_to(100.0 + INTERVAL)
     ((at, report),) = run(monitor, 101.0, lambda address, _: address == "a")
     assert report == HostReport("b", HostState.SILENT, 100.0 + INTERVAL)
@@ -123,6 +127,7 @@ def test_a_host_that_answers_only_some_pings_a_second_is_reported_once_at_most(r
         return True
 
     monitor.set_hosts(with_default_timing("a"), 0.0)
+    # At most once responsive and once silent.
     assert len(run(monitor, 600.0, answers)) <= 2
 
 
@@ -130,6 +135,7 @@ def test_a_host_that_falls_silent_again_and_again_must_answer_for_longer() -> No
     monitor = HostMonitor()
     monitor.set_hosts(with_default_timing("a"), 0.0)
     reports = run(monitor, 1000.0, lambda _, now: now % 5 > 0.1)
+    # The probations take 0.5, 1, 2 and 4 s.  The next one, 8 s, never fits between two silences.
     assert [report.state for _, report in reports] == 4 * [HostState.RESPONSIVE, HostState.SILENT]
 
 
@@ -178,6 +184,7 @@ def test_jitter_does_not_cost_a_host_its_short_failover_time() -> None:
     """Each new probation would take twice as long, and meanwhile the host's silence would mean nothing."""
     monitor = HostMonitor()
     monitor.set_hosts({"a": FAST}, 0.0)
+    # The host is silent for 18 ms in each second.  A silence below 22 ms is jitter.
     reports = run(monitor, 100.5, lambda _, now: now < 1 or now % 1 > 0.018)
     assert [report.state for _, report in reports[1:]] == 100 * [HostState.SILENT, HostState.RESPONSIVE]
     assert all(at % 1 < 0.03 for at, _ in reports[1:])

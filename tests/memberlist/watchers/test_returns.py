@@ -1,7 +1,8 @@
 """Tests the grace period after a member was cut off from the network and has returned.
 
 All others then send it packets, and its pings and acks queue behind those.  Neither side may take this delay
-for a failure.  While a member hears nobody, it is *isolated*, and counts all others as *lost*.
+for a failure.  A *watcher* is one of the three members that ping a member often, and its *vote* is a
+`Suspect` message.  While a member hears nobody, it is *isolated*, and counts all others as *lost*.
 
 The first tests simulate a cluster; `crash` turns a host off, `kill` ends only the member's process, and
 `freeze` stops the process for some seconds.  `first_reports(simulation, Event)` has the time of the first
@@ -77,7 +78,7 @@ def test_a_member_that_fails_after_its_return_is_found(seed, fault, seconds):
 
 @pytest.mark.parametrize("seed", range(8))
 def test_a_probe_that_was_lost_in_the_cut_accuses_no_member(seed):
-    """An accused member would have raised its incarnation to refute that."""
+    """An accused member would have refuted that by raising its incarnation, which starts at 1."""
     simulation = cut_off_and_reconnect(seed, 0.9)
     simulation.run(5.0)
     assert {node.incarnation for name, node in simulation.view("n1").items() if name != "n0"} == {1}
@@ -88,6 +89,7 @@ def isolate_and_reconnect(others):
     core = start_core(watch=True, probe_interval=0, push_pull_interval=0)
     run_timers(add_members(core, *(f"n{number}" for number in range(others))), 0.0, 2.0)
     assert core.detector.isolated
+    # Any packet, such as this ack, ends the isolation.
     return core, 2.0, [ping for _, ping in find_sent(Ping, core.handle_packet([Ack(0)], SENDER, 2.0))]
 
 
@@ -102,6 +104,7 @@ def test_the_answer_of_a_lost_member_ends_its_suspicion():
 @pytest.mark.usefixtures("long_grace_period")
 def test_the_answers_of_lost_members_count_after_they_have_waited_in_the_socket():
     core, now, pings = isolate_and_reconnect(5)
+    # Two rounds of pings to the lost members become due.  New pings would make the unread acks void.
     for _ in range(4):
         now += LOST_PING_INTERVAL * core.config.watch_interval / 2
         core.tick(now, drained=False)

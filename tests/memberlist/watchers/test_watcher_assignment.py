@@ -1,4 +1,4 @@
-"""Tests which members watch which, for the fast failure detector.
+"""Tests the choice of *watchers*: the few members that ping a member often, to notice its failure fast.
 
 `rank(member, watcher)` is a hash, and the reachable members with the highest ranks are a member's watchers.
 `WatcherAssignment.select_watched(members, reachable)` returns those that "me" must watch.  It reuses earlier

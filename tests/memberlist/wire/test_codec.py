@@ -2,7 +2,9 @@
 
 `TOLERANCE` has odd inputs, each with what several releases of Go's decoder made of it: "OK" and the struct,
 or an error.  `measure` returns where a MessagePack object ends, or None if it is incomplete.  The type bytes
-used here are 0x02 for an ack, 0x04 for alive and 0x0b for a nack.
+used here are 0x02 for an ack, 0x04 for alive and 0x0b for a nack.  In MessagePack, 0x8N begins a map of N
+pairs, 0x9N an array, and 0xaN a text of N bytes; 0xdc to 0xdf are long arrays and maps, and 0xc1 is invalid.
+A `StructCodec` encodes one Go struct.  `Vsn` has six version bytes.
 """
 
 from __future__ import annotations
@@ -106,7 +108,7 @@ BODIES: dict[str, StructCodec[Any]] = {
     "ping": codec.PING,
     "alive": codec.ALIVE,
     "indirect": codec.INDIRECT_PING,
-    "pns": codec.NODE_STATE,
+    "pns": codec.NODE_STATE,  # pushNodeState, an entry of a member list
 }
 # Rows without bytes in the table, made from their names.
 MISSING_BYTES = {
@@ -132,12 +134,14 @@ def test_a_struct_is_accepted_if_and_only_if_some_go_release_accepts_it(row: dic
 
 
 def test_a_key_that_is_no_text_is_refused() -> None:
+    # An integer, a bool, an array, a map and a float.
     for key in (b"\x01", b"\xc3", b"\x90", b"\x80", b"\xca" + bytes(4)):
         with pytest.raises(DecodeError, match="no text"):
             codec.decode(b"\x0b\x82\xa5SeqNo\x09" + key + b"\x01")
 
 
 def test_extensions_and_odd_keys_are_passed_over() -> None:
+    # Values of the unknown field x: two extensions, two maps whose key is a container, and a float.
     for skipped in (b"\xc7\x03\xfeabc", b"\xd5\x85ab", b"\x81\x90\x80", b"\x81\x80\x01", b"\xcb" + bytes(8)):
         assert codec.decode(b"\x0b\x82\xa1x" + skipped + b"\xa5SeqNo\x09") == Nack(9)
 
@@ -180,6 +184,7 @@ def test_versions_may_be_nil_or_more_than_six_as_in_go() -> None:
 
 
 def test_a_push_pull_never_carries_nil_versions() -> None:
+    """Missing versions in a member list crash some Go programs, so they are sent as zeros."""
     state = PushNodeState("a", b"", 0, None, 1, 0, b"")
     assert codec.NODE_STATE.decode(codec.NODE_STATE.encode(state)).vsn == bytes(6)
 
@@ -208,6 +213,7 @@ def test_an_invalid_field_is_named(message: PacketMessage, named: str) -> None:
 
 
 def test_other_message_types_are_refused_in_a_packet() -> None:
+    # These are unknown, or belong to TCP, or are wrappers that were removed before.
     for kind in (*range(6, 8), 9, 10, *range(12, 256)):
         with pytest.raises(DecodeError, match=f"type {kind} "):
             codec.decode(bytes((kind, 0x80)))

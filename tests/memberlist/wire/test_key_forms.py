@@ -1,8 +1,14 @@
 """Tests gossip between members that derive different AES keys from one secret, as MetalLB's versions do.
 
-These keys are the *forms* 0 (MetalLB 0.14 to 0.16.1), 1 (later) and 2 (`SHORT`, 0.13).  `Keyring.metallb`
-knows all of them.  `PeerForms.record` notes the form of a received packet, and `choose` returns the forms in
-which to send: `FIRST` is form 0 alone, and `ALL` is one packet in form 0 and one in form 1.
+These keys are the *forms* 0 (MetalLB 0.14 to 0.16.1), 1 (later) and 2 (`SHORT`, the weaker AES-128 key of
+0.13).  `Keyring.metallb(secret)`, which Crier uses, knows all of them, and `Keyring([key])` only one.  A ring
+encrypts with its primary key; `forms` counts that key's forms, and `open` returns the text and its form.
+`PeerForms.record(peer, form, now)` notes the form of a received packet, and `choose(peer, now)` returns the
+forms in which to send: `FIRST` is form 0 alone, and `ALL` is one packet in form 0 and one in form 1.
+
+A peer gets the form of its last packet.  It gets `ALL` before its first packet, and for
+`FORM_CHANGE_GRACE_PERIOD` (60 s) after its form has changed, because anybody can replay a packet with the
+peer's address.
 """
 
 from __future__ import annotations
@@ -40,6 +46,7 @@ def test_a_ring_reads_and_writes_each_form() -> None:
 
 
 def test_the_start_of_a_passphrase_is_no_key() -> None:
+    """Only a secret that MetalLB has generated gets the short form: a passphrase's start can be guessed."""
     passphrase = b"metallb-secret-for-7Qx2mKp9LwZr4TnB"
     payload = Keyring([passphrase[:16]]).encrypt(b"text", aad=b"", nonce=NONCE)
     with pytest.raises(DecodeError, match="no installed keys"):
@@ -50,7 +57,7 @@ def test_both_forms_of_a_key_come_and_go_together() -> None:
     ring, old = Keyring([metallb_key(b"old")]), Keyring([hashlib.sha256(b"old").digest()])
     payload = old.encrypt(b"text", aad=b"", nonce=NONCE)
     ring.add(metallb_key(SECRET))
-    ring.use(KEY_0_16_1)
+    ring.use(KEY_0_16_1)  # the primary key; a ring knows a key by its form 0
     assert (len(ring), ring.forms) == (2, 3)
     assert Keyring([KEY_0_16_2]).decrypt(ring.encrypt(b"a", aad=b"", nonce=NONCE, form=1), aad=b"") == b"a"
     assert ring.decrypt(payload, aad=b"") == b"text"
@@ -61,6 +68,7 @@ def test_both_forms_of_a_key_come_and_go_together() -> None:
 
 def test_a_large_message_in_the_second_form_is_read() -> None:
     """The key of a large message is checked before the message is complete."""
+    # A list of 2,000 members, each with name, address, port, metadata, incarnation, state and versions.
     nodes = tuple(PushNodeState(f"node{n}", bytes(4), 7946, None, n, 0, b"\1\5\2\0\0\0") for n in range(2000))
     message = PushPull(join=True, nodes=nodes)
     theirs = Wire(Keyring([KEY_0_16_2]), compress=False)
@@ -117,7 +125,7 @@ def test_only_a_member_that_knows_no_other_form_gets_the_short_one() -> None:
 
 def test_forged_addresses_fill_no_memory() -> None:
     forms = PeerForms()
-    for number in range(MAX_PEERS + 10):
+    for number in range(MAX_PEERS + 10):  # the forms of further addresses are not stored
         forms.record(("10.0.0.1", number), 1, 0.0)
     assert forms.choose(("10.0.0.1", MAX_PEERS - 1), 0.0) == (1,)
     assert forms.choose(("10.0.0.1", MAX_PEERS + 1), 0.0) == ALL
@@ -132,7 +140,7 @@ def test_a_single_form_needs_no_choice() -> None:
 
 
 class FormsInMetadata(Delegate):
-    """The members that read all forms say so in their metadata."""
+    """The application's hooks.  Members that read all forms say so in the metadata that they gossip."""
 
     def __init__(self, metadata: bytes) -> None:
         self.node_meta = lambda _: metadata  # type: ignore[method-assign, assignment]
@@ -151,13 +159,14 @@ async def test_old_and_new_members_communicate_in_each_mixture(old_key: bytes, w
             members: list[Member] = []
             for name, ring in zip("abcd", rings, strict=True):
                 delegate = FormsInMetadata(b"both" if ring.forms > 1 else b"")
+                # `watch` turns on Crier's fast failure detector, which MetalLB's Go speakers lack.
                 settings = config(name, watch=watch or ring.forms > 1, keyring=ring)
                 member = await stack.enter_async_context(open_member(settings, delegate=delegate))
                 await member.join([address_of(other) for other in members[-1:]])
                 members.append(member)
             for member in members:
                 await until(lambda member=member: member_names(member) == list("abcd"))  # type: ignore[misc]
-            if old_key == KEY_0_13:  # a member gets the short form only after it has sent a message itself
+            if old_key == KEY_0_13:  # old members go first: a peer gets the short form only after using it
                 members.sort(key=lambda member: rings["abcd".index(member.name)].forms)
             for member in members:
                 for other in members:

@@ -1,7 +1,8 @@
 """Tests `Keyring`, which encrypts gossip with AES-GCM: with its first (primary) key, and decrypts with any.
 
 A payload is the format's version, a nonce, the ciphertext and a tag.  Version 1 adds 29 bytes; version 0 also
-pads the text to a multiple of 16.  `ROWS` has payloads that hashicorp/memberlist was tried with.
+pads the text to a multiple of 16.  `aad` is data that is authenticated but not encrypted.  `ROWS` has
+payloads that hashicorp/memberlist was tried with.
 """
 
 from __future__ import annotations
@@ -114,6 +115,7 @@ def test_padding_that_is_longer_than_the_text_is_refused() -> None:
     ring = Keyring([K16])
     for last in range(256):
         text = bytes(31) + bytes((last,))
+        # Relabel the payload as version 0, so that the text's last byte counts as the padding's length.
         payload = b"\x00" + ring.encrypt(text, aad=b"", nonce=NONCE)[1:]
         if last > 32:
             with pytest.raises(DecodeError, match="padding"):
@@ -167,6 +169,7 @@ def test_the_derived_key_is_that_of_metallb(secret: bytes, key: str) -> None:
 
 @given(st.binary(min_size=1, max_size=80))
 def test_the_secret_comes_first_and_is_never_hashed(secret: bytes) -> None:
+    """MetalLB 0.14 to 0.16.1 append the hash of the empty text to the secret, and take 32 bytes."""
     key = metallb_key(secret)
     assert len(key) == 32
     assert key.startswith(secret[:32])

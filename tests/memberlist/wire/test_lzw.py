@@ -1,7 +1,8 @@
 """Tests the LZW compression, which must give the same bytes as Go's compress/lzw.
 
 The codes 0 to 255 are bytes, 256 clears the table, 257 ends the data, and higher ones are entries of the
-table.  Codes grow from 9 to 12 bits.  `pack` turns pairs of code and width into bytes.
+table.  Codes grow from 9 to 12 bits.  `pack` turns pairs of code and width into bytes.  `compress_below(size,
+data)` returns None unless the result is shorter than `size`.
 """
 
 from __future__ import annotations

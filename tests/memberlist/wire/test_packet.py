@@ -5,7 +5,9 @@ A packet has optional layers, from the outside: the cluster's label (first byte 
 lists the layers and the errors.
 
 `NACK` is the encoded `Nack(8)`, and `WIRES` generates any settings.  `ENCRYPTION_STEPS` has the four settings
-through which a cluster goes from plain text to encryption.  `TABLE` has results of Go's decoder.
+through which a cluster goes from plain text to encryption.  `TABLE` has results of Go's decoder.  `Wire`
+takes the keyring and the label first; `skip_label` means that a proxy removes the label.  A compound has a
+count byte, two length bytes for each part, and the parts.  0x63 (99) is no valid message type.
 """
 
 from __future__ import annotations
@@ -307,7 +309,7 @@ def test_too_many_nested_layers_are_refused() -> None:
 
 
 def test_all_layers_of_a_packet_together_inflate_to_a_limit() -> None:
-    half = deflate(b"\x08" + bytes(MAX_INFLATED // 2 - 1))
+    half = deflate(b"\x08" + bytes(MAX_INFLATED // 2 - 1))  # a user message
     assert len(half) < 1000
     assert PLAIN.open(packet.compound([half, half])) == [User(bytes(MAX_INFLATED // 2 - 1))] * 2
     opened = PLAIN.examine(packet.compound([half, half, half]))
@@ -317,7 +319,7 @@ def test_all_layers_of_a_packet_together_inflate_to_a_limit() -> None:
 
 def test_the_number_of_messages_has_a_bound() -> None:
     """Without a limit, a datagram of a few hundred bytes could keep a member busy for 75 ms."""
-    many = b"\x07\xff" + struct.pack("!H", 2) * 255 + b"\x0b\xc0" * 255
+    many = b"\x07\xff" + struct.pack("!H", 2) * 255 + b"\x0b\xc0" * 255  # the shortest nacks
     assert len(PLAIN.open(deflate(many))) == 255, "the most that a Go peer puts into a datagram"
     nothing = b"\x07\xff" + bytes(510)  # 255 empty parts
     for bomb in (many, nothing):
@@ -350,6 +352,7 @@ def test_packets_that_crash_go_are_refused(name: str) -> None:
 
 @pytest.mark.parametrize("text", [b"", b"\x20" * 16, b"\xff" * 32])
 def test_an_empty_encrypted_text_and_wrong_padding_are_refused(text: bytes) -> None:
+    # Relabel the payload as encryption version 0, in which the text's last byte is the padding's length.
     payload = b"\x00" + make_keyring().encrypt(text, aad=b"", nonce=NONCE)[1:]
     for datagram in (make_keyring().encrypt(b"", aad=b"", nonce=NONCE), payload):
         with pytest.raises(DecodeError):

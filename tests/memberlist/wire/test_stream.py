@@ -6,7 +6,9 @@ a plain one, such as a member list (0x06).  After the error `Refused` the peer g
 other `DecodeError` it gets no reply.
 
 `WIRES` generates any settings.  `ENCRYPTION_STEPS` has the four settings through which a cluster goes from
-plain text to encryption.
+plain text to encryption; neighboring ones understand each other.  `Wire` takes the keyring and the label
+first; `skip_label` means that a proxy removes the label.  Fields are in MessagePack, where 0x8N begins a map,
+0xaN a text, 0xdb a text and 0xdd an array with a 4-byte length, and 0xc1 is invalid.
 """
 
 from __future__ import annotations
@@ -156,7 +158,7 @@ def test_a_cluster_can_change_from_plain_text_to_encryption() -> None:
 
 def test_the_length_is_authenticated() -> None:
     sent = bytearray(encode(Ack(1), Wire(make_keyring()), dialling=True, nonce=NONCE) + b"x")
-    sent[4] += 1
+    sent[4] += 1  # the lowest byte of the length
     with pytest.raises(Refused):
         read(bytes(sent), Wire(make_keyring()))
 
@@ -201,6 +203,7 @@ def test_nested_compression_is_refused_on_a_stream() -> None:
 
 
 def test_other_message_types_are_refused_on_a_stream() -> None:
+    # These types are unknown, or only for UDP.  244 is the label.
     for kind in (1, 3, 4, 5, 7, 11, 12, *range(14, 244), *range(245, 256)):
         with pytest.raises(DecodeError, match=f"type {kind} ") as caught:
             read(bytes((kind, 0x80)))
@@ -208,6 +211,7 @@ def test_other_message_types_are_refused_on_a_stream() -> None:
 
 
 def node(name: str = "a") -> PushNodeState:
+    """Return an entry of a member list, without metadata, with incarnation 1 and state 0 (alive)."""
     return PushNodeState(name, bytes((10, 0, 0, 1)), 7946, None, 1, 0)
 
 
@@ -240,6 +244,7 @@ def test_a_caller_can_lower_the_number_of_nodes() -> None:
 
 @pytest.mark.parametrize("size", range(1, 6))
 def test_versions_that_crash_go_are_refused(size: int) -> None:
+    """`Vsn` must have six bytes."""
     state = packed(Name="a", Vsn=bytes(size))
     with pytest.raises(DecodeError, match="PUSH_PULL: Vsn"):
         read(b"\x06" + packed(Nodes=1) + state)
@@ -252,6 +257,7 @@ def test_an_empty_compressed_message_is_refused() -> None:
 
 
 def test_an_empty_encrypted_message_is_refused() -> None:
+    # The bytes that each version of the encryption adds to an empty text.
     for version, size in ((0, 45), (1, 29)):
         header = b"\x0a" + struct.pack("!I", size)
         sent = header + make_keyring().encrypt(b"", aad=header, nonce=NONCE, version=version)
@@ -290,6 +296,7 @@ def zeros(at_least: int) -> list[tuple[int, int]]:
     codes: list[tuple[int, int]] = []
     length = 0
     while length <= at_least:
+        # Pairs of code and width.  256 clears the table, and each code from 258 on is one zero longer.
         codes += [(256, 12 if codes else 9), (0, 9)]
         for code in range(258, 4095):
             codes.append((code, max(9, (code).bit_length())))

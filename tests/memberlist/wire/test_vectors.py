@@ -1,7 +1,10 @@
 """Tests decoding and encoding with captured packets of hashicorp/memberlist 0.2.2, 0.5.1 and 0.6.0.
 
 A `Vector` has the recorded bytes in `hex`, their meaning in `decoded`, and the key and label that were used.
-Each test decodes the bytes, and encodes the result to the same bytes again, with the recorded nonce.
+Each test decodes the bytes, and encodes the result to the same bytes again, with the recorded nonce.  `Wire`
+holds key and label (the cluster's name); `examine` opens a packet, and `seal` builds one.  `describe` gives a
+message the form of `decoded`, and `inner_messages` removes the recorded wrappers.
+`python_reencode_identical` is the recording's note that the same bytes are expected.
 """
 
 from __future__ import annotations
@@ -43,6 +46,7 @@ def test_udp_packets_are_decoded_and_encoded_as_recorded(vector: Vector) -> None
     assert not opened.problems
 
     at = len(wire.label_header)
+    # An encrypted payload begins with its version and a nonce of 12 bytes.
     version, nonce = (datagram[at], datagram[at + 1 : at + 13]) if "key" in vector else (1, b"")
     same = wire_of(vector, compress="compress" in opened.layers, encryption_version=version)
     parts = [codec.encode(message) for message in opened.messages]
@@ -53,7 +57,7 @@ def test_udp_packets_are_decoded_and_encoded_as_recorded(vector: Vector) -> None
 @pytest.mark.parametrize("vector", STREAMS, ids=name_of)
 def test_tcp_streams_are_decoded_and_encoded_as_recorded(vector: Vector) -> None:
     data = bytes.fromhex(vector["hex"])
-    dialling = vector["kind"] == "tcp-stream-c2s"
+    dialling = vector["kind"] == "tcp-stream-c2s"  # client to server; only this side sends the label
     wire = wire_of(vector)
     for step in (1, 7, 1 << 20):
         reader = stream.Reader(wire, accepted=dialling)
@@ -66,6 +70,7 @@ def test_tcp_streams_are_decoded_and_encoded_as_recorded(vector: Vector) -> None
         assert encode_plain(message).hex() == vector["decoded"]["plain_hex"]
 
     at = len(wire.label_header) if dialling else 0
+    # The type and a length of 4 bytes come before the version and the nonce.
     version, nonce = (data[at + 5], data[at + 6 : at + 18]) if "key" in vector else (1, b"")
     same = wire_of(vector, compress="compress" in reader.layers, encryption_version=version)
     assert vector["python_reencode_identical"]
@@ -96,8 +101,9 @@ def test_single_structs_are_decoded_and_encoded_as_recorded(vector: Vector) -> N
         assert described == vector["decoded"]
         assert codec.encode(message) == data
         return
+    # An entry of a member list has no type byte.
     body = data if kind == "pushnodestate" else data[1:]
-    # 0.5 encodes Go's ints unsigned.  We read that and encode them like v2.
+    # go-msgpack 0.5 encodes Go's ints unsigned.  This library reads that, and encodes like go-msgpack v2.
     v2: str = vector.get("hex_msgpack_v2") or vector["hex"]
     ours = bytes.fromhex(v2)[len(data) - len(body) :]
     if vector["decoded"].get("Nodes", 0) > codec.MAX_NODES:  # 2^24, more than 0.6.0 allows
@@ -115,7 +121,7 @@ def test_single_structs_are_decoded_and_encoded_as_recorded(vector: Vector) -> N
 @pytest.mark.parametrize("vector", DEFLATED, ids=name_of)
 def test_compressed_messages_are_decoded_and_encoded_as_recorded(vector: Vector) -> None:
     data = bytes.fromhex(vector["hex"])
-    assert data[0] == 9
+    assert data[0] == 9  # the type "compressed"
     text = packet.inflate(data[1:], 1 << 20)
     assert len(text) == vector["decoded"]["inner_len"]
     stated: str = vector["decoded"]["inner"]
