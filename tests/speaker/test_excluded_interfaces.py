@@ -1,4 +1,7 @@
-"""Tests that `excludel2.yaml` means the same as in MetalLB, in the forms in which people save it."""
+"""Tests that `excludel2.yaml` means the same as in MetalLB, in the forms in which people save it.
+
+The file has regular expressions for the interfaces on which no VIP is announced.
+"""
 
 from __future__ import annotations
 
@@ -46,10 +49,10 @@ def names_excluded_by(file: Path) -> list[str]:
         (f"{KEY}:\n  - '^docker[0-9]\\z'\n", ["docker0"]),
         (f"{KEY}:\n- '^(?i)DOCKER'\n", ["docker0"]),
         (f"{KEY}:\n- '^cali[[:alnum:]]+'\n", ["cali123"]),
-        (f"{KEY}:\n- 123\n- ^cbr\n", ["cbr0", "cali123"]),
-        (f"---\n{KEY}:\n- ^docker\n---\nfoo: bar\n", ["docker0"]),
-        (f"{KEY.lower()}:\n- ^docker\n", ["docker0"]),
-        (f"{KEY}:\n- ^docker\n-\n", list(NAMES)),
+        (f"{KEY}:\n- 123\n- ^cbr\n", ["cbr0", "cali123"]),  # a number counts as text
+        (f"---\n{KEY}:\n- ^docker\n---\nfoo: bar\n", ["docker0"]),  # only the first document counts
+        (f"{KEY.lower()}:\n- ^docker\n", ["docker0"]),  # Go ignores the case of keys
+        (f"{KEY}:\n- ^docker\n-\n", list(NAMES)),  # an empty pattern matches every name
     ],
 )
 @pytest.mark.parametrize("form", ["plain", *map(extended, OTHER_FORMS)])

@@ -1,7 +1,16 @@
 """Changes a few Services at a time, and compares each step that reads only the changes with a fresh start.
 
-The steps are those from an EndpointSlice to the kernel's maps: the layer 2 plan, the message to the data
-plane, its decoder, its report, the announced Services, and the maps of connection persistence.
+Speaker a takes these steps from an EndpointSlice to the kernel, and each can work incrementally:
+
+1. `L2Planner` lists the candidates of each VIP, which are the nodes that may own it.
+2. The desired state carries them to the data plane; `shorten` reduces it to the changes.
+3. The data plane decodes it, and reports each VIP's owner.
+4. `AnnouncedServices` derives the Services of this node from the report.
+5. `WantedContents` and `Balancer` compute the BPF maps that keep and spread connections.
+
+A *view* is a snapshot of the cluster; `with_changes` marks what differs from the previous one.  `ad_object()`
+is an L2Advertisement without selectors.  A `GroupedVip` is (address, Services, index of its group of
+candidates, address whose hash orders them).
 """
 
 from __future__ import annotations
@@ -153,6 +162,7 @@ def describe(state):
 
 
 async def check_against_a_fresh_start(speaker, cluster_view):
+    """Check that the result of each step equals that of a new object, which reads the whole cluster."""
     fresh = plan(cluster_view, "a", ServiceOptions())
     assert speaker.plan.vips == fresh.vips
 
@@ -193,6 +203,7 @@ async def test_an_endpoint_costs_only_the_work_for_its_service(autojump_clock, m
     monkeypatch.setattr(trio.to_thread, "run_sync", run_here)
     cluster, speaker = RandomCluster(0), Speaker()
     await speaker.handle(cluster.next_view())
+    # These functions run once for each Service or VIP that a step handles.  There are 150 Services.
     steps = [
         (speaker.planner, "_plan_service"),
         (speaker.dataplane.ownership, "entries"),
@@ -216,6 +227,7 @@ async def test_an_endpoint_costs_only_the_work_for_its_service(autojump_clock, m
 
 @pytest.mark.parametrize("wrong", [{"previous_generation": 7}, {"addresses": ()}])
 async def test_changes_that_do_not_fit_are_refused(wrong):
+    # Generation 1 follows 0, replaces this address, and has this new entry for it.
     changes = DesiredStateChanges(1, 0, ("10.20.30.1",), (GroupedVip("10.20.30.1", (), 0, "10.20.30.1"),))
     with pytest.raises(MessageError, match=r"not in use|missing in the list"):
         await Speaker().dataplane.handle(msgspec.structs.replace(changes, **wrong))

@@ -3,7 +3,8 @@
 The cluster has the nodes iris1 and iris2, the pool 10.20.30.0/24 and an L2Advertisement.  `running` runs the
 control plane of iris1 with a fake data plane, whose `send` reports to it.  `announcing` also creates the
 Service `web` with 10.20.30.2.  `wait_for_vips` waits until the desired state has exactly these VIPs, and
-confirms it.
+confirms it.  A VIP's *candidates* are the nodes that may own it, in order.  `wait_for_l2_statuses` waits for
+exactly these (node, Service) pairs as ServiceL2Status objects.
 """
 
 from __future__ import annotations
@@ -111,6 +112,7 @@ async def test_the_vip_moves_away_and_returns_to_the_same_node(cluster: Cluster,
                 await until_candidates(speaker, *(("iris2",) if away else ("iris1", "iris2")))
                 await speaker.dataplane.confirm_state()
             await wait_for_l2_statuses(cluster, {("iris2" if away else "iris1", "web")})
+        # iris1, the default node, has announced the Service twice, and iris2 once.
         await wait_for_events(cluster, assigned_event("web", count=2), assigned_event("web", "iris2"))
 
 
@@ -208,5 +210,6 @@ async def test_mass_endpoint_churn_moves_nothing_it_need_not(cluster: Cluster) -
             )
         await cluster.make_service("last", "10.20.30.3")
         await until(lambda: "10.20.30.3" in speaker.dataplane.addresses)
+        # Only the new Service causes a desired state.
         assert len(speaker.dataplane.desired_states) == before + 1
         assert candidates(speaker) == ("iris1", "iris2")

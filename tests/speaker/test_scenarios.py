@@ -4,8 +4,11 @@
 
 The order matters only for the lines of one node, because that of several nodes depends on milliseconds.
 
-A line with `>` is an input.  The lines after it say what the speakers of the nodes n0, n1 and n2 do.  A
-line with `=` is the state after some seconds.  Lines with `@` at the start choose another cluster.
+A line with `>` is an input.  The lines after it say what the speakers of the nodes n0, n1 and n2 do.  A line
+with `=` is the state after some seconds.  Lines with `@` at the start choose another cluster.  For example,
+"> node n0 loses power" leads to "= n1 has the VIP".  The base class runs the speakers in virtual time.  Their
+*effects* are instructions such as "start to respond to ARP", and the VIP's *record* is the value in gossip
+that names its node.  "The annotation" is the one in which the controller places a Service on a node.
 """
 
 from __future__ import annotations
@@ -41,9 +44,9 @@ class Scenario(SpeakerSimulation):
             seed=9,
             size=size,
             vips=1,
-            stand_in_time=300.0,
-            equal=True,
-            self_check_interval=3.0,
+            stand_in_time=300.0,  # a node keeps its VIP this long without its speaker
+            equal=True,  # no candidate is preferred, so the VIP does not move back
+            self_check_interval=3.0,  # seconds between the speakers' own ARP requests for the VIP
             has_isolated_ports="isolated ports" in setup,
         )
         self.has_second_lan = "a second LAN" in setup

@@ -37,7 +37,7 @@ def test_metallbs_manifest_starts_the_speaker() -> None:
     assert (settings.ml_bind_addr, settings.ml_bind_port) == (ip_address("10.0.0.1"), 7946)
     assert settings.ml_secret_key_path == Path("/etc/ml_secret_key")
     assert settings.frrk8s_namespace == "metallb-system"
-    assert settings.membership
+    assert settings.membership  # gossip is enabled
     assert settings.bgp_type is BgpType.NATIVE
     assert (settings.health_port, settings.bgp_debounce_ms) == (17472, 3000)
     assert settings.realtime
@@ -127,6 +127,7 @@ def test_lists_of_cipher_suites_and_curves_are_split() -> None:
     assert settings.tls_curve_preferences == (29, 23)
 
 
+# Arguments, changes of the environment, and a text that the error must contain.
 BAD = [
     ([], {"METALLB_NODE_NAME": ""}, "--node-name"),
     ([], {"METALLB_NODE_NAME": "Iris_1"}, "METALLB_NODE_NAME"),
@@ -158,7 +159,7 @@ BAD = [
     (["--failover-time=9ms"], {}, f"{1000 * MIN_FAILOVER_TIME:g}ms..{MAX_FAILOVER_TIME:g}s"),
     ([], {"CRIER_FAILOVER_TIME": "1m"}, "CRIER_FAILOVER_TIME"),
     (["--no-such-flag"], {}, "--no-such-flag"),
-    (["--por=1"], {}, "--por"),
+    (["--por=1"], {}, "--por"),  # flags cannot be abbreviated
     (["stray"], {}, "stray"),
 ]
 

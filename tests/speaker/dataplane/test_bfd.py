@@ -1,4 +1,8 @@
-"""The data plane checks the BFD sessions that it is given, and retries those that cannot start."""
+"""The data plane checks the BFD sessions that it is given, and retries those that cannot start.
+
+In a `BfdPeer`, `receive` and `transmit` are 10 to 60000 ms, `multiplier` is 2 to 255, and `minimum_ttl` is 1
+to 254.
+"""
 
 from __future__ import annotations
 
@@ -41,6 +45,7 @@ def test_invalid_sessions_are_refused_with_the_reason(peers: list[BfdPeer], why:
 
 @given(
     st.lists(
+        # The fields: address, local, device, multihop, receive, transmit, multiplier, passive, minimum_ttl.
         st.builds(
             BfdPeer,
             st.sampled_from(["192.0.2.1", "fe80::1", ""]) | st.text(),

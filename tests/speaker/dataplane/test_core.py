@@ -1,8 +1,13 @@
 """How `DataPlaneCore` connects gossip, ownership, self-checks and timers, in the simulation.
 
-`SpeakerSimulation` runs the speakers n0, n1 and so on in virtual time.  `crash` and `stop` end only a
-speaker, and `power_off` its node.  `owners(vip)` are the nodes that get the packets, and `responders(vip)`
-the speakers that reply to ARP.  `outages` lists (VIP, begin, end).  `set_leaving` cordons a node.
+`SpeakerSimulation` runs speakers in virtual time.  `crash` and `stop` end only a speaker, and `power_off` its
+node.  `owners(vip)` are the nodes that get the packets, and `responders(vip)` the speakers that reply to ARP.
+`outages` lists (VIP, begin, end).  `set_leaving` cordons a node.
+
+A node keeps its VIP without its speaker for `stand_in_time` seconds, while a peer, the *stand-in*, does proxy
+ARP for it.  A *self-check* is a speaker's own ARP request for a VIP.  The fault `UNHEARD` drops a node's
+frames about VIPs, and `CUT_OFF` all its frames but gossip.  The BPF program keeps connections alive when a
+VIP moves.
 """
 
 from __future__ import annotations
@@ -26,7 +31,7 @@ class Cluster(SpeakerSimulation):
         )
         self.run(4.0)
         self.vip = self.state.vips[0].address
-        self.owner, self.second, self.third = self.state.vips[0].candidates
+        self.owner, self.second, self.third = self.state.vips[0].candidates  # in the order of succession
         self.outages.clear()
 
     def _perform_effect(self, speaker, effect) -> None:
@@ -112,6 +117,7 @@ def test_the_pings_to_a_silent_node_wait_for_no_new_view_of_the_peers() -> None:
     lan.power_off(lan.owner)
     lan.run(0.02)
     kinds = [type(effect) for effect in lan.effects]
+    # `ResolveNode` is an ARP ping to the node's own address.
     assert kinds.index(ResolveNode) < kinds.index(MarkNodesLost)  # which follows each new view
 
 
@@ -120,6 +126,7 @@ def test_a_short_failover_time_waits_for_the_bpf_programs_of_all_speakers() -> N
     lan.crash(lan.third)
     lan.bpf_delay = 3.0
     lan.start(lan.third)
+    # The default of 0.1 s applies after 2 s, and the setting after 4 s, when the program is ready.
     for in_use in (0.1, 0.02):
         lan.run(2.0)
         assert lan.speakers[lan.second].core.own.failover_time.in_use == in_use
@@ -130,6 +137,7 @@ def test_the_self_checks_move_all_vips_from_a_node_that_the_lan_does_not_hear(fa
     lan = Cluster(vips=8, self_check_interval=5.0)
     lan.set_fault(lan.owner, fault)
     lan.run(30.0)
+    # 0 is the ID of the VIPs' network
     assert lan.speakers[lan.second].peers.view.judge(lan.owner, 0) is fault
     assert lan.speakers[lan.owner].answering == {}
 
@@ -149,6 +157,7 @@ def test_a_vip_that_is_new_or_has_moved_does_not_wait_for_its_regular_self_check
     lan = Cluster(self_check_interval=3600.0)
     for owner in (lan.owner, lan.second):
         lan.run(12.0)
+        # The owner has replied, and there is no fault.
         assert lan.speakers[lan.third].core.self_checks.monitor.state(lan.vip) == ((owner,), "")
         lan.power_off(owner)
 
@@ -164,4 +173,5 @@ def test_a_user_who_asks_gets_a_new_result_unless_self_checks_are_off(interval: 
         lan._arm(speaker)
         lan.run(0.2)
     has_result = (speaker.core.self_checks.monitor.evaluated_at(lan.vip) or 0) > began
+    # The result is reported, too.
     assert has_result == (Snapshot.VIP_CHANGES in lan.effects) == bool(interval)

@@ -1,7 +1,8 @@
 """`DataPlane` passes gossip, the control plane's messages and the time to its core, and performs the effects.
 
 The simulation of whole clusters drives the core itself, and so skips this code.  Here the data plane of node
-a runs on a virtual clock, with a fake gossip and without interfaces.  Its peer b owns the VIP.
+a runs on a virtual clock, with a fake gossip and without interfaces.  Its peer b owns the VIP.  A takeover is
+provisional until the counter of received frames shows that this node is not the one that is cut off.
 """
 
 from __future__ import annotations
@@ -65,6 +66,7 @@ async def plane(monkeypatch, nursery, autojump_clock) -> DataPlane:
     plane = DataPlane(settings, Config.local(name="a"), Excluded(()))
     nursery.start_soon(plane.run_timers)
     await send_desired_state(plane)
+    # Gossip says: in version 1, b owns the VIP and responds for it.
     plane.ownership.handle_records([(VIP, Record(1, "b", "b"))], trio.current_time())
     plane.gossip.report_event(Joined(plane.gossip.members["b"]))
     await trio.sleep(1.0)
@@ -72,6 +74,7 @@ async def plane(monkeypatch, nursery, autojump_clock) -> DataPlane:
 
 
 async def send_desired_state(plane: DataPlane, cordoned: tuple[str, ...] = ()) -> None:
+    # `tiers=(2,)` makes both candidates equally good.
     vip = Vip(VIP, services=(), candidates=("b", "a"), tiers=(2,))
     frame = messages.encode(DesiredState(1, (vip,), leaving=cordoned))
     await plane.handle(messages.decode_from_controlplane(frame[messages.HEADER :]))
@@ -110,6 +113,7 @@ async def test_the_speaker_of_a_cordoned_node_leaves_gossip_when_it_stops(plane)
 
 
 async def test_a_speaker_responds_only_when_its_bpf_program_is_ready(plane) -> None:
+    # The control plane reports the state of the BPF program that keeps connections alive.
     await plane.handle(ConnectionRules(ready=False, keeps=False, spreads=False))
     plane.gossip.report_list_of_members()
     assert not plane.ownership.may_respond

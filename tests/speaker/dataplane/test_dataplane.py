@@ -3,7 +3,9 @@
 `lan` makes network namespaces on a bridge, and `dataplane` runs the real program in one of them.
 `set_vips(*vips("a"))` gives it the VIPs `V4` and `V6` with the candidate a.  `vip` and `events` return its
 reports.  `arping` asks once and `wait_for_arp` until a host replies; both return the MAC addresses.  A
-`Prober` sends ARP requests without a pause.  The control plane is a fake.
+`Prober` sends ARP requests without a pause.  The control plane is a fake.  A new VIP is announced in `ROUNDS`
+rounds, each with an ARP request and an ARP reply for IPv4, or one advertisement for IPv6.
+`wait_for_gratuitous` returns `ALL_GRATUITOUS` if it has seen all three.
 """
 
 from __future__ import annotations
@@ -80,7 +82,9 @@ def test_a_request_causes_a_report_about_its_vip_alone(pair: tuple[Station, Stat
     def announced() -> bool:
         vips = [running.vip(vip) for vip in (V4, V6)]
         return [vip["gratuitous_sent"] for vip in vips] == [2 * ROUNDS, ROUNDS] and all(
-            vip["answered_by"] for vip in vips
+            # Set by the speaker's first own ARP request for the VIP.
+            vip["answered_by"]
+            for vip in vips
         )
 
     def answered() -> list[list[str]]:
@@ -133,7 +137,7 @@ def test_an_interface_added_later_responds_and_announces(pair: tuple[Station, St
         a.attach("eth1", mac="02:00:00:00:0a:01")
         assert wait_for_gratuitous(sock, "02:00:00:00:0a:01") == ALL_GRATUITOUS
     assert wait_for_arp(client, answers=2) == {a.mac(), "02:00:00:00:0a:01"}
-    assert "ff02::1:ff00:100" in a.ip("maddr", "show", "dev", "eth1")
+    assert "ff02::1:ff00:100" in a.ip("maddr", "show", "dev", "eth1")  # the solicited-node group of V6
     a.ip("link", "del", "eth1")
     wait_until(lambda: running.vip(V4)["interfaces"] == ["eth0"])  # the interface is gone
     assert wait_for_arp(client) == {a.mac()}
@@ -201,9 +205,10 @@ def test_replies_go_on_without_a_control_plane(pair: tuple[Station, Station, Dat
     hello = running.reports(Hello)[-1]
     assert (hello["node"], hello["generation"], hello["protocol"]) == ("a", 1, PROTOCOL)
     assert wait_for_arp(client) == {a.mac()}
-    assert len(running.events("took_over")) == 2
+    assert len(running.events("took_over")) == 2  # no VIP was announced anew
 
 
+# The control plane sends an invalid message, sends without end, or stops reading.
 @pytest.mark.parametrize("how", ["garbage", "flood", "deaf"])
 def test_replies_go_on_with_a_faulty_control_plane(
     pair: tuple[Station, Station, DataPlane], how: str

@@ -1,4 +1,14 @@
-"""Decoding and validation of the desired state."""
+"""Decoding and validation of the desired state.
+
+The desired state is the control plane's list of VIPs, for node a here.  An *entry* is a `Vip`: (address,
+Services, candidates), where the candidates are the nodes that may own it.  `tiers` has the sizes of the
+groups of equally good candidates, and `network_id` identifies the VIP's LAN.  `decode` is a generator that
+pauses after each batch.
+
+The compact form is `GroupedVips`: (all nodes, groups, VIPs).  A `NodeGroup` is (tiers as sets of nodes,
+interfaces, network ID).  A `GroupedVip` is (address, Services, index of its group, address whose hash orders
+the nodes, preferred node, only these nodes, not these nodes).  `list_vips` expands it without a cache.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +38,7 @@ from speaker.ipc.messages import (
     encode,
 )
 
-HEALTH = DataPlaneHealth(1.0, 0.0, 0.0, 0, 0)
+HEALTH = DataPlaneHealth(1.0, 0.0, 0.0, 0, 0)  # any message in the wrong direction
 
 
 def one_vip(**vip: object) -> DesiredState:
@@ -59,6 +69,7 @@ def test_the_decoded_state_has_all_entries_addresses_and_network_ids() -> None:
     state = decode_state(DesiredState(1, (*both, *sixth, *more)))
     assert state.entries == {"192.0.2.1": both, "2001:db8::1": sixth, "192.0.2.2": more}
     assert set(state.texts.values()) == state.entries.keys()
+    # For each network ID and address length in bytes, one example of this node's entries.
     assert state.network_ids == {0: {4: both[0]}, 9: {16: sixth[0]}}, "of 7 we are no candidate"
 
 

@@ -32,6 +32,7 @@ def test_modules_that_are_not_needed_take_no_memory(process: str, unneeded: set[
     assert not unneeded.intersection(done.stdout.split())
 
 
+# Runs the cleanup of a starting speaker and the checks behind `crier doctor`, and prints the loaded modules.
 JOBS = """
 import subprocess, sys, trio
 from speaker import settings

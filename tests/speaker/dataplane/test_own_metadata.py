@@ -1,7 +1,9 @@
 """Tests what a speaker publishes in its gossip metadata about faults of its own node.
 
 `unable` has the IDs of the networks on which no interface works, and `missing` those whose L2Advertisement
-names only interfaces that the node never had.
+names only interfaces that the node never had.  A `Vip` is (address, Services, candidates), and `in_subnet`
+says that only an interface in its subnet may respond.  `ConnectionRules` reports whether the BPF program for
+connection persistence is ready.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ from speaker.ipc import messages
 from speaker.ipc.messages import ConnectionRules, DesiredState, KubeProxyState, Vip
 from tests.speaker.ownership_helpers import VIP
 
-LAN = 7
+LAN = 7  # a network ID
 
 
 def start() -> DataPlane:
@@ -46,6 +48,7 @@ async def test_a_node_that_has_left_a_subnet_takes_no_vip_while_it_learns_that_i
     assert published(plane).unable == (LAN,)
     await trio.sleep(1.0)
     await send(plane, Vip(VIP, (), ("b",), interfaces=None, network_id=LAN, tiers=(1,), in_subnet=True))
+    # The version grows whenever a speaker starts to respond.
     assert plane.ownership.record(VIP).version == 0, "it has never responded"
     assert published(plane).unable == ()
 
@@ -62,16 +65,17 @@ async def test_a_node_says_that_it_never_had_the_interface_of_an_advertisement()
             for key, names in named.items()
         ),
     )
+    # Only network 1 names no interface that the node has: `eth*` matches eth0, and None means all.
     assert (published(plane).missing, published(plane).unable) == ((1,), ())
 
 
-async def test_a_node_says_that_its_kube_proxy_has_failed_also_in_the_words_of_older_speakers() -> None:
+async def test_a_node_says_that_its_kube_proxy_has_failed_also_by_the_flag_that_older_speakers_read() -> None:
     plane = start()
     await plane.handle(KubeProxyState(works=False, has_failed=True))
     assert Ability.LACKS_KUBE_PROXY | Ability.KUBE_PROXY_FAILED in Ability(published(plane).abilities)
 
 
-async def test_a_node_says_that_it_can_serve_only_when_its_program_decides() -> None:
+async def test_a_node_says_that_it_can_serve_only_when_its_bpf_program_is_ready() -> None:
     plane = start()
     await plane.handle(KubeProxyState(works=True, has_failed=False))
     for is_ready, said in ((False, Ability.LACKS_KUBE_PROXY), (True, Ability.HAS_KUBE_PROXY)):
@@ -83,6 +87,7 @@ async def test_a_node_says_that_it_can_serve_only_when_its_program_decides() -> 
 def test_missing_interfaces_do_not_make_the_metadata_too_long() -> None:
     numbers = tuple(range(1 << 31, (1 << 31) + member_metadata.MAX_UNABLE))
     macs = (bytes(6),) * member_metadata.MAX_MACS
+    # All lists at their limits.  `numbers` is `unable`, which must survive the limit of 512 bytes.
     full = member_metadata.MemberMetadata(
         macs, numbers, unheard=numbers[:4], cut_off=numbers[:4], missing=numbers[:32]
     )

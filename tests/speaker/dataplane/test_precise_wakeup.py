@@ -13,11 +13,12 @@ from tests.tools.waiting import PATIENCE
 
 
 async def test_the_kernel_timer_ends_each_wait(nursery, monkeypatch):
-    monkeypatch.setattr(precise_wakeup, "NEAR", PATIENCE)
+    monkeypatch.setattr(precise_wakeup, "NEAR", PATIENCE)  # every deadline counts as near
     wakeup = PreciseWakeup()
     nursery.start_soon(wakeup.run)
     await trio.testing.wait_all_tasks_blocked()
     with trio.fail_after(PATIENCE):
+        # trio's timeout never fires
         monkeypatch.setattr(trio, "move_on_at", lambda _: contextlib.nullcontext())
         for _ in range(2):
             now = trio.current_time()

@@ -8,6 +8,7 @@ import sys
 
 import pytest
 
+# Refuses SCHED_FIFO, runs the code under test, and prints its own nice value and that of a child.
 PROGRAM = """
 import errno, json, os, subprocess, sys
 set_scheduler = os.sched_setscheduler

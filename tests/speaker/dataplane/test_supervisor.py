@@ -1,4 +1,10 @@
-"""Tests the supervision of control plane processes.  The processes are real, and the time is simulated."""
+"""Tests the supervision of control plane processes.  The processes are real, and the time is simulated.
+
+The data plane starts the control plane as a child, and talks to it over a socket pair.  It sends `Hello`
+(protocol, node, generation, gossip enabled, number of starts), and then what is in the `Outbox`: snapshots
+such as the health report "pulse", and events.  The scripts report back in `Seeds`, only because that message
+carries any strings.
+"""
 
 from __future__ import annotations
 
@@ -126,10 +132,10 @@ async def test_a_message_is_applied_completely_even_if_the_controlplane_ends() -
         "os.kill(os.getpid(), 9)",
         "sock.close(); time.sleep(60)",
         "sock.shutdown(2); time.sleep(60)",
-        "sock.sendall(bytes(4)); time.sleep(60)",
-        "sock.sendall(b'\\xff' * 4); time.sleep(60)",
-        "sock.sendall(b'\\0\\0\\0\\1x'); time.sleep(60)",
-        "sock.sendall(encode(DataPlaneHealth(1, 0, 0, 0, 0))); time.sleep(60)",
+        "sock.sendall(bytes(4)); time.sleep(60)",  # a frame of length 0
+        "sock.sendall(b'\\xff' * 4); time.sleep(60)",  # too long a frame
+        "sock.sendall(b'\\0\\0\\0\\1x'); time.sleep(60)",  # an invalid body
+        "sock.sendall(encode(DataPlaneHealth(1, 0, 0, 0, 0))); time.sleep(60)",  # the wrong direction
     ],
 )
 @pytest.mark.variants
@@ -159,7 +165,7 @@ async def test_a_missing_program_is_tried_again_with_backoff(autojump_clock: tri
 
 def test_a_hung_control_plane_is_restarted_before_the_kubelet_restarts_the_pod() -> None:
     assert BACKOFF_MAX <= BACKOFF_RESET_AFTER
-    assert HANG_TIMEOUT < 30
+    assert HANG_TIMEOUT < 30  # the kubelet's limit
 
 
 async def test_a_control_plane_that_reads_nothing_counts_as_hung(autojump_clock):
@@ -208,6 +214,7 @@ def quick_checks(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.usefixtures("quick_checks")
 async def test_a_control_plane_may_work_on_its_start_for_longer_than_it_may_hang() -> None:
     supervised = Supervised(
+        # Uses the CPU for three times the hang timeout.
         "while time.process_time() < 1.5: pass\nsock.sendall(encode(Seeds(())))\nwhile True: read()"
     )
     await run_until(supervised, supervised.until_received(1))

@@ -1,6 +1,8 @@
 """Tests when an interface counts as lost, and when it counts again after its carrier has returned.
 
-`lost(names, now)` is true if none of these interfaces works; None stands for all that lead to a LAN.
+`lost(names, now)` is true if none of these interfaces works; None stands for all that lead to a LAN.  A
+`Link` is (index, name, MAC address), and `reach` says whether it leads to a LAN, a tunnel or only pods.  An
+interface that returns counts after `SETTLE_TIME`, 1 s.
 """
 
 from __future__ import annotations
@@ -141,6 +143,7 @@ async def test_ipv6_returns_also_if_it_settles_while_the_speaker_handles_ipv4(au
         plane.l2.update_links()
 
     vip = ip_address("fd00::200").packed
+    # Netlink messages: (interface index, address, flags, prefix length).  `link_seen()` is eth0, index 2.
     in_subnet = AddressSeen(2, ip_address("fd00::1").packed, PERMANENT, 64)
     link_local = AddressSeen(2, ip_address("fe80::1").packed, PERMANENT, 64)
     monkeypatch.setattr("speaker.dataplane.l2.driver.read_routes", lambda: ({}, frozenset()))

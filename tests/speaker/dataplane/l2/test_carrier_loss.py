@@ -87,6 +87,7 @@ def test_another_node_takes_over_when_the_interface_has_no_carrier(tmp_path: Pat
             def members() -> dict[str, dict[str, Any]]:
                 return {member["name"]: member for member in second.reports(Members)[-1]["members"]}
 
+            # The network IDs for which a has no interface.
             wait_until(lambda: members()["a"]["unable"] == [7])  # b tells of it
             wait_until(lambda: members()["a"]["reachable"])  # gossip goes on
             assert not members()["b"]["unable"]

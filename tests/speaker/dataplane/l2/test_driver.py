@@ -1,6 +1,9 @@
 """Tests `Layer2Driver` with full send queues, failing interfaces and lost netlink events.
 
-Most tests have `FakeSockets` for packet sockets.  The others run a script in a network namespace of `lan`.
+Most tests have `FakeSockets` for packet sockets.  The others run a script in a network namespace of `lan`.  A
+`Link` is (index, name, MAC address, ARP, NDP, carrier).  A VIP is announced in `ROUNDS` rounds, at 0, 0.05,
+0.2, 1.1, 2.2, 3.3 and 4.4 s, with two frames each for IPv4.  As an argument, None means all interfaces, or
+all rounds.
 """
 
 from __future__ import annotations
@@ -109,6 +112,7 @@ async def test_a_query_that_waits_gets_its_reply_before_the_vip_goes_to_another_
     async with trio.open_nursery() as plane.l2._nursery:
         plane.l2._apply(plane.l2.layer2.set_links([ETH0], 0.0))
         plane.l2.set_vips([pack(VIP)])
+        # Speaker a is the first of two candidates, so it responds.
         apply_state(plane.ownership, desired_state("a", "b", tiers=(2,)), 0.0)
         plane._perform(plane.core.handle_joined(0.0))
         set_reachable(plane.ownership, {"b"}, 0.0)
@@ -119,6 +123,7 @@ async def test_a_query_that_waits_gets_its_reply_before_the_vip_goes_to_another_
         lans.send(
             bytes(Ether(src=client, dst="ff:ff:ff:ff:ff:ff") / ARP(hwsrc=client, psrc="192.0.2.99", pdst=VIP))
         )
+        # Gossip says with a higher version, 9, that b owns the VIP and responds.
         plane._on_gossip_event(UserMessage(encode(Records("b", group({pack(VIP): Record(9, "b", "b")})))))
     assert not plane.ownership.is_responding
     assert [Ether(frame).dst for _, frame in fake_sockets.sent].count(client) == 1
@@ -154,7 +159,7 @@ async def test_a_failing_interface_does_not_delay_the_others(fake_sockets, autoj
             await trio.sleep(1.0)
             del fake_sockets.errors["eth0"]
             await trio.sleep(9.0)
-            assert [name for name, _ in fake_sockets.sent].count("eth0") == 2 * 4
+            assert [name for name, _ in fake_sockets.sent].count("eth0") == 2 * 4  # the rounds after 1 s
             assert [name for name, _ in fake_sockets.sent].count("eth1") == 2 * ROUNDS
             assert driver.layer2.counters[V4].gratuitous_sent == 2 * (4 + ROUNDS)
 
@@ -203,6 +208,8 @@ def test_after_lost_netlink_events_the_rest_is_read_before_a_new_dump() -> None:
     assert not follower.synced
 
 
+# Prints the number of joined groups after each step.  The fourth number counts the sockets, with 200 groups
+# each.
 JOIN_MANY = """
 import socket
 from crier.net import ndp
@@ -234,6 +241,7 @@ def test_a_thousand_groups_are_joined_and_left() -> None:
         assert a.run(sys.executable, "-c", JOIN_MANY).split() == ["1000", "700", "1000", "5", "0"]
 
 
+# Sends a unicast ARP request from the node's own address, to a foreign subnet and to the client.
 GREET = """
 import socket, sys
 from speaker.dataplane.l2.links import Link
@@ -276,6 +284,7 @@ async def test_an_ipv6_neighbor_is_refreshed_by_a_solicitation(fake_sockets: typ
 async def test_a_query_is_a_normal_request_because_proxies_ignore_probes(fake_sockets):
     async with trio.open_nursery() as nursery:
         with driving(nursery, ETH0) as (driver, _):
+            # Only outside the node's subnets is there no sender address, so that the request is a probe.
             for vip, sender in (("192.0.2.1", "192.0.2.99"), ("198.51.100.1", "0.0.0.0")):
                 assert driver.resolve(pack(vip), None)
                 ((_, frame),) = fake_sockets.sent

@@ -1,4 +1,8 @@
-"""Tests at which times a VIP gets gratuitous ARP.  `due(now, limit)` returns the VIPs whose turn it is."""
+"""Tests at which times a VIP gets gratuitous ARP.  `due(now, limit)` returns the VIPs whose turn it is.
+
+`start` schedules rounds after 0, 0.05, 0.2, 1.1, 2.2, 3.3 and 4.4 s.  With fewer `rounds`, they are
+`INTERVAL`, 1.1 s, apart.  Two rounds of a VIP are always at least 0.05 s apart.
+"""
 
 from __future__ import annotations
 

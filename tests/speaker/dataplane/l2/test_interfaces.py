@@ -36,6 +36,7 @@ def test_a_changed_list_of_interfaces_moves_the_replies(tmp_path: Path) -> None:
         a.attach("eth1", mac="02:00:00:00:0a:01")
         macs = {"eth0": a.mac("eth0"), "eth1": a.mac("eth1")}
         with dataplane(a, tmp_path / "a") as running:
+            # None: all
             for wanted in (["eth0"], ["eth1"], ["eth0", "eth1"], ["bogus0"], ["bogus0", "eth1"], None):
                 names = [name for name in macs if wanted is None or name in wanted]
                 running.set_vips(*vips("a", interfaces=wanted))

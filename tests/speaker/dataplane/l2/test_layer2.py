@@ -1,4 +1,8 @@
-"""Tests on which interfaces `Layer2` replies for a VIP, sends gratuitous ARP and joins multicast groups."""
+"""Tests on which interfaces `Layer2` replies for a VIP, sends gratuitous ARP and joins multicast groups.
+
+The last argument is the time, and None means all interfaces or all rounds.  A `Link` is (index, name, MAC
+address).  `due` lists two frames for IPv4, a request and a reply, and one for IPv6.
+"""
 
 from __future__ import annotations
 
@@ -57,11 +61,13 @@ def test_a_vip_of_another_node_gets_replies_with_its_mac_address_and_no_gratuito
     core = Layer2()
     core.set_links([ETH0, ETH1], 0.0)
     for address in (V4, V6):
+        # Proxy ARP: the owner has this MAC address on the LAN of eth0.
         core.start_responding(address, None, 0.0, {"eth0": owner})
         core.schedule_gratuitous(address, None, 0.0)
         assert core.interfaces(address) == ("eth0",), "the owner is not on the other network"
     assert due(core, 10.0) == []
     reply = core.tables(ETH0.index).arp[V4]
+    # The frame's source, and the sender in the ARP message.
     assert (reply[:6], reply[-10:-4]) == (ETH0.mac, owner)
     assert core.tables(ETH0.index).ndp[V6].link_layer == owner
     take_over(core, V4, 20.0)
@@ -156,6 +162,7 @@ def test_a_vip_that_is_no_longer_announced_still_gets_replies() -> None:
     assert due(core, 0.01) == [("eth0", V4, 2)]
     assert core.stop_responding(V4) == []
     assert core.stop_responding(V6) == [LeaveGroup(2, GROUP)]
+    # MetalLB's name for "not my address"
     assert respond_arp(arp_request(V4), core.tables(2)) is Drop.ANNOUNCE_IP
     assert core.next_deadline() == float("inf")
 
@@ -163,7 +170,7 @@ def test_a_vip_that_is_no_longer_announced_still_gets_replies() -> None:
 def test_a_group_is_left_with_its_last_user() -> None:
     core = Layer2()
     core.set_links([ETH0], 0.0)
-    same_group = pack("2001:db8:1::1")
+    same_group = pack("2001:db8:1::1")  # the last 24 bits choose the group
     assert core.start_responding(V6, None, 0.0) == [JoinGroup(2, GROUP)]
     assert core.start_responding(same_group, None, 0.0) == []
     assert core.stop_responding(V6) == []

@@ -2,7 +2,8 @@
 
 `link_seen` builds the netlink message for an interface, by default eth0 with the index 2 and a carrier.
 `link_table` returns a `LinkTable` that has handled such messages; its `qualified` interfaces can announce
-VIPs.  The last tests run scripts in a network namespace.
+VIPs.  The last tests run scripts in a network namespace.  `AddressSeen` is (interface index, address, flags,
+prefix length, other end), and `AddressGone` the same without flags.
 """
 
 from __future__ import annotations
@@ -25,8 +26,8 @@ from tests.speaker.dataplane.l2.link_tables import MAC, PERMANENT, link_seen, li
 from tests.speaker.lan import lan
 
 OWN = ip_address("192.0.2.7").packed
-NAME, ADDRESS, MTU, MASTER, WIRELESS = 3, 1, 4, 10, 11
-RUNNING = 0x1 | 0x2 | 0x40 | 0x1000 | 0x10000
+NAME, ADDRESS, MTU, MASTER, WIRELESS = 3, 1, 4, 10, 11  # IFLA_* attributes
+RUNNING = 0x1 | 0x2 | 0x40 | 0x1000 | 0x10000  # UP, BROADCAST, RUNNING, MULTICAST, LOWER_UP
 
 
 def mac(number: int) -> bytes:
@@ -61,6 +62,7 @@ def test_the_same_address_can_have_several_other_ends() -> None:
 
 
 def newlink(*attributes: bytes, index: int = 3) -> bytes:
+    """Encode an RTM_NEWLINK message for an Ethernet interface."""
     body = struct.pack("=BxHiII", 0, 1, index, RUNNING, 0) + b"".join(attributes)
     return struct.pack("=IHHII", 16 + len(body), 16, 0, 0, 0) + body
 
@@ -102,6 +104,7 @@ def test_an_interface_on_a_bond_has_the_mac_addresses_of_its_ports() -> None:
 def test_other_speakers_and_this_one_know_the_mac_addresses_of_a_bonds_ports() -> None:
     bond = Link(5, "bond0", mac(1), arp=True, ndp=True, carrier=True, source=b"ll", ports=(mac(2), mac(3)))
     other = Link(6, "eth9", mac(9), arp=True, ndp=True, carrier=True)
+    # For gossip: each MAC address with an IP address of its interface.
     found = list_macs([bond, other], {"bond0": OWN})
     assert list(found.items()) == [(mac(1), OWN), (mac(9), b""), (mac(2), OWN), (mac(3), OWN)]
     layer2 = Layer2()
@@ -152,6 +155,7 @@ def catch_up():
 
 catch_up()
 """
+# Causes more events than the socket holds.
 OVERFLOW = """
 ip("link add pod type veth peer name podp\\n")
 ip("".join(f"link set pod mtu {1300 + n % 100}\\n" for n in range(400)))
@@ -160,6 +164,7 @@ ip("link set eth0 down\\n")
 catch_up()
 assert "eth0" not in [link.name for link in table.qualified()]
 """
+# Adds 1499 addresses, and removes two of them during a dump.
 INTERRUPTED = """
 ip("".join(f"addr add 10.0.{n >> 8}.{n & 255}/32 dev eth0\\n" for n in range(1, 1500)))
 catch_up()
@@ -196,6 +201,7 @@ def test_lost_events_and_interrupted_dumps_leave_nothing_out() -> None:
     with lan(["a"]) as (a,):
         assert a.run(sys.executable, "-c", COMMON + OVERFLOW + COMPARE).startswith("same")
         a.ip("link", "set", "eth0", "up")
+        # 1497 added addresses, and the node's IPv4 address.  Its IPv6 address was lost when eth0 went down.
         assert a.run(sys.executable, "-c", COMMON + INTERRUPTED + COMPARE) == "same 1498\n"
 
 
@@ -231,6 +237,7 @@ def test_subnets_that_are_reached_without_a_gateway_count() -> None:
         assert a.run(sys.executable, "-c", COMMON + show).strip() == str(expected).replace("'", '"')
         a.ip("route", "add", "fd77::/64", "dev", "eth0", "proto", "ra")
         a.ip("route", "add", "10.9.0.0/16", "via", "10.77.0.9")
+        # a routing daemon's routes do not count
         a.ip("route", "add", "10.8.0.0/16", "dev", "eth0", "proto", "bird")
         a.ip("route", "add", "169.254.0.0/16", "dev", "eth0")
         expected["fd77::/64"] = ["eth0"]
@@ -252,5 +259,6 @@ def test_the_gateways_of_all_tables_and_next_hops_are_found() -> None:
         found = json.loads(
             a.run(sys.executable, "-c", COMMON + "print(json.dumps(dict(read_routes().gateways)))")
         )
+    # True marks a default gateway.  Routes of a routing daemon and link-local gateways are left out.
     defaults = dict.fromkeys(("10.77.0.2", "10.77.0.3", "10.77.0.4", "fd77::7"), True)
     assert found == {**defaults, "10.77.0.5": False}

@@ -234,6 +234,7 @@ def test_messages_of_pyroute2_are_decoded() -> None:
         IFA_ADDRESS="fe80::1",
         IFA_FLAGS=TENTATIVE,
     )
+    # The fields of `LinkSeen`: index, name, hardware type, flags, MAC address, master, kind.
     assert netlink.decode(link + address) == [
         LinkSeen(7, "eth7", 1, UP | LOWER_UP, MAC, 3, "dummy"),
         AddressSeen(7, LINK_LOCAL, TENTATIVE, 64),
@@ -267,6 +268,7 @@ def test_an_interrupted_dump_is_requested_again() -> None:
     def done(sequence: int, flags: int = 0) -> bytes:
         return encode(DONE, flags, bytes(4), sequence)
 
+    # It dumps the links and then the addresses.  `handle` returns the next request, with a new number.
     follower = LinkFollower(LinkTable(Excluded([])))
     assert follower.ask() == netlink.encode_link_dump(1)
     assert netlink.decode(done(1)) == [DumpDone(1, intact=True)]
@@ -279,6 +281,7 @@ def test_an_interrupted_dump_is_requested_again() -> None:
     assert follower.synced
 
 
+# Prints (name, ARP, NDP, carrier, MAC address) of the qualified interfaces after each change.
 FOLLOW = """
 import socket, sys
 from speaker.dataplane.l2.link_watch import LinkFollower

@@ -2,7 +2,8 @@
 
 Three nodes are on two LANs.  Their reports to the API, the plans of all speakers and the choice of the
 interfaces are those of the real programs.  `tests/e2e/long/network_changes.py` does the same on real
-networks.
+networks.  `ad_object()` is an L2Advertisement without selectors.  A planned `Vip` has its `candidates`, the
+`subnets` of its LAN, and a `network_id` for this LAN; `in_subnet` says that several nodes report its subnet.
 """
 
 from __future__ import annotations
@@ -47,8 +48,8 @@ SERVICES = {
 }  # fmt: skip
 """For each Service the interface of the LAN with its clients, and its addresses."""
 USUAL = {"eth0": ("10.0.0.0/24", "fd00::/64"), "eth1": ("10.1.0.0/24", "fd01::/64")}
-MASKS = {"eth0": ("10.0.0.0/23", "fd00::/64"), "eth1": ("10.1.0.0/23", "fd01::/64")}
-EXTRAS = ("172.16.0.0/12", "10.0.0.0/8", "fd01::/48")
+MASKS = {"eth0": ("10.0.0.0/23", "fd00::/64"), "eth1": ("10.1.0.0/23", "fd01::/64")}  # other netmasks
+EXTRAS = ("172.16.0.0/12", "10.0.0.0/8", "fd01::/48")  # subnets of a VPN, which overlap the pools
 OPTIONS = ServiceOptions()
 
 
@@ -75,6 +76,7 @@ class Station:
                 if not (":" in text and name in self.down):  # the kernel removes IPv6 addresses
                     (subnet,) = parse_subnets((text,))
                     interfaces[subnet] = (*interfaces.get(subnet, ()), name)
+        # After 9 s, an interface that has returned counts again.  4 and 16 are address lengths.
         ipv4, ipv6 = (
             frozenset(link.name for link in links if self.carrier.works(link.name, now + 9, size))
             for size in (4, 16)
@@ -112,7 +114,7 @@ class Station:
 class Cluster:
     def __init__(self) -> None:
         self.stations = {name: Station() for name in NODES}
-        self.placed = dict.fromkeys(SERVICES, "")
+        self.placed = dict.fromkeys(SERVICES, "")  # the node that the controller has noted for each Service
         self.now = 0.0
         self.lans: set[Subnet] = set()
         pools = [pool_object("p", *POOLS)]
@@ -163,6 +165,7 @@ class Cluster:
         return faults
 
     def _plan(self) -> dict[str, Vip]:
+        """Let each node report its subnets, and return the VIPs that a speaker plans from these reports."""
         known = {}
         for name, station in self.stations.items():
             subnets = tuple(InterfaceSubnet(str(subnet), on) for subnet, on in sorted(station.found.pairs()))
@@ -175,6 +178,7 @@ class Cluster:
         return {vip.address: vip for vip in plan(world, "a", OPTIONS).vips}
 
     def _availability(self, vips: Iterable[Vip]) -> Availability:
+        """Return the state that gossip would spread: for each node, the networks on which it has failed."""
         unable = {
             name: frozenset(
                 vip.network_id for vip in vips if name in vip.candidates and station.has_failed(vip, self.now)

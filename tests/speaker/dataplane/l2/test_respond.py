@@ -1,6 +1,8 @@
 """Tests the response to single ARP and NDP frames.  scapy encodes the requests and decodes the replies.
 
 This interface responds for `VIP4` and `VIP6`, and another one of this node for `ELSEWHERE4` and `ELSEWHERE6`.
+`Drop` is the reason for no reply: `ANNOUNCE_IP` means an unknown address, `OWN` a sender on this node, and
+`NO_SOURCE_LL` no MAC address to reply to.  `UsedByOther` reports another user of a VIP.
 """
 
 from __future__ import annotations
@@ -141,6 +143,7 @@ def test_a_solicitation_gets_an_advertisement(to: str, destination: str, option:
     assert (reply.dst, reply.src) == (CLIENT, OWN_MAC)
     assert (reply[IPv6].dst, reply[IPv6].hlim) == ("fe80::9", 255)
     advertisement = reply[ICMPv6ND_NA]
+    # router, solicited, override
     assert (advertisement.tgt, advertisement.R, advertisement.S, advertisement.O) == (VIP6, 0, 1, 0)
     assert advertisement[ICMPv6NDOptDstLLAddr].lladdr == OWN_MAC
 
@@ -219,7 +222,7 @@ def test_an_advertisement_to_this_node_alone_is_a_reply(target: str) -> None:
 def test_another_host_that_probes_for_the_same_address_is_reported() -> None:
     """RFC 5227 section 2.1.1 and RFC 4862 section 5.4.3."""
     probing = tables()
-    probing.probed = frozenset({packed(UNKNOWN4), packed(UNKNOWN6)})
+    probing.probed = frozenset({packed(UNKNOWN4), packed(UNKNOWN6)})  # this node probes for them
     arp_probe = request(UNKNOWN4, ip="0.0.0.0", sender=STRANGER)
     assert respond_arp(bytes(arp_probe), probing) == UsedByOther(
         packed(UNKNOWN4), packed(STRANGER), Use.PROBED

@@ -1,8 +1,12 @@
 """Tests which interfaces respond for a VIP: one in its subnet, if this node has one.
 
 `select(address, allowed, in_subnet=...)` returns their names.  `allowed` is the list of an L2Advertisement;
-there and in the result, None means all.  `in_subnet` says that the VIP is known to lie in a subnet of the
-nodes.  The last test runs a real data plane in a network namespace.
+there and in the result, None means all.  A list is returned unchanged.  Otherwise the preferred interface of
+the smallest subnet around the VIP responds.  `in_subnet` says that several nodes report such a subnet.  If
+not, it may be private to this node, so the interfaces outside of it respond, too.
+
+`works(address, allowed)` says whether the preferred interface works.  Both take `lan`, the subnets that the
+nodes report for the VIP's LAN, best first.  The last test runs a real data plane in a network namespace.
 """
 
 from __future__ import annotations
@@ -36,7 +40,10 @@ def subnet(text: str) -> Subnet:
 
 
 def subnets(*working: str, links: frozenset[str] = frozenset(), **interfaces: str) -> Subnets:
-    """Return the subnets of a node.  `interfaces`: the subnets of each interface, in order of preference."""
+    """Return the subnets of a node.  `interfaces`: the subnets of each interface, in order of preference.
+
+    `working`: the interfaces that work.  `links`: further interfaces, which are in no subnet.
+    """
     found: dict[Subnet, tuple[str, ...]] = {}
     for name, texts in interfaces.items():
         for text in texts.split():
@@ -57,7 +64,7 @@ NODE = subnets(
 @pytest.mark.parametrize(
     ("address", "allowed", "in_subnet", "wanted"),
     [
-        ("192.0.2.9", None, True, {"eth0"}),
+        ("192.0.2.9", None, True, {"eth0"}),  # preferred to eth1
         ("192.0.2.9", {"eth1"}, True, {"eth1"}),
         ("192.0.2.9", {"eth?"}, True, {"eth?"}),  # all that the L2Advertisement lists
         ("192.0.2.9", {"bond0"}, True, {"bond0"}),
@@ -67,8 +74,8 @@ NODE = subnets(
         ("2001:db8::9", None, True, {"eth0"}),
         ("10.1.0.9", None, True, {"bond0"}),  # as the kernel's route
         ("10.2.0.9", None, True, {"eth1"}),
-        ("203.0.113.9", None, True, set()),
-        ("203.0.113.9", None, False, None),
+        ("203.0.113.9", None, True, set()),  # this node is not on the VIP's LAN
+        ("203.0.113.9", None, False, None),  # no subnet gives a hint
         ("203.0.113.9", {"eth0", "eth1"}, False, {"eth0", "eth1"}),
         ("2001:db8:1::9", None, False, None),
     ],
@@ -92,6 +99,7 @@ def test_another_subnet_on_the_vips_lan_shows_the_interface() -> None:
     vip, lan = ip_address("203.0.113.9").packed, (subnet("203.0.113.0/24"), subnet("10.0.0.0/8"))
     assert NODE.select(vip, None, in_subnet=True, lan=lan) == frozenset({"eth1"})
     assert NODE.works(vip, None, lan)
+    # `lost`: the subnets in which the node had an address before, and on which interfaces.
     assert replace(NODE, lost={lan[0]: ("eth1",)}).works(vip, None, lan), "it is still on this LAN"
     assert not replace(NODE, lost={lan[0]: ("eth0",)}).works(vip, None, lan), "eth1 is another one"
 
@@ -145,11 +153,14 @@ def test_only_interfaces_that_can_announce_have_subnets() -> None:
     )
     for link in links:
         table.handle(link)
+        # The fields: interface index, address, flags, prefix length.
         table.handle(AddressSeen(link.index, bytes((10, link.index % 3, 0, link.index)), 0, 16))
         table.handle(AddressSeen(link.index, bytes((192, 0, 2, link.index)), 0, 32))
         table.handle(AddressSeen(link.index, ip_address(f"fe80::{link.index}").packed, 0, 64))
     table.handle(AddressSeen(2, ip_address("2001:db8::2").packed, PERMANENT, 128))
     table.handle(AddressSeen(5, ip_address("2001:db8::5").packed, 0, 128))  # from DHCPv6
+    # Left out: lo, a bond's port, the names that MetalLB excludes, link-local and single addresses.  An IPv6
+    # /128 with a lifetime stands for its /64.
     assert {str(each): names for each, names in table.subnets().items()} == {
         "2001:db8::/64": ("bond0",),
         "10.2.0.0/16": ("eth0", "bond0", "bond1"),
@@ -158,6 +169,7 @@ def test_only_interfaces_that_can_announce_have_subnets() -> None:
 
 
 def test_the_speaker_follows_a_change_of_the_subnets() -> None:
+    # Speaker a owns 192.0.2.1.  `actions` leaves events and gossip out of its effects.
     ownership = joined_speaker("a")
     both = subnets("eth0", "eth1", eth0="192.0.2.0/24", eth1="192.0.2.0/24")
     assert actions(ownership.update_subnets(both, 1.0)) == [StartResponding(VIP, frozenset({"eth0"}))]

@@ -2,7 +2,9 @@
 
 `link_seen` builds the netlink message for an interface, by default eth0 with the index 2 and a carrier.
 `link_table` returns a `LinkTable` that has handled such messages.  `master` is the index of a bridge, and
-`lower` that of a veth's peer or a VLAN's parent.
+`lower` that of a veth's peer or a VLAN's parent.  An interface *reaches* a `LAN`, a `TUNNEL` that a user has
+built, or only `PODS`.  A veth with a subnet leads to a LAN, because the node is a container then.  A tunnel
+without a subnet is a plugin's overlay.
 """
 
 from __future__ import annotations
@@ -123,6 +125,7 @@ async def test_the_control_plane_learns_the_ports_of_a_bridge(monkeypatch: pytes
     pods = [link_seen(index, f"veth{index}", kind="veth", master=2) for index in range(10, 110)]
     others = link_seen(3, "eth1"), link_seen(4, "overlay", kind="vxlan")
     uplink = link_seen(200, "eno1", master=2)
+    # The ports are indexes, the uplink first.  The overlay is not reported.
     assert report(link_seen(2, "br0", kind="bridge"), pods[0], uplink, *others) == {
         "br0": (200, 10),
         "eth1": (),

@@ -1,9 +1,14 @@
 """Tests how the owner of a VIP defends it when another sender announces it by ARP.
 
-`joined_speaker(me, *candidates, others=...)` returns the `Ownership` of a speaker with one VIP.
-`set_reachable` says which peers gossip reaches, and `apply_state` sets the candidates.  Both take the time
-last, and return effects.  `actions` leaves out events, records and the gratuitous ARP of a takeover.
-`OTHER_HOST`, `SPEAKER_B` and `UNKNOWN_SENDER` are senders of an ARP frame.
+`joined_speaker(me, *candidates, others=...)` returns the `Ownership` of a speaker with one VIP, which goes to
+the first running candidate; with `tiers=(2,)` it does not move back.  `set_reachable` says which peers gossip
+reaches; a peer that is missing in `speakers` runs MetalLB.  `receive_record_from` delivers a peer's gossip
+that it owns the VIP.  All take the time, and return effects; `actions` leaves out events, gossip and the
+gratuitous ARP of a takeover.
+
+`RepeatGratuitous(VIP, 1)` is one defence, and None instead of 1 a whole series.  It waits for `DEFEND_DELAY`,
+0.2 s, because gossip may yet name the sender as the new owner.  `OTHER_HOST`, `SPEAKER_B` and
+`UNKNOWN_SENDER` are senders of an ARP frame.  `claimed_by` names a host that is no speaker.
 """
 
 from __future__ import annotations
@@ -47,13 +52,14 @@ def test_the_owner_defends_its_vip_once_every_ten_seconds_without_end(sender: Se
     assert defences[0] == pytest.approx(100.0 + DEFEND_DELAY, abs=0.11)
     gaps = [later - earlier for earlier, later in itertools.pairwise(defences)]
     assert min(gaps) >= DEFEND_INTERVAL - 1e-6
-    assert max(gaps) <= DEFEND_INTERVAL + 0.21
+    assert max(gaps) <= DEFEND_INTERVAL + 0.21  # plus the delay
 
 
 @pytest.mark.parametrize(
     ("policy", "reaction"),
     [
         (ConflictPolicy.DEFEND, [RepeatGratuitous(VIP, 1)]),
+        # It yields only an address that it still probes for.
         (ConflictPolicy.YIELD, [RepeatGratuitous(VIP, 1)]),
         (ConflictPolicy.REPORT, []),
     ],

@@ -2,7 +2,9 @@
 
 `SpeakerSimulation` runs the speakers n0, n1 and so on in virtual time.  `crash` and `stop` end only a
 speaker, and `power_off` its node.  `owners(vip)` are the nodes that get the packets, and `responders(vip)`
-the speakers that reply to ARP.  `tests/e2e` checks fewer sizes on a real LAN.
+the speakers that reply to ARP.  `tests/e2e` checks fewer sizes on a real LAN.  Each VIP goes to the first of
+its `candidates` whose speaker runs.  `Ownership` decides that for one speaker: `apply_state` gives it the
+VIPs, and `set_reachable` the running peers.  `@seeds` repeats a test with several seeds.
 """
 
 from __future__ import annotations
@@ -112,7 +114,7 @@ def test_255_vips_on_5_nodes_have_one_owner_each_and_only_those_of_a_lost_node_m
         assert cluster.owners() == before, "and back to where they were"
 
 
-# ----------------------------------------------------------------------- each scenario of the demo, by size
+# ----------------------------------------------------------------------- ----------- each scenario, by size
 
 
 def cluster_of(size: int, seed: int) -> tuple[SpeakerSimulation, str, str]:

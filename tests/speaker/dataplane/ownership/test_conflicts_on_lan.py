@@ -2,7 +2,11 @@
 
 `lan` makes network namespaces on a bridge, and `dataplane` runs the real program in one of them.
 `set_vips(*vips("a"))` gives it the VIPs `V4` and `V6` with the candidate a.  `vip` and `events` return its
-reports.  `wait_for_arp` and `wait_for_ndp` return who replies to the client.
+reports.  `wait_for_arp` and `wait_for_ndp` return who replies to the client.  With every conflict policy, a
+speaker keeps a VIP that it has.  `defend` repeats the gratuitous ARP, and `report` only reports.  `yield`
+leaves a new address to a host that replies to the probes.  The event `contradicted` is a conflict with
+another speaker's MAC address.  `answered_by` and `anomaly` are results of the speakers' own ARP requests for
+a VIP.
 """
 
 from __future__ import annotations

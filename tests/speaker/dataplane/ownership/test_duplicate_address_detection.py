@@ -3,6 +3,9 @@
 `apply_state(ownership, desired_state(*candidates), now)` gives speaker a one VIP, and `set_reachable` says
 which peers gossip reaches.  Both return effects.  `actions` leaves out events, records and the gratuitous ARP
 of a takeover.  `OTHER_HOST`, `SPEAKER_B` and `UNKNOWN_SENDER` are senders of an ARP frame.
+`receive_record_from` delivers a peer's gossip that it owns the VIP.  Three probes (RFC 5227) are spread over
+`PROBE_TIME`.  If another host replies, only the policy `YIELD` leaves the address to it.  In an effect, None
+means all interfaces, and `StopResponding` also ends the probes.
 """
 
 from __future__ import annotations
@@ -228,6 +231,7 @@ def test_many_new_vips_are_probed_for_in_groups() -> None:
         now = max(now, at)
         effects = ownership.tick(now)
     assert len(first) == len(answered) == 1000
+    # A group of 64 starts every 0.02 s, and can coincide with the later probes of another group.
     assert max(probes.values()) <= 2 * 64
     assert all(answered[address] >= first[address] + PROBE_TIME - 1e-6 for address in first)
     assert max(answered.values()) < 1.0 + PROBE_TIME + 1000 / 64 * 0.03

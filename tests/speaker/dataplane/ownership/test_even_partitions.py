@@ -2,6 +2,8 @@
 
 `SpeakerSimulation` runs speakers in virtual time; with `equal`, no candidate is preferred.  `owners(vip)` are
 the nodes that get the packets.  A `partition` leaves each side its clients, but `unplug` does not.
+`stand_in_time` is how long a node may keep its VIPs without its speaker.  A VIP starts on its first
+candidate.
 """
 
 from __future__ import annotations

@@ -3,6 +3,14 @@
 Strings have a letter for each node.  `tiers` has the sizes of the groups of equally good candidates.  The
 second half tests how an owner concludes that its replies get lost.  A *witness* is a peer that has got no
 reply for the VIP.  A *control* is an ARP request for a node's own address, which shows whether the LAN works.
+`Ownership` is one speaker's decision about the VIP; its *record* in gossip is (version, owner, responder).
+`a=PROXY` runs speaker a with a working kube-proxy, `NO_PROXY` without, and `OLD` as a release that does not
+say.
+
+An owner gives up if two witnesses report within `SUSPICION_TIMEOUT`, it hears another node itself, and most
+speakers remain.  `decide(speakers, given_up, now)` then returns the VIP; `given_up` has the (node, network
+ID) of those that have given up.  `handle_missing_reply_report` returns whom to ask for a second opinion.  A
+`Query` is (VIP, owner, candidates, interfaces, controls).  Without `tiers`, MetalLB's election applies.
 """
 
 from __future__ import annotations

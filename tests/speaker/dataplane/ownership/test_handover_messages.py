@@ -1,4 +1,8 @@
-"""Gossip messages of a handover: encoding and hostile input."""
+"""Gossip messages of a handover: encoding and hostile input.
+
+Both `OwnershipQuery` (number, sender, VIPs) and `OwnershipReply` (number, VIPs) ask or say who responds to
+ARP.  A `RecordGroup` is (owner, responder, pairs of VIP and version).  `decode` takes a limit in bytes.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +45,7 @@ def test_messages_of_other_programs_are_ignored() -> None:
 @given(st.binary(max_size=100))
 def test_any_bytes_decode_or_raise_bad_peer_message(body: bytes) -> None:
     with suppress(BadPeerMessage):
-        decode(encode(OwnershipQuery(1, "a", ()))[:7] + body)
+        decode(encode(OwnershipQuery(1, "a", ()))[:7] + body)  # after a valid prefix
 
 
 def test_a_query_with_too_many_addresses_is_refused() -> None:

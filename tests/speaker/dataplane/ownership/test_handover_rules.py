@@ -5,6 +5,13 @@ A `Node` is one of the speakers a to d; strings have a letter for each node.  It
 responder in the VIP's record, as in `receive_record(owner, responder)`.  `away`: only the speaker is down.
 The tests start from `settled_speaker(me)`, which knows that a owns the VIP, or from `handing_over()`, which
 is a after it has asked b to take the VIP.  An *offer* is such a query, as the successor sees it.
+
+In a handover, the owner responds until the record names its *successor*. `handover_to(x)` are its first
+effects: no more gratuitous ARP, and a query to x.  `set_candidates("bacd")` asks for a move to b.
+`receive_query` returns (whether this speaker responds, effects); `wants_to_start` marks the query of a
+speaker that only checks before it starts (`QueryPredecessor`).  An `OLDER_RELEASE` confirms by a reply, and
+`METALLB` only by ARP, which `ResolveVip` asks for.  Current speakers have `ABILITIES`.  `leave` is SIGTERM,
+and with `node_stays` the node should keep its VIP.  `tiers=()` is MetalLB's election.
 """
 
 from __future__ import annotations

@@ -3,7 +3,9 @@
 A VIP may lack replies only from the kill until the other nodes have detected it.  `SpeakerSimulation` runs
 the speakers n0, n1 and so on in virtual time.  `crash` and `stop` end only a speaker, and `power_off` its
 node.  `owners(vip)` are the nodes that get the packets, and `responders(vip)` the speakers that reply to ARP.
-`outages` lists (VIP, begin, end).  CRIER_SEEDS=n runs n simulations of each kind.
+`outages` lists (VIP, begin, end).  CRIER_SEEDS=n runs n simulations of each kind.  `lateness` is the largest
+delay of a timer.  `DETECTION_TIME`, 0.26 s, is what gossip needs, and `EXTRA_TIME`, 0.24 s, is added for a
+speaker that was suspected just before.
 """
 
 from __future__ import annotations

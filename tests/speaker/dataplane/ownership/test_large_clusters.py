@@ -9,6 +9,12 @@ that names its owner.  The helpers for `Ownership`, which decides who responds f
     record_receivers(effects)                     the peers to which these effects send the record
 
 `tiers=(n,)` makes all n candidates equally good, so that the VIP stays with its owner.
+
+A cluster is large above `LARGE`, 50 nodes.  There only the first `WITNESSES`, 10 candidates, look after a
+VIP, and a node that reaches hardly any peer takes no VIPs.  A `Record` is (version, owner, responder).
+`Peers` reads the members that `notice` has marked at the next `refresh`; its `tick` returns ARP pings to
+their nodes.  A node is `away` if only its speaker is down.  `decided` counts the decisions about VIPs, and
+`busy` says that some wait.
 """
 
 from __future__ import annotations
@@ -61,6 +67,7 @@ class GossipMembers(dict):
 
     def add(self, name, state=State.ALIVE, **metadata):
         meta = member_metadata.encode(MemberMetadata(**{"abilities": int(ABILITIES), **metadata}))
+        # The fields: name, address, port, state, reachable, incarnation, metadata, time of the change.
         self[name] = Node(name, "192.0.2.1", 7946, state, state is State.ALIVE, 1, meta, 0.0)
 
 
@@ -100,7 +107,7 @@ def test_the_packets_for_an_event_of_one_node_grow_no_faster_than_the_cluster(ev
         assert cluster.announced <= its_vips, "no other VIP gets gratuitous ARP"
         return packets
 
-    assert count_packets(48) < 1.5 * 4 * count_packets(12)
+    assert count_packets(48) < 1.5 * 4 * count_packets(12)  # four times the nodes, and a margin
 
 
 def test_the_work_for_a_member_that_dies_does_not_grow_with_the_cluster():

@@ -6,6 +6,11 @@ last, and return effects.  `actions` leaves out events, records and the gratuito
 `Record` is (version, owner, responder).  `away` names nodes that work without their speaker, and `unable` the
 IDs of the networks on which a node has no interface; that of the VIP is 0.  A speaker with `Ability(0)` is
 one of MetalLB.  `OTHER_HOST`, `SPEAKER_B` and `UNKNOWN_SENDER` are senders of an ARP frame.
+
+The VIP goes to the first candidate that runs.  In a *handover*, the old owner stops its gratuitous ARP, and
+queries the new one until that confirms by a record (`receive_record_from`), or by a reply if it is of the
+`OLDER_RELEASE`.  A *stand-in* does proxy ARP for an away node.  `handle_first_contact` means that the speaker
+has joined, and `leave` is SIGTERM.  In `StartResponding`, None means all interfaces.
 """
 
 from __future__ import annotations
@@ -411,4 +416,5 @@ def test_a_stand_in_that_may_not_respond_any_more_leaves_the_vip_with_its_node()
     ownership = joined_speaker("b", "a", "c", others="ac", tiers=(2,))
     set_reachable(ownership, {"c"}, 1.0, away={"a": {"eth0"}})
     ownership.handle_records([(VIP, Record(6, "a", "b"))], 2.0, "c")  # from before this speaker's last start
+    # b is no candidate, so it withdraws as the responder, but a stays the owner.
     assert record_of(ownership) == Record(7, "a", "")

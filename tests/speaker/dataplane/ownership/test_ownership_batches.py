@@ -1,7 +1,10 @@
 """Tests changes of thousands of VIPs: each call of `Ownership` handles at most a batch of them.
 
 `set_reachable` says which peers gossip reaches, and `apply_state` sets the VIPs.  Both take the time last,
-and return effects.  A `Record` is (version, owner, responder).
+and return effects.  A `Record` is (version, owner, responder).  A VIP goes to the first candidate that runs.
+`speakers={}` makes the peers speakers of MetalLB, which confirm no handover.  `handle_query` delivers an
+*offer*: the owner asks this speaker to take a VIP, which it does after `OFFER_DELAY`.  `busy` and `changing`
+say that batches wait, and `tick` handles the next one.
 """
 
 from __future__ import annotations
@@ -48,6 +51,7 @@ def many_vips(*candidates: str, generation: int = 1, count: int | None = None) -
 
 
 def cluster_of_two(me: str, other: str, *candidates: str) -> Ownership:
+    """Return the `Ownership` of `me`, which has decided about many VIPs with these candidates."""
     ownership = Ownership(me, has_gossip=True)
     ownership.handle_gossip_start(0.0)
     set_reachable(ownership, {other}, 0.0, speakers={})

@@ -2,6 +2,7 @@
 
 `set_reachable` tells an `Ownership` which peers gossip reaches, and `apply_state` gives it VIPs.  `tiers` has
 the sizes of the groups of equally good candidates.  A `Record` is (version, owner, responder).
+`joined_speaker(me, *candidates, others=...)` has one VIP, and `split` divides candidates into their tiers.
 """
 
 from __future__ import annotations
@@ -68,11 +69,13 @@ def test_nodes_with_the_same_view_agree_on_one_owner(rankings, alive, holders, d
         ownership.handle_first_contact(now)
         ownership.tick(now + RECORD_SYNC_TIME)
     for vip in wanted.vips:
+        # The node in the record responds if it is alive, and otherwise the first living one of the best tier.
         recorded_owner = records.get(vip.address, NO_RECORD).node
         best = next(tier for tier in split(vip.candidates, vip.tiers) if not alive.isdisjoint(tier))
         first = next(name for name in best if name in alive)
         owner = recorded_owner if recorded_owner in alive else first
         assert [name for name in ownerships if ownerships[name].vip(vip.address).is_responding] == [owner]
+        # If the VIP must move on, the speakers may already name that first node as the owner.
         stays = recorded_owner in best and vip.tiers
         assert {each.vip(vip.address).owner for each in ownerships.values()} <= {
             owner,

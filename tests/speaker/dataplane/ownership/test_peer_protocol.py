@@ -2,6 +2,9 @@
 
 `joined_speaker(me, *candidates)` returns an `Ownership` with one VIP.  A `Record` is (version, owner,
 responder).  Speakers of the `OLDER_RELEASE` keep no records, and confirm a handover by an `OwnershipReply`.
+An `OwnershipQuery` (number, sender, VIPs) asks for which of the VIPs the receiver responds.  `set_reachable`
+sets the peers, and `apply_state` the candidates, of which the first should own the VIP.  `bytes(4)` is an
+unknown VIP.
 """
 
 from __future__ import annotations
@@ -74,6 +77,7 @@ def test_a_speaker_replies_for_which_vips_it_responds():
 
 
 def test_a_speaker_that_starts_gives_no_reply():
+    """The query arrives at 0.1, just after the speaker has joined at 0."""
     a = Speaker(joined_speaker("a", now=1.0))
     assert a.receive(OwnershipQuery(7, "b", (PACKED,), wants_to_start=True), 0.1) == []
 
@@ -102,6 +106,7 @@ def test_a_report_of_missing_replies_causes_a_check():
 
 
 def test_each_version_that_is_accepted_can_be_exceeded_a_moment_later():
+    """The highest valid version is `VERSION_LIMIT_BASE` plus the Unix time in milliseconds."""
     a = Speaker(joined_speaker("a", "b", "c", "a", others="bc"))
 
     def receive_record(version, name, unix_time):
@@ -114,7 +119,10 @@ def test_each_version_that_is_accepted_can_be_exceeded_a_moment_later():
 
 
 @pytest.mark.parametrize(
-    ("received", "announces"), [(None, False), (Record(1, "a", "a"), True), (Record(0, "b", "b"), True)]
+    # What b sends after its return: nothing; the record of a, as one that has lost it does; its own old
+    # record.
+    ("received", "announces"),
+    [(None, False), (Record(1, "a", "a"), True), (Record(0, "b", "b"), True)],
 )
 def test_a_vip_is_announced_again_only_if_a_returning_speaker_has_responded_for_it(received, announces):
     a = Speaker(joined_speaker("a", "a", "b"))

@@ -4,7 +4,10 @@
 speaker, and `power_off` its node.  `owners(vip)` are the nodes that get the packets, and `responders(vip)`
 the speakers that reply to ARP.  With `equal`, no candidate is preferred, so VIPs do not move back.
 `place_vips_on_owners` does the controller's part, and makes each owner the first candidate.  CRIER_SEEDS=n
-runs n simulations of each kind.
+runs n simulations of each kind.  A `partition` leaves each side its clients, but `unplug` does not.  A
+takeover is provisional, and is undone later, while the new owner receives no frames.  `moves` lists the
+changes of owners, and `overlaps` (VIP, begin, end) the times with two.  The *order* is that of a VIP's
+candidates.
 """
 
 from __future__ import annotations
@@ -266,6 +269,7 @@ def test_in_metallbs_election_the_vips_move_back(seed: int) -> None:
 
 @given(NODES, st.integers(1, 5), st.sets(st.sampled_from("abcdef"), min_size=1), st.sampled_from("abcdef"))
 def test_a_node_keeps_its_vip_unless_one_of_a_better_tier_works(candidates, size, reachable, present):
+    # Two groups of equally good candidates.  `present` is the owner so far, and 0 the ID of the network.
     tiers = (size, 6 - size)
     speakers = Availability(frozenset(reachable))
     best = next(tier for tier in split(candidates, tiers) if not reachable.isdisjoint(tier))

@@ -2,7 +2,9 @@
 
 `three_nodes` runs a client and the real data planes a, b and c in network namespaces; a owns `V4` and an IPv6
 VIP.  `vip` and `events` return their reports.  `arping` returns the sender of the reply's frame, and `ndisc6`
-the MAC address in the reply.  A `Prober` sends ARP requests without a pause.
+the MAC address in the reply.  A `Prober` sends ARP requests without a pause.  This peer is the *stand-in*,
+for up to `stand_in_time` seconds.  `leaving` names cordoned nodes.  The events `unanswered` and
+`answered_by_wrong_host` come from the speakers' own ARP requests for a VIP.
 """
 
 from __future__ import annotations
@@ -34,6 +36,7 @@ def receive_packets(node: DataPlane) -> None:
 
 
 def cut(node: DataPlane) -> None:
+    """Take the node's port out of the bridge, as if the node had died."""
     bridge = node.station.lan.bridge
     subprocess.run(["ip", "-n", bridge, "link", "set", f"{node.station.name}-eth0", "nomaster"], check=True)
 

@@ -5,6 +5,12 @@ A `Node` is one of the speakers a to d; strings have a letter for each node.  It
 responder in the VIP's record, as in `receive_record(owner, responder)`.  `away`: only the speaker is down.
 The tests start from `settled_speaker(me)`, which knows that a owns the VIP, or from `stand_in()`, which is b
 while it responds for a.
+
+`set_reachable` names the running speakers, and `set_candidates` the nodes that may own the VIP, in order.
+`STARTS` responds with the node's own MAC address, and `STANDS_IN` with that of a.  `handover_to(x)` asks x to
+respond.  After a failure, each candidate has a *turn* of `TURN_TIMEOUT`, 0.5 s, and `SendRecord` reminds it.
+A takeover is provisional while `frame_count_due_at` is finite: received frames must show that this node is
+not cut off.  `leave` is SIGTERM.
 """
 
 from __future__ import annotations
@@ -90,6 +96,7 @@ def test_if_the_stand_in_fails_it_is_the_turn_of_the_node_in_the_record() -> Non
 
 def test_a_stand_in_uses_its_own_address_on_an_interface_that_does_not_reach_the_node() -> None:
     node = stand_in()
+    # a replies only on eth0
     effects = node.set_candidates("abcd", interfaces=("eth1",)) + node.set_reachable("b", away="a")
     assert actions(effects)[-1] == StartResponding(VIP, frozenset({"eth1"}))
     assert (node.recorded, node.vip.owner) == (("b", "b"), "b")

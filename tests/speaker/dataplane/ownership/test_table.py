@@ -5,6 +5,13 @@ A `Node` is one of the speakers a to d; strings have a letter for each node.  It
 responder in the VIP's record, as in `receive_record(owner, responder)`.  `away`: only the speaker is down.
 The tests start from `settled_speaker(me)`, which knows that a owns the VIP, from `handing_over()`, which is a
 after it has asked b to take the VIP, or from `stand_in()`, which is b while it responds for a.
+
+A row maps a phase and a decision to actions and the next phase; `ROWS` is the index of `TABLE`.
+`set_reachable` names the running speakers, and `set_candidates` the nodes that may own the VIP, in order.
+After a failure, each candidate has a turn of `TURN_TIMEOUT`.  `STANDS_IN` is proxy ARP for a, and
+`handover_to(x)` asks x to respond.  An `OLDER_RELEASE` keeps no records, so it is asked by
+`QueryPredecessor`.  None means all interfaces, peers or rounds.  `unable` names the networks on which a node
+has no interface.
 """
 
 from __future__ import annotations

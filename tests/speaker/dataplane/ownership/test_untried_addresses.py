@@ -2,6 +2,8 @@
 
 An address is *untried* while the controller would still choose another one for the Service.  `apply_state`
 gives speaker a its VIPs, and returns effects.  `actions` leaves out events, records and gratuitous ARP.
+`set_reachable` names the running peers, and `receive_record_from` delivers a peer's gossip that it owns the
+VIP.  `OTHER_HOST` sends an ARP frame.  The default policy, `DEFEND`, uses an address despite such a host.
 """
 
 from __future__ import annotations

@@ -6,6 +6,12 @@ A VIP's `Record` is (version, owner, responder); speakers exchange it by gossip,
 last, and return effects.  `actions` leaves out events, records and the gratuitous ARP of a takeover.
 `record_receivers` lists who gets the record, with None for all.  `away` names nodes that work without their
 speaker, and `tiers=(3,)` makes three candidates equally good.
+
+`handle_records(records, now, sender)` has no sender in gossip's periodic push/pull.  After a failure, each
+candidate has a *turn* of `TURN_TIMEOUT`, 0.5 s.  In a handover, the owner sends `QuerySuccessor`; the
+successor gets this *offer* in `handle_query`, which returns (VIPs for which it responds, effects).  A
+*stand-in* does proxy ARP for an away node.  An `OLDER_RELEASE` keeps no records, and `Ability(0)` is MetalLB.
+`unable` names the networks on which a node has no interface.
 """
 
 from __future__ import annotations

@@ -7,6 +7,12 @@ The tests start from `settled_speaker(me)`, which knows that a owns the VIP, fro
 after it has asked b to take the VIP, or from `stand_in()`, which is b while it responds for a.  `unable` and
 `unheard` name nodes without an interface on network 0, and those whose ARP replies get lost there.  A
 takeover is provisional while `frame_count_due_at` is finite.
+
+`set_reachable` names the running speakers, and `set_candidates` the nodes that may own the VIP, in order.
+After a failure, each candidate has a *turn* of `TURN_TIMEOUT`, 0.5 s.  `STANDS_IN` is proxy ARP for a, and
+`handover_to(x)` asks x to respond.  A node is *fit* if its kube-proxy works and its replies arrive.  An owner
+*insists* against a rival's record by `RepeatGratuitous`.  `leave` is SIGTERM, and `decided` counts the
+decisions.
 """
 
 from __future__ import annotations

@@ -3,6 +3,12 @@
 Such a node is *away*, and keeps its VIPs.  `nodes.nodes` has the away nodes with their MAC address on each
 interface, and `nodes.present` those whose speaker still counts as running.  `update` takes the peers, the
 nodes that leave the cluster, and the time.
+
+`nodes.present` also has a node until its first three pings, 8 ms apart, are over.  Later pings are 30 ms
+apart, and six lost ones mean death.  An away node's *stand-in* does proxy ARP for it, for at most
+`stand_in_time` seconds.  A `Target` is a node's (IP address, MAC address), and a `Peer` starts with (name,
+targets, reachable).  `stands_in=False` is a speaker of MetalLB, which would take the VIPs anyway.  A peer can
+report an away node in `away_nodes` or by `handle_away_report`.
 """
 
 from __future__ import annotations
@@ -137,6 +143,7 @@ def test_the_first_speaker_that_suspects_a_node_lets_the_others_ping_it_too() ->
 def test_short_delays_of_this_process_do_not_add_up() -> None:
     nodes = away_nodes()
     nodes.update(peers(suspected=True), frozenset(), 1.0)
+    # Each timer is 2 ms late.  Gossip gives up on a speaker 28 ms after the first ping at the earliest.
     while (now := nodes.next_deadline() + 0.002) < 1.028:
         nodes.tick(now)
     nodes.update(peers(reachable=False), frozenset(), 1.028)
@@ -265,8 +272,9 @@ def test_only_the_stand_in_of_a_large_cluster_pings_often(speakers: int) -> None
     nodes.update([Peer(f"n{number}") for number in range(speakers)], frozenset(), 0.0)
     nodes.update(peers(reachable=False), frozenset(), 1.0)
     run_pings(nodes, 1.0, 2.0, replies)
+    # All speakers together send at most 1200 pings a second.
     assert 0 < speakers * run_pings(nodes, 2.0, 12.0, replies) <= 10 * 1200
-    nodes.stand_in("b", 12.0)
+    nodes.stand_in("b", 12.0)  # this speaker becomes the stand-in
     run_pings(nodes, 12.0, 12.0 + DETECTION_TIME, is_silent)
     assert nodes.nodes == {}
 

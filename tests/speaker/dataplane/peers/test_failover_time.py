@@ -1,6 +1,11 @@
 """Tests which failover time a speaker applies to each other node.
 
-Each speaker publishes its `--failover-time` by gossip.  `for_member` returns None for the default, 0.1 s.
+Each speaker publishes its `--failover-time` by gossip.  `for_member` returns None for the default, 0.1 s.  A
+shorter time causes false alarms and costs CPU.  So it needs connection persistence on all speakers
+(`persistent`), and applies only to nodes with VIPs.  The range is 0.01 to 10 s.
+
+In gossip's `Timing`, ARP pings (*queries*) to a node start after `host.silent_after`.  At
+`silent_host.timeout`, the peers that watch the node suspect it, and vote.
 """
 
 import pytest

@@ -1,4 +1,8 @@
-"""The speaker's membership in the gossip cluster."""
+"""The speaker's membership in the gossip cluster.
+
+*Seeds* are the addresses of other speakers.  `problem` says why gossip does not run.  `wait_for_lost_address`
+returns why the speaker must restart with another address.
+"""
 
 import socket
 
@@ -99,6 +103,7 @@ async def test_gossip_gives_up_an_address_that_the_node_never_gets(autojump_cloc
 
 
 @pytest.mark.parametrize(
+    # The node's addresses after each change.  Gossip uses 192.0.2.1, which was on eth0.
     ("steps", "is_lost"),
     [
         ([{}, {"192.0.2.2": "eth0"}], True),

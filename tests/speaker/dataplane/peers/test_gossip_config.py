@@ -69,6 +69,7 @@ def test_the_key_is_derived_as_metallb_does(tmp_path: Path) -> None:
     (tmp_path / "secretkey").write_bytes(b"K6Yl0q5mWb2s1l9RkQ3u7A")
     config = gossip_config.make(settings(tmp_path, METALLB_ML_SECRET_KEY_PATH=str(tmp_path)))
     assert isinstance(config.keyring, Keyring)
+    # The secret, followed by the SHA-256 of nothing, cut to 32 bytes.
     wanted = "4b36596c3071356d57623273316c39526b5133753741e3b0c44298fc1c149afb"
     assert config.keyring.keys == (bytes.fromhex(wanted),)
 
@@ -121,7 +122,7 @@ def test_the_file_of_timings_is_read_as_go_reads_it(tmp_path: Path) -> None:
         ({"GossipNodes": True}, "GossipNodes: True is not a whole number"),
         ({"DisableTcpPings": 1}, "DisableTcpPings: 1 is neither true nor false"),
         ({"SuspicionMult": 0}, "suspicion_mult"),
-        ({"ProbeTimeout": "10s"}, "probe_timeout"),
+        ({"ProbeTimeout": "10s"}, "probe_timeout"),  # longer than ProbeInterval
     ],
 )
 def test_a_bad_file_is_one_error_that_names_it(tmp_path, change, why):

@@ -1,4 +1,8 @@
-"""Changes of the gossip key while speakers run."""
+"""Changes of the gossip key while speakers run.
+
+The first key of a `Keyring` encrypts, and all decrypt.  `seen(key, now)` reports the key in the file, and
+returns whether it is new.  `tick` returns (whether the new key has begun to encrypt, number of removed keys).
+"""
 
 from __future__ import annotations
 
@@ -52,7 +56,7 @@ def test_frequent_key_changes_do_not_fill_the_keyring(numbers: list[int]) -> Non
     for moment, number in enumerate(numbers):
         rotation.seen(bytes([number]) * 32, float(moment))
         rotation.tick(float(moment))
-        assert len(ring) <= MAX_RETIRED + 2
+        assert len(ring) <= MAX_RETIRED + 2  # and the key in use, and the next one
 
 
 @given(
@@ -63,6 +67,7 @@ def test_frequent_key_changes_do_not_fill_the_keyring(numbers: list[int]) -> Non
 )
 def test_all_nodes_can_decrypt_each_other_during_a_rotation(pauses, delays):
     """Each kubelet updates its node's file after a different delay."""
+    # The Secret changes at these times.  `delays[node][change]` is the delay of a kubelet.
     changes = [sum(pauses[: number + 1]) for number in range(len(pauses))]
     rings = [Keyring([OLD]) for _ in delays]
     rotations = [Rotation(ring) for ring in rings]

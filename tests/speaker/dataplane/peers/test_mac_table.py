@@ -1,4 +1,8 @@
-"""Identification of speakers by their MAC addresses."""
+"""Identification of speakers by their MAC addresses.
+
+`MemberMacs` is a peer's (name, IP address, MAC addresses from gossip).  MetalLB's speaker, "go", reports
+none.  `identify(mac, now)` returns a sender that is a `speaker`, surely another host, or not `certain`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,10 @@
-"""Metadata of Crier's speakers, of other programs, and invalid metadata."""
+"""Metadata of Crier's speakers, of other programs, and invalid metadata.
+
+Each speaker publishes `MemberMetadata` by gossip, as a prefix of 7 bytes and a MessagePack array.  The first
+fields are its MAC addresses, `unable` (the IDs of the networks on which no interface works), and IP
+addresses.  `follows_placement` says that it obeys the controller's choice of nodes, which MetalLB does not.
+`decode` raises an error for invalid metadata, and `read` does not.
+"""
 
 from __future__ import annotations
 
@@ -48,7 +54,10 @@ def test_the_away_nodes_of_an_older_speaker_are_read() -> None:
 
 @pytest.mark.parametrize(("failing", "working"), [(0, 9), (5, 200), (MAX_UNABLE, 0), (100, 0), (200, 10)])
 def test_all_members_learn_which_vips_lose_their_interfaces(failing: int, working: int) -> None:
-    """One interface can have hundreds of VLANs, each with VIPs of its own."""
+    """One interface can have hundreds of VLANs, each with VIPs of its own.
+
+    If more than `MAX_UNABLE` networks fail, the list names those that work.
+    """
     network_ids = set(range(failing + working))
     metadata = MemberMetadata(
         (b"123456",) * MAX_MACS, member_metadata.list_unable(set(range(failing)), network_ids)
@@ -72,12 +81,12 @@ def test_any_input_is_decoded_or_raises_bad_metadata(encoded: bytes, ours: bool)
 
 def test_metadata_beyond_its_bounds_is_refused() -> None:
     for bad in (
-        MemberMetadata((b"12345",)),
-        MemberMetadata((b"123456",) * 17),
-        MemberMetadata((), (1,) * 65),
+        MemberMetadata((b"12345",)),  # no MAC address
+        MemberMetadata((b"123456",) * 17),  # at most 16
+        MemberMetadata((), (1,) * 65),  # at most 64
         MemberMetadata((), (-1,)),
-        MemberMetadata(ranks=((1, 0),)),
-        MemberMetadata(ranks=((1, 1),) * 33),
+        MemberMetadata(ranks=((1, 0),)),  # (hash of a VIP, rank), with ranks from 1
+        MemberMetadata(ranks=((1, 1),) * 33),  # at most 32
     ):
         with pytest.raises(BadMetadata):
             member_metadata.decode(member_metadata.encode(bad))
@@ -107,8 +116,10 @@ def test_abilities_are_those_of_the_speaker_and_not_of_the_program() -> None:
 
 
 def test_fields_of_later_versions_are_ignored() -> None:
+    # Five known fields, of which the first has the abilities; the BGP MED with an extra element; an unknown
+    # field.
     longer = bytearray(EIGHT_FIELDS + b"\x07\x90\x90\x90\x00" + b"\x94\x01\x02\xc3\x09" + b"\x81\x01\x02")
-    longer[len(b"\xc1crier\x01")] += 7
+    longer[len(b"\xc1crier\x01")] += 7  # the length of the array
     read = member_metadata.decode(bytes(longer))
     assert (read.macs, read.abilities) == ((b"\x02\xc7\x1e\x07\x00\x0b",), 7)
     assert read.bid == MedBid(1, 2, is_sent=True)

@@ -17,6 +17,7 @@ class Clock:
 
 
 def turn(latency: LoopLatency, clock: Clock, *, timeout: float, wakes_after: float, works: float) -> None:
+    """Simulate a turn of the loop: it waits with a timeout, wakes up, and works.  All values are seconds."""
     latency.before_io_wait(timeout)
     clock.now += wakes_after
     latency.after_io_wait(timeout)
@@ -45,6 +46,7 @@ def test_a_timer_that_fires_late_counts(clock: Clock) -> None:
 
 
 def test_the_percentile_ignores_rare_and_old_delays(clock: Clock) -> None:
+    """It covers the longest delay in each 0.1 s of the last minute."""
     latency = LoopLatency()
     for _ in range(5):
         turn(latency, clock, timeout=5.0, wakes_after=1.0, works=0.25)

@@ -1,4 +1,7 @@
-"""Tests the queue of reports for the control plane.  A snapshot is only marked, and made when it is read."""
+"""Tests the queue of reports for the control plane.  A snapshot is only marked, and made when it is read.
+
+A snapshot is a present state: the gossip members, or the data plane's health ("pulse").  Events are queued.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,7 @@ import trio
 from speaker.dataplane.reports.outbox import Outbox
 from speaker.ipc.messages import MAX_EVENTS, DataPlaneEvent, DataPlaneHealth, EncodedDataPlaneMessage, Members
 
-HEALTH = DataPlaneHealth(1.0, 0.0, 0.0, 0, 0)
+HEALTH = DataPlaneHealth(1.0, 0.0, 0.0, 0, 0)  # the values do not matter
 
 
 class Sources:

@@ -1,6 +1,9 @@
 """Speakers that gossip over a second network find out which of them is cut off from the LAN.
 
 Strings have a letter for each node: `lan.run(90, "a", "bc")` keeps a in another VLAN than b and c for 90 s.
+Each speaker sends ARP requests (*queries*) for the VIPs, and compares the results with its peers by gossip.
+It is cut off if it gets no replies, while a third speaker does.  Fewer than half of the speakers may conclude
+that.
 """
 
 from __future__ import annotations
@@ -26,8 +29,11 @@ NETWORK = 7
 
 
 class Speaker:
+    """One speaker's parts: who owns the VIPs, which to query, the conclusions, and the gossip messages."""
+
     def __init__(self, name: str, nodes: str, owners: dict[str, str]) -> None:
         self.ownership = joined_speaker(name, others=set(nodes) - {name})
+        # A `Record` is (version, owner, responder).
         self.ownership.handle_records([(vip, Record(9, node, node)) for vip, node in owners.items()], 0.0)
         orders = {vip: (node, *nodes.replace(node, "")) for vip, node in owners.items()}
         vips = (
@@ -58,6 +64,7 @@ class Lan:
         return "".join(name for name, each in self.speakers.items() if each.tests.cut_off_networks)
 
     def _do_round(self, name: str, vlan: str) -> None:
+        """Let a speaker read its peers' faults, evaluate its last queries, and send the next ones."""
         speaker = self.speakers[name]
         unheard = {
             (other, network)
@@ -133,6 +140,7 @@ def test_speakers_do_not_ask_each_other_for_ever() -> None:
 
 
 def test_a_port_that_flaps_stays_out_until_it_is_steady() -> None:
+    """After a repeated fault, the node needs more than 30 s of replies before it counts as connected."""
     lan, while_it_works = Lan("abc", "ab"), []
     for _ in range(5):
         assert lan.run(90, "a", "bc") == "a"

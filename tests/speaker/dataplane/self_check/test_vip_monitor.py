@@ -1,6 +1,10 @@
 """Tests the self-check that sends ARP requests for VIPs, and reports missing, double and wrong replies.
 
 `A`, `B` and `C` are the speakers as senders of a reply.  `query(*senders)` runs one round with their replies.
+A fault needs two rounds in a row.  The owner does not hear its own reply, so it expects none.  `VipMonitor`
+takes (own name, seconds in which each VIP is queried once), and a `Query` is (VIP, owner, candidates).
+`state` returns (who replied, fault).  `refutes(vip, mac, since)` says that a later query got a reply, but not
+from `mac`.
 """
 
 from __future__ import annotations
@@ -27,7 +31,8 @@ from speaker.dataplane.self_check.monitor import (
 
 VIP = "192.0.2.1"
 A, B, C = (Sender(f"02:00:00:00:00:0{n}", name) for n, name in enumerate("abc"))
-A_TOO = Sender("02:00:00:00:01:00", "a")
+A_TOO = Sender("02:00:00:00:01:00", "a")  # a second interface of a
+# A host that is no speaker, and one that may be a speaker.
 STRANGER, UNKNOWN = Sender("02:00:00:00:00:99"), Sender("02:00:00:00:00:98", certain=False)
 
 
@@ -223,6 +228,7 @@ def test_another_host_that_no_longer_replies_has_given_the_vip_up() -> None:
 def test_the_speakers_of_a_large_cluster_share_the_queries_and_ask_for_their_own_vips() -> None:
     monitor, vips = VipMonitor("b", 60.0, random.Random(1)), {str(number) for number in range(5000)}
     mine = {str(number) for number in range(50)}
+    # 1000 speakers; this one is responsible for `mine`.  Its share in 1000 s is 50 queries.
     chosen = [vip for now in range(0, 1000, 5) for vip in monitor.choose(vips, now, 1000, mine.__contains__)]
     assert 40 <= len(chosen) <= 51, "1,000 speakers send 50 queries a second"
     assert len(set(chosen) & mine) == min(len(chosen), len(mine))
