@@ -85,7 +85,8 @@ class PeerConfig:
     next_hops: Field[Mapping[Family, AddressLike | bytes], Mapping[Family, bytes]] = default(
         field(default_factory=dict)
     )
-    """Next hop for each family, like `Path.next_hop`.  By default, addresses of the session's interface."""
+    """Next hop for each family: an IP address, or its 4 or 16 bytes, or 32 bytes (a global and a link-local
+    address, RFC 2545).  It is stored as bytes.  By default, addresses of the session's interface."""
     password: bytes | None = field(default=None, repr=False)
     """Key for TCP MD5 signatures (RFC 2385), 1..80 bytes."""
     multihop: bool = False
@@ -110,6 +111,7 @@ class PeerConfig:
             object.__setattr__(self, "next_hops", {Family(key): hop for key, hop in self.next_hops.items()})
         except ValueError as problem:
             raise UsageError(f"families, next_hops: {problem}; use Family.IPV4 and Family.IPV6") from None
+        # `check_next_hop` also converts each address to bytes.
         hops = {key: check_next_hop(f"next_hops: {key.name}", hop) for key, hop in self.next_hops.items()}
         object.__setattr__(self, "next_hops", hops)
         _refuse([*self._check_addresses(), *self._check_ranges(), *self._check_options()])
@@ -164,6 +166,7 @@ class PeerConfig:
         valid = self.peer_as in ("internal", "external") or not isinstance(self.peer_as, str)
         yield "peer_as", valid, f"{self.peer_as!r} must be a number, 'internal' or 'external'"
         yield "families", bool(self.families), "at least one is needed"
+        # Only an IPv4 address has 4 bytes.  The default lets a missing next hop pass.
         valid = len(self.next_hops.get(Family.IPV6, bytes(16))) > 4
         yield "next_hops", valid, "IPv6 routes cannot have an IPv4 next hop"
         yield "hostname", _is_encodable(self.hostname), f"{self.hostname!r} is not valid Unicode"

@@ -38,9 +38,11 @@ async def show(command: Command) -> Exit:
     # the VIPs.
     cluster = await read_cluster(command, ReadOptions(host=True, recheck_lan=True))
     summary = overview(cluster)
+    # Print the summary with `render`, or with `-o` as a JSON or YAML document of the kind "Status".
     command.report("Status", summary, partial(render, everything=command.options.all))
     if not summary.healthy:
         return Exit.WRONG
+    # Partial: no problem was found, but a speaker did not respond or a resource could not be read.
     return Exit.PARTIAL if is_partial(cluster) else Exit.OK
 
 
@@ -62,7 +64,7 @@ def _render_problems(command: Command, summary: Overview, *, everything: bool) -
     if problems := [each for each in shown if each.severity != "info"]:
         _render_findings(command, "Problems", problems)
     else:
-        # `limit` names what the checks cannot show, if there is such a thing.
+        # `limit` is "", or for VIPs that only BGP announces, a warning that the routers were not tested.
         command.say(f"No problems found. {summary.limit or '`crier why SERVICE` also tests connections.'}")
         command.say()
     if hints := [each for each in shown if each.severity == "info"]:

@@ -50,7 +50,7 @@ class Symptom(Flag):
     NODE_SILENT = auto()
     """A node does not reply to other nodes, the API server or a router."""
     NODE_DOWN = auto()
-    """A node replies to no host at all."""
+    """A node replies to the speakers on no TCP port.  It may still reply to ARP or NDP."""
     SECOND_RESPONDER = auto()
     """A node sends ARP or NDP replies for a VIP, although its speaker does not."""
     ADDRESS_CONFLICT = auto()

@@ -1,6 +1,11 @@
 """Serves the speaker's HTTP endpoints: the kubelet's probes, the metrics, and the JSON documents.
 
-The *documents* are `/status`, `/why`, `/routes` and `/host`, which the command `crier` reads.
+The command `crier` reads the *documents*:
+
+    /status   the Services' addresses, the gossip members and the BGP sessions, as this speaker sees them
+    /why      for each Service, which nodes may announce it, and why the rest may not
+    /routes   the routes that were sent to BGP peers
+    /host     the node's kernel settings and interfaces, and tests of the other speakers' ports
 """
 
 from __future__ import annotations
@@ -35,16 +40,21 @@ class HttpEndpoints:
         }
 
     async def serve_http(self) -> None:
-        """Serve all paths on the health port, until cancelled."""
-        timeout = KEY_TIMEOUT + REQUEST_TIMEOUT  # /healthz may wait for the gossip key
+        """Serve all paths on the health port, until cancelled.  If the port is in use, keep trying."""
+        # In a new cluster, /healthz waits up to `KEY_TIMEOUT` for the controller to create the Secret with
+        # the key that encrypts gossip.  The kubelet refreshes the Secret's volume when the startup probe
+        # succeeds, and then not for up to 90 s.
+        timeout = KEY_TIMEOUT + REQUEST_TIMEOUT
         await serve_when_free(self._handlers, PROBES_HOST, self._context.settings.health_port, timeout)
 
     async def serve_https(self) -> None:
         """Serve the public paths on the metrics port, until cancelled."""
         settings, api = self._context.settings, self._context.api
         handlers = {path: self._handlers[path] for path in PUBLIC_PATHS}
-        # `LanCheck` extends `/why`: on request, it tests a Service with SYNs to other nodes.  That must need
-        # authentication, so the plain HTTP server lacks it.
+        # A `Queried` is a handler that also takes query parameters.  `LanCheck` adds one to `/why`, which
+        # tests a Service with SYNs to other nodes.  That must need authentication, so plain HTTP lacks it.
+        # `plan` has each Service's addresses.  With `--balance`, nodes pass connections on to each other, so
+        # the SYNs get a special TTL that keeps them on the tested node.
         why = cast("Queried", handlers["/why"])
         handlers["/why"] = LanCheck(
             why, api, self._context.dataplane, lambda: self._planner.plan, balance=settings.balance

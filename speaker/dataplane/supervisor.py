@@ -172,6 +172,7 @@ class Supervisor:
                 # a control plane that ends now must not leave half of its desired state applied
                 with trio.CancelScope(shield=True):
                     await self._handle(message)
+                # Sleep as long as this message took (at most 0.1 s), so that a flood cannot starve ARP.
                 await yield_after(began)
         except MessageError as problem:
             return f"sent an invalid message: {problem}"
@@ -189,7 +190,8 @@ class Supervisor:
                 return "closed its socket"
             except MessageError as problem:  # too many VIPs for one report
                 log.warning("report_too_large", error=problem)
-            if self._outbox.has_messages:  # without this condition, an idle speaker would wake up more often
+            # Sleep in the same way between two messages.  After the last one, that would be a useless wakeup.
+            if self._outbox.has_messages:
                 await yield_after(began)
             await self._outbox.wait()
             began = trio.current_time()

@@ -1,10 +1,11 @@
 """Checks that Crier's pods and the nodes' kube-proxies run.
 
 The controller allocates the addresses of Services.  The speakers, one pod on each node, announce them, and
-watch each other by gossip.  A node is "away" while its speaker is down but the node still works and keeps its
-addresses, as in a rolling update.  Each function with `@check` is one check of `crier doctor`, and yields a
-finding for each fault.  `ok` is its text for success, and `needs` names the API objects without which it is
-skipped.
+watch each other by gossip.  A node is "away" if gossip has lost its speaker, but the node still replies to
+the other speakers' ARP or NDP requests.  It keeps its addresses then, as in a rolling update.
+
+Each function with `@check` is one check of `crier doctor`, and yields a finding for each fault.  `ok` is its
+text for success, and `needs` names the API objects without which it is skipped.
 
 `cluster.documents` has each speaker's `/status` report, by node.  `survey.nodes` has a summary of each
 node, in which `responding` says that its speaker has responded to `crier`.  A VIP is an address of a Service.
@@ -12,8 +13,9 @@ node, in which `responding` says that its speaker has responded to `crier`.  A V
 A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
 it) or `possible` (only a symptom was observed).  A finding with a `symptom` counts as the effect of another
 finding that `explains` this symptom at the same node, address or Service.  `NODE_SILENT` means that a node
-does not reply to some hosts, `NODE_DOWN` that it replies to none, and `SPLIT_BRAIN` that speakers disagree
-about which speakers run.  `merge_findings` joins the equal findings of several nodes or Services into one.
+does not reply to some hosts, `NODE_DOWN` that it replies on no TCP port (it may still reply to ARP), and
+`SPLIT_BRAIN` that speakers disagree about which speakers run.  `merge_findings` joins the equal findings of
+several nodes or Services into one.
 """
 
 from __future__ import annotations
@@ -186,7 +188,7 @@ def _explain_unreachable_node(node: NodeLine, pod: ProgramPod, ports: Sequence[P
     # reply, and an empty set that there are no such tests.
     node_replies = {port.node_answers for port in ports} - {None}
     causes = ["it has no power", "its network cable or switch port"]
-    if node_replies == {False} and node.away:
+    if node_replies == {False} and node.away:  # an away node replies to ARP or NDP, so it has power
         text = "answers on no port, only by ARP or NDP: it is cut off from the network of the nodes"
         causes = ["one of its cables or switch ports", "a firewall"]
     elif node_replies == {False}:
@@ -265,6 +267,10 @@ def lateness(survey: Survey) -> Iterator[Finding]:
 def kube_proxies(survey: Survey) -> Iterator[Finding]:
     """Report nodes whose kube-proxy does not work, by its health port, which each speaker polls."""
     has_kube_proxy = survey.cluster.has_kube_proxy
+    # `state` is the result of the last poll, and its time.  `problem` is a text such as "does not answer", or
+    # "" if kube-proxy works or the poll was over a minute before `cluster.at`, when the cluster was read.
+    # `kube_proxy_fault` makes it a finding, with the restart command of the Kubernetes distribution.  Without
+    # `has_kube_proxy`, a network plugin may serve the port, so the finding is only a warning.
     faults = (
         (node, kube_proxy_fault(node, problem, survey.cluster.distribution, has_kube_proxy=has_kube_proxy))
         for node, state in sorted(read_kube_proxies(survey.cluster).items())

@@ -57,10 +57,14 @@ class Alternatives:
     def read(
         cls, others: OtherNodes, nodes: Mapping[str, Node], objects: BgpObjects, options: ServiceOptions
     ) -> Alternatives:
-        """Sort the cluster's nodes into both groups."""
+        """Sort the cluster's nodes into both groups.
+
+        `options`: the speaker's flags, which say whether nodes labeled as excluded from load balancers count.
+        """
         working = [nodes[name] for name in sorted(nodes.keys() & others.working)]
         staying = (node for node in working if node.name in others.serving and not node.leaving)
-        # `Substitutes` omits drained nodes.  But these still announce routes, so clear that field.
+        # `drained` has the Service addresses that `crier drain` moves off a node.  `Substitutes` omits a node
+        # that has any.  But such a node still announces routes, so clear the field.
         resetting = (
             replace(node, drained=frozenset()) for node in working if node.name not in others.persistent
         )
@@ -124,5 +128,6 @@ class OtherNodesWatch:
     def _find(self) -> OtherNodes:
         nodes = self._dataplane.availability
         working = nodes.working - {self._dataplane.hello.node}
+        # `verdict` is True if the node's kube-proxy works, or no node has one; None while it is starting.
         serving = {name for name in working if nodes.is_reachable(name) and nodes.judge(name).verdict}
         return OtherNodes(working, serving, self._find_persistent_peers())

@@ -1,7 +1,7 @@
 """Explains why this node announces Services to no BGP peer, for the speaker's status document.
 
 A reason is a `NotRouted`, which concerns only BGP, or an `Obstacle`, such as an address in no pool.  Each
-comes with a remedy, the advice that the `crier` command prints.  `Fix` and `NodeExclusion` name these texts.
+comes with a remedy, the advice that the `crier` command prints.
 """
 
 from __future__ import annotations
@@ -18,17 +18,27 @@ from crier.inspect.speaker_documents import HinderedServices
 from speaker.controlplane.bgp.routes import NotRouted, RouteDecision
 
 _REMEDIES: Final[dict[Obstacle | NotRouted, Fix | NodeExclusion]] = {
+    # No BGPAdvertisement of its pool selects the Service: create one.
     NotRouted.NO_ADVERTISEMENT: Fix.ROUTE,
     NotRouted.NO_ENDPOINT: Fix.START_PODS,
+    # No BGPAdvertisement selects this node: correct its selectors.
     NotRouted.NOT_SELECTED: Fix.ROUTE_FROM_NODES,
+    # No BGPPeer selects this node: create one, or correct its selectors.
     NotRouted.NO_PEER: Fix.PEER_WITH_NODES,
+    # The BGPAdvertisements name no BGPPeer of this node: correct their `peers`.
     NotRouted.OTHER_PEERS: Fix.ROUTE_TO_PEERS,
+    # No BGPPeer of this node takes routes of the Service's IP version: enable both versions, or add a peer.
     NotRouted.OTHER_FAMILY: Fix.PEER_WITH_FAMILY,
+    # The BGPAdvertisements name communities that are not defined.
     NotRouted.WAITING: Fix.DEFINE_COMMUNITIES,
+    # The node has the condition NetworkUnavailable: repair its pod network.
     NotRouted.NETWORK_UNAVAILABLE: NodeExclusion.NETWORK_UNAVAILABLE,
+    # The node has the label that excludes it from load balancers: remove the label.
     NotRouted.EXCLUDED: NodeExclusion.EXCLUDED,
 }
-"""The remedy for each reason.  For all other reasons, `describe_obstacle` knows the remedy itself."""
+"""The key of the remedy for each reason.  A `Fix` is a text of advice.  A `NodeExclusion` is the same fault
+in layer 2, whose remedy also fits here.  A reason that is not listed is its own key.
+"""
 
 
 def find_unrouted(decisions: Iterable[RouteDecision], node: str) -> tuple[HinderedServices, ...]:
@@ -40,6 +50,8 @@ def find_unrouted(decisions: Iterable[RouteDecision], node: str) -> tuple[Hinder
     for decision in decisions:
         if decision.root is not None:
             services.setdefault(decision.root, []).append(decision.service)
+    # `describe_obstacle` looks the remedy up by its key, and fills in the node's name.  It returns a
+    # `HinderedServices` with the reason's text and the remedy, but without Services.
     return tuple(
         replace(describe_obstacle(root.text, _REMEDIES.get(root, root), node), services=tuple(keys))
         for root, keys in services.items()

@@ -6,6 +6,9 @@ announce it to a peer, whatever the state of the session.  A speaker makes an ob
 object, whose labels name the node and the Service (`node_label`, `service_key`), then its status, which names
 both again (`node`, `status_service_key`).  The objects belong to the speaker's Pod, so that Kubernetes
 deletes them together with it.
+
+A label value has at most 63 characters.  `fit_label` shortens a longer node name, and `name_annotation` then
+stores the whole name.  The decoder restores it from there, so `node_label` is always the whole name.
 """
 
 from __future__ import annotations
@@ -106,7 +109,7 @@ def next_action(
     """Return the next write for one Service, or None if its objects are as wanted.
 
     `details`: the interfaces or peers to list; None if this node does not announce the Service.
-    `existing`: the Service's objects, of all nodes.
+    `existing`: the objects, of all nodes, whose labels have the Service's namespace and name.
 
     This node keeps at most one object, and deletes its duplicates and those that cannot be updated.  Objects
     of other nodes are deleted only if a Service has one object in all, and this node announces it.
@@ -114,7 +117,7 @@ def next_action(
     own: S | None = None
     for status in sorted(existing, key=lambda status: status.name):
         if not status.node_label:
-            continue  # MetalLB, too, ignores objects that lack one of the three labels
+            continue  # MetalLB, too, ignores objects without the node's label
         if status.node_label != node:
             if kind.one_per_service and details is not None:
                 return Delete(status)

@@ -17,7 +17,11 @@ The last line changes if node-1 is in a better *tier*, which is a group of equal
 the speakers elect as MetalLB does, without tiers.  Then node-1 gets the VIP back.
 
 A VIP's `network_id` identifies its LAN.  An argument `interfaces` has this node's interfaces on that LAN;
-None means all.
+None means all.  The view of the peers has three tests for a node on a LAN:
+
+    has_interface   the node has not reported that its interfaces on this LAN have failed
+    can_respond     `has_interface`, and its speaker is reachable and not stopping: it can reply for a VIP
+    works           `can_respond`, or `has_interface` and away: the node can get a VIP's packets
 """
 
 from __future__ import annotations
@@ -104,7 +108,10 @@ class OwnerElection:
         self.preferred_successors: Mapping[str, str] = {}
         """For some VIPs, the node on which the controller would place them next, such as that of the pods."""
         self.provisional = ProvisionalTakeovers()
-        """The VIPs that this node has taken over, although it may itself be the node that is cut off."""
+        """The VIPs that this node has taken over, although it may itself be the node that is cut off: no
+        frame has arrived since, or it had no majority.  They go back if the first candidate returns.  The
+        takeovers become final, and leave this set, 0.5 to 3 s after the next frame from the LAN.
+        """
         self.lan_activity = LanActivity()
         """Shows whether frames still arrive while this speaker reaches no peer."""
         self.peers = PeerView(frozenset({me}) if has_gossip else None)
@@ -145,6 +152,7 @@ class OwnerElection:
             interfaces_changed={name for name, _ in before.unable.items() ^ peers.unable.items()},
             kernel_silent=no_longer_away - returned,
             test_results_changed=peers.list_changed_test_results(before),
+            # `abilities` has a key for each speaker that gossip knows, alive or dead.
             forgotten=before.abilities.keys() - peers.abilities.keys() if may_take_more else none,
         )
 
@@ -167,6 +175,7 @@ class OwnerElection:
     def _store_view(self, peers: PeerView) -> None:
         """Store the view.  A stopping speaker marks itself in it, so that it elects as its peers will."""
         if self.is_stopping:
+            # `stopping` makes `can_respond` False for this node.  As an away node, it still `works`.
             away = peers.away | {self.me} if self.node_stays else peers.away
             peers = replace(peers, stopping=self.me, away=away)
         self.peers = peers
@@ -177,12 +186,14 @@ class OwnerElection:
         self.provisional.add(address, now)
 
     def had_majority(self, now: float) -> bool:
-        """Return whether this speaker still reached most nodes when it last took a VIP over."""
+        """Return whether this speaker has the majority in the partition that caused its last takeover."""
         node, interfaces = self._last_takeover
-        # `count_side` counts the nodes on this side of the partition.  `abilities` has all known speakers.
+        # `history` knows when each speaker was lost.  `count_side` compares those that are reached `now` with
+        # those lost together with `node` or later.  Speakers that had failed before count for neither side.
         return self.history.count_side(self.peers.abilities, node, interfaces, now).side is Side.MAJORITY
 
     def has_ability(self, speaker: str, ability: Ability) -> bool:
+        """Return whether a speaker advertises a feature flag by gossip.  Older versions lack some flags."""
         return ability in self.peers.abilities.get(speaker, Ability(0))
 
     def has_returned(self, node: str, now: float, interfaces: Interfaces = None) -> bool:
