@@ -1,8 +1,9 @@
 """Tests that a long pass of the controller lets other tasks run, and that they cannot disturb it.
 
-A *pass* reconciles all changed Services, and pauses after each batch.  `open_cluster` starts an in-process
-API server, and `open_controller` a controller.  `open_terms` adds the leader election; `terms.current` is
-replaced when the Lease is lost.  `pool_counters` returns a pool's status, each count as (IPv4, IPv6).
+A *pass* reconciles all changed Services, and pauses after each batch.  It fills the allocator's `table`,
+which has each Service's addresses.  `open_cluster` starts an in-process API server, and `open_controller` a
+controller.  `open_terms` adds the leader election; `terms.current` is replaced when the Lease is lost.
+`pool_counters` returns a pool's status, each count as (IPv4, IPv6).
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ NAMES = [f"s{number:02}" for number in range(30)]
 
 @pytest.fixture
 def slow_cpu(monkeypatch: pytest.MonkeyPatch) -> Callable[[float], None]:
-    """Return a function that lets each Service cost some seconds of the virtual clock, and a batch one."""
+    """Pause a pass after each Service.  Return a function that sets the virtual seconds for each."""
 
     def slow_down(seconds: float) -> None:
         read_request = reconcile.read_request
@@ -55,10 +56,12 @@ async def test_a_pass_that_outlasts_the_lease_does_not_lose_it(slow_cpu, monkeyp
     async with open_cluster() as cluster:
         await cluster.add_pool("one", "10.0.0.0/16")
         for name in names:
-            await cluster.add_service(name, load_balancer_ip="203.0.113.1")  # no write is needed
+            await cluster.add_service(name, load_balancer_ip="203.0.113.1")  # in no pool: stays pending
+        # A leader steps down if it cannot renew its Lease for `RENEW_DEADLINE` seconds.
         slow_cpu(1.5 * RENEW_DEADLINE / len(names))
         async with open_terms(cluster) as terms:
             first = terms.current
+            # `synced`: the first pass is over
             await until(lambda: first.controller.synced or terms.current is not first)
             assert first.is_leading()
             assert len(first.controller.allocator.pending) == len(names)
@@ -66,6 +69,7 @@ async def test_a_pass_that_outlasts_the_lease_does_not_lose_it(slow_cpu, monkeyp
 
 async def start_long_pass(cluster: Cluster, controller: Controller) -> None:
     """Let the controller reconcile all Services, and return while its table is incomplete."""
+    # A change of the namespaces makes the controller rebuild its table.
     await cluster.api.create(NAMESPACES, {"metadata": {"name": "new"}})
     while len(controller.allocator.table.assignments) == len(NAMES):  # noqa: ASYNC110 - nothing signals it
         await trio.sleep(0.01)
@@ -88,7 +92,8 @@ async def test_nothing_is_written_from_an_incomplete_table(pauses, monkeypatch) 
         await add_services(cluster)
         async with open_controller(cluster) as controller:
             await until(lambda: cluster.pool_counters("one")["assigned"][0] == len(NAMES))
-            await trio.sleep(30)
+            await trio.sleep(30)  # until the controller is idle
+            # Record each set of counters that is computed for the pool's status.
             before, counted, count = {name: cluster.ips(name) for name in NAMES}, [], document.counters
             monkeypatch.setattr(
                 document, "counters", lambda *args: counted.append(count(*args)) or counted[-1]

@@ -5,6 +5,9 @@ kube-apiserver.  `open_controller` runs a controller.  `open_cluster` has only t
 `faults` fail requests; with `applied`, after they have taken effect.  `cluster.rest()` waits until the
 controller has nothing left to write.  `events_with(reason)` lists (object, message, count).  `pool_counters`
 returns a pool's status, each count as (IPv4, IPv6).  `requests` counts the controller's requests.
+`add_service_and_wait` waits for an address.  `ips`, `pool_of` and `node_of` read a Service's status and the
+controller's annotations.  The ConfigurationState is the object in which the controller says if the pools are
+valid.  The lowest free address is allocated first.
 """
 
 from __future__ import annotations
@@ -47,6 +50,7 @@ from tests.tools.waiting import until
 
 
 def decided(cluster: Cluster, name: str) -> bool:
+    """Return whether the Service has an address, or any Service has been refused one."""
     return bool(cluster.ips(name) or cluster.events_with("AllocationFailed"))
 
 
@@ -107,7 +111,7 @@ async def test_an_event_explains_why_the_api_server_refuses_a_write() -> None:
         await cluster.add_service_and_wait("full")
         await until(lambda: cluster.events_with("AllocationFailed"))
         ((name, message, count),) = cluster.events_with("AllocationFailed")
-        assert (name, count) == ("full", 1)
+        assert (name, count) == ("full", 1)  # one Event, although three writes failed
         assert "the API server refuses to store it" in message
 
 
@@ -144,7 +148,7 @@ async def test_warnings_that_still_apply_are_repeated(
         await cluster.add_pool("one", "192.0.2.0/32")
         await cluster.add_service_and_wait("served")
         await cluster.add_service("waits")
-        await cluster.add_pool("bad", "192.0.2.0/32")
+        await cluster.add_pool("bad", "192.0.2.0/32")  # invalid: it overlaps "one"
 
         def counts(reason: str) -> dict[str, int]:
             return {name: count for name, _, count in cluster.events_with(reason)}
@@ -165,6 +169,7 @@ async def test_warnings_that_still_apply_are_repeated(
 async def test_a_vip_gets_a_node_with_its_address_and_the_annotation_follows_a_failover(
     open_any_cluster: OpenCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # The annotation follows when the VIP has been on another node for this many seconds.
     monkeypatch.setattr(displaced, "SETTLE_DELAY", 0.05)
     async with open_any_cluster() as cluster:
 
@@ -184,6 +189,7 @@ async def test_a_vip_gets_a_node_with_its_address_and_the_annotation_follows_a_f
             assert {cluster.node_of("web"), cluster.node_of("db")} == nodes
             assert cluster.requests["PUT services status"] == 2, "the address and the node are one write"
             other = cluster.node_of("db")
+            # With this ServiceL2Status, the speaker of the other node says that it announces `web` now.
             labels = {NODE_LABEL: other, SERVICE_NAME_LABEL: "web", SERVICE_NAMESPACE_LABEL: "default"}
             await create(SERVICE_L2_STATUSES, "l2-web", **labels)
             await until(lambda: cluster.node_of("web") == other)
@@ -212,6 +218,7 @@ async def test_a_vip_goes_to_its_pod_unless_a_user_has_named_its_node(open_any_c
             L2_ADVERTISEMENTS, {"metadata": {"name": "all"}, "spec": {}}, namespace=SYSTEM
         )
         await cluster.add_pool("one", "192.0.2.0/29")
+        # Only `early` has a pod when it gets its address.  `late` gets the node with fewer VIPs.
         await put_pod("early", "pods-1")
         async with open_controller(cluster):
             for name in services:
@@ -260,13 +267,14 @@ async def test_services_that_a_policy_protects_do_not_delay_the_annotations_of_o
         return [refused if each.service == "default/old" else write_service(api, each) for each in writes]
 
     monkeypatch.setattr(write_queue, "write_services", write)
+    # Write only one annotation at a time, so that a stuck write would block all others.
     monkeypatch.setattr(controller_module, "MAX_BACKGROUND_WRITES", 1)
     async with open_cluster() as cluster:
         await cluster.add_pool("one", "192.0.2.0/29")
         async with open_controller(cluster):
             await cluster.add_service("old")
             await cluster.add_service_and_wait("web")
-            assert cluster.node_of("web") == ""
+            assert cluster.node_of("web") == ""  # there is no node yet
             for kind, name in ((NODES, "node-1"), (L2_ADVERTISEMENTS, "all")):
                 body = {"apiVersion": kind.api_version, "kind": kind.kind, "spec": {}}
                 body["metadata"] = {"name": name}
@@ -341,7 +349,7 @@ async def test_all_services_get_addresses_although_watches_break() -> None:
         for number in range(8):
             await cluster.add_service(f"s{number}")
             if number % 2:
-                cluster.faults.forget_history()
+                cluster.faults.forget_history()  # a watch cannot resume, and must list again
             cluster.faults.drop_watches()
         await until(lambda: all(cluster.ips(f"s{number}") for number in range(8)))
         assert sorted(cluster.ips(f"s{number}")[0] for number in range(8)) == [
@@ -374,6 +382,7 @@ async def test_many_services_get_addresses_although_some_writes_are_refused() ->
         cluster.faults.set(
             *(
                 FaultRule(
+                    # `share` is the fraction of requests that fail, at most `times` in all.
                     verb="update", resource="services/status", status=status, share=0.3, times=6,
                     retry_after=0, applied=status == 504,
                 )
@@ -402,7 +411,7 @@ async def test_a_batch_of_writes_ends_when_the_api_does_not_answer() -> None:
         cluster.faults.set_outage(True)
         outcomes = await api.in_thread(partial(write_services, api, writes))
         assert [type(outcome) for outcome in outcomes] == [Unavailable] * 3
-        assert sent.total() == 1
+        assert sent.total() == 1  # the other two writes were not tried
         cluster.faults.set_outage(False)
         cluster.faults.set(FaultRule(verb="get", resource="services", status=500, times=1))
         first, *rest = await api.in_thread(partial(write_services, api, writes))
@@ -516,6 +525,7 @@ async def test_a_write_applies_only_to_the_version_of_the_decision(open_any_clus
         await cluster.patch_service("s", {"metadata": {"labels": {"a": "b"}, "annotations": old}})
         now = Service.decode(await cluster.api.get(SERVICES, "s", namespace="default"))
         stale = partial(write_service, cluster.api, write)
+        # not written; has the new version
         assert await cluster.api.in_thread(stale) == Stale(now.resource_version)
         again = replace(write, uid=now.uid, resource_version=now.resource_version)
         outcome = await cluster.api.in_thread(partial(write_service, cluster.api, again))
@@ -524,7 +534,7 @@ async def test_a_write_applies_only_to_the_version_of_the_decision(open_any_clus
         assert (written.ingress_ips, written.labels) == (("192.0.2.1",), {"a": "b"})
         assert written.annotations == {ALLOCATED_FROM: "one"}
         await cluster.api.delete(SERVICES, "s", namespace="default")
-        assert await cluster.api.in_thread(stale) == Stale("")
+        assert await cluster.api.in_thread(stale) == Stale("")  # "": the Service is gone
 
 
 async def test_a_status_cleared_by_hand_is_filled_again(open_any_cluster: OpenCluster) -> None:
@@ -557,7 +567,10 @@ async def test_the_controller_stops_during_an_outage() -> None:
 
 @on_virtual_clock
 async def test_a_replaced_pool_costs_no_write() -> None:
-    """`kubectl replace --force` deletes the pool and creates it again."""
+    """`kubectl replace --force` deletes the pool and creates it again.
+
+    Addresses outlive their pool by a grace period.
+    """
     async with open_cluster() as cluster, open_controller(cluster) as controller:
         await cluster.add_pool("one", "192.0.2.0/30")
         await cluster.add_service_and_wait("s")

@@ -1,8 +1,8 @@
 """Tests the controller with an API that fails at random, while objects change and the controller restarts.
 
-Each seed gives one history.  Afterwards the statuses must equal the controller's table, and only compatible
-Services may share an address.  `open_cluster` starts an in-process API server, and `open_controller` a
-controller.
+Each seed gives one history.  Afterwards the statuses must equal the controller's table of allocated
+addresses, and only Services with the same sharing key and different ports may share an address.
+`open_cluster` starts an in-process API server, and `open_controller` a controller.
 """
 
 from __future__ import annotations
@@ -115,22 +115,23 @@ class RandomChanges:
         await self.cluster.patch_service(self.rng.choice(NAMES), {"spec": {"type": kind}})
 
     async def inject_fault(self) -> None:
+        """Break all watches, or let up to four requests fail."""
         rng, faults = self.rng, self.cluster.faults
         match rng.randrange(4):
             case 0:
                 faults.drop_watches()
             case 1:
-                faults.forget_history()
+                faults.forget_history()  # a watch cannot resume, and must list again
                 faults.drop_watches()
             case _:
                 rule = FaultRule(
                     verb=rng.choice(["update", "list", "watch", "get"]),
                     resource="*",
                     status=rng.choice([409, 429, 500, 503, 504]),
-                    share=rng.choice([0.3, 1.0]),
+                    share=rng.choice([0.3, 1.0]),  # the fraction of matching requests that fail
                     retry_after=0,
                     times=rng.randint(1, 4),
-                    applied=rng.random() < 0.5,
+                    applied=rng.random() < 0.5,  # a request takes effect although it fails
                 )
                 faults.set(rule)
 
@@ -165,7 +166,7 @@ def check_statuses(cluster: Cluster, assigned: Mapping[str, tuple[str, ...]]) ->
 async def at_rest(cluster: EmbeddedCluster, controller: Controller) -> dict[str, tuple[str, ...]]:
     """Wait until nothing changes any more.  Return the addresses of each Service."""
     await cluster.server.rest(pacing.MAX + 1)  # a watch that has failed often pauses for so long
-    assert not controller._queue.busy
+    assert not controller._queue.busy  # no write is under way
     return {
         key: tuple(str(address) for address in assignment.addresses)
         for key, assignment in controller.allocator.table.assignments.items()
@@ -174,6 +175,7 @@ async def at_rest(cluster: EmbeddedCluster, controller: Controller) -> dict[str,
 
 @with_seeds(8 * len(SEEDS))
 async def test_addresses_are_consistent_after_faults(monkeypatch: pytest.MonkeyPatch) -> None:
+    # Seconds for which a Service keeps an address that its pool has lost.
     monkeypatch.setattr(former_addresses, "POOL_REMOVAL_GRACE_PERIOD", 0.2)
     rng = random.Random()  # the virtual clock gives it a seed
     async with open_cluster() as cluster:

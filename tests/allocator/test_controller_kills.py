@@ -3,6 +3,7 @@
 `DyingTransport` simulates the kill: its N-th request and all later ones fail.  If `applied`, the N-th still
 takes effect, so only its response is lost.  `open_cluster` starts an in-process API server, and
 `open_controller` a controller.  `cluster.rest()` waits until the controller has nothing left to write.
+`cluster.ips(name)` reads a Service's status, and `pool_counters` a pool's, each count as (IPv4, IPv6).
 """
 
 from __future__ import annotations
@@ -42,6 +43,7 @@ async def create_services(cluster: Cluster) -> None:
     await cluster.add_service("too-many")
 
 
+# The Services that must get an address.  `spare` and `too-many` compete for the rest.
 WANTED = ("held", "leaves", "both", "share-1", "share-2")
 
 
@@ -54,7 +56,7 @@ def is_all_served(cluster: Cluster) -> bool:
 
 
 def count_free(cluster: Cluster) -> int:
-    """Return the number of free IPv4 addresses.  Two Services can share one address, or have two."""
+    """Return how many of the pool's four IPv4 addresses the `WANTED` Services leave."""
     return 4 - len({cluster.ips(name)[0] for name in WANTED})
 
 
@@ -111,6 +113,7 @@ async def die_and_recover(fatal_request: int, *, applied: bool) -> str:
             await until(
                 lambda: cluster.pool_counters("one") == {"assigned": (used, 1), "available": (4 - used, 3)}
             )
+            # The controller reports in its ConfigurationState that the pools are valid.
             await until(lambda: cluster.configuration_state().get("result") == "Valid")
             await cluster.api.delete(SERVICES, "held", namespace="default")
             await until(lambda: "default/held" not in controller.allocator.table.assignments)
@@ -138,4 +141,4 @@ async def test_the_next_controller_continues_after_a_kill_at_any_request(applied
     assert writes, f"the test did not get far enough to prove anything: {sorted(died_at)}"
     assert events
     assert watches
-    assert len(died_at) >= 10 // step
+    assert len(died_at) >= 10 // step  # a lower bound on the different requests of one run

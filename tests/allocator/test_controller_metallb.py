@@ -3,7 +3,8 @@
 `open_any_cluster` runs a test with the embedded API server on a virtual clock, and with a real
 kube-apiserver.  `open_controller` runs a controller.  `cluster.rest()` waits until the controller has nothing
 left to write.  `events_with(reason)` lists (object, message, count).  `pool_counters` returns a pool's
-status, each count as (IPv4, IPv6).
+status, each count as (IPv4, IPv6).  `ips` reads a Service's status, and `pool_of` its annotation with the
+pool's name.  The ConfigurationState is the object in which the controller says if the pools are valid.
 """
 
 from __future__ import annotations
@@ -60,11 +61,12 @@ async def test_pools_come_shrink_and_go(open_any_cluster: OpenCluster) -> None:
         await set_pool(cluster, "one", "192.0.2.0/32")
         await until_addresses(cluster, "b", "198.51.100.0")
         assert cluster.ips("a") == ["192.0.2.0"]
+        # The Event ClearAssignment says that a Service has lost its address.
         await until(lambda: [name for name, _, _ in cluster.events_with("ClearAssignment")] == ["b"])
         await until(lambda: cluster.pool_counters("one") == {"assigned": (1, 0), "available": (0, 0)})
         # A pool with another name takes over the address: only the annotation changes.
         await cluster.add_pool("renamed", "198.51.100.0/24")
-        await until(lambda: cluster.configuration_state().get("result") == "Invalid")
+        await until(lambda: cluster.configuration_state().get("result") == "Invalid")  # it overlaps "two"
         await cluster.api.delete(IP_ADDRESS_POOLS, "two", namespace=SYSTEM)
         await until(lambda: cluster.pool_of("b") == "renamed")
         assert cluster.ips("b") == ["198.51.100.0"]
@@ -100,6 +102,7 @@ async def test_dual_stack_comes_and_goes(open_any_cluster: OpenCluster) -> None:
         await cluster.add_pool("dual", "198.51.100.0/31", "2001:db8:9::/127", autoAssign=False)
         await cluster.rest()
         assert cluster.ips("s") == ["192.0.2.0"]
+        # The Service needs both families from one pool now, and "dual" serves only on request.
         await set_policy("s", "RequireDualStack")
         await until_refused(
             cluster, "s", "no available IPs (dual: autoAssign is false; p: is not dual-stack)"
@@ -155,7 +158,7 @@ async def test_overlapping_pools_one_after_the_other(open_any_cluster: OpenClust
 
 async def test_the_status_of_a_pool(open_any_cluster: OpenCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """The pool has a /30 and a /126.  A Service is created, the pool grows, and the Service is deleted."""
-    monkeypatch.setattr(config_status_writer, "COUNTERS_INTERVAL", 0.0)
+    monkeypatch.setattr(config_status_writer, "COUNTERS_INTERVAL", 0.0)  # no pause between writes
     async with open_any_cluster() as cluster, open_controller(cluster):
         await cluster.add_pool("one", "192.0.2.0/30", "2001:db8::/126")
         await until(lambda: cluster.pool_counters("one") == {"assigned": (0, 0), "available": (4, 4)})
@@ -185,9 +188,10 @@ async def test_configuration_findings_appear_and_disappear(open_any_cluster: Ope
         assert event["involvedObject"]["uid"]
         assert event["type"] == "Warning"
 
+        # Invalid: a /24 route would cover more than the pool's /28.
         await add(resources.BGP_ADVERTISEMENTS, "wide", {"aggregationLength": 24})
         await until(lambda: [name for name, _, _ in cluster.events_with("ConfigurationError")] == ["wide"])
-        # what the controller acts upon goes on, and its ConfigurationState is about that alone, as in MetalLB
+        # Allocation goes on, and the ConfigurationState judges only the pools, as in MetalLB.
         await cluster.add_service_and_wait("t")
         await until(lambda: cluster.configuration_state().get("result"))
         assert [each["type"] for each in cluster.configuration_state()["conditions"]] == [
@@ -198,10 +202,11 @@ async def test_configuration_findings_appear_and_disappear(open_any_cluster: Ope
 
 @on_virtual_clock
 async def test_the_condition_of_older_controllers_is_removed() -> None:
-    """MetalLB has no such condition, and its tests compare whole objects."""
+    """Older releases wrote this condition.  MetalLB's tests compare whole objects, and fail on it."""
     async with open_cluster() as cluster:
         body = {"metadata": {"name": "controller"}}
         await cluster.api.create(resources.CONFIGURATION_STATES, body, namespace=SYSTEM)
+        # The type, status and reason.
         former = Condition("configurationReviewed", "True", "Reconciled")
         await cluster.api.apply(
             resources.CONFIGURATION_STATES,

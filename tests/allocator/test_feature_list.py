@@ -1,4 +1,9 @@
-"""Tests that the controller loads its optional parts by its settings, and works without any of them."""
+"""Tests that the controller loads its optional parts by its settings, and works without any of them.
+
+A *feature* is such a part: the status page (on by default), the webhooks, or pod failover, which makes the
+pods of a dead node unready.  `Terms` runs the controller and serves its status and metrics.  `open_cluster`
+starts an in-process API server; `ips` and `node_of` read the address and node that a Service has got.
+"""
 
 from __future__ import annotations
 
@@ -28,6 +33,7 @@ ENVIRON = {"METALLB_NAMESPACE": SYSTEM, "METALLB_POD_NAME": "controller-0"}
     [
         (["--webhook-mode=disabled", "--status-page=false", "--pod-failover=false"], []),
         (["--webhook-mode=disabled", "--pod-failover"], ["StatusPageRoutes", "PodFailoverFeature"]),
+        # Such a replica does not allocate, and has no pod failover.
         (["--webhook-mode=onlywebhook", "--pod-failover"], ["StatusPageRoutes", "Webhooks"]),
     ],
 )

@@ -3,8 +3,9 @@
 Each invalid value must give one message that names the field, the value and what is valid.
 
 Another test compares the table `ROWS` with the CRDs, so that no field is forgotten.  For annotations,
-`lb(family, *ips_in_status)` builds the Service default/s; its keywords `ips`, `pool` and `share` stand for
-MetalLB's annotations.  `simulate(pools, service).settle()` runs the allocator until nothing changes.
+`lb(family, *ips_in_status)` builds the Service default/s (`ip` is spec.loadBalancerIP); its keywords `ips`,
+`pool` and `share` stand for MetalLB's annotations.  `simulate(pools, service).settle()` runs the allocator
+until nothing changes.
 """
 
 from __future__ import annotations
@@ -50,6 +51,7 @@ INTERNAL: Final = {"myASN": 64512, "peerAddress": "192.0.2.1"}
 Parse = Callable[[bytes], object]
 
 
+# Each of these decodes and validates one kind.  `strict` raises ConfigError if a reader has found errors.
 def _pool(raw: bytes) -> object:
     return strict(read_pools([PoolObject.decode(raw)]))
 
@@ -60,7 +62,7 @@ def _l2(raw: bytes) -> object:
 
 def _bgp(raw: bytes) -> object:
     pools = strict(read_pools([pool("p", "192.0.2.0/24")]))
-    return read_attached([BgpAdvertisementObject.decode(raw)], pools, {}, {})
+    return read_attached([BgpAdvertisementObject.decode(raw)], pools, {}, {})  # no aliases or nodes
 
 
 def _peer(raw: bytes) -> object:
@@ -132,7 +134,7 @@ SELECTORS: Final[list[tuple[Any, str, str, str]]] = [
 
 
 def selectors(parse: Parse, base: dict[str, Any], path: str) -> list[Any]:
-    """Return the rows for a field with selectors.  `path` may lead into an object."""
+    """Return the rows of `ROWS` for a field with selectors.  `path` is its place in the spec `base`."""
     rows = []
     for value, where, shown, remedy in SELECTORS:
         outer, _, inner = path.rpartition(".")
@@ -417,6 +419,7 @@ def test_every_field_has_a_row() -> None:
         # of labels and of the values of an expression the message names the list
         if leaf and path.startswith("spec.") and not path.endswith("{}")
     }
+    # Each field has a row, or is listed as an exception.
     assert leaves - rows - ANY_VALUE.keys() - NOT_READ.keys() == set()
     assert rows & ANY_VALUE.keys() == set(), "these are no exceptions"
 
@@ -428,6 +431,7 @@ def test_every_field_with_a_value_of_another_type(kind: str, path: str, json_typ
     for step in reversed(re.findall(r"\w+|\[\]|\{\}", path)):
         wrong = [wrong] if step == "[]" else {"a": wrong} if step == "{}" else {step: wrong}
     (problem,) = problems_of(READERS[kind], document(**{"spec": {}, **wrong}))
+    # The message shows the wrong value, unless that may be a password.
     value = "" if "password" in path else " 7:" if json_type == "string" else ' "seven":'
     where = path.replace("[]", "[0]").replace("{}", '["a"]')
     assert problem.startswith(f"x: {where}:{value} expected `")
@@ -436,7 +440,7 @@ def test_every_field_with_a_value_of_another_type(kind: str, path: str, json_typ
 # ------------------------------------------------------------------------------------- annotations
 
 ANNOTATIONS: Final = [
-    # by what follows the prefix, message
+    # the annotations as keywords of `lb`, and a part of the Event's message
     (
         {"ips": "nonsense"},
         'invalid metallb.io/loadBalancerIPs: "nonsense": metallb.io/loadBalancerIPs must be',
@@ -461,11 +465,11 @@ ANNOTATIONS: Final = [
 
 
 def test_every_annotation_has_a_row() -> None:
-    """The sharing key needs no row, because any text is valid.  The controller's own annotation needs
-    none."""
+    """The sharing key needs no row, because any text is valid."""
     read = {ADDRESS_POOL: "pool", LOAD_BALANCER_IPS: "ips", ALLOW_SHARED_IP: ""}
     rows = {name for given, _ in ANNOTATIONS for name in given}
     assert rows == {name for name in read.values() if name}
+    # `deprecated` returns the annotations with MetalLB's former prefix that Crier reads.
     old = {f"{OLD_PREFIX}{name}": "x" for name in read}
     assert deprecated(old) == tuple(old), "all that are read"
 

@@ -1,7 +1,8 @@
 """Tests that one Service, however large, costs the others no time and fills no log.
 
 `simulate(pools, *services)` gives the allocator a simulated API server, on which `settle` reconciles and
-writes until nothing changes.  `service(name, family, *ips)` has these addresses in its status.
+writes until nothing changes.  `service(name, family, *ips)` has these addresses in its status.  `put` and
+`delete` edit the Services, and `cluster.events` has the Kubernetes Events.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from crier.kube.model.service import ServicePort
 from crier.kube.watch_events import Change
 from tests.allocator.simulated_cluster import pool, service, simulate
 
-ONLY = pool("only", "192.0.2.0/32")
+ONLY = pool("only", "192.0.2.0/32")  # one address, so that other Services wait
 PORTS = tuple(ServicePort("TCP", port) for port in range(1, 1000))
 
 
@@ -58,11 +59,13 @@ def test_a_service_that_waits_is_not_read_again() -> None:
     cluster.put(*(service(f"tenant/{number}", ports=PORTS) for number in range(20))).settle()
     cluster.put(service("tenant/outside", load_balancer_ip="203.0.113.1")).settle()
     with (
+        # `read_request` parses a Service, and `choose` searches an address for it.
         patch("allocator.addresses.reconcile.read_request", wraps=read_request) as read,
         patch("allocator.addresses.allocate.choose", wraps=choose) as choosing,
     ):
         cluster.delete("a").settle()
     assert [call.args[0].key for call in read.call_args_list] == ["tenant/0"], "its status was written"
+    # It requests an address outside the pool, so the released one cannot help it.
     assert "tenant/outside" not in {call.args[0].service for call in choosing.call_args_list}
 
 
@@ -75,4 +78,5 @@ def test_a_service_that_is_edited_all_the_time_fills_no_log() -> None:
     with patch("allocator.controller.log") as log:
         for number in range(1000):
             controller._report(allocation_failed("tenant/web", f"reason {number}"))
+    # Log lines have the rate limit of Events: `BURST` about one object in quick succession.
     assert 0 < log.warning.call_count <= BURST + 1

@@ -57,6 +57,7 @@ def embedded() -> Iterator[Server]:
 @pytest.fixture(params=["embedded", "kube"])
 def api(request: pytest.FixtureRequest) -> Iterator[Server]:
     if request.param == "kube":
+        # A real kube-apiserver, and the service accounts from Crier's manifests.
         kube, accounts = request.getfixturevalue("real")
         clear(kube)
         yield Server(kube.kubeconfig, accounts.controller)
@@ -74,7 +75,7 @@ def test_the_process_allocates_serves_its_pages_and_stops_cleanly(api: Server) -
         kubectl(api.kubeconfig, "apply", manifest=SERVICE)
         running.until("service_written", service="default/web")
         document = json.loads(running.ask("/status"))
-        assert document["synced"] is True
+        assert document["synced"] is True  # it has read and reconciled all Services
         assert document["pools"] == [{"name": "one", "assigned": 1, "available": 3}]
         assert document["services"] == [{"name": "default/web", "addresses": ["192.0.2.0"], "pool": "one"}]
         metrics = running.ask("/metrics").decode().splitlines()
@@ -83,6 +84,7 @@ def test_the_process_allocates_serves_its_pages_and_stops_cleanly(api: Server) -
         assert 'metallb_allocator_ipv6_addresses_total{pool="one"} 0' in metrics
         assert "metallb_k8s_client_config_loaded_bool 1" in metrics
         assert "metallb_k8s_client_config_stale_bool 0" in metrics
+        # The controller creates this Secret with the key for the speakers' gossip.
         secret = ("get", "secret", "-n", "metallb-system", "memberlist", "--ignore-not-found", "-o", "name")
         wait_until(lambda: kubectl(api.kubeconfig, *secret).strip() == "secret/memberlist")
         assert running.end(signal.SIGTERM) == 0
@@ -143,6 +145,7 @@ def test_it_stops_without_an_api(number: signal.Signals, tmp_path: Path) -> None
     }
     (tmp_path / "config").write_text(json.dumps(config))
     with program(tmp_path / "config") as running:
+        # Its first request, a search for other controllers, has failed.
         running.until("pods_not_listed")
         assert running.ask("/healthz") == b"ok"
         assert json.loads(running.ask("/status"))["synced"] is False
@@ -156,6 +159,7 @@ def test_a_pod_without_permission_sees_only_the_probes() -> None:
         running.until("started")
         assert b"<title>Crier</title>" in running.ask("/")
         for path in ("/", "/page.json", "/status", "/metrics", "/healthz", "/readyz"):
+            # Only the pod's own address is trusted, so 127.0.0.9 stands for another pod.
             connection = http.client.HTTPConnection(
                 "127.0.0.1", running.port, PATIENCE, source_address=("127.0.0.9", 0)
             )

@@ -62,6 +62,7 @@ def test_every_field_we_read_is_in_the_schema(base: tuple[Document, ...]) -> Non
     """Otherwise the API server would remove the field from the object."""
     from crier.kube.model import advertisement, pool
 
+    # A `...Wire` class is the msgspec struct into which Crier decodes that part of the object.
     for kind, wire in [("IPAddressPool", pool._SpecWire), ("L2Advertisement", advertisement._SpecWire)]:
         crd = find(base, "CustomResourceDefinition", f"{kind.lower()}s.metallb.io")
         schema = crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]
@@ -76,6 +77,7 @@ def test_every_field_we_read_is_in_the_schema(base: tuple[Document, ...]) -> Non
 
 @pytest.mark.parametrize(("kind", "name"), [("Deployment", "controller"), ("DaemonSet", "speaker")])
 def test_names_that_others_depend_on(base: tuple[Document, ...], kind: str, name: str) -> None:
+    """Labels, names and ports equal MetalLB's, which users' monitoring and scripts rely on."""
     found = find(base, kind, name)
     labels = {"app": "metallb", "component": name}
     assert found["metadata"]["namespace"] == SYSTEM
@@ -125,6 +127,7 @@ def test_the_component_webhooks_matches_the_server(base: tuple[Document, ...]) -
     assert {item["clientConfig"]["service"]["path"] for item in configured} == RULES.keys()
     for item in configured:
         ((rule,), place) = item["rules"], item["clientConfig"]["service"]
+        # `RULES` maps each path that the webhook serves to the resource and operations that it validates.
         asked = RULES[place["path"]]
         assert rule["resources"] == [asked.resource.plural]
         assert rule["apiVersions"] == [asked.resource.version]

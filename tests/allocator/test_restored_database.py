@@ -29,13 +29,15 @@ async def test_a_write_that_the_backup_lacks_is_made_again() -> None:
         cluster.server.store.revision += 1000  # so that the restore sets the resource versions far back
         await cluster.add_service("later")
         await cluster.rest()
+        # Cut the controller's watch of Services, so that it does not see its own next write.
         cluster.faults.set(FaultRule(verb="watch", resource="services", status=503))
         cluster.faults.drop_watches()
         await cluster.add_pool("lan", "192.0.2.0/29")
         await until(has_address)
         await trio.sleep(1)
+        # The backup has `web` without an address, and no pool.
         cluster.server.restore(backup)
-        cluster.faults.set()
+        cluster.faults.set()  # removes the rule
         cluster.faults.drop_watches()
         await cluster.add_pool("lan", "192.0.2.0/29")
         await until(has_address)

@@ -44,6 +44,7 @@ def test_the_webhook_has_metallbs_defaults() -> None:
     assert (settings.webhook_mode, settings.webhook_port, settings.webhook_cert_dir) == ("enabled", 9443, "")
     assert settings.webhook_secret == "metallb-webhook-cert"
     assert settings.webhook_service == "metallb-webhook-service"
+    # While the controller rotates the certificate itself, it uses the Secret and no directory.
     assert parse(["--cert-dir", "/c"], ENVIRON).webhook_cert_dir == ""
     assert parse(["--cert-dir", "/c", "--disable-cert-rotation"], ENVIRON).webhook_cert_dir == "/c"
     assert parse(["--webhook-mode=onlywebhook"], ENVIRON).webhook_mode == "onlywebhook"

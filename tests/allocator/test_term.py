@@ -1,7 +1,8 @@
 """Tests that the controller's process continues when it loses its Lease, or pauses for MetalLB's controller.
 
 A *term* lasts from the candidacy in the leader election to such an event.  `open_terms` runs the controller
-with the election; `terms.current` is the present term.  `open_cluster` starts an in-process API server.
+with the election; `terms.current` is the present term.  `open_cluster` starts an in-process API server.  Its
+`ips` and `node_of` read the address and node that the controller has given a Service.
 """
 
 from __future__ import annotations
@@ -30,6 +31,8 @@ from tests.tools.waiting import until
 
 
 class Clock:
+    """A monotonic clock that jumps by `suspended` seconds, as after a suspension of the machine."""
+
     def __init__(self) -> None:
         self.suspended = 0.0
 
@@ -56,7 +59,7 @@ async def test_a_controller_that_lost_its_lease_waits_for_the_next_one(
             assert not first.is_leading()
             await cluster.add_service("after")
             await until(lambda: terms.current.elector and terms.current.elector.candidate.holder == "thief")
-            await trio.sleep(2)  # the thief's Lease lasts longer
+            await trio.sleep(2)  # the thief's Lease lasts for 15 s
             assert not terms.current.is_leading()
             assert cluster.ips("after") == []
             await patch_lease(cluster, "")
@@ -97,6 +100,7 @@ def test_only_a_controller_that_allocates_is_a_candidate(mode: str) -> None:
 @pytest.mark.parametrize(("elect", "prefix"), [(True, "app.kubernetes.io/"), (False, "")])
 @on_virtual_clock
 async def test_the_controller_pauses_while_metallbs_pod_exists(elect, prefix, monkeypatch):
+    """`prefix`: the Helm chart and the plain manifests label the pod differently."""
     monkeypatch.setattr(gc, "unfreeze", lambda: None)
     pod = {
         "metadata": {"name": "metallb", "labels": {"app": "metallb", f"{prefix}component": "controller"}},
@@ -109,6 +113,7 @@ async def test_the_controller_pauses_while_metallbs_pod_exists(elect, prefix, mo
         status = json.loads((await terms.show_status()).body)
         assert (status["leading"], status["waiting_for"]) == (False, ["metallb"])
         await cluster.api.delete(PODS, "metallb", namespace=SYSTEM)
+        # The other process may outlive its pod by `EXIT_GRACE_PERIOD` seconds.
         await trio.sleep(EXIT_GRACE_PERIOD / 2)
         assert cluster.ips(service) == []
         await until(lambda: cluster.ips(service))
@@ -139,6 +144,7 @@ async def test_a_controller_that_may_not_list_pods_warns_and_allocates(monkeypat
 
 @on_virtual_clock
 async def test_a_controller_that_a_drain_evicts_still_moves_the_vips_of_the_cordoned_node() -> None:
+    """It delays its exit, so that it sees the evicted pod start on the other node."""
     async with open_cluster() as cluster:
         for name in ("a", "b"):
             await cluster.api.create(NODES, {"metadata": {"name": name}})

@@ -1,4 +1,8 @@
-"""The version of each commit, and how the programs print it."""
+"""The version of each commit, and how the programs print it.
+
+`version.RELEASE` is the next release's number, with ".dev" until it is released.  A development version adds
+the commit's time and hash, which `development_version` takes as "UNIX_TIME HASH".
+"""
 
 from __future__ import annotations
 
@@ -41,7 +45,7 @@ def test_versions_are_sorted_as_pip_does() -> None:
 def test_a_release_has_its_number(monkeypatch: pytest.MonkeyPatch) -> None:
     before = Version(version.development_version("1798114892 706693a0fbe9"))
     monkeypatch.setattr(version, "RELEASE", version.RELEASE.removesuffix(".dev"))
-    assert before < Version(version.version.__wrapped__())
+    assert before < Version(version.version.__wrapped__())  # `__wrapped__` bypasses the cache
 
 
 def test_an_archive_knows_its_commit(tmp_path: Path) -> None:

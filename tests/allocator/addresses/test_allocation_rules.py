@@ -2,10 +2,13 @@
 
 `simulate(pools, *services)` gives the allocator a simulated API server.  `put`, `change`, `annotate`,
 `delete` and `set_pools` edit its objects.  `settle` reconciles and writes until nothing changes, and `wait`
-also lets seconds pass.  `reconcile` only plans the writes, and `finish_write` applies one.  `service(name,
-family, *ips)` is a LoadBalancer with these addresses in its status, which `cluster.ips(name)` reads.  An
-address that a Service has lost stays *reserved* for it: exclusively if its pool was removed (stored in an
-annotation), and otherwise only while other addresses are free (stored in a Lease).
+also lets seconds pass.  `reconcile` only plans the writes, and `finish_write` applies one.
+`service(name, family, *ips)` is a LoadBalancer with these addresses in its status, which `cluster.ips(name)`
+reads.  An address that a Service has lost stays *reserved* for it: exclusively if its pool was removed
+(stored in an annotation), and otherwise only while other addresses are free (stored in a Lease).  After the
+removal of a pool, its Services first keep their addresses for `POOL_REMOVAL_GRACE_PERIOD`.  A reservation
+lasts `RESERVATION_DURATION` (600 s).  `annotate` takes `pool` and `ips`, which request a pool or addresses.
+`allocator.reject(names)` marks pools as invalid.  An Event's *remedy* says how to fix its cause.
 """
 
 from __future__ import annotations
@@ -72,6 +75,7 @@ def after_pool_removal() -> SimulatedCluster:
 
 @pytest.mark.parametrize("how", ["deleted", "no load balancer"])
 def test_a_reserved_address_is_free_when_its_service_needs_none(how: str) -> None:
+    # The invalid request leaves Service a without any address, while MAIN_0 stays reserved for it.
     cluster = simulate([MAIN, OTHER], service("a")).settle().set_pools(OTHER).annotate("a", ips="nonsense")
     cluster.wait(POOL_REMOVAL_GRACE_PERIOD).put(service("b", load_balancer_ip=MAIN_0)).set_pools(
         MAIN, OTHER
@@ -101,13 +105,14 @@ def test_a_service_keeps_both_addresses_for_a_moment_if_one_loses_its_pool() -> 
 
 
 def test_a_dual_stack_pool_that_was_split_gives_no_grace_period() -> None:
+    """Both addresses still have a pool, but a Service needs them from the same one."""
     cluster = simulate([DUAL], service("a", "dual")).settle()
     cluster.set_pools(MAIN, pool("six", "2001:db8::/126")).settle()
     assert (cluster.ips("a"), cluster.allocator.table.reservation("default/a")) == ((), None)
 
 
 def test_after_a_restart_an_address_that_its_pool_has_lost_is_replaced_at_once() -> None:
-    stale = service("a", "v4", OTHER_0, annotations={ALLOCATED_FROM: "main"})
+    stale = service("a", "v4", OTHER_0, annotations={ALLOCATED_FROM: "main"})  # the annotation names its pool
     assert simulate([MAIN], stale).settle().ips("a") == (MAIN_0,)
 
 
@@ -136,12 +141,13 @@ def test_the_former_address_returns_unless_the_service_asks_for_something_else(
 ) -> None:
     cluster = after_pool_removal().annotate("a", **annotations).settle()
     cluster.set_pools(MAIN, OTHER).settle()
+    # After its first address, the Service never has a third one.
     assert {write.addresses[0] for write in cluster.writes[1:]} == {OTHER_0, address}
     assert cluster.ips("a") == (address,)
 
 
 def test_a_former_address_of_another_family_does_not_return() -> None:
-    cluster = after_pool_removal().change("a", cluster_ips=("fd00::1",))
+    cluster = after_pool_removal().change("a", cluster_ips=("fd00::1",))  # it is an IPv6 Service now
     assert [write.addresses for write in cluster.set_pools(DUAL, OTHER).reconcile().writes] == [(IPV6_0,)]
 
 
@@ -210,6 +216,7 @@ def test_the_annotation_counts_more_than_the_lease() -> None:
 
 @pytest.mark.parametrize(("addresses", "is_running"), [((MAIN_0,), True), ((MAIN_0, MAIN_1), False)])
 def test_a_user_cannot_reserve_addresses(addresses: tuple[str, ...], is_running: bool) -> None:
+    """The annotation counts only at the controller's start, and only with one address of each family."""
     cluster = simulate([MAIN, OTHER])
     if is_running:
         cluster.settle()
@@ -222,6 +229,7 @@ def test_the_limit_on_reservations_spares_those_of_removed_pools(monkeypatch: py
     monkeypatch.setattr("allocator.addresses.table.MAX_RESERVATIONS", 1)
     table = AllocationTable()
     for name in "abc":
+        # 1.0 is the time at which it ends.  An exclusive reservation is that of a removed pool.
         table.reserve(Reservation(name, (ip_address(MAIN_0),), 1.0, exclusive=name == "c"))
     assert list(table.reservations) == ["a", "c"]
     changes = table.reservation_changes
@@ -234,6 +242,7 @@ def test_the_limit_on_reservations_spares_those_of_removed_pools(monkeypatch: py
 
 
 def test_a_lost_address_gives_no_right_to_a_new_one() -> None:
+    # No pool has b's address.  `created` is the creation time; at equal times the name decides.
     lost = service("b", "v4", OTHER_0, created="1")
     cluster = simulate([pool("main", f"{MAIN_0}/32")], service("a", created="1"), lost).settle()
     assert (cluster.ips("a"), cluster.ips("b")) == ((MAIN_0,), ())
@@ -255,6 +264,7 @@ def test_the_oldest_service_gets_or_keeps_an_address_whatever_its_name(status: t
 
 
 def test_services_that_had_an_address_are_written_first() -> None:
+    # `document` is the Service's JSON, which a write carries along.
     cluster = simulate([MAIN], service("a"), service("b", "v4", MAIN_0, document=b"{}"))
     writes = [(write.service, write.document) for write in cluster.reconcile().writes]
     assert writes == [("default/b", b"{}"), ("default/a", b"")]
@@ -269,9 +279,11 @@ def test_the_content_of_a_write_is_its_address_pool_and_node_but_not_its_version
 
 def test_an_address_that_is_still_in_a_status_is_worth_waiting_for() -> None:
     table, address = AllocationTable(), ip_address(MAIN_0)
+    # Service a has lost the address, but its status still has it.
     table.set_pending_release("a", [address])
     table.set_node_addresses({ip_address(MAIN_1): NodeAddress("node")})
     table.configure(pools(MAIN))
+    # The best address of the pool, in IPv4, for Service b without ports and sharing key.
     assert str(table.lowest("main", 4, "b", frozenset(), NO_KEY)) == "192.0.2.2"
     table.configure(pools(pool("main", "192.0.2.0/31")))
     assert table.lowest("main", 4, "b", frozenset(), NO_KEY) == address
@@ -287,6 +299,7 @@ def test_a_change_of_the_nodes_does_not_hide_a_free_address() -> None:
 
 
 def test_after_a_restart_the_service_with_more_addresses_keeps_them() -> None:
+    # "" is a status entry without an IP address.
     older = service("a", "v4", MAIN_0, "", created="1")
     cluster = simulate([DUAL], older, service("b", "dual", MAIN_0, IPV6_0, created="2")).settle()
     assert (cluster.ips("a"), cluster.ips("b")) == ((MAIN_1,), (MAIN_0, IPV6_0))
@@ -349,6 +362,7 @@ def test_a_former_address_that_the_pool_now_avoids_does_not_return() -> None:
 
 @pytest.mark.parametrize("wanted", [MAIN_0, "nonsense"])
 def test_a_service_that_names_an_address_gets_no_second_one(wanted: str) -> None:
+    """Otherwise PreferDualStack would add an IPv6 address."""
     cluster = simulate([DUAL], prefers_dual("a", MAIN_0, load_balancer_ip=wanted)).settle()
     assert cluster.ips("a") == (MAIN_0,)
 
@@ -379,6 +393,7 @@ def test_a_waiting_service_gets_an_address_when_its_namespace_gets_the_label() -
 
 
 def test_external_ips_count_for_a_new_service_of_the_same_name() -> None:
+    """spec.externalIPs requests an address, but does not move a Service that had another one at the start."""
     cluster = simulate([MAIN], service("a", "v4", MAIN_0, external_ips=(MAIN_1,))).settle()
     assert cluster.ips("a") == (MAIN_0,)
     cluster.delete("a").settle().put(service("a", external_ips=(MAIN_1,)))
@@ -509,6 +524,7 @@ def test_the_table_refuses_an_address_under_the_name_of_another_pool() -> None:
 
 def test_only_an_address_that_becomes_free_causes_new_attempts() -> None:
     table, address = AllocationTable(pools(MAIN)), ip_address(MAIN_0)
+    # `take_new_capacity` says whether an address may have become free since its last call.
     assert table.take_new_capacity(), "the pools are new"
     for _ in range(2):
         table.set_node_addresses({address: NodeAddress("node-1")})
@@ -549,6 +565,7 @@ def test_the_table_finds_the_same_address_as_a_search_through_the_whole_pool(see
         held = {each.addresses[0] for each in table.assignments.values()}
         assert table.usage("main").ipv4 == len(held)
         reserved = {each.addresses[0] for each in table.reservations.values()}
+        # An obstacle is a node or an exclusive reservation; a conflict is a holder that cannot share.
         possible = [
             each
             for each in addresses

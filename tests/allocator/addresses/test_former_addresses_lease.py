@@ -2,6 +2,7 @@
 
 The controller stores such reservations in an annotation of a Lease.  `open_any_cluster` runs a test with the
 embedded API server on a virtual clock, and with a real kube-apiserver.  `open_controller` runs a controller.
+`cluster.ips(name)` reads a Service's status.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from tests.tools.waiting import until
 async def test_a_deleted_service_gets_its_address_from_the_next_controller(
     open_any_cluster: OpenCluster,
 ) -> None:
+    # The metadata of all Leases, which `watch` keeps up to date.
     leases = Mirror(decode_meta)
     async with open_any_cluster() as cluster, trio.open_nursery() as nursery:
         await nursery.start(watch, cluster.api, LEASES, leases, lambda: None)
@@ -45,13 +47,16 @@ async def test_a_deleted_service_gets_its_address_from_the_next_controller(
 
 
 def find_stored(leases: Mirror[MetaWire]) -> str:
+    """Return the annotation, whose entries look like `default/b=192.0.2.1 until TIME`."""
     lease = leases.objects.get(f"{SYSTEM}/{NAME}")
     return (lease.annotations or {}).get(ANNOTATION, "") if lease else ""
 
 
 def test_the_newest_reservations_are_stored() -> None:
     oldest_first = [
-        Reservation(f"n/s{n}", (ip_address("192.0.2.1"),), 1e9 + n, exclusive=False) for n in range(2000)
+        # The Service, its addresses and the end.  Not `exclusive`: others get them if no address is left.
+        Reservation(f"n/s{n}", (ip_address("192.0.2.1"),), 1e9 + n, exclusive=False)
+        for n in range(2000)
     ]
     assert list(decode(encode(oldest_first))) == oldest_first[::-1][:MAX_STORED]
 

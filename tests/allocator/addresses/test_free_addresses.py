@@ -4,6 +4,8 @@ A new address is *untried*, and listed in an annotation, until a node has announ
 speaker sends an ARP probe.  If a host replies, the address is *taken*, and the Service gets another one.  No
 speaker runs here: the tests write its Lease and ServiceL2Status.  `open_cluster` starts an in-process API
 server, and `open_controller` a controller.  `cluster.rest()` waits until the controller is idle.
+`cluster.ips(name)` reads a Service's status, and `events_with(reason)` lists (object, message, count).
+`facts_document(node, uid, annotations, ...)` builds a speaker's Lease.
 """
 
 from __future__ import annotations
@@ -56,6 +58,7 @@ async def report_taken(cluster: Cluster, *addresses: str, age: float = 0.0, node
 
 
 async def announce(cluster: Cluster, name: str) -> None:
+    """Report that a node announces the Service, and wait until that has ended the trial."""
     labels = {"metallb.io/service-name": name, "metallb.io/service-namespace": "default"}
     await create(cluster, resources.SERVICE_L2_STATUSES, f"l2-{name}", metadata={"labels": labels})
     await trio.sleep(ANNOUNCED_GRACE_PERIOD)
@@ -74,7 +77,7 @@ async def test_a_service_leaves_a_taken_address_and_the_pool_remembers_it() -> N
             await add_layer2_pool(cluster, "192.0.2.1-192.0.2.9")
             await cluster.add_service_and_wait("web")
             assert (cluster.ips("web"), untried_address(cluster, "web")) == ([FIRST], FIRST)
-            await trio.sleep(10 * BGP_TRIAL_TIMEOUT)  # it waits for its first pod
+            await trio.sleep(10 * BGP_TRIAL_TIMEOUT)  # without a pod, no node announces it: the trial goes on
         async with open_controller(cluster):
             await report_taken(cluster, FIRST)
             await until(lambda: (cluster.ips("web"), untried_address(cluster, "web")) == ([SECOND], SECOND))
@@ -89,7 +92,7 @@ async def test_a_service_leaves_a_taken_address_and_the_pool_remembers_it() -> N
 async def test_a_taken_address_is_free_again_later() -> None:
     async with open_cluster() as cluster, open_controller(cluster):
         await add_layer2_pool(cluster, "192.0.2.1-192.0.2.9")
-        await report_taken(cluster, FIRST, age=TAKEN_TIME - 20)
+        await report_taken(cluster, FIRST, age=TAKEN_TIME - 20)  # it counts as taken for 20 s more
         await cluster.add_service_and_wait("early")
         await trio.sleep(30)
         await cluster.add_service_and_wait("late")
@@ -128,10 +131,12 @@ async def test_no_reply_moves_an_address_that_has_worked_or_is_requested(how: st
         elif how == "routed":
             spec = {"myASN": 64500, "peerASN": 64501, "peerAddress": "198.51.100.1"}
             await create(cluster, resources.BGP_PEERS, "tor", spec=spec)
+            # With BGP, clients may use the address without a probe, so a timeout ends the trial.
             await trio.sleep(BGP_TRIAL_TIMEOUT)
         elif how == "requested later":
             await cluster.patch_service("web", {"spec": {"loadBalancerIP": FIRST}})
         await until(lambda: not untried_address(cluster, "web"))
+        # Nor can a user restart the trial by writing the annotation.
         await cluster.patch_service("web", {"metadata": {"annotations": {UNTRIED_ANNOTATION: FIRST}}})
         await report_taken(cluster, FIRST)
         await cluster.rest()
@@ -153,6 +158,7 @@ async def test_a_service_that_only_bgp_announces_has_no_trial() -> None:
 
 @on_virtual_clock
 async def test_forged_replies_do_not_use_up_a_pool() -> None:
+    """If all addresses are taken, Services get them anyway, with a warning."""
     async with open_cluster() as cluster, open_controller(cluster):
         await add_layer2_pool(cluster, "192.0.2.1-192.0.2.2")
         await cluster.add_service_and_wait("web")
@@ -208,6 +214,7 @@ async def test_a_pod_range_is_the_last_choice() -> None:
 
 
 def test_a_pod_range_that_contains_the_address_of_a_node_is_ignored() -> None:
+    """Such a podCIDR, here n1's, is really the LAN: the network plugin ignores the field."""
     nodes = [
         Node(name=f"n{n}", internal_ips=(f"192.168.1.1{n}",), pod_ranges=(f"192.168.{n}.0/24",))
         for n in range(3)
@@ -245,6 +252,7 @@ async def test_a_service_leaves_a_broadcast_address_when_a_speaker_reports_the_s
         await create(cluster, resources.NODES, "a")
         await add_layer2_pool(cluster, "192.0.2.63/32", "192.0.2.62/32")
         await cluster.add_service_and_wait("web")
+        # .63 is the broadcast address of this /26.  Only a Service without an alternative gets it.
         body = facts_document("a", "uid", {NODE_SUBNETS_ANNOTATION: "192.0.2.0/26=eth0"}, {}, ())
         await cluster.api.apply(resources.LEASES, body, namespace=SYSTEM, field_manager="test")
         await until(lambda: cluster.ips("web") == ["192.0.2.62"])
@@ -311,10 +319,13 @@ def test_the_addresses_of_a_subnet_that_no_host_can_have() -> None:
     node = Node(name="a", internal_ips=("192.0.2.7", "2001:db8:1::7", "2001:db8:2::107"))
     subnets = ("192.0.2.0/24", "198.51.100.0/31", "2001:db8:2::100/120", "2001:db8:3::/127")
     found = find_subnet_addresses([node], (NodeSubnet(ip_network(each), "eth0") for each in subnets))
+    # IPv4's network and broadcast address, and IPv6's Subnet-Router anycast address.  Point-to-point subnets
+    # have none.  A node's IPv6 address without a reported subnet is assumed to be in a /64.
     assert sorted(map(str, found)) == ["192.0.2.0", "192.0.2.255", "2001:db8:1::", "2001:db8:2::100"]
 
 
 def test_invalid_entries_of_a_report_are_ignored() -> None:
     valid = {ip_address("2001:db8::1"): Taken(PRINTER, 1e9)}
+    # An entry is ADDRESS=MAC@TIME.  These have a wrong address, MAC and time.
     wrong = f"x={PRINTER}@2001-09-09T01:46:40Z,{FIRST}=\x1b[2J@2001-09-09T01:46:40Z,{SECOND}={PRINTER}@now,,"
     assert parse_taken(wrong + format_taken(valid)) == valid

@@ -2,6 +2,7 @@
 
 An address is *untried* while no node has announced it.  One that was in the status at the controller's start
 may be in use.  On a `SimulatedCluster`, `settle` reconciles and writes until nothing changes.
+`service(name, family, *ips)` has these addresses in its status.
 """
 
 from __future__ import annotations
@@ -34,6 +35,8 @@ def test_annotations_that_cannot_apply_to_the_address_get_an_event() -> None:
     cluster = SimulatedCluster()
     cluster.set_pools(pool("server", f"{FIRST}/32"))
     nodes = [Node(name="node-1", internal_ips=(FIRST,))]
+    # A pool entry that is exactly a node's address offers it to Services.  It can never leave that node, so
+    # the annotations for egress (SNAT to the VIP) and for another node cannot apply.
     cluster.allocator.set_node_entries(find_node_entries(cluster.allocator.table.pools, nodes, None))
     annotations = {
         "crier.dev/egress": "true",
@@ -41,6 +44,8 @@ def test_annotations_that_cannot_apply_to_the_address_get_an_event() -> None:
         "crier.dev/node": "other",
     }
     cluster.put(
+        # `is_pinned`: a user has written the node's annotation, not the controller.
         replace(service("web", annotations=annotations), selector={"a": "b"}, is_pinned=True)
     ).settle()
+    # Each warning quotes its annotation's name first.
     assert {each.message.split('"')[1] for each in cluster.allocator.reported.warnings} == annotations.keys()

@@ -2,6 +2,8 @@
 
 A speaker lists its node's present and former addresses in its Lease (`NodeFacts`).  The tests write it.
 `open_cluster` starts an in-process API server, and `open_controller` a controller.
+`update(nodes, leases, now)` returns the addresses that no Service may get.  `former` has the Unix time at
+which the node lost an address, which stays reserved for `FORMER_ADDRESS_GRACE_PERIOD`.
 """
 
 from __future__ import annotations
@@ -27,7 +29,7 @@ def test_a_lost_address_is_reserved_for_ten_minutes() -> None:
     reserved = ReservedNodeAddresses()
     lease = NodeFacts(node="a", former={VIP: NOW})
     assert reserved.update([], [lease], NOW + 1) == {VIP: NodeAddress("a", is_former=True)}
-    assert reserved.next_at == NOW + FORMER_ADDRESS_GRACE_PERIOD
+    assert reserved.next_at == NOW + FORMER_ADDRESS_GRACE_PERIOD  # when `update` is due again
     assert reserved.update([], [lease], NOW + FORMER_ADDRESS_GRACE_PERIOD) == {}
     assert reserved.update([Node(name="b", internal_ips=(str(VIP),))], [lease], NOW) == {
         VIP: NodeAddress("b")
@@ -35,6 +37,7 @@ def test_a_lost_address_is_reserved_for_ten_minutes() -> None:
 
 
 def test_the_annotation_of_an_older_speaker_may_disappear_with_its_pod() -> None:
+    """Older speakers have no Lease and list no former addresses, so the controller remembers them."""
     reserved = ReservedNodeAddresses()
     lease = NodeFacts(node="a", node_addresses=f"{VIP}=eth0", from_annotations=True)
     assert reserved.update([], [lease], NOW) == {VIP: NodeAddress("a", "eth0")}
@@ -45,6 +48,7 @@ def test_the_annotation_of_an_older_speaker_may_disappear_with_its_pod() -> None
 
 
 async def write_speaker_lease(cluster: Cluster, addresses: str, former: dict[Address, float]) -> None:
+    """Publish the present `addresses` (ADDRESS=INTERFACE) and the `former` ones of node a."""
     body = facts_document("a", "uid", {"crier.dev/node-addresses": addresses or None}, former, ())
     await cluster.api.apply(resources.LEASES, body, namespace=SYSTEM, field_manager="test")
 

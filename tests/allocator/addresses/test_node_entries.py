@@ -2,7 +2,8 @@
 
 Services may use such an address, except on the ports that the node needs.  The node's speaker reports these
 in its Lease: `gossip=7946,ipvs` is its gossip port and kube-proxy's mode.  The tests write that Lease.
-`open_cluster` starts an in-process API server, and `open_controller` a controller.
+`open_cluster` starts an in-process API server, and `open_controller` a controller.  `cluster.ips(name)` reads
+a Service's status, and `rest()` waits until the controller is idle.
 """
 
 from __future__ import annotations
@@ -46,6 +47,7 @@ async def open_single_node_cluster(*entries, text="gossip=7946"):
 
 
 async def until_refused(cluster, name, why):
+    """Wait until an Event AllocationFailed contains `why`, and the Service has no address."""
     await until(lambda: cluster.events_with("AllocationFailed"), lambda found: why in str(found))
     await until(lambda: not cluster.ips(name))
 
@@ -57,22 +59,26 @@ def ports(*numbers, protocol="TCP"):
 @on_virtual_clock
 async def test_services_share_the_address_without_a_probe_or_a_warning():
     async with open_single_node_cluster() as cluster:
+        # The node needs TCP/22, but not UDP/22.
         await cluster.add_service_and_wait("web", annotations=SHARED)
         await cluster.add_service_and_wait(
             "dns", annotations=SHARED, ports=ports(22, protocol="UDP"), load_balancer_ip=OWN
         )
         assert cluster.ips("web") == cluster.ips("dns") == [OWN]
         await cluster.rest()
+        # With this annotation, a speaker would send an ARP probe for the address, to which the node replies.
         assert UNTRIED_ANNOTATION.encode() not in await cluster.api.get(
             resources.SERVICES, "web", namespace="default"
         )
         assert not cluster.events_with("SuspectAddressAssigned")
         await cluster.add_service("third", ports=ports(81))
+        # without the sharing key; the Event names the holders
         await until_refused(cluster, "third", "default/")
 
 
 @on_virtual_clock
 async def test_a_range_skips_the_node():
+    """Only an entry of a single address offers a node's address."""
     async with open_single_node_cluster("192.0.2.11-192.0.2.12") as cluster:
         await cluster.add_service_and_wait("first")
         await cluster.add_service("second", load_balancer_ip=OWN)
@@ -111,6 +117,7 @@ async def test_a_service_waits_for_the_speaker_but_keeps_the_address_without_it(
 
 @on_virtual_clock
 async def test_ipvs_is_refused_once_there_is_a_second_node():
+    """In IPVS mode, kube-proxy adds each Service's address to every node, which cuts node a off."""
     async with open_single_node_cluster(text="gossip=7946,ipvs") as cluster:
         await cluster.add_service_and_wait("web")
         await add_node(cluster, "b", "192.0.2.12")

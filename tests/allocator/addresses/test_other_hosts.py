@@ -2,6 +2,7 @@
 
 A speaker lists such hosts in its Lease, as `ADDRESS=gateway` or `ADDRESS=api:PORT`; the tests write it.  An
 address is *untried* while no node has announced it.  `open_cluster` starts an in-process API server.
+`cluster.ips(name)` reads a Service's status.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from tests.tools.waiting import until
 
 
 async def write_speaker_lease(cluster: Cluster, other_hosts: str) -> None:
-    body = facts_document("a", "uid", {}, {}, (), other_hosts)
+    body = facts_document("a", "uid", {}, {}, (), other_hosts)  # of node a, with no other facts
     await cluster.api.apply(resources.LEASES, body, namespace=SYSTEM, field_manager="test")
 
 
@@ -25,6 +26,7 @@ async def wait_for_refusal(cluster: Cluster, why: str) -> None:
 @on_virtual_clock
 async def test_a_pool_that_is_the_whole_subnet_skips_the_other_hosts() -> None:
     async with open_cluster() as cluster:
+        # The two malformed entries are ignored, so .4 is the first free address.
         await write_speaker_lease(cluster, "192.0.2.1=gateway,nonsense,192.0.2.4=api:x,192.0.2.3=api:6443")
         spec = {"myASN": 64500, "peerASN": 64501, "peerAddress": "192.0.2.2"}
         peer = {
@@ -55,6 +57,7 @@ async def test_an_untried_address_that_turns_out_to_be_a_gateway_is_replaced() -
 
 @on_virtual_clock
 async def test_a_service_for_the_api_server_gets_its_address_and_may_share_it() -> None:
+    """A Service that requests that address with the API server's port is the load balancer in front of it."""
     async with open_cluster() as cluster:
         await write_speaker_lease(cluster, "192.0.2.1=api:6443")
         async with open_controller(cluster):

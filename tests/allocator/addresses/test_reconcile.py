@@ -2,9 +2,12 @@
 
 `simulate(pools, *services)` gives the allocator a simulated API server.  `put`, `change`, `annotate`,
 `delete` and `set_pools` edit its objects.  `settle` reconciles and writes until nothing changes, and `wait`
-also lets seconds pass.  `reconcile` only plans the writes, and `finish_write` applies one.  `service(name,
-family, *ips)` is a LoadBalancer with these addresses in its status, which `cluster.ips(name)` reads.  `POOLS`
-includes `ONE` (192.0.2.0/31) and `SIX` (only IPv6).  `BOTH` has 203.0.113.0/31 and IPv6.
+also lets seconds pass.  `reconcile` only plans the writes, and `finish_write` applies one.
+`service(name, family, *ips)` is a LoadBalancer with these addresses in its status, which `cluster.ips(name)`
+reads.  `POOLS` includes `ONE` (192.0.2.0/31) and `SIX` (only IPv6).  `BOTH` has 203.0.113.0/31 and IPv6.  A
+case has `pools`, the Service default/s, and the expected `ips`, `pool` and `events`; `silent` expects no
+Event, and `untouched` no write.  A lost address stays reserved for its Service for `RESERVATION_DURATION`
+seconds.  `under_way` has the planned writes.
 """
 
 from __future__ import annotations
@@ -65,6 +68,7 @@ def test_an_upgrade_of_crier_moves_no_service_to_its_external_address() -> None:
     assert cluster.ips("s") == ("192.0.2.0",)
     cluster.put(replace(cluster.services["default/s"], labels={"app": "web"})).settle()
     assert cluster.ips("s") == ("192.0.2.0",)
+    # Only a change of the field is a request. 10.0.0.11 is in no pool, and ignored.
     cluster.put(replace(cluster.services["default/s"], external_ips=("10.0.0.11", "192.0.2.1"))).settle()
     assert cluster.ips("s") == ("192.0.2.1",)
 
@@ -107,7 +111,7 @@ def test_a_second_address_waits_until_it_has_left_another_status() -> None:
     assert cluster.put(prefers).settle().ips("s") == ("192.0.2.0",)
     cluster.change("old", type="ClusterIP").reconcile()
     cluster.now += RESERVATION_DURATION + 1
-    cluster.change("s").reconcile()
+    cluster.change("s").reconcile()  # an empty change: decide again
     assert cluster.under_way.keys() == {"default/old"}
     assert cluster.ips("old") == ("2001:db8::",)
     cluster.settle()
@@ -117,7 +121,7 @@ def test_a_second_address_waits_until_it_has_left_another_status() -> None:
 def test_a_waiting_service_is_not_decided_again_while_its_write_is_under_way() -> None:
     """The decision would rest on a version that the write replaces."""
     cluster = simulate([pool("one", "192.0.2.0/32")], service("old")).settle()
-    cluster.put(service("s", "v4", "203.0.113.9")).reconcile()
+    cluster.put(service("s", "v4", "203.0.113.9")).reconcile()  # in no pool, so it is removed
     assert cluster.under_way["default/s"].addresses == ()
     assert cluster.delete("old").reconcile().writes == ()
     cluster.finish_write("s")

@@ -2,8 +2,12 @@
 
 `simulate(pools, *services)` gives the allocator a simulated API server.  `put`, `change`, `annotate`,
 `delete` and `set_pools` edit its objects.  `settle` reconciles and writes until nothing changes, and `wait`
-also lets seconds pass.  `reconcile` only plans the writes, and `finish_write` applies one.  `service(name,
-family, *ips)` is a LoadBalancer with these addresses in its status, which `cluster.ips(name)` reads.
+also lets seconds pass.  `reconcile` only plans the writes, and `finish_write` applies one.
+`service(name, family, *ips)` is a LoadBalancer with these addresses in its status, which `cluster.ips(name)`
+reads.  After the removal of a pool, its Services keep their addresses for `POOL_REMOVAL_GRACE_PERIOD` (15 s).
+A lost address is then reserved for its Service for `RESERVATION_DURATION` (600 s), by the annotation
+`crier.dev/former-addresses`.  The Event ClearAssignment reports a lost address, and `ALLOCATED_FROM` is the
+annotation with the pool's name.  `allocator.reject(names)` marks pools as invalid.
 """
 
 from __future__ import annotations
@@ -60,6 +64,7 @@ def test_waiting_services_learn_that_new_pools_are_invalid() -> None:
         f'Failed to allocate IP for "default/c": no available IPs{not_in_use} (small: {full})',
         f'Failed to allocate IP for "default/d": unknown pool "new"{not_in_use} (small: not requested)',
     ]
+    # The Event's advice to the user: a sentence and a command.
     remedy = next(event.remedy for event in cluster.events if event.service == "default/d")
     assert (remedy.words, remedy.command.split()[-2:]) == ("correct the pool", ["ipaddresspool", "new"])
     cluster.events.clear()
@@ -187,13 +192,13 @@ def test_prefer_dual_stack_as_pools_grow_and_shrink() -> None:
         [pool("p", *four)], replace(service("default/s", "dual"), ip_family_policy="PreferDualStack")
     ).settle()
     assert cluster.ips("s") == ("192.0.2.0",)
-    # A dual pool elsewhere does not move it, its own pool becoming dual tops it up.
+    # Another dual-stack pool does not move it.  When its own pool gets IPv6, it gets a second address.
     other = pool("other", "198.51.100.0/31", "2001:db8:9::/127")
     cluster.set_pools(pool("p", *four), other).settle()
     assert cluster.ips("s") == ("192.0.2.0",)
     cluster.set_pools(pool("p", *four, *six), other).settle()
     assert cluster.ips("s") == ("192.0.2.0", "2001:db8::")
-    # Its pool shrinks: both how, and another pool that has both is preferred.
+    # Its pool loses IPv6: it loses both addresses, and prefers the other pool, which has both families.
     cluster.set_pools(pool("p", *four), other).wait(POOL_REMOVAL_GRACE_PERIOD)
     assert cluster.ips("s") == ("198.51.100.0", "2001:db8:9::")
 
@@ -366,6 +371,7 @@ def test_a_status_that_another_client_cleared_is_written_again() -> None:
     for ingress in ((), ("203.0.113.9",)):
         cluster.change("b", ingress_ips=ingress)
         cluster.reconcile()
+        # `next_at` is the time at which the allocator wants to run again.
         assert cluster.allocator.next_at > cluster.now, "a controller that pauses the write must not poll"
         cluster.settle()
         assert (cluster.ips("b"), cluster.ips("older")) == (("192.0.2.1",), ())

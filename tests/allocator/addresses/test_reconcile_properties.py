@@ -3,7 +3,10 @@
 Hypothesis calls the rules of `History` in any order.  Other clients write statuses and annotations, too.  No
 Service may lose an address without a reason, no address may be in two conflicting statuses, and a speaker
 must be able to plan after each step.  In a `SimulatedCluster`, `reconcile` plans writes, which are
-`under_way` until `finish_write` applies or loses them; `settle` does both until nothing changes.
+`under_way` until `finish_write` applies or loses them; `settle` does both until nothing changes.  `put`,
+`change` and `delete` edit its Services, and `audit` is called for each planned write.  The allocator's
+`table` has each Service's addresses; `locate_all` returns the one pool that has all given addresses.
+`ANNOTATION` lists addresses that a Service has lost with its pool, and may get back.
 """
 
 from __future__ import annotations
@@ -80,6 +83,7 @@ POLICIES = st.sampled_from(["SingleStack", "PreferDualStack", "RequireDualStack"
 
 def may_share(one: Service, other: Service) -> bool:
     """Return whether two Services can share an address, from their current specs."""
+    # A key consists of the annotation (`sharing`) and of the pods that an external policy Local selects.
     mine, theirs = sharing_key(one), sharing_key(other)
     return bool(mine.sharing) and mine == theirs and not ports_of(one) & ports_of(other)
 
@@ -90,6 +94,7 @@ def reason_to_move(cluster: SimulatedCluster, svc: Service) -> bool:
     index = cluster.allocator.table.pools
     if not svc.is_load_balancer or not index.pools or ANNOTATION in svc.annotations:
         return True
+    # The addresses must have the families of the cluster IPs.
     families = sorted(address.version for address in held)
     wanted = sorted(parse_address(text).version for text in svc.cluster_ips)
     prefer = svc.ip_family_policy == "PreferDualStack" and wanted == [4, 6]
@@ -101,8 +106,10 @@ def reason_to_move(cluster: SimulatedCluster, svc: Service) -> bool:
     if owning_pool is None:
         return True
     namespace = cluster.namespaces.get(svc.namespace, {})
+    # The pool's serviceAllocation excludes the Service.
     if owning_pool.allocation and owning_pool.allocation.objection(svc.namespace, namespace, svc.labels):
         return True
+    # The Service requests another pool or other addresses, also by spec.externalIPs.
     asked = svc.annotation("address-pool")
     named = resolve_external(read_request(svc, namespace), cluster.allocator.table).addresses
     return (asked in index.pools and asked != owning_pool.name) or (bool(named) and {*named} != {*held})
@@ -247,6 +254,7 @@ class History(RuleBasedStateMachine):
     @precondition(lambda self: self.cluster.services)
     @rule(data=st.data(), node=st.sampled_from(["a", "b", "gone"]))
     def a_node_announces(self, data: st.DataObject, node: str) -> None:
+        """Let a speaker report the VIP on its node, so that the controller rewrites the node's annotation."""
         name = data.draw(st.sampled_from(sorted(self.cluster.services)))
         status = ServiceL2Status(
             namespace="metallb-system", name=name.replace("/", "-"), service_key=name, node=node
@@ -305,6 +313,7 @@ class History(RuleBasedStateMachine):
         assert len(self.cluster.writes) == written
 
     def check_settled(self) -> None:
+        """Check that the table, the statuses, the pools' counters and the speaker's plan agree."""
         cluster = self.cluster
         if not cluster.allocator.configured:
             return
@@ -332,6 +341,7 @@ class History(RuleBasedStateMachine):
             assert usage.ipv4 == sum(address.version == 4 for address in used)
             assert usage.ipv6 == sum(address.version == 6 for address in used)
         self.check_waiting_services()
+        # A speaker has no objection to announcing exactly the addresses in the statuses.
         planned = {name: found.addresses for name, found in self.plan().items() if found.objection is None}
         assert planned == {name: tuple(map(str, addresses)) for name, addresses in statuses.items()}
 
@@ -355,6 +365,7 @@ class History(RuleBasedStateMachine):
                             else (parse_address(svc.cluster_ips[0]).version,)
                         )
                     ]
+                    # `lowest` is None for a family in which the pool has no address left.
                     assert None in lowest, f"{name} could have had {lowest}"
 
     @invariant()

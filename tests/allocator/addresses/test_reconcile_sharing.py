@@ -2,8 +2,10 @@
 
 `simulate(pools, *services)` gives the allocator a simulated API server.  `put`, `change`, `annotate`,
 `delete` and `set_pools` edit its objects.  `settle` reconciles and writes until nothing changes, and `wait`
-also lets seconds pass.  `reconcile` only plans the writes, and `finish_write` applies one.  `service(name,
-family, *ips)` is a LoadBalancer with these addresses in its status, which `cluster.ips(name)` reads.
+also lets seconds pass.  `reconcile` only plans the writes, and `finish_write` applies one.
+`service(name, family, *ips)` is a LoadBalancer with these addresses in its status, which `cluster.ips(name)`
+reads.  Policies are compatible if both are Cluster, or both are Local with the same pod selector.  The Event
+ClearAssignment reports a lost address.
 """
 
 from __future__ import annotations
@@ -50,6 +52,7 @@ def test_services_that_share_an_address_opt_in_one_by_one() -> None:
     imap = local("c", 143, selector={"app": "mail"})
     cluster = simulate([ONE_ADDRESS], opted_in(MAIL), imap).settle()
     cluster.put(opted_in(DNS)).settle()
+    # DNS has other pods, so it can join only when all holders have opted in.
     assert [len(cluster.ips(each.key)) for each in (MAIL, imap, DNS)] == [1, 1, 0]
     cluster.put(opted_in(cluster.services[imap.key])).settle()
     assert [len(cluster.ips(each.key)) for each in (MAIL, imap, DNS)] == [1, 1, 1]
@@ -266,6 +269,7 @@ def test_a_refusal_names_some_of_many_sharers() -> None:
 
 def test_a_pool_can_forbid_sharing_across_namespaces() -> None:
     def pair(value: str) -> PoolObject:
+        # The text of the pool's annotation; "" if it has none.
         return replace(TWO_ADDRESSES, share_across_namespaces=value)
 
     cluster = simulate([pair("")], sharer("a/one", 80)).settle()
@@ -293,7 +297,7 @@ def test_no_service_gets_an_address_of_a_node() -> None:
         ip_address("192.0.2.1"): NodeAddress("n1", "eth0"),
         ip_address("192.0.2.2"): NodeAddress("n2"),
     }
-    cluster.allocator.trials.keep_only("default/b", ())  # a node has announced it
+    cluster.allocator.trials.keep_only("default/b", ())  # as if announced; an unused address is replaced
     cluster.allocator.set_node_addresses(addresses)
     cluster.put(
         service("default/new"),
@@ -340,6 +344,7 @@ def test_many_ports_are_compared_quickly() -> None:
     ports = frozenset(CountedPort("TCP", number) for number in range(1, 8001))
     key = SharingKey("k")
     for number in range(20):
+        # The lowest IPv4 address of pool p that the Service can have.  Equal ports prevent any sharing.
         address = table.lowest("p", 4, f"s{number}", ports, key)
         assert address is not None
         table.assign(Assignment(f"s{number}", "p", (address,), ports, key))

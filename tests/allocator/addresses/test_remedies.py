@@ -1,7 +1,9 @@
 """Tests that the remedy for a refused address fits the cause.
 
-In the table, 192.0.2.7 is in use with the sharing key "k" and the same port, 192.0.2.8 is reserved for
-another Service, and the pool avoids addresses that end in .255.
+A *remedy* is the advice in the Event; each constant is one such sentence.  `choose` returns a `Refusal` if
+the Service cannot get the `wanted` address.  In the allocation table, 192.0.2.7 is in use with the sharing
+key "k" and the same port, 192.0.2.8 is reserved for another Service, and the pool avoids addresses that end
+in .255.
 """
 
 from __future__ import annotations
@@ -35,9 +37,9 @@ HTTP = ServicePort("TCP", 80)
         ("192.0.2.7", "", RefusalReason.IN_USE.value),
         ("192.0.2.7", "k", ANOTHER_PORT),
         ("192.0.2.8", "", ANOTHER_ADDRESS),
-        ("192.0.2.9,2001:db8::1", "", ONE_POOL),
+        ("192.0.2.9,2001:db8::1", "", ONE_POOL),  # they are in two pools
         ("192.0.2.255", "", BUGGY_ADDRESS),
-        ("198.51.100.1", "", RefusalReason.NOT_ALLOWED.value),
+        ("198.51.100.1", "", RefusalReason.NOT_ALLOWED.value),  # in no pool
     ],
 )
 def test_the_remedy_for_a_requested_address(wanted: str, key: str, remedy: str) -> None:
@@ -56,6 +58,6 @@ def test_the_remedy_for_a_requested_address(wanted: str, key: str, remedy: str) 
         ports=(HTTP,),
         annotations={"metallb.io/loadBalancerIPs": wanted, "metallb.io/allow-shared-ip": key},
     )
-    refusal = choose(read_request(service, {}), table)
+    refusal = choose(read_request(service, {}), table)  # {}: the namespace's labels
     assert isinstance(refusal, Refusal)
     assert refusal.find_remedy("a/web", "metallb-system").words == remedy

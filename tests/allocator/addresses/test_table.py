@@ -1,7 +1,8 @@
 """Tests the allocation table, which knows the addresses of each Service and finds the lowest free one.
 
 `table.lowest(pool, ip_version, service, ports, sharing_key)` returns that address, or None.
-`pools(pool(name, *addresses))` builds and validates IPAddressPools. *Buggy* addresses end in .0 or .255.
+`pools(pool(name, *addresses))` builds and validates IPAddressPools. *Buggy* addresses end in .0 or .255.  An
+`AddressRange(ip_version, first, last)` treats addresses as numbers.
 """
 
 from __future__ import annotations
@@ -66,7 +67,7 @@ def test_an_assignment_moves_to_the_pool_of_its_address() -> None:
     table = AllocationTable(pools(pool("p", "192.0.2.0/24")))
     table.assign(assignment("a", "192.0.2.7"))
     table.assign(assignment("b", "192.0.2.200"))
-    lost = table.configure(pools(pool("q", "192.0.2.0/25")))
+    lost = table.configure(pools(pool("q", "192.0.2.0/25")))  # returns those that no pool has now
     assert [item.service for item in lost] == ["b"]
     assert table.assignments["a"].pool == "q"
 
@@ -110,6 +111,7 @@ class CountingRange(AddressRange):
     checked = 0
 
     def lowest_free(self) -> int | None:
+        # The search either advances `_frontier`, or pops freed addresses from `_heap`.
         before = self._frontier + len(self._heap)
         found = super().lowest_free()
         CountingRange.checked += abs(self._frontier + len(self._heap) - before) + 1
@@ -137,7 +139,7 @@ def test_the_cost_does_not_grow_with_the_addresses_in_use() -> None:
         address_range.take(number)
         freed.append(number)
     assert freed == sorted(freed)
-    assert CountingRange.checked - before <= 10_001
+    assert CountingRange.checked - before <= 10_001  # about two checks for each allocation
 
 
 def test_a_huge_network_gives_its_first_address() -> None:
@@ -155,6 +157,7 @@ def test_a_huge_network_gives_its_first_address() -> None:
         (["192.0.2.0/32"], True, (0, 0)),
         (["10.0.0.0/16"], True, (65536 - 512, 0)),
         (["192.0.2.4-192.0.2.9"], False, (6, 0)),
+        # Like MetalLB, Crier counts a network with 62 or more host bits as `MAX_INT64` addresses.
         (["2001:db8::/66"], False, (0, MAX_INT64)),
         (["2001:db8::/67"], False, (0, 2**61)),
         (["2001:db8::/64", "2001:db9::/67", "192.0.2.0/31"], False, (2, MAX_INT64)),

@@ -136,12 +136,12 @@ def test_valid_configurations(specs: Specs, texts: list[str]) -> None:
             },
             ["Community two: spec.communities[0].name: duplicate definition of community 'c'"],
         ),
-        # a definition with a fault is not a missing one
+        # An invalid community is not also reported as missing.
         (
             {"community one": aliases(c="1"), "bgp a": {"communities": ["c"]}},
             [f"Community one: spec.communities[0].value: {NO_NUMBERS}"],
         ),
-        # faults first, and they alone are the error summary
+        # Errors come before missing references.
         (
             {"l2 a": {"ipAddressPools": ["none"]}, "bfd f": {"receiveInterval": 5}},
             [
@@ -170,6 +170,7 @@ def test_an_object_that_cannot_be_decoded() -> None:
 
 
 def test_settings_that_are_rarely_meant() -> None:
+    # The first CIDR has host bits set, and the second contains a node's address.
     pools = (pool("p", "172.30.1.200/28"), pool("q", "192.0.2.0/24"))
     node = Node(name="n", internal_ips=("192.0.2.11",))
     findings = validate(ConfigObjects(pools=pools, nodes=(node,)), PoolIndex(strict(read_pools(pools))))

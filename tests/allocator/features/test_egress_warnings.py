@@ -2,7 +2,8 @@
 
 Egress, the SNAT of a Service's pods to its address, needs a speaker with `--egress`.  Such a speaker says so
 in its Lease.  Numbers in the first tests are times in seconds.  `open_cluster` starts an in-process API
-server, and `open_controller` a controller.
+server, and `open_controller` a controller.  The Event EgressOff comes when a Service has lacked such a
+speaker for `WARNING_GRACE_PERIOD` (30 s).  `events_with(reason)` lists (object, message, count).
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ MAIL = Service(namespace="default", name="mail", type="LoadBalancer", annotation
 
 
 def make_feature(lb_class: str = "") -> EgressWarnings:
+    """Return the part of the controller that warns.  Of its context, only `lb_class` matters here."""
     return EgressWarnings(
         PassContext(Api.at("http://unused.invalid"), SYSTEM, lb_class, Allocator(), {}, lambda: None)
     )
@@ -38,12 +40,15 @@ def make_feature(lb_class: str = "") -> EgressWarnings:
 
 def run_speakers(warnings: EgressWarnings, now: float, *running: str, with_egress: str = "") -> None:
     """Say that speakers run on these nodes; "" is the controller.  Only `with_egress` has the flag."""
+    # Each running program has a ConfigurationState.  A Lease outlives its speaker.
     states = [ConfigurationState(namespace=SYSTEM, name=node or "controller", node=node) for node in running]
+    # `egress_ports` is None without the flag.
     leases = [NodeFacts(node=node, egress_ports="" if node == with_egress else None) for node in ("a", "b")]
     warnings.handle_nodes(NodeSnapshot({}, states, leases), now)
 
 
 def new_event_reasons(warnings: EgressWarnings, now: float, *changed: Service) -> list[str]:
+    """Tell the feature of the changed Services, and return the reasons of the Events that it sends now."""
     services = {each.key: each for each in changed}
     return [event.reason for event in warnings.finish_pass(services, services, now)]
 
@@ -55,7 +60,7 @@ def test_no_warning_while_speakers_start_or_one_has_the_flag() -> None:
     run_speakers(warnings, 1000, "a", "b")  # they have not written their Leases yet
     assert new_event_reasons(warnings, 1000 + WARNING_GRACE_PERIOD - 1) == []
     run_speakers(warnings, 1000 + WARNING_GRACE_PERIOD - 1, "a", "b", with_egress="b")
-    assert (new_event_reasons(warnings, 2000), warnings.next_at) == ([], inf)
+    assert (new_event_reasons(warnings, 2000), warnings.next_at) == ([], inf)  # no timer is left
 
 
 def test_the_lease_of_a_speaker_that_has_ended_does_not_count() -> None:
@@ -72,10 +77,11 @@ def test_the_lease_of_a_speaker_that_has_ended_does_not_count() -> None:
 def test_a_warning_ends_with_its_reason() -> None:
     warnings = make_feature()
     run_speakers(warnings, 0, "a")
+    # Without a selector, a Service has no pods whose traffic could be translated.
     assert new_event_reasons(warnings, 0, replace(MAIL, selector={})) == ["InvalidEgress"]
     assert new_event_reasons(warnings, 1, MAIL) == []
     assert warnings.list_warnings() == []
-    assert warnings.finish_pass({}, [MAIL.key], 2) == []
+    assert warnings.finish_pass({}, [MAIL.key], 2) == []  # the Service is deleted
     assert new_event_reasons(warnings, 1000) == []
 
 
@@ -121,6 +127,7 @@ async def test_a_missing_component_gets_an_event_until_a_speaker_has_the_flag() 
         assert "add the component egress" in message
         await trio.sleep(EVENT_REPEAT_INTERVAL)
         await until(lambda: sum(count for *_, count in cluster.events_with("EgressOff")) == 2)
+        # Now the speaker of node a says that it has the flag.
         lease = facts_document("a", "uid-a", {EGRESS_PORTS_ANNOTATION: ""}, {}, ())
         await cluster.api.create(LEASES, lease, namespace=SYSTEM)
         await trio.sleep(EVENT_REPEAT_INTERVAL)

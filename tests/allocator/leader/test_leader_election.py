@@ -2,7 +2,10 @@
 
 A `LeaseCandidate` does no I/O.  `tick(now)` returns the request to send, `ReadLease` or `WriteLease`, and the
 `handle_...` methods take its result and the time.  `lease(holder, resource_version)` is what the API has
-stored.  The `Fence` blocks the writes of a controller that does not lead.
+stored.  The `Fence` blocks the writes of a controller that does not lead.  Times are seconds.  The leader
+renews the Lease every `RENEW_INTERVAL` (2), and stops `RENEW_DEADLINE` (10) after it sent its last successful
+renewal.  Others read the Lease every `RETRY_PERIOD` (0.5), and take it when it has been unchanged for
+`LEASE_DURATION` (15).  `next_deadline()` says when `tick` is due.
 """
 
 from __future__ import annotations
@@ -147,6 +150,7 @@ def test_a_clock_jump_does_not_expire_the_lease() -> None:
     elector.tick(3600.0)
     assert elector.handle_read(lease("other", 7), 3600.0) == []
     _, now = read_until_it_writes(elector, lease("other", 7))
+    # Of the jump, only one second counts as waiting.
     assert now == pytest.approx(3600 + LEASE_DURATION - 1, abs=0.02)
 
 
@@ -156,6 +160,7 @@ def test_the_duration_in_the_lease_is_bounded(duration: int) -> None:
     elector.tick(0)
     elector.handle_read(lease("other", 7, duration=duration), 0.0)
     _, now = read_until_it_writes(elector, lease("other", 7, duration=duration))
+    # Any client can edit the Lease, so a candidate accepts at most 60 s.
     assert LEASE_DURATION - 1e-6 <= now <= 60.1
 
 
@@ -195,6 +200,7 @@ def test_a_late_response_does_not_count() -> None:
     elector = candidate()
     elector.tick(0)
     elector.handle_read(None, 0.0)
+    # The write was sent at 0, so the leadership that it grants is over already.
     assert elector.handle_written(lease("me"), RENEW_DEADLINE) == [ReadLease()]
     assert not elector.may_write(RENEW_DEADLINE)
 
@@ -299,7 +305,7 @@ class Simulation:
 
     def request(self, node: Node, effect: ReadLease | WriteLease) -> None:
         rng = self.rng
-        there = back = 0.005
+        there = back = 0.005  # latencies of the request and of the answer
         lost_there = lost_back = self.is_api_down
         if not self.is_calm:
             there, back = rng.expovariate(self.api_speed), rng.expovariate(self.api_speed)
@@ -331,6 +337,7 @@ class Simulation:
     def apply_at_api(
         self, node: Node, effect: ReadLease | WriteLease, elector: LeaseCandidate | None = None
     ) -> Any:
+        """Carry out a request.  Return a function that gives the answer to the candidate."""
         elector = elector or node.candidate
         if isinstance(effect, ReadLease):
             found = self.stored
@@ -344,6 +351,7 @@ class Simulation:
         return lambda: elector.handle_written(made, node.clock(self.now))
 
     def run(self, until: float) -> None:
+        """Run all timers up to this time, and check after each that at most one node may write."""
         while self.timers and self.timers[0][0] <= until:
             self.now, _, what = heapq.heappop(self.timers)
             what()
@@ -397,6 +405,7 @@ def test_never_two_writers(seed: int, size: int) -> None:
     for node in simulation.nodes:
         node.resumes_at = simulation.now
     simulation.timers = [timer for timer in simulation.timers if timer[2] != simulation.come_back]
+    # The 8 s are a margin for requests that are still under way.
     simulation.run(simulation.now + LEASE_DURATION + RENEW_DEADLINE + 8)
     first = simulation.writer()
     assert first is not None
@@ -478,5 +487,7 @@ def test_how_long_a_handover_takes() -> None:
             simulation.run(simulation.now + 20)
             took = simulation.elected_at[elections] - 10
             gone.append(took)
+            # A clock may run 5 % slow.
             assert took <= (RETRY_PERIOD * 2 if give_back else (LEASE_DURATION + RETRY_PERIOD) / 0.95)
+    # The last renewal was at most one interval before the crash, and a clock may run fast.
     assert max(gone) > LEASE_DURATION - RENEW_INTERVAL * 1.06

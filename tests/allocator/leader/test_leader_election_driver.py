@@ -1,4 +1,9 @@
-"""Tests the leader election with the embedded API.  test_leader_election.py tests its decisions."""
+"""Tests the leader election with the embedded API.  test_leader_election.py tests its decisions.
+
+`open_cluster` starts that in-process API server, whose requests a `FaultRule` can delay.  `LeaderElector`
+competes for the Lease and renews it; each renewal advances `valid_until`.  Its `Fence`, which blocks a
+non-leader's writes, plays no part here.
+"""
 
 from __future__ import annotations
 
@@ -30,6 +35,7 @@ async def test_a_controller_that_stops_during_its_election_releases_the_lease() 
         faults.set(FaultRule(verb="create", resource="leases.coordination.k8s.io", latency=0.2))
         elector = LeaderElector(cluster.api, Fence(), namespace=SYSTEM, identity="controller-0")
         nursery.start_soon(elector.run)
+        # The request has arrived, but its answer is delayed.
         await until(lambda: faults.counted.get("create leases.coordination.k8s.io"))
         await elector.stop()
         nursery.cancel_scope.cancel()
@@ -80,6 +86,7 @@ async def test_a_leader_whose_api_server_dies_reaches_another_one_in_time(
     monkeypatch.setattr(leader_election_driver, "REQUEST_TIMEOUT", 1.0)
     async with open_cluster() as cluster, open_relay(cluster.api.transport.host) as (url, silence):
         api = Api.at(url)
+        # Slow parallel requests leave many idle connections in the client's pool.
         cluster.faults.set(FaultRule(verb="get", resource="namespaces", latency=0.3))
         async with trio.open_nursery() as nursery:
             for _ in range(16):

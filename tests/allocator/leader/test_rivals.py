@@ -2,6 +2,8 @@
 
 A *rival* is another controller of the same load balancer class that the leader election does not hold back,
 such as MetalLB's during a migration.  `pod(*args)` is the other controller, and numbers are seconds.
+`update(pods, now)` takes the pods that exist, `running(now)` returns the rivals' names, and
+`next_deadline(now)` the time at which that list changes by itself.
 """
 
 import json
@@ -66,6 +68,7 @@ def test_a_process_outlives_its_pod():
 
 
 def test_a_pod_on_a_dead_node_causes_one_pause():
+    """Such a pod stays terminating, and stops counting after `TERMINATION_TIMEOUT`."""
     rivals, stuck = rivals_of(), pod(deletionTimestamp="2026-01-01T00:00:00Z")
     rivals.update([stuck], 0)
     assert rivals.running(TERMINATION_TIMEOUT - 1) == ["other"]

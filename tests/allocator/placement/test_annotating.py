@@ -2,7 +2,9 @@
 
 The controller writes the node into `crier.dev/node`, and copies it into a second annotation, the *mark*.
 `is_pinned` means that a user has chosen the node.  `World` runs the placement without speakers: `allocate`
-creates a Service, and `run_pass` lets the controller decide and write.
+creates a Service, and `run_pass` lets the controller decide and write.  A restore changes the field manager,
+by which Crier otherwise recognizes its own annotation.  `put` stores a changed Service, and `set_pods` says
+on which node its pod is.
 """
 
 from __future__ import annotations
@@ -27,6 +29,7 @@ def world() -> World:
 
 
 def mark(world: World) -> str:
+    """Run a pass, and return the mark of `web`; "" if it has none."""
     world.run_pass()
     return world.services["default/web"].annotations.get(CHOSEN_NODE_ANNOTATION, "")
 
@@ -43,6 +46,7 @@ def test_only_the_choice_of_crier_is_marked(world: World) -> None:
 
 
 def test_the_choice_of_an_earlier_release_gets_its_mark_but_not_against_another_client(world: World) -> None:
+    """If a client keeps removing the mark, the controller gives up after `MAX_WRITES` attempts."""
     marks = []
     for _ in range(MAX_WRITES + 1):
         world.put(without_mark(world.services["default/web"]))
@@ -58,5 +62,6 @@ def test_a_restored_service_goes_to_its_pods_without_a_warning(world: World, sav
     write = StatusWrite(
         service=restored.key, uid="", resource_version="1", addresses=("10.20.30.2",), pool=POOL
     )
+    # `place` adds the node and the mark (`chosen_node`) to the write of the address.
     placed = world.placement.place(write, restored)
     assert (placed.node, placed.chosen_node, placed.events) == ("node-2", "node-2", ())

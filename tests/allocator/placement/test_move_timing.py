@@ -5,7 +5,9 @@ a Service and returns its node, the annotation `crier.dev/node`; `node_of` reads
 and `run_pass` let the controller decide and write, at most `limit` Services and none of `blocked`.
 `report_owner` writes the speakers' ServiceL2Statuses.  Its `safe_to` is the node to which a handover would
 reset no connection.  `set_pods` replaces a Service's pods.  A VIP is *unused* while no node has announced it
-since its Service had no pod, and *idle* without connections.
+since its Service had no pod, and *idle* without connections.  An unused VIP moves at once.  Otherwise the
+ready pods must have been on one node for `SINGLE_POD_DELAY` (5 s), or for `REPLICAS_DELAY` (30 s) if there
+are further pods.  After a move among replicas, the *hold-down* raises this to `HOLD_DOWN_DELAY` (600 s).
 """
 
 from __future__ import annotations
@@ -88,6 +90,7 @@ def test_a_pod_that_is_not_ready_may_still_have_connections(world: World, old_po
 
 
 def test_a_delayed_move_of_an_unused_vip_is_dropped(world: World) -> None:
+    """With a ready pod, a VIP counts as unused only for `UNUSED_GRACE_PERIOD`."""
     placed = world.allocate("new", "10.20.30.2")
     world.set_pods("new", node_1="ready")
     world.run_pass(limit=0)
@@ -109,6 +112,7 @@ def test_a_vip_follows_its_rescheduled_pod(world: World) -> None:
     assert world.node_of("web") == "node-1"
     world.wait(0.1)
     assert (world.node_of("web"), world.events) == ("node-2", ["NodeChanged"])
+    # After this time, the annotation would normally return to the node that still announces the VIP.
     world.wait(SETTLE_DELAY)
     assert world.node_of("web") == "node-2", "the speakers have time for the handover"
 
@@ -131,6 +135,7 @@ def test_a_vip_stays_unless_its_speaker_calls_the_move_safe(
 
 
 def test_only_a_new_report_of_an_idle_vip_counts(world: World) -> None:
+    """`idle_at` identifies a check that found no connections.  It counts only for `IDLE_REPORT_LIFETIME`."""
     world.set_pods("web", node_2="ready")
     world.report_owner("web", "node-1", safe_to="node-2", idle_at="1")
     world.run_pass()
@@ -175,7 +180,7 @@ def test_the_hold_down_ends_when_the_pods_have_stayed_on_one_node(world: World) 
 
 
 def test_the_annotation_of_a_user_wins(world: World) -> None:
-    world.put(replace(world.services["default/web"], is_pinned=True))
+    world.put(replace(world.services["default/web"], is_pinned=True))  # a user has written the annotation
     reschedule(world, node_2="ready")
     world.wait(10_000.0)
     assert world.node_of("web") == "node-1"
@@ -187,6 +192,7 @@ def test_the_annotation_of_a_user_wins(world: World) -> None:
     "pod_node",
     [
         node("node-2"),
+        # `drain` lists the VIPs that must leave the node, and `tier` is a label.
         node("node-2", drain="*", tier="gold"),
         node("node-2", drain=f"{VIP},10.20.30.2", tier="gold"),
         node("node-2", excluded=True, tier="gold"),
@@ -234,6 +240,7 @@ class Speakers:
         self.owners = [world.node_of("web")]
 
     def run(self, seconds: float, pods: dict[str, str]) -> None:
+        """Let the Service have these pods for some seconds, and run each pass that is due meanwhile."""
         world, end = self.world, self.world.now + seconds
         ready = [name for name, state in pods.items() if state == "ready"]
         world.set_pods("web", **pods)

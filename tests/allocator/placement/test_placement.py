@@ -3,7 +3,9 @@
 `World` runs the controller's placement with the nodes node-1 to node-5, and no speakers.  `allocate` creates
 a Service and returns its node, the annotation `crier.dev/node`; `node_of` reads it later.  `wait(seconds)`
 and `run_pass` let the controller decide and write, at most `limit` Services and none of `blocked`.
-`report_owner` writes the speakers' ServiceL2Statuses.
+`report_owner(service, *nodes)` says which nodes announce a VIP.  The annotation follows a VIP that has been
+on another node for `SETTLE_DELAY` (3 s), or longer in special cases.  `configure(*nodes, **spec)` sets the
+nodes and the L2Advertisement, and `node(name, **labels)` builds a node.  `rank` is MetalLB's order of nodes.
 """
 
 from __future__ import annotations
@@ -70,6 +72,8 @@ def test_only_healthy_nodes_that_may_announce_the_vip_get_one() -> None:
         node("other"),
         node("second", zone="x"),
         node("excluded", excluded=True, **gold),
+        # An administrator has moved all VIPs off this node.  `excluded` is Kubernetes' label against load
+        # balancers.
         node("drained", drain="*", **gold),
         replace(node("cordoned", **gold), leaving=True),
         node("good", **gold),
@@ -83,6 +87,7 @@ def test_a_new_vip_gets_no_node_whose_interface_in_its_subnet_has_failed() -> No
     world = World()
     world.configure(*map(node, "abc"))
     inside = "10.20.30.0/24=eth1"
+    # Each speaker reports SUBNET=INTERFACE. "-" marks a subnet that the node has lost.
     subnets = {"a": inside, "b": f"{inside},10.20.30.0/24=-", "c": ""}
     states = [
         ConfigurationState(namespace="metallb-system", name=name, node=name, node_subnets=text)
@@ -135,10 +140,10 @@ def test_the_annotation_follows_a_failover_after_a_while(world: World) -> None:
     other, third = [name for name in NODES if name != dead][:2]
     world.report_owner("web", dead)
     world.wait(100.0)
-    world.report_owner("web", dead, other)  # the new owner deletes the status of the dead node
+    world.report_owner("web", dead, other)  # two statuses, until the new owner deletes the old one
     world.wait(100.0)
     assert world.node_of("web") == dead
-    world.report_owner("web", third)
+    world.report_owner("web", third)  # each change of the owner restarts the delay
     world.wait(SETTLE_DELAY - 0.1)
     world.report_owner("web", other)
     world.wait(SETTLE_DELAY - 0.1)
@@ -156,6 +161,7 @@ def test_the_first_speaker_of_a_booting_cluster_does_not_keep_all_vips(world: Wo
     for number in range(5):
         world.allocate(f"s{number}", f"10.20.30.{number}")
     before = world.count_per_node()
+    # The first speaker reaches only a minority of the speakers, so `MINORITY_DELAY` (60 s) applies.
     world.set_nodes(*map(node, NODES), minority=NODES[0])
     for number in range(5):
         world.report_owner(f"s{number}", NODES[0])
@@ -190,6 +196,7 @@ def test_without_annotations_services_get_the_nodes_that_have_them(world: World)
         world.report_owner(name, NODES[number % 2])
     assert world.allocate("new", "10.20.30.99") not in NODES[:2]
     world.wait(SETTLE_DELAY, limit=10)
+    # ten writes, and `new`
     assert len([found for found in world.services.values() if found.annotations.get(NODE_ANNOTATION)]) == 11
     for _ in range(4):
         world.run_pass(limit=10)
@@ -228,7 +235,7 @@ def test_a_vip_that_returns_before_the_annotation_could_follow_stays(world: Worl
     home = world.allocate("web", "10.20.30.1")
     other = next(name for name in NODES if name != home)
     world.report_owner("web", other)
-    world.wait(SETTLE_DELAY, limit=0)
+    world.wait(SETTLE_DELAY, limit=0)  # the write is due, but not made
     world.report_owner("web", home)
     world.wait(100.0)
     assert world.node_of("web") == home

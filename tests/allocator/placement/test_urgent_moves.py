@@ -5,7 +5,9 @@ a Service and returns its node, the annotation `crier.dev/node`; `node_of` reads
 and `run_pass` let the controller decide and write, at most `limit` Services and none of `blocked`.
 `report_owner` writes the speakers' ServiceL2Statuses.  Its `safe_to` is the node to which a handover would
 reset no connection.  `set_pods` replaces a Service's pods.  `unanswered` lists clients without a reply, and
-`answered_before_by` the node that served them before the move.  `is_pinned` marks a user's choice.
+`answered_before_by` the node that served them before the move.  `is_pinned` marks a user's choice.  Normally
+a VIP follows its pods after `SINGLE_POD_DELAY`, or `REPLICAS_DELAY` if there are several.  After a move among
+replicas, the *hold-down* raises this to `HOLD_DOWN_DELAY`.  `local` is externalTrafficPolicy Local.
 """
 
 from __future__ import annotations
@@ -36,6 +38,7 @@ def make_world(*, local: bool = False) -> World:
 
 
 def cordon(world: World, *names: str) -> None:
+    """Cordon exactly these nodes, and let the controller decide."""
     world.set_nodes(*(cordoned(name) if name in names else node(name) for name in NODES))
     world.run_pass()
 
@@ -112,7 +115,7 @@ def test_a_vip_that_fails_over_to_a_cordoned_node_moves_on() -> None:
     cordon(world, "node-2")
     world.report_owner("web", "node-1", "node-2")
     report(world, "node-2")
-    world.wait(CORDON_DELAY)
+    world.wait(CORDON_DELAY)  # the annotation follows the VIP to node-2
     assert report(world, "node-2", safe_to="node-3") == "node-3"
 
 
@@ -129,6 +132,7 @@ def fail_on_node_2(world: World) -> float:
     report(world, "node-1", safe_to="node-2")
     while world.node_of("web") == "node-1":
         world.wait(world.placement.next_at - world.now)
+    # Unanswered clients undo a move only if the former node has served them.
     assert report(world, "node-2", unanswered=UNANSWERED) == "node-2"
     assert report(world, "node-2", unanswered=UNANSWERED, answered_before_by="node-1") == "node-1"
     return world.now - started_at
@@ -138,6 +142,7 @@ def test_a_failed_move_is_undone_and_tried_ever_more_rarely() -> None:
     world = make_world()
     world.set_pods("web", node_2="ready")
     waits = [fail_on_node_2(world) for _ in range(11)]
+    # The Service avoids node-2 for 10 minutes, and twice as long after each failure, up to a day.
     assert waits[:4] == [SINGLE_POD_DELAY, FIRST_AVOIDANCE, 2 * FIRST_AVOIDANCE, 4 * FIRST_AVOIDANCE]
     assert waits[-2:] == [MAX_AVOIDANCE, MAX_AVOIDANCE]
     assert world.events == ["NodeChanged", "MoveUndone"] * 11
@@ -150,7 +155,7 @@ def test_a_vip_does_not_bounce_between_two_nodes_that_both_seem_to_fail() -> Non
     assert report(world, "node-1", unanswered=UNANSWERED, answered_before_by="node-2") == "node-1"
     cordon(world, "node-1")
     assert report(world, "node-1", safe_to="node-2") == "node-1"
-    assert report(world, "node-1", safe_to="node-3") == "node-3"
+    assert report(world, "node-1", safe_to="node-3") == "node-3"  # only node-2 is avoided
 
 
 def test_a_vip_returns_even_to_a_cordoned_node_but_not_against_a_user_s_choice() -> None:

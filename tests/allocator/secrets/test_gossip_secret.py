@@ -2,6 +2,8 @@
 
 `open_cluster` starts an in-process API server.  `ensure_secret(api, namespace, name, deployment)` makes that
 Deployment the Secret's owner.  A `FaultRule` with `applied` fails a request after it has taken effect.
+`keep_secret` reads the Secret every `CHECK_INTERVAL` (30 s), and restores it `RESTORE_DELAY` (10 s) after it
+was found missing.
 """
 
 from __future__ import annotations
@@ -28,6 +30,7 @@ from tests.tools.waiting import PATIENCE
 
 
 def test_keys_are_22_characters_and_differ() -> None:
+    """A key is 16 random bytes in base64 without padding."""
     keys = {new_key() for _ in range(100)}
     assert len(keys) == 100
     assert all(re.fullmatch(rb"[A-Za-z0-9+/]{22}", key) for key in keys)

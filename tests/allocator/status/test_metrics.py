@@ -1,4 +1,7 @@
-"""Tests that a running controller has MetalLB's metrics for each pool, as long as the pool exists."""
+"""Tests that a running controller has MetalLB's metrics for each pool, as long as the pool exists.
+
+`open_cluster` starts an in-process API server, and `open_controller` a controller.
+"""
 
 from __future__ import annotations
 

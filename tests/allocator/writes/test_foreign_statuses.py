@@ -2,8 +2,10 @@
 
 `simulate(pools, *services)` gives the allocator a simulated API server.  `put`, `change`, `annotate`,
 `delete` and `set_pools` edit its objects.  `settle` reconciles and writes until nothing changes, and `wait`
-also lets seconds pass.  `reconcile` only plans the writes, and `finish_write` applies one.  `service(name,
-family, *ips)` is a LoadBalancer with these addresses in its status, which `cluster.ips(name)` reads.
+also lets seconds pass.  `reconcile` only plans the writes, and `finish_write` applies one.
+`service(name, family, *ips)` is a LoadBalancer with these addresses in its status, which `cluster.ips(name)`
+reads.  After the removal of a pool, its Services keep their addresses for `POOL_REMOVAL_GRACE_PERIOD`; then
+these are reserved for them for `RESERVATION_DURATION`.  The Event ClearAssignment reports a lost address.
 """
 
 from __future__ import annotations
@@ -19,6 +21,7 @@ SAME_AS_LAN = pool("renamed", "192.0.2.0/28")
 OTHER = pool("other", "198.51.100.0/28")
 NODES = ("10.0.0.11", "10.0.0.12", "10.0.0.13")
 """K3s's load balancer writes the addresses of all nodes."""
+# What other load balancers write. "" is an entry with only a host name.
 STATUSES = [
     ("192.0.2.1", "192.0.2.1"),
     ("192.0.2.1", "::ffff:192.0.2.1"),
@@ -44,6 +47,7 @@ def test_after_a_restart_any_status_is_corrected(status: tuple[str, ...], pools:
         cluster.restart()
 
 
+# The statuses with 192.0.2.1 and no second address of the pool.
 @pytest.mark.parametrize("status", STATUSES[:2] + STATUSES[3:6])
 def test_a_restart_keeps_the_address_and_removes_those_of_others(status: tuple[str, ...]) -> None:
     cluster = simulate([LAN], service("default/web", "v4", *status)).settle()
@@ -53,7 +57,7 @@ def test_a_restart_keeps_the_address_and_removes_those_of_others(status: tuple[s
 
 @pytest.mark.parametrize("status", [*STATUSES, ("192.0.2.5",), ("192.0.2.0",)])
 def test_a_running_controller_restores_the_address(status: tuple[str, ...]) -> None:
-    """Others can ask for a free address at the same time, and wait neither for it nor for the write."""
+    """While the repair is under way, a new Service gets an address at once, but none from that status."""
     cluster = simulate([LAN], service("default/first"), service("default/web")).settle()
     assert cluster.ips("web") == ("192.0.2.1",)
     cluster.change("web", ingress_ips=status)
@@ -97,5 +101,6 @@ def test_a_service_keeps_its_address_when_its_pool_is_renamed(named: str) -> Non
         assert cluster.ips("web") == ("192.0.2.0",)
     assert not cluster.event_messages("ClearAssignment")
     assert bool(cluster.event_messages("UnknownPool")) == (named == "pool")
+    # A pool with the old name returns.  Only a Service that requests it by name moves there.
     cluster.set_pools(SAME_AS_LAN, pool("lan", "198.51.100.0/28")).settle()
     assert cluster.ips("web") == (("198.51.100.0",) if named == "pool" else ("192.0.2.0",))

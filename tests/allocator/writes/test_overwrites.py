@@ -1,10 +1,12 @@
 """Tests the controller beside a client that undoes its writes: it pauses, and names the client.
 
-`OverwriteDetector.check` is called before each write, and returns a pause if the same content has been
-written too often.  A status is *shared* while the controller keeps another client's entries in it.
-`open_any_cluster` runs a test with the embedded API server on a virtual clock, and with a real
-kube-apiserver.  `open_controller` runs a controller.  `cluster.rest()` waits until the controller has nothing
-left to write.  `cluster.patch` returns when the test's own watch has seen the patch.
+`OverwriteDetector.check` is called before each write, and counts the last write as undone if the same content
+is needed again within `UNDO_WINDOW` seconds.  The second time, the status becomes shared.  From the third
+time on (`MAX_UNDONE`), it returns a pause of 10 s that doubles up to 300 s.  A status is *shared* while the
+controller keeps another client's entries in it.  `open_any_cluster` runs a test with the embedded API server
+on a virtual clock, and with a real kube-apiserver.  `open_controller` runs a controller.  `cluster.rest()`
+waits until the controller has nothing left to write.  `cluster.patch` returns when the test's own watch has
+seen the patch.
 """
 
 from __future__ import annotations
@@ -41,7 +43,7 @@ def test_the_third_undone_write_causes_a_pause_that_doubles() -> None:
         pause = detector.check(*WRITE, now)
         if pause is not None:
             again = detector.check(*WRITE, now)
-            assert pause.is_new
+            assert pause.is_new  # reported for the first time
             assert again is not None
             assert not again.is_new
             pauses.append(pause.until - now)
@@ -50,7 +52,7 @@ def test_the_third_undone_write_causes_a_pause_that_doubles() -> None:
         detector.record_write(*WRITE, now)
         now += 0.1
     assert pauses == [FIRST_PAUSE * 2**n for n in range(5)] + [MAX_PAUSE] * 2
-    assert detector.undone == 9
+    assert detector.undone == 9  # all writes but the last
 
 
 def test_other_writes_and_writes_that_lasted_cause_no_pause() -> None:
@@ -73,7 +75,7 @@ def test_shared_objects_are_tried_again() -> None:
         detector.record_write(*WRITE, now)
         assert detector.check(*WRITE, now) is None
     assert detector.is_shared("default/s")
-    assert detector.end_sharing() == {"default/s"}
+    assert detector.end_sharing() == {"default/s"}  # the next write removes the other client's entries again
     assert not detector.is_shared("default/s")
 
 
@@ -88,6 +90,7 @@ def test_managed_fields_name_the_other_client() -> None:
         ("crier", "2026-01-01T00:00:10Z", "status"),
         ("old", "2025-01-01T00:00:00Z", "status"),
     )
+    # The last writer of the status other than Crier, unless one client owns the field `ingress`.
     assert name_last_writer(document(*writers)) == 'The client "other-lb"'
     owner = b'{"manager":"k3s","time":"2020-01-01T00:00:00Z","fieldsV1":{"f:status":{"f:ingress":{}}}},'
     assert name_last_writer(document(*writers).replace(b"[", b"[" + owner, 1)) == 'The client "k3s"'
@@ -196,6 +199,7 @@ async def test_a_fight_about_the_configuration_state_ends(open_any_cluster: Open
                 cluster.states, CONFIGURATION_STATES, "controller", {"status": {"result": "Unknown"}},
                 namespace=SYSTEM, subresource="status",
             )  # fmt: skip
+        # The pools' counters, as (IPv4, IPv6), are still written.
         unused = {"assigned": (0, 0), "available": (4, 0)}
         for name, addresses in (("p", "192.0.2.0/30"), ("q", "198.51.100.0/30")):
             await cluster.add_pool(name, addresses)

@@ -3,7 +3,9 @@
 `cluster()` is a healthy cluster with the nodes iris1 to iris3 and the Service default/web with 10.20.30.1.
 That address is `WEB`.  `with_host` changes what a speaker reports about its node.  `doctor_checks` returns
 the results of `crier doctor`.  `only_problem` and `worst_states` select them by the check's name.
-`answered_by` lists who has replied to a speaker's ARP request for a VIP.
+`only_problem` asserts that the check has one result, a warning or failure with advice.  `answered_by` lists
+who has replied to a speaker's ARP request for a VIP, and `claimed_by` is a host that has sent ARP from it.
+`vip_lines` are the rows of `crier status`.
 """
 
 from __future__ import annotations
@@ -31,10 +33,12 @@ def with_report(state: ClusterState, **fields: Any) -> ClusterState:
 
 
 def addresses_of_iris2(text: str) -> ConfigurationState:
+    """Return the object in which the speaker of iris2 lists its node's addresses, as ADDRESS=INTERFACE."""
     return ConfigurationState(namespace="x", name="speaker-iris2", node="iris2", node_addresses=text)
 
 
 def routes(*more: KernelRoute) -> tuple[KernelRoute, ...]:
+    """Return these routes and a default route through 10.20.30.254, which has the MAC address `MAC`."""
     return (KernelRoute("0.0.0.0/0", "eth0", "10.20.30.254", MAC), *more)
 
 
@@ -118,9 +122,11 @@ def test_a_node_that_answers_is_no_other_host() -> None:
 
 def test_a_vip_that_the_node_has_no_route_back_to() -> None:
     away = KernelRoute("192.0.2.0/24", "eth0")
+    # kube-proxy's route to the VIP itself leads to no client.
     itself = KernelRoute(f"{WEB}/32", "kube-ipvs0")
     check = only_problem(doctor_checks(with_host(cluster(), "iris1", routes=(away, itself))), "routes")
     assert check.text.startswith(f"iris1 has no route back to clients in the subnet of {WEB}, unless")
+    # A host route to a neighbor of the VIP is enough.
     router = KernelRoute("10.20.30.254/32", "net1")
     assert worst_states(doctor_checks(with_host(cluster(), "iris1", routes=(away, router))))["routes"] == "ok"
     check = only_problem(doctor_checks(with_host(cluster(), "iris1", routes=routes(away))), "routes")
@@ -152,6 +158,7 @@ def test_the_anycast_address_of_an_ipv6_subnet_in_a_pool() -> None:
 
 def test_a_cidr_that_does_not_start_on_its_boundary() -> None:
     state = cluster(pools={"p": pool_object("p", "172.30.1.200/28")}, services={})
+    # The warning names the real start of the network.
     assert "172.30.1.192" in only_problem(doctor_checks(state), "pools").text
 
 

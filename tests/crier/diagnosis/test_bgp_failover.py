@@ -2,6 +2,8 @@
 
 The nodes iris1 to iris3 each have a session with the peer `tor`.  A session with a `med` has failover by
 gossip: when a node dies, the others lower their MED, so that the router need not wait for the hold time.
+`annotation` is the BGPPeer's switch for that, and `bfd_time` is BFD's detection time in seconds.
+`with_sessions` gives each node its session, and `diagnose` runs the checks of `crier status`.
 """
 
 from __future__ import annotations
@@ -39,6 +41,7 @@ def routed(annotation: str = "false", hold_time: str | None = None, **second: An
         (routed(hold_time="9s", bfd="Down", bfd_time=0.15), "hint", "for up to 9 s"),
         (routed(bfd="Up", bfd_time=0.15), "ok", "for 0.15 s (BFD)"),
         (routed("true", med=5), "ok", "for less than a second (failover by gossip)"),
+        # Switched on, but the other sessions report no MED.
         (routed("true"), "hint", "a speaker is too old"),
         (routed("true", med=5, failover_problem="the reason"), "hint", "is not in effect: the reason"),
     ],
@@ -47,6 +50,7 @@ def test_the_slowest_session_decides(state: ClusterState, severity: str, words: 
     (finding,) = describe_bgp_failover(state)
     assert (finding.severity, finding.about) == (severity, "tor")
     assert words in str(finding)
+    # It is only advice, so it is not among the findings that `crier status` shows.
     assert not any(each.check == finding.check for each in diagnose(state)), "crier status shows these"
 
 
@@ -56,4 +60,5 @@ def test_the_remedy_sets_the_annotation() -> None:
 
 
 def test_a_service_on_one_node_has_no_failover() -> None:
+    # the announcing nodes, with their peers
     assert list(describe_bgp_failover(routed(), {"iris1": ("tor",)})) == []

@@ -5,7 +5,9 @@ Its argument `dead` stops speakers, and `silent` makes them unreachable for `cri
 what a speaker reports about its node.  `change_documents` changes the `/status` of all speakers; a function
 gets the node's name.  `with_gossip_ports` sets the result of each (sender, target) test of a gossip port.
 `doctor_checks` returns the results of `crier doctor`.  `only_problem` and `worst_states` select them by the
-check's name.  `overview` is what `crier status` shows.
+check's name.  `overview` is what `crier status` shows.  A `PortCheck(node, address, port)` is one such test;
+its `tcp` and `udp` are errors, and `node_answers` says whether the node replies on any port.  `only_problem`
+asserts that the check has one result, with advice.
 """
 
 from __future__ import annotations
@@ -55,11 +57,14 @@ def test_a_healthy_cluster_passes_every_check() -> None:
 
 def test_bgp_sessions_are_checked() -> None:
     why = "it has no neighbor. Remedy: configure one"
+    # the problem and the remedy as fields, which replace the text
     parts = Explanation("it has no neighbor", "configure one")
     sessions = (
         (SpeakerBgpSession("tor", state="Established"), {"bgp": "ok"}),
         (SpeakerBgpSession("tor", state="Active", last_error=why), {"bgp": "fail"}),
+        # The session does not carry the routes of IP version 6.
         (SpeakerBgpSession("tor", state="Established", wanted=1, withheld=(6,)), {"bgp": "fail"}),
+        # The session keeps its old settings after a change of the BGPPeer, for this reason.
         (SpeakerBgpSession("tor", state="Established", held="it failed on iris1"), {"bgp": "warn"}),
         (
             SpeakerBgpSession("tor", state="Established", bfd="Down", bfd_error=why),
@@ -86,6 +91,8 @@ def closed_ports(name: str, how: str) -> tuple[PortCheck, ...]:
     )
 
 
+# In IPVS mode every node replies to ARP for the VIPs, unless strictARP sets the two sysctls below.
+# `exclude_l2` has patterns of interfaces on which a speaker must not reply; cali1 leads to a pod.
 IPVS = {"kube_proxy": "ipvs"}
 NODE_FAULTS: Mapping[str, tuple[dict[str, Any], str, str]] = {
     "udp blocked": ({"gossip": closed_ports("iris1", "udp")}, "gossip-udp", "fail"),
@@ -130,12 +137,14 @@ def test_only_layer_2_needs_strict_arp() -> None:
 
 
 def test_strict_arp_that_is_configured_without_effect() -> None:
+    """kube-proxy's ConfigMap (in `Surroundings`) has strictARP, but the node's sysctls lack it."""
     state = with_host(cluster(), "iris1", **IPVS)
     state = replace(state, surroundings=Surroundings(proxy_mode="ipvs", strict_arp=True))
     assert worst_states(doctor_checks(state))["kube-proxy"] == "warn"
 
 
 def test_a_clock_that_differs() -> None:
+    """`skew` is in seconds.  More than 1 is a warning, and more than 30 a failure."""
     state = cluster()
     speakers = tuple(
         replace(each, skew=skew) for each, skew in zip(state.speakers, (0.0, -2.5, 60.0), strict=True)
@@ -252,6 +261,7 @@ def test_another_gossip_key_is_no_closed_port() -> None:
     assert check.advice.endswith(": kubectl -n metallb-system delete pod speaker-iris2")
 
 
+# Both signs show that packets from iris2 still arrive at iris1: its SYNs, or its ARP replies.
 @pytest.mark.parametrize("sign", ["is_heard", "is_neighbour"])
 def test_the_direction_in_which_packets_get_lost(sign: str) -> None:
     lost = SILENT | {"node_answers": False}
@@ -264,6 +274,7 @@ def test_the_direction_in_which_packets_get_lost(sign: str) -> None:
 
 
 def test_a_smaller_mtu_is_named_with_its_interface() -> None:
+    # Packets of this size get lost, while small ones arrive.
     lost = {(asker, "iris2"): {"lost_size": 9000} for asker in ("iris1", "iris3")}
     state = with_gossip_ports(cluster(), lost)
     (second,) = (speaker.host for speaker in state.speakers if speaker.node == "iris2" and speaker.host)
@@ -292,6 +303,7 @@ def with_pod(state: ClusterState, name: str, **fields: Any) -> ClusterState:
 
 
 def test_a_speaker_that_is_being_updated_is_no_problem() -> None:
+    """A pod may be unready for 120 s after a change, unless it has restarted more than 3 times."""
     state = cluster()
     just_now, long_ago = format_time(state.at - 5), format_time(state.at - 500)
     for fields, expected in (
@@ -304,6 +316,7 @@ def test_a_speaker_that_is_being_updated_is_no_problem() -> None:
 
 
 def test_versions_may_differ_during_an_update() -> None:
+    """They may differ for 600 s after the start of the newest speaker."""
     for uptime, expected in ((60.0, None), (3600.0, "warn")):
         state = change_documents(
             cluster(),
@@ -323,7 +336,7 @@ def test_a_node_without_disk_space_and_a_renamed_node() -> None:
     check = only_problem(
         doctor_checks(replace(state, nodes={**state.nodes, "iris1": new, "old": old})), "node-names"
     )
-    assert check.command == "kubectl delete node old"
+    assert check.command == "kubectl delete node old"  # it has the address of iris1
 
 
 def test_a_network_policy_that_admits_no_client() -> None:
@@ -347,6 +360,7 @@ def test_a_network_policy_that_admits_no_client() -> None:
         assert expected == "ok" or "default/closed" in check.text
 
 
+# The arguments of `cluster`, the check that looks at them, and its expected state.
 CLUSTER_FAULTS: Mapping[str, tuple[dict[str, Any], str, str]] = {
     "no CRDs": ({"unknown_kinds": ("ipaddresspools",)}, "crds", "fail"),
     "no pools": ({"pools": {}}, "pools", "warn"),
@@ -401,7 +415,7 @@ def test_a_drain_annotation_that_is_no_address() -> None:
 
 
 def test_another_load_balancer_that_replaces_the_addresses() -> None:
-    """It is reported as long as it writes, and not for a while afterwards."""
+    """The controller's Event counts for 15 s, and for 600 s while the status has a foreign address."""
     state = cluster()
     text = "kube-vip undid 3 writes of this Service's status or annotations.  The next write waits 10 s."
     web = state.services["default/web"]
@@ -424,6 +438,7 @@ def test_another_load_balancer_that_replaces_the_addresses() -> None:
 
 
 def test_the_controller_passes_the_summary_of_its_event() -> None:
+    # The controller's Event for 3 undone writes and a pause of 10 s.  Its `facts` count, not its message.
     state, written = cluster(), status_overwritten("default/web", 3, "kube-vip", 10)
     seen = event(
         written.service, written.reason, "other words", format_time(state.at), facts={WHY: written.summary}
@@ -435,6 +450,7 @@ def test_the_controller_passes_the_summary_of_its_event() -> None:
 
 
 def test_a_mistake_in_a_pool_is_no_other_load_balancer() -> None:
+    """The Service's address is in no valid pool, but that does not make it foreign."""
     state = cluster(pools={"default": pool_object("default", "10.20.30.9-10.20.30.1")})
     old = event("default/web", "StatusOverwritten", "kube-vip undid 3 writes", format_time(state.at - 60))
     assert "other-load-balancer" not in worst_states(doctor_checks(replace(state, events=(old,))))
@@ -488,6 +504,7 @@ def test_an_external_ip_that_no_node_answers_for() -> None:
 
 def test_a_service_without_a_selector_needs_no_pods() -> None:
     state = cluster({"web": (WEB,), "other": ("10.20.30.2",)})
+    # The speakers' reason for not announcing `web`, whose EndpointSlice the next line removes.
     why = HinderedServices("no endpoint is ready", services=("default/web",), fix="START_PODS")
     state = change_documents(replace(state, slices=state.slices[1:]), unannounced=(why,), vips=())
     assert any("create an EndpointSlice" in check.advice for check in doctor_checks(state))

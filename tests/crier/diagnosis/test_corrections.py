@@ -2,7 +2,8 @@
 
 `cluster()` is a healthy cluster with the nodes iris1 to iris3 and the Service default/web with 10.20.30.1.
 `doctor_checks` returns the results of `crier doctor`.  A speaker reports each refused object as a `Mistake`;
-an older one only has a message in its ConfigurationState.
+an older one only has a message in its ConfigurationState.  `change_documents` changes the speakers' reports,
+and `overview` is what `crier status` shows.
 """
 
 from __future__ import annotations
@@ -51,6 +52,7 @@ def corrections(state: ClusterState, message: str, *mistakes: Mistake, is_older:
 
 
 def test_each_object_with_a_mistake_is_opened(state: ClusterState) -> None:
+    # `crier` finds the pool's two invalid entries itself.  The speakers report the BFDProfile.
     state = replace(state, pools={"lan": pool_object("lan", "10.20.30.0/24", "no", "neither")})
     found = corrections(state, "other words", Mistake("any words", "BFDProfile", "lan"))
     assert found == ["ipaddresspool lan", "bfdprofile lan"]
@@ -60,11 +62,13 @@ def test_only_the_message_of_an_older_speaker_is_read(state: ClusterState) -> No
     assert not corrections(state, MISSING_SECRET)
     for message in (MISSING_SECRET, "configuration error: lan: spec.holdTime: invalid hold time"):
         assert corrections(state, message, is_older=True) == ["bgppeer lan"]
+    # No object has this name, so it gets into no command.
     assert corrections(state, "$(reboot): spec.addresses: no", is_older=True) == [""]
 
 
 def test_why_services_wait_for_an_address() -> None:
     silent = Controller(pod("c", "controller"), error="no answer")
+    # It has read everything, but does not lead.  `paused` waits for another controller's pod to end.
     idle = Controller(pod("c", "controller"), ControllerDocument(synced=True))
     paused = Controller(pod("c", "controller"), ControllerDocument(waiting_for=("old",)))
     for controllers, words, command in (
@@ -95,6 +99,7 @@ def test_why_services_wait_for_an_address() -> None:
     ],
 )  # fmt: skip
 def test_the_command_is_the_end_of_an_older_remedy(remedy: str, words: str, command: str) -> None:
+    """An older speaker sends a remedy as one text, which `read_remedy` splits into words and command."""
     assert read_remedy(remedy) == (words, command)
 
 
@@ -106,5 +111,6 @@ def test_the_command_is_the_end_of_an_older_remedy(remedy: str, words: str, comm
     ],
 )
 def test_a_remedy_names_the_platforms_that_cause_the_fault(problem, cause):
+    """A BPF program keeps connections across a move.  Speakers check it with test frames to each other."""
     _, remedy = advise_on_bpf_problem(problem, "node-1", "keeping", is_silent=False)
     assert cause in str(remedy)

@@ -1,6 +1,8 @@
 """Tests that `crier status`, `doctor` and `why` report a DHCP lease that is not renewed.
 
-Two speakers report a result for revision 7 of the lease of default/web, the second one later.
+Two speakers report a result for revision 7 of the lease of default/web, the second one later.  `cluster()` is
+a healthy cluster in which that Service has the address `WEB`.  `overview`, `doctor_checks` and `explain` are
+the results of the three commands.  `NodeFacts` is a speaker's Kubernetes Lease, which holds its report.
 """
 
 from __future__ import annotations
@@ -17,7 +19,8 @@ from crier_cli.why.command import explain
 from tests.crier.diagnosis.builders import WEB
 from tests.crier_cli.builders import cluster, doctor_checks
 
-GRANT = Grant(IPv4Address(WEB), IPv4Address("10.20.30.254"), 3600)
+GRANT = Grant(IPv4Address(WEB), IPv4Address("10.20.30.254"), 3600)  # address, server, seconds
+# The pool, the client, its Service, the MAC address, the host name and the revision.
 LEASE = WantedLease("default", "default/web", "default/web", "02:00:00:00:00:01", "web", 7, grant=GRANT)
 
 

@@ -2,7 +2,8 @@
 
 `cluster()` is a healthy cluster with the nodes iris1 to iris3 and the Service default/web with 10.20.30.1.
 `with_host` changes what a speaker reports about its node.  `change_documents` changes the `/status` of all
-speakers; a function gets the node's name.  `problems` returns the errors and warnings, without mere effects.
+speakers; a function gets the node's name.  `problems` returns the errors and warnings, except those that
+another one explains.  `EXCLUDE_LABEL` is Kubernetes' label that excludes a node from load balancers.
 """
 
 import json
@@ -38,9 +39,11 @@ def owned_pod(kind, owner):
 
 
 def advise_on_excluded_nodes(state, **changed_fields):
+    """Return the remedy if all nodes have that label.  `changed_fields` alter the speaker's report."""
     excluded = dict.fromkeys(state.nodes, NodeExclusion.EXCLUDED)
     decision = ServiceDecision("default/web", objection=L2Objection.NO_CANDIDATE, excluded=excluded)
     report = msgspec.structs.replace(find_obstacle(decision), **changed_fields)
+    # For this Service and pool, without EndpointSlices.
     return explain_obstacle(state, report, "default/web", "default", None).remedy
 
 
@@ -82,6 +85,7 @@ def test_any_other_label_is_removed(name):
     ],
 )
 def test_kube_proxy_is_restarted_as_it_runs(name, command):
+    # kube-proxy has worked, and now (`AT`) says on its health port that it does not.
     state = change_documents(cluster_of(name), kube_proxy=KubeProxyStatus("unhealthy", AT, has_worked=True))
     findings = problems(with_host(state, "iris1", kube_proxy="nftables"))
     assert {each.remedy.command[: len(command)] for each in findings} == {command}

@@ -2,6 +2,8 @@
 
 A very short time is used only if all three nodes of `cluster()` keep connections across a move.  Speakers
 also wait longer for a node whose replies they have seen pause (`times_for_pauses`).  Times are in seconds.
+`failover_time` is the flag, `failover_time_in_use` the time that applies, and `uptime` the speaker's age; it
+gets 30 s to start keeping connections.  `overview` is what `crier status` shows.
 """
 
 from dataclasses import replace
@@ -14,6 +16,7 @@ from tests.crier_cli.builders import NODES, change_documents, cluster
 
 
 def with_speakers(*, not_keeping: str = "", **dataplane: Any) -> ClusterState:
+    """Return a cluster whose speakers report these fields.  All but `not_keeping` keep connections."""
     state = change_documents(cluster(), dataplane=DataPlaneStatus(**dataplane))
     return change_documents(state, keeping=lambda node: KeepingStatus(enabled=node != not_keeping))
 
@@ -47,6 +50,7 @@ def test_learned_pauses_get_one_hint_with_the_longest_delay() -> None:
 
 
 def test_the_hint_names_the_watcher_because_it_may_have_been_cut_off_itself() -> None:
+    """Only the speaker of the first node has seen the pauses."""
     seeing, others = with_speakers(times_for_pauses={NODES[1]: 0.39}), with_speakers()
     state = replace(others, speakers=(seeing.speakers[0], *others.speakers[1:]))
     (hint,) = hints(state, "failover")

@@ -4,7 +4,9 @@ A finding's *grade* says how sure its cause is: `seen`, `follows` from what was 
 possible cause gets no *order*: no remedy that changes something.  `cluster()` is a healthy cluster with the
 nodes iris1 to iris3 and the Service default/web with 10.20.30.1.  `with_host` changes what a speaker reports
 about its node.  `change_documents` changes the `/status` of all speakers; a function gets the node's name.
-`problems` returns the errors and warnings, without mere effects.
+`problems` returns the errors and warnings, except those that another one explains.  A finding lists its
+possible `causes`, and those that are `ruled_out`.  `Surroundings` has kube-proxy's ConfigMap, and `AT` is the
+present time.
 """
 
 from __future__ import annotations
@@ -50,6 +52,7 @@ LAN = KernelRoute("10.20.0.0/16", "eth0")
 def find_calls() -> Iterator[tuple[str, ast.Call, ast.expr]]:
     """Yield each call that makes a finding, with its place and its severity."""
     root = Path(crier.__file__).parent
+    # The command's helper `step(name, severity, ...)` makes findings, too.
     for file in (*root.glob("diagnosis/**/*.py"), *root.parent.glob("crier_cli/**/*.py")):
         text, name = file.read_text(encoding="utf-8"), file.relative_to(root.parent)
         for call in ast.walk(ast.parse(text if "crier.diagnosis.finding" in text else "")):
@@ -91,8 +94,11 @@ def test_each_finding_names_its_grade() -> None:
     ],
 )
 def test_an_order_is_recognised(remedy: Remedy, monkeypatch: pytest.MonkeyPatch) -> None:
-    """`tests/tools/grades.py` examines the findings of all tests of the diagnosis and of the command."""
-    monkeypatch.undo()
+    """A fixture fails every test that makes a possible finding with an order.
+
+    This tests its `find_order`.
+    """
+    monkeypatch.undo()  # turns that fixture off
     assert find_order(Finding("error", "it is silent", remedy, grade="possible"))
     assert not find_order(Finding("error", "it is silent", remedy, grade="seen"))
 
@@ -124,6 +130,7 @@ def test_an_owner_whose_replies_reach_no_node_gets_possible_causes_and_one_comma
 
 
 def test_the_gateways_own_address_is_no_proxy_arp() -> None:
+    # The host that replies for the VIP is the nodes' gateway, whose own address is the VIP.
     finding = explain_other_host(MAC, "10.20.30.1", {MAC: "10.20.30.1"}, {}, "metallb-system")
     assert str(finding.remedy) == "remove it from the pool: kubectl -n metallb-system edit ipaddresspools"
 
@@ -141,6 +148,7 @@ def test_a_duplicate_mac_on_the_lan_of_the_vips_explains_the_second_reply() -> N
 
 @pytest.mark.parametrize("is_deleted", [True, False])
 def test_a_renamed_machine_is_no_clone_of_itself(is_deleted: bool) -> None:
+    # iris1 finds the same IP and MAC address under two names.
     ports = tuple(PortCheck(name, "192.0.2.2", 7946, mac=MAC) for name in ("iris2", "old"))
     state = with_host(cluster(), "iris1", gossip=ports)
     state = with_host(state, "iris2", interfaces=(SpeakerInterface("eth0", up=True, mac=MAC),))
@@ -176,6 +184,7 @@ def test_a_cluster_without_kube_proxy_is_healthy(port: KubeProxyStatus) -> None:
 def test_the_configmap_of_a_removed_kube_proxy_proves_nothing() -> None:
     state = cluster(surroundings=Surroundings(proxy_mode="ipvs"))
     assert not problems(state)
+    # This interface shows that IPVS is really in use, here without strictARP.
     assert problems(with_host(state, "iris1", interfaces=(SpeakerInterface("kube-ipvs0"),)), "kube-proxy")
 
 
@@ -184,10 +193,12 @@ def test_only_a_kube_proxy_that_exists_is_to_be_restarted() -> None:
     state = change_documents(cluster(), kube_proxy=lambda node: ports.get(node, KubeProxyStatus("works", AT)))
     (finding,) = problems(state)
     assert (finding.grade, finding.remedy.command) == ("possible", "curl -m 5 http://localhost:10256/healthz")
+    # Now a node shows kube-proxy's rules, so it is not a plugin that answers on the health port.
     (finding,) = problems(with_host(state, "iris1", kube_proxy="nftables"))
     assert (finding.grade, finding.remedy.words) == ("seen", "restart it")
 
 
+# The kernel's count of packets that rp_filter has dropped; None if it is unknown.
 @pytest.mark.parametrize(("drops", "grades"), [(0, []), (7, ["seen"]), (None, ["possible"])])
 def test_a_strict_filter_counts_if_it_drops_packets(drops: int | None, grades: list[str]) -> None:
     strict = {"interfaces": TWO_NETWORKS, "sysctls": {"all": {"rp_filter": 1}}}
@@ -196,6 +207,7 @@ def test_a_strict_filter_counts_if_it_drops_packets(drops: int | None, grades: l
 
 
 def test_the_mtu_of_a_tunnel_is_not_blamed() -> None:
+    # Packets of 1500 bytes to iris2 get lost, but they do not pass its tunnel.
     state = with_host(cluster(), "iris1", gossip=(PortCheck("iris2", "192.0.2.2", 7946, lost_size=1500),))
     tunnel = SpeakerInterface("vxlan.calico", up=True, mtu=1450)
     (finding,) = problems(with_host(state, "iris2", interfaces=(tunnel,)), "mtu")
@@ -203,6 +215,7 @@ def test_the_mtu_of_a_tunnel_is_not_blamed() -> None:
 
 
 def test_a_wrong_clock_of_this_machine_is_no_problem_of_the_cluster() -> None:
+    """All nodes differ from it by the same 90 s."""
     state = cluster()
     assert not problems(replace(state, speakers=tuple(replace(each, skew=90.0) for each in state.speakers)))
 
@@ -220,6 +233,7 @@ def test_only_a_notification_of_the_router_makes_a_bgp_fault_certain() -> None:
     for error, grade in (
         (closed, "possible"),
         (connect_failed(config, "192.0.2.9", None), "possible"),
+        # The NOTIFICATION "Bad Peer AS".
         (notification_received(Notification(2, 2), asn=64500, local="192.0.2.1"), "seen"),
     ):
         older = SpeakerBgpSession("tor", last_error=str(error))
@@ -245,6 +259,7 @@ def test_only_a_notification_of_the_router_makes_a_bgp_fault_certain() -> None:
     ],
 )
 def test_each_fault_of_connection_persistence_has_its_remedy(problem: str, grade: str, advice: str) -> None:
+    """Speakers keep connections across a move with a BPF program, which they check with test frames."""
     keeping = KeepingStatus(enabled=True, problem=problem)
     (hint,) = overview(change_documents(cluster(), keeping=keeping)).problems
     assert hint.grade == grade

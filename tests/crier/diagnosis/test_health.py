@@ -1,7 +1,10 @@
 """Tests the health of a VIP, which says what its clients see, and the cause that is named for it.
 
 The *owner* n1 responds to ARP for the VIP (`answering`).  The speakers on n2 and n3 send ARP requests for it,
-and report who has replied (`answered_by`), and when.  `judge` starts from these healthy reports.
+and report who has replied (`answered_by`), and when.  `judge` starts from these healthy reports.  The
+result's `health` is `ok`, `unknown`, or a fault: `unanswered` (no reply), `anomaly` (missing or extra replies
+at some nodes), `several` (two nodes respond), `conflict` (another host has the address), `moving`, or
+`unserved` (ARP works, but connections fail).  A reply counts for `MAX_REPLY_AGE` (180 s).
 """
 
 from __future__ import annotations
@@ -80,6 +83,7 @@ def test_without_a_fresh_reply_the_health_is_unknown(others: dict[str, Any]) -> 
 
 
 def test_nodes_that_hear_no_other_node_prove_no_fault() -> None:
+    # The speaker gets no ARP reply from any node, as behind a switch with port isolation.
     isolated = {"answered_by": (), "is_isolated": True}
     result = judge({"n2": isolated, "n3": isolated})
     assert (result.health, result.cause) == ("ok", None)
@@ -160,6 +164,7 @@ def test_an_interface_that_no_node_has() -> None:
 
 
 def test_why_no_node_may_announce_it() -> None:
+    # An `obstacle` is the reason why no node may announce the VIP.
     cause = Finding("error", "no L2Advertisement selects its pool")
     assert judge(reports=None, obstacle=cause).health == "ok", "speakers announce it all the same"
     result = judge_only(reporting_nodes=frozenset(NODES), obstacle=cause)
@@ -195,7 +200,7 @@ def test_the_kube_proxy_of_the_owner_counts() -> None:
     assert "whose kube-proxy does not answer" in result.cause.text
     assert "spec.nodeName=n1" in str(result.cause.remedy)
 
-    served = {"n1": (Connection(VIP, 80),)}
+    served = {"n1": (Connection(VIP, 80),)}  # a test connection from n1 has worked
     assert judge(kube_proxies=BROKEN, connections=served).health == "ok"
     refused = {"n1": (Connection(VIP, 80, error="no answer within 1 s"),)}
     result = judge(kube_proxies=BROKEN, connections=refused)
@@ -208,6 +213,7 @@ def test_the_kube_proxy_of_the_owner_counts() -> None:
     [
         ("absent", "works", 1, "unknown"),
         ("absent", "absent", 1, "ok"),  # for example Cilium without kube-proxy
+        # The report is too old to count.  In the last row, there is no report yet.
         ("silent", "works", MAX_STATUS_AGE + 1, "ok"),
         ("unhealthy", "works", 1, "unknown"),
         ("", "works", 1, "ok"),
@@ -216,6 +222,7 @@ def test_the_kube_proxy_of_the_owner_counts() -> None:
 def test_a_missing_kube_proxy_is_a_fault_if_other_nodes_have_one(
     state: Any, others: Any, age: float, health: str
 ) -> None:
+    # `cluster()` has the nodes iris1 to iris3 and the time `AT`. iris1 owns the VIP and has the odd state.
     odd, usual = KubeProxyStatus(state, AT - age), KubeProxyStatus(others, AT - 1)
     changed = change_documents(
         cluster(placed={"web": "iris1"}), kube_proxy=lambda node: odd if node == "iris1" else usual
@@ -246,6 +253,7 @@ def test_pods_that_do_not_answer_the_owner_are_named() -> None:
 def test_the_network_stays_a_cause_until_a_packet_has_crossed_it(
     node: str, error: str, command: str, first_cause: str
 ) -> None:
+    """A refusal shows that packets cross the network.  A pod on the owner n1 needs no network."""
     tried = Connection(VIP, 80, error=error), Connection("10.1.3.1", 8080, node=node, error=error)
     cause = judge(connections={"n1": tried}).cause
     assert cause
@@ -255,10 +263,10 @@ def test_the_network_stays_a_cause_until_a_packet_has_crossed_it(
 def test_a_second_responder_or_owner_changes_the_health() -> None:
     result = judge({"n2": {"answering": True}})
     assert (result.health, result.note) == ("several", "n1, n2 answer")
-    result = judge({"n2": {"claimed_by": STRANGER}})
+    result = judge({"n2": {"claimed_by": STRANGER}})  # that host has sent ARP from the VIP
     assert result.health == "conflict"
     assert judge(node_with_address=NodeAddress("n2", "eth0")).health == "conflict"
-    assert judge({node: {"owner": "n3"} for node in NODES}).health == "moving"
+    assert judge({node: {"owner": "n3"} for node in NODES}).health == "moving"  # but n1 still responds
 
 
 def test_a_bgp_address_is_healthy_if_a_node_announces_it() -> None:

@@ -1,7 +1,9 @@
 """Tests how the moves and outages of a Service are derived from its Events.
 
 `assigned_event(service, node, time)` says that a node has started to announce it.  `moves(events, owners)`
-returns `Move(time, service, node, protocol, previous_node, why, second_owner)`, the newest first.
+returns `Move(time, service, node, protocol, previous_node, why, second_owner)`, the newest first.  `owners`
+has each Service's present node.  An `Outage` is (service, begin, end, why).  `assigned` and `not_announced`
+are the speaker's own Events, whose `facts` repeat the message as fields.
 """
 
 from __future__ import annotations
@@ -42,6 +44,7 @@ def test_an_outage_lasts_until_a_node_answers_again() -> None:
     events = [
         assigned_event("default/web", "a", FIRST),
         event("default/web", ended.reason, ended.message, THEN, facts=ended.facts),
+        # No ARP replies arrive for its address. addressAnsweredWell ends that.
         event("default/db", "addressUnanswered", "", FIRST),
     ]
     assert outages(events) == (
@@ -53,6 +56,7 @@ def test_an_outage_lasts_until_a_node_answers_again() -> None:
 
 
 def test_a_repeated_event_is_two_moves() -> None:
+    # a's Event came twice
     events = [assigned_event("default/web", "a", LAST, first=FIRST), assigned_event("default/web", "b", THEN)]
     assert [move.node for move in moves(events)] == ["a", "b", "a"]
 

@@ -1,9 +1,13 @@
 """Tests the checks of the nodes' links and kernels: packet loss, duplicate MAC addresses and sysctls.
 
-`cluster()` is a healthy cluster with the nodes iris1 to iris3 and the Service default/web with 10.20.30.1.
-`with_host` changes what a speaker reports about its node.  A `PortCheck` is its test of another node's gossip
-port.  In `cloned_nodes`, iris2 and iris3 have one MAC address.  `with_packet_loss` drops 20% between the
-pairs that include all given nodes.  `problems` returns the errors and warnings, without mere effects.
+`cluster()` is a healthy cluster with the nodes iris1 to iris3 and the Service default/web with 10.20.30.1;
+the speakers in `silent` do not answer `crier`.  `with_host` changes what a speaker reports about its node.  A
+`PortCheck(node, address, port)` is its test of another node's gossip port: `tcp` is the error, `node_answers`
+says whether any port replies, and `mac` is from the neighbor table.  `cloned_nodes(interface, **fault)` gives
+iris2 and iris3 one MAC address on that interface, and this result of their tests of each other.
+`with_packet_loss` drops 20% between the pairs that include all given nodes.  `diagnose` returns all findings.
+`problems(state, check)` keeps the errors and warnings that no other one explains, and `overview` is what
+`crier status` shows.  `names("Node")` lists the nodes that a finding blames.
 """
 
 from __future__ import annotations
@@ -53,6 +57,7 @@ def test_clones_are_named_instead_of_a_closed_port() -> None:
     ):
         (finding,) = problems(cloned_nodes("eth0", **fault))
         assert finding.text.startswith(f"iris2, iris3 have the same MAC address on eth0, {MAC}")
+    # This management interface leads neither to other nodes nor to a VIP, so its MAC address is harmless.
     assert not problems(cloned_nodes("idrac"))
 
 
@@ -65,11 +70,13 @@ def test_all_that_follows_from_clones_has_their_remedy() -> None:
     one, two, three = state.speakers
     assert one.document
     assert two.document
+    # The features that keep and balance connections fail their tests with the `silent` nodes.
     keeping = KeepingStatus(enabled=True, problem="no test frame returns", silent=("iris3",))
     balancing = BalancingStatus(enabled=True, problem="a connection gets no answer", silent=("iris1",))
     works, session = BalancingStatus(enabled=True), SpeakerBgpSession("tor", last_error="hold timer expired")
     one = replace(one, document=change(one.document, keeping=keeping, balancing=works))
     two = replace(two, document=change(two.document, keeping=keeping, balancing=balancing, bgp=(session,)))
+    # iris3 does not answer
     state = replace(state, speakers=(one, two, replace(three, document=None, error="timed out")))
     (problem,) = overview(state).problems
     assert problem.check == "mac-addresses"
@@ -84,6 +91,7 @@ def test_clones_explain_no_fault_that_has_another_cause() -> None:
 
 
 def test_no_vips_should_move_to_clones() -> None:
+    """All six VIPs are on iris1.  The advice to spread them is dropped if the other nodes are clones."""
     services = {f"s{number}": (f"10.20.30.{number}",) for number in range(1, 7)}
     uneven = cluster(services, placed=dict.fromkeys(services, "iris1"))
     assert [each.check for each in overview(uneven).problems] == ["spread"]
@@ -94,6 +102,7 @@ def test_a_neighbour_names_clones_that_do_not_answer() -> None:
     ports = tuple(PortCheck(f"iris{n}", f"192.0.2.{n}", 7946, mac=MAC) for n in (2, 3))
     (finding,) = problems(with_host(cluster(silent=NODES[1:]), "iris1", gossip=ports), "mac-addresses")
     assert finding.names("Node") == ("iris2", "iris3")
+    # iris2 reports another MAC address itself, so the shared one is that of a router with proxy ARP.
     proxied = with_host(
         cluster(silent=["iris3"]), "iris2", interfaces=(SpeakerInterface("eth0", up=True, mac=OTHER_MAC),)
     )
@@ -102,11 +111,12 @@ def test_a_neighbour_names_clones_that_do_not_answer() -> None:
 
 def test_forwarding_counts_for_the_families_in_use() -> None:
     ipv6 = {"kernel": {"net.ipv6.conf.all.forwarding": 0}}
-    assert not problems(with_host(cluster(), "iris2", **ipv6))
+    assert not problems(with_host(cluster(), "iris2", **ipv6))  # no Service has an IPv6 address
     (finding,) = problems(with_host(cluster({"web": ("fd00::1",)}), "iris2", **ipv6), "forwarding")
     assert finding.remedy.command == "sysctl net.ipv6.conf.all.forwarding=1"
     (finding,) = problems(with_host(cluster(), "iris2", sysctls={"all": {"forwarding": 0}}))
     assert (finding.about, finding.remedy.command) == ("iris2", "sysctl net.ipv4.ip_forward=1")
+    # For IPv4, the setting of the interface on which clients arrive is enough.
     sysctls = {"all": {"forwarding": 0}, "eth0": {"forwarding": 1}}
     routes = (KernelRoute("0.0.0.0/0", "eth0", "192.0.2.1"),)
     assert not problems(with_host(cluster(), "iris2", sysctls=sysctls, routes=routes), "forwarding")
@@ -118,12 +128,15 @@ def test_large_clusters_need_larger_limits_and_the_remedy_is_enough() -> None:
         more = (Speaker(pod(f"n{number}"), error="no answer") for number in range(nodes - len(NODES)))
         return problems(replace(state, speakers=(*state.speakers, *more)), "kernel-limits")
 
+    # Linux's defaults, which are enough for 256 nodes.
     usual = {"net.core.rmem_max": 212992}
     for family in ("ipv4", "ipv6"):
         usual |= {f"net.{family}.neigh.default.gc_thresh{n}": v for n, v in enumerate((128, 512, 1024), 1)}
     assert not find(256, usual)
     words = [word for each in find(1000, usual) for word in each.remedy.command.split()[1:]]
     wanted = {name: int(value) for name, value in (word.split("=") for word in words)}
+    # 1,000 nodes and 256 spare neighbors round up to 2048 for gc_thresh1; the next two thresholds double it.
+    # rmem_max must allow the gossip socket's 2 MiB.
     assert sorted(wanted.values()) == [2048, 4096, 8192, 2097152]
     assert not find(1000, usual | wanted)
 
@@ -134,4 +147,5 @@ def test_a_firewall_that_drops_both_directions_is_not_blamed_on_the_other_nodes(
         ports = (PortCheck(name, "192.0.2.1", 7946, tcp="no answer", node_answers=True) for name in targets)
         state = with_host(state, asker, gossip=tuple(ports))
     found = [each for each in diagnose(state) if each.is_problem]
+    # one finding each for TCP and UDP
     assert [each.names("Node") for each in found] == [("iris1",), ("iris1",)]

@@ -2,7 +2,8 @@
 
 The pool has exactly the address of iris2, one of three nodes.  `elect` computes the speakers' plan;
 `vip_lines`, `doctor_checks`, `explain` and `preflight` are the results of `crier status`, `doctor`, `why` and
-`check --cluster`.  `local` gives a Service the policy Local and a pod on only that node.
+`check --cluster`.  `local` gives a Service the policy Local and a pod on only that node.  The node's kernel
+replies for its own address, so no speaker announces it.
 """
 
 from __future__ import annotations
@@ -26,12 +27,13 @@ POOL = pool_object("server", f"{OWN}/32", "2001:db8::200/120")
 
 
 def server(*addresses, ready=True, **options):
+    """Return the cluster in which `web` has iris2's address and these others.  `options` go to `cluster`."""
     state = cluster({"web": (OWN, *addresses)}, **options)
     return replace(
         state,
         pools={"server": POOL},
         nodes={**state.nodes, "iris2": replace(state.nodes["iris2"], internal_ips=(OWN,), ready=ready)},
-        leases=(NodeFacts(node="iris2", node_entry_report="gossip=7946"),),
+        leases=(NodeFacts(node="iris2", node_entry_report="gossip=7946"),),  # the port that it needs
     )
 
 
@@ -79,6 +81,7 @@ def test_a_migration_keeps_the_address_unless_a_port_is_protected():
 
 def test_a_pool_of_only_a_node_address_is_meant_to_be_full_and_unadvertised():
     def is_reported(address):
+        # One IPv4 address is assigned, and none is available.
         pool = replace(pool_object("server", f"{address}/32"), counters=Counters(1, 0, 0, 0))
         return any(
             "no free" in check.text for check in doctor_checks(replace(server(), pools={"server": pool}))
@@ -103,4 +106,5 @@ def test_annotations_that_cannot_apply_to_it_get_a_warning_and_no_guess():
     named, steps = list_warnings(server())
     assert sorted(named) == ["crier.dev/balance", "crier.dev/egress", "crier.dev/node"]
     assert "egress" not in {each.step for each in steps}
+    # The node and balancing apply to the IPv6 VIP, so only egress still gets the warning.
     assert list_warnings(server(VIP6))[0] == ["crier.dev/egress"]

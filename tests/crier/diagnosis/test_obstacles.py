@@ -1,7 +1,8 @@
 """Tests the remedy for a Service that no node may announce.
 
 A speaker turns its decision into an obstacle (`find_obstacle`), and `crier` adds what it knows about the
-cluster (`explain_obstacle`).
+cluster (`explain_obstacle`).  A decision has an `objection` to the Service, and for each `excluded` node the
+reason.  `slice_of` builds an EndpointSlice.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from tests.speaker.controlplane.builders import node, service, slice_of
 
 
 def test_the_remedy_is_for_the_node_with_the_pods() -> None:
+    """With the policy Local, the nodes that are excluded for another reason than a missing pod matter."""
     local = NodeExclusion.NO_LOCAL_ENDPOINT
     for nodes, words in (
         ({"a": local, "b": WithoutSpeaker(), "c": local}, "kubectl edit node b"),
@@ -36,6 +38,7 @@ def test_the_remedy_is_for_the_node_with_the_pods() -> None:
 def explain_objection(
     objection: L2Objection, *slices: EndpointSlice, has_bgp: bool = False, **condition: Any
 ) -> Finding:
+    """Return the finding for `web` of the pool `lan`.  `condition` has fields of the only node, n."""
     web = replace(service("web", "192.0.2.1"), selector={"app": "web", "tier": "front"})
     cause = find_obstacle(ServiceDecision(web.key, objection=objection), has_bgp=has_bgp)
     assert cause

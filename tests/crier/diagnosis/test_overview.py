@@ -3,7 +3,9 @@
 `cluster()` is a healthy cluster with the nodes iris1 to iris3 and the Service default/web with 10.20.30.1.
 `answering` sets the nodes that respond to ARP for a VIP, `dead` stops speakers, and `silent` makes them
 unreachable for `crier` only.  `change_documents` and `change_vips` change the speakers' reports.
-`with_sessions` replaces layer 2 by a BGP session of each node with the peer `tor`.
+`with_sessions` replaces layer 2 by a BGP session of each node with the peer `tor`.  A session has `wanted`
+routes, of which it has `sent` some; `withheld` lists IP versions that it cannot carry.  A VIP's `owner` is
+the node that should respond, and `candidates` those that may, in order.
 """
 
 from __future__ import annotations
@@ -44,6 +46,7 @@ def test_a_healthy_cluster_has_no_problems() -> None:
     assert vip.answering == (vip.owner,)
     assert summary.problems == ()
     assert summary.healthy
+    # Both other speakers were asked about each node, and both reach it.
     assert [(node.name, node.state, node.reachable_for, node.asked) for node in summary.nodes] == [
         (name, "alive", 2, 2) for name in NODES
     ]
@@ -138,7 +141,7 @@ def test_health_is_unknown_if_no_speaker_answers() -> None:
 
 def test_a_service_without_an_address_has_the_controllers_reason() -> None:
     text = 'Failed to allocate IP for "default/db": no available IPs'
-    refusal = event("default/db", "AllocationFailed", text, "2")
+    refusal = event("default/db", "AllocationFailed", text, "2")  # "2" stands for its time
     (problem,) = overview(cluster({"db": ()}, events=(refusal,))).problems
     assert (problem.about, problem.severity) == ("default/db", "error")
     assert "no available IPs" in problem.text
@@ -217,7 +220,7 @@ def test_the_parts_of_an_error_count_and_not_its_text() -> None:
     down = SpeakerBgpSession("tor", state="Active", wanted=2)
     sessions = {}
     for number, name in enumerate(NODES, 1):
-        why = notification_received(Notification(2, 2), asn=65001, local=f"10.9.9.{number}")
+        why = notification_received(Notification(2, 2), asn=65001, local=f"10.9.9.{number}")  # "Bad Peer AS"
         sessions[name] = msgspec.structs.replace(with_error(down, why), last_error="other words")
     (problem,) = overview(with_sessions(cluster(), **sessions)).problems
     assert "another AS number than 65001 from 10.9.9.1, 10.9.9.2, 10.9.9.3" in problem.text
@@ -230,6 +233,7 @@ def test_the_session_with_the_services_own_peer_is_blamed() -> None:
     state = with_sessions(cluster(), **dict.fromkeys(NODES, PREFIX_LIMIT))
     other = msgspec.structs.replace(PREFIX_LIMIT, peer="tor-2")
     found = overview(change_documents(state, bgp=(other, PREFIX_LIMIT))).problems
+    # the fourth word is the peer
     assert {each.text.split()[3]: each.addresses for each in found} == {"tor": (VIP,), "tor-2": ()}
 
 
@@ -274,12 +278,13 @@ def test_the_time_for_the_summary_does_not_grow_with_services_times_statuses() -
     )
     CountingTuple.readings = 0
     vips = overview(state).vips
-    assert CountingTuple.readings <= 4
+    assert CountingTuple.readings <= 4  # not once for each of the 100 Services
     assert [vip.bgp_nodes for vip in vips] == [(NODES[0],)] * 99 + [()]
 
 
 def test_the_versions_show_how_far_an_update_is() -> None:
     state = cluster()
+    # The speakers of `cluster()` have the version "1", and its controller reports none.
     assert overview(state).versions == (
         VersionLine("1", speakers=3, controllers=0),
         VersionLine("", speakers=0, controllers=1),

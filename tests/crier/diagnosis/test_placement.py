@@ -1,7 +1,9 @@
 """Tests the warnings about nodes on which a Service has failed, or would fail.
 
-The nodes are iris1 to iris3, and the time is 08:00.  `with_avoided_node` is the state after an undone move to
-a node, for 600 s.  `with_failed_tests` is the state after failed test connections through a node.
+`cluster` has the nodes iris1 to iris3 at 08:00; `placed` sets each Service's node, and `answering` the nodes
+that respond to ARP.  `overview` is what `crier status` shows.  If clients get no replies after a move, the
+controller undoes it, and the Services avoid that node: `with_avoided_node`, for 600 s.  Before a move,
+speakers try test connections through the new node: in `with_failed_tests`, these have failed.
 """
 
 from __future__ import annotations
@@ -32,6 +34,7 @@ def test_a_failed_test_is_a_warning() -> None:
 
 
 def test_the_failed_test_of_a_dead_service_is_not_blamed_on_the_node() -> None:
+    # Two nodes respond for the VIP; or its only pod is terminating.
     unanswered = cluster(placed={"web": "iris1"}, answering={"10.20.30.1": ("iris1", "iris2")})
     terminating = replace(cluster(), slices=(slice_of("web", endpoint("iris1", ready=False, serving=True)),))
     for state in (unanswered, terminating):

@@ -1,6 +1,8 @@
 """Tests the finding that replies leave through another interface than the one that has the VIP.
 
-The remedy is a gateway for the pool.  `state` is what the speakers report about it; "" if there is none.
+The remedy is a gateway for the pool.  `state` is what the speakers report about it; "" if there is none.  In
+`cluster()`, the VIP 10.20.30.1 is in the pool `default`.  `host` changes what each speaker reports about its
+node, and `expected` has the severity and some words of each finding.
 """
 
 from dataclasses import replace
@@ -22,7 +24,9 @@ ROUTES = (
     ("state", "host", "expected"),
     [
         ("", {}, [("hint", "annotate pool default with crier.dev/gateways")]),
-        ("", {"routes": ROUTES[:1]}, []),
+        ("", {"routes": ROUTES[:1]}, []),  # no default route on another interface
+        # The gateway works only with kube-proxy.  Without one, Cilium's interface proves an eBPF plugin,
+        # which bypasses it; otherwise that is only likely.
         ("active", {"kube_proxy": "nftables"}, []),
         (
             "active",

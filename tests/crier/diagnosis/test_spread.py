@@ -2,7 +2,8 @@
 
 The cluster has the nodes iris1 to iris3 and the Services s0 to s5, with pods on all nodes.  `placed` sets
 each Service's node, `local` its only pod under the policy Local, and `is_pinned` says that a user has chosen
-the node.  `with_avoided_node` is the state after an undone move to a node.
+the node.  In `with_avoided_node`, the Services avoid a node for some `seconds`, because a move there has
+failed.  `drains` moves all VIPs off a node.  `overview` is what `crier status` shows.
 """
 
 from __future__ import annotations
@@ -71,6 +72,7 @@ def with_pods_on(node: str, placed: Mapping[str, str], *, is_pinned: bool = Fals
 
 
 def targets(state: ClusterState) -> dict[str, str]:
+    """Return the node to which each Service would move, by its short name."""
     vips = vip_lines(state)
     return {
         move.group.services[0][-2:]: move.after for move in uneven_vips(state, vips, node_lines(state, vips))
@@ -97,6 +99,7 @@ nodes = st.sampled_from("abcd")
 @given(st.lists(st.tuples(nodes, st.sets(nodes)), max_size=5), st.dictionaries(nodes, st.integers(0, 3)))
 def test_no_other_placement_is_more_even(drawn: list[tuple[str, set[str]]], fixed: Mapping[str, int]) -> None:
     """Compare with all possible placements."""
+    # Each VIP has its present node, and the nodes that it may have.  `fixed` counts VIPs that cannot move.
     vips: dict[AddressGroup, tuple[str, Mobility]] = {
         AddressGroup((str(number),), (str(number),)): (
             node,

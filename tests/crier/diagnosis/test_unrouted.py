@@ -1,7 +1,9 @@
 """Tests that `crier status` and `crier why` pass on why no speaker announces a Service by BGP.
 
-`peer` and `ad` build a BGPPeer and a BGPAdvertisement, and `routes` runs a speaker's own planner.  The
-speakers on iris1 to iris3 report its reasons as `unrouted`, and those of layer 2 as `unannounced`.
+`peer` and `ad` build a BGPPeer and a BGPAdvertisement, and `plan_routes` runs a speaker's own planner.  The
+speakers on iris1 to iris3 report its reasons as `unrouted`, and those of layer 2 as `unannounced`.  Each
+reason is a `HinderedServices`, whose `Fix` names the kind of remedy.  A `Mistake(text, kind, name)` is an
+object that the speakers refuse.  `overview` and `explain` are the results of the two commands.
 """
 
 from __future__ import annotations
@@ -28,6 +30,7 @@ NOWHERE = [{"matchLabels": {"rack": "none"}}]
 
 
 def unannounced(unrouted: Any) -> ClusterState:
+    """Return a cluster in which no node announces `web`.  `unrouted` may be a function of the node."""
     layer2 = describe_obstacle("no BGPAdvertisement or L2Advertisement selects it", Fix.ROUTE)
     group = HinderedServices(layer2.why, layer2.remedy, services=("default/web",), fix=layer2.fix)
     state = cluster(l2_advertisements=(), bgp_advertisements=(ad(),), peers=(peer(),))
@@ -47,6 +50,7 @@ def unannounced(unrouted: Any) -> ClusterState:
 def test_the_reason_is_that_of_the_speakers(
     objects: Any, pods: tuple[str, ...], cause: str, remedy: str
 ) -> None:
+    # `pods` are the nodes with a pod.  With only one, the Service has the policy Local.
     web, ends = service("web", WEB4, local=len(pods) == 1), slice_of("web", *map(endpoint, pods))
     view = cluster_view(web, slices=[ends], nodes=[node(name) for name in NODES])
 
@@ -62,6 +66,7 @@ def test_the_reason_is_that_of_the_speakers(
 
 
 def test_an_address_family_that_no_peer_exchanges() -> None:
+    """The Service has an IPv6 address, and the peer an IPv4 address."""
     view = cluster_view(
         service("web", WEB6), slices=[slice_of("web", endpoint("iris1"))], nodes=[node("iris1")]
     )
@@ -92,6 +97,7 @@ def test_older_speakers_name_no_cause_so_there_is_no_fix() -> None:
 def test_a_refused_object_is_the_cause_of_what_it_leaves_out(
     kind: str, fix: Fix, pools: list[str], is_cause: bool
 ) -> None:
+    """It is the cause only if its kind fits the reason, and it selects the Service's pool, `default`."""
     state = unannounced((HinderedServices("nothing selects it", services=("default/web",), fix=fix.name),))
     state = replace(state, bgp_advertisements=(ad("wide", ipAddressPools=pools),))
     state = change_documents(state, mistakes=(Mistake("wide: spec.field: is wrong", kind, "wide"),))

@@ -1,4 +1,8 @@
-"""Tests that `crier doctor` finds webhooks without a server, whatever they are called."""
+"""Tests that `crier doctor` finds webhooks without a server, whatever they are called.
+
+Such a leftover, for example of MetalLB, makes the API server refuse all changes to Crier's objects.
+`cluster()` is a healthy cluster, and `problems(state, check)` returns the errors and warnings of one check.
+"""
 
 import json
 from dataclasses import replace
@@ -46,6 +50,7 @@ def webhook_problems(*webhooks, service=None, ready=None, mode="enabled"):
     "server", [{}, {"service": SERVICE}, {"service": SERVICE, "ready": True, "mode": "disabled"}]
 )
 def test_a_leftover_is_to_be_deleted(server):
+    """The webhook's Service is missing, has no endpoint, or leads to a controller without webhooks."""
     (finding,) = webhook_problems(webhook(), webhook(resources=["bgppeers"]), **server)
     assert (finding.severity, finding.about, finding.remedy.command) == ("error", f"{KIND} any-name", DELETE)
 

@@ -2,7 +2,9 @@
 
 A speaker orders the *candidates* for a VIP, and the first one that works announces it.  `placed_on` sets the
 annotation.  `tiers` has the sizes of the groups of equally preferred candidates; it is empty with MetalLB's
-election, in which only a hash decides.
+election, in which only a hash decides.  `AnnotatedNodes.update(changed_keys, services)` returns the Services
+whose node has changed, and `find` a Service's node.  Of Services that share an address, the oldest with an
+annotation decides, then the name.
 """
 
 from __future__ import annotations
@@ -42,6 +44,7 @@ def decide(*services: Service, metallb: bool = False, **spec: Any) -> dict[str, 
     found = [*nodes(*NAMES[:2]), *(node(name, zone="x") for name in NAMES[2:])]
     slices = [slice_of(found.name, *(endpoint(name) for name in NAMES)) for found in services]
     world = view(services, slices, found, configuration(ad_object(**spec)))
+    # `metallb_election` is on while some speaker, such as MetalLB's own, knows only the hash.
     decisions = plan(replace(world, metallb_election=metallb), NAMES[0], ServiceOptions()).decisions
     return {key.partition("/")[2]: decision for key, decision in decisions.items()}
 

@@ -4,6 +4,9 @@ The first of the `candidates` that works announces it.  `excluded` has the reaso
 `objection` the reason if there is no candidate.  Many cases are from MetalLB's
 speaker/layer2_controller_test.go, and have its test's name in their docstring.  `ad_object` builds an
 L2Advertisement, `endpoint(node)` a ready pod, and `local=True` sets externalTrafficPolicy Local.
+`plan(view, node, options)` is the planner of the speaker on that node; `view` takes the Services,
+EndpointSlices, Nodes and configuration.  By default the pools include 10.20.30.0/24.  By hash, 10.20.30.1
+prefers iris2, and 10.20.30.2 iris1.  `drain` lists the VIPs that must leave a node, or is "*".
 """
 
 from __future__ import annotations
@@ -52,6 +55,7 @@ def decide(
     me: str = "iris1",
     rules: ServiceOptions = ServiceOptions(),  # noqa: B008 - frozen
 ) -> L2Plan:
+    """Return the plan of the speaker on `me`.  `found` are the nodes, and `ads` the L2Advertisements."""
     many = [services] if isinstance(services, Service) else list(services)
     if not isinstance(endpoints, Mapping):
         endpoints = dict.fromkeys((each.name for each in many), tuple(endpoints))
@@ -462,6 +466,7 @@ def test_the_reason_of_a_drained_node_is_not_the_label_that_the_drain_has_set() 
 
 def test_all_addresses_of_a_service_have_the_same_owner() -> None:
     found = decide(service("web", "10.20.30.2", "fc00:f853:ccd:e799::1"), [endpoint()], nodes(*NAMES))
+    # A `Vip` has the address, its Services, and the candidates in order.
     assert found.vips == (
         Vip("10.20.30.2", ("default/web",), ("iris1", "iris2")),
         Vip("fc00:f853:ccd:e799::1", ("default/web",), ("iris1", "iris2")),
@@ -507,7 +512,7 @@ def test_preferred_nodes_come_first_and_the_hash_decides_among_equals() -> None:
 def test_weights_are_added_up() -> None:
     ad = ad_object(preferredNodeSelectors=prefer((60, {"zone": "primary"}), (50, {"role": "edge"})))
     found = decision(service("web", "10.20.30.1"), [endpoint()], ZONED, ad).candidates
-    assert found == ("edge-a", "worker-a", "edge-b", "worker-b")
+    assert found == ("edge-a", "worker-a", "edge-b", "worker-b")  # 110, 60, 50 and 0
 
 
 def test_weights_of_several_advertisements_are_added_for_the_nodes_that_they_select() -> None:
@@ -520,7 +525,7 @@ def test_weights_of_several_advertisements_are_added_for_the_nodes_that_they_sel
         ),
     ]
     found = decision(service("web", "10.20.30.1"), [endpoint()], ZONED, *ads).candidates
-    assert found[:2] == ("worker-a", "worker-b")
+    assert found[:2] == ("worker-a", "worker-b")  # 3 and 2
     assert set(found[2:]) == {"edge-a", "edge-b"}
 
 
@@ -541,6 +546,7 @@ def test_a_preference_of_an_advertisement_for_other_services_does_not_count() ->
 
 
 def plan_with_drained(*drains: str) -> L2Plan:
+    """Return the plan for two Services, with these drain annotations on the nodes a, b and c."""
     found = [node(name, drain=drain) for name, drain in zip("abc", drains, strict=True)]
     services = [service("web", "10.20.30.1"), service("dual", "10.20.30.2", "fc00:f853:ccd:e799::1")]
     slices = [slice_of("web", endpoint("a")), slice_of("dual", endpoint("a"))]

@@ -2,7 +2,9 @@
 
 A string of letters is a list of nodes.  So `(pods_on("ab"), "a", (CORDON, "bdc"))` reads: with ready pods on
 a and b, and a cordoned, the VIP leaves because of the cordon; b is the best target, then d, then c.  None
-means that it stays.  The reason `PODS` means that all ready pods are on one other node.
+means that it stays.  The reason `PODS` means that all ready pods are on one other node.  Targets are ordered
+by ready pods first, then by fewer VIPs, and are never cordoned.  `preferred` has the nodes that the
+L2Advertisement prefers, and `local` is externalTrafficPolicy Local.
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ def pods_on(
 
 
 def move(*group: GroupMember, cordon: str = "", now: float = 0.0) -> tuple[MoveReason, str] | None:
-    """Return the reason, and the targets in their order.  Of the others, node b has the most VIPs."""
+    """Return the reason, and the targets in their order.  Node b has two VIPs, c one, and d none."""
     nodes = {name: cordoned(name) if name in cordon else node(name) for name in "abcd"}
     proposal = find_move("a", group, nodes, now)
     return proposal and (proposal.reason, "".join(proposal.rank_targets({"b": 2, "c": 1})))
@@ -42,7 +44,7 @@ def move(*group: GroupMember, cordon: str = "", now: float = 0.0) -> tuple[MoveR
         (pods_on("", terminating="a"), "", None),
         (pods_on("b"), "", (PODS, "b")),
         (pods_on("b"), "b", (PODS, "")),
-        (pods_on("aa"), "a", None),
+        (pods_on("aa"), "a", None),  # it stays with all its pods
         (pods_on("", terminating="a"), "a", (CORDON, "dcb")),
         (pods_on("ab"), "a", (CORDON, "bdc")),
         (pods_on("b"), "ab", (CORDON, "dc")),
@@ -50,7 +52,7 @@ def move(*group: GroupMember, cordon: str = "", now: float = 0.0) -> tuple[MoveR
         (pods_on("bc", preferred="a"), "a", (CORDON, "")),
         (pods_on("ab", local=True), "", None),
         (pods_on("ab", local=True), "a", (CORDON, "b")),
-        (pods_on("", terminating="ab", local=True), "a", None),
+        (pods_on("", terminating="ab", local=True), "a", None),  # no node has a ready pod
         (pods_on("bc", terminating="ad", local=True), "", (TERMINATING_POD, "cb")),
         (pods_on("ab", terminating="a", local=True), "", None),
     ],
@@ -83,6 +85,8 @@ def test_a_node_on_which_the_service_has_failed_is_no_target_for_a_time() -> Non
 
 def test_the_list_of_avoided_nodes_is_bounded_and_survives_a_user_s_edit() -> None:
     nodes = [AvoidedNode(letter * 200, until=600.0, failures=2) for letter in "abc"]
+    # The third entry does not fit into the annotation.
     assert parse_avoided(format_avoided(nodes)) == tuple(nodes[:2])
+    # An entry is NODE=TIME/FAILURES.  Only c's is complete, and its count is capped.
     edited = "a,b=soon/1,c=1970-01-01T00:10:00Z/1000,d=1970-01-01T00:10:00Z"
     assert parse_avoided(edited) == (AvoidedNode("c", until=600.0, failures=99),)

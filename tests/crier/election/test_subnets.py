@@ -2,7 +2,8 @@
 
 The nodes are a to d.  Each reports its subnets as `SUBNET=INTERFACE`, where `-` means that it has lost the
 subnet.  A VIP with `in_subnet` is announced only on the interfaces in its subnet.  Its `network_id`
-identifies these interfaces, and is 0 if they are not restricted.
+identifies these interfaces, and is 0 if they are not restricted.  `plan` is a speaker's planner, and `view`
+its input.  `placed_on` is the node that the controller has chosen.
 """
 
 from __future__ import annotations
@@ -74,7 +75,8 @@ def test_a_dual_stack_service_needs_an_interface_for_each_address() -> None:
         V4: (("d",), True),
         V6: (("d",), True),
     }
-    assert decided({"a": "", "b": IN_V4, "c": IN_V6, "d": ""}, V4, V6).candidates == ()
+    assert decided({"a": "", "b": IN_V4, "c": IN_V6, "d": ""}, V4, V6).candidates == ()  # no node has both
+    # No node is in the IPv6 address's subnet, so that address restricts nothing.
     half = planned({"a": "", "b": IN_V4, "c": "", "d": IN_V4}, V4, V6)
     assert {vip.address: vip.in_subnet for vip in half.vips} == {V4: True, V6: False}
 
@@ -104,6 +106,7 @@ def test_only_interfaces_that_the_advertisement_selects_count() -> None:
 
 def test_a_drained_node_keeps_the_vip_in_its_subnet_but_one_that_never_announces_does_not() -> None:
     reported = {"a": "", "b": IN_V4, "c": "", "d": ""}
+    # A drain is temporary, so b still counts as the VIP's subnet.  The exclude label alone is permanent.
     assert decided(reported, V4, b=node("b", drain="*", excluded=True)).candidates == ()
     assert set(decided(reported, V4, b=node("b", excluded=True)).candidates) == set("acd")
     assert set(decided(reported, V4, nodeSelectors=on_node("a", "c")).candidates) == set("ac")
@@ -118,7 +121,7 @@ def test_all_nodes_have_the_same_network_id_for_a_subnet() -> None:
         for ips in ([V4], [V6], [V4, V6])
         for names in ([], ["eth0", "bond1"])
     }
-    assert len(others) == 6
+    assert len(others) == 6  # each combination has its own
     assert 0 not in others
     assert each < others
 
@@ -175,6 +178,7 @@ def test_a_node_with_another_netmask_has_not_failed() -> None:
         "b": "10.20.30.0/23=eth0,10.20.30.0/24=-",
         "d": "10.20.30.0/24=-",
     }
+    # b and d have lost the /24, but b still has a subnet with the VIP.
     selection = placed(reported, "c", V4).selections[0]
     assert selection.subnets.find_failed(selection.subnets.locate([ip_address(V4)])) == {"d"}
 

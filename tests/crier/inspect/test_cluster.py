@@ -2,6 +2,8 @@
 
 The API and the pods are stubs.  `host(node, dead)` is a speaker's `/host` document, in which the gossip ports
 of the nodes `dead` are silent.  `cluster()` is a healthy cluster with the nodes iris1 to iris3.
+`ClusterReader(api, namespace, pods)` collects each speaker's documents in `_speakers`; "all" requests the
+complete one.  `overview` is what `crier status` shows.
 """
 
 from __future__ import annotations
@@ -35,6 +37,7 @@ async def test_a_pod_that_was_deleted_after_it_was_listed_is_no_silent_speaker()
     """An update replaces the pods while `crier` reads them."""
     old = pod("n1")
     new = {"metadata": {"name": old.name, "namespace": "n"}, "spec": {"nodeName": "n1"}}
+    # The API now lists no pod, or a new one.  `expected` has the readiness of the remaining speakers.
     for items, expected in (((), []), ((msgspec.json.encode(new),), [False])):
 
         async def list_pages(*_: Any, found: tuple[bytes, ...] = items, **__: Any) -> Any:
@@ -75,6 +78,7 @@ async def test_a_pod_that_ends_between_two_requests_is_not_reported_as_late() ->
 
 async def test_a_gossip_port_is_silent_only_after_two_tests() -> None:
     """A busy node answers late."""
+    # The first test finds iris2 silent.  The reader asks again, and keeps what both tests have found.
     for second, silent in ((["iris2"], ["iris2"]), (["iris3"], [])):
         speaker = await read_host(host("iris1", ["iris2"]), host("iris1", second))
         assert [port.name for port in speaker.host.gossip if port.is_faulty] == silent
@@ -90,5 +94,6 @@ async def test_the_closed_port_of_a_speaker_that_was_just_replaced_is_no_firewal
     api: Any = SimpleNamespace(list_pages=list_pages)
     reader = ClusterReader(api, "n", api)
     reader._speakers = {each.pod.name: each for each in state.speakers}
+    # The API lists none of the pods any more, so they count as terminating.
     await reader._mark_replaced_pods()
     assert overview(replace(state, speakers=tuple(reader._speakers.values()))).problems == ()

@@ -57,6 +57,7 @@ def test_a_flag_of_a_command_line(arguments: list[str], value: str) -> None:
 def test_the_labels_of_manifests_and_chart_name_the_component(
     labels: dict[str, str], variable: str, component: str
 ) -> None:
+    """Other programs have the chart's label, too, so it counts only with a METALLB_ variable."""
     pod = {
         "metadata": {"name": "x", "namespace": "y", "labels": labels},
         "spec": {"containers": [{"name": "c", "env": [{"name": variable}]}]},

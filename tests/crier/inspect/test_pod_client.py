@@ -1,4 +1,9 @@
-"""Tests how `crier` and the status page fetch a pod's documents: the token, the queue, and HTTPS."""
+"""Tests how `crier` and the status page fetch a pod's documents: the token, the queue, and HTTPS.
+
+`PodClient` gets a token from the API server that lasts `TOKEN_SECONDS`, and renews it at half that time.
+After a failure, it waits for `TOKEN_RETRY`.  It reaches pods through the API server's proxy, which takes
+`MAX_CONCURRENT` requests at once, or directly with `Via.NODE`.  `pod(node)` is a speaker's pod.
+"""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
 """Tests that the short documents of many speakers show the same cluster as their whole documents.
 
 If each speaker listed all VIPs and members, the bytes would grow with the square of the cluster.  So `crier`
-asks only `FULL_VIEW_SPEAKERS` of them for everything, and the others for a short view.  Older speakers ignore
-that.  `Speakers` builds the documents with the speaker's real code, and is also the reader's API and pod
-client.  `cut(a, b)` says whether a cannot reach b.
+asks only `FULL_VIEW_SPEAKERS` of them for everything, and the others for a short view, which has only the
+speaker's own part.  Older speakers ignore that.  `Speakers` builds the documents with the speaker's real
+code, and is also the reader's API and pod client.  `cut(a, b)` says whether a cannot reach b.
 """
 
 from __future__ import annotations
@@ -57,9 +57,11 @@ class Speakers:
         self.paths: list[str] = []
         self.size = 0
         self.are_old = False
+        # Seconds since a speaker last got an ARP reply for a VIP.
         self.age: Callable[[str, str], float] = lambda *_: 1.0
 
     def _snapshot(self, me: str) -> Snapshot:
+        """Return one speaker's state: whom its gossip reaches, and who has replied to ARP for each VIP."""
         dataplane = DataPlaneState(Hello(PROTOCOL, me, generation=1, membership=True, controlplane_starts=1))
         reached = {name: name == me or not (self.cut(me, name) or name in self.silent) for name in self.names}
         members = (
@@ -76,7 +78,7 @@ class Speakers:
             for vip in self.plan.grouped.vips
         )  # fmt: skip
         dataplane.record(VipStatuses(1, tuple(statuses)))
-        weights = weigh(dict.fromkeys(self.names[1:], 1))
+        weights = weigh(dict.fromkeys(self.names[1:], 1))  # each node's share of balanced connections
         return Snapshot(
             dataplane, self.plan, lambda key: weigh({"n01": 2}) if key == "default/s0" else weights
         )
@@ -109,6 +111,7 @@ class Speakers:
 
 
 def summarize(state: ClusterState) -> object:
+    """Return what `crier status` shows, without timestamps, and which nodes count as available."""
     summary = overview(state)
     vips = [replace(vip, seen="") for vip in summary.vips]
     shown = msgspec.to_builtins((summary.nodes, vips, summary.problems), enc_hook=tuple)
@@ -148,7 +151,9 @@ async def test_a_fresh_reply_to_any_one_speaker_shows_that_a_vip_works() -> None
 async def test_twice_the_cluster_needs_twice_the_bytes() -> None:
     small, large = Speakers(30), Speakers(60)
     for speakers in (small, large):
+        # Read as `crier why s5` does.
         await speakers.read(why=True, why_only="s5", recheck_lan=True)
+        # Only the speakers with the full view are told to send new ARP requests.
         assert sum("lan=now" in path for path in speakers.paths) == FULL_VIEW_SPEAKERS
     assert large.size < 2.2 * small.size
 

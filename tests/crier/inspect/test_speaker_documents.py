@@ -1,7 +1,9 @@
 """Tests that `crier.inspect.speaker_documents` decodes the documents that speakers write.
 
 `Snapshot` is the speaker's code that writes them, from the data plane's messages and the plan.  `cluster()`
-has the nodes iris1 to iris3 and the Service default/web with `VIP`; `elect` computes its plan.
+has the nodes iris1 to iris3 and the Service default/web with `VIP`; `elect` computes its plan.  A speaker
+serves `/status` (`SpeakerDocument`), `/why` (`WhyDocument`, its plan for each Service) and `/host`.
+`dataplane.record` takes a message of its data plane.  A *member* is a node in the gossip.
 """
 
 from __future__ import annotations
@@ -44,6 +46,7 @@ def test_a_damaged_document_is_decoded_or_raises_bad_response() -> None:
         HostDocument: msgspec.json.encode(state.speakers[0].host),
     }
     for form, data in valid.items():
+        # Decode many mutations of the valid document.  Only BadResponse may be raised.
         fuzz_json(partial(speaker_documents.decode, document_type=form), BadResponse, data)
 
 
@@ -72,6 +75,7 @@ def test_a_member_has_yields_while_other_nodes_own_all_vips_placed_on_it() -> No
         Members(tuple(MemberStatus(name, "", 0, "alive", reachable=True) for name in NODES), joined=True)
     )
     for owner, yielding in (("iris3", ["iris2"]), ("iris2", [])):
+        # Only the owner matters; the other fields are empty.
         dataplane.record(VipStatuses(1, (VipStatus(VIP, owner, False, (), False, 0, 0, 0),)))
         pieces = Snapshot(dataplane, elect(state).plan).status(SpeakerDocument("iris1"))
         status = speaker_documents.decode(b"".join(pieces), SpeakerDocument)
@@ -87,4 +91,5 @@ async def test_the_command_reads_the_host_document_that_speakers_write(
         other = MemberStatus("iris2", "127.0.0.1", listener.socket.getsockname()[1], "alive", reachable=True)
         document = await host.document(settings(), [other], ping=lambda each: ping_member(each, settings()))
     assert msgspec.json.decode(msgspec.json.encode(document), type=HostDocument) == document
+    # no error, and the node answers
     assert [(port.name, port.tcp, port.node_answers) for port in document.gossip] == [("iris2", "", True)]

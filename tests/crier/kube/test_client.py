@@ -94,6 +94,7 @@ def test_error_class_for_each_response(code: int, body: bytes, kind: type[ApiErr
     ],
 )
 def test_retry_after(header: str | None, details: int | None, expected: float) -> None:
+    """The header wins over the body.  The wait is 1 s by default, and kept between 0 and 300 s."""
     body = status("x", **({} if details is None else {"details": {"retryAfterSeconds": details}}))
     error = api_error(429, body, header)
     assert isinstance(error, TooManyRequests)
@@ -192,7 +193,7 @@ async def test_a_closed_port_is_unavailable() -> None:
         api = Api.at(f"http://127.0.0.1:{sock.getsockname()[1]}")
         with pytest.raises(Unavailable) as problem:
             await api.get(NAMESPACES, "default")
-        assert problem.value.status == 0
+        assert problem.value.status == 0  # there was no response
         api.close()
 
 
@@ -343,6 +344,7 @@ async def test_a_slow_tls_handshake_ends_no_connection(
         with listener.accept()[0] as accepted:
             given_up = select.poll()
             given_up.register(accepted, select.POLLRDHUP)
+            # Delay the handshake for 1.5 s.  The client must not close the connection meanwhile.
             assert not given_up.poll(1500)
             accepted.settimeout(PATIENCE)
             with context.wrap_socket(accepted, server_side=True) as client:
@@ -372,6 +374,7 @@ async def test_a_pod_verifies_the_certificate_of_the_api(
         port = await nursery.start(functools.partial(serve, routes, "127.0.0.1", 0, tls=context))
         monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")
         monkeypatch.setenv("KUBERNETES_SERVICE_PORT", str(port))
+        # Let the service account's files be in `tmp_path`.
         monkeypatch.setattr(access.PodAccess.__init__, "__defaults__", (os.environ, tmp_path, time.monotonic))
         api = Api.connect(timeout=PATIENCE)
         assert b"Namespace" in await api.get(NAMESPACES, "default")

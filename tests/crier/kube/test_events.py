@@ -1,6 +1,8 @@
 """Tests how Kubernetes Events are counted and limited (`Aggregator`), and sent (`Recorder`).
 
-`offer(object, type, reason, message, now)` returns the Event to send, or None if the limit drops it.
+`offer(object, type, reason, message, now)` returns the Event to send, or None if the limit drops it.  As in
+client-go, an object may have `BURST` Events at once, and one more every `REFILL` seconds.  An Event is
+counted up for `FORGET_AFTER` seconds.  `open_embedded` starts an in-process API server.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ from tests.tools.virtual import on_virtual_clock
 from tests.tools.virtual.api import Embedded, open_embedded
 from tests.tools.waiting import until
 
-ABOUT = Reference("v1", "Service", "default", "web", "uid-1")
+ABOUT = Reference("v1", "Service", "default", "web", "uid-1")  # apiVersion, kind, namespace, name, UID
 
 
 def test_a_repeated_event_is_counted() -> None:

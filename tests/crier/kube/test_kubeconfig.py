@@ -1,4 +1,8 @@
-"""`crier` reads the same kubeconfig as kubectl, in all forms in which people save it, and shows no secret."""
+"""`crier` reads the same kubeconfig as kubectl, in all forms in which people save it, and shows no secret.
+
+`find_access(path)` and `from_kubeconfig` return the server and credentials.  `service_account` writes a pod's
+token and a CA into a directory, and `authority_and_key` creates another certificate for 127.0.0.1.
+"""
 
 from __future__ import annotations
 

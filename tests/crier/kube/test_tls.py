@@ -1,4 +1,8 @@
-"""The client accepts a CA without key usage, as kubectl does, and still verifies chain and name."""
+"""The client accepts a CA without key usage, as kubectl does, and still verifies chain and name.
+
+MicroK8s has such a CA, and urllib3 refuses it by default from Python 3.13 on.  `make_keys` writes a CA
+(ca.crt) and a server certificate for the addresses.  `authority_and_key` creates an unrelated CA.
+"""
 
 import datetime
 import ssl

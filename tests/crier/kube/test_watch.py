@@ -2,7 +2,9 @@
 
 `open_embedded` starts an in-process API server, with four namespaces.  Its `faults` fail and count requests,
 and `forget_history` makes a resumed watch get 410 Gone.  `Change(key, None)` is a deletion, and with a third
-argument an object that cannot be decoded.
+argument an object that cannot be decoded.  `apply` returns whether the copy has changed.  With
+`keep_changes`, `take_changes` returns the keys that have changed since its last call.  `max_silence` is the
+time after which a watch without data is opened again.
 """
 
 from __future__ import annotations
@@ -131,6 +133,7 @@ async def test_a_list_of_large_objects_has_small_pages(monkeypatch: pytest.Monke
 
 @on_virtual_clock
 async def test_labels_are_read_when_a_selector_needs_them() -> None:
+    """To save memory, only needed labels are kept.  `need(keys)` returns whether these have been read."""
     labels = SelectedLabels()
     async with open_watched(mirror=labels.mirror(Namespace.decode_selected, keep_changes=True)) as watched:
         await watched.create("a", team="blue", zone="x")
@@ -162,7 +165,7 @@ async def test_a_new_list_after_410_gone_keeps_the_objects() -> None:
         await watched.api.delete(NAMESPACES, "a")
         await watched.create("c")
         watched.faults.forget_history()
-        watched.faults.set()
+        watched.faults.set()  # removes the rule
         await watched.until_has("c")
         await until(lambda: "a" not in watched.mirror.objects)
         assert all("b" in state and "default" in state for state in watched.states)
@@ -197,7 +200,7 @@ async def test_a_restored_database_is_read_again(is_reset: bool) -> None:
             watched.changed,
         )
         backup = lab.back_up()
-        lab.store.revision += 1000
+        lab.store.revision += 1000  # so that the restore sets the versions far back
         await watched.create("later")
         await watched.until_has("later")
         lab.restore(backup)
@@ -268,7 +271,7 @@ async def test_a_quiet_watch_is_opened_again_without_delay(listed: list[str]) ->
     """An API server sends no bookmarks if its etcd sends no progress notifications."""
     async with open_watched(max_silence=10.0) as watched:
         await trio.sleep(201)
-        assert watched.faults.counted["watch namespaces"] == 21
+        assert watched.faults.counted["watch namespaces"] == 21  # the first, and one every 10 s
         await watched.create("still-here")
         await watched.until_has("still-here")
         assert listed == [""]
@@ -362,7 +365,7 @@ def test_applying_the_same_state_again_is_no_change() -> None:
     assert mirror.apply(Change("a", namespace("a", x="y"))), "the error is gone: that is a change"
     assert mirror.apply(Change("a", None))
     assert not mirror.apply(Change("a", None))
-    with pytest.raises(RuntimeError):
+    with pytest.raises(RuntimeError):  # it has no `keep_changes`
         mirror.take_changes()
     with pytest.raises(TypeError):
         mirror.objects["b"] = namespace("b")  # type: ignore[index]
@@ -429,6 +432,7 @@ def test_a_list_may_have_lower_versions() -> None:
 
 
 def test_memory_of_deleted_objects_is_limited() -> None:
+    """The mirror remembers the versions of deleted objects, to recognize late events."""
     mirror: Mirror[int] = Mirror(int)
     for number in range(3 * MAX_DELETED):
         mirror.apply(Change(str(number), 1, version=2 * number + 1))

@@ -1,4 +1,9 @@
-"""ARP messages, compared with scapy."""
+"""ARP messages, compared with scapy.
+
+The fields of `Arp` are the Ethernet destination and source, the hardware and protocol types with their
+lengths, the operation, and MAC and IP address of sender and target.  A frame has 42 bytes, and is padded to
+`MIN_FRAME`.  Bytes 12 to 19 are the EtherType, and the types and lengths.
+"""
 
 from __future__ import annotations
 
@@ -62,6 +67,7 @@ def test_a_gratuitous_announcement_has_the_same_two_frames_as_metallbs(mac: byte
 @given(MACS, IPS, MACS, IPS)
 def test_a_reply_equals_scapys(mac: bytes, address: bytes, asker: bytes, asker_ip: bytes) -> None:
     expected = Arp(asker, mac, arp.ETHERNET_IPV4, Operation.REPLY, mac, address, asker, asker_ip)
+    # `reply_middle` is the part of a reply that is the same for all askers.
     reply = arp.reply(arp.reply_middle(mac, address), asker, asker_ip)
     assert len(reply) == MIN_FRAME
     assert reply[:42] == encode_with_scapy(expected)

@@ -1,7 +1,10 @@
 """Tests that the classic BPF filter of the packet sockets passes frames about VIPs, and few others.
 
 To stay short, the filter compares only the last 32 bits of an address with a few ranges, which consist of
-*blocks* of 8 addresses.  `lan` connects network namespaces by a bridge.
+*blocks* of 8 addresses.  `lan` connects network namespaces by a bridge.  `bpf.block` returns the number of an
+address's block, and `bpf.ranges` covers blocks with at most `MAX_RANGES` ranges.  A filter passes ARP and NDP
+whose target or sender is in a range.  With `probe_replies`, it also passes each reply to an ARP probe, whose
+target is 0.0.0.0.
 """
 
 from __future__ import annotations
@@ -118,6 +121,7 @@ def test_the_kernel_drops_frames_about_other_addresses() -> None:
 
 
 def check_filter(sender, receiver, protocol: int, program: bytes, *, wanted, foreign) -> None:
+    """Send all frames, and check that exactly the `wanted` ones pass the filter."""
     with receiver.packet_socket(protocol=protocol) as heard, sender.packet_socket() as sock:
         bpf.attach(heard, program)
         heard.setblocking(False)
@@ -135,6 +139,7 @@ def check_filter(sender, receiver, protocol: int, program: bytes, *, wanted, for
 
 @pytest.mark.netns
 def test_of_the_packets_to_a_vip_only_syns_and_datagrams_are_attempts() -> None:
+    """`attempts_to` passes packets that may open a connection: no later fragments or extension headers."""
     with lan(["client", "a"]) as (client, a):
         index = int(a.run("cat", "/sys/class/net/eth0/ifindex"))
         ether = Ether(src=SENDER_MAC, dst=a.mac())

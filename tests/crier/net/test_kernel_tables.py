@@ -1,4 +1,8 @@
-"""Reads the tables of a real kernel, in a network namespace."""
+"""Reads the tables of a real kernel, in a network namespace.
+
+The fixture `node` is the namespace's name.  `netns.ip` runs commands of `ip` there, and `netns.inside` a
+function.  A `Route` has the network, the interface and the first gateway.
+"""
 
 from __future__ import annotations
 
@@ -74,6 +78,7 @@ def test_only_neighbours_with_a_mac_address_are_listed(node: str) -> None:
 
 @pytest.mark.parametrize("client", ["192.0.2.2", "2001:db8::2"])
 def test_a_client_that_gets_no_answer_is_half_open(node: str, client: str) -> None:
+    """The firewall drops the SYN-ACK, so the server's socket stays in SYN_RECV."""
     rule = "tcp sport 7946 drop"
     netns.nft(node, f"table inet lossy {{ chain in {{ type filter hook input priority 0; {rule}; }}; }}")
     family = socket.AF_INET6 if ":" in client else socket.AF_INET

@@ -66,6 +66,7 @@ def test_scapys_solicitation_is_decoded(
 def test_encoded_messages_equal_scapys(
     mac: bytes, target: bytes, destination: bytes, to: bytes, flags: int
 ) -> None:
+    # The template is the part of an advertisement that is the same for all receivers.
     ours = ndp.advertise(ndp.template(mac, target, flags), to, destination)
     expected = (
         Ether(dst=render_mac(to), src=render_mac(mac))
@@ -102,7 +103,7 @@ def test_any_input_is_a_message_or_raises_the_declared_exception(frame: bytes) -
 
 @given(st.data())
 def test_a_damaged_solicitation_is_decoded_or_raises_bad_frame(data: st.DataObject) -> None:
-    """Random bytes fail the checksum, so the test damages a valid frame and corrects its checksum."""
+    """Random bytes rarely get past the headers, so the test damages a frame that has random options."""
     packet = solicitation(options=Raw(data.draw(st.binary(max_size=40))))
     frame = bytearray(bytes(packet))
     for _ in range(data.draw(st.integers(0, 3))):

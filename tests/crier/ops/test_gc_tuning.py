@@ -1,4 +1,8 @@
-"""Tests the tuning of Python's garbage collector, which keeps its pauses short."""
+"""Tests the tuning of Python's garbage collector, which keeps its pauses short.
+
+After a full collection that takes longer than `limit` seconds, `gc.freeze` exempts the survivors from later
+ones.  `collect_regularly(seconds)` collects at an interval.  `gc.collect(1)` is a young collection.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Tests the metrics in Prometheus's text format.  A metric's arguments are name, help and label names."""
+"""Tests the metrics in Prometheus's text format.  A metric's arguments are name, help and label names.
+
+`Reported(name, help, type, function, label_names)` gets its series from the function, as (label values,
+value).  `reading` is the same for one value without labels.
+"""
 
 from __future__ import annotations
 

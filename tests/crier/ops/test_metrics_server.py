@@ -1,6 +1,8 @@
 """Tests the HTTPS server of the metrics: bearer tokens, which the API reviews, and the TLS settings.
 
-`Reviewer.review` returns None if the request may pass, and otherwise the response that refuses it.
+`Reviewer.review` returns None if the request may pass, and otherwise the response that refuses it.  It caches
+decisions for `DECISION_LIFETIME`.  After `MAX_REFUSALS` bad tokens, a client gets 429 without a request to
+the API, and one more attempt every `REFUSAL_INTERVAL`.
 """
 
 from __future__ import annotations
@@ -169,6 +171,7 @@ async def test_serving_with_a_self_signed_certificate(nursery: trio.Nursery) -> 
     port: int = await nursery.start(start)
     assert (await fetch(port, "good"))[0].endswith(b"\r\n\r\na 1\n")
     assert b" 403 " in (await fetch(port, "unauthorized"))[0]
+    # By default, the server requires TLS 1.3.
     with pytest.raises(trio.BrokenResourceError):
         await fetch(port, "good", ssl.TLSVersion.TLSv1_2)
 
@@ -238,6 +241,7 @@ def test_cipher_suites_as_operators_list_them() -> None:
 
 
 def test_gos_cipher_suites_are_known_to_openssl() -> None:
+    """`_SUITES` maps Go's names, which MetalLB's flag takes, to OpenSSL's."""
     assert len(_SUITES) == 8
     for suite in _SUITES:
         found = Tls(min_version="VersionTLS12", cipher_suites=(suite,)).context().get_ciphers()

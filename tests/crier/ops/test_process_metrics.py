@@ -11,6 +11,7 @@ from crier.ops.process_metrics import families
 
 
 def values(*given: object) -> dict[str, float]:
+    """Return the metrics by name.  `given` is a prefix for the names and a PID; by default this process."""
     text = Registry(*families(*given)).render().decode()  # type: ignore[arg-type]
     lines = [line.split() for line in text.splitlines() if not line.startswith("#")]
     return {name: float(value) for name, value in lines}
@@ -33,4 +34,4 @@ def test_metrics_of_this_process() -> None:
 def test_metrics_of_another_and_of_an_ended_process() -> None:
     other = values("x", os.getppid())
     assert other["x_start_time_seconds"] <= values()["process_start_time_seconds"]
-    assert values("x", 2**22 + 1) == {}
+    assert values("x", 2**22 + 1) == {}  # above Linux's highest PID

@@ -1,4 +1,8 @@
-"""Tests the commands that people paste."""
+"""Tests the commands that people paste.
+
+A `Remedy` is advice in words, followed by a command that `shell` has quoted.  `Remedy.read` splits such a
+text again.
+"""
 
 from __future__ import annotations
 

@@ -45,7 +45,7 @@ def test_misaligned_cidr(text: str, start: str) -> None:
         ("metallb.io/balance", "crier.dev/balance"),
         ("crier.io/node", "crier.dev/node"),
         ("crier.dev/address-pool", "metallb.io/address-pool"),
-        ("crier.dev/balance", 'write "false"'),
+        ("crier.dev/balance", 'write "false"'),  # the name is right, but the value "x" is not
         ("kube-vip.io/loadbalancerIPs", 'write "metallb.io/loadBalancerIPs"'),
         ("lbipam.cilium.io/sharing-key", 'write "metallb.io/allow-shared-ip"'),
         ("metallb.io/colour", "no effect"),
@@ -65,7 +65,7 @@ def test_known_and_foreign_annotations_are_not_reported() -> None:
         "example.org/address-pool",
         "example.org/uses-metallb",
         "crier.dev/node",
-        "purelb.io/service-group",  # the same request is made to Crier
+        "purelb.io/service-group",  # another load balancer's, but Crier's address-pool is set, too
     )
     assert unknown_annotations(dict.fromkeys(annotations, "x")) == ()
 
@@ -74,7 +74,7 @@ def test_only_some_of_many_unknown_annotations_are_explained() -> None:
     explanations = unknown_annotations({f"metallb.io/{number:05}": "x" for number in range(9000)})
     assert len(explanations) == MAX_UNKNOWN + 1
     assert "metallb.io/00000" in explanations[0]
-    assert explanations[-1].startswith("8995 more")
+    assert explanations[-1].startswith("8995 more")  # `MAX_UNKNOWN` is 5
 
 
 def test_vips_shared_across_namespaces() -> None:

@@ -1,4 +1,8 @@
-"""Tests the search for the node that has an address."""
+"""Tests the search for the node that has an address.
+
+The two sources are the Node's status, and the annotation in which its speaker lists ADDRESS=INTERFACE in its
+ConfigurationState.  A state without a node is the controller's, and is ignored.
+"""
 
 from __future__ import annotations
 

@@ -2,7 +2,9 @@
 
 A *node entry* is a pool entry that is exactly a node's address.  The node's speaker reports its gossip port,
 listening ports and gateways in its Lease (`NodeFacts`).  `obstacle` returns why a new Service with some ports
-may not use the address; "" if it may.
+may not use the address; "" if it may.  In the Lease, `other_hosts` lists gateways and API servers,
+`node_addresses` the addresses on interfaces, and `former` those that the node has lost.  An address *floats*
+if it moves between nodes.
 """
 
 from __future__ import annotations
@@ -59,6 +61,7 @@ def test_the_ports_of_kubelet_and_api_server_are_those_in_use():
 
 
 def reporting(words):
+    """Return the speaker's Lease with further words, such as `tcp=22 80` for the listening ports."""
     return [replace(LEASE, node_entry_report=f"gossip=7946,{words}")]
 
 
@@ -78,12 +81,14 @@ def test_the_management_ports_of_a_distribution_need_no_listener(leases):
 
 
 def test_only_new_services_wait_for_omitted_ports():
+    """`omits-ports` says that the speaker has left out its listening ports."""
     entry = find(f"{OWN}/32", leases=reporting("omits-ports"))[ip_address(OWN)]
     assert "has not reported its ports" in entry.find_obstacle([ServicePort("TCP", 80)], is_new=True)
     assert not entry.find_obstacle([ServicePort("TCP", 80)], is_new=False)
 
 
 def test_ports_that_were_not_read_are_not_taken_for_harmless():
+    """The controller reads only `MAX_SHARED_PORTS` ports of a Service."""
     assert "at most" in obstacle(*(ServicePort("UDP", 20000 + n) for n in range(MAX_SHARED_PORTS + 1)))
 
 
@@ -109,6 +114,7 @@ def test_addresses_that_are_refused(cluster, why):
 
 
 def test_the_next_hop_of_its_own_pods_is_offered_and_its_api_port_stays_protected():
+    """Node b routes to a's pods through this address.  That does not make it a default gateway."""
     leases = [LEASE, NodeFacts(node="b", other_hosts=f"{OWN}=gateway,{OWN}=api:8443")]
     assert not obstacle(ServicePort("TCP", 80), leases=leases)
     assert "the API server" in obstacle(ServicePort("TCP", 8443), leases=leases)

@@ -23,5 +23,5 @@ def state(node: str, annotation: str | None) -> ConfigurationState:
 
 def test_only_existing_nodes_with_the_annotation_have_known_subnets() -> None:
     states = [state("a", TEXT), state("b", ""), state("c", None), state("gone", TEXT), state("", TEXT)]
-    states.append(state("d", TEXT * 1000))
+    states.append(state("d", TEXT * 1000))  # too long, so the subnets are unknown
     assert find_node_subnets({"a", "b", "c", "d"}, states) == {"a": parse_annotation(TEXT), "b": ()}

@@ -3,6 +3,8 @@
 The controller lists a lease for each Service.  A speaker, played by the tests, reports what the DHCP server
 grants.  A new address is *untried* until its *trial* ends: if a host replies to the ARP probe meanwhile, the
 controller declines the address.  `add`, `report` and `run_passes` return each Service's addresses.
+`service(name, family)` is a LoadBalancer.  As in RFC 5227, at most `MAX_CONFLICTS` (10) addresses are
+declined freely within `CONFLICT_LIFETIME` (a day).
 """
 
 from __future__ import annotations
@@ -64,6 +66,7 @@ class DhcpCluster(SimulatedCluster):
         """Report the address that the server has granted to a Service, or the speaker's problem."""
         grant = Grant(IPv4Address(address), SERVER, LEASE_SECONDS) if address else None
         self.results.append(
+            # The revision identifies the lease.  The second field is the time, which only has to grow.
             LeaseResult(self.leases[f"default/{name}"].revision, len(self.results), grant, problem)
         )
         return self.run_passes()
@@ -73,7 +76,7 @@ class DhcpCluster(SimulatedCluster):
         is_probed = any(IPv4Address(address) in self.untried(each.name) for each in self.services.values())
         if is_probed:
             taken = {**self.allocator.table.taken, IPv4Address(address): Taken(mac, self.now)}
-            self.allocator.set_suspect_addresses({}, {}, taken)
+            self.allocator.set_suspect_addresses({}, {}, taken)  # no podCIDRs or subnets
             self.run_passes()
         return is_probed
 
@@ -81,6 +84,7 @@ class DhcpCluster(SimulatedCluster):
         return self.allocator.trials.addresses(f"default/{name}")
 
     def end_trials(self):
+        """End all running trials now, as if no host had replied."""
         trials = self.allocator.trials
         trials.set_ends(self.services, lambda _: 0.0, self.now)
         list(trials.take_ended(100, self.now))
@@ -113,8 +117,8 @@ def test_each_service_gets_the_address_of_its_own_lease_and_follows_it():
     assert cluster.warnings() == ""
     assert cluster.report("b", "192.0.2.50") == {"a": (), "b": ("192.0.2.50",)}
     assert cluster.report("b", "192.0.2.60") == {"a": (), "b": ("192.0.2.60",)}
-    assert cluster.report("a", "192.0.2.60") == {"a": (), "b": ("192.0.2.60",)}
-    assert "ClearAssignment" not in {each.reason for each in cluster.events}
+    assert cluster.report("a", "192.0.2.60") == {"a": (), "b": ("192.0.2.60",)}  # b still has it
+    assert "ClearAssignment" not in {each.reason for each in cluster.events}  # no warning of a lost address
 
 
 def test_two_services_swap_their_addresses_if_the_server_does():
@@ -135,6 +139,7 @@ def test_the_identity_never_changes_because_users_reserve_addresses_for_it():
     cluster = DhcpCluster()
     cluster.add(service("web"))
     lease = cluster.leases["default/web"]
+    # Both derive from the Service's name; the MAC address is a hash.
     assert (lease.mac, lease.host_name) == ("02:c3:ef:71:b0:49", "web-default-crier")
 
 
@@ -151,6 +156,7 @@ def test_problems_are_warnings_and_take_no_address():
     cluster = DhcpCluster()
     cluster.add(service("old"), service("new"))
     cluster.report("old", "192.0.2.50")
+    # No speaker has reported anything about `new` in time.
     cluster.now += REPORT_TIMEOUT + 1
     cluster.run_passes()
     assert NO_CLIENT in cluster.warnings()
@@ -182,6 +188,7 @@ def test_a_tenant_gets_no_more_than_its_limit_even_by_deleting_services():
     assert sorted(cluster.leases) == ["default/a", "tenant/s0", "tenant/s1"]
     assert "limit of 2 DHCP leases" in cluster.warnings()
     assert "limit of 3 DHCP leases" in cluster.warnings()
+    # A released lease counts until it leaves the list.
     cluster.now += RELEASE_DURATION + 1
     cluster.run_passes()
     assert len(cluster.leases) == 3
@@ -239,6 +246,7 @@ def test_an_address_that_is_known_to_be_taken_is_declined():
 
 
 def test_proxy_arp_gets_ten_addresses_declined_in_a_day_whatever_restarts():
+    """One MAC address replies to all probes.  After ten, Services keep their addresses anyway."""
     cluster = DhcpCluster()
     cluster.add(service("a"))
     assert cluster.count_declines("a", range(50, 100)) == MAX_CONFLICTS
@@ -308,6 +316,7 @@ def test_a_request_for_a_lease_is_refused_with_its_reason(family, annotations, r
 
 
 def test_a_dual_stack_service_requests_its_lease_when_it_can_get_both_addresses():
+    # `::200-::250` are suffixes in the LAN's IPv6 prefix, which is unknown at first.
     cluster = DhcpCluster(pool("home", "0.0.0.0/32", "::200-::250"))
     cluster.add(service("web", "dual"))
     assert not cluster.leases
@@ -329,4 +338,4 @@ def test_a_dual_stack_service_requests_its_lease_when_it_can_get_both_addresses(
     ],
 )
 def test_an_invalid_pool_is_refused(invalid, error):
-    assert error in read_pools([invalid])[1][0]
+    assert error in read_pools([invalid])[1][0]  # the first error

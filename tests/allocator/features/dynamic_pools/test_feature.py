@@ -1,4 +1,8 @@
-"""Tests that a running controller gives out the addresses of a pool that follows the LAN's IPv6 prefix."""
+"""Tests that a running controller gives out the addresses of a pool that follows the LAN's IPv6 prefix.
+
+The entry `::200-::250` means these suffixes in the LAN's /64.  `open_cluster` starts an in-process API
+server.  Its `ips(name)` reads a Service's status, and `rest()` waits until the controller is idle.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """Tests pools of IPv6 suffixes in the controller: the choice of the prefix, and the Services' addresses.
 
-The entry `::200-::250` means these suffixes in the /64 that the speakers see on the LAN.  `service(name,
-family)` is a LoadBalancer, and `SimulatedCluster` gives the allocator a simulated API server.
+The entry `::200-::250` means these suffixes in the /64 that the speakers see on the LAN.
+`service(name, family)` is a LoadBalancer, and `SimulatedCluster` gives the allocator a simulated API server.
+Its `put` adds Services, and `settle` allocates.  `resolve_pools` turns suffixes into addresses.
 """
 
 from __future__ import annotations
@@ -45,6 +46,7 @@ def test_each_service_keeps_its_suffix(restarts):
     del cluster.services["default/a"]
     if restarts:
         cluster.allocator = Allocator()
+        # A new controller that knows no prefix yet takes no address away.
         assert use_prefix(cluster, None)["c"] == ("2001:db8:1::202",)
     assert use_prefix(cluster, GLOBAL_2) == {
         "b": ("192.0.2.0", "2001:db8:2::201"),
@@ -67,6 +69,7 @@ def test_a_fixed_pool_keeps_its_addresses_in_the_prefix():
 
 
 def test_two_pools_may_not_have_the_same_suffix():
+    # the first error
     assert "overlaps" in read_pools([pool("a", "::200-::250"), pool("b", "::240/124")])[1][0]
 
 
@@ -100,6 +103,7 @@ def test_a_report_with_an_invalid_prefix_is_ignored(prefix):
 
 @pytest.mark.parametrize(("suffix", "errors"), [("::240", 0), ("::260", 1)])
 def test_crier_check_compares_a_requested_suffix_with_the_pool(suffix, errors):
+    """`crier check` validates manifests offline.  `finish` returns its findings."""
     checker = Checker()
     manifests = f"""
 apiVersion: metallb.io/v1beta1

@@ -1,4 +1,8 @@
-"""Shows the status page in a real browser, as wide as a phone and as a desktop."""
+"""Shows the status page in a real browser, as wide as a phone and as a desktop.
+
+The page is in an iframe, and the script `MEASURE` reports its `width`, the texts that are `cut` off by their
+section, and the number of lines `shown`.  `overview_with_a_move()` is the data of a small cluster.
+"""
 
 from __future__ import annotations
 
@@ -44,6 +48,7 @@ def crowded() -> Overview:
     address, service = "2001:db8:1234:5678:9abc:def0:1234:5678", f"{'n' * 40}/{'s' * 63}"
     shares = dict.fromkeys((LONG, "iris1", "iris2", "iris3"), 0.25)
     vip = replace(usual.vips[0], address=address, services=(service,), owner=LONG, shares=shares)
+    # A pool's entries, assigned and free addresses, and percentage in use.
     family = FamilyLine("IPv6", (f"{address}-{address}",), 3, 2**62, 0.0)
     return replace(
         usual,
@@ -61,7 +66,7 @@ def crowded() -> Overview:
 
 @pytest.mark.parametrize("width", [390, 1280])
 def test_nothing_is_cut_off(width: int, tmp_path: Path) -> None:
-    page = html.page(crowded(), "1", connections={"iris1": 1_048_576})
+    page = html.page(crowded(), "1", connections={"iris1": 1_048_576})  # "1" is the version
     # in a frame, because the browser's window cannot be as narrow as a phone
     (tmp_path / "frame.html").write_text(
         f'<meta charset="utf-8"><iframe width="{width}" height="3000" srcdoc="{entities.escape(page)}">'
@@ -72,4 +77,4 @@ def test_nothing_is_cut_off(width: int, tmp_path: Path) -> None:
     dump = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=True).stdout
     found = json.loads(entities.unescape(re.findall("<body>(.*)</body>", dump)[0]))
     assert (found["cut"], found["width"]) == ([], width)
-    assert found["shown"] > 50
+    assert found["shown"] > 50  # the page was really rendered

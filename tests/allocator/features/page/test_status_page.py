@@ -3,6 +3,8 @@
 `overview_with_a_move()` summarizes the nodes iris1 to iris3, of which iris2 is dead, at 08:00 (Unix time
 1,800,000,000).  The VIP 10.20.30.1 of default/web came to iris1 at 07:50, and to its present node at 07:55.
 `html.page(overview, version)` renders it.  `open_cluster` starts an in-process API server.
+`StatusPage(api, namespace, version)` serves the page (`show`) and its JSON (`document`).  It reads the
+cluster as the service account crier-viewer.
 """
 
 from __future__ import annotations
@@ -85,6 +87,7 @@ def test_the_page_shows_the_cluster() -> None:
 
 
 def test_a_hint_is_not_a_problem() -> None:
+    # severity, subject, text
     hint, warning = Problem("info", "VIPs", "are uneven"), Problem("warning", "iris1", "is slow")
     page = html.page(replace(overview_with_a_move(), problems=(hint,)), "1")
     assert re.findall(r"no problems|(?:Problems|Hints) <small>\d", page) == ["no problems", "Hints <small>1"]
@@ -94,6 +97,7 @@ def test_a_hint_is_not_a_problem() -> None:
 
 def test_the_page_shows_the_connections_of_each_node() -> None:
     page = html.page(overview_with_a_move(), "1", connections={"iris1": 1234, "iris3": 0})
+    # the dead iris2 has no number
     assert re.findall(r'data-head="Connections"[^>]*>([^<]*)', page) == ["1,234", "–", "0"]
 
 
@@ -157,6 +161,7 @@ def test_text_from_the_cluster_is_escaped(one: str, two: str, three: str) -> Non
 
 def with_texts(usual: Overview, one: str, two: str, three: str) -> Overview:
     """Return the overview with one of these texts in each field that comes from the cluster."""
+    # The order of the fields does not matter: each text field gets one of the texts.
     vip = VipLine(
         one, (two,), three, (two,), one, (two,), (three,), (three,), (one,), (two,), "conflict", f"!{three}",
         {f"{one}1": 0.5, f"{two}2": 0.5},
@@ -171,6 +176,7 @@ def with_texts(usual: Overview, one: str, two: str, three: str) -> Overview:
 
 
 def colours(mode: str) -> dict[str, str]:
+    """Return the colours that the style sheet defines for this mode, by their variables' names."""
     css = html.asset("page.css")
     start = css.index("prefers-color-scheme: dark") if mode == "dark" else 0
     block = css[css.index(":root {", start) :]
@@ -202,7 +208,7 @@ def test_the_timeline_shows_every_announcement() -> None:
     summary = overview_with_a_move()
     now = 1_800_000_000.0
     (row,) = find_announcements(summary, now).values()
-    assert [item.end - item.begin for item in row] == [300.0, 300.0]
+    assert [item.end - item.begin for item in row] == [300.0, 300.0]  # from 07:50 and from 07:55
     assert row[-1].end == now
     drawn = draw(summary, {})
     assert drawn.count("<rect") == 2 * drawn.count("<svg") == 4, "for a wide and for a narrow screen"
@@ -233,6 +239,7 @@ def test_many_vips_are_in_groups_and_can_be_filtered() -> None:
     few = Reader(html.page(overview_with_a_move(), "1"))
     assert "hidden" in next(item for item in few.all("p") if item.get("id") == "find")
     services = {f"s{number:03}": (f"10.20.30.{number}",) for number in range(100)}
+    # No node answers for three of the 100 VIPs.
     summary = overview(cluster(services, answering={f"10.20.30.{number}": () for number in range(3)}))
     many = Reader(html.page(summary, "1"))
     assert "hidden" not in next(item for item in many.all("p") if item.get("id") == "find")
@@ -315,7 +322,7 @@ async def test_the_page_waits_as_long_as_speakers_answer(
     async def read_many() -> ClusterState:
         for _ in range(20):
             await trio.sleep(1.0)
-            page._pods.on_progress()
+            page._pods.on_progress()  # a speaker has answered, which restarts the timeout
         return ClusterState(namespace="metallb-system", at=0.0)
 
     async def at_once(work: Any) -> Any:
@@ -335,6 +342,7 @@ async def test_a_new_service_does_not_inherit_the_events_of_a_deleted_one_with_i
             about = {"kind": "Service", "namespace": "default", "name": "web", "uid": uid}
             source = {"component": "metallb-controller"}
             await cluster.make(resources.EVENTS, name, "default", involvedObject=about, source=source)
+        # The client for the speakers' pods, of which none exists here.
         pods = PodClient(cluster.api, "metallb-system", Via.NODE, 1.0)
         found = await ClusterReader(cluster.api, "metallb-system", pods).read(OPTIONS)
         assert [event.name for event in found.events] == ["new"]
@@ -342,7 +350,7 @@ async def test_a_new_service_does_not_inherit_the_events_of_a_deleted_one_with_i
 
 async def test_the_events_of_others_cost_little(monkeypatch: pytest.MonkeyPatch) -> None:
     """Every user can create Events about their Services, of a MiB each, and under any name."""
-    monkeypatch.setattr(reader, "MAX_EVENTS", 300_000)
+    monkeypatch.setattr(reader, "MAX_EVENTS", 300_000)  # in bytes: three of the Events below
     async with open_cluster() as cluster:
         await cluster.make(resources.SERVICE_ACCOUNTS, "crier-viewer", "metallb-system")
         await cluster.make_service("web", "10.20.30.1")
@@ -360,6 +368,8 @@ async def test_the_events_of_others_cost_little(monkeypatch: pytest.MonkeyPatch)
             )
         pods = PodClient(cluster.api, "metallb-system", Via.NODE, 1.0)
         found = await ClusterReader(cluster.api, "metallb-system", pods).read(OPTIONS)
+        # Only the 20 Events of the speakers count.  Their messages are cut, and an incomplete list is
+        # reported.
         assert 3 <= len(found.events) <= 20
         assert max(len(event.message) for event in found.events) <= 2048
         assert {event.component for event in found.events} == {"metallb-speaker"}

@@ -27,7 +27,7 @@ def row(overview: Overview) -> list[tuple[str, float]]:
 def test_an_outage_ends_in_the_second_in_which_it_began() -> None:
     overview, at = overview_with_a_move(), format_time(NOW - 100)
     owner = overview.moves[0].node
-    outages = (Outage("default/web", at, at, ""),)
+    outages = (Outage("default/web", at, at, ""),)  # Service, begin, end, reason
     assert row(replace(overview, outages=outages)) == [
         ("iris1", 300),
         (owner, 200),

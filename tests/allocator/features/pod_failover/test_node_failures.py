@@ -2,7 +2,9 @@
 
 Each speaker reports the nodes that it finds to be down, and a majority of all speakers must agree.  In a
 large cluster only 30 speakers are *chosen* to report each node.  `handled` are the nodes whose pods are
-already unready.  By default the nodes are a to f, and the reports say that f is down.
+already unready.  By default the nodes are a to f, and the reports say that f is down.  `decide` returns the
+nodes whose pods to `make_unready` or `make_ready`, and those that it has `refused`, with the reason.
+`Evidence.nodes` says which nodes Kubernetes considers ready.
 """
 
 from __future__ import annotations
@@ -55,6 +57,7 @@ def test_a_majority_of_all_speakers_must_report_the_node() -> None:
 def cut_off(count: int, side: set[str], *, are_older_speakers: bool = False) -> Evidence:
     """Return the reports of the speakers on one side of a partition about the nodes on the other."""
     names = frozenset(f"n{number}" for number in range(count))
+    # `choose_nodes` returns the nodes that a speaker reports.  Older speakers report all.
     watched = {name: names if are_older_speakers else choose_nodes(name, names) or names for name in side}
     return Evidence(
         reports={name: dict.fromkeys(nodes - side, NOW) for name, nodes in watched.items()},
@@ -78,6 +81,7 @@ def test_the_smaller_side_of_a_partition_decides_nothing_even_with_all_reporters
 ) -> None:
     reporters = cut_off(200, {f"n{number}" for number in range(1, 200)}).reports
     side = {name for name, down in reporters.items() if down}
+    # Each of these speakers reports most of its nodes at once, which marks it as cut off, so it is ignored.
     assert decide(cut_off(200, side, are_older_speakers=are_older_speakers), 60, NOW) == Decision()
 
 
@@ -107,6 +111,7 @@ def test_old_reports_and_reports_from_the_future_do_not_count() -> None:
 
 def test_reports_about_different_failures_are_not_added() -> None:
     reported = evidence("a", "b", "c", "d")
+    # Reports that are more than `MAX_TIME_DIFFERENCE` apart are about different failures.
     stale = {"f": NOW - MAX_TIME_DIFFERENCE - 1}
     assert unready_nodes(replace(reported, reports={**reported.reports, "d": stale})) == ()
 
@@ -164,13 +169,15 @@ def test_pods_return_when_most_speakers_reach_the_node() -> None:
 
 @dataclass
 class Node:
+    """A node with its speaker.  `core` checks each peer that gossip has lost with a TCP connection."""
+
     core: LostNodes
     powered: bool = True
     speaker: ConnectResult = ConnectResult.ACCEPTED
     """The answer of the kernel at the gossip port."""
     gossips: bool = True
     has_api: bool = True
-    lease: dict[str, float] = field(default_factory=dict)
+    lease: dict[str, float] = field(default_factory=dict)  # the published report
 
 
 class Cluster:
@@ -183,7 +190,7 @@ class Cluster:
         self.rng = random.Random(seed)
         self.names = NAMES[:size]
         self.nodes = {name: Node(LostNodes(name)) for name in self.names}
-        self.loss = loss
+        self.loss = loss  # the chance that a TCP probe is lost
         self.cut: frozenset[str] = frozenset()
         """Two nodes that do not reach each other."""
         self.handled: set[str] = set()
@@ -191,6 +198,7 @@ class Cluster:
         self.now = NOW
 
     def step(self) -> None:
+        """Let 0.1 s pass, and run all speakers and the controller.  `failed` collects its actions."""
         self.now += 0.1
         for name, node in self.nodes.items():
             if node.powered and node.gossips:
@@ -211,7 +219,7 @@ class Cluster:
             for other in self.names
         ]
         node.core.update(members, self.names, self.now)
-        for question in node.core.due(self.now):
+        for question in node.core.due(self.now):  # the TCP probes to send
             node.core.handle_result(question, self.answer(name, question), self.now, self.now)
         if node.has_api:
             node.lease = dict(node.core.down)

@@ -4,7 +4,11 @@ The API server runs in this process, with the nodes a to d and two pods on d (`D
 `world.report(speakers, *down)` writes their reports, so three of them are a majority, and a call without
 nodes withdraws the reports.  `until_ready` waits for the condition Ready of each pod on d.  `cluster.rest()`
 waits until the controller has nothing left to do.  `DyingTransport` simulates a kill at its N-th request,
-which still takes effect if `applied`.  `FixedElection` says whether this replica leads.
+which still takes effect if `applied`.  `FixedElection` says whether this replica leads.  `failover.handled`
+has the nodes whose pods the controller has made unready, and `document()` explains each dead node.  The
+controller acts only while admission policies limit its right to patch pods.  `problem` says why it cannot
+act, and `inactive` why this cluster does not support it.  A report counts for `REPORT_LIFETIME`, and only
+with others of about the same time (`MAX_TIME_DIFFERENCE`).
 """
 
 from __future__ import annotations
@@ -206,6 +210,7 @@ async def test_too_many_dead_nodes_are_only_reported() -> None:
         await until(lambda: len(world.cluster.events_with("NodeDownIgnored")) == 2)
         await world.cluster.rest()
         assert await world.read_ready(DEAD) == ["True", "True"]
+        # At most a third of the four nodes may be down.
         assert "the limit is 1" in failover.document()[DEAD]
 
 
@@ -218,6 +223,7 @@ async def test_a_standby_acts_if_the_leader_does_not() -> None:
 
 @on_virtual_clock
 async def test_a_standby_does_not_wait_for_a_leader_on_the_dead_node(monkeypatch: pytest.MonkeyPatch) -> None:
+    # Seconds for which a standby leaves the work to the leader.
     monkeypatch.setattr(pod_failover, "STANDBY_DELAY", float("inf"))
     async with open_world() as world:
         pod = {"metadata": {"name": "leader"}, "spec": {"nodeName": DEAD, "containers": []}}
@@ -252,7 +258,7 @@ class Refusing(Transport):
 async def test_a_pod_that_may_not_be_changed_does_not_stop_the_others(
     monkeypatch: pytest.MonkeyPatch, status: int, kind: type[ApiError]
 ) -> None:
-    monkeypatch.setattr(pod_failover, "WRITERS", 1)
+    monkeypatch.setattr(pod_failover, "WRITERS", 1)  # one pod at a time
     async with open_world() as world:
         refusal = kind(status, kind.__name__, "policy labels denied the request")
         api = Api(Refusing(world.cluster.access, refusal))
@@ -289,12 +295,12 @@ async def test_another_controller_finishes_the_work_of_a_killed_one(applied: boo
                     for pod in world.pods.objects.values()
                     if pod["spec"]["nodeName"] == DEAD
                 }
-                assert reasons == {REASON}
+                assert reasons == {REASON}  # marks the condition as Crier's
                 assert await world.read_ready("a") == ["True"]
             if not transport.died.is_set():
                 break
             fatal_request += 1
-        assert fatal_request > 8
+        assert fatal_request > 8  # the loop has really tried many requests
 
 
 @pytest.mark.parametrize("applied", [True, False])
@@ -398,6 +404,7 @@ async def test_a_controller_with_a_late_watch_does_not_undo_the_work_of_another(
         await world.cluster.rest()
         await leave_pods_unready(world)
         assert not late._reports.objects
+        # Make it look for pods that an earlier controller has left unready.
         late._forgotten.check_later(DEAD)  # as at its start
         await world.cluster.rest()
         assert await world.read_ready(DEAD) == ["False", "False"]
@@ -455,6 +462,7 @@ async def test_pods_that_run_again_after_a_short_failure_stay_ready() -> None:
     """The node has returned, and a new controller reads the reports before the speakers withdraw them."""
     async with open_world() as world:
         await world.report(("a", "b", "c"), DEAD, age=3.0)
+        # Only web-1 was ready before the failure. web-0 became ready after the reports.
         old = {"op": "replace", "path": "/status/conditions/1/lastTransitionTime", "value": format_time(0.0)}
         await world.cluster.api.patch(
             PODS, "web-1", [old], namespace="default", subresource="status", kind=PatchType.JSON
@@ -495,6 +503,7 @@ async def test_a_dead_api_server_does_not_stop_the_failover() -> None:
 )
 @on_virtual_clock
 async def test_only_a_longer_failure_of_the_api_counts(seconds: float, counts: bool) -> None:
+    """`failed_at` is the time of the API's last outage.  After one, the controller waits before it acts."""
     now = 1e9
     async with open_cluster() as cluster:
         transport = ObservedTransport(Interrupted(cluster.access, 1), lambda: now)

@@ -1,6 +1,8 @@
 """Tests the admission webhook, the conversion of BGPPeers, their certificates and their HTTPS server.
 
-test_webhook_kube.py tests them with a real API server.
+A reference to a missing object ("later") is allowed, because objects come in any order.  `OLD` and `NEW` are
+the versions v1beta1 and v1beta2 of BGPPeer.  `renew(secret_data, dns_names, now)` returns the Secret's new
+data and whether it has changed.  It renews a certificate `LOOKAHEAD` before its end.
 """
 
 from __future__ import annotations
@@ -151,6 +153,8 @@ def test_objects_in_another_namespace_are_refused(kind: str) -> None:
 
 
 def test_pools_with_addresses_from_the_lan() -> None:
+    # 0.0.0.0/32 means DHCP, and must be the only IPv4 entry.  The other entry has suffixes for the LAN's IPv6
+    # prefix, which two pools may not share.
     home = {"addresses": ["0.0.0.0/32", "::200-::250"]}
     assert admit("ipaddresspool", "home", home).allowed
     assert not admit(
@@ -170,6 +174,7 @@ def test_an_old_fault_does_not_prevent_a_valid_change() -> None:
     """MetalLB refuses every change while any object has a fault."""
     bad = ("ipaddresspool", "bad", {"addresses": ["192.0.2.8/29", "nonsense"]})
     assert admit("ipaddresspool", "x", {"addresses": ["203.0.113.0/24"]}, GOOD_POOL, bad).allowed
+    # The pool still overlaps `good`, but only a new error is refused.
     mended = {"addresses": ["192.0.2.8/29"]}
     assert admit("ipaddresspool", "bad", mended, GOOD_POOL, bad, operation="UPDATE").allowed
     worse = {"addresses": ["192.0.2.8/29", "nonsense", "more"]}
@@ -180,6 +185,7 @@ def test_an_old_fault_does_not_prevent_a_valid_change() -> None:
 
 
 def test_disable_mp_is_a_warning() -> None:
+    # Allowed, without a message, and with the warning that the field has no effect.
     assert admit("bgppeer", "x", {**PEER, "disableMP": True}) == AdmissionResponse(True, "", (DISABLE_MP,))
     assert admit("bgppeer", "x", {**PEER, "disableMP": False}).warnings == ()
 
@@ -203,7 +209,7 @@ def test_a_peer_is_converted_between_both_versions() -> None:
     assert convert(new, OLD) == old
     assert "keepaliveTime" not in new["spec"]
     rich = peer(NEW, passwordSecret={"name": "s"}, vrf="red", dualStackAddressFamily=True, connectTime="5s")
-    assert convert(rich, OLD) == peer(OLD)
+    assert convert(rich, OLD) == peer(OLD)  # v1beta1 lacks these fields
     by_interface = {**peer(NEW), "spec": {"myASN": 1, "dynamicASN": "external", "interface": "eth0"}}
     assert convert(by_interface, OLD)["spec"] == {"myASN": 1, "peerASN": 0, "peerAddress": ""}
     assert "peerPort" not in convert(peer(OLD, peerPort=0), NEW)["spec"]
@@ -421,6 +427,7 @@ def test_an_invalid_secret_is_repaired(found: dict[str, bytes], draw: st.DataObj
 
 
 def test_the_certificate_program() -> None:
+    """The controller runs `renew` in a child process, with JSON on its standard input and output."""
     command = [sys.executable, "-m", "allocator.features.webhook.certificates"]
     task = msgspec.json.encode(Task(NAMES, {}))
     done = subprocess.run(command, input=task, capture_output=True, timeout=120, check=True)

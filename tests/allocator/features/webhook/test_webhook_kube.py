@@ -80,6 +80,7 @@ async def running(kube: Kube, port: int) -> AsyncIterator[None]:
                 secret="metallb-webhook-cert", service="metallb-webhook-service", directory="",
             )
         )  # fmt: skip
+        # Wait until the webhook works, which the refusal of a reversed range shows.
         await refused(kube, POOLS, pool("probe", "2001:db8:1::-2001:db8::"), "is after the end IP")
         yield
         nursery.cancel_scope.cancel()
@@ -97,6 +98,7 @@ def attempt(kube: Kube, path: str, body: Any) -> str:
 
 async def refused(kube: Kube, path: str, body: Any, why: str) -> None:
     """Check that the webhook refused the object with this text."""
+    # Retry while the API server cannot reach the webhook.
     found = await until(
         partial(run_sync, attempt, kube, path, body), lambda text: "failed calling" not in text
     )
@@ -145,7 +147,7 @@ async def test_admission_and_conversion(kube: Kube, port: int) -> None:
         # the pattern in the CRD accepts this address
         await refused(kube, PEERS, peer("bad", peerAddress="::1.2"), "invalid BGPPeer address")
 
-        # the old version is judged as the new one, stored as it, and read as either
+        # A v1beta1 peer is validated and stored as v1beta2, and can be read in both versions.
         await refused(kube, OLD_PEERS, peer("bad", "v1beta1", peerAddress="::1.2"), "invalid BGPPeer address")
         await admitted(kube, OLD_PEERS, peer("old", "v1beta1", holdTime="90s"))
         found = await trio.to_thread.run_sync(kube.rest.get, f"{PEERS}/old")
@@ -166,6 +168,7 @@ async def test_a_rotated_certificate_keeps_working(
     now = datetime.datetime.now(datetime.UTC)
     async with running(kube, port):
         for lifetime in (LIFETIME, AUTHORITY_LIFETIME):
+            # Store a certificate, and then an authority, that expires tomorrow.  The webhook must replace it.
             ending, _ = renew({}, NAMES, now - lifetime + datetime.timedelta(days=1))
             data = {name: base64.b64encode(value).decode() for name, value in ending.items()}
             await trio.to_thread.run_sync(kube.rest.merge, SECRET, {"data": data})

@@ -1,4 +1,8 @@
-"""Tests that a row in the table of annotations is enough for decoding and warnings."""
+"""Tests that a row in the table of annotations is enough for decoding and warnings.
+
+The table is `DECLARED`, and the tests add a row to it.  `BY_LOWER_CASE` has the annotations that users set.
+`unknown_annotations` returns a warning for each unknown name or value.
+"""
 
 import json
 

@@ -1,7 +1,9 @@
 """Tests how BGPPeers, BGPAdvertisements, BFDProfiles and Communities are decoded and validated.
 
 A `read_...` function returns objects and errors; `strict` and `read_attached` raise ConfigError for these.  A
-peer's `waiting` has a message for each missing or unusable object that it refers to.
+peer's `waiting` has a message for each missing or unusable object that it refers to.  The further arguments
+of `read_bgp_peers` are the BFD profiles and the Secrets by name (None: this program reads no Secrets).  Those
+of `read_attached` are the pools, the community aliases and the nodes' labels.
 """
 
 from __future__ import annotations
@@ -205,6 +207,7 @@ def test_an_unusable_secret_affects_only_its_peer(secrets: dict[str, Secret], fa
 
 
 def test_a_range_may_be_announced_as_its_largest_network() -> None:
+    """The range consists of two /31 and two /30, and a route may not be wider than the largest."""
     of = pools("192.0.2.250-192.0.3.5")
     ads({"aggregationLength": 30}, of=of)
     with pytest.raises(ConfigError, match="prefix 30 in this pool"):
@@ -213,7 +216,7 @@ def test_a_range_may_be_announced_as_its_largest_network() -> None:
 
 def test_communities_by_value_and_by_alias() -> None:
     (found,) = ads({"communities": ["1:2", "large:1:2:3", "nice", "later"]}, aliases={"nice": 65536 * 9 + 9})
-    assert found.communities == {65538, (1, 2, 3), 65536 * 9 + 9}
+    assert found.communities == {65538, (1, 2, 3), 65536 * 9 + 9}  # A:B is the number 65536 * A + B
     assert found.unknown == ("later",)
 
 
@@ -248,6 +251,7 @@ BOTH = ("192.0.2.0/24", "2001:db8::/64")
 def test_contradicting_local_preferences(
     one: dict[str, Any], other: dict[str, Any], of: tuple[str, ...], is_valid: bool
 ) -> None:
+    """Two preferences contradict each other if one node would send both to one peer for the same route."""
     if is_valid:
         assert len(ads(one, other, of=pools(*of))) == 2
     else:

@@ -1,4 +1,10 @@
-"""Tests the checks of IPAddressPools and L2Advertisements, and of the addresses and selectors in them."""
+"""Tests the checks of IPAddressPools and L2Advertisements, and of the addresses and selectors in them.
+
+A `read_...` function returns the valid objects and the errors; `strict` raises ConfigError for these.
+`Allocation` is a pool's serviceAllocation, and `objection` says why it excludes a Service.
+`PoolIndex.locate` returns the pool that has an address.  `since` is the time of an object's last change of
+spec.
+"""
 
 from __future__ import annotations
 
@@ -155,7 +161,9 @@ def test_all_fields_of_a_pool() -> None:
         networks=tuple(ip_network(each) for each in ("192.0.2.0/30", "192.0.2.4/32", "2001:db8::/64")),
         auto_assign=False,
         avoid_buggy_ips=True,
+        # The priority, namespaces, namespace selectors and Service selectors.
         allocation=Allocation(3, frozenset({"a"}), (), (of_labels({"x": "y"}),)),
+        # The networks again, for each entry of spec.addresses.
         items=((ip_network("192.0.2.0/30"), ip_network("192.0.2.4/32")), (ip_network("2001:db8::/64"),)),
     )
 

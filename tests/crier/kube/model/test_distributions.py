@@ -1,4 +1,8 @@
-"""Tests how the distribution of a node is recognized."""
+"""Tests how the distribution of a node is recognized.
+
+A distribution of Kubernetes, such as K3s, decides the commands in Crier's advice; kubeadm is the default.
+Talos lists the labels that it restores after a removal in the annotation `OWNED`.
+"""
 
 import json
 

@@ -1,4 +1,8 @@
-"""Tests how the annotations for egress, the SNAT of a Service's pods to its address, are read."""
+"""Tests how the annotations for egress, the SNAT of a Service's pods to its address, are read.
+
+`read_egress` returns None without egress, or an `EgressRequest(pod_selector, destinations, exceptions)`.
+Each test runs with the Service decoders of all three programs, which keep different fields.
+"""
 
 from __future__ import annotations
 

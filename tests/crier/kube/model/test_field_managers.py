@@ -13,6 +13,7 @@ from crier.kube.model.service import Service
 
 
 def owning(manager: str, annotation: str = "crier.dev/node") -> dict:
+    """Return an entry of managedFields which says that this client has written the annotation."""
     return {
         "manager": manager,
         "fieldsV1": {"f:metadata": {"f:annotations": {".": {}, f"f:{annotation}": {}}}},
@@ -25,7 +26,7 @@ def owning(manager: str, annotation: str = "crier.dev/node") -> dict:
         ([owning("crier"), owning("kubectl", "example.org/other"), {"manager": "helm"}], False),
         ([owning("kubectl-annotate")], True),
         ([owning("crier"), owning("argocd-controller")], True),
-        (None, True),
+        (None, True),  # the writer is unknown
         ([{"fieldsV1": {"f:metadata": 7}}], True),
     ],
 )

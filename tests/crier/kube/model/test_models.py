@@ -185,6 +185,7 @@ def test_programs_keep_little_of_what_users_write() -> None:
         },
     }
     data = encode(web)
+    # The second argument has the only label keys to keep, those that selectors use.
     controller = Service.decode_for_controller(data, frozenset({"l7", "other"}))
     speaker = Service.decode_for_speaker(data, frozenset({"l7", "other"}))
     for found in (controller, speaker):
@@ -192,7 +193,7 @@ def test_programs_keep_little_of_what_users_write() -> None:
         assert len(repr(found)) < 200_000
         assert (found.key, found.is_local, found.uid) == ("shop/web", True, "u")
     assert len(repr(speaker)) < 3000
-    assert len(unknown_annotations(controller.annotations)) == 5
+    assert len(unknown_annotations(controller.annotations)) == 5  # only five of the 100 unknown ones are kept
     assert len(controller.ports) == MAX_SHARED_PORTS + 1, "so the controller sees that there are too many"
 
     web["metadata"]["annotations"]["metallb.io/allow-shared-ip"] = f"{long}2"
@@ -270,6 +271,7 @@ def test_endpoint_conditions(conditions: dict[str, Any] | None, expected: tuple[
         )
     )
     assert endpoint_slice.service_key == "shop/web"
+    # `expected` is (ready, serving, terminating).
     assert endpoint_slice.endpoints == (Endpoint(("10.1.0.1",), "n1", *expected),)
     assert endpoint_slice.ports == (EndpointPort("http", "TCP", 8080),)
 
@@ -300,6 +302,7 @@ def test_the_repr_of_a_secret_hides_its_data() -> None:
     ],
 )
 def test_result_of_conditions(conditions: list[Condition], expected: tuple[Result, str]) -> None:
+    """Only a condition with the reason ConfigurationError makes a ConfigurationState invalid."""
     assert judge(conditions) == expected
 
 
@@ -322,6 +325,7 @@ def test_a_page_keeps_the_json_of_its_items() -> None:
 
 
 def test_a_report_is_read_as_it_was_written() -> None:
+    """A speaker's Lease reports the nodes that it finds to be down, each with the Unix time."""
     down = {"node-2": 1e9 + 0.25, "node-3": 1e9}
     document = report_document("node-1", "uid-1", down, 1e9)
     document["metadata"]["namespace"] = "metallb-system"
@@ -345,6 +349,7 @@ def test_an_invalid_report_names_the_annotation(annotation: str, complaint: str)
 
 @pytest.mark.parametrize("time", ["9999-12-31T23:59:59-23:00", "0001-01-01T00:00:00+23:00"])
 def test_a_time_that_cannot_be_written_again_is_invalid(time: str) -> None:
+    """In UTC, these times are outside the years 1 to 9999.  Both decoders read a speaker's Lease."""
     annotations = {FORMER_ADDRESSES_ANNOTATION: f"192.0.2.1={time}", ANNOTATION: f"b={time}"}
     lease = encode({"metadata": {"name": "speaker-a", "namespace": "n", "annotations": annotations}})
     assert NodeFacts.decode(lease).former == {}

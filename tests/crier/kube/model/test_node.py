@@ -1,4 +1,8 @@
-"""Tests how a Node is decoded: the annotation `crier.dev/drain`, and whether the node leaves."""
+"""Tests how a Node is decoded: the annotation `crier.dev/drain`, and whether the node leaves.
+
+The annotation lists the VIPs that must leave the node, or is "*" for all.  `drain_fault` describes its
+errors.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Tests the annotation in which a speaker reports its node's listening ports and gateways."""
+"""Tests the annotation in which a speaker reports its node's listening ports and gateways.
+
+The controller needs these facts before it gives a node's own address to a Service.  The text is a list of
+words, such as `gossip=7946,ipvs,tcp=22 53`.  The first argument of `SpeakerReport` is the gossip port.
+`dropping_cilium` is the version of a Cilium that would drop the node's other ports.
+"""
 
 from __future__ import annotations
 
@@ -22,6 +27,7 @@ def test_the_largest_annotation_is_read_whole_and_begins_as_in_earlier_versions(
     earlier = SpeakerReport(65535, has_ipvs=True, default_gateways=gateways)
     report = earlier._replace(listening_ports=ports, dropping_cilium="1.19.0")
     assert SpeakerReport.parse(str(report)) == report
+    # Earlier versions read only 400 characters, and must still find all their words.
     assert str(report)[:400].startswith(f"{earlier},")
 
 

@@ -8,6 +8,8 @@ import pytest
 
 from crier.net.nftables.intervals import list_intervals
 
+# The networks, and the expected bounds: each start, followed by the address after the interval's end.  An
+# interval that includes the highest address has no end.  The bounds' family selects the networks.
 CASES = {
     "one address": ("10.0.0.5/32 fd00::5/128", ["10.0.0.5", "10.0.0.6"]),
     "one IPv6 address": ("10.0.0.5/32 fd00::5/128", ["fd00::5", "fd00::6"]),

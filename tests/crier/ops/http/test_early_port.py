@@ -1,4 +1,8 @@
-"""Tests that the health port can be opened before a program's slow imports, and be taken by its server."""
+"""Tests that the health port can be opened before a program's slow imports, and be taken by its server.
+
+`listen` opens the socket, and notes it in an environment variable, from which `inherited` lists it.
+`take(port)` hands it over once; `serve` calls that.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Tests the HTTP server for probes, metrics and status pages: its responses, and its limits on clients."""
+"""Tests the HTTP server for probes, metrics and status pages: its responses, and its limits on clients.
+
+A `Queried` route has one handler for requests without a query, and one for those with a query.  `long_json`
+computes its body piece by piece.  A `_Page` caches a response so that computing it takes at most the share
+`MAX_LOAD` of the time, after a first `MAX_BURST` seconds.  `PATIENCE` is a generous timeout.
+"""
 
 from __future__ import annotations
 
@@ -122,6 +127,7 @@ async def test_a_connection_is_kept_for_the_next_request(nursery: trio.Nursery) 
 
 
 async def test_a_body_ends_the_connection(nursery: trio.Nursery) -> None:
+    """The server reads no bodies, so it must not take one for the next request."""
     port = await serving(nursery)
     answer = await send_request(port, get("/healthz", extra="Content-Length: 30\r\n") + get("/status"))
     assert answer.count(b"HTTP/1.1") == 1
@@ -280,6 +286,7 @@ async def test_a_long_response_is_sent_while_it_is_computed(nursery: trio.Nurser
 
 
 async def test_a_header_continues_the_query(nursery: trio.Nursery) -> None:
+    """Older servers ignore the header, but would misread such parameters in the URL."""
     port = await serving(nursery)
     in_header = await send_request(port, get("/why?a=b", extra=f"{http.OPTIONAL_QUERY}: service=web\r\n"))
     assert (

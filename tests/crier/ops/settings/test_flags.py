@@ -101,6 +101,11 @@ def test_space_around_a_value_means_nothing() -> None:
 
 
 def test_several_equal_flags() -> None:
+    """With `adds_up`, the values of a flag and its alias are joined.
+
+    Otherwise the last one counts, or with `repeated=False` different values are an error.
+    """
+
     @dataclass(frozen=True, kw_only=True)
     class Several:
         names: str = flags.setting("--names", str, "--name", adds_up=True, help="names")

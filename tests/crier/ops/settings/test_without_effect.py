@@ -1,4 +1,8 @@
-"""Tests the warnings for settings without effect."""
+"""Tests the warnings for settings without effect.
+
+A flag's `needs` names the flag, and perhaps its values, without which it has no effect.  It is `NEVER` for
+flags of MetalLB that Crier only accepts.  `standalone` is the speaker without Kubernetes.
+"""
 
 from __future__ import annotations
 
@@ -51,6 +55,7 @@ def test_a_variable_that_nothing_has_replaced(variable: str) -> None:
 def test_a_flag_that_is_ignored_or_needs_a_value_of_another_one() -> None:
     assert mistakes("--pprof-bind-address=:1") == ["--pprof-bind-address has no effect in Crier"]
     assert mistakes("--cert-dir=/certs", "--disable-cert-rotation") == []
+    # --cert-dir needs --disable-cert-rotation, which needs the webhook.  Both get a warning.
     _, indirect = mistakes("--cert-dir=/certs", "--disable-cert-rotation", "--webhook-mode=disabled")
     assert indirect == "--cert-dir has no effect without --webhook-mode=enabled|onlywebhook"
 
