@@ -218,11 +218,18 @@ def test_a_vip_with_nowhere_to_go_is_silent(
     netns.ip(lan.client.netns, with_route)
     netns.nft(lan.nodes["node-1"].netns, render([Frontend(vip, "udp", 8000, ())]))
     assert ask_udp(lan.client, vip, 8000, patience=0.2) is None
-    counted = netns.inside(
-        lan.client.netns, lambda: Path("/proc/thread-self/net/snmp").read_text(encoding="ascii")
-    )
-    unreachable = [line.split()[3] for line in counted.splitlines() if line.startswith("Icmp: ")]
-    assert unreachable[1:] == ["0"], "dropped without a word, as kube-proxy does under Local"
+    unreachables = netns.inside(lan.client.netns, lambda: _count_icmp_unreachables(vip.version))
+    assert unreachables == 0, "dropped without an ICMP error, as kube-proxy does under Local"
+
+
+def _count_icmp_unreachables(version: int) -> int:
+    """Returns how many "destination unreachable" errors the current network namespace has received."""
+    counters = Path("/proc/thread-self/net", "snmp" if version == 4 else "snmp6")
+    rows = [line.split() for line in counters.read_text(encoding="ascii").splitlines()]
+    if version == 6:
+        return int(dict(rows)["Icmp6InDestUnreachs"])
+    names, values = (row for row in rows if row[0] == "Icmp:")
+    return int(values[names.index("InDestUnreachs")])
 
 
 @pytest.mark.netns
