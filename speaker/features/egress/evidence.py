@@ -166,17 +166,17 @@ class ReplyEvidence:
         self._seen = None if inherits_flows else SeenEntries()
         """The entries of the last scan; None if they are unknown."""
         self._scanned_at = -math.inf
-        self._cluster: dict[int, _Watch] = {}
+        self._watches: dict[int, _Watch] = {}
         """The watched flows, by conntrack ID."""
         self._histories: dict[bytes, _History] = defaultdict(_History)
         """By packed VIP."""
 
     def list_watched(self) -> list[Flow]:
-        return [each.flow for each in self._cluster.values()]
+        return [each.flow for each in self._watches.values()]
 
     def begin_scan(self, now: float) -> ScanSample:
         """Return an empty sample.  The scan adds the replies to new flows, and some flows worth watching."""
-        return ScanSample(now, self._seen, frozenset(self._cluster))
+        return ScanSample(now, self._seen, frozenset(self._watches))
 
     def end_scan(self, sample: ScanSample, arrivals: Mapping[int, Arrival], now: float) -> None:
         """Add the results of a conntrack scan to the history.
@@ -190,7 +190,7 @@ class ReplyEvidence:
             self._histories[vip].overflowed_at = now
         for vip in {*self._histories, *sample.connections}:
             self._histories[vip].connections = sample.connections[vip]
-        for number, watch in self._cluster.items():
+        for number, watch in self._watches.items():
             if flow := sample.watched.get(number):
                 self._evaluate_watch(watch, flow, arrivals.get(number), sample.began_at)
         self._renew_watches(sample, now)
@@ -212,16 +212,16 @@ class ReplyEvidence:
 
     def _renew_watches(self, sample: ScanSample, now: float) -> None:
         """End the watches of flows that are gone or too old, and watch the flows that the scan proposes."""
-        self._cluster = {
+        self._watches = {
             number: _Watch(sample.watched[number], watch.since)
-            for number, watch in self._cluster.items()
+            for number, watch in self._watches.items()
             if number in sample.watched and now < watch.since + WATCH_TIME
         }
         candidates = (flow for chosen in sample.candidates.values() for flow in chosen.values())
         for flow in candidates:
             # Connections that work must leave room for those that do not.
-            if len(self._cluster) < (MAX_WATCHED // 4 if is_replied(flow) else MAX_WATCHED):
-                self._cluster[flow.id] = _Watch(flow, now)
+            if len(self._watches) < (MAX_WATCHED // 4 if is_replied(flow) else MAX_WATCHED):
+                self._watches[flow.id] = _Watch(flow, now)
 
     def forget(
         self, vips: Iterable[Address], is_snated: Callable[[Address, Address], bool], now: float
