@@ -68,11 +68,11 @@ def stage(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
             kube = stack.enter_context(start_kube(request.getfixturevalue("kube_programs")))
             install(kube)
             prepared = Stage(kube.kubeconfig, kube.rest, True, directory, kube)
-        furnish(prepared.rest)
+        create_example_objects(prepared.rest)
         yield prepared
 
 
-def furnish(rest: Rest) -> None:
+def create_example_objects(rest: Rest) -> None:
     """Create two nodes with unreachable speaker pods, a Service with an address and one without."""
     for name in NODES:
         _create_node(rest, name)

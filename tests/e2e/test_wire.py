@@ -2,7 +2,7 @@
 
 Three nodes serve the Services web, voice and web6, and a client probes them.  `prober.result` returns its
 measurements by VIP, and its own delays.  `steady` waits until the cluster has recovered.  Each speaker has
-two processes: the data plane answers ARP and gossips, and restarts the control plane (`_planners`).
+two processes: the data plane answers ARP and gossips, and restarts the control plane.
 """
 
 from __future__ import annotations
@@ -128,7 +128,7 @@ async def _owner(lab: Lab, address: str, *, other_than: str = "") -> str:
     return nodes[0]
 
 
-async def _planners(lab: Lab) -> dict[str, int]:
+async def _control_plane_pids(lab: Lab) -> dict[str, int]:
     nodes = lab.cluster.lan.nodes
     statuses = {node: await until(partial(lab.cluster.status, node)) for node in nodes}
     return {node: int(status["controlplane"]["pid"]) for node, status in statuses.items()}
@@ -141,7 +141,7 @@ async def test_after_all_control_planes_are_killed_only_the_vips_of_a_failed_nod
         snapshot: Snapshot = await lab.runner.steady()
         owners = {address: vip.owners for address, vip in snapshot.vips.items()}
         at = time.monotonic()
-        for pid in (first := await _planners(lab)).values():
+        for pid in (first := await _control_plane_pids(lab)).values():
             os.kill(pid, signal.SIGKILL)
         # The control planes are dead.  Now cut off the owner of the first VIP.
         victim = next(iter(owners.values()))[0]
@@ -155,7 +155,7 @@ async def test_after_all_control_planes_are_killed_only_the_vips_of_a_failed_nod
                 assert record.arp_requests.responders == owners[address]
         lab.cluster.lan.heal(victim)
         await lab.runner.steady()
-        for node, pid in (await _planners(lab)).items():
+        for node, pid in (await _control_plane_pids(lab)).items():
             assert pid != first[node], "each has a new control plane"
         restored, _ = await lab.prober.result(at, time.monotonic())
         assert all(record.probes.recovered for record in restored.values())
@@ -164,14 +164,14 @@ async def test_after_all_control_planes_are_killed_only_the_vips_of_a_failed_nod
 async def test_a_controlplane_killed_in_quiet_times_is_not_noticed_by_the_client(shared: Shared) -> None:
     async with shared() as lab:
         before = (await lab.runner.steady()).vips
-        first = await _planners(lab)
+        first = await _control_plane_pids(lab)
         at = time.monotonic()
         for pid in first.values():
             os.kill(pid, signal.SIGKILL)
         after = (await lab.runner.steady()).vips
         records, late = await lab.prober.result(at, time.monotonic())
         assert {a: v.owners for a, v in after.items()} == {a: v.owners for a, v in before.items()}
-        assert all(pid != first[node] for node, pid in (await _planners(lab)).items())
+        assert all(pid != first[node] for node, pid in (await _control_plane_pids(lab)).items())
         for record in records.values():
             assert record.arp_requests.responders == record.probes.responders, "the same node all along"
             assert len(record.arp_requests.responders) == 1

@@ -345,14 +345,14 @@ def test_a_drained_node_is_the_last_resort_and_an_excluded_one_withdraws(stage: 
 
 
 def drain(stage: Stage, verb: str, node: str, status: int, *more: str) -> dict[str, Any]:
-    """Run `crier VERB NODE`, and assert its exit status.  Return its JSON, with its stderr as "said"."""
+    """Run `crier VERB NODE`, and assert its exit status.  Return its JSON, with its stderr as "stderr"."""
     out, err = io.StringIO(), io.StringIO()
     words = [verb, node, "--json", "--kubeconfig", str(stage.outside), "--move-timeout", "4", *more]
     with redirect_stdout(out), redirect_stderr(err):
         ended = main(words)
     assert ended == status, out.getvalue() + err.getvalue()
     document: dict[str, Any] = json.loads(out.getvalue() or "{}")
-    return document | {"said": err.getvalue()}
+    return document | {"stderr": err.getvalue()}
 
 
 def announced_by_all(stage: Stage) -> None:
@@ -370,7 +370,7 @@ def test_a_drain_sees_the_routers_prefer_others_and_the_routes_go(stage: Stage) 
     found = drain(stage, "drain", "node-1", 0)
     (moved,) = found["moved"]
     assert (moved["addresses"], moved["after"], moved["unverified"]) == ([WEB], "node-2, node-3", "")
-    assert "node-1 has withdrawn its BGP routes" in found["said"]
+    assert "node-1 has withdrawn its BGP routes" in found["stderr"]
     assert stage.document("node-1", "/routes") == {"node": "node-1", "visible": True, "routes": []}
     first = str(stage.lan.nodes["node-1"].ipv4)
     wait_until(
@@ -393,8 +393,8 @@ def test_a_node_whose_speaker_is_dead_is_not_undrained(stage: Stage) -> None:
     speaker.send(signal.SIGKILL)
     speaker.popen.wait(15)
     try:
-        said = drain(stage, "undrain", "node-1", Exit.PARTIAL)["said"]
-        assert "nothing was changed: the speaker on node-1 does not answer" in said
+        stderr = drain(stage, "undrain", "node-1", Exit.PARTIAL)["stderr"]
+        assert "nothing was changed: the speaker on node-1 does not answer" in stderr
         node = (stage.rest.get("/api/v1/nodes/node-1") or {})["metadata"]
         assert node["annotations"]["crier.dev/drain"] == "*"
     finally:
@@ -424,22 +424,22 @@ def test_the_status_of_a_service_follows_its_peers(stage: Stage) -> None:
     stage.make("BGPAdvertisement", "ad", peers=["frr", "nobody"])
     stage.service("web", WEB)
 
-    def said() -> dict[str, list[str]]:
+    def peers_by_node() -> dict[str, list[str]]:
         found = [each.get("status", {}) for each in stage.listed("ServiceBGPStatus")]
         return {each["node"]: each["peers"] for each in found if each.get("node")}
 
-    wait_until(said, lambda found: found == everywhere(stage, "frr"))
+    wait_until(peers_by_node, lambda found: found == everywhere(stage, "frr"))
     stage.change("BGPAdvertisement", "ad", peers=None)
-    wait_until(said, lambda found: found == everywhere(stage, "bird", "frr"))
+    wait_until(peers_by_node, lambda found: found == everywhere(stage, "bird", "frr"))
     # A change by another client.
     (one, *_) = stage.listed("ServiceBGPStatus")
     stage.rest.delete(f"{METALLB}/servicebgpstatuses/{one['metadata']['name']}")
-    wait_until(said, lambda found: found == everywhere(stage, "bird", "frr"))
+    wait_until(peers_by_node, lambda found: found == everywhere(stage, "bird", "frr"))
     stage.change(
         "BGPAdvertisement", "ad", nodeSelectors=[{"matchLabels": {"kubernetes.io/hostname": "node-1"}}]
     )
-    wait_until(said, lambda found: found == {"node-1": ["bird", "frr"]})
+    wait_until(peers_by_node, lambda found: found == {"node-1": ["bird", "frr"]})
     stage.delete("BGPPeer", "bird")
-    wait_until(said, lambda found: found == {"node-1": ["frr"]})
+    wait_until(peers_by_node, lambda found: found == {"node-1": ["frr"]})
     stage.delete("BGPPeer", "frr")
-    wait_until(said, lambda found: found == {})
+    wait_until(peers_by_node, lambda found: found == {})

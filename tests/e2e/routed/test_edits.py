@@ -34,7 +34,7 @@ def connections(stage: Stage) -> dict[str, int]:
     return {each: int(neighbour["connectionsEstablished"]) for each, neighbour in found.items()}
 
 
-def furnish(stage: Stage) -> None:
+def announce_web_service(stage: Stage) -> None:
     stage.make("BFDProfile", "fast", receiveInterval=350, transmitInterval=350)
     stage.make("BGPPeer", "frr", **stage.towards(stage.frr, bfdProfile="fast", holdTime="240s"))
     stage.make("BGPAdvertisement", "ad")
@@ -51,7 +51,7 @@ def interval(stage: Stage) -> set[int]:
 
 
 def test_edits_that_change_nothing_for_the_router_keep_all_sessions(stage: Stage) -> None:
-    furnish(stage)
+    announce_web_service(stage)
     before, log = connections(stage), stage.frr.watch_fib("edits")
     for kind, name, spec in IN_PLACE:
         stage.change(kind, name, **spec)
@@ -65,7 +65,7 @@ def test_edits_that_change_nothing_for_the_router_keep_all_sessions(stage: Stage
 
 
 def test_other_edits_renew_one_session_after_the_other(stage: Stage) -> None:
-    furnish(stage)
+    announce_web_service(stage)
     before, paths = connections(stage), set[int]()
 
     def renewed() -> bool:
@@ -79,7 +79,7 @@ def test_other_edits_renew_one_session_after_the_other(stage: Stage) -> None:
 
 
 def test_a_wrong_edit_ends_one_session_and_a_dead_speaker_stops_nobody(stage: Stage) -> None:
-    furnish(stage)
+    announce_web_service(stage)
     stage.change("BGPPeer", "frr", myASN=64777)
     why = "the session of node-1 did not come up with the new ones"
     wait_until(lambda: stage.session("node-3", "frr").get("held"), lambda found: found == why)

@@ -54,7 +54,7 @@ def bgp_steps(stage: Stage) -> dict[str, str]:
 
 
 @contextmanager
-def told(stage: Stage, *commands: str, undo: tuple[str, ...]) -> Iterator[None]:
+def neighbor_commands(stage: Stage, *commands: str, undo: tuple[str, ...]) -> Iterator[None]:
     """Run commands for each node's neighbor on the router, and undo them at the end."""
     try:
         for address in sorted(stage.addresses):
@@ -78,7 +78,7 @@ def test_a_vip_whose_route_the_router_does_not_accept_is_unanswered(stage: Stage
     assert findings(stage, "bgp") == {("ok", "")}
 
     six = "address-family ipv6 unicast"
-    with told(stage, six, "no neighbor {} activate", undo=(six, "neighbor {} activate")):
+    with neighbor_commands(stage, six, "no neighbor {} activate", undo=(six, "neighbor {} activate")):
         wait_until(lambda: health(stage), lambda found: found == {WEB: "ok", WEB6: "unanswered"})
         assert "IPv6 unicast routes are not sent" in problems(stage)
         assert bgp_steps(stage) == {WEB: "ok", WEB6: "fail", "node-1, node-2, node-3": "fail"}
@@ -86,7 +86,7 @@ def test_a_vip_whose_route_the_router_does_not_accept_is_unanswered(stage: Stage
 
     four = "address-family ipv4 unicast"
     limit = ("neighbor {} maximum-prefix 1",)
-    with told(stage, four, *limit, undo=(four, "no neighbor {} maximum-prefix 1")):
+    with neighbor_commands(stage, four, *limit, undo=(four, "no neighbor {} maximum-prefix 1")):
         for name, address in (("db", "198.51.100.2"), ("mail", "198.51.100.3")):
             stage.service(name, address)
         wait_until(lambda: health(stage), lambda found: set(found.values()) == {"unanswered"})
@@ -96,7 +96,7 @@ def test_a_vip_whose_route_the_router_does_not_accept_is_unanswered(stage: Stage
     stage.frr.do("do clear bgp *")
     wait_until(lambda: health(stage), lambda found: found == both)
 
-    with told(stage, "neighbor {} shutdown", undo=("no neighbor {} shutdown",)):
+    with neighbor_commands(stage, "neighbor {} shutdown", undo=("no neighbor {} shutdown",)):
         wait_until(lambda: health(stage), lambda found: set(found.values()) == {"unanswered"})
         assert "an administrator shut this neighbor down" in problems(stage)
 

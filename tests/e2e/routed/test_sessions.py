@@ -50,7 +50,7 @@ def valid(stage: Stage) -> None:
     wait_until(lambda: stage.state(NODE), lambda state: state.get("result") == "Valid")
 
 
-def furnish(stage: Stage, **frr: Any) -> None:
+def announce_web_service(stage: Stage, **frr: Any) -> None:
     """Create both sessions and a Service.  The session with BIRD must stay up."""
     stage.make("BGPPeer", "frr", **stage.towards(stage.frr, **frr))
     stage.make("BGPPeer", "bird", **stage.towards(stage.bird))
@@ -62,7 +62,7 @@ def furnish(stage: Stage, **frr: Any) -> None:
 def test_the_password_of_a_secret_and_its_change(stage: Stage) -> None:
     stage.frr.configure(stage.neighbours(password=ONE))
     stage.secret("tor", ONE)
-    furnish(stage, passwordSecret={"name": "tor"})
+    announce_web_service(stage, passwordSecret={"name": "tor"})
     since = stage.session(NODE, "bird")["since"]
     stage.hops(stage.frr, WEB, stage.addresses)
     stage.secret("tor", TWO)
@@ -76,7 +76,7 @@ def test_the_password_of_a_secret_and_its_change(stage: Stage) -> None:
 
 
 def test_a_secret_that_is_missing_or_of_the_wrong_type(stage: Stage) -> None:
-    furnish(stage, passwordSecret={"name": "tor"})
+    announce_web_service(stage, passwordSecret={"name": "tor"})
     assert refused(stage, "secret ref not found").startswith(
         "configuration error: parsing peer frr secret ref not found"
     )
@@ -96,7 +96,7 @@ def test_a_secret_that_is_missing_or_of_the_wrong_type(stage: Stage) -> None:
 
 
 def test_a_wrong_as_number_is_named(stage: Stage) -> None:
-    furnish(stage, peerASN=65123)
+    announce_web_service(stage, peerASN=65123)
     session(stage, "frr", "Active", why="the router is AS 65000, expected 65123")
     assert stage.metric(NODE, "metallb_bgp_session_up", 'peer="172.30.0.120:179"') == 0
     stage.change("BGPPeer", "frr", peerASN=stage.frr.asn)
@@ -109,7 +109,7 @@ def test_a_wrong_as_number_is_named(stage: Stage) -> None:
 
 @pytest.mark.parametrize(("mode", "up"), [("external", True), ("internal", False)])
 def test_a_dynamic_as(stage: Stage, mode: str, up: bool) -> None:
-    furnish(stage, peerASN=None, dynamicASN=mode)
+    announce_web_service(stage, peerASN=None, dynamicASN=mode)
     if up:
         stage.hops(stage.frr, WEB, stage.addresses)
     else:
@@ -119,7 +119,7 @@ def test_a_dynamic_as(stage: Stage, mode: str, up: bool) -> None:
 def test_a_local_as_for_one_session(stage: Stage) -> None:
     others = [Neighbour(address=each.address, asn=64888, bfd=each.bfd) for each in stage.neighbours()]
     stage.frr.configure(others)
-    furnish(stage, localASN=64888)
+    announce_web_service(stage, localASN=64888)
     stage.hops(stage.frr, WEB, stage.addresses)
     assert stage.frr.neighbour(str(stage.lan.nodes[NODE].ipv4))["remoteAs"] == 64888
 
@@ -150,7 +150,7 @@ def test_timers_router_id_and_source_reach_the_router(stage: Stage) -> None:
 
 def test_duplicate_router_ids_are_reported(stage: Stage) -> None:
     """Router IDs must differ within an AS (RFC 6286)."""
-    furnish(stage)
+    announce_web_service(stage)
     stage.change("BGPPeer", "bird", routerID=stage.bird.address)
     session(stage, "bird", "Active", why="the router has this end's router ID 172.30.0.121")
     stage.hops(stage.frr, WEB, stage.addresses)
@@ -226,7 +226,7 @@ def test_each_bad_field_is_named_and_nothing_else_changes(stage: Stage) -> None:
     """The rules of the CRD may refuse a field before it reaches the speaker."""
     stage.make("BFDProfile", "slow")
     stage.make("Community", "names", communities=[])
-    furnish(stage)
+    announce_web_service(stage)
     stage.hops(stage.frr, WEB, stage.addresses)
     since = {peer: stage.session(NODE, peer)["since"] for peer in ("frr", "bird")}
     asked = 0
@@ -258,7 +258,7 @@ def _accepted(stage: Stage, kind: str, name: str, spec: dict[str, Any]) -> bool:
 
 
 def test_a_frozen_router_affects_only_its_own_session(stage: Stage) -> None:
-    furnish(stage, holdTime="3s", keepaliveTime="1s")
+    announce_web_service(stage, holdTime="3s", keepaliveTime="1s")
     stage.hops(stage.frr, WEB, stage.addresses)
     stage.frr.freeze()
     try:
@@ -274,7 +274,7 @@ def test_a_frozen_router_affects_only_its_own_session(stage: Stage) -> None:
 
 
 def test_a_restarted_router_gets_all_routes_again(stage: Stage) -> None:
-    furnish(stage)
+    announce_web_service(stage)
     since = stage.session(NODE, "frr")["since"]
     stage.bird.crash()
     wait_until(lambda: stage.session(NODE, "bird")["state"], lambda state: state != "Established")
@@ -285,7 +285,7 @@ def test_a_restarted_router_gets_all_routes_again(stage: Stage) -> None:
 
 def test_routes_of_a_router_never_reach_a_nodes_kernel(stage: Stage) -> None:
     """The speaker counts received routes, and does not use them."""
-    furnish(stage)
+    announce_web_service(stage)
     stage.frr.do(f"router bgp {stage.frr.asn}", "no bgp network import-check",
                  "address-family ipv4 unicast", "network 203.0.113.0/24")  # fmt: skip
     try:

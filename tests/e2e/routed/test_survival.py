@@ -29,7 +29,7 @@ PATIENT = (350, 3)
 ATTEMPTS = 5
 
 
-def furnish(stage: Stage, *, bfd: tuple[int, int] = (50, 3), **more: Any) -> None:
+def announce_web_service(stage: Stage, *, bfd: tuple[int, int] = (50, 3), **more: Any) -> None:
     interval, multiplier = bfd
     stage.make(
         "BFDProfile", "fast", receiveInterval=interval, transmitInterval=interval, detectMultiplier=multiplier
@@ -43,12 +43,12 @@ def furnish(stage: Stage, *, bfd: tuple[int, int] = (50, 3), **more: Any) -> Non
 
 def bfd_up(stage: Stage) -> None:
     for node in stage.lan.nodes:
-        wait_until(partial(said, stage, node, "bfd"), lambda found: found == ["Up", "Up"])
+        wait_until(partial(session_fields, stage, node, "bfd"), lambda found: found == ["Up", "Up"])
 
 
-def said(stage: Stage, node: str, what: str) -> list[Any]:
+def session_fields(stage: Stage, node: str, field: str) -> list[Any]:
     """Return one field of a node's two sessions."""
-    return [stage.session(node, peer).get(what) for peer in ("frr", "bird")]
+    return [stage.session(node, peer).get(field) for peer in ("frr", "bird")]
 
 
 def restarted(stage: Stage, before: int) -> None:
@@ -56,7 +56,7 @@ def restarted(stage: Stage, before: int) -> None:
     wait_until(
         lambda: (stage.document(NODE).get("controlplane") or {}).get("pid", before), lambda pid: pid != before
     )
-    wait_until(partial(said, stage, NODE, "state"), lambda found: found == ["Established"] * 2)
+    wait_until(partial(session_fields, stage, NODE, "state"), lambda found: found == ["Established"] * 2)
 
 
 def bfd_downs(stage: Stage) -> float:
@@ -81,7 +81,7 @@ def test_a_controlplane_that_is_killed_changes_no_route(stage: Stage) -> None:
 
     An attempt with a BFD failure is repeated, because a busy machine may stop all processes for 150 ms.
     """
-    furnish(stage, enableGracefulRestart=True)
+    announce_web_service(stage, enableGracefulRestart=True)
     for attempt in range(1, ATTEMPTS + 1):
         bfd_up(stage)
         for router in stage.routers:
@@ -106,7 +106,7 @@ def test_a_controlplane_that_is_killed_changes_no_route(stage: Stage) -> None:
 
 
 def test_without_graceful_restart_its_routes_go_and_come_back(stage: Stage) -> None:
-    furnish(stage, bfd=PATIENT)
+    announce_web_service(stage, bfd=PATIENT)
     log = stage.frr.watch_fib("plain")
     before = stage.controlplane(NODE)
     stage.kill_controlplane(NODE)
@@ -117,7 +117,7 @@ def test_without_graceful_restart_its_routes_go_and_come_back(stage: Stage) -> N
 
 
 def test_a_node_without_power_is_gone_by_bfd(stage: Stage) -> None:
-    furnish(stage, enableGracefulRestart=True)
+    announce_web_service(stage, enableGracefulRestart=True)
     bfd_up(stage)
     others = stage.at("node-1", "node-2")
     victim = "node-3"
@@ -138,7 +138,7 @@ def test_a_node_without_power_is_gone_by_bfd(stage: Stage) -> None:
 def test_a_flapping_link_affects_only_its_own_node(stage: Stage) -> None:
     # BFD has a detection time of a second.  A session that comes back between two failures of the link,
     # before its BFD is up, ends by the hold time.
-    furnish(stage, bfd=(100, 10), holdTime="6s", keepaliveTime="2s")
+    announce_web_service(stage, bfd=(100, 10), holdTime="6s", keepaliveTime="2s")
     bfd_up(stage)
     flapping, others = "node-3", ("node-1", "node-2")
     routes = f'peer="{stage.frr.address}:179"'
@@ -160,7 +160,7 @@ def test_a_flapping_link_affects_only_its_own_node(stage: Stage) -> None:
 
 
 def test_a_path_that_drops_all_packets_ends_the_session(stage: Stage) -> None:
-    furnish(stage, bfd=PATIENT)
+    announce_web_service(stage, bfd=PATIENT)
     bfd_up(stage)
     stage.lan.cut("frr", silent=True)
     try:
@@ -179,7 +179,7 @@ def test_a_path_that_drops_all_packets_ends_the_session(stage: Stage) -> None:
 
 
 def test_a_router_that_ends_bfd_on_purpose_keeps_its_session(stage: Stage) -> None:
-    furnish(stage, bfd=PATIENT)
+    announce_web_service(stage, bfd=PATIENT)
     bfd_up(stage)
     address = str(stage.lan.nodes[NODE].ipv4)
     since = stage.session(NODE, "frr")["since"]
@@ -224,7 +224,7 @@ def test_the_profile_reaches_the_router_and_echo_is_warned_of(stage: Stage) -> N
 
 def test_a_stopped_speaker_drains_then_withdraws_then_ends_the_session(stage: Stage) -> None:
     """The speaker asks for other paths, then withdraws the routes, then ends the session."""
-    furnish(stage, bfd=PATIENT)
+    announce_web_service(stage, bfd=PATIENT)
     capture = stage.run.directory / "goodbye.pcap"
     command = ["tcpdump", "-Z", "root", "--immediate-mode", "-U", "-n", "-i", "eth0", "-w", str(capture)]
     host = stage.lan.nodes[NODE]
@@ -238,8 +238,8 @@ def test_a_stopped_speaker_drains_then_withdraws_then_ends_the_session(stage: St
             stage.hops(router, WEB, others)
         tcpdump.send(signal.SIGINT)
         tcpdump.popen.wait(10)
-        said = updates(capture, str(host.ipv4), stage.bird.address)
-        assert said == ["last resort", "withdrawn", "notification 6/2"]  # Administrative Shutdown
+        messages = updates(capture, str(host.ipv4), stage.bird.address)
+        assert messages == ["last resort", "withdrawn", "notification 6/2"]  # Administrative Shutdown
     finally:
         stage.start_speaker(NODE)
     for router in stage.routers:
@@ -252,11 +252,11 @@ def test_a_speaker_that_is_restarted_keeps_its_routes_with_graceful_restart(stag
     The test checks only FRR.  BIRD removes the routes when the BFD session ends, in spite of graceful
     restart.
     """
-    furnish(stage, bfd=PATIENT, enableGracefulRestart=True)
+    announce_web_service(stage, bfd=PATIENT, enableGracefulRestart=True)
     log = stage.frr.watch_fib("pod")
     stage.stop_speaker(NODE)
     stage.start_speaker(NODE)
-    wait_until(partial(said, stage, NODE, "state"), lambda found: found == ["Established"] * 2)
+    wait_until(partial(session_fields, stage, NODE, "state"), lambda found: found == ["Established"] * 2)
     time.sleep(1.0)  # nothing may follow
     assert log.events(WEB) == []
     log.stop()
@@ -274,16 +274,16 @@ def updates(capture: Any, source: str, to: str) -> list[str]:
         if packet.haslayer(TCP) and (packet[IP].src, packet[IP].dst) == (source, to):
             octets[packet[TCP].seq] = bytes(packet[TCP].payload)
     data = b"".join(octets[seq] for seq in sorted(octets))
-    said: list[str] = []
+    messages: list[str] = []
     at = data.find(b"\xff" * 16)  # a BGP header: this marker, length (2 bytes), type (1 byte)
     while 0 <= at < len(data) - 18:
         length, kind = int.from_bytes(data[at + 16 : at + 18], "big"), data[at + 18]
         body = data[at + 19 : at + length]
         at += length
         if kind == 2 and body[:2] != b"\0\0":  # an UPDATE with withdrawn routes
-            said.append("withdrawn")
+            messages.append("withdrawn")
         elif kind == 2:  # 65535:0 is the community GRACEFUL_SHUTDOWN
-            said.append("last resort" if b"\xff\xff\0\0" in body else "announced")
+            messages.append("last resort" if b"\xff\xff\0\0" in body else "announced")
         elif kind == 3:
-            said.append(f"notification {body[0]}/{body[1]}")
-    return said
+            messages.append(f"notification {body[0]}/{body[1]}")
+    return messages
