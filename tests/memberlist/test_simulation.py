@@ -487,15 +487,18 @@ def test_a_member_returns_from_another_address(seed: int, away: float) -> None:
         assert first_reports(simulation, Conflict) == {}
 
 
-def test_a_packet_to_a_former_address_gets_lost() -> None:
+@pytest.mark.parametrize(("address", "is_answered"), [(None, True), ("10.9.9.9", False)], ids=["same", "new"])
+def test_a_ping_in_flight_reaches_a_restarted_member_only_at_its_former_address(
+    address: str | None, is_answered: bool
+) -> None:
     simulation = start_cluster(0, 2)
     simulation.crash("n1")
     core, clock = simulation.hosts["n0"].core, simulation.hosts["n0"].clock
-    _, ping = core.ping(core.table.members["n1"], simulation.now + clock)
+    seq_no, ping = core.ping(core.table.members["n1"], simulation.now + clock)
     simulation._perform(simulation.hosts["n0"], ping)
-    simulation.start("n1", address="10.9.9.9")
+    simulation.start("n1", address=address)
     simulation.run(0.01)
-    assert first_reports(simulation, Conflict) == {}, "a conflict would show that the new member got the ping"
+    assert (seq_no not in core._pings) is is_answered
 
 
 @for_each_seed

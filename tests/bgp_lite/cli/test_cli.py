@@ -256,13 +256,15 @@ def test_a_flag_without_effect_gets_a_warning(
 
 
 @pytest.mark.parametrize(
-    "flags", [["--check", "tcp:127.0.0.1:80"], ["--prefix", "192.0.2.9 check=tcp:[::1]:80"]]
+    "flags", [["--check", "tcp://127.0.0.1:80"], ["--prefix", "192.0.2.9 check=tcp://[::1]:80"]]
 )
 def test_the_flags_of_a_check_get_no_warning_with_one(
     flags: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
     main(["announce", *VALID_FLAGS.split(), *flags, "--rise", "5", "--graceful-shutdown", "601"])
-    assert "no effect" not in capsys.readouterr().err
+    stderr = capsys.readouterr().err
+    assert "601" in stderr, "the check was accepted, and the command ended after its warnings"
+    assert "no effect" not in stderr
 
 
 @pytest.mark.parametrize(
