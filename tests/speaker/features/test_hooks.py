@@ -2,7 +2,9 @@
 
 The cluster has the nodes iris1 and iris2, the pool 10.20.30.0/24 and an L2Advertisement.  `running` runs the
 control plane of iris1 with a fake data plane, whose `send` reports to it.  `wait_for_vips` waits until the
-desired state has exactly these VIPs, and confirms it.
+desired state has exactly these VIPs, and confirms it.  A *hook* is a method of `Feature` that the control
+plane calls, such as `handle_plan` after each new list of VIPs.  `hooks.check(hook=[methods])` asserts that
+every hook has run, and has called these methods.  `Wakeup.set` wakes a feature's task.
 """
 
 from __future__ import annotations
@@ -250,6 +252,8 @@ async def test_the_hooks_of_pod_failover_are_called(cluster, monkeypatch):
     )
 
 
+# A node's own address can be a VIP.  Its speaker then reports in its Lease which ports are in use, or
+# `omits-ports` if no pool has this node's address or there are too many.
 async def prepare_node_entries(cluster, monkeypatch, ports=(22,)):
     """Give two nodes an address, and let this one listen on TCP ports."""
     monkeypatch.setattr(node_entries, "kube_proxy_mode", AsyncMock(return_value="ipvs"))
@@ -285,6 +289,8 @@ async def test_too_many_listening_ports_are_not_reported_in_part(cluster, monkey
 
 
 @pytest.mark.parametrize(
+    # Before 1.19.5, Cilium 1.19 drops the packets for a VIP's other ports, such as SSH, if it replaces
+    # kube-proxy and takes the Service for its own.
     ("tag", "settings", "flags", "is_dropping"),
     [
         ("v1.19.0@sha256:0", {}, (), True),
@@ -343,4 +349,5 @@ def test_the_core_imports_no_feature():
 
 
 def test_the_core_uses_the_ttl_of_the_bpf_program():
+    """`TAKE` is the TTL that tells a node to serve a packet itself."""
     assert SERVE_HERE_TTL == Signal.TAKE

@@ -140,7 +140,7 @@ def test_speakers_do_not_ask_each_other_for_ever() -> None:
 
 
 def test_a_port_that_flaps_stays_out_until_it_is_steady() -> None:
-    """After a repeated fault, the node needs more than 30 s of replies before it counts as connected."""
+    """After a second fault, the node needs at least 60 s of replies before it counts as connected."""
     lan, while_it_works = Lan("abc", "ab"), []
     for _ in range(5):
         assert lan.run(90, "a", "bc") == "a"

@@ -2,7 +2,13 @@
 
 When a node dies, the others *outbid* it: they lower their MED, so that its stale routes lose at the router.
 Each publishes its `MedBid` by gossip: a hash of its BGPPeers, the MED, and whether its routes have it.  An
-`AWAY` node works without its speaker.  test_search.py covers the common cases.
+`AWAY` node works without its speaker.  test_search.py covers the common cases.  A `STOPPED` speaker has said
+that it stops, and an `UNKNOWN` one is not in gossip.  A *view* has the states of the other speakers.  The
+lowest MED wins, a missing one counts as 0, and the first is `FIRST_MED`.  Routers keep stale routes for
+`STALE_TIME`.
+
+In a large cluster, a `Publisher` delays each change of the bid by its node's place in the order of names;
+`update` returns whether to publish now.  Failures within `EPISODE`, 2 s, count as one.
 """
 
 from __future__ import annotations
@@ -38,8 +44,8 @@ def bidder_after(*views: Mapping[str, Speaker], earlier: MedBid | None = None) -
         ((FAILED,), MED - 1),
         ((FAILED, UNKNOWN), MED - 1),
         ((AWAY,), MED),
-        ((STOPPED, UNKNOWN), MED),
-        ((AWAY, STOPPED), MED - 1),
+        ((STOPPED, UNKNOWN), MED),  # nothing shows that the node has failed
+        ((AWAY, STOPPED), MED - 1),  # its kernel no longer replies
         ((AWAY, Speaker(State.AWAY), UNKNOWN), MED - 1),
     ],
 )

@@ -75,6 +75,7 @@ async def join(cluster, speaker):
 async def test_the_med_falls_when_a_node_fails(cluster):
     async with running(cluster) as speaker:
         theirs = await join(cluster, speaker)
+        # a stop of the speaker is no failure
         await report_other_speaker(speaker, theirs, reachable=False, stopping=True)
         await cluster.rest()
         assert list_bids(speaker)[-1] == theirs

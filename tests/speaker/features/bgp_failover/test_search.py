@@ -3,7 +3,9 @@
 Speakers lower the MED of their routes when a node dies, so that its stale routes lose.  A `World` has some
 speakers and a router, which sends traffic to the nodes `in_use`; a node's `route` is its MED there.  `search`
 lets each fault happen at any node and moment, and yields the final states with their stories.  `toggle` turns
-the feature on or off, and `expire` lets the router drop stale routes.
+the feature on or off, and `expire` lets the router drop stale routes.  `make_world(size)` is a cluster at
+rest; `peers=0` turns the feature off, and an `old` speaker sends no MED.  `die` ends a node, `stop` only its
+speaker, and `roll_back` starts an old one.  A *bid* is the MED that a speaker publishes by gossip.
 """
 
 from __future__ import annotations

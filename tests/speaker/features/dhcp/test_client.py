@@ -1,4 +1,10 @@
-"""Runs the DHCP client against scripted servers on a simulated clock."""
+"""Runs the DHCP client against scripted servers on a simulated clock.
+
+The client holds leases for VIPs.  A `WantedLease` is the controller's order: (pool, client, Service, made-up
+MAC address, host name, revision).  Its `Grant` is (address, server, seconds).  A held lease is renewed by a
+REQUEST without a server, then by one that names it, and only then by a DISCOVER.  The DECLINE is sent once,
+and a RELEASE twice.
+"""
 
 from __future__ import annotations
 
@@ -115,7 +121,7 @@ def test_a_server_that_returns_during_a_discover_does_not_move_an_expired_lease(
     assert (lan.lease.grant, lan.lease.problem) == (HELD.grant, "")
 
 
-@pytest.mark.parametrize("offered", ["0.0.0.0", "192.0.2.1", "192.0.2.255", "198.51.100.7"])
+@pytest.mark.parametrize("offered", ["0.0.0.0", "192.0.2.1", "192.0.2.255", "198.51.100.7"])  # .1: the server
 def test_an_unusable_offer_is_ignored(offered):
     lan = Lan(NEW)
     assert set(lan.run(20, server(IPv4Address(offered)))) == {DISCOVER}

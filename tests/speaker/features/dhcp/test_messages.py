@@ -17,7 +17,7 @@ from speaker.features.dhcp.messages import ClientMessage, MessageType, Reply, de
 
 CHADDR, NODE_MAC = bytes.fromhex("02aabbccddee"), bytes.fromhex("020000000001")
 ADDRESS, SERVER = IPv4Address("192.0.2.50"), IPv4Address("192.0.2.1")
-ACK = Reply(MessageType.ACK, 7, CHADDR, ADDRESS, SERVER, 3600)
+ACK = Reply(MessageType.ACK, 7, CHADDR, ADDRESS, SERVER, 3600)  # 7: xid; 3600: lease time
 
 
 def build(reply=ACK, options=None, **fields):
@@ -67,7 +67,7 @@ def test_scapy_decodes_the_messages_of_the_client(kind):
     assert frame[UDP].dport == 67
     assert bootp.op == 1
     assert bootp.xid == 7
-    assert int(bootp.flags) == 0x8000
+    assert int(bootp.flags) == 0x8000  # asks for a broadcast reply
     assert (bootp.chaddr[:6], options["client_id"]) == (CHADDR, b"\1" + CHADDR)
     assert (options["message-type"], options["server_id"]) == (kind, str(SERVER))
     expected = (str(ADDRESS), None) if kind is MessageType.RELEASE else ("0.0.0.0", str(ADDRESS))
@@ -98,6 +98,7 @@ def test_every_truncated_frame_is_refused():
             decode(VALID[:length])
 
 
+# From the EtherType to the start of BOOTP, and the options with their magic cookie.
 PARSED_OFFSETS = st.integers(12, 46) | st.integers(278, len(VALID) - 1)
 
 

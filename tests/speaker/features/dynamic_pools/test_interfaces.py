@@ -1,4 +1,8 @@
-"""Tests on which interface a node learns the addresses of a dynamic pool."""
+"""Tests on which interface a node learns the addresses of a dynamic pool.
+
+Such a pool gets its addresses from the LAN, for example by DHCP.  `named` has the `interfaces` of each
+L2Advertisement.  `NodeAddresses` is (addresses, subnets, interfaces, default gateways).
+"""
 
 from __future__ import annotations
 
@@ -14,9 +18,9 @@ from speaker.ipc.messages import InterfaceSubnet, LanLink, NodeAddresses
     ("named", "gateways", "expected"),
     [
         ([()], ("192.0.2.1",), "eth1"),  # one L2Advertisement that names no interface
-        ([()], (), "eth0"),
+        ([()], (), "eth0"),  # that of the InternalIP
         ([("vlan*",)], ("192.0.2.1",), "vlan7"),
-        ([("bond0",)], ("192.0.2.1",), None),
+        ([("bond0",)], ("192.0.2.1",), None),  # the node has no bond0
         ([], ("192.0.2.1",), None),  # no L2Advertisement
     ],
 )

@@ -2,6 +2,8 @@
 
 A network is *doubtful* if pods send to it from the VIP, but its hosts may have no route back.  `service`
 builds a Service with egress from 10.20.30.5; `to` and `except_to` are its annotations for the destinations.
+The *boundary* tells the cluster, which gets no SNAT, from the outside: `find_boundary(nodes, interfaces,
+default gateways)`.  Routes by its `next_hops` lead to pods.
 """
 
 from __future__ import annotations
@@ -19,6 +21,7 @@ LAN, STORAGE, PODS = "10.20.30.0/24", "10.50.0.0/24", "10.244.1.0/24"
 
 
 def find(subnets, default="eth0", in_layer2=True, **annotations):
+    """Return (kind, network, interface) of each doubt.  `default`: the default route's interface."""
     (source,) = sources_of(service(addresses=VIPS[:1], **annotations)).services
     pairs = [(ip_network(each), name) for each, name in subnets.items()]
     boundary = find_boundary([Node(name="a", pod_ranges=(PODS,))], ["eth0", "eth1"], [], subnets=pairs)
@@ -44,6 +47,7 @@ def test_a_default_route_on_another_interface_is_doubtful():
 
 
 def test_the_own_subnet_is_doubtful_for_a_routed_vip():
+    """A VIP counts as routed if it is in no subnet of the node, or only BGP announces it."""
     assert find({STORAGE: "eth0"}) == [("routed_vip", STORAGE, "eth0")]
     assert find({LAN: "eth0"}, in_layer2=False) == [("routed_vip", LAN, "eth0")]
 

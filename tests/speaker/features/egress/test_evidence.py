@@ -1,7 +1,13 @@
 """Tests how a node concludes from conntrack whether the replies to its egress VIP arrive.
 
 A pod sends from `VIP`.  `open_flows` adds conntrack entries, by default with only a SYN, and each `scan`
-takes five seconds.  A *doubtful* network is one whose hosts may have no route back to the VIP.
+takes five seconds.  A *doubtful* network is one whose hosts may have no route back to the VIP.  `list_faults`
+returns the kind of each loss, and its networks.  With `UNREPLIED` no reply arrives, with `DROPPED` it reaches
+the interface but not conntrack, and with `NOT_FORWARDED` conntrack but not the pod.
+
+A flow has 4 s to get a reply, so a fault takes two scans.  A dead server must not explain it: `UNREPLIED`
+needs two silent TCP servers, or three after a reply from their network.  `inherits_flows`: the first scan
+finds entries of an earlier speaker.
 """
 
 from __future__ import annotations
@@ -35,6 +41,7 @@ class Node:
         self.evidence, self.problems = ReplyEvidence(inherits_flows=inherits_flows), LastingProblems()
         self.planner = planner_for(sources_of(service()), pod("mail", POD))
         self.now, self.ids, self.flows, self.arrivals = 1000.0, count(1), {}, {}
+        # `alive`: the hosts that reply to ARP.
         self.doubts, self.alive, self.exhausted, self.events = (), (), {}, []
 
     def open_flows(self, *servers, **state):
@@ -207,6 +214,7 @@ def test_a_handshake_ends_a_doubt_for_good(node):
 
 
 def test_exhausted_ports_give_an_event_and_an_alert(node):
+    # The fields: protocol, server, its port, flows, source ports, time.
     node.exhausted = {VIP: Exhaustion(IPPROTO_TCP, ip_address(SERVER), 25, 2048, 2048, node.now)}
     node.scan()
     assert [f"2048 flows to {SERVER} port 25" in each.text for each in node.events] == [True]

@@ -3,7 +3,9 @@
 `service()` is `mail` with egress, the VIP 10.20.30.5 and an IPv6 one, and `pod` one of its pods.  `send`
 returns the source address and port that the server sees, and `sweep` the number of stale UDP entries that it
 deletes.  Pairs of addresses are (IPv4, IPv6).  A node's claim of source ports reads
-VIP=SERIAL/HELD/REQUESTED, with a hexadecimal bit for each block of 256 ports.
+VIP=SERIAL/HELD/REQUESTED, with a hexadecimal bit for each block of 256 ports.  `b=claim` gives node b one;
+with `TWO_NODES`, a is not alone, and so cannot keep the pods' source ports.  Without Crier's SNAT, the
+network plugin masquerades to `NODES`.
 """
 
 from __future__ import annotations
@@ -246,6 +248,7 @@ def test_a_new_pod_waits_until_its_ip_address_is_known(network, version):
 
 
 def test_a_source_waits_once_for_each_new_pod(network):
+    """While a pod has no known address, the first packets of unknown sources are dropped."""
     network.write_table(pod("first"))
     assert network.is_held(network.open(network.pods, PODS[0]))
     assert f"timeout {rules.WAIT_TIME}s" in network.nft(
@@ -258,6 +261,7 @@ def test_a_source_waits_once_for_each_new_pod(network):
 
 
 def test_the_table_does_nothing_after_its_lease(network):
+    """The *lease* is a set whose elements expire unless a speaker renews them."""
     network.write_table()
     network.nft("flush", "set", "inet", "crier-test-egress", rules.LEASE)
     assert network.send(PODS[0])[0] == NODES[0]
@@ -307,6 +311,7 @@ def test_a_flow_that_is_ended_gets_the_address_of_the_node(network):
     network.inside(network.table.remove)
     assert "crier" not in network.nft("list", "ruleset")
     assert list_sources() == [VIPS[0]] * 2
+    # The scan deletes the flows for which the function returns False.
     network.inside(lambda: flows.scan([VIP], lambda source, _: str(source) != PODS[0]))
     assert list_sources() == [NODES[0], VIPS[0]]
 
@@ -397,6 +402,7 @@ def test_a_flow_gets_its_own_port_when_the_other_node_has_no_pod_any_more(networ
 @pytest.mark.parametrize(("status", "is_deleted"), [(0, True), (IPS_SEEN_REPLY, False)])
 def test_an_inbound_flow_loses_its_port_only_if_it_has_got_no_reply(monkeypatch, status, is_deleted):
     pod_address, server = (ip_address(each).packed for each in (PODS[0], "192.0.2.2"))
+    # The fields: source, source and port after SNAT, server, its port, protocol.
     rewritten = flows.Flow(pod_address, VIP.packed, 20000, server, 500, socket.IPPROTO_UDP)
     inbound = flows.Flow(server, server, 500, VIP.packed, 500, socket.IPPROTO_UDP)._replace(status=status)
     monkeypatch.setattr(flows, "find_port_holder", lambda _: inbound)
@@ -421,7 +427,7 @@ def test_a_flow_leaves_a_port_that_another_node_has_taken(network):
     network.write_table(**TWO_NODES)
     sock = network.open(network.pods, PODS[0])
     block = network.send_on(sock)[1] // 256
-    network.write_table(b=f"{VIP}=99/{1 << block:x}/0")
+    network.write_table(b=f"{VIP}=99/{1 << block:x}/0")  # the higher serial wins
     assert network.sweep() == 1
     assert network.send_on(sock)[1] // 256 != block
 
@@ -464,7 +470,7 @@ def test_3000_short_connections_to_one_server_lose_no_syn_while_two_nodes_send(n
 
 
 def test_real_exhaustion_is_found(network):
-    network.write_table(b=f"{VIP}=1/{(1 << 255) - 1:x}/0")
+    network.write_table(b=f"{VIP}=1/{(1 << 255) - 1:x}/0")  # leaves one block to this node
     exhausted, ports = ExhaustedPorts(), {VIP: network.planner.ports[VIP].total}
 
     def query(count):

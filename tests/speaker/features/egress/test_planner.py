@@ -3,7 +3,8 @@
 `service()` is `mail` with egress, the VIP 10.20.30.5 and an IPv6 one, and `pod` one of its pods.
 `planner_for(sources_of(*services), *pods, b=claim)` is the planner of node a after it has got its ports.  A
 node's claim of source ports reads VIP=SERIAL/HELD/REQUESTED, with a hexadecimal bit for each block of 256
-ports.
+ports.  `list_problems` returns (Service, kind, subjects).  The *steering* tells the VIP's owner to which node
+it forwards the replies for each port.
 """
 
 from __future__ import annotations
@@ -40,6 +41,7 @@ SECOND_NODE = f"{VIP}=1/ff00/0"
 
 
 def list_sources(planner):
+    """Return the VIP from which each pod address sends; None while its packets must wait."""
     return {str(each): sender.address and str(sender.address) for each, sender in planner.pod_snats.items()}
 
 
@@ -104,6 +106,7 @@ def test_a_typing_error_ends_no_open_flow():
     planner = planner_for(sources_of(service()), *pods)
     wrong = sources_of(service(to="192.0.2.0/33"))
     update_planner(planner, wrong, pods)
+    # A scan of conntrack finds a flow with the source port 40000.
     planner.claimers[VIP].begin_scan()
     planner.claimers[VIP].end_scan({40000})
     update_planner(planner, wrong, pods)
@@ -153,6 +156,8 @@ def test_only_the_single_node_with_pods_gets_the_replies_for_the_udp_port_of_the
 
 def test_faults_of_the_network_count_if_they_last_and_concern_the_owner():
     planner = planner_for(sources_of(service()), pod("mail", POD))
+    # Node b owns the VIPs.  `unreached` nodes have no layer 2 path to a; `not_forwarding` ones pass no
+    # replies on.
     owners = dict.fromkeys(VIPS, "b")
     assert list_problems(planner, owners=owners, unreached={"b", "c"}) == [("default/mail", "no_path", "b")]
     assert list_problems(planner, PROBLEM_GRACE_PERIOD - 1, owners=owners, unreached={"b"}) == []
@@ -174,6 +179,8 @@ def test_a_pod_bypasses_netfilter_if_its_own_address_leaves_the_cluster():
     planner = planner_for(sources_of(service(to="10.0.0.0/8")), pod("mail", POD))
     own, boundary = ip_address(POD), ClusterBoundary(inside=frozenset({ip_network("10.244.0.0/16")}))
 
+    # `target`: where a packet has gone with the pod's own address.  `before`: the last result.  `translated`:
+    # the pods with a new SNATed flow.
     def find(target, before=frozenset(), translated=()):
         seen = {own: ip_address(target)} if target else {}
         return find_bypassing(before, seen, planner.pod_snats, boundary, set(translated))
@@ -185,6 +192,7 @@ def test_a_pod_bypasses_netfilter_if_its_own_address_leaves_the_cluster():
 
 def test_status_and_metrics_name_pods_and_ports():
     planner = planner_for(sources_of(service(addresses=VIPS[:1])), pod("old", POD), pod("new"), b=SECOND_NODE)
+    # 7 ports are in use.  With two nodes, each has a quarter of the ports from 1024 on: 16128.
     facts = report.Facts(planner.pods, planner.ports, {VIP: 7}, {}, exhaustion_drops={VIP: 3})
     (found,) = report.describe(facts).services
     assert (found.pods, found.waiting) == (("old",), ("new",))
@@ -232,5 +240,6 @@ def test_a_node_loses_its_ports_only_if_both_gossip_and_the_api_have_lost_it():
     nodes = {name: builders.node(name) for name in "abcde"}
     nodes |= {name: replace(nodes[name], ready=False) for name in "bd"}
     nodes["e"] = replace(nodes["e"], without_speaker=True)
+    # The API has lost b and d (not ready), e (no speaker) and f (deleted).  `working` comes from gossip.
     assert planner.find_dead(nodes, working={"a", "b"}) == {"d", "e", "f"}
     assert planner.find_dead(nodes, working=None) == set()

@@ -2,7 +2,13 @@
 
 All nodes SNAT to one VIP, so each claims blocks of 256 source ports in its Lease.  A node that is alone holds
 `CATCH_ALL`, which stands for all unclaimed blocks.  The VIP's owner forwards each reply by its port.
-`leases` builds the Leases from the claims, and a node's `flows` are the source ports in use.
+`leases` builds the Leases from the claims, and a node's `flows` are the source ports in use.  A claim has a
+serial, and bitmasks of the `held` and the `requested` blocks.  New flows get `assignable` ports, or keep
+their own if it is `preserved`.
+
+With several nodes, half of the 252 blocks from port 1024 on are split evenly, and the rest goes to busy
+nodes.  A node uses a new block only after `PROPAGATION_TIME`, and after all `restarting` speakers have read
+the claim.  `check_flows` asserts that the replies for each flow would reach its node.
 """
 
 from __future__ import annotations
@@ -112,7 +118,7 @@ class Cluster:
         owner = EgressPlanner("owner", self.rng)
         owner.claims.update(leases(**self.history[-1]))
         table = owner.plan_steering(SOURCES, set()).senders.get(address_key(str(VIP)), bytes(2048))
-        return lambda port: table[port // 256 * 8 :][:8]
+        return lambda port: table[port // 256 * 8 :][:8]  # an ID of 8 bytes for each block
 
     def check_flows(self, nodes=None):
         find_node = self.steering()
@@ -163,7 +169,7 @@ def test_nodes_that_start_together_get_different_ports(count):
     cluster = with_pods(count)
     find_node = cluster.steering()
     for node in cluster.nodes:
-        assert len(node.ports) >= (2047 if count <= 15 else 255)
+        assert len(node.ports) >= (2047 if count <= 15 else 255)  # 8 blocks or 1, without a Service's port
         assert {find_node(port) for port in node.ports} == {node_id(node.name)}
 
 

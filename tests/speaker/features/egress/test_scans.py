@@ -1,4 +1,10 @@
-"""Shows when conntrack is scanned, and what counts as port exhaustion."""
+"""Shows when conntrack is scanned, and what counts as port exhaustion.
+
+Egress SNAT scans conntrack to count the source ports in use.  Scans are 5 to 30 s apart, and take 2 % of a
+CPU.  `note_scan` takes (CPU time, size of conntrack), and `is_due` (size of conntrack, this node's ports or
+None).  Growth by an eighth of the ports is a *burst*, whose scans may take 10 %. A *sweep* deletes stale UDP
+entries after each regular scan, and at least every 15 s.
+"""
 
 from __future__ import annotations
 
@@ -13,6 +19,7 @@ from tests.speaker.features.egress.builders import VIP
 
 
 def count(servers):
+    """Return the usage of one flow to each of these servers, which are numbers."""
     usage = Usage()
     for port, server in enumerate(servers):
         usage.add(Flow(b"", VIP.packed, port, server.to_bytes(4), 443, IPPROTO_TCP))
@@ -54,6 +61,7 @@ def test_the_busiest_destination_is_found_among_many_with_bounded_memory():
     ("servers", "failed", "drops"), [([1] * 250, 7, 7), ([1] * 250, 0, 0), (range(250), 7, 0)]
 )
 def test_exhaustion_needs_both_drops_and_a_busy_destination(servers, failed, drops):
+    # The VIP has 256 ports.  The third argument of `update` is conntrack's counter `insert_failed`.
     exhausted, scan = ExhaustedPorts(), ({VIP: count(servers)}, {VIP: 256})
     exhausted.update(*scan, 100, now=0)
     exhausted.update(*scan, 100 + failed, now=5)

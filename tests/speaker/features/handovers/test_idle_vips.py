@@ -1,4 +1,8 @@
-"""Tests which VIPs count as idle, so that they can move without connection persistence."""
+"""Tests which VIPs count as idle, so that they can move without connection persistence.
+
+A VIP is idle if conntrack has no open TCP connection or UDP flow for it, and no new one since the previous
+scan.  So the first scan finds none idle, and neither does the first that sees a closed connection.
+"""
 
 from __future__ import annotations
 
@@ -16,6 +20,7 @@ TCP_ESTABLISHED, TCP_TIME_WAIT = 3, 7
 
 def entry(port: int, tcp_state: int, protocol: int = socket.IPPROTO_TCP) -> conntrack.Entry:
     flow = conntrack.FlowTuple(bytes(4), ip_address(VIP).packed, protocol, port, 80)
+    # The fields: original, reply, ID, status, timeout, TCP state, and two that do not matter.
     return conntrack.Entry(flow, flow, port, conntrack.IPS_DST_NAT, 100, tcp_state, b"", b"")
 
 

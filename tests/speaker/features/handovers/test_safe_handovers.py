@@ -2,7 +2,9 @@
 
 A `Review` lists the handovers whose target has passed (`tested`), needs a test (`to_test`) or keeps failing
 (`failed`), in this order.  The test sends SYNs for the VIP to the target.  Strings have a letter for each
-node.
+node.  A VIP should leave if the node is cordoned, or all its ready pods are on one other node.  A `Handover`
+is (Services, VIPs, target).  `successors` get the VIPs if the speaker stops now, tested or not.
+`persistent_peers` would forward open connections back.  A *pinned* Service has a node that a user has chosen.
 """
 
 from __future__ import annotations
@@ -183,6 +185,7 @@ def test_even_a_pinned_vip_has_the_node_of_its_pods_as_its_successor(a: NodeA) -
 
 
 def test_a_report_of_idle_vips_is_renewed_ever_more_rarely() -> None:
+    """The report's time is renewed after a quarter of the idle period, and at least every 60 s."""
     handovers = SafeHandovers("a")
     times = [handovers.report_idle([TO_B], float(now))[TO_B] for now in range(0, 3600, 2)]
     assert len(set(times[:4])) == 4
@@ -201,6 +204,7 @@ def test_a_target_must_accept_a_connection_unless_no_pod_is_ready(a: NodeA) -> N
     a.put_service(ready="b", tcp_ports=(80, 443))
     assert [passes(a, accepted=1), passes(a, refused=3), passes(a)] == [True, False, False]
     a.put_service(terminating="a")
+    # Without a ready pod, a refusal is enough.  A test that could send nothing shows no fault.
     assert [passes(a, refused=3), passes(a), passes(a, sent=0)] == [True, False, True]
 
 

@@ -11,6 +11,7 @@ from tests.speaker.lan import lan
 pytestmark = pytest.mark.netns
 
 LIFETIMES = "valid_lft 900 preferred_lft 600"
+# The `ip` commands for each prefix, which replaces `@`.
 ADVERTISED = {
     "2001:db8:1::": [f"address add @5/64 {LIFETIMES}"],  # SLAAC
     "fd00:2::": ["address add @5/64 noprefixroute", "route add @/64 proto ra"],  # an infinite lifetime
@@ -19,12 +20,13 @@ ADVERTISED = {
     "2001:db8:5::": ["route add @/64 proto kernel"],  # the same without a DHCPv6 client
 }
 OTHERS = {
-    "2001:db8:6::": ["address add @5/64"],
-    "fd00:7::": ["address add @5/64"],
+    "2001:db8:6::": ["address add @5/64"],  # static
+    "fd00:7::": ["address add @5/64"],  # static, but only global prefixes are reported as such
+    # Deprecated.
     "2001:db8:8::": ["address add @5/64 valid_lft 900 preferred_lft 0", "route add @/64 proto ra metric 9"],
-    "2001:db8:9::": ["route add @/64 via fe80::1 proto ra"],
-    "2001:db8:a::": ["route add @/64"],
-    "2001:db8:b::": [f"address add @5/128 {LIFETIMES}"],
+    "2001:db8:9::": ["route add @/64 via fe80::1 proto ra"],  # not on the link
+    "2001:db8:a::": ["route add @/64"],  # an administrator's route
+    "2001:db8:b::": [f"address add @5/128 {LIFETIMES}"],  # DHCPv6 without a route
 }
 READ = """
 import socket

@@ -1,6 +1,8 @@
 """Tests which prefixes count as advertised, with simulated routers.
 
-A prefix counts while routers refresh it.  When another one appears, the node sends router solicitations.
+A prefix counts while routers refresh it.  When another one appears, the node sends router solicitations.  A
+prefix that their replies do not refresh is *stale*. `update` takes the time of each prefix's last refresh,
+and returns whether to solicit now.  One check has `SOLICITATIONS` of them, 4 s apart.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""A speaker whose role is that of an earlier version, and so may not read Cilium's DaemonSet."""
+"""A speaker whose role is that of an earlier version, and so may not read Cilium's DaemonSet.
+
+`find_dropping_cilium` returns the version of a Cilium that would cut a node off whose address is a VIP.
+"""
 
 from unittest.mock import AsyncMock, MagicMock
 

@@ -1,4 +1,9 @@
-"""Tests which ports of a node count as in use."""
+"""Tests which ports of a node count as in use.
+
+A Service on the node's own address must not take them.  `update(ports, now)` gets the result of a scan.  A
+closed port counts for `HOLD_TIME`, and a new UDP port only from its second scan.  `reported`: by the previous
+speaker.
+"""
 
 import socket
 from contextlib import ExitStack
@@ -24,11 +29,12 @@ def scan_with_sockets():
             sock.bind((address, port))
             return sock
 
+        # Only the first five reach the node's own addresses.  They get the ports 1 to 5, and 101 to 105.
         addresses = ("0.0.0.0", "::", OWN, OWN6, f"::ffff:{OWN}", "127.0.0.53", "::1", OTHER)
         for port, address in enumerate(addresses, 1):
             bind(socket.SOCK_STREAM, address, port).listen()
             bind(socket.SOCK_DGRAM, address, 100 + port)
-        bind(socket.SOCK_STREAM, OWN, 50).connect((OWN, 1))
+        bind(socket.SOCK_STREAM, OWN, 50).connect((OWN, 1))  # clients do not count
         bind(socket.SOCK_DGRAM, OWN, 150).connect((OWN, 101))
         return read_listening_ports([ip_address(OWN), ip_address(OWN6)])
 

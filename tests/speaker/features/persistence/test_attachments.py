@@ -2,6 +2,8 @@
 
 `LoadedProgram` loads the BPF program of connection persistence.  Each test gets eth0 of a new network
 namespace, once with tcx and once with classic tc.  `put_first` returns where the program was before.
+`MISSING` and `OVERTAKEN` mean that it is first now, and `BEHIND` that it cannot be.  A state file lists the
+programs of an installation, so that `leftovers` removes only these.
 """
 
 from __future__ import annotations
@@ -43,7 +45,7 @@ class Interface:
         self.index = self.run(socket.if_nametoindex, "eth0")
         self.hook = kind(self.index, Direction.INGRESS)
         self.installation = Installation("crier-one", "node", directory, directory)
-        self.plugin = copies[2][0].ingress
+        self.plugin = copies[2][0].ingress  # the third load, its first copy
 
     def run(self, function, *arguments, **more):
         return netns.inside(self.station.namespace, lambda: function(*arguments, **more))

@@ -1,4 +1,8 @@
-"""Tests the order in which `Balancer` plans the shares and chooses the ports for testing nodes."""
+"""Tests the order in which `Balancer` plans the shares and chooses the ports for testing nodes.
+
+With `--balance`, a peer gets a *share* of a port's new connections only while it accepts a test SYN.  So
+`plan`, which returns the shares by port, must also give `paths` the ports for these tests.
+"""
 
 from __future__ import annotations
 

@@ -4,7 +4,12 @@ The fixture `cluster` has a client and the nodes a, b and c in network namespace
 `move` lets the client send to another node, at first a.  `connect` opens a connection to the IPv4 and the
 IPv6 VIP.  `serving_nodes` sends a byte on each, and returns the node that gets it or "reset".  `udp_flow`
 returns a function that does so with a datagram.  `wire.hops` lists sender, receiver and TTL of the frames
-between nodes; the TTL is a `Signal`.
+between nodes; the TTL is a `Signal`.  `TAKE` means "serve this", and `ASK` "serve this if you have its flow".
+A node *searches* for an unknown flow by asking its peers in turn; `questions` counts that.
+
+A connection's `node` has accepted it.  `sticky` is session affinity.  `set_peers` tells a node which peers
+are `silent`, and which are `ready` for new flows; `silence` really drops their frames.  A `Probe` (number,
+interface, MAC address, port) tests a peer, with a SYN if it has a port.
 """
 
 from __future__ import annotations
@@ -62,6 +67,7 @@ def test_a_flow_gets_the_node_that_the_nftables_rules_of_earlier_releases_gave_i
     found = [
         "".join(cluster.connect(1, [vip], source=port)[0].node for port in range(3000, 3024)) for vip in VIPS
     ]
+    # The node for each source port or weight, as the earlier releases chose it.
     assert found == ["caaabcbaaccacabbacacccbc", "acbacaabccbacacaaacacaba"]
     sticky = []
     for vip, weight in itertools.product(VIPS, range(1, 13)):
@@ -156,7 +162,7 @@ def test_a_search_after_a_wrong_guess_asks_each_node_twice_at_most(cluster, vip)
         with cluster.watch() as wire:
             hops = trace_search(wire, stray_segment(vip))
         assert ("a", guess, Signal.TAKE) in hops
-        assert 7 <= len(hops) <= 9
+        assert 7 <= len(hops) <= 9  # a question and its refusal are two frames
 
 
 @both_versions
@@ -194,7 +200,7 @@ def test_a_udp_flow_leaves_a_node_that_has_lost_its_endpoint(cluster, vip):
 
 def test_many_udp_flows_cause_few_searches_and_end_no_connection(cluster):
     set_shares(cluster, {"b": 1})
-    cluster["a"].configure(udp_port=limit_rate(1 / 86400, 6))
+    cluster["a"].configure(udp_port=limit_rate(1 / 86400, 6))  # six at once, and then none
     opened = cluster.connect()
     assert {cluster.udp_flow(VIPS[0])() for _ in range(30)} == {"b"}
     assert cluster["a"].counters.questions == 6
@@ -262,6 +268,7 @@ def test_the_syn_for_a_share_fills_the_mtu(cluster):
     with node.station.packet_socket() as sock, closing(node.inside(ProbeSocket)) as probes:
         node.inside(lambda: probes.send(test, [InterfaceAddress(node.station.ipv4, "eth0")]))
         frames = iter(lambda: wait_for_one([sock]).recv(2000), b"")
+        # The MTU and the Ethernet header.
         assert len(next(frame for frame in frames if frame.startswith(test.mac))) == 1514
 
 

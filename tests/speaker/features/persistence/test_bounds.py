@@ -55,7 +55,12 @@ def offline_nodes():
 
 @st.composite
 def maps(draw):
-    """Any entries for one node.  Lists repeat nodes and name the node itself, and MAC addresses are wrong."""
+    """Any entries for one node.  Lists repeat nodes and name the node itself, and MAC addresses are wrong.
+
+    `members` maps MAC addresses to nodes.  A `Peer` is (MAC address, replies, takes new flows).  `orders` has
+    the order of a search.  A `Block` has the first and second choice for 16 hashes of new flows, and a `Port`
+    is (table, rate limit, rows, flags).  A `Vip` is (former owner, flags).
+    """
     right = {mac: node_id(name) for name, mac in MACS.items()}
     peers = {node: Peer(mac, 1, 1) for mac, node in right.items()}
     peers |= draw(
@@ -82,6 +87,7 @@ def make_packet(kind, vip, ttl):
     return ip_to(vip, ttl) / UDP(sport=9, dport=PORT) if kind == "UDP" else stray_segment(vip, kind, ttl, 9)
 
 
+# TCP flags or another kind, VIP, TTL, receiving node, sender's MAC address.
 packets = st.tuples(
     st.sampled_from(["A", "S", "R", "UDP", "error"]),
     st.sampled_from(VIPS),
@@ -89,7 +95,7 @@ packets = st.tuples(
     st.sampled_from(NODES),
     macs,
 )
-REPEATING = {"orders": {number(NO_INTERFACE): Order(b"".join(IDS[:3] * 21)).pack()}}
+REPEATING = {"orders": {number(NO_INTERFACE): Order(b"".join(IDS[:3] * 21)).pack()}}  # 63 entries
 
 
 @settings(max_examples=80, suppress_health_check=[HealthCheck.too_slow])
@@ -112,6 +118,7 @@ def test_a_search_ends_at_a_booting_node_that_routes_the_frame_back(offline_node
     """Its kernel lowers the TTL by one, which turns ASK_LAST into NO."""
     lan = OfflineLan(offline_nodes)
     lan.reset()
+    # A connection may be on a silent node, so a asks c, too, and resets nothing without its reply.
     lan["a"].set_peers(offline_nodes, silent="c")
     segment = stray_segment(vip)
     for _ in range(2):

@@ -9,6 +9,12 @@ belongs to no connection.
 
 The UDP tests use `cluster`, the same nodes in network namespaces.  A *spare* is the copy of a datagram that
 the speaker holds during a search, and resends in case a node has lost the original.
+
+`silent` loses the frames for these nodes.  `ASK_LAST` is the question on the way through the whole list, and
+a *yes* is the `TESTED` with which a peer confirms a datagram.  `offset` is relative to the next expected
+byte, so a SYN has -1.  A large segment that a node has *swallowed* makes the search go on at the second
+repeat, and end after five repeats and 10 s; `since - 11` lets that time pass.  `recent` has the handshakes,
+and `streams` the UDP flows.  `speaker_until=0` tells the program that its speaker is down.
 """
 
 from __future__ import annotations
@@ -138,6 +144,7 @@ def test_a_node_whose_syn_ack_the_client_has_not_accepted_passes_the_connection_
 def test_a_connection_whose_first_bytes_are_lost_goes_on_when_they_come_again(lan):
     connection = OfflineConnection(lan, VIPS[0], 9)
     connection.send("S", offset=-1)
+    # After a gap, it may be another node's.
     assert [connection.send(offset=offset).ends_at for offset in (100, 0, 100)] == ["dropped", "a", "a"]
 
 

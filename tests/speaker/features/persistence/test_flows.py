@@ -6,6 +6,11 @@ serves the packet, and `hops` has receiver and TTL of each frame between nodes, 
 such as ASK or NO.  `lan.connect(vip, node)` opens a connection, whose `send` takes TCP flags and a node.
 With `silent`, `send` loses the frames for these nodes, and `set_peers` tells a node of that.  The maps
 `connections`, `streams` and `recent` hold TCP, UDP, and connections that begin or have ended.
+
+`opened.reply` sends a segment of the server; `sees_server=False` is a network plugin that hides these.  A
+`stray_segment` belongs to no connection.  A connection waits 5 s for a silent node or pod, and tests move
+`since` back to let time pass.  `EXTRA_TIME` prolongs all short lifetimes.  `Sizes` is (connections, their
+second table, UDP flows, clients), and `limit_rate` takes (per second, at once).
 """
 
 from __future__ import annotations
@@ -95,6 +100,7 @@ def test_a_syn_alone_takes_no_room_and_a_flood_does_not_wait_for_a_silent_node(l
     lan["a"].set_peers(lan.nodes.values(), silent="c")
     assert lan.send(stray_segment(VIP), silent="c").ends_at == "lost"
     lan["a"].change_flows("connections", lambda flow: flow._replace(expires=0))
+    # In a SYN flood, `recent` may lose the node's own connections, so it serves unknown segments itself.
     lan["a"].configure(handshakes=limit_rate(1 / 86400, 5))
     for _ in range(20):
         lan.send(stray_segment(VIP, "S"))
@@ -173,6 +179,8 @@ def test_without_a_speaker_the_program_finds_a_dead_node_by_itself(lan):
     opened, node = lan.connect(VIP), lan["b"]
     key = PeerKey(node_id("a"), NO_INTERFACE).pack()
 
+    # The program tests a peer itself.  `last_test=0` makes the next test due, and `first_test=0` ends the
+    # wait.
     def repeat(**earlier):
         peer = Peer.unpack(node.program.maps["peers"].get(key))
         node.program.maps["peers"].put(key, peer._replace(**earlier).pack())

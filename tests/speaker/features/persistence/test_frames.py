@@ -8,6 +8,12 @@ or NO.  `lan.connect(vip, node)` opens a connection, whose `send` takes TCP flag
 `send` loses the frames for these nodes, and `set_peers` tells a node of that.  A `stray_segment` belongs to
 no connection.  `receive` and `transmit` run one program on ingress and egress; the first returns its verdict
 and the frame.
+
+`TAKE` means "serve this", and `ASK_LAST` and `NO_LAST` belong to the way through the whole list.  A peer
+returns a `TEST` frame as `TESTED`.  The verdict `GO_ON` passes a frame to the next program, and `SKIP_PLUGIN`
+straight to the kernel.  `limit_rate` takes (per second, at once).  A VIP is *settled* if this node has had it
+for so long that no other has its UDP flows.  The *lease* is the time until which the program works without a
+speaker, and the *predecessor* the previous speaker's program, which runs after it.
 """
 
 from __future__ import annotations
@@ -233,6 +239,7 @@ def test_a_forged_frame_does_not_take_a_connection_from_its_node(lan, ttl, flags
 def test_in_a_flood_of_stray_packets_the_own_kernel_gets_them(lan):
     opened = lan.connect(IPV4)
     lan["a"].configure(questions=limit_rate(ONCE_A_DAY, 3))
+    # Two frames for each question.
     assert [len(lan.send(stray_segment(IPV4)).hops) for _ in range(4)] == [4, 2, 0, 0]
     assert lan["a"].counters.not_asked == 3
     assert opened.send().ends_at == lan.connect(IPV4).node == "a"
@@ -253,6 +260,7 @@ def test_a_test_frame_returns_and_only_an_expected_reply_is_noted(lan):
 def test_only_the_reply_to_a_test_is_taken_from_the_syn_acks_of_a_vip(lan, vip):
     lan["a"].set_shares({"b": 1})
     lan["a"].program.expect_reply(1)
+    # Test SYNs come from the ports from 0xFF00 on, and the acknowledgment has the test's number.
     ends = [lan.send(ip_from(vip) / TCP(sport=PORT, dport=0xFF01, flags="SA", ack=n)).ends_at for n in (1, 2)]
     assert ends == ["dropped", "a"]
 
@@ -297,6 +305,7 @@ def test_a_udp_flow_stays_with_its_node_unless_that_is_silent(lan, vip):
 def test_a_udp_flow_leaves_a_failed_node_before_the_control_plane_knows_it(lan, monkeypatch, bridge_ns, end):
     datagram = ip_to(IPV4) / UDP(sport=next(PORTS), dport=PORT)
     assert lan.send(datagram, "a").ends_at == "a"
+    # The data plane marks a failed node in the map `lost` for this long.  A negative time has expired.
     monkeypatch.setattr(dataplane, "LOST_TIMEOUT_NS", bridge_ns)
     lost = lan["b"].program.maps["lost"]
     dataplane.mark_lost(lost, ["a"])
@@ -341,6 +350,7 @@ def test_a_vip_replies_to_pings_if_the_speaker_says_so(lan, vip):
 def test_only_clients_in_the_source_ranges_get_a_reply_to_a_ping(lan, vip):
     inside, outside = ip_to(vip), ip_to(vip)
     outside.src = "fd78::1" if ":" in vip else "10.78.0.1"
+    # The prefix covers the whole VIP, and the client's /64 or its IPv4-mapped /24.
     allowed = PingRange(128 + (64 if ":" in vip else 120), address_key(vip), address_key(inside.src))
     lan["a"].program.write({"ping_ranges": {allowed.pack(): b""}})
     lan["a"].services.vips |= dict.fromkeys(VIPS + IDLE_VIPS, VipFlag.PINGS_OF_SOME)
@@ -391,6 +401,7 @@ def test_a_test_frame_is_not_routed_on(lan):
     header = IP(src="192.0.0.8", dst=".".join(map(str, probes.TARGET)))
     assert widen(probes.TARGET) in lan["a"].program.maps["vips"].read()
     verdicts = []
+    # Routing has lowered the first two TTLs.  The last is the program's own reply.
     for ttl in (Signal.TEST - 1, Signal.TESTED - 1, int(Signal.TESTED)):
         header.ttl = ttl
         verdicts.append(lan["a"].transmit(header / TCP(flags="R")))

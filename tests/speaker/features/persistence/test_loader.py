@@ -1,6 +1,7 @@
 """Tests what the speaker needs to load its program, and which capabilities it keeps.
 
-`LoadedProgram` loads it in this process, and `open_bpffs` gives a BPF file system for its pinned maps.
+`LoadedProgram` loads it in this process, and `open_bpffs` gives a BPF file system for its pinned maps.  A
+loaded program has a *lease*, which `renew` prolongs; without it, the program does nothing.
 """
 
 from __future__ import annotations
@@ -26,6 +27,8 @@ from tests.speaker.features.persistence.programs import NO_BPFFS, SMALL, LoadedP
 
 LINK = LanLink(1, "lo", bytes(6))
 ROOT = Path(__file__).parents[4]
+# Runs the speaker's start, and prints the result of the load, and the effective and the permitted
+# capabilities of the data plane (`own`), the control plane (`fork`) and a new process (`child`).
 PREPARE = """
 import json, os, subprocess, sys, types
 import speaker.dataplane
@@ -143,7 +146,7 @@ def test_the_format_of_the_pins_changes_with_the_structures_of_a_flow():
 
 def test_the_memory_for_a_flow_follows_its_structures():
     """The kernel adds a header to key and value, and allocates blocks of a few sizes."""
-    needed, bucket = 56 + layout.FLOW_KEY.size + layout.FLOW.size, 16
+    needed, bucket = 56 + layout.FLOW_KEY.size + layout.FLOW.size, 16  # 56: the header
     block = min(size for size in (96, 128, 192, 256, 512) if size >= needed)
     assert block + bucket == memory.ENTRY, (
         "change ENTRY in memory.py, and the figures in docs/persistence-internals.md"

@@ -1,7 +1,10 @@
 """The Events for Local Services that share an address where that cannot work.
 
 `dns` has its pod on node a, which owns the address, and `mail` on b.  So a must forward the packets for
-`mail`.
+`mail`.  That needs `--balance` and the BPF program, and cannot work with BGP, which routes all ports alike.
+
+`review` returns (Service, reason) for a problem that has lasted for `REVIEWS_BEFORE_REPORT` calls.  `view`
+builds the cluster from Services, EndpointSlices, nodes and an L2Advertisement, and `plan` its VIPs.
 """
 
 from dataclasses import replace
@@ -22,18 +25,21 @@ from tests.speaker.controlplane.builders import (
     view,
 )
 
+# The fields: `name`, the Services that it announces `in_layer2` and `in_bgp`, `has_program`, and
+# `find_weights`, which returns the (node, weight) pairs for a Service's new flows, or is None without
+# `--balance`.
 OWNER = NodeState("a", {"default/dns"}, (), True, lambda _: (("b", 1),))
 
 
 @pytest.mark.parametrize(
     ("change", "warned", "words"),
     [
-        ({}, [], ""),
-        ({"in_layer2": (), "find_weights": None}, [], ""),
+        ({}, [], ""),  # all works
+        ({"in_layer2": (), "find_weights": None}, [], ""),  # only the owner needs --balance
         ({"find_weights": None}, ["dns", "mail"], "without --balance"),
         ({"has_program": False}, ["dns", "mail"], "no working BPF program"),
         ({"in_layer2": (), "in_bgp": {"default/dns"}}, ["dns", "mail"], "BGP"),
-        ({"find_weights": lambda _: ()}, ["mail"], "cannot pass them to b"),
+        ({"find_weights": lambda _: ()}, ["mail"], "cannot pass them to b"),  # `dns` has its pod here
     ],
 )
 def test_a_lasting_problem_is_reported_once(change, warned, words):

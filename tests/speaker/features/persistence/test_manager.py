@@ -4,7 +4,12 @@ The fixture `cluster` has a client and the nodes a, b and c in network namespace
 `move` lets the client send to another node, at first a.  `connect` opens a connection to the IPv4 and the
 IPv6 VIP.  `serving_nodes` sends a byte on each, and returns the node that gets it or "reset".  The speakers
 run on node a, on a virtual clock.  `speaker.sent` has their messages to the data plane, and `take_over` waits
-until the new program is active.
+until the new program is active.  `WAITING` makes the data plane take no VIP yet.  `join` reports the gossip
+members.  `node.speaker` loads a new program, and `node.control_plane` goes on with the loaded one.
+
+A *path* to a peer counts once a test frame has returned; `silence` drops the frames for a node.  A *spare* is
+the copy of a datagram that the speaker resends if a peer loses the original.  The metrics call persistence
+"keep".
 """
 
 from __future__ import annotations
@@ -68,7 +73,10 @@ OLD_TABLES = "add table netdev crier; add table inet crier; add table netdev cri
 
 
 def make_plan(protocol="TCP"):
-    """Return a plan with one Service, which has the addresses of the nodes' servers."""
+    """Return a plan with one Service, which has the addresses of the nodes' servers.
+
+    `type(planned)` is a `PlannedService`, whose last argument replaces the addresses.
+    """
     web = replace(service("web", "10.20.30.1"), ports=(ServicePort(protocol, PORT),))
     seen = view([web], [slice_of("web", endpoint("a"))], nodes("a"), configuration(ad_object()))
     made = plan(seen, "a", ServiceOptions())
@@ -422,7 +430,7 @@ async def test_the_speaker_returns_the_spare_of_a_datagram_that_another_node_has
             cluster.udp_socket(VIPS[0]).send(b"?")
             await until(cluster.has_datagram)
         assert cluster.receive(1) == "a"
-        assert speaker.metric("crier_keep_spares_used_total") == {(): 2}
+        assert speaker.metric("crier_keep_spares_used_total") == {(): 2}  # one for each silent node
 
 
 @on_node_a

@@ -5,6 +5,9 @@ The fixture `cluster` has a client and the nodes a, b and c in network namespace
 IPv6 VIP.  `serving_nodes` sends a byte on each, and returns the node that gets it or "reset".  A node
 *searches* for an unknown flow by forwarding its packet to the peers in turn.  `wire.hops` lists sender,
 receiver and TTL of these frames; the TTL is a `Signal`.  A `stray_segment` belongs to no connection.
+`trace_search` sends one, waits for its reset, and returns the hops.  `set_peers` tells a node its peers and
+which are `silent`, and `silence` really drops their frames.  `questions` counts the frames of searches.  No
+node accepts the `IDLE_VIPS`.
 """
 
 from __future__ import annotations
@@ -139,7 +142,7 @@ def test_a_dead_node_that_is_in_all_lists_costs_one_frame(cluster, vip):
             with attempt:
                 assert ("a", None, Signal.ASK_LAST) in wire.hops(packet)
         cluster.connect()
-        assert len(wire.hops(packet)) == 5
+        assert len(wire.hops(packet)) == 5  # two each for b and c, and one for the dead node
 
 
 @pytest.mark.parametrize("receiver", [b"\x02" + b"\x99" * 5, b"\xff" * 6], ids=["flooded", "broadcast"])
@@ -184,7 +187,7 @@ def test_a_frame_with_only_a_priority_is_kept_and_one_of_a_vlan_is_left_to_its_i
 def test_in_a_large_cluster_the_former_owner_is_asked_although_the_list_lacks_it(cluster):
     opened = cluster.connect()
     cluster["b"].write_vips(former="a")
-    cluster["b"].program.write({"orders": {}})
+    cluster["b"].program.write({"orders": {}})  # an empty list of peers to ask
     cluster.move("b")
     assert serving_nodes(opened) == ["a", "a"]
 
@@ -194,7 +197,7 @@ def test_flows_that_are_older_than_the_program_are_adopted_and_counted_until_the
     netns.nft(node.station.namespace, TRACKING)
     opened, send = cluster.connect(2), cluster.udp_flow(VIPS[0])
     send()
-    cluster.start()
+    cluster.start()  # the programs forget all flows
     node.detach()  # as for the connections of a pod, whose packets pass no LAN interface
     node.inside(node.tables.adopt)
     assert node.inside(node.tables.count) == {address_key(vip): 2 for vip in VIPS}

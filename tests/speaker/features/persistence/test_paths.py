@@ -2,7 +2,13 @@
 
 A *path* leads from an interface to a MAC address of a peer, and counts once a test frame has returned.  A
 peer that stops replying is *silent*: its connections wait.  After `WAIT` it is *dead*, and they are reset.
-`search_order` lists the peers that are asked for an unknown flow.  A *share* is a part of the new flows.
+`search_order` lists the peers that are asked for an unknown flow.  A *share* is a part of the new flows.  A
+peer is `find_serving` while it accepts a test SYN for one of its `set_ports`.  In its BPF entry, `answers`
+means that it is not silent.
+
+A working path is tested every 10 s, and a missed test is repeated after `RETRY_INTERVAL`, 0.2 s; two misses
+make it silent.  A node that has announced its shutdown is dead within 0.8 s of its power-off.  `hears_lan` is
+False while this node receives no frame at all, and `keeps` says that a speaker has the program.
 """
 
 from __future__ import annotations
@@ -204,7 +210,7 @@ def test_a_silent_node_is_asked_last_until_it_is_dead(silent):
         lan.run(seconds)
         assert lan.search_order() == [other, silent]
         assert lan.nodes_with("answers") == other
-        assert lan.paths.count() == (1, 1)
+        assert lan.paths.count() == (1, 1)  # up, silent
     lan.run(3 * RETRY_INTERVAL)
     assert (lan.search_order(), lan.nodes_with("mac")) == ([other], other)
     lan.heal(silent)
@@ -460,6 +466,7 @@ def test_no_test_leaves_by_an_interface_that_no_advertisement_uses():
     ("shared", "users"), [(b"shared", "abc"), (b"shared", "ab"), (bytes.fromhex("00005e000133"), "a")]
 )
 def test_no_frame_has_a_mac_address_that_other_hosts_use_too(shared, users):
+    """00:00:5e:00:01:33 is a virtual MAC address of VRRP."""
     lan = Lan(links=(ETH0, LanLink(3, "vrrp.51", shared)))
     lan.macs = {name: (shared,) * (name in users) + (mac(name),) for name in "abc"}
     lan.gossip()
@@ -469,6 +476,7 @@ def test_no_frame_has_a_mac_address_that_other_hosts_use_too(shared, users):
 
 
 def test_a_second_interface_on_the_lan_listens_and_a_port_of_a_bond_does_not():
+    """A further MAC address of a peer is `listening` if it returns test frames, too."""
     lan = Lan(["b"])
     lan.macs["b"] += (mac("eth1"), mac("port"))
     lan.replying.add((ETH0.index, mac("eth1")))
@@ -478,6 +486,7 @@ def test_a_second_interface_on_the_lan_listens_and_a_port_of_a_bond_does_not():
 
 
 def test_datagrams_get_spares_only_if_all_nodes_that_reply_would_say_yes():
+    """A *spare* is a copy that is resent unless a peer confirms the datagram.  Older peers confirm none."""
     lan = Lan()
 
     def confirms():

@@ -2,7 +2,9 @@
 
 `view` builds what a control plane knows of the cluster.  `slice_of(name, endpoint("a"))` gives a Service a
 pod on node a, and `ad_object` is an L2Advertisement.  The nodes are a, b and c, and a plans.  The last tests
-cover what the BPF program learns about each VIP.
+cover what the BPF program learns about each VIP.  `able` are the nodes that can serve for others, and
+`waiting` the new endpoints whose kube-proxy has not confirmed them on the health check port.  A `Share` has
+(node, weight) pairs.
 """
 
 from __future__ import annotations
@@ -215,6 +217,7 @@ def test_an_annotation_turns_balancing_off_for_a_service():
     ids=["no pod", "not ready", "terminating", "policy Cluster"],
 )
 def test_flows_must_leave_a_node_only_if_it_lacks_a_needed_pod(local, here, gone):
+    """The flag `GONE` makes the BPF program give up the flows of a port."""
     planned = make_plan(
         endpoint("b"), *here, local=local, ports=(ServicePort("TCP", 80), ServicePort("UDP", 80))
     )
@@ -273,11 +276,13 @@ def test_only_the_clients_that_a_service_admits_may_ping_it():
     planned = make_plan(endpoint("a"), has_source_ranges=True, source_ranges=ranges)
     facts = vips.ServiceReader("a", replies_to_pings=True).read(planned)
     assert facts.vips == {IP: VipFlag.PINGS_OF_SOME}
+    # 248 bits: 128 of the VIP, and the IPv4-mapped /24.
     assert [*facts.ping_ranges] == [PingRange(248, address_key(IP), address_key("192.0.2.0")).pack()]
 
 
 def test_the_owner_of_a_vip_remembers_the_one_before():
     owners = vips.Owners("a")
+    # Each row: the new owner, the last owner other than a, and a peer that has lost the VIP to another peer.
     for owner, wanted, losers in (("b", "b", ""), (None, "b", ""), ("a", "b", ""), ("c", "c", "b")):
         assert owners.update((vip_status(IP, owner),)) == set(map(node_id, losers))
         assert owners.former == {IP: node_id(wanted)}
@@ -287,6 +292,9 @@ def test_the_owner_of_a_vip_remembers_the_one_before():
 
 
 def test_a_vip_settles_when_no_other_node_can_have_had_it_for_a_while():
+    """A new UDP flow of a settled VIP is not searched for on other nodes.  `update` takes this node's VIPs,
+    the nodes that it reaches, and the time.
+    """
     settled, later = vips.SettledVips(), vips.SETTLE_TIME
     assert settled.update({IP}, ALL, 0.0) == settled.update({IP}, {"a"}, later - 1) == set()
     assert settled.update({IP}, {"a"}, later) == {IP}

@@ -1,4 +1,10 @@
-"""Shows on which interfaces a speaker tests paths, and when it lets unanswered UDP flows go."""
+"""Shows on which interfaces a speaker tests paths, and of which VIPs its node is drained.
+
+For connection persistence, a *path* is a peer's MAC address that has returned a test frame.  Tests use only
+the interfaces that get packets for VIPs; None means all.  `has_routers` says that the node has BGP peers,
+which may send on any interface, and is None while that is unknown.  The state file has the previous speaker's
+paths.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +29,7 @@ INTERFACES = ("eth0", "eth1", "vrrp.51")
         ([["eth0"]], False, {"eth0"}),
         ([["eth0"], ["eth1"]], False, {"eth0", "eth1"}),
         ([["eth*"]], False, {"eth0", "eth1"}),
-        ([["eth0"], []], False, None),
+        ([["eth0"], []], False, None),  # an empty list selects all
         ([["eth0"]], True, None),
     ],
 )

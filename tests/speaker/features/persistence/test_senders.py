@@ -3,7 +3,8 @@
 Node a owns the VIP, and each node claims blocks of 256 source ports.  `lan` carries frames between the real
 programs of a, b and c.  `send(packet, node)`, by default to a, returns (ends_at, hops, frame): `ends_at` is
 the node whose kernel gets the packet, and `hops` has receiver and TTL (a `Signal`) of each frame between
-nodes.
+nodes.  `TAKE` means "serve this".  A *search* asks the peers in turn for an unknown flow.  `connections`,
+`streams` and `recent` are the maps of flows.  `transmit` runs the egress program, and returns its verdict.
 """
 
 from __future__ import annotations
@@ -38,11 +39,13 @@ PODS = {VIPS[0]: "10.244.1.2", VIPS[1]: "fd00:244::2"}
 
 
 def claim(*ports, rest=False):
+    """Return a Lease's claim of the blocks with these ports.  `rest`: and of all unclaimed blocks."""
     blocks = sum(1 << port // 256 for port in ports) | rest << 256
     return ",".join(f"{vip}=1/{blocks:x}/0" for vip in VIPS)
 
 
 def steer(nodes, **texts):
+    """Write into the maps of these nodes where the replies go.  `texts`: the claim of each node."""
     addresses, claims = [parse_address(vip) for vip in VIPS], PublishedClaims()
     claims.update(leases(**texts))
     ports = frozenset({ServicePort("TCP", PORT), ServicePort("UDP", PORT)})
@@ -151,6 +154,7 @@ def test_the_flows_of_pods_take_no_entries(lan, vip):
 def test_the_program_notes_a_pod_that_leaves_with_its_own_address(lan, vip):
     syn, node = ip_from(vip) / TCP(flags="S"), lan["c"]
     syn.src = PODS[vip]
+    # A packet that the node has not routed does not count.
     node.program.copies[0].egress.run(make_frame(syn, MACS["b"], node.mac))
     assert node.program.take_untranslated() == {}
     assert node.transmit(syn) == GO_ON

@@ -1,6 +1,9 @@
 """Tests the hash tables with which `--balance` divides new flows among nodes by their weights.
 
 `divide(weights, size)` returns the rows of a table.  Each names a node, and a second one in case it fails.
+`weigh` converts the weights, `find_shares` returns each node's fraction, and `choose_sizes` the rows of each
+table: 1024, unless all together exceed `MAX_ELEMENTS`, which is 256 such tables.  A *search* asks peers in
+turn for an unknown flow.
 """
 
 from __future__ import annotations

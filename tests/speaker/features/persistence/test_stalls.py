@@ -1,7 +1,9 @@
 """Shows when a node lets a UDP flow go, and that two CPUs lose no flag of a flow.
 
 The fixture `lan` carries frames between the real BPF programs of the nodes a, b and c.  Datagrams arrive at
-a, the new owner of the VIP, and `ends_at` is the node that serves them: b while it keeps the flow.
+a, the new owner of the VIP, and `ends_at` is the node that serves them: b while it keeps the flow.  A flow
+has *stalled* if its client has sent in three different seconds, and has had no reply for 5 s.  A moved flow
+then leaves b if it used to get replies, or if b is `drained` of the VIP (`*`: of all).
 """
 
 from __future__ import annotations
@@ -41,7 +43,9 @@ class Stream:
         self.lan["b"].change_flows(
             "streams",
             lambda flow: flow._replace(
-                expires=max(0, flow.expires - seconds), next_byte=max(0, flow.next_byte - seconds)
+                # `next_byte` is a time for UDP
+                expires=max(0, flow.expires - seconds),
+                next_byte=max(0, flow.next_byte - seconds),
             ),
         )
 
@@ -86,6 +90,7 @@ def test_a_flow_that_needs_no_replies_leaves_only_a_drained_node(lan, replies, d
     assert stream.try_for(9) == end
 
 
+# For earlier connections: whether the program has seen the server's packets.
 @pytest.mark.parametrize("seen", [[], [True, False]], ids=["all", "some"])
 def test_a_drained_node_keeps_its_flows_if_a_plugin_hides_replies(lan, seen):
     for sees_server in seen:

@@ -1,6 +1,8 @@
 """Tests when a node counts as down: gossip has lost its speaker, and a TCP probe gets no reply either.
 
-This is node a.  `update` takes the members of gossip, the names of all Nodes, and the time.
+This is node a.  `update` takes the members of gossip, the names of all Nodes, and the time.  `due(now)`
+returns the probes to start, and `handle_result` takes (probe, result, now, Unix time).  Only a `TIMEOUT` is
+silence, and only if the port has replied before.  `down` has the Unix time of each verdict.
 """
 
 from __future__ import annotations
@@ -108,7 +110,7 @@ def test_a_stopped_speaker_gets_few_connections() -> None:
         now = core.next_deadline()
         (probe,) = core.due(now)
         count += 1
-    assert count <= 12
+    assert count <= 12  # the pauses grow
     assert core.down == {}
     core.handle_result(probe, ConnectResult.TIMEOUT, now, TIME)
     assert core.down == {"b": TIME}

@@ -1,7 +1,9 @@
 """Tests how a speaker probes the nodes that gossip has lost, and reports the dead ones in its Lease.
 
 `running` runs the control plane of iris1 with the embedded API and a fake data plane.  The gossip port of
-iris2, which it probes by TCP, is a socket on loopback.
+iris2, which it probes by TCP, is a socket on loopback.  With many speakers, each probes only the nodes of
+`choose_nodes`, and its report says so in `is_chosen`.  `MemberStatus` is (name, address, port, state,
+reachable).
 """
 
 from __future__ import annotations

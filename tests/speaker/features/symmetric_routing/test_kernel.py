@@ -3,7 +3,8 @@
 The node has its default route on lan0 (10.70.0.0/24), and VIPs on lan1 and lan2, behind a stateful router.
 The client `far` is behind that router, `near` on lan0, and `branch` behind another host of lan1.  The
 backends are a `pod`, the node itself (`host`) and a pod of another node (`peer`).  `check(client, backends)`
-asserts that TCP and UDP work, and `list_paths` returns the gateways of lan1 and lan2.
+asserts that TCP and UDP work, and `list_paths` returns the gateways of lan1 and lan2.  `try_flows` returns
+for each flow whether it works, and `describe` all rules, routes and sysctls.
 """
 
 import socket
@@ -21,6 +22,7 @@ from tests.speaker.features.symmetric_routing.network import open_network
 from tests.tools.waiting import PATIENCE, wait_until
 
 pytestmark = pytest.mark.netns
+# The bits of the fwmark, the first routing table, and the first rule priority.
 LAYOUT = RoutingSettings(Marks(0x7C), 7946, 200)
 
 
@@ -36,6 +38,7 @@ def write(network, tmp_path):
 
     def write(paths, layout=LAYOUT, name="crier"):
         with closing(KernelRouting(name, tmp_path / name, layout)) as kernel:
+            # Each gateway has a number, from which its fwmark and its table follow.
             numbers = {each.uplink.key: each.number for each in paths}
             netns.inside(network.node, lambda: kernel.write(paths, [ip_address("10.70.1.11")], numbers))
 
@@ -162,6 +165,7 @@ def test_the_rule_of_a_vpn_shows_which_marks_are_taken(network, tmp_path):
         (path, _) = network.list_paths([1])
         netns.inside(network.node, lambda: kernel.write([path._replace(number=3)], [], {path.uplink.key: 3}))
         taken = netns.inside(network.node, kernel.read_foreign_marks)
+    # NetBird also sets 0x1bd10 and 0x1bd20, which look like the marks of the gateways 1 and 2.
     assert taken == dict.fromkeys((1, 2), "NetBird uses fwmark 0x1bd00/0xffffffff")
 
 
@@ -176,7 +180,7 @@ def test_the_rules_take_nothing_that_another_program_uses(network, write):
         netns.ip(network.node, foreign.format("add"))
         with pytest.raises(OSError, match=f"--return-path-{flag}"):
             write(paths)
-        assert "proto 199" not in "".join(network.describe())
+        assert "proto 199" not in "".join(network.describe())  # Crier's routes and rules
         netns.ip(network.node, foreign.format("delete"))
     write(paths)
     with pytest.raises(OSError, match="another program"):

@@ -2,6 +2,9 @@
 
 Each gateway in use gets a *number*, from which its fwmark and its routing table follow.  In `locate`, `bare`
 are interfaces without an address, `named` those of the L2Advertisement, and `elsewhere` other nodes' subnets.
+Its text is a pool's annotation with the gateways.  An *uplink* is a gateway with its interface.
+`ReturnPathPlanner` takes the highest number and the previous speaker's numbers, and `plan` the wanted
+gateways and the uplinks that reply to ARP.  With the mask 0x7C, the number n has the mark n * 0x10.
 """
 
 from ipaddress import ip_network
@@ -34,12 +37,12 @@ def locate(text, *, bare=(), named=(), elsewhere=()):
     ("text", "more", "interfaces"),
     [
         ("10.1.0.1/24,\n fe80::1/64\n", {}, ["vlan1", "vlan1"]),
-        ("10.2.0.1/24", {}, [None]),
+        ("10.2.0.1/24", {}, [None]),  # wanted, but without an interface
         ("10.2.0.1/24", {"bare": ["vlan2"]}, ["vlan2"]),
         ("10.2.0.1/24", {"bare": ["vlan2", "vlan3"]}, [None]),
         ("10.2.0.1/24", {"bare": ["vlan2", "vlan3"], "named": ["vlan3"]}, ["vlan3"]),
-        ("10.2.0.1/24", {"named": ["vlan3"]}, []),
-        ("10.2.0.1/24", {"elsewhere": ["10.2.0.0/24"]}, []),
+        ("10.2.0.1/24", {"named": ["vlan3"]}, []),  # this node lacks that interface
+        ("10.2.0.1/24", {"elsewhere": ["10.2.0.0/24"]}, []),  # the subnet of other nodes only
         ("10.1.0.1/24 10.2.0.1/24", {}, ["vlan1"]),
     ],
 )
@@ -94,6 +97,7 @@ def test_an_uplink_keeps_its_number_and_gives_it_up_only_when_it_is_gone():
 @pytest.mark.parametrize(
     ("fwmark", "fwmask", "mask", "taken"),
     [
+        # KubeSpan.
         (0x40, 0x60, 0x7C, {2, 3, 4, 5, 6, 7}),  # KubeSpan
         (0x40, 0x60, 0x1F, set()),
         (0x1BD00, 0xFFFF_FFFF, 0x7C, {1, 2}),  # NetBird
@@ -105,6 +109,7 @@ def test_an_uplink_keeps_its_number_and_gives_it_up_only_when_it_is_gone():
     ],
 )
 def test_the_marks_that_a_foreign_rule_matches_count_as_taken(fwmark, fwmask, mask, taken):
+    # A rule that tests only some bits of the mask takes each number with one of these bits.
     assert find_conflicting_numbers([Rule(9, 4, fwmark, fwmask)], Marks(mask)).keys() == taken
 
 

@@ -46,6 +46,7 @@ def test_the_worker_uses_a_named_veth_without_an_address_and_avoids_the_marks_of
                 wait_until(is_active)
             finally:
                 worker.close()
+        # NetBird's marks rule out the gateway numbers 1 and 2
         assert [path.number for path in worker.paths] == [3, 3]
         network.check("far", lans=(2,))
 
