@@ -1,6 +1,8 @@
 """Tests which pools and L2Advertisements a speaker uses when some are invalid, and what it reports.
 
 `update` takes the pools, the L2Advertisements, the errors of undecodable objects, and the announced Services.
+`in_use.attached` has the L2Advertisements of each pool, and `condition` goes into the ConfigurationState.
+`unusable` is the reason why the speaker is not ready.  `ad_object()` selects all pools.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ from tests.speaker.controlplane.builders import ad_object, pool_object, service
 VALID = find_condition(CONDITION, "")
 GOOD = [pool_object("p", "10.20.30.0/24")]
 OTHER = [pool_object("p", "10.20.31.0/24")]
-BAD = [pool_object("p", "10.20.30.0/24"), pool_object("q", "10.20.30.128/25")]
+BAD = [pool_object("p", "10.20.30.0/24"), pool_object("q", "10.20.30.128/25")]  # they overlap
 
 
 def test_the_first_valid_configuration_is_used() -> None:
@@ -111,7 +113,7 @@ def test_there_is_no_condition_before_the_first_update() -> None:
     assert config.condition is None
 
 
-TYPO = pool_object("q", "192.168.1.240-250")
+TYPO = pool_object("q", "192.168.1.240-250")  # the last address is incomplete
 
 
 def test_a_mistake_keeps_the_last_valid_version_of_its_object() -> None:
@@ -194,6 +196,7 @@ def test_a_new_cluster_without_pools_and_one_with_bgp_only_are_usable() -> None:
 
 
 def test_a_new_prefix_of_the_lan_is_no_error_while_the_services_follow() -> None:
+    # The pool has only host parts.  `resolve_pools` adds the LAN's present prefix.
     config, suffixes = ActiveConfig(), [pool_object("p", "::200-::250")]
     old = partial(resolve_pools, DynamicState({"p": IPv6Network("2001:db8:1::/64")}))
     new = partial(resolve_pools, DynamicState({"p": IPv6Network("2001:db8:2::/64")}))

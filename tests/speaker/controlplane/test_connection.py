@@ -26,6 +26,7 @@ from speaker.ipc.messages import (
     Vip,
 )
 
+# The fields: protocol, node, generation of the desired state, gossip enabled, number of starts.
 HELLO = Hello(messages.PROTOCOL, "iris1", 3, True, 1)
 
 
@@ -59,8 +60,8 @@ async def test_messages_can_arrive_byte_by_byte() -> None:
         (b"", DataPlaneGone),
         (b"\x00\x00", DataPlaneGone),
         (messages.encode(HELLO)[:-1], DataPlaneGone),
-        (b"\xff\xff\xff\xff", MessageError),
-        (b"\x00\x00\x00\x01\xc1", MessageError),
+        (b"\xff\xff\xff\xff", MessageError),  # too long a frame
+        (b"\x00\x00\x00\x01\xc1", MessageError),  # no MessagePack
         (messages.encode(Seeds(())), MessageError),
         (messages.encode(Members((), joined=True)), MessageError),
         (messages.encode(Hello(messages.PROTOCOL + 1, "iris1", 0, True, 1)), MessageError),

@@ -1,7 +1,8 @@
 """Tests what the control plane concludes from the reports of the data plane.
 
 `dataplane_state(me, *vips, dead=...)` has the reports on one of the nodes a, b and c.  `checked_vip(owner,
-*hosts)` is a VIP for which these hosts have replied to ARP.
+*hosts)` is a VIP for which these hosts have replied to ARP.  All speakers see a problem, so `reports_vip` and
+`reports_node` choose which of them write an Event.
 """
 
 from __future__ import annotations
@@ -43,6 +44,7 @@ def test_without_gossip_one_of_the_speakers_in_the_api_reports(about: str, repor
 
 
 def test_a_speaker_knows_whether_it_reaches_most_others() -> None:
+    """The argument has the speakers that the API knows.  Half of them is a minority."""
     everybody = frozenset("abc")
     assert not dataplane_state("a", dead="b").is_in_minority(everybody)
     assert dataplane_state("a", dead="bc").is_in_minority(everybody)
@@ -51,6 +53,7 @@ def test_a_speaker_knows_whether_it_reaches_most_others() -> None:
 
 
 def test_one_member_that_knows_no_placements_makes_all_elect_as_metallb_does() -> None:
+    """Crier's controller places each VIP on a node.  MetalLB's speakers choose the owner by a hash."""
     ours = dataplane_state("a").member_statuses
     theirs = MemberStatus("d", "10.0.0.1", 7946, "alive", reachable=True, metallb_election=True)
     hello = hello_of("a", generation=1)

@@ -67,9 +67,9 @@ MISTAKES: Final[list[tuple[str, dict[str, Any]]]] = [
             ["192.168.001.240-192.168.001.250"],
             ["192.168.1.240-192.168.1.2500", "192.168.2.0/24"],
             ["10.1.0.0/24", "10.1.0.5/32"],
-            ["192.0.2.0/24"],
-            ["2001:db8::/64", "198.51.100.4/30"],
-            ["192.0.2.2\u2013192.0.2.9"],
+            ["192.0.2.0/24"],  # overlaps `lan`
+            ["2001:db8::/64", "198.51.100.4/30"],  # overlaps both pools
+            ["192.0.2.2\u2013192.0.2.9"],  # an en dash
             [],
         )
     ),
@@ -83,13 +83,13 @@ MISTAKES: Final[list[tuple[str, dict[str, Any]]]] = [
     ("L2Advertisement", {"nodeSelectors": WRONG_SELECTORS}),
     ("L2Advertisement", {"ipAddressPools": ["lan", "lan"]}),
     ("L2Advertisement", {"preferredNodeSelectors": [{"weight": 0, "preference": {}}]}),
-    ("BGPAdvertisement", {"aggregationLength": 24}),
+    ("BGPAdvertisement", {"aggregationLength": 24}),  # shorter than the pools' prefixes
     ("BGPAdvertisement", {"aggregationLength": 99}),
     ("BGPAdvertisement", {"aggregationLengthV6": "64"}),
-    ("BGPAdvertisement", {"localPref": 8}),
+    ("BGPAdvertisement", {"localPref": 8}),  # contradicts `lan`
     ("BGPAdvertisement", {"communities": ["64500:99999"]}),
     ("BGPAdvertisement", {"communities": ["unknown"]}),
-    ("BGPPeer", {**PEER, "peerAddress": "203.0.113.1"}),
+    ("BGPPeer", {**PEER, "peerAddress": "203.0.113.1"}),  # `tor` has this address
     ("BGPPeer", {**PEER, "peerAddress": "203.0.113.1:179"}),
     ("BGPPeer", {**PEER, "peerAddress": "203.0.113.3", "holdTime": "20h"}),
     ("BGPPeer", {**PEER, "peerAddress": "203.0.113.3", "passwordSecret": {"name": "opaque"}}),
@@ -97,7 +97,7 @@ MISTAKES: Final[list[tuple[str, dict[str, Any]]]] = [
     ("BGPPeer", {"myASN": 64500}),
     ("BFDProfile", {"transmitInterval": 1}),
     ("BFDProfile", {"echoMode": "yes"}),
-    ("Community", {"communities": [{"name": "far", "value": "64500:2"}]}),
+    ("Community", {"communities": [{"name": "far", "value": "64500:2"}]}),  # `far` exists
     ("Community", {"communities": [{"name": "near", "value": "64500"}]}),
 ]
 NODES: Final = nodes("a", "b")
@@ -204,6 +204,7 @@ def give_pools(controller: Controller, store: Store, cluster: simulated_cluster.
     cluster.wait(3600)
 
 
+# A mistake, whether its name sorts first or last, and whether the controller and the speaker restart.
 mistakes = st.tuples(st.sampled_from(MISTAKES), st.sampled_from("az"), st.booleans(), st.booleans())
 
 
@@ -242,6 +243,7 @@ def test_a_mistake_changes_nothing_for_other_services(added, broken):
         assert {name: cluster.ips(name) for name in SERVICES} == addresses
         assert old.decide(store, cluster.services.values()) == wanted
         new = Speaker().decide(store, cluster.services.values())
+        # A new speaker has no valid version of `office`, so only the Service from that pool is affected.
         assert {key for key in wanted if new.get(key) != wanted[key]} == {
             "default/print",
             *(f"{peer}: {addresses['print'][0]}/32" for peer in ("tor", "spine")),

@@ -1,4 +1,10 @@
-"""Tests how often the speaker asks this node's kube-proxy, and what it concludes."""
+"""Tests how often the speaker asks this node's kube-proxy, and what it concludes.
+
+It asks /healthz every 10 s (`IDLE_INTERVAL`), and every 2 s (`CHECK_INTERVAL`) after a failure.  After
+`MAX_FAILURES`, kube-proxy no longer `works`.  If it has worked before, it `has_failed` only after 30 s, which
+moves the VIPs.  After a second failure, it must work for at least 60 s.  A `Reply` is (state, body).  On a
+node that is being deleted, /healthz fails and /livez works.
+"""
 
 from __future__ import annotations
 

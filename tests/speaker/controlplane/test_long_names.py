@@ -26,10 +26,13 @@ def test_each_name_fits_and_stays_distinct(start: str) -> None:
     assert all(LABEL.fullmatch(fit_label(node)) and NAME.fullmatch(speaker_name(node)) for node in nodes)
     assert len(set(map(fit_label, nodes))) == len(set(map(speaker_name, nodes))) == len(nodes)
     assert all(fit_label(node) == node for node in nodes if len(node) <= 63)
+    # 253 with the prefix
     assert all(speaker_name(node) == f"speaker-{node}" for node in nodes if len(node) <= 245)
 
 
 def test_an_annotation_cannot_speak_for_another_node() -> None:
+    # The speaker's Lease.  An annotation has the node's full name, and counts only if it fits the Lease's
+    # name.
     lease = report_document("a" * 253, "uid", {}, 0.0)
     lease["metadata"]["namespace"] = SPACE
     assert NodeReport.decode(msgspec.json.encode(lease)).speaker == "a" * 253

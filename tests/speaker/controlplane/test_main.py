@@ -4,7 +4,8 @@ The cluster has the nodes iris1 and iris2, the pool 10.20.30.0/24 and an L2Adver
 control plane of iris1 with a fake data plane, whose `send` reports to it.  `announcing` also creates the
 Service `web` with 10.20.30.2.  `wait_for_vips` waits until the desired state has exactly these VIPs, and
 confirms it.  `rest` waits until nothing changes any more.  `cluster` is the embedded API on a virtual clock,
-and then a real one.
+and then a real one.  `tiers=(2,)` makes both candidates of a VIP equally good, and `()` is MetalLB's election
+by a hash.  `seeds` are the addresses for gossip, and `generation` numbers the desired states.
 """
 
 from __future__ import annotations
@@ -179,7 +180,7 @@ async def test_after_a_change_of_a_node_the_control_plane_makes_no_lists_of_cand
         await cluster.api.patch(resources.NODES, "iris2", excluded)
         await until(lambda: len(speaker.dataplane.desired_states) > before)
         assert speaker.dataplane.desired_state.vips[0].candidates == ("iris1",)
-        assert "vips" not in vars(plan) | vars(speaker.program.planner.plan)
+        assert "vips" not in vars(plan) | vars(speaker.program.planner.plan)  # a cached property
 
 
 async def test_a_speaker_that_starts_before_the_others_reports_it(cluster: Cluster) -> None:
@@ -255,7 +256,10 @@ async def test_a_lost_watch_withdraws_no_vip_and_catches_up(cluster: Cluster, fo
 
 @embedded_api_only
 async def test_after_an_interruption_of_the_network_the_watches_start_again(cluster: Cluster) -> None:
-    """Otherwise the node may know an old state for as long as it was cut off."""
+    """Otherwise the node may know an old state for as long as it was cut off.
+
+    A partition of gossip for `MIN_PARTITION_TIME` restarts the watch, which makes two requests in all.
+    """
     counted = cluster.faults.counted
     async with announcing(cluster) as speaker:
         await cluster.rest()
@@ -502,7 +506,7 @@ async def test_the_metrics_follow_the_announced_services(cluster: Cluster) -> No
         labels = 'service="default/web",protocol="layer2",node="iris1",ip="10.20.30.2"'
         for line in (
             f"metallb_speaker_announced{{{labels}}} 1",
-            'metallb_layer2_requests_received{ip="10.20.30.2"} 5',
+            'metallb_layer2_requests_received{ip="10.20.30.2"} 5',  # the fake data plane reports 5, 4 and 3
             'metallb_layer2_responses_sent{ip="10.20.30.2"} 4',
             'metallb_layer2_gratuitous_sent{ip="10.20.30.2"} 3',
             "metallb_k8s_client_config_loaded_bool 1",

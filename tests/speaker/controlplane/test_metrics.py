@@ -65,6 +65,7 @@ def test_failovers_are_counted_and_timed() -> None:
     ]:
         metrics.count(DataPlaneEvent(at=at, what=what, subject="x"))
     assert metrics.failovers.count.value() == 2
+    # 0.25 and 0.5 s after the loss; the limit is 5 s
     assert metrics.failovers.seconds.value() == pytest.approx(0.75)
     assert metrics.events.value("took_over") == 5
     metrics.count(DataPlaneEvent(at=200.0, what="took_over", subject="x"))
@@ -80,6 +81,7 @@ def test_gossip_has_metrics_once_it_runs() -> None:
     metrics = Metrics("b", reports)
     assert b"crier_speaker_watch_up" not in metrics.registry.render()  # nothing is known yet
     packets = {"received": 9, "dropped": 2, "sent": 8, "unsent": 0}
+    # The fields: whether each watched member is suspected, isolated, queued, probes, failed probes, delays.
     gossip = GossipStatus({"a": False, "b": True}, False, 3, 70, 1, 0, packets)
     reports.record(DataPlaneHealth(1.0, 0.0, 0.0, 0, 0, gossip))
     printed = metrics.registry.render().decode().splitlines()

@@ -27,6 +27,7 @@ ENVIRON = {
     "METALLB_ML_BIND_ADDR": "192.0.2.1",
     "METALLB_ML_LABELS": "app=metallb",
 }
+# The fields: protocol, node, generation of the desired state, gossip enabled, number of starts.
 HELLO = Hello(messages.PROTOCOL, "iris1", 3, True, 1)
 
 

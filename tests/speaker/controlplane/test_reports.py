@@ -4,7 +4,8 @@ The cluster has the nodes iris1 and iris2, the pool 10.20.30.0/24 and an L2Adver
 control plane of iris1 with a fake data plane, whose `send` reports to it.  `announcing` also creates the
 Service `web` with 10.20.30.2.  `wait_for_vips` waits until the desired state has exactly these VIPs, and
 confirms it.  There, the first candidate in `dataplane.reachable` owns a VIP.  `wait_for_l2_statuses` takes
-pairs of node and Service.
+pairs of node and Service.  `wait_for_events` waits for exactly these (Service, reason, message, count).
+`NodeAddresses` is (addresses, subnets).  A *stand-in* does proxy ARP for a node whose speaker is down.
 """
 
 from __future__ import annotations
@@ -216,6 +217,7 @@ async def test_a_vip_belongs_to_the_nodes_in_its_subnet(cluster: Cluster) -> Non
         for subnets, wanted in (((outside, inside), ("iris2",)), ((outside,), ("iris1", "iris2"))):
             await one.dataplane.send(NodeAddresses((), (outside,)))
             await two.dataplane.send(NodeAddresses((), subnets))
+            # Only the interfaces in a subnet that overlaps a pool are published.
             await until(partial(subnets_of, "iris1"), lambda text: text == "")
             text = "10.20.0.0/16=eth1" if inside in subnets else ""
             await until(partial(subnets_of, "iris2"), lambda found: found == text)  # noqa: B023
@@ -261,7 +263,7 @@ async def test_an_address_that_a_node_has_is_not_announced(cluster: Cluster) -> 
         for speaker in (one, two):
             await speaker.wait_for_vips(vip)
         lost = await read_node_lease(cluster, "iris2")
-        assert lost["crier.dev/former-node-addresses"].startswith(f"{vip}=20")
+        assert lost["crier.dev/former-node-addresses"].startswith(f"{vip}=20")  # the time of the loss
         assert lost["crier.dev/node-addresses"] == ""
 
 

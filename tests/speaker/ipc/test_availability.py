@@ -1,7 +1,9 @@
 """One value says whether a node can serve an address.  It is the same in both processes of a speaker.
 
 `judge(node, 0)` returns it for the network with the ID 0.  `find_owner` takes the view, the candidates, that
-ID, the sizes of the groups of equally good candidates, and the present owner.
+ID, the sizes of the groups of equally good candidates, and the present owner.  `UNHEARD`: the node's ARP
+replies get lost.  `CUT_OFF`: it also gets none.  `UNCONFIRMED`: its kube-proxy starts; this state alone has
+the `verdict` None instead of True or False.  `prefer_first` asks for a move to the first candidate.
 """
 
 from __future__ import annotations
@@ -46,7 +48,7 @@ def views_of_both_planes(**nodes: Serving) -> tuple[PeerView, DataPlaneState]:
         name: Node(name, "192.0.2.1", 7946, meta=member_metadata.encode(each), **alive)
         for name, each in results.items()
     }
-    peers = Peers("a", members.get, 300.0)
+    peers = Peers("a", members.get, 300.0)  # 300: seconds for which a node keeps its VIPs without a speaker
     peers.set_own(results["a"])
     for name in members:
         peers.notice(name)

@@ -1,4 +1,8 @@
-"""What the control plane says about a VIP reaches the data plane."""
+"""What the control plane says about a VIP reaches the data plane.
+
+The control plane sends a compact `GroupedVip`, which refers to a `NodeGroup` that many VIPs share.
+`list_vips` expands both to a `Vip`.  Each field must arrive there, but those that only choose the candidates.
+"""
 
 from speaker.ipc.candidates import list_vips
 from speaker.ipc.messages import GroupedVip, GroupedVips, NodeGroup

@@ -18,7 +18,7 @@ from speaker.ipc.messages import Members
         (2, 4, Side.HALF),
         (2, 5, Side.MINORITY),
         (10, 100, Side.MINORITY),
-        (9, 100, Side.FEW),
+        (9, 100, Side.FEW),  # less than a tenth
         (1, 100, Side.ALONE),
     ],
 )
@@ -27,7 +27,7 @@ def test_the_side_follows_from_the_count(reached: int, known: int, side: Side) -
 
 
 def test_a_member_that_is_no_speaker_makes_no_majority() -> None:
-    assert Connectivity.count({"a", "b", "c"}, {"a", "tool"}) == Connectivity(1, 3)
+    assert Connectivity.count({"a", "b", "c"}, {"a", "tool"}) == Connectivity(1, 3)  # speakers, reached
 
 
 def test_the_control_plane_gets_the_value() -> None:

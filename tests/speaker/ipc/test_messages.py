@@ -1,4 +1,7 @@
-"""Messages between control plane and data plane: encoding and hostile input."""
+"""Messages between control plane and data plane: encoding and hostile input.
+
+A frame is a 4-byte length and a MessagePack body.  `st.builds` fills the required fields of each message.
+"""
 
 from __future__ import annotations
 
@@ -101,7 +104,7 @@ def test_invalid_messages_are_refused(body: object) -> None:
 
 def test_deep_nesting_is_refused() -> None:
     with pytest.raises(MessageError):
-        decode(b"\x91" * 100_000)
+        decode(b"\x91" * 100_000)  # arrays in arrays
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,9 @@
-"""The candidates for VIPs without Kubernetes, and their order."""
+"""The candidates for VIPs without Kubernetes, and their order.
+
+A machine is a candidate while its health check is `passing`, and gossips a *rank* for the VIP, by
+`number_vip`.  The lowest rank owns it, and a machine that begins to pass takes the highest.  If all checks
+fail, the machine that failed last keeps the VIP.  A majority is needed only once the machine has had one.
+"""
 
 from __future__ import annotations
 

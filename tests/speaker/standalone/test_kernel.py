@@ -1,4 +1,9 @@
-"""VIPs in the kernel of a machine without Kubernetes."""
+"""VIPs in the kernel of a machine without Kubernetes.
+
+The owner of a VIP `accept`s it as an address of `lo` with a short lifetime, and `drop`s it again.
+`silence_arp` sets arp_ignore=1 and arp_announce=2, so that only the speaker replies to ARP, and returns
+whether it has changed them.  `lan` makes network namespaces on a bridge, in which the scripts run.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The key from `--key-file`: which machines form a cluster, also with earlier versions."""
+"""The key from `--key-file`: which machines form a cluster, also with earlier versions.
+
+`derive` hashes the file's secret, without comments and blanks.  Earlier versions used the file's first 32
+bytes, which stay as a second *form* of the key.  That form is guessable unless the file `begins_with_secret`.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
 """Tests that the new owner of a VIP forwards the packets of open connections to the old one.
 
-`lan` makes network namespaces on a bridge, in which the scripts below run.
+`lan` makes network namespaces on a bridge, in which the scripts below run.  `forward(interface, vip, old
+owner)` creates an nftables table, which lasts until it is closed.  It forwards the TCP packets whose SYN this
+machine has not seen.  `accept` puts a VIP on `lo`.
 """
 
 from __future__ import annotations
@@ -161,4 +163,5 @@ trio.run(main)
 def test_the_first_takeover_forwards_and_does_not_import_pyroute2() -> None:
     with lan(["a"]) as (a,):
         printed = a.run(sys.executable, "-c", TAKE_OVER).splitlines()
+        # Without the log lines: pyroute2 is not imported, and there is one table.
         assert [line for line in printed if not line.startswith("{")] == ["False 1", "False 1"]

@@ -1,4 +1,7 @@
-"""Settings of the speaker for machines without Kubernetes."""
+"""Settings of the speaker for machines without Kubernetes.
+
+`parse` returns the settings and the VIPs, each with its health check.  `--peers` lists all machines.
+"""
 
 from __future__ import annotations
 

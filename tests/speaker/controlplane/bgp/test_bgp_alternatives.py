@@ -2,7 +2,8 @@
 
 Such a node *yields*: its routes get worse attributes.  `peer` and `ad` build a BGPPeer (`tor`) and a
 BGPAdvertisement.  Strings have a letter for each of the nodes a, b and c; `persistent` are those with
-connection persistence.
+connection persistence.  `working` nodes are up, and `serving` ones also have a speaker and kube-proxy.  A
+`Path` has a route's attributes, first its communities.
 """
 
 from __future__ import annotations
@@ -84,6 +85,7 @@ def test_a_node_that_alone_may_announce_does_not_yield():
 
 
 def test_the_as_path_stays_valid():
+    """An iBGP peer gets no prepended AS number, and 10 is the limit."""
     assert Speaker(its_peer=peer(peerASN=64500)).path(make_view()) == replace(YIELDED, prepend=0)
     assert Speaker(its_ad=ad(asPathPrepend=10)).path(make_view()) == replace(YIELDED, prepend=10)
 
@@ -118,6 +120,7 @@ def test_an_old_frr_k8s_that_cannot_prepend_is_no_fault():
 
 
 async def test_a_change_of_persistence_causes_a_plan_only_while_it_matters(autojump_clock):
+    """It matters from `read`, by which a plan uses the other nodes, until `forget`."""
     dataplane = SimpleNamespace(availability=Availability(frozenset("ab")), hello=SimpleNamespace(node="a"))
     peers, plans = set(), []
     watch = OtherNodesWatch(dataplane, lambda: frozenset(peers), lambda: plans.append(watch.read()))

@@ -1,4 +1,8 @@
-"""Tests the BFD sessions for BGPPeers, and the handling of their states."""
+"""Tests the BFD sessions for BGPPeers, and the handling of their states.
+
+`wanted` returns the sessions that the data plane must run.  `changes` compares its report with the last one:
+a peer has `failed` if the counter `downs` has grown.  `neighbor` is the address of an unnumbered peer.
+"""
 
 from __future__ import annotations
 
@@ -47,6 +51,7 @@ def failures(changes: list[BfdChange]) -> list[str]:
 def test_a_profile_sets_the_session() -> None:
     far = peer(multihop=True, vrf="red", source=ip_address("192.0.2.9"))
     assert peer_bfd().wanted([far, peer("none", bfd=None)]) == (
+        # Address, source, device, multihop, receive, transmit, multiplier, passive, minimum TTL.
         BfdPeer("192.0.2.1", "192.0.2.9", "red", True, 50, 60, 4, True, 254),
     )
 
@@ -54,7 +59,7 @@ def test_a_profile_sets_the_session() -> None:
 def test_two_peers_at_one_address_share_a_session() -> None:
     slow = BfdProfile(name="slow")
     (session,) = peer_bfd().wanted([peer("b", bfd=slow), peer("a")])
-    assert session.receive == 50
+    assert session.receive == 50  # the first peer by name decides
     both = peer_bfd()
     both.changes([peer("a"), peer("b")], statuses())
     assert failures(both.changes([peer("a"), peer("b")], statuses("Down", downs=1))) == ["a", "b"]

@@ -1,6 +1,8 @@
 """Tests which BGP configuration is active: of each object, the last valid version.
 
 `peer` and `ad` build a BGPPeer (`tor`) and a BGPAdvertisement with valid defaults.  The pool is `default`.
+`active.attached` has the advertisements of each pool.  A `Fault` is (kind, name, text), and `unusable` the
+reason why the speaker is not ready.  `since` is the last change of a spec; without it, an object is new.
 """
 
 from __future__ import annotations
@@ -137,6 +139,7 @@ def test_a_pool_that_an_aggregation_length_does_not_fit_keeps_its_routes() -> No
     old = replace(ad(aggregationLength=24), since="2026-01-01T00:00:00Z")
     config.update(objects(peer(), old, ad("new", aggregationLength=24)), small, ME)
     assert config.active is not None
+    # a /24 is wider than the pool
     assert {each.name: each.length_v4 for each in config.active.attached["default"]} == {"ad": 32, "new": 32}
     assert {name: ads[0].length_v4 for name, ads in config.active.attached.items()} == {
         "default": 32,

@@ -111,6 +111,7 @@ async def test_a_new_controlplane_ends_no_bfd_session_before_it_knows_the_peers(
     await cluster.make(resources.BGP_PEERS, "router", SPACE, spec=peer_spec(bfdProfile="fast"))
     cluster.faults.set(FaultRule(verb="list", resource="bgppeers.metallb.io", status=503))
     async with running(cluster) as speaker:
+        # The fields: address, device, multihop, state, diagnostic, since, ups, downs, sent, received.
         kept = BfdStatus(HERE, "", False, "Up", "No Diagnostic", 0.0, 1, 0, 9, 9)
         await speaker.dataplane.send(BfdStatuses((kept,)))
         await until(lambda: speaker.program.planner.plan.vips)

@@ -1,4 +1,9 @@
-"""Tests the log events and the metrics of BGP sessions."""
+"""Tests the log events and the metrics of BGP sessions.
+
+`Routes` is (routes by peer, decision by Service); a decision has the peers, or an objection.  `update`
+returns the changes for the log, and `take_sent` the Services that now get their Event.  A session has
+`withheld` the IP versions that the router does not accept.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Tests the native BGP backend with a simulated router."""
+"""Tests the native BGP backend with a simulated router.
+
+`apply` takes the BGPPeers, the routes for each, and the Node.  A `Path` has a route's attributes, first its
+communities.
+"""
 
 from __future__ import annotations
 
@@ -58,6 +62,7 @@ class Router:
     async def _serve(self, stream: trio.abc.Stream) -> None:
         heard: list[object] = []
         self.connections.append(heard)
+        # AS, hold time, router ID
         mine = Open(65000, 90, 1, Capabilities(families=frozenset(Family), asn=65000))
         await stream.send_all(encode(mine) + KEEPALIVE)
         framer = Framer()
@@ -211,7 +216,7 @@ async def test_cancellation_closes_without_a_notification() -> None:
         backend.apply([peer(port=router.port, graceful_restart=True)], {"tor": WEB_ROUTE}, NODE)
         await until(lambda: router.prefixes() == {WEB})
         (hello,) = [each for each in router.connections[0] if isinstance(each, Open)]
-        promised = hello.capabilities.graceful_restart
+        promised = hello.capabilities.graceful_restart  # the restart time is 120 s
         assert isinstance(promised, GracefulRestart)
         assert (promised.restarting, promised.restart_time, set(promised.forwarding)) == (
             True,

@@ -2,7 +2,10 @@
 
 `peer` and `ad` build a BGPPeer (`tor`) and a BGPAdvertisement, and `bgp` the configuration of node a from
 them.  `cluster_view()` has the nodes a and b, and the Service `web` with `WEB4` = 10.20.30.1 and a pod on
-each node.  `plan_routes` plans for node a.  A `Path` holds the attributes of a route.
+each node.  `plan_routes` plans for node a.  A `Path` holds the attributes of a route.  It begins with
+(communities, large communities, local preference).  `Substitutes` are the other nodes that would announce a
+Service; passing them says that this node's kube-proxy has failed.  `drain` names the VIPs that should leave a
+node, or `*`.
 """
 
 from __future__ import annotations
@@ -309,12 +312,12 @@ def test_an_unavailable_or_excluded_node_announces_nothing(me, rules, wanted):
         (False, [endpoint("b", ready=False, serving=True)], None),
         (False, [endpoint("b", ready=None)], None),
         (False, [endpoint("b", ready=False), endpoint("b")], None),
-        (False, [Endpoint((), "a")], NotRouted.NO_ENDPOINT),
+        (False, [Endpoint((), "a")], NotRouted.NO_ENDPOINT),  # it has no address
         (True, [endpoint("a")], None),
         (True, [endpoint("b")], NotRouted.NO_LOCAL_ENDPOINT),
         (True, [endpoint("a", ready=False), endpoint("b")], NotRouted.NO_LOCAL_ENDPOINT),
         (True, [endpoint("a", ready=False, serving=True)], None),
-        (True, [endpoint("")], None),
+        (True, [endpoint("")], None),  # no endpoint names a node, so each node counts
         (True, [endpoint(""), endpoint("b")], NotRouted.NO_LOCAL_ENDPOINT),
         (True, [endpoint("", ready=False)], NotRouted.NO_LOCAL_ENDPOINT),
     ],
@@ -342,7 +345,7 @@ def test_an_advertisement_that_adds_too_many_communities_is_overruled() -> None:
     [
         ({"localPref": 500}, ("a-new: spec.localPref: invalid local preference 500: old has 0",)),
         ({"asPathPrepend": 2}, ("a-new: spec.asPathPrepend: invalid as path prepend 2: old has 0",)),
-        ({"localPref": 500, "communities": ["undefined"]}, ()),
+        ({"localPref": 500, "communities": ["undefined"]}, ()),  # it waits for the community
     ],
 )
 def test_a_new_advertisement_leaves_a_route_as_it_is(spec: dict[str, Any], errors: tuple[str, ...]) -> None:

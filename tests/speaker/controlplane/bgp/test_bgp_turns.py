@@ -1,4 +1,14 @@
-"""Tests the order in which nodes renew their BGP sessions, with simulated nodes and time."""
+"""Tests the order in which nodes renew their BGP sessions, with simulated nodes and time.
+
+A change such as a new hold time needs a new session.  So that the router keeps its routes, each node *holds*
+the old settings, publishes `pending` in its Lease, and waits 1 s for the others.  Then they *renew* the
+session one at a time, in the order of their names.  If a session is not up after 15 s, its node publishes
+`failed`, and the rest keep the old settings.  A node that does nothing for `TURN_TIMEOUT` is passed over.  A
+session that is down changes at once.
+
+`choose` returns the settings to use now, `states` the entries for the Lease, and `held` the reasons to wait.
+The default hold time is 90 s.  Each node has two sessions.
+"""
 
 from __future__ import annotations
 
@@ -44,6 +54,7 @@ class Cluster:
         self.now = 0.0
         self.nodes = [Node(f"node-{n}", dict(enumerate(delays)).get(n, 0.0)) for n in range(count)]
         self.wanted: list[tuple[float, tuple[BgpPeer, ...]]] = [(0.0, (TOR, SPINE))]
+        # Whether the router accepts a session with these settings.
         self.accepts: Callable[[BgpPeer], bool] = lambda _: True
         self.most_down = 0
         """Largest number of nodes that had a session down at the same time."""
@@ -51,6 +62,7 @@ class Cluster:
         self.most_down = 0
 
     def edit(self, **change: object) -> None:
+        """Change the BGPPeer `tor`."""
         (_, (tor, spine)) = self.wanted[-1]
         self.wanted.append((self.now, (replace(tor, **change), spine)))  # type: ignore[arg-type]
 
@@ -73,6 +85,7 @@ class Cluster:
             confirmed=annotations[node.name],
             now=self.now,
         )
+        # In this simulation, any change but that of `connect_time` takes the session down.
         before = {peer.name: peer for peer in node.peers}
         for peer in chosen:
             if replace(peer, connect_time=1) != before.get(peer.name):
@@ -83,6 +96,7 @@ class Cluster:
         return self.accepts(peer) and node.down_until[peer.name] <= self.now
 
     def up(self, node: Node) -> int:
+        """Return the number of the node's sessions that are up."""
         return sum(self._is_up(node, peer) for peer in node.peers)
 
     def have(self, **setting: object) -> list[str]:
@@ -96,7 +110,7 @@ class Cluster:
 def test_one_session_after_the_other_is_renewed(delays: list[float]) -> None:
     cluster = Cluster(delays=tuple(delays))
     cluster.edit(hold_time=30)
-    cluster.run(0.9)
+    cluster.run(0.9)  # less than the wait for the others
     assert cluster.have(hold_time=30) == []
     cluster.run(20)
     assert len(cluster.have(hold_time=30)) == 4

@@ -1,4 +1,9 @@
-"""Tests the table in which a speaker keeps only the nodes of the endpoints, not whole EndpointSlices."""
+"""Tests the table in which a speaker keeps only the nodes of the endpoints, not whole EndpointSlices.
+
+A `Mirror` is a watch's copy of the objects, and `EndpointNodes` a slice with only an 8-byte hash of each node
+name.  `by_service` has one artificial slice for each Service, in which `ELSEWHERE` stands for the nodes that
+do not exist.  `find_local_nodes` returns the nodes with usable endpoints; "" is an endpoint without a node.
+"""
 
 from __future__ import annotations
 
@@ -37,6 +42,7 @@ def encode(name: str, service: str, nodes: Iterable[tuple[str | None, bool | Non
     ).encode()
 
 
+# Node, ready, serving.
 ENDPOINTS = st.lists(
     st.tuples(
         st.sampled_from([*NAMES, "gone", None]),
@@ -45,6 +51,7 @@ ENDPOINTS = st.lists(
     ),
     max_size=4,
 )
+# Name, Service, and the endpoints or None for a deletion.
 SLICES = st.tuples(st.sampled_from("xyz"), st.sampled_from(["web", "db", ""]), ENDPOINTS | st.none())
 
 

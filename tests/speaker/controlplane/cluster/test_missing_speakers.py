@@ -1,4 +1,9 @@
-"""Tests which nodes lose their VIPs because no speaker is meant to run there."""
+"""Tests which nodes lose their VIPs because no speaker is meant to run there.
+
+`find(nodes, speaker pods, now)` runs on node a.  A node without a pod is missing at once if the newest pod's
+tolerations and selectors exclude it, and otherwise `REPLACE_TIME` after it has lost its pod.  The nodes a, b
+and c have the label `slot` = 0, 1 and 2.
+"""
 
 from __future__ import annotations
 
@@ -79,6 +84,7 @@ def test_a_taint_counts_as_soon_as_the_pod_is_deleted() -> None:
 
 
 def test_nothing_is_concluded_from_pods_that_are_no_speakers() -> None:
+    """If the list lacks this speaker's own pod, the label selector may be wrong."""
     missing = MissingSpeakers("a")
     assert missing.find(nodes(b=[BLOCK]), [pod("c")], 0.0) == frozenset()
     assert missing.find(nodes(b=[BLOCK]), [], 99.0) == frozenset()

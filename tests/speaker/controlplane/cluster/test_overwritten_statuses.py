@@ -27,6 +27,7 @@ class Speaker(SimulatedSpeaker):
         return [vip.address for vip in self.plan(self.configuration).vips]
 
 
+# The addresses in the status.  "" is an entry with only a host name.
 FOREIGN = [("",), ("203.0.113.9",), ("10.0.0.11", "10.0.0.12"), ()]
 MIXED = [(VIP, ""), (VIP, VIP), ("x", f"::ffff:{VIP}"), (VIP, "203.0.113.9")]
 
@@ -47,7 +48,7 @@ def test_a_new_speaker_finds_the_vip_among_other_addresses(status: tuple[str, ..
 def test_the_controller_and_the_user_can_still_remove_the_vip() -> None:
     speaker, foreign = Speaker(), replace(WEB, ingress_ips=("",))
     for end in (
-        replace(WEB, ingress_ips=(), annotations={}),
+        replace(WEB, ingress_ips=(), annotations={}),  # the controller also removes the pool's name
         replace(WEB, ingress_ips=(), type="ClusterIP"),
         replace(foreign, type="ClusterIP"),
         replace(foreign, uid="another Service with this name"),

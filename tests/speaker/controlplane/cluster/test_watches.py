@@ -1,4 +1,8 @@
-"""Tests what the watches of the control plane keep, and how they cope with a role that may only list."""
+"""Tests what the watches of the control plane keep, and how they cope with a role that may only list.
+
+A `Mirror` is a watch's copy of the objects, and `view` a snapshot of all of them.  Older speakers publish
+their node's subnets in their ConfigurationState.
+"""
 
 from __future__ import annotations
 
@@ -62,7 +66,10 @@ async def test_a_speaker_that_may_only_list_pods_finds_new_ones() -> None:
     steps=st.lists(
         st.lists(
             st.tuples(
-                st.sampled_from(["x", "y", "z"]), st.sampled_from(["web", "db", "", None]), st.booleans()
+                # A slice's name, its Service or None for a deletion, and whether its endpoint is ready.
+                st.sampled_from(["x", "y", "z"]),
+                st.sampled_from(["web", "db", "", None]),
+                st.booleans(),
             ),
             max_size=3,
         ),

@@ -1,7 +1,9 @@
 """Tests which Services a node announces, and the changes that it reports.
 
 The numbers 6 to 10 are generations of the desired state: a report of the data plane counts only for the plan
-with its generation.  `view` builds what a control plane knows of the cluster.
+with its generation.  `view` builds what a control plane knows of the cluster.  In a VIP's status, `announces`
+names the Services for which this node is the owner.  `Announced` is (addresses, interfaces), and `Withdrawn`
+(Service, addresses, MetalLB's reason, text).  `no_successor`: no other node can take over.
 """
 
 from __future__ import annotations

@@ -2,7 +2,10 @@
 
 The plan has a *decision* for each Service: its candidate nodes in their order, or an *objection* that says
 why it has none.  `view` builds what a control plane knows of the cluster.  `slice_of(name, endpoint("a"))`
-gives a Service a pod on node a, and `ad_object` is an L2Advertisement.
+gives a Service a pod on node a, and `ad_object` is an L2Advertisement.  `vips` has the entries for the data
+plane with their candidates, and `grouped` the same in a compact form, with shared *groups* of nodes.  `rank`
+orders nodes by a hash with the address.  `placed_on` is the controller's choice of a node, and `with_changes`
+marks what differs from the previous view.
 """
 
 from __future__ import annotations
@@ -317,6 +320,7 @@ def test_the_random_clusters_cover_all_decisions() -> None:
 
     How many clusters this needs depends on hypothesis, which also uses constants of our modules.
     """
+    # Each reason, and 0 to 3 candidates.
     missing: set[object] = {
         *NodeExclusion, *L2Objection, *NotAnnounceable, UsedByNode, None, 0, 1, 2, 3,
         "interfaces True", "interfaces False", "0 of 1 in a subnet", "1 of 1 in a subnet",

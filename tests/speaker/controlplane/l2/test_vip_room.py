@@ -1,4 +1,10 @@
-"""The VIPs always fit into the message to the data plane, and no namespace takes them from another."""
+"""The VIPs always fit into the message to the data plane, and no namespace takes them from another.
+
+The VIPs may take `ROOM` bytes; `find_excess` returns the Services to leave out.  A `GroupedVip` is (address,
+Services, group of nodes, hashed address).  Its `only_on` has the nodes with endpoints, and `placed_on` the
+node in the Service's annotation.  `view` builds the cluster from Services, EndpointSlices, nodes and the
+configuration.
+"""
 
 from __future__ import annotations
 
@@ -99,4 +105,5 @@ def test_only_the_largest_namespaces_pay(sizes: dict[str, int], limit: int) -> N
 def test_no_vip_is_longer_than_its_room(vip: GroupedVip) -> None:
     alone = len(messages.encode(DesiredState(1, (), grouped=messages.GroupedVips(vips=(vip,)))))
     without = len(messages.encode(DesiredState(1, (), grouped=messages.GroupedVips())))
+    # `size_of` assumes ASCII, but these random characters take up to 4 bytes.
     assert alone - without <= size_of(vip) + 4 * sum(map(len, (vip.address, vip.hashed, *vip.services)))

@@ -1,4 +1,10 @@
-"""Local Services that share an address, but have their pods on different nodes."""
+"""Local Services that share an address, but have their pods on different nodes.
+
+The table has a list of *entries* for the address, and the first with a working node decides.  An entry is a
+`GroupedVip`: (address, Services, group of nodes, hashed address, preferred node, `only_on`), where `only_on`
+has the nodes with pods.  `replace` takes a Service with its old and new entries, and `finish` a function for
+its age.
+"""
 
 import pytest
 
@@ -10,8 +16,9 @@ from speaker.ipc.messages import GroupedVip
     ("oldest_first", "entries"),
     [
         (("ab", "bc"), ["b", "ab"]),  # pods on a and b, and on b and c: first b, then a or b
-        (("ab", "c"), ["ab", "c"]),
+        (("ab", "c"), ["ab", "c"]),  # no common node
         (("a", "abc"), ["a", "abc"]),
+        # The oldest has c in common with the third, and nothing with the second.
         (("abc", "d", "cd"), ["c", "abc", "d"]),
         ((None, "c"), ["c", None]),  # None: the policy Cluster
         (("ab", "ab"), ["ab"]),

@@ -2,6 +2,9 @@
 
 A speaker *claims* in its Lease that its node has an address, which then must not be a VIP.  The claim counts
 only if the Node says so, too, or if another speaker *confirms* it, because that node replies to ARP.
+`find_confirmed(me, leases, VIP statuses)` returns what this speaker confirms, and
+`find_confirmed_addresses(nodes, leases)` the claims that count.  `find_former(lease, present addresses, now)`
+returns when the node has lost each address.
 """
 
 from __future__ import annotations
@@ -25,6 +28,7 @@ CLAIM = NodeFacts(node="thief", node_addresses=f"{VIP}=eth0")
 
 
 def status(owner: str, *answered_by: str, anomaly: str = "answered_twice") -> VipStatus:
+    """Return the VIP's status: its owner, and the nodes that have replied to this speaker's ARP request."""
     found = vip_status(str(VIP), owner)
     return msgspec.structs.replace(found, answered_by=answered_by, anomaly=anomaly)
 
@@ -47,6 +51,7 @@ def test_the_facts_are_read_back_from_the_lease() -> None:
         "crier.dev/node-subnets": "",
         "crier.dev/minority": None,
     }
+    # The last two arguments: the former and the confirmed addresses.
     body = facts_document("a", "uid", facts, {OTHER: NOW}, [VIP])
     body["metadata"]["namespace"] = "metallb-system"
     decoded = NodeFacts.decode(msgspec.json.encode(body))
@@ -96,6 +101,7 @@ def test_a_claim_is_confirmed_if_the_node_replies_on_the_lan(vips, is_confirmed)
 
 
 def test_the_annotations_of_an_older_speaker_count_while_it_runs() -> None:
+    """Older speakers publish the facts in their ConfigurationState."""
     new = NodeFacts(node="a", node_addresses=f"{VIP}=eth0", node_subnets="", former={OTHER: NOW})
     meta = {"namespace": "metallb-system", "name": "speaker-a", "node": "a"}
     assert combine([new], [ConfigurationState(**meta)]) == (new,)

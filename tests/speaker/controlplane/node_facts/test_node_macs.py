@@ -1,4 +1,8 @@
-"""A speaker recognizes a node without a speaker by its MAC address.  The other host is a real kernel."""
+"""A speaker recognizes a node without a speaker by its MAC address.  The other host is a real kernel.
+
+`note(mac, now)` registers a host that conflicts with a VIP, and returns whether to look it up.
+`identify(nodes, interfaces)` sends it unicast ARP or NDP requests for the InternalIPs of the nodes.
+"""
 
 import pytest
 import trio

@@ -2,7 +2,8 @@
 
 The cluster has the nodes iris1 and iris2, the pool 10.20.30.0/24 and an L2Advertisement.  `running` runs the
 control plane of iris1 with a fake data plane, whose `send` reports to it.  `wait_for_vips` waits until the
-desired state has exactly these VIPs, and confirms it.
+desired state has exactly these VIPs, and confirms it.  A gateway counts if a second speaker reports it too,
+or gets its ARP reply.  Until then it is only `claimed`, which asks the data plane for that ARP request.
 """
 
 from __future__ import annotations

@@ -2,7 +2,8 @@
 
 An address is *untried* while the controller would still choose another one for the Service.  The cluster has
 the nodes iris1 and iris2, the pool 10.20.30.0/24 and an L2Advertisement.  `running` runs the control plane of
-iris1 with a fake data plane, whose `send` reports to it.
+iris1 with a fake data plane, whose `send` reports to it.  Its event `taken` says that a probe has found a
+host with an untried address.  A `conflict` is not published.
 """
 
 from __future__ import annotations

@@ -15,6 +15,7 @@ from speaker.controlplane.pages.client_flows import MAX_FLOWS, Flow, sample_port
 from tests.speaker.lan import lan
 
 VIPS = ("10.77.0.200", "fd77::200")
+# The third argument has the addresses of the other node.
 READ = f"""
 import msgspec
 from speaker.controlplane.pages.client_flows import read_client_flows
@@ -53,13 +54,14 @@ def test_only_replies_to_hosts_outside_the_cluster_count() -> None:
                 syslog.recv(1)
         found = json.loads(node.run(sys.executable, "-c", READ))
     counts = {(each["address"], each["port"]): (each["replied"], each["unreplied"]) for each in found}
+    # Only `client` counts.  Port 81 is closed, and a reset is no reply.  Syslog sends none.
     assert counts == {
         (vip, port): count for vip in VIPS for port, count in ((80, (1, 0)), (53, (1, 0)), (514, (0, 1)))
     }
 
 
 def test_a_busy_port_hides_no_other() -> None:
-    busy = Flow(ip_address("10.77.0.9"), "10.77.0.200", "UDP", 53, True, 1)
+    busy = Flow(ip_address("10.77.0.9"), "10.77.0.200", "UDP", 53, True, 1)  # replied, 1 s ago
     quiet, unknown = busy._replace(port=54), busy._replace(port=55)
     sample = list(sample_ports([*[busy] * 2 * MAX_FLOWS, unknown, quiet], {("UDP", 53), ("UDP", 54)}))
     assert sample == [*[busy] * MAX_FLOWS, quiet]

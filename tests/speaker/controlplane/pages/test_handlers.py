@@ -13,7 +13,10 @@ from tests.tools.waiting import until
 
 
 async def test_slow_replies_of_the_lan_leave_time_for_udp_ports(virtual_clock, monkeypatch):
-    """The LAN does not reply, and a UDP port that works sends nothing back."""
+    """The LAN does not reply, and a UDP port that works sends nothing back.
+
+    `/why` waits for ARP replies and for ICMP errors.  One after the other, they would exceed its timeout.
+    """
     tried = []
 
     async def wait_for_an_error(*_: object) -> tuple[Connection, ...]:

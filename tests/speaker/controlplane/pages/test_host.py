@@ -1,4 +1,9 @@
-"""Tests the `/host` document, and the checks of other speakers' gossip ports."""
+"""Tests the `/host` document, and the checks of other speakers' gossip ports.
+
+`crier doctor` reads this page.  `MemberStatus` is (name, address, port, state, reachable).  `check_tcp`
+returns an error or "".  `check_udp` sends 20 pings, and returns (problem, pings up to the last reply, lost
+ones among them).
+"""
 
 from __future__ import annotations
 
@@ -116,6 +121,7 @@ def test_in_a_large_cluster_few_speakers_are_checked_and_they_check_back() -> No
         each.name: [m.name for m in host._choose_speakers(settings(each.name), members, {})]
         for each in members
     }
+    # Three neighbors on each side, in the ring of names.
     assert checked["n001"] == ["n002", "n003", "n004", "n098", "n099", "n000"]
     assert all(name in checked[other] for name, others in checked.items() for other in others)
     members[50] = MemberStatus("n050", "127.0.0.1", 1, "alive", reachable=False)
@@ -142,7 +148,7 @@ async def test_a_speaker_that_gossip_has_forgotten_is_checked(monkeypatch: pytes
 
 
 async def test_large_packets_arrive_on_this_machine() -> None:
-    assert await path_check.find_lost_size("127.0.0.1") == 0
+    assert await path_check.find_lost_size("127.0.0.1") == 0  # 0: no size gets lost
     assert await path_check.replies_to_tcp("127.0.0.1", free_port())
 
 

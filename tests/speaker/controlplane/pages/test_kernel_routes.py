@@ -1,4 +1,8 @@
-"""Tests which of the kernel's routes a speaker reports."""
+"""Tests which of the kernel's routes a speaker reports.
+
+`select_routes` takes the routes and the neighbors' MAC addresses.  A `KernelRoute` is (network, interface,
+gateway, its MAC address).
+"""
 
 from __future__ import annotations
 
@@ -22,6 +26,7 @@ DEFAULT, ATTACHED = route("0.0.0.0/0", "192.0.2.1"), route("192.0.2.0/24")
 
 def test_routes_of_both_families_are_reported_without_link_local_ones() -> None:
     routes = [DEFAULT, ATTACHED, route("2001:db8::/64"), route("fe80::/64"), route("::/0", "fd00::1")]
+    # The MAC address is reported only for the IPv4 gateway.
     assert select_routes(routes, dict.fromkeys(("192.0.2.1", "fd00::1"), "02:fc:00:00:00:05")) == (
         KernelRoute("0.0.0.0/0", "eth0", "192.0.2.1", "02:fc:00:00:00:05"),
         KernelRoute("192.0.2.0/24", "eth0"),

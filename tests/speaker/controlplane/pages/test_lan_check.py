@@ -1,7 +1,9 @@
 """Tests the connections that a speaker makes over the LAN to other nodes.
 
 `planned(*ports)` is a Service with the two `VIPS`.  The last test runs `CHECK` in a network namespace, and
-gets [sent, accepted, refused] for each node, VIP and port.
+gets [sent, accepted, refused] for each node, VIP and port.  Each target gets three SYNs at its node's MAC
+address.  `owner` listens on port 80 only, `mute` lacks the VIPs, `far` is on another network, and `x` is no
+member.
 """
 
 from __future__ import annotations

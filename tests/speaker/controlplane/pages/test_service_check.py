@@ -1,4 +1,9 @@
-"""Tests what a speaker finds out for `crier why`: kube-proxy's state, and connections to ports and pods."""
+"""Tests what a speaker finds out for `crier why`: kube-proxy's state, and connections to ports and pods.
+
+`try_connect` and `try_datagram` return an error, "" for success, or None if the attempt shows nothing.  A
+`Connection` is (address, port, the pod's node).  `query_lan` lets the data plane send ARP requests for VIPs,
+and `answered_at` is the time of the last result.
+"""
 
 from __future__ import annotations
 
@@ -140,6 +145,7 @@ def test_a_node_tries_what_its_kube_proxy_would_use() -> None:
     six = replace(pods, endpoints=(Endpoint(("fd00::1",), "n4"),))
     address, dns = Connection("192.0.2.200", 80), Connection("192.0.2.200", 53, protocol="UDP")
     near, far = Connection("10.1.1.1", 8080, "n1"), Connection("10.1.2.1", 8080, "n2")
+    # Each port of the VIP, and one ready pod on each node, over TCP if possible.
     assert find_targets(web, [pods, six], "n1") == [address, dns, near, far]
     local = replace(web, external_traffic_policy="Local")
     assert find_targets(local, [pods, six], "n1") == [address, dns, near]
@@ -170,6 +176,7 @@ def test_status_asks_first_for_the_vips_with_the_oldest_replies() -> None:
         return vip_status(f"192.0.2.{number}", owner, answered_at=now - age)
 
     statuses = [status(number, 20 + number) for number in range(40)]
+    # Left out: a result of the last 10 s, and a VIP without an owner.
     found = find_vips_to_query([*statuses, status(50, 5), status(51, 99, None)], now)
     assert found == [f"192.0.2.{number}" for number in range(39, 39 - MAX_VIPS, -1)]
 

@@ -1,4 +1,9 @@
-"""The speaker's Events."""
+"""Tests the speaker's Kubernetes Events.
+
+A conflict with another host *lasts* if it is reported `MIN_REPORTS` times within `WINDOW` seconds.  A
+`CheckResult` is the result of a speaker's own ARP requests for a VIP, and `VIP_CHECKS` has its Event's (type,
+reason).
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,10 @@
-"""Tests which ServiceL2Status and ServiceBGPStatus objects a speaker creates, updates and deletes."""
+"""Tests which ServiceL2Status and ServiceBGPStatus objects a speaker creates, updates and deletes.
+
+`next_action` returns the next write, or None.  `details` are the interfaces or peers to list, and None if
+this node does not announce the Service.  An object is made in two writes: first with the labels
+(`node_label`, `service_key`), then the status (`node`, `status_service_key`).  `CreateBackoff` doubles the
+pause between two objects of a Service; a negative `ready_at` means at once.
+"""
 
 from __future__ import annotations
 

@@ -114,7 +114,7 @@ def test_255_vips_on_5_nodes_have_one_owner_each_and_only_those_of_a_lost_node_m
         assert cluster.owners() == before, "and back to where they were"
 
 
-# ----------------------------------------------------------------------- ----------- each scenario, by size
+# ----------------------------------------------------------------------------------- each scenario, by size
 
 
 def cluster_of(size: int, seed: int) -> tuple[SpeakerSimulation, str, str]:

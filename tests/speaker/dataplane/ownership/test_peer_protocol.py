@@ -119,8 +119,8 @@ def test_each_version_that_is_accepted_can_be_exceeded_a_moment_later():
 
 
 @pytest.mark.parametrize(
-    # What b sends after its return: nothing; the record of a, as one that has lost it does; its own old
-    # record.
+    # What b sends after its return: nothing; a's record, to show that it has yielded; or its own
+    # older record.
     ("received", "announces"),
     [(None, False), (Record(1, "a", "a"), True), (Record(0, "b", "b"), True)],
 )

@@ -2,8 +2,7 @@
 
 The client holds leases for VIPs.  A `WantedLease` is the controller's order: (pool, client, Service, made-up
 MAC address, host name, revision).  Its `Grant` is (address, server, seconds).  A held lease is renewed by a
-REQUEST without a server, then by one that names it, and only then by a DISCOVER.  The DECLINE is sent once,
-and a RELEASE twice.
+REQUEST without a server, then by one that names it, and only then by a DISCOVER.
 """
 
 from __future__ import annotations
@@ -137,7 +136,7 @@ def test_the_controller_orders_decline_and_release():
     lan.client.set_wanted([replace(HELD, revision=2, declined=HELD.grant)], lan.now)
     assert lan.run(20, server(OTHER)) == [DECLINE, DISCOVER, REQUEST]
     lan.client.set_wanted([replace(HELD, revision=3, is_released=True)], lan.now)
-    assert lan.run(1000, server(OTHER)) == [RELEASE, RELEASE]
+    assert lan.run(1000, server(OTHER)) == [RELEASE, RELEASE]  # no server confirms it, so it is repeated
     assert lan.sent[-1][1].address == OTHER
 
 

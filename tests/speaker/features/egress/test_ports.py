@@ -169,7 +169,7 @@ def test_nodes_that_start_together_get_different_ports(count):
     cluster = with_pods(count)
     find_node = cluster.steering()
     for node in cluster.nodes:
-        assert len(node.ports) >= (2047 if count <= 15 else 255)  # 8 blocks or 1, without a Service's port
+        assert len(node.ports) >= (2047 if count <= 15 else 255)  # about 8 blocks, or 1
         assert {find_node(port) for port in node.ports} == {node_id(node.name)}
 
 

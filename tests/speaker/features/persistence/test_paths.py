@@ -3,8 +3,8 @@
 A *path* leads from an interface to a MAC address of a peer, and counts once a test frame has returned.  A
 peer that stops replying is *silent*: its connections wait.  After `WAIT` it is *dead*, and they are reset.
 `search_order` lists the peers that are asked for an unknown flow.  A *share* is a part of the new flows.  A
-peer is `find_serving` while it accepts a test SYN for one of its `set_ports`.  In its BPF entry, `answers`
-means that it is not silent.
+peer *serves* while it accepts a test SYN for one of its `set_ports`.  In its BPF entry, `answers` means
+that it is not silent.
 
 A working path is tested every 10 s, and a missed test is repeated after `RETRY_INTERVAL`, 0.2 s; two misses
 make it silent.  A node that has announced its shutdown is dead within 0.8 s of its power-off.  `hears_lan` is

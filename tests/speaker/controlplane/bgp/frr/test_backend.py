@@ -2,7 +2,9 @@
 
 `Speaker` runs FRR's daemons for the node 10.9.0.2, and `Bird` and `Frr` are routers at 10.9.0.N, all in
 network namespaces.  `apply` gives the backend peers and routes, and `session` returns its view of a session.
-`peer()` is `tor` at 10.9.0.1 in AS 65000, seen from AS 65001.
+`peer()` is `tor` at 10.9.0.1 in AS 65000, seen from AS 65001.  `paths` builds routes to prefixes, and a
+router's `count` is the number that it has.  In the view, `wanted` and `sent` count routes, `since` is the
+time of the last change of state, and `withheld` has the IP versions that are not sent.
 """
 
 from __future__ import annotations

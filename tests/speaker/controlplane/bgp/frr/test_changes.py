@@ -2,6 +2,8 @@
 
 `render` makes the lines for peers, `build_config` adds routes, and `changes` returns the commands that lead
 there.  A *class* is a route-map that tags a group of prefixes.  `FakeBgpd` applies commands as bgpd does.
+`after_changes` predicts the running configuration.  A `Block` is (daemon, enclosing sections, lines).  A
+neighbor's `digest` is a hash of its settings, which its description stores.
 """
 
 from __future__ import annotations
@@ -164,7 +166,7 @@ def test_the_router_id_is_set_only_if_it_is_given_or_the_node_has_no_ipv4() -> N
     assert "bgp router-id 1.2.3.4" in given.routers[""].lines
     assert not any("router-id" in line for line in render([peer()], NODE).routers[""].lines)
     only_six = Node(name="node-1", internal_ips=("fd09::2",))
-    assert "bgp router-id 95.28.242.19" in render([peer()], only_six).routers[""].lines
+    assert "bgp router-id 95.28.242.19" in render([peer()], only_six).routers[""].lines  # a hash of the name
 
 
 @pytest.mark.parametrize(
@@ -219,11 +221,12 @@ def test_each_attribute_of_a_path_becomes_a_set_line() -> None:
 
 
 @pytest.mark.parametrize(
+    # The routes for two peers, and the numbers of `set` lines in the class and in the peers' route-maps.
     ("one", "other", "classes", "entries"),
     [
         (Path(local_pref=200), Path(local_pref=200), 1, 0),
         (Path(local_pref=200), Path(), 0, 1),
-        (Path(communities=(0xFFFFFF02,)), Path(communities=(0xFFFFFF02,)), 0, 2),
+        (Path(communities=(0xFFFFFF02,)), Path(communities=(0xFFFFFF02,)), 0, 2),  # no-advertise
         (Path(prepend=1), Path(prepend=1), 0, 2),
         (Path(), Path(), 0, 0),
     ],
@@ -233,11 +236,12 @@ def test_common_attributes_are_set_once_for_all_peers(one, other, classes, entri
     prefix = parse_prefix("203.0.113.9")
     base = render([peer("a"), peer("b", "10.9.0.3")], NODE)
     wanted = build_config(base, {"a": {prefix: one}, "b": {prefix: other}})
-    assert sum(len(lines) - 1 for lines in wanted.classes.values()) == classes
+    assert sum(len(lines) - 1 for lines in wanted.classes.values()) == classes  # without the tag
     assert sum(len(lines) - 1 for each in wanted.out_maps.values() for lines in each.values()) == entries
 
 
 def test_entries_keep_their_numbers_and_take_free_ones() -> None:
+    # From {sequence number: tag} and the wanted tags.  Only the tag 20 exists already.
     assert entry_numbers({1: 10, 2: 20, 5: 0}, {20: (), 30: (), 40: ()}) == {2: 20, 3: 30, 4: 40}
 
 

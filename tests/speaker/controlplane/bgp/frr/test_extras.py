@@ -2,7 +2,9 @@
 
 In the last tests, `Speaker` runs FRR's daemons for the node 10.9.0.2, and `Bird` and `Frr` are routers at
 10.9.0.N, all in network namespaces.  `apply` gives the backend peers and routes, and `session` returns its
-view of the session with 10.9.0.1.
+view of the session with 10.9.0.1.  `BASE` has Crier's own lines.  For a change from an old text to a new one,
+`removal_lines` undoes the deleted lines, and `restored_lines` repeats those of Crier that they had
+overwritten.  A `Line` is (enclosing sections, text).
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Tests FrrK8sBackend with the embedded API.  The test plays the role of FRR-K8s.
 
 The backend writes an FRRConfiguration for node-2.  `peer()` is `tor` at 10.9.0.1 in AS 65000, seen from AS
-65001, and `paths` builds routes to prefixes.
+65001, and `paths` builds routes to prefixes.  `apply` takes the peers, their routes and the Node, and `pause`
+is the least time between two writes.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Tests FrrBackend without sockets: a frr.conf for MetalLB's reloader or vtysh.
 
 `apply` gives the backend peers and routes, and `session` returns its view of a session.  `peer()` is `tor` at
-10.9.0.1 in AS 65000, seen from AS 65001.
+10.9.0.1 in AS 65000, seen from AS 65001.  Without sockets, the backend cannot see the sessions, so the error
+"is configured by" means success.
 """
 
 from __future__ import annotations
