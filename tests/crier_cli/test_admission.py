@@ -2,8 +2,11 @@
 
 `restricted_cluster(*network_policies, **service_fields)` has the nodes iris1 to iris3 in `NODE_NETWORK`, and
 the Service `web` (pods: app=web, port 8080) with `VIP` on iris1.  `CLIENTS` is another network.  A
-`Connection` is a test by iris1 itself, and a `LanConnection` one by another node over the LAN.  `with_host`
-changes what a speaker reports about its node.  `problems` returns the errors and warnings.
+`Connection` is a test by iris1 itself, and a `LanConnection(target_node, ...)` counts the SYNs of another
+node over the LAN.  `explain(state, service, syns_by_sender)` is the result of `crier why`; `healthy` means
+that it has found no fault.  A `grade` says whether a cause `follows` from the configuration, or is only
+`possible`.  A node that reports a `kube_proxy` mode is known to run one.  Each policy has the name `closed`.
+`with_host` changes what a speaker reports about its node.  `problems` returns the errors and warnings.
 """
 
 from __future__ import annotations
@@ -28,6 +31,7 @@ REMOTE_POD = Connection("10.1.2.1", 8080, node="iris2", error="no answer")
 
 
 def admitting(network: str, labels: dict[str, str] | None = None, **rule: Any) -> NetworkPolicy:
+    """Return a NetworkPolicy that admits only this network to the pods with these labels."""
     rules = [{"from": [{"ipBlock": {"cidr": network}}], **rule}]
     return network_policy(podSelector={"matchLabels": labels or {"app": "web"}}, ingress=rules)
 
@@ -45,7 +49,7 @@ def test_failed_tests_of_nodes_outside_the_source_ranges_are_skipped() -> None:
     assert result.healthy
     assert result.verdict == "unconfirmed"
     skipped = [step.text for step in result.steps if step.state == "skipped"]
-    assert len(skipped) == 2
+    assert len(skipped) == 2  # the tests of iris1 and of iris2
     assert all("loadBalancerSourceRanges may block the nodes" in text for text in skipped)
 
 
@@ -53,6 +57,7 @@ def test_a_policy_that_admits_all_of_ipv4_does_not_open_an_ipv6_vip() -> None:
     def find(*networks):
         state = restricted_cluster(*map(admitting, networks), ingress_ips=(VIP, "fd00::1"))
         admission = Admissions(state).of(state.services["default/web"])
+        # The policy that blocks a client of each family from that VIP; "" if none does.
         blocking = [admission.find_blocking_policy([each], each) for each in (VIP, "fd00::1")]
         return admission.blocks_some_clients, blocking
 
@@ -103,6 +108,7 @@ def test_without_kube_proxy_a_node_is_no_client_of_itself(policies: Any, failed:
 def test_a_client_that_connects_outweighs_the_node_itself(
     failed: Connection, over_lan: LanConnection, is_healthy: bool
 ) -> None:
+    """It does so only if it has connected to the same node, port and protocol."""
     state = with_host(restricted_cluster(), "iris1", kube_proxy="iptables")
     state = with_why(state, "iris1", connections=(failed,))
     assert explain(state, state.services["default/web"], {"iris2": [over_lan]}).healthy == is_healthy
@@ -150,6 +156,7 @@ def test_a_rule_counts_only_for_the_ports_of_the_pods(ports: list[Any], blocks_a
 
 
 def test_a_policy_that_lacks_the_address_of_a_tunnel_is_named() -> None:
+    """With an overlay, a node's packets to remote pods come from its tunnel's address."""
     state = with_host(
         restricted_cluster(admitting(CLIENTS), admitting(NODE_NETWORK)), "iris1", kube_proxy="iptables"
     )

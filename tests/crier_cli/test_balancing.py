@@ -1,6 +1,8 @@
 """Tests that each subcommand says which nodes take no part in layer 2 balancing (`--balance`), and why.
 
-`cluster()` is a healthy cluster with the nodes iris1 to iris3 and the Service default/web.
+`cluster()` is a healthy cluster with the nodes iris1 to iris3 and the Service default/web.  With balancing,
+the node that has a VIP passes a *share* of its connections to each other node.  `change_documents` and
+`change_vips` change the speakers' reports; a function gets the node's name.
 """
 
 from __future__ import annotations
@@ -25,6 +27,7 @@ def balancing(*statuses: BalancingStatus) -> ClusterState:
 
 
 def find_warnings(state: ClusterState) -> dict[str, list[str]]:
+    """Return the warnings of each subcommand about the cluster."""
     steps = explain(state, state.services["default/web"]).steps
     return {
         "doctor": [check.text for check in doctor_checks(state) if check.state != "ok"],
@@ -55,7 +58,7 @@ def test_nothing_is_said_if_all_nodes_balance_or_none() -> None:
 
 
 def test_the_shares_are_those_of_the_node_with_the_vip() -> None:
-    """Its tests of the others can fail while theirs succeed."""
+    """Each node reports other shares, which depend on its own tests.  Only the owner's are in use."""
     state = change_vips(cluster(), lambda node, _: {"shares": {node: 1.0}})
     for order in (state.speakers, state.speakers[::-1]):
         vip = overview(replace(state, speakers=order)).vips[0]

@@ -2,7 +2,8 @@
 
 The fixture `stage` is an API server, embedded or real, without a running controller or speaker.  It has the
 nodes iris1 and iris2, the pool `one`, and the Services `web` (192.0.2.1) and `waits` (no address).  `crier`
-runs the command in this process.
+runs the command in this process.  The exit statuses `WRONG` (a problem was found) and `PARTIAL` (a pod did
+not answer) are normal here.  `verbs()` lists the subcommands.
 """
 
 from __future__ import annotations

@@ -2,7 +2,11 @@
 
 The nodes iris1 to iris3 each have a pod of `web`, and each speaker reports an `EgressStatus`.  `why`,
 `doctor_checks` and `overview` are the results of `crier why`, `doctor` and `status`.  `change_documents`
-changes the `/status` of all speakers; a function gets the node's name.  `change` edits a report.
+changes the `/status` of all speakers; a function gets the node's name.  `change` edits a report.  An
+`EgressService` has the Service, its pods that send and that wait, its addresses and its problems.  An
+`EgressAddress` has the node's source ports, the networks that are `replying`, and the servers that have not
+replied.  An `EgressProblem` has a kind, subjects and a text.  `render` prints the short output of
+`crier why`, and `render_all` the wide one.
 """
 
 from __future__ import annotations
@@ -34,6 +38,8 @@ from tests.speaker.controlplane.builders import endpoint, slice_of
 
 VIP = "10.20.30.1"
 EGRESS = {"crier.dev/egress": "true"}
+# The kinds of problems.  With host_network and two_services, only some pods are left out, which is a warning;
+# so is an unknown kind.
 KINDS = (
     "pool", "host_network", "two_services", "no_ports", "no_rules", "bypassed", "no_path", "not_passed_on",
     "replies_dropped", "replies_not_forwarded", "no_replies", "ports_exhausted", "of_a_newer_speaker",
@@ -52,6 +58,7 @@ def sending(node: str, *problems: EgressProblem, **fields: Any) -> EgressStatus:
 def with_egress(
     report: Callable[[str], EgressStatus] = sending, annotations: dict[str, str] = EGRESS
 ) -> ClusterState:
+    """Return a cluster in which `web` asks for egress, and each node's speaker sends `report(node)`."""
     state = cluster({"web": (VIP,), "other": ("10.20.30.2",)})
     web = replace(state.services["default/web"], annotations=annotations, selector={"app": "web"})
     return change_documents(replace(state, services={**state.services, web.key: web}), egress=report)
@@ -74,7 +81,7 @@ def show(explanation: Explanation, how: Any = render) -> str:
 
 
 def find_only_problem(state: ClusterState, *, is_broken: bool = True) -> Step:
-    """Return the problem that all subcommands name.  It concerns no other Service."""
+    """Check that all subcommands name the same one problem, only for `web`.  Return its step in `why`."""
     (step,) = [step for step in egress_steps(state) if step.state in ("warn", "fail")]
     (check,) = [check for check in doctor_checks(state) if check.name == "egress"]
     (problem,) = overview(state).problems
@@ -144,6 +151,7 @@ def test_each_problem_is_one_finding_with_a_remedy(kind: str) -> None:
     )
     assert step.text == f"default/web: on iris2, iris3: {problem.text}"
     assert step.remedy
+    # For these kinds, the cause is only a guess.
     assert (step.grade == "possible") == (kind in ("no_ports", "no_path", "no_replies", "of_a_newer_speaker"))
     (works,) = [step.text for step in egress_steps(state) if step.state == "ok"]
     assert works.startswith("3 pods" if step.state == "warn" else "1 pod on iris1 sends")
@@ -194,12 +202,14 @@ def test_a_service_without_a_ready_pod_fails_although_speakers_announce_it() -> 
     explanation = why(state)
     assert explanation.conclusion == "It does not work: its pod is not ready"
     assert [step.step for step in explanation.steps if step.state != "ok"] == ["endpoints"]
+    # Egress keeps the address announced, so each node has a rank among the candidates.
     assert all(node.rank for node in explanation.nodes), "the candidates are those of the speakers"
 
 
 def test_a_simulation_knows_that_the_address_stays_without_the_last_pod() -> None:
     state = with_pods(with_egress(), endpoint("iris1"))
     for report, stays in ((sending, True), (lambda _: EgressStatus(), False)):
+        # As `crier simulate fail iris1` does.  With egress, the address keeps an owner without any pod.
         after = elect_after_failure(elect(change_documents(state, egress=report)), "iris1")
         assert bool(after.owner(after.plan.decisions["default/web"])) == stays
 
@@ -241,6 +251,7 @@ def test_the_words_of_a_speaker_stay_text() -> None:
     ],
 )
 def test_without_evidence_a_node_is_not_tested(address: EgressAddress, words: str) -> None:
+    """Only a recent reply proves that egress works.  An older speaker reports no `connections`."""
     state = with_egress(
         lambda node: sending(node, addresses=(address,)) if node == "iris3" else sending(node)
     )
@@ -260,6 +271,7 @@ def test_a_doubt_is_a_warning_with_the_annotation_to_paste() -> None:
 
     annotation = "crier.dev/egress-except=10.50.0.0/24"
     assert find_command(annotation) == f"kubectl -n default annotate --overwrite service web {annotation}"
+    # A speaker's text must not become a flag of the command.
     assert "--all" not in find_command("--all")
 
 
@@ -284,6 +296,10 @@ def test_a_drain_counts_outgoing_connections() -> None:
 def test_other_nodes_show_whether_a_silent_server_is_down(
     also_silent: tuple[str, ...], gateway: str, words: str
 ) -> None:
+    """iris3 gets no reply from a server.
+
+    That is a fault of iris3, unless the other nodes get none either.
+    """
     silent, others = EgressAddress(VIP, unreplied=("192.0.2.9",)), change(REPLIED, unreplied=also_silent)
     state = with_egress(lambda node: sending(node, addresses=(silent if node == "iris3" else others,)))
     gateways = (GatewayStatus("default", "10.20.30.254/24", "eth2", gateway),) if gateway else ()
@@ -297,6 +313,11 @@ def test_other_nodes_show_whether_a_silent_server_is_down(
 def test_with_bgp_a_dead_server_does_not_prove_a_missing_path(
     silent_on: tuple[str, ...], is_healthy: bool
 ) -> None:
+    """`no_path` says that test frames between nodes get lost.
+
+    It is an error only if some nodes lack replies that others get.
+    """
+
     def report(node: str) -> EgressStatus:
         address = change(REPLIED, unreplied=("192.0.2.9",) if node in silent_on else ())
         return sending(

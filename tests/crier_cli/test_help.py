@@ -1,4 +1,7 @@
-"""Tests that the help of `crier` imports only what it needs."""
+"""Tests that the help of `crier` imports only what it needs.
+
+`SUMMARIES` has one line of help for each subcommand.
+"""
 
 from __future__ import annotations
 

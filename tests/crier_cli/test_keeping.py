@@ -2,6 +2,8 @@
 
 Speakers report it as `keeping`.  `cluster()` is a healthy cluster with the nodes iris1 to iris3, in which
 iris3 has the VIP of default/web.  `local` gives a Service the policy Local and a pod on only that node.
+`doctor_checks`, `overview` and `explain` are the results of `crier doctor`, `status` and `why`.  After a
+drain, a node still serves its old connections, which `report_connections` counts.
 """
 
 from __future__ import annotations
@@ -93,7 +95,11 @@ def test_why_leaves_out_nodes_that_cannot_get_the_address() -> None:
 async def test_a_drain_counts_the_connections_and_can_wait_for_them(
     autojump_clock: object, counts: list[Any], waits: bool, result: tuple[int | None, Exit], text: str
 ) -> None:
-    """`counts`: the connections of each of two VIPs, in one answer after the other."""
+    """`counts`: the connections of each of two VIPs, in one answer after the other.
+
+    "gone" is no answer, and None a node without persistence.  `result` is the sum for both VIPs, and the exit
+    status.
+    """
     answers, said = iter(counts), list[str]()
 
     async def fetch(pod: ProgramPod, path: str, *_: object) -> SpeakerDocument:

@@ -2,6 +2,8 @@
 
 `open_lab` starts three nodes and a client in network namespaces.  `lab.prober` is the client, and
 `lab.runner.steady()` waits until the VIPs are stable and returns their owners, as the client sees them.
+`crier` exits with 0 if all is well, 1 for a problem, and 6 if a pod did not answer.  `eventually()` repeats a
+block until its assertions hold.  `lan.enter(host)` is the command prefix to run a program on that host.
 """
 
 from __future__ import annotations
@@ -86,6 +88,7 @@ async def test_crier_and_the_page_show_the_real_owners() -> None:
 
 
 async def _check_healthy(lab: Lab, owners: dict[str, str]) -> None:
+    """Check that `status`, `why` and `doctor` find no fault, and name the owners that the client sees."""
     summary = await crier(lab, "status", status=None)
     assert {vip["address"]: vip["owner"] for vip in summary["vips"]} == owners
     assert {vip["address"]: list(vip["answering"]) for vip in summary["vips"]} == {
@@ -97,6 +100,7 @@ async def _check_healthy(lab: Lab, owners: dict[str, str]) -> None:
         vip for vip in summary["vips"] if vip["health"] != "ok" and vip["note"].split()[0] not in macs
     ]
     assert unhealthy == []
+    # Both other speakers reach each node.
     assert all(node["reachable_for"] == node["asked"] == 2 for node in summary["nodes"])
     why = await crier(lab, "why", "web", status=None)
     broken = {link["step"] for link in why["steps"] if link["state"] == "fail"}
@@ -111,6 +115,7 @@ async def _check_healthy(lab: Lab, owners: dict[str, str]) -> None:
     assert answer["macs"] == [lab.cluster.lan.nodes[owners[answer["address"]]].mac]
     await _check_own_test(inside, kubeconfig, owners)
     fetch = "import sys, urllib.request as u; print(u.urlopen(sys.argv[1]).read().decode())"
+    # Ask a speaker, without a token, to send test SYNs to node-2.  It returns only its plan.
     address = f"{PAGE}why?service=default/web&to=node-2"  # the speaker's health port has the same number
     unsigned = await run(*lab.cluster.lan.enter("node-1").split(), sys.executable, "-c", fetch, address)
     assert {"services", "over_lan"} & json.loads(unsigned.stdout).keys() == {"services"}, "SYNs need a token"
@@ -121,6 +126,7 @@ async def _check_healthy(lab: Lab, owners: dict[str, str]) -> None:
 
 async def _check_own_test(inside: list[str], kubeconfig: str, owners: dict[str, str]) -> None:
     """Run `crier why` on the lab's client without a flag, with and without the right to send frames."""
+    # The empty variable allows `crier why` to test from its own machine.
     environment = {"KUBECONFIG": kubeconfig, "CRIER_NO_CLIENT_TEST": ""}
     for service in ("web", "web6"):
         found = json.loads((await run(*inside, "why", service, "--json", **environment)).stdout)
@@ -151,7 +157,7 @@ async def _drain_and_undrain(lab: Lab, victim: str) -> dict[str, int]:
     expected = {address: shift["after"] for shift in simulated["shifts"] for address in shift["addresses"]}
     for move in drained["moved"]:
         assert move["after"] == expected[move["addresses"][0]] != victim
-    await until_moved(lab, victim)
+    await until_moved(lab, victim)  # the client sees no VIP there
     again = await crier(lab, "drain", victim)
     assert (again["complete"], again["moved"]) == (True, [])
 
@@ -163,7 +169,7 @@ async def _drain_and_undrain(lab: Lab, victim: str) -> dict[str, int]:
     assert {move["after"] for move in rebalanced["moved"]} == {move["after"] for move in planned["planned"]}
     after = [vip.owners for vip in (await lab.runner.steady()).vips.values()]
     assert sorted(after) == sorted((owner,) for owner in owners.values()), "each node has as many as before"
-    records, late = await lab.prober.result(since, time.monotonic())
+    records, late = await lab.prober.result(since, time.monotonic())  # `late`: delays of client and backend
     (line,) = [node for node in (await crier(lab, "status", status=None))["nodes"] if node["name"] == victim]
     assert (line["draining"], line["excluded"]) == ([], False)
     return {
@@ -172,6 +178,7 @@ async def _drain_and_undrain(lab: Lab, victim: str) -> dict[str, int]:
 
 
 async def _check_page(lab: Lab, victim: str) -> None:
+    """Check in a browser that the status page shows the dead node and all VIPs, without an error."""
     directory = lab.cluster.run.directory
     enter = lab.cluster.lan.enter("control-plane").split()
     browser = [*enter, *BROWSER, f"--user-data-dir={directory}/browser"]

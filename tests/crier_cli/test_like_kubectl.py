@@ -2,7 +2,8 @@
 
 The fixture `stage` is an API server, embedded or real, without a running controller or speaker.  It has the
 nodes iris1 and iris2, the pool `one`, and the Services `web` (192.0.2.1) and `waits` (no address).  `crier`
-runs the command in this process.  `crier_json` returns its JSON output.
+runs the command in this process.  `crier_json` returns its JSON output.  `Exit.PARTIAL` means that no speaker
+has answered.  `verbs()` lists the subcommands.
 """
 
 from __future__ import annotations
@@ -46,6 +47,7 @@ def test_flags_may_stand_before_the_subcommand() -> None:
     )
     assert split_subcommand(["--context=a", "-ojson", "pools"]) == ("pools", ["--context=a", "-ojson"])
     assert split_subcommand(["-n", "status"])[0] == ""
+    # To find the subcommand, `split_subcommand` must know all common flags that take a value.
     actions = subcommand_parser("")._actions
     assert {flag for each in actions if each.nargs != 0 for flag in each.option_strings} == FLAGS_WITH_VALUE
 
@@ -90,6 +92,7 @@ def test_n_names_the_namespace_of_the_service_or_that_of_crier(
 async def test_watch_outlasts_an_outage_and_ends_with_its_reader(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """`repeat` implements --watch.  The API fails in round 2, and the pipe is closed in round 4."""
     reading, writing = os.pipe()
     rounds: list[float] = []
     seen: list[str] = []
@@ -109,7 +112,7 @@ async def test_watch_outlasts_an_outage_and_ends_with_its_reader(
         monkeypatch.setattr(sys, "stdout", stream)
         await repeat(Command(Namespace(json=False), api, api, Output(stream)), work)
     assert rounds == [number * WATCH_INTERVAL for number in range(4)]
-    assert [line[:3] for line in seen[::2]] == ["---"] * 3
+    assert [line[:3] for line in seen[::2]] == ["---"] * 3  # a separator before each round
     assert [line[:18] for line in seen[1::2]] == ["round 1", "the Kubernetes API", "round 3"]
 
 

@@ -1,4 +1,9 @@
-"""Tests `crier manifest`, which prints a static pod or a systemd unit for a speaker without Kubernetes."""
+"""Tests `crier manifest`, which prints a static pod or a systemd unit for a speaker without Kubernetes.
+
+The form `api-server` is a static pod for the VIP of the API server, and `systemd` a unit for any VIP.  The
+other flags are the speaker's: `--peers` are the hosts that may have the VIP, and `--check` tests a host's
+health.  The fixture `real` is a kube-apiserver.
+"""
 
 from __future__ import annotations
 
@@ -64,6 +69,7 @@ def test_the_unit_can_start_a_program_in_a_home_directory(
     unit = capsys.readouterr().out
     assert "\nProtectHome=read-only\n" in unit
     assert "\nReadWritePaths=-/root/crier\n" in unit
+    # Root needs this capability to read another user's home directory.
     assert ("CAP_DAC_READ_SEARCH" in unit) == needs_capability
 
 
@@ -137,6 +143,7 @@ def test_an_empty_check_in_the_file_is_refused(tmp_path: Path, capsys: pytest.Ca
     vips.write_text("- address: 192.0.2.20\n  check:\n")
     assert manifest.main(["systemd", f"--vips-file={vips}", FLAGS[1]]) == Exit.USAGE
     assert "the check of 192.0.2.20 is empty" in capsys.readouterr().err
+    # The speaker's own parser is lenient, and returns the VIPs.
     assert parse([f"--vips-file={vips}", FLAGS[1]])[1], "a speaker that runs with this file starts again"
 
 

@@ -1,4 +1,9 @@
-"""Tests what `crier doctor` says if `--pod-failover` is off or inactive."""
+"""Tests what `crier doctor` says if `--pod-failover` is off or inactive.
+
+Pod failover makes the pods of a dead node unready, and needs three speakers.  `cluster()` is a healthy
+cluster of three nodes, and `overview` is what `crier status` shows.  `said` has the state and the start of
+the text of each result.
+"""
 
 from __future__ import annotations
 

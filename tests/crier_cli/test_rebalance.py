@@ -2,7 +2,10 @@
 
 `cluster()` is the snapshot from which the command plans: the nodes iris1 to iris3, with each Service's
 annotated node (`placed`) and, if it differs, the real one (`owners`).  `open_cluster` is the API server to
-which it writes.  Before a move, it lets speakers send SYNs through the new node.
+which it writes.  Before a move, it lets speakers send SYNs through the new node.  A `Relocation` has the
+addresses with their Services, the old node and the new one.  The command moves a VIP by writing the new node
+into `NODE_ANNOTATION`; the copy in `CHOSEN_NODE_ANNOTATION` marks it as Crier's choice, not a user's.  The
+result lists the VIPs that have `moved`, and those that are `stuck`.
 """
 
 from __future__ import annotations
@@ -54,11 +57,13 @@ async def test_no_vip_moves_to_the_node_that_its_annotation_still_names(
     """The same annotation again would move nothing.  The node has lost only some of its VIPs."""
     services = {f"s{number}": (f"10.20.30.{number}",) for number in range(1, 7)}
     owners = dict(zip(services, ["iris1", "iris2", "iris2", "iris2", "iris3", "iris3"], strict=True))
+    # Three VIPs have failed over from iris1 to iris2, but their annotations still name iris1.
     early = cluster(
         services,
         placed={name: node.replace("2", "1") for name, node in owners.items()},
         owners={services[name][0]: node for name, node in owners.items()},
     )
+    # `_plan` reads the cluster until the annotations have followed.  In its second call, they never do.
     states = [early, early, settled := cluster(services, placed=owners)]
 
     async def read_cluster(*_: object) -> object:
@@ -95,6 +100,7 @@ class Speakers:
             return LanDocument(
                 pod.node, (LanConnection(target, VIP, 80, sent=sent, accepted=self._accepted.get(target, 0)),)
             )
+        # As the controller does if clients get no replies: move the VIP back, and avoid the new node.
         if self._undoes:
             undone = {NODE_ANNOTATION: "iris1", AVOIDED_NODES_ANNOTATION: "iris2=2099-01-01T00:00:00Z/1"}
             await self._api_server.patch_service("web", {"metadata": {"annotations": undone}})

@@ -2,8 +2,11 @@
 
 `cluster()` is a healthy cluster with the nodes iris1 to iris3 and the Service default/web with 10.20.30.1.
 `placed` sets a Service's node.  `local` gives it the policy Local and a pod on only that node.  A `Shift` has
-a Service's node `before` and `after`, and the node to which it moves `later`.  In a member's faults, 0 is the
-ID of the VIP's network.
+a Service's node `before` and `after`, and the node to which the controller moves it `later`, towards its pods
+or off a cordoned node.  `dead` stops speakers, `drains` moves all ("*") or some VIPs off a node, and `owners`
+overrides a VIP's node.  A VIP's `candidates` are the nodes that may have it, best first.  In a node's faults,
+0 is the ID of the VIP's network.  `bgp_statuses` lets nodes announce `web` by BGP, and `explain` is the
+result of `crier why`.
 """
 
 from __future__ import annotations
@@ -150,6 +153,7 @@ def test_an_address_is_lost_on_a_node_that_cannot_serve_it(fault: dict[str, obje
 
 
 def test_a_drain_cannot_break_what_is_broken() -> None:
+    """The address does not work on iris1 either, so its move to iris3 is no loss."""
     state = with_faults(
         cluster(placed={"web": "iris1"}, drains={"iris2": "*"}), iris1=NO_KUBE_PROXY, iris3=NO_KUBE_PROXY
     )
@@ -164,6 +168,7 @@ def test_routes_of_nodes_that_cannot_serve_do_not_save_an_address() -> None:
 
 @pytest.mark.parametrize("drains", [{}, {"iris1": "10.20.30.99"}])
 def test_the_node_to_drain_is_not_said_to_have_a_label(drains: dict[str, str]) -> None:
+    """A drain sets the label that excludes a node from load balancers.  The reason must name the drain."""
     shift = shifts(cluster(local={"web": "iris1"}, drains=drains), "drain", "iris1")["default/web"]
     assert shift.why.startswith("iris1: it is the node to drain; iris2: externalTrafficPolicy is Local")
 

@@ -1,4 +1,8 @@
-"""Tests pods that answer late: the message on the terminal, and the timeouts."""
+"""Tests pods that answer late: the message on the terminal, and the timeouts.
+
+`report_slow_pods` names a pod that has not answered after `SLOW_AFTER` (2 s).  `fetch_from_speakers` returns
+the documents and the errors, by node; `SHORT_TIMEOUT` is 1 s.  `pod(node)` is a speaker's pod.
+"""
 
 from __future__ import annotations
 
@@ -52,7 +56,7 @@ async def test_a_slow_pod_is_reported_once(seconds: float, message: str, autojum
                 assert (await client.fetch(pod("iris1"), "/status", SpeakerDocument)).node == "iris1"
         nursery.cancel_scope.cancel()
     assert terminal.getvalue() == message
-    assert client.pending_since(trio.current_time()) == set()
+    assert client.pending_since(trio.current_time()) == set()  # no request is left
 
 
 @pytest.mark.parametrize(("earlier_error", "timeout"), [("no answer", SHORT_TIMEOUT), ("", 9.0)])

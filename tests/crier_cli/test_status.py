@@ -2,7 +2,10 @@
 
 `cluster()` is a healthy cluster with the nodes iris1 to iris3 and the Service default/web with 10.20.30.1.
 `with_host` changes what a speaker reports about its node.  `change_documents` changes the `/status` of all
-speakers; a function gets the node's name.  `overview` computes the summary, and `render` prints it.
+speakers; a function gets the node's name.  `overview` computes the summary, and `render` prints it.  `page`
+renders the controller's status page from it.  `HinderedServices(why, remedy, about, services)` is a speaker's
+reason not to announce Services.  `answering` sets the nodes that respond to ARP for a VIP, and `AT` is the
+present time.
 """
 
 from __future__ import annotations
@@ -111,6 +114,7 @@ def test_a_broken_kube_proxy_is_one_problem() -> None:
 
 def members_without(node: str) -> Any:
     """Return the members that each speaker sees if the gossip port of `node` is closed."""
+    # The last field says whether the speaker on `here` reaches that member.
     return lambda here: tuple(
         SpeakerMember(name, "192.0.2.1", 7946, "alive", name == here or node not in (name, here))
         for name in NODES
@@ -132,6 +136,7 @@ def test_a_node_without_gossip_is_the_cause_of_its_effects() -> None:
 def test_a_cause_hides_only_the_addresses_that_it_explains() -> None:
     """An effect must not stand first, with a remedy that does not help.  But no fault may get lost."""
     for services, checks in (({}, ["subnets"]), ({"db": ("10.20.30.1",)}, ["answers", "subnets"])):
+        # No node answers for any VIP.  The broadcast address explains that for `web`, but not for `db`.
         state = cluster({"web": ("10.20.30.255",), **services})
         state = with_host(state, "iris1", routes=(KernelRoute("10.20.30.0/24", "eth0"),))
         vips = tuple(
@@ -150,11 +155,13 @@ def test_other_clocks_make_no_answer_old(skew: float) -> None:
         kube_proxy=lambda node: KubeProxyStatus("silent" if node == "iris1" else "works", AT),
     )
     summary = overview(replace(state, at=AT + skew))
+    # The ARP replies still count, and so does the report about iris1's kube-proxy.
     assert [vip.health for vip in summary.vips] != ["unknown"] or summary.vips[0].owner == "iris1"
     assert [problem.about for problem in summary.problems if problem.severity == "error"] != []
 
 
 def test_a_speaker_that_has_just_started_may_still_be_joining() -> None:
+    """It gets 30 s to reach the others."""
     state = change_documents(cluster(), members=members_without("iris1"))
 
     def uptime(seconds: float) -> Any:
@@ -173,6 +180,7 @@ def test_addresses_without_any_report_are_one_problem() -> None:
 
 
 def test_an_update_of_a_speaker_is_no_problem() -> None:
+    """iris1's pod was replaced 5 s ago.  Its speaker is `away`, and iris2 answers ARP in its place."""
     state = cluster(dead=["iris1"], answering={"10.20.30.1": ("iris2",)})
     speakers = []
     for speaker in state.speakers:

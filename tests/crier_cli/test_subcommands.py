@@ -3,7 +3,9 @@
 The fixture `stage` is an API server, embedded or real, without a running controller or speaker.  It has the
 nodes iris1 and iris2, the pool `one`, and the Services `web` (192.0.2.1) and `waits` (no address).  `crier`
 runs the command in this process.  `crier_json` also checks the exit status, and returns the JSON output.
-`SECRETS` are planted in the objects.
+`SECRETS` are planted in the objects.  `Exit.WRONG` means that a problem was found, here the missing
+controller or address, and `Exit.PARTIAL` that a pod did not answer.  `ARGUMENTS` has valid arguments for each
+subcommand.
 """
 
 from __future__ import annotations
@@ -67,6 +69,7 @@ def test_pools_and_events_list_their_objects(stage: Stage) -> None:
 
 def test_pools_shows_the_addresses_of_other_hosts(stage: Stage) -> None:
     mac, now = "02:00:00:00:00:3c", time.time()
+    # A speaker's Lease lists hosts that have replied to its ARP probes.  The second entry has expired.
     taken = {ip_address("192.0.2.2"): Taken(mac, now), ip_address("192.0.2.3"): Taken(mac, now - TAKEN_TIME)}
     leases = "/apis/coordination.k8s.io/v1/namespaces/metallb-system/leases"
     stage.rest.create(leases, facts_document("prober", "uid", {}, {}, (), taken=taken))
@@ -163,6 +166,7 @@ def test_doctor_finds_configuration_in_another_namespace(stage: Stage) -> None:
     )
     assert check["advice"].startswith("create it in metallb-system; or")
     if stage.real:
+        # An account with the Role in Crier's namespace, but without the ClusterRole.
         half = stage.as_account("half-a-doctor", role="crier-viewer")
         output = json.loads(crier(half, "doctor", "--json", "--timeout", TIMEOUT).stdout)["checks"]
         (check,) = [each for each in output if each["name"] == "namespace"]

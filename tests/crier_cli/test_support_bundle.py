@@ -1,4 +1,8 @@
-"""Tests `crier support-bundle`: secrets, logs and file permissions."""
+"""Tests `crier support-bundle`: secrets, logs and file permissions.
+
+The bundle is an archive for a bug report.  `logs_of` lists the logs to fetch for a pod, each with its file
+name and API query; the bundle is incomplete without a `required` one.  `pod(node)` is a speaker's pod.
+"""
 
 from __future__ import annotations
 

@@ -112,7 +112,7 @@ def test_a_dual_stack_pool_that_was_split_gives_no_grace_period() -> None:
 
 
 def test_after_a_restart_an_address_that_its_pool_has_lost_is_replaced_at_once() -> None:
-    stale = service("a", "v4", OTHER_0, annotations={ALLOCATED_FROM: "main"})  # the annotation names its pool
+    stale = service("a", "v4", OTHER_0, annotations={ALLOCATED_FROM: "main"})  # this pool still exists
     assert simulate([MAIN], stale).settle().ips("a") == (MAIN_0,)
 
 

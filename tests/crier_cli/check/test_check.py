@@ -2,6 +2,8 @@
 
 The helpers return YAML documents of five lines: `---`, apiVersion, kind, metadata and spec.  So line 10 is
 the spec of the second one.  A row of a table has the text, the line, and a part of the message.
+`crier.dev/egress` makes a Service's pods send from its address.  `ON_ANY_KIND` has all known annotations with
+the kind that they belong on, and `CRIER_EQUIVALENTS` those of other load balancers that Crier can replace.
 """
 
 from __future__ import annotations
@@ -83,6 +85,7 @@ MISTAKES = [
     (manifest("L2Advertisement", "interfaces: [a], interfaces: [b]"), 5, "twice"),
     (manifest("L2Advertisement", "", version="metallb.io/v1"), 2, "write metallb.io/v1beta1"),
     (manifest("AddressPool", ""), 3, "IPAddressPool"),
+    # Two documents without a separator.
     (POOL + TYPO.removeprefix("---\n"), 6, "---"),
     (POOL + POOL, 9, "f:3 defines the same"),
     (peer("vrf: red", "v1beta1"), 5, "use metallb.io/v1beta2"),
@@ -117,6 +120,7 @@ MISTAKES = [
     ("a: 1\nb: \x01\n", 2, "control character"),
     (b"a: 1\n# \xe4\n", 2, "UTF-8"),
     ("[" * 5000, 1, "levels"),
+    # The lines at which the expanded size exceeds 64 MiB, and the depth 100.
     (ALIAS_BOMB, 7, "aliases"),
     (ALIAS_CHAIN, 100, "aliases"),
 ]
@@ -167,6 +171,7 @@ def test_what_is_right_is_accepted(text: str) -> None:
     ids=["pools", "namespace", "same name"],
 )
 def test_what_the_input_cannot_decide_is_a_warning(text: str) -> None:
+    """The pool may be in another file, and a Service without a namespace may be applied to any."""
     assert [finding.severity for finding in check(text)] == ["warning"]
 
 
@@ -313,6 +318,7 @@ def test_the_command_reads_directories_and_standard_input(
     assert main(["check", str(tmp_path), "-", "--json"]) == 1
     (finding,) = json.loads(capsys.readouterr().out)["findings"]
     assert (finding["file"], finding["line"], finding["object"]) == ("-", 5, "L2Advertisement one")
+    # Standard input is empty now.
     assert main(["check", "-"]) == 1
     assert "-:1: error: there is no Kubernetes object" in capsys.readouterr().out
     with pytest.raises(SystemExit, match="2"):
@@ -392,6 +398,7 @@ def test_an_annotation_without_effect_is_named(kind: str, key: str, value: str, 
 
 
 def test_a_request_for_a_lease_needs_a_pool_with_dhcp() -> None:
+    """0.0.0.0 requests an address by DHCP.  Without any pool in the input, that cannot be judged."""
     web = service("web", "loadBalancerIP: 0.0.0.0")
     advertisement = manifest("L2Advertisement", "")
     assert not check(web)
@@ -445,6 +452,7 @@ def test_egress_destinations_that_match_no_packet_are_named(annotations: str, sp
     ],
 )
 def test_failover_by_gossip_without_effect(value: str, mode: str, words: str) -> None:
+    """The annotation lets speakers reroute a dead node's VIPs at once, which the mode frr-k8s cannot do."""
     meta = f"name: one, annotations: {{crier.dev/gossip-failover: '{value}'}}"
     router = manifest("BGPPeer", "myASN: 1, peerASN: 2, peerAddress: 192.0.2.254", meta, "metallb.io/v1beta2")
     speakers = workload(

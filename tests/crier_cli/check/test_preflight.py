@@ -3,8 +3,11 @@
 `preflight(*services)` judges a cluster with the nodes n1 and n2, the pool `LAN` (192.0.2.1 to .9) and a stock
 MetalLB 0.16.1.  `metallb(*flags, ...)` builds its workloads with other settings of the speaker; the
 annotations `HELM` mark a Helm release.  `members` are the objects of that installation, `instances` those of
-its CRDs, and `written_file` is the values or kustomization file that the steps write. tests/e2e/differential
-compares the predictions with real programs.
+its CRDs, and `written_file` is the values or kustomization file that the steps write. `related` has further
+facts about the cluster.  The result has the `changes` of Services, the nodes that announce each one `before`
+and `after`, the `findings`, the `deletions`, and the `installation` with its `steps`.  A finding is an error
+if the guide's plain commands would do harm, even if the printed steps avoid it.  `service(name, *ips)` has
+these addresses in its status.
 """
 
 import json
@@ -61,6 +64,7 @@ def mode(name):
 
 
 def editor(manager, field):
+    """Return an entry of managedFields which says that this client has edited a field of the pod template."""
     return {"manager": manager, "operation": "Update", "fieldsV1": {"f:template": {f"f:{field}": {}}}}
 
 
@@ -79,6 +83,7 @@ def test_each_change_has_its_reason():
         pools=(LAN, gold),
         nodes=(node("n1", internal_ips=("192.0.2.9",)),),
     )
+    # The changes are sorted by name.  `stays` and `foreign`, which has another class, have none.
     excluded, of_node, orphan, waits = result.changes
     assert [each.change for each in result.changes] == ["loses", "unannounced", "moves", "gains"]
     assert 'is not for namespace "default"' in excluded.why
@@ -114,6 +119,7 @@ def test_a_stock_installation_keeps_its_nodes_and_sessions():
 
 @pytest.mark.parametrize("metadata", [{}, {"annotations": HELM}])
 def test_the_steps_ignore_the_exclude_label_like_metallb_0_13(metadata):
+    """That version ignores the label that excludes a node from load balancers, so Crier must, too."""
     result = preflight(WEB, running=metallb(tag="v0.13.12", **metadata), nodes=(node("n1", EXCLUDED),))
     (error,) = errors(result)
     assert EXCLUDE_LABEL in error
@@ -121,7 +127,7 @@ def test_the_steps_ignore_the_exclude_label_like_metallb_0_13(metadata):
     if metadata:
         assert written_file(result) == {"speaker": {"ignoreExcludeLB": True}}
     else:
-        assert printed_steps(result).count("value: --ignore-exclude-lb") == 2
+        assert printed_steps(result).count("value: --ignore-exclude-lb") == 2  # controller and speaker
 
 
 def test_a_newer_metallb_reads_the_exclude_label_already():
@@ -149,6 +155,7 @@ def test_an_unknown_version_is_an_error_if_the_announcements_depend_on_it():
             {"running": metallb(tag="v0.13.9"), "nodes": (node("n1", network_unavailable=True),)},
             "n1: its condition NetworkUnavailable",
         ),
+        # Without the label kubernetes.io/os, the DaemonSet does not select the node.
         ({"nodes": (replace(node("n1"), labels={}),)}, "n1: no speaker"),
         (
             # The taint came after the pod.
@@ -257,6 +264,7 @@ def test_an_unknown_field_is_carried_over_or_an_error(place):
 
 
 def test_tight_limits_are_reported_and_relaxed():
+    """Crier's speaker needs more memory than MetalLB's, and a CPU limit would throttle it."""
     container = {"resources": {"limits": {"cpu": "100m", "memory": "100Mi"}}}
     result = preflight(running=metallb(container=container, annotations=HELM))
     assert [(each.severity, each.cause.partition(":")[0]) for each in result.findings] == [
@@ -333,6 +341,7 @@ WITH_FRR_K8S = {
 
 def test_an_unused_frr_k8s_is_deleted():
     result = preflight(**WITH_FRR_K8S, instances={FRR_CRD: [owned_object("FRRConfiguration", "metallb-n1")]})
+    # The DaemonSet, the CRD, and the only FRRConfiguration, which is MetalLB's own.
     assert ([each.origin for each in result.deletions], result.findings) == (["frr-k8s"] * 3, ())
 
 
@@ -459,6 +468,7 @@ def test_kubernetes_before_1_30_gets_its_own_file():
 
 
 def test_a_server_side_installation_first_releases_the_ca_bundle():
+    """While another manager owns caBundle, a server-side apply cannot remove the conversion webhook."""
     writer = {"manager": "it's; rm", "operation": "Update", "fieldsV1": {"f:spec": {"f:caBundle": {}}}}
     metadata = {
         "name": "bgppeers.metallb.io",
@@ -512,6 +522,7 @@ def test_helm_deletes_the_webhooks_of_its_release_itself():
     [
         (HOOK, {"app": "policy"}),
         (replace(HOOK, service="other/hooks"), HOOK_SERVICE.selector),
+        # Its configuration also covers other resources than MetalLB's.
         (replace(HOOK, is_dedicated=False), HOOK_SERVICE.selector),
     ],
 )

@@ -3,6 +3,10 @@
 A drain first adds the community GRACEFUL_SHUTDOWN, so that the peers x and y prefer node b, and then
 withdraws the routes.  The speakers' documents are stubs.  A check returns the nodes or peers that it has
 found, its fault ("" after a success), and the seconds.  Routes are not `visible` if FRR runs the sessions.
+`wait_for_check` repeats a check every `POLL_INTERVAL` until it succeeds or times out.  A route's
+`graceful_shutdown` lists the peers that get the community; the others are `normal_peers`.  A `BgpPlacement`
+has the peers to which a speaker intends to announce a Service, or its `objection`.  `EXCLUDED` means that it
+still sees the drain's label on its node.
 """
 
 from __future__ import annotations
@@ -213,6 +217,7 @@ async def test_it_waits_until_all_established_sessions_announce_it_normally(
 
 
 async def test_an_aggregate_is_normal_after_its_last_address() -> None:
+    """An aggregate keeps the community while it contains an address that is still drained."""
     shutdown = announcing("a", SpeakerRoute("198.51.100.0/24", peers=("x",), graceful_shutdown=("x",)))
     command, speakers = stub_node_a((PLACED, UP, shutdown))
     assert (await wait_for_return(command, speakers, 10, ("198.51.100.7",))).fault == ""

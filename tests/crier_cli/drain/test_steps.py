@@ -1,4 +1,8 @@
-"""Tests that `crier drain` waits until another node responds for a VIP.  `pod(node)` is a speaker's pod."""
+"""Tests that `crier drain` waits until another node responds for a VIP.  `pod(node)` is a speaker's pod.
+
+`check_owner` asks the speakers which node other than `not_on` responds for the addresses, and
+`wait_for_check` repeats it for at most 9 s.  The speaker of iris2 responds from its fourth answer on.
+"""
 
 from __future__ import annotations
 

@@ -2,7 +2,10 @@
 
 The command creates a namespace with a backend, a Service for each pool and address family (`Target`), and a
 client pod on each node.  A client's `VipReport` counts its ARP queries and connections, and lists the MAC
-addresses that replied.  `cluster()` is a healthy cluster with the nodes iris1 to iris3.
+addresses that replied.  `cluster()` is a healthy cluster with the nodes iris1 to iris3.  Its `gap` is the
+longest time in seconds without a connection.  With balancing, each node that has a `share` must appear in
+`served_by`.  `explain` is the result of `crier why`.  `VerifyStage` creates and removes the command's
+objects; the fixture `stage` is an API server.
 """
 
 from __future__ import annotations
@@ -32,7 +35,7 @@ from tests.crier_cli.conftest import Stage
 from tests.speaker.controlplane.builders import pool_object
 
 ADDRESS = "10.20.30.1"
-VIP = CheckedVip(Target("lan", "IPv4"), ADDRESS, 0.2)
+VIP = CheckedVip(Target("lan", "IPv4"), ADDRESS, 0.2)  # it got the address after 0.2 s
 MACS = {name: f"02:00:00:00:00:0{number}" for number, name in enumerate(NODES, 1)}
 OWNER = NODES[0]
 GOOD = VipReport(macs=(MACS[OWNER],), queries=10, connected=10, gap=0.1)
@@ -50,6 +53,7 @@ def clients(*reports: VipReport, lan_error: str = "") -> list[Client]:
 @pytest.mark.parametrize(
     ("reports", "state", "text"),
     [
+        # The first client is on the owner, whose own report does not count.
         ((VipReport(), GOOD, GOOD), "ok", "iris1 answers and accepts connections, asked from iris2, iris3"),
         ((VipReport(), VipReport(queries=9), GOOD), "fail", "no host answers ARP queries from iris2"),
         (
@@ -164,6 +168,7 @@ def test_the_gap_is_that_of_a_client_that_can_see_all_owners() -> None:
         Client(name, tuple(Report({ADDRESS: report}) for report in (before, VipReport(gap=0.1), last)))
         for name, last in zip(NODES, after, strict=True)
     ]
+    # The first report of each client is skipped.
     assert findings.longest_gap(seen, ADDRESS, dict.fromkeys(NODES, 1)) == (0.2, "iris3")
     assert findings.longest_gap([], ADDRESS, {}) == (0.0, "")
 
@@ -244,7 +249,7 @@ async def test_a_refused_host_network_is_reported_once(monkeypatch: pytest.Monke
     monkeypatch.setattr(stage, "_create", create)
     await stage.start_pods({"iris1": "crier", "iris2": "crier"}, (ADDRESS,))
     assert said == ["no test over the LAN, because hostNetwork is refused: violates PodSecurity"]
-    assert created.count(PODS) == 3
+    assert created.count(PODS) == 3  # the backend and two clients
 
 
 async def test_only_namespaces_of_earlier_runs_are_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -266,7 +271,7 @@ async def test_only_namespaces_of_earlier_runs_are_deleted(monkeypatch: pytest.M
 
         assert await run() == {ours, *others}
         assert f"kubectl delete namespace {ours}" in said[0]
-        later = time.time() + objects.LIFETIME + 1
+        later = time.time() + objects.LIFETIME + 1  # no run lasts so long
         monkeypatch.setattr(time, "time", lambda: later)
         assert await run() == set(others)
         # a namespace that exists already is not this run's

@@ -1,7 +1,10 @@
 """Tests that an error about a Service decides the first line and exit status of `crier why`.
 
 The checks are those of `crier doctor`; `RULES` has them as "module.function".  `cluster()` builds a healthy
-cluster with the nodes iris1 to iris3 and the Service default/web, whose address is `WEB`.
+cluster with the nodes iris1 to iris3 and the Service default/web, whose address is `WEB`.  `explain` computes
+the result: its `conclusion` is the first line, and the verdict `partial` means a fault although some
+connections work.  A finding's `subjects` are the objects that it is about.  `local` gives a Service its only
+pod, and `answering` sets the nodes that respond to ARP.
 """
 
 from __future__ import annotations
@@ -86,6 +89,7 @@ ERRORS: dict[str, Callable[[], ClusterState]] = {
 def run_why(state: ClusterState, monkeypatch: pytest.MonkeyPatch) -> tuple[command.Explanation, Exit]:
     """Run `crier why web` on a client all of whose connections succeed."""
     service = state.services[KEY]
+    # This machine is on the VIP's LAN, and port 80 has accepted all its 3 SYNs.
     own = [
         LocalProbe(
             each,
@@ -102,6 +106,7 @@ def run_why(state: ClusterState, monkeypatch: pytest.MonkeyPatch) -> tuple[comma
 
     monkeypatch.setattr(command, "_test_service", examine)
     silent = SimpleNamespace(report=lambda *_: None, options=SimpleNamespace(all=False))
+    # `show` would print the result, and returns the exit status.
     return explanation, trio.run(command.show, silent)
 
 

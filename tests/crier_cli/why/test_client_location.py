@@ -2,7 +2,11 @@
 
 iris1 has the `VIP` (10.20.30.1) of `web`, and the nodes are 10.20.31.101 to .103.  A `ClientLocation` has an
 `interface` if this machine is on the VIP's LAN, a `doubt` if a failure would prove nothing, and an `obstacle`
-if no test is sent.  A `LocalProbe` has the ARP replies and the SYNs of this machine.
+if no test is sent.  A `LocalProbe` has the ARP replies and the SYNs of this machine.  `explain(state,
+service, syns_of_nodes, local_probes)` is the result; `healthy` means that it has found no fault.  An `Answer`
+has the MAC addresses that replied to ARP, and the node of each, or "".  `Machine` has this machine's routes,
+its neighbors' MAC addresses, and the address at which it reaches the API server.  `source` is the address
+from which it would send.  `CLIENTS` is a network that this machine is not in.
 """
 
 from __future__ import annotations
@@ -38,6 +42,7 @@ NODES_CONNECT = {"iris2": [LanConnection("iris1", VIP, 80, sent=3, accepted=3)]}
     [
         (Machine([DEFAULT, LAN], api_host="10.20.31.101"), SOURCE, "eth0", False, True),
         (Machine([LAN], neighbors=[NODE_MAC], api_host="127.0.0.1"), SOURCE, "eth0", False, True),
+        # The subnet fits, but nothing shows that it is the nodes' LAN.
         (Machine([DEFAULT, LAN], neighbors=[OTHER_MAC], api_host="k8s.example"), SOURCE, "eth0", True, True),
         (Machine([DEFAULT], api_host="10.20.31.101"), "192.168.1.5", "", True, True),
         (Machine([DEFAULT], api_host="127.0.0.1"), "192.168.1.5", "", False, False),  # an SSH tunnel
@@ -124,6 +129,7 @@ async def test_it_works_from_here_only_if_programs_can_connect(
 
     monkeypatch.setattr(tcp_check, "connect", connect)
     answer = Answer(VIP, (NODE_MAC,), nodes=("iris1",))
+    # Raw SYNs were accepted.  Now the same ports are tried with a normal socket.
     own = await confirm_with_kernel(
         LocalProbe(VIP, ON_LAN, answer=answer, connections=syns(accepted=12, sent=12))
     )
@@ -151,6 +157,11 @@ def test_an_answer_of_another_node_shows_that_the_address_has_moved(node: str, h
 async def test_a_handshake_alone_is_not_enough(
     answers: list[bool], verdict: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """A stateful firewall that sees one direction passes only the handshake.
+
+    `answers`: is each FIN acknowledged?
+    """
+
     async def close(*_: object) -> bool:
         await trio.lowlevel.checkpoint()
         return next(results)
@@ -178,6 +189,10 @@ async def test_a_handshake_alone_is_not_enough(
 def test_an_old_entry_of_the_neighbor_table_is_named(
     known: str, sends_arp: bool, accepted: int, is_old: bool
 ) -> None:
+    """`known` is this machine's entry for the VIP.
+
+    It is old if ARP contradicts it, or if connections fail.
+    """
     answer = Answer(VIP, (NODE_MAC,), nodes=("iris1",)) if sends_arp else None
     own = LocalProbe(VIP, ON_LAN, answer=answer, connections=syns(accepted=accepted), known_mac=known)
     result = explain(STATE, STATE.services["default/web"], NODES_CONNECT, [own])

@@ -2,6 +2,10 @@
 
 iris1 has the VIP of `web`, and iris2 and iris3 send SYNs to it over the LAN. *This machine* is the one on
 which `crier` runs.  `with_host` changes what a speaker reports about its node.  `with_packet_loss` drops 20%.
+`explain` is the result; `healthy` means that it has found no fault.  A `LanConnection(target_node, ...)`
+counts SYNs, and a `LocalProbe` has those of this machine.  `ClientPath.judge(syns_by_sender, local_probe,
+client_flows)` returns only the steps about these tests.  In `cloned_nodes`, iris2 and iris3 have one MAC
+address.
 """
 
 from __future__ import annotations
@@ -53,6 +57,7 @@ def test_the_verdict_names_the_limit_of_the_test() -> None:
 
 def test_each_node_that_serves_must_be_tested() -> None:
     (vip,) = vip_lines(STATE)
+    # iris2 serves half of the connections, and `far` announces the VIP by BGP.  SYNs were sent only to iris1.
     vip = replace(vip, shares={"iris1": 0.5, "iris2": 0.5, "iris3": 0.0}, bgp_nodes=("far",))
     tests = {"iris2": [LanConnection("iris1", VIP, 80, sent=3, accepted=3), LanConnection("far", VIP, 80)]}
     tested, untested = ClientPath(STATE, STATE.services["default/web"], vip).judge(tests, None, {}).steps
@@ -61,6 +66,7 @@ def test_each_node_that_serves_must_be_tested() -> None:
 
 
 def test_a_silent_node_gets_no_fix_for_a_guess() -> None:
+    """None of these faults surely explains the silence of iris1, so the remedy is only to look."""
     strict = with_host(STATE, "iris1", interfaces=TWO_NETWORKS, sysctls={"all": {"rp_filter": 1}})
     for state in (
         STATE,

@@ -3,7 +3,10 @@
 `cluster()` is a healthy cluster with the nodes iris1 to iris3 and the Service default/web with 10.20.30.1.
 `placed` sets a Service's node.  `answering` sets the nodes that respond to ARP for it.  A `LanConnection`
 counts the SYNs that were sent to a node, and those that it accepted; a `LocalProbe` has those from *this
-machine*, on which `crier` runs.  A `Connection` is a test by the VIP's own node.
+machine*, on which `crier` runs.  A `Connection` is a test by the VIP's own node.  `explain(state, service,
+syns_by_node, local_probes)` is the result; `healthy` means that it has found no fault.  An `Answer` has the
+MAC addresses that replied to this machine's ARP request, and the node of each, or "".  `with_host` and
+`with_why` change what a speaker reports about its node and its own tests.
 """
 
 from __future__ import annotations
@@ -24,6 +27,7 @@ VIP = "10.20.30.1"
 HEALTHY = cluster(placed={"web": "iris1"})
 WEB = HEALTHY.services["default/web"]
 ON_A_NODE = replace(HEALTHY.nodes["iris1"], internal_ips=(VIP,))
+# Each cluster, and the start of its conclusion without any test connection.
 FAULTS = {
     "no advertisement": (cluster(l2_advertisements=()), "It does not work"),
     "a node's own address": (
@@ -125,6 +129,7 @@ def test_if_only_some_pods_reply_it_works_in_part(error: str, expected: str) -> 
 
 
 def test_speakers_may_exclude_a_node_without_a_speaker_before_gossip_does() -> None:
+    """iris3 has no speaker pod, and iris1's plan lacks it as a candidate.  That is no disagreement."""
     state = replace(HEALTHY, speakers=tuple(each for each in HEALTHY.speakers if each.node != "iris3"))
     state = with_why(state, "iris1", services={WEB.key: ServicePlacement((VIP,), ("iris1", "iris2"))})
     assert "election" not in {step.step for step in explain(state, WEB).steps}
@@ -132,6 +137,7 @@ def test_speakers_may_exclude_a_node_without_a_speaker_before_gossip_does() -> N
 
 @pytest.mark.parametrize("answers_for_nodes", [True, False])
 def test_the_router_of_a_private_vlan_is_no_conflict(answers_for_nodes: bool) -> None:
+    """There, the router replies to ARP for all hosts, also for the other nodes."""
     router = "02:00:00:00:00:99"
     routes = KernelRoute("10.20.30.0/24", "eth0"), KernelRoute("0.0.0.0/0", "eth0", "10.20.30.254", router)
     other_node = PortCheck("iris2", mac=router if answers_for_nodes else "")
@@ -151,6 +157,10 @@ def test_the_router_of_a_private_vlan_is_no_conflict(answers_for_nodes: bool) ->
 def test_only_a_routed_client_tests_an_asymmetric_return_path(
     default: str, subnet: str, is_limited: bool
 ) -> None:
+    """The default route is on eth1, but the VIP on eth0.
+
+    This machine, 10.20.31.9, is behind a router only with the /24.
+    """
     routes = KernelRoute(subnet, "eth0"), KernelRoute("0.0.0.0/0", default, "10.9.9.1")
     result = explain(with_host(HEALTHY, "iris1", routes=routes), WEB, {}, from_here(3))
     assert result.healthy

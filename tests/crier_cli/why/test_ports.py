@@ -2,7 +2,10 @@
 
 iris1 has the address `WEB` of the Service.  The places are this machine (`here`), the real clients, whose
 flows are in a node's conntrack (`ClientFlows`), other nodes, and the serving node.  They are the columns of
-the table of ports, in this order.  Only the first two can prove that a port works.
+the table of ports, in this order.  Only the first two can prove that a port works.  `explain` computes the
+result.  Its verdict is `works` (all ports are proven), `unconfirmed` (no fault, but no proof), `partial` (a
+fault, but some connections work) or `broken`.  `FAR` is a machine whose failures prove nothing.  At most
+`MAX_PORTS` (128) ports are tested.
 """
 
 from __future__ import annotations
@@ -35,6 +38,7 @@ FAR = ClientLocation("192.0.2.2", doubt="it may have no route there", gateway="1
 
 
 def serving(tcp: Iterable[int] = (), udp: Iterable[int] = (), **fields: object) -> ClusterState:
+    """Return a cluster in which `web` has these ports and further fields."""
     numbers = *(("TCP", port) for port in tcp), *(("UDP", port) for port in udp)
     ports = (ServicePort(protocol, port, f"port-{port}") for protocol, port in numbers)
     state = with_service_ports(cluster(placed={"web": "iris1"}), *ports)
@@ -60,6 +64,7 @@ def replies(protocol: str, port: int) -> ClientFlows:
 
 
 def table_of(result: Explanation) -> list[str]:
+    """Return the rows of the printed table of ports, without the address.  It is left out if all is well."""
     return [
         " ".join(line.split()[1:]) for line in printed_lines(result) if line.lstrip().startswith(f"{WEB}  ")
     ]
@@ -110,7 +115,7 @@ def test_many_ports_with_one_result_take_few_lines() -> None:
     assert len(printed_lines(why(serving(ports), dict.fromkeys(ports, 3), replies("TCP", 8000)))) <= 10
     broken = why(serving(ports), dict.fromkeys(ports, 0), nodes=0)
     assert broken.conclusion.startswith(f"It does not work: {WEB} port 8000-8099: iris1 answers no conn")
-    assert sum(step.state == "fail" for step in broken.steps) == 2
+    assert sum(step.state == "fail" for step in broken.steps) == 2  # from the nodes, and from here
 
 
 @pytest.mark.parametrize("location", [ON_LAN, FAR])
@@ -149,6 +154,7 @@ def test_a_failure_that_the_source_ranges_explain_is_shown_but_no_fault() -> Non
 
 
 def test_pods_that_refuse_connections_are_named_with_the_port_that_was_tested() -> None:
+    # iris1's own tests: the VIP accepts its connection, but a pod refuses it.
     connections = Connection(WEB, 80), Connection("10.1.0.1", 9, node="iris1", error="refused")
     state = with_why(serving([80], [53]), "iris1", connections=connections)
     assert f"{WEB} port 80: the address reaches iris1, but pods on iris1" in why(state, {}).conclusion
@@ -193,6 +199,7 @@ def test_pods_without_an_address_of_the_family_are_named() -> None:
 def test_with_the_policy_local_the_pods_of_the_serving_node_need_the_port(policy: str) -> None:
     state = serving([80], external_traffic_policy=policy)
     (whole,) = state.slices
+    # The pod on iris1 is in a slice of its own, which lacks the port.
     old = replace(whole, name="old", endpoints=whole.endpoints[:1], ports=())
     result = why(replace(state, slices=(old, replace(whole, endpoints=whole.endpoints[1:]))), {80: 3})
     assert ("port 80 has no endpoint on iris1" in result.conclusion) == (policy == "Local")

@@ -3,6 +3,9 @@
 iris1, one of three nodes, has the address `WEB` of the Service.  Proof is a connection from this machine
 (`from_here`), or replies to real clients in a node's conntrack (`ClientFlows`).  The SYNs of other nodes,
 which always succeed here, prove nothing.  `with_host` changes what a speaker reports about its node.
+`explain` computes the result, whose `conclusion` is the first line.  Its verdict is `works`, `unconfirmed`
+(no fault, but no proof), `partial` (a fault, but some connections work) or `broken`.  `with_why` sets a
+speaker's own test connections, and `local` a Service's only pod.
 """
 
 from __future__ import annotations
@@ -38,6 +41,7 @@ KEY, SECOND = "default/web", "10.20.30.2"
 ON_LAN = ClientLocation("10.20.30.9", "eth0")
 NODES_CONNECT = {"iris2": [LanConnection("iris1", WEB, 80, sent=3, accepted=3)]}
 UDP_REPLIES, TCP_REPLIES = (ClientFlows(WEB, protocol, 80, replied=3) for protocol in ("UDP", "TCP"))
+# The VIP is on eth0, but replies to clients behind a router leave by eth1, where a firewall may drop them.
 ASYMMETRIC = KernelRoute("10.20.30.0/24", "eth0"), KernelRoute("0.0.0.0/0", "eth1", "10.9.9.1")
 
 
@@ -52,6 +56,7 @@ def from_here(accepted: int, location: ClientLocation = ON_LAN) -> LocalProbe:
 
 
 def why(state: ClusterState, *own: LocalProbe, **clients: ClientFlows) -> Explanation:
+    """Explain `web` with these tests of this machine, and the clients' flows on each named node."""
     flows = {node: [each] for node, each in clients.items()}
     has_tcp = {port.protocol for port in state.services[KEY].ports} != {"UDP"}
     return explain(state, state.services[KEY], NODES_CONNECT if has_tcp else {}, own, flows)
@@ -108,7 +113,7 @@ def test_a_udp_reply_on_an_asymmetric_return_path_is_no_proof(is_routed: bool) -
 
 def off_subnet() -> tuple[ClusterState, tuple[KernelRoute, ...]]:
     """Return a cluster whose nodes are in another subnet than the VIP, and their routes."""
-    state = restricted_cluster()
+    state = restricted_cluster()  # its nodes are in 10.20.31.0/24
     routes = KernelRoute("10.20.31.0/24", "eth0"), KernelRoute("0.0.0.0/0", "eth0", "10.20.31.1")
     for node in NODES:
         state = with_host(state, node, routes=routes)
@@ -125,6 +130,7 @@ def test_a_pool_in_no_subnet_is_the_first_line() -> None:
 
 
 def test_a_gateway_gives_the_nodes_its_subnet() -> None:
+    """A gateway in the pool's annotation gives the nodes a route back to the VIP's subnet."""
     state = change_documents(
         off_subnet()[0], gateways=(GatewayStatus("default", "10.20.30.254/24", "eth2", "active"),)
     )
@@ -157,6 +163,7 @@ def test_the_return_path_of_another_service_does_not_appear() -> None:
 
 def test_a_node_that_answers_arp_only_on_another_lan_is_named() -> None:
     state = with_dead_node("iris3", placed={"web": "iris1"})
+    # `away`: the other speakers still get ARP replies from iris3, although its speaker is gone.
     members = tuple(change(each, away=each.name == "iris3") for each in state.documents["iris1"].members)
     why_document = WhyDocument(
         "iris1", connections=(Connection("10.1.0.1", 80, node="iris3", error="no answer"),)
@@ -174,6 +181,7 @@ def test_replies_may_be_older_than_an_error_of_their_node() -> None:
 
 
 def test_bgp_brings_a_shared_address_to_a_node_without_the_pod() -> None:
+    """All nodes announce the address, but `web` has a pod only on iris1."""
     state = cluster({"web": (WEB,), "other": (WEB,)}, local={"web": "iris1", "other": "iris2"})
     shares = {
         key: replace(each, annotations={"metallb.io/allow-shared-ip": "a"})

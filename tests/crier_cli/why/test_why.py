@@ -3,7 +3,10 @@
 `cluster()` is a healthy cluster with the nodes iris1 to iris3 and the Service default/web with 10.20.30.1.
 `placed` sets a Service's node.  `local` gives it the policy Local and a pod on only that node, `drains`
 drains nodes, and `dead` stops speakers.  `with_host` changes what a speaker reports about its node.  A
-`WhyDocument` is a speaker's own view, with its test connections.
+`WhyDocument` is a speaker's own view, with its test connections.  `explain(state, service, syns_by_node,
+local_probes)` computes the result; `healthy` means that it has found no fault.  A node's `rank` is its place
+among the candidates for the VIP, and its `objection` says why it is none.  `change_documents` and
+`change_vips` change the speakers' reports.  `network_policy()` admits nothing.
 """
 
 from __future__ import annotations
@@ -70,6 +73,7 @@ def test_every_step_is_ok_in_a_healthy_cluster() -> None:
 
 
 def test_the_share_of_each_node_is_shown() -> None:
+    """With `--balance`, each node serves a share of the connections."""
     state = cluster()
     shares = {"iris1": 0.25, "iris3": 0.75}
     documents = {"default/web": ServicePlacement(shares=shares)}
@@ -110,6 +114,7 @@ def test_a_mistake_in_a_pool_is_no_fault_of_healthy_vips() -> None:
     assert other.healthy
     assert [step.text.partition(": ")[0] for step in other.steps if step.state != "ok"] == ["office"]
     assert states(other)["layer 2"] == "ok"
+    # Now the Service's own pool has the typo, but the speakers still report candidates for it.
     web = replace(web, annotations={"metallb.io/ip-allocated-from-pool": "default"})
     document = msgspec.structs.replace(ServicePlacement(), candidates=("iris1", "iris2", "iris3"))
     speakers = tuple(
@@ -171,6 +176,7 @@ def node_reason(**arguments: Any) -> str:
 def test_the_reason_for_the_node() -> None:
     placed = {"web": "iris2"}
     assert node_reason(placed=placed) == "iris2: the controller placed the addresses there"
+    # "1" and "2" stand for times
     history = assigned_event("default/web", "iris1", "1"), assigned_event("default/web", "iris2", "2")
     assert "moved there from iris1 at 2" in node_reason(placed=placed, events=history)
     assert "its speaker is not reachable" in node_reason(placed=placed, dead=["iris2"])
@@ -201,6 +207,7 @@ def test_a_failed_connection_gets_the_remedy_of_its_cause() -> None:
     owner = explain(state, web).owner
 
     def tried(error: str, proxy: str, *policies: NetworkPolicy) -> Explanation:
+        """Explain `web` after the owner's own test has had this error, with its kube-proxy in this state."""
         connections = (Connection("10.20.30.1", 80, error=error),)
         status, works = KubeProxyStatus(proxy, AT), KubeProxyStatus("works", AT)  # type: ignore[arg-type]
         tested = change_documents(state, kube_proxy=lambda node: status if node == owner else works)
@@ -266,6 +273,7 @@ def test_a_fault_of_50_nodes_is_named_for_each(monkeypatch: pytest.MonkeyPatch) 
 
 
 def test_the_remedy_for_a_service_without_an_address_is_the_controllers() -> None:
+    # The reason, the remedy, the object to change, and the Services.
     refusal = HinderedServices("no available IPs", "add addresses", "", ("default/db",))
     document = ControllerDocument(leading=True, refusals=(refusal,))
     state = cluster({"db": ()}, controllers=(Controller(pod("c", "controller"), document),))
@@ -300,6 +308,7 @@ def test_the_routes_that_no_router_has_are_named() -> None:
     up = SpeakerBgpSession("tor", state="Established", wanted=1, sent=1)
     state = cluster(l2_advertisements=())
     statuses = bgp_statuses("iris1", "iris2")
+    # iris1's session is down.  That is a warning while iris2's works, and otherwise a failure.
     for second, expected in ((up, ["ok", "warn"]), (down, ["fail", "fail"])):
         speakers = tuple(
             replace(speaker, document=msgspec.structs.replace(speaker.document, vips=(), bgp=(session,)))
@@ -360,7 +369,7 @@ def test_a_healthy_service_takes_ten_lines_and_the_verdict_is_first() -> None:
         assert short[0] == wide[0] == "It works from this machine, as far as a handshake shows."
         assert len(short) <= 10 < len(wide)
         assert short[-1].endswith("crier why default/web -o wide")
-    assert sum("a reason of" in line for line in short) == 1
+    assert sum("a reason of" in line for line in short) == 1  # only the owner's hint
 
 
 def test_the_short_form_has_every_step_that_fails() -> None:
