@@ -57,7 +57,7 @@ from crier.kube.events import Recorder, Reference
 from crier.kube.model.advertisement import L2Advertisement, L2AdvertisementObject, read_l2_advertisements
 from crier.kube.model.announcement import WHY
 from crier.kube.model.bgppeer import BgpPeerObject
-from crier.kube.model.errors import find_object
+from crier.kube.model.errors import object_name_in_error
 from crier.kube.model.namespace import Namespace
 from crier.kube.model.node import Node
 from crier.kube.model.node_facts import SELECTOR, NodeFacts, combine
@@ -514,7 +514,9 @@ class Controller:
         for feature in self._features:
             pools = feature.resolve_pools(pools)
         self.problems = (*errors, *problems)
-        yield from self.allocator.use_pools_in_steps(pools, set(map(find_object, self.problems)), now)
+        yield from self.allocator.use_pools_in_steps(
+            pools, set(map(object_name_in_error, self.problems)), now
+        )
         if self.allocator.configured:
             log.info("config_accepted", pools=[pool.name for pool in pools])
         if self.problems:

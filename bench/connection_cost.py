@@ -46,7 +46,7 @@ from speaker.features.persistence.contents import VipInputs, list_vips
 from speaker.features.persistence.kernel import loader
 from speaker.features.persistence.kernel.attachments import Attachments
 from speaker.features.persistence.kernel.flows import FlowTables
-from speaker.features.persistence.kernel.keys import number, pack
+from speaker.features.persistence.kernel.keys import ip_to_bytes, number
 from speaker.features.persistence.kernel.layout import Link, Mode, VipFlag
 from speaker.features.persistence.kernel.memory import Sizes
 from speaker.features.persistence.kernel.program import PersistenceProgram, make_settings
@@ -93,13 +93,16 @@ def measure_frames(runs: int) -> None:
     for vip, client in ((VIP, "10.1.0.2"), (VIP6, "fd01::2")):
         for count in VIP_COUNTS:
             write_vips(program, vip, count)
-            ingress.run(make_frame(pack(client), pack(vip), SYN))
+            ingress.run(make_frame(ip_to_bytes(client), ip_to_bytes(vip), SYN))
             cases = {
                 "no IP (the measurement itself)": (ingress, bytes(12) + b"\x08\x06" + bytes(46)),
-                "for no VIP": (ingress, make_frame(pack(client), pack(client), ACK)),
-                "of a known flow": (ingress, make_frame(pack(client), pack(vip), ACK)),
-                "leaving from no VIP": (egress, make_frame(pack(client), pack(client), ACK)),
-                "leaving in a known flow": (egress, make_frame(pack(vip), pack(client), ACK, (80, 40000))),
+                "for no VIP": (ingress, make_frame(ip_to_bytes(client), ip_to_bytes(client), ACK)),
+                "of a known flow": (ingress, make_frame(ip_to_bytes(client), ip_to_bytes(vip), ACK)),
+                "leaving from no VIP": (egress, make_frame(ip_to_bytes(client), ip_to_bytes(client), ACK)),
+                "leaving in a known flow": (
+                    egress,
+                    make_frame(ip_to_bytes(vip), ip_to_bytes(client), ACK, (80, 40000)),
+                ),
             }
             times = {
                 name: median(hook.run(frame, repeat=1_000_000).nanoseconds for _ in range(runs))
@@ -124,7 +127,9 @@ def measure_flows(count: int) -> None:
     tables.grow()
     for client in range(count):
         for flags in (SYN, ACK):
-            program.copies[0].ingress.run(make_frame((0x0B000000 + client).to_bytes(4), pack(VIP), flags))
+            program.copies[0].ingress.run(
+                make_frame((0x0B000000 + client).to_bytes(4), ip_to_bytes(VIP), flags)
+            )
     begin = time.process_time()
     stored = tables.sweep()
     swept = time.process_time()

@@ -29,7 +29,7 @@ from crier.kube import resources
 from crier.kube.errors import ApiError
 from crier.ops.remedies import Remedy
 from crier_cli.common import tables
-from crier_cli.common.cluster import is_partial, read_cluster_best_effort
+from crier_cli.common.cluster import has_missing_data, read_cluster_best_effort
 from crier_cli.common.command import Command, Exit, run_subcommand, subcommand_parser
 from crier_cli.common.output import Table
 
@@ -128,7 +128,7 @@ async def show(command: Command) -> Exit:
     command.report("Doctor", report, print_checks)
     if report.counts["fail"]:
         return Exit.WRONG
-    return Exit.PARTIAL if is_partial(cluster) else Exit.OK
+    return Exit.PARTIAL if has_missing_data(cluster) else Exit.OK
 
 
 def print_checks(command: Command, report: Report) -> None:
@@ -141,9 +141,9 @@ def print_checks(command: Command, report: Report) -> None:
             findings.setdefault((check.state, check.text, remedy), []).append(check.name)
         else:
             is_note = check.state == "ok" and check.grade  # it has found something that needs no action
-            table.add_row(tables.mark("note" if is_note else check.state), check.name, check.text)
+            table.add_row(tables.colour_state("note" if is_note else check.state), check.name, check.text)
     for (state, text, advice), names in findings.items():
-        command.out.finding(tables.mark(state), f"{', '.join(names)}: {text}", advice)
+        command.out.finding(tables.colour_state(state), f"{', '.join(names)}: {text}", advice)
     if findings:
         command.say()
     if table.rows:

@@ -67,7 +67,7 @@ def render(command: Command, events: Sequence[Event]) -> None:
     table = Table("LAST", "COUNT", "TYPE", "REASON", "ABOUT", "SOURCE", "MESSAGE")
     now = time.time()
     for event in events:
-        kind = tables.mark("warning" if event.type == "Warning" else "info")
+        kind = tables.colour_state("warning" if event.type == "Warning" else "info")
         source = event.host or event.component.removeprefix("metallb-")
         about = event.about if event.about_kind == "Service" else f"{event.about_kind} {event.about}"
         last = tables.ago(event.last, now)

@@ -19,7 +19,7 @@ from dataclasses import dataclass, replace
 from typing import Final, Literal, NamedTuple, TypeAlias
 
 from crier.diagnosis.bgp_routes import planned_peers
-from crier.election.candidates import ServiceDecision, find_only_nodes
+from crier.election.candidates import ServiceDecision, find_nodes_allowed_by_endpoints
 from crier.election.moves import find_ready_nodes, should_avoid
 from crier.inspect.cluster import ClusterState
 from crier_cli.common import tables
@@ -184,7 +184,10 @@ def _shift_by_cordon(
     """
     owner, view, key = before.owner(decision), after.view, decision.service
     slices = view.slices.get(key, ())
-    ready_nodes, is_local = find_ready_nodes(slices), find_only_nodes(view.services[key], slices) is not None
+    ready_nodes, is_local = (
+        find_ready_nodes(slices),
+        find_nodes_allowed_by_endpoints(view.services[key], slices) is not None,
+    )
     # A substitute is a node that announces the Service, too, can serve it, and is neither cordoned nor
     # unready.
     has_substitute = any(

@@ -15,7 +15,7 @@ from typing import Final
 from crier.diagnosis.overview import Overview, Problem, overview
 from crier.inspect.reader import ReadOptions
 from crier_cli.common import tables
-from crier_cli.common.cluster import is_partial, read_cluster
+from crier_cli.common.cluster import has_missing_data, read_cluster
 from crier_cli.common.command import Command, Exit, run_subcommand, subcommand_parser
 from crier_cli.common.output import Styled
 
@@ -43,7 +43,7 @@ async def show(command: Command) -> Exit:
     if not summary.healthy:
         return Exit.WRONG
     # Partial: no problem was found, but a speaker did not respond or a resource could not be read.
-    return Exit.PARTIAL if is_partial(cluster) else Exit.OK
+    return Exit.PARTIAL if has_missing_data(cluster) else Exit.OK
 
 
 def render(command: Command, summary: Overview, *, everything: bool = False) -> None:
@@ -76,7 +76,7 @@ def _render_problems(command: Command, summary: Overview, *, everything: bool) -
 def _render_findings(command: Command, title: str, findings: Sequence[Problem]) -> None:
     command.say(Styled(title, "bold"))
     for finding in findings:
-        command.out.finding(tables.mark(finding.severity), str(finding), finding.fix)
+        command.out.finding(tables.colour_state(finding.severity), str(finding), finding.fix)
     command.say()
 
 

@@ -16,7 +16,7 @@ import trio
 from crier.kube.client import Api
 from crier.kube.errors import ApiError
 from crier.ops import logs
-from crier.ops.pacing import Wakeup, backoff
+from crier.ops.pacing import Wakeup, backoff_seconds
 from speaker.settings import Settings
 
 log = logs.get(__name__)
@@ -56,7 +56,7 @@ class Writer(ABC):
                 failures += 1
                 self._on_error(self.kind)
                 log.warning("status_not_written", kind=self.kind, error=problem, failures=failures)
-                await trio.sleep(backoff(failures))
+                await trio.sleep(backoff_seconds(failures))
                 until = trio.current_time()
 
     @abstractmethod

@@ -45,7 +45,7 @@ from allocator.events import NO_POOL
 from crier.kube.model.address_ranges import is_suffix
 from crier.kube.model.addresses import Address, Family, family_of_all, quoted
 from crier.kube.model.pool import Pool
-from crier.ops.remedies import Remedy, edit, edit_service
+from crier.ops.remedies import Remedy, edit_service, kubectl_edit_command
 from crier.ops.text import printable
 
 # Remedies that replace the usual one of a `RefusalReason`.
@@ -113,7 +113,9 @@ class Refusal:
         if self.hint == NO_POOL:
             return Remedy(what)
         pool = self.faulty_pool
-        return Remedy(what, edit("ipaddresspool", namespace, pool) if pool else edit_service(service))
+        return Remedy(
+            what, kubectl_edit_command("ipaddresspool", namespace, pool) if pool else edit_service(service)
+        )
 
     def __str__(self) -> str:
         return self.explain()

@@ -27,7 +27,7 @@ from crier.kube.model.errors import DecodeError
 from crier.kube.model.wire import decode_meta
 from crier.kube.resources import LEASES
 from crier.ops import logs
-from crier.ops.pacing import Wakeup, backoff
+from crier.ops.pacing import Wakeup, backoff_seconds
 
 log = logs.get(__name__)
 
@@ -62,7 +62,7 @@ class FormerAddressesLease:
             except ApiError as problem:
                 failures += 1
                 log.warning("former_addresses_not_read", error=problem, attempt=failures)
-                await trio.sleep(backoff(failures))
+                await trio.sleep(backoff_seconds(failures))
 
     async def run(self, changed: Wakeup, find: Callable[[], Awaitable[Iterable[Reservation]]]) -> None:
         """Store the reservations that `find` returns, whenever `changed` is set.  Never returns."""
@@ -82,7 +82,7 @@ class FormerAddressesLease:
                 failures += 1
                 log.warning("former_addresses_not_stored", error=problem, attempt=failures)
                 changed.set()
-            await trio.sleep(INTERVAL + backoff(failures))
+            await trio.sleep(INTERVAL + backoff_seconds(failures))
 
     async def _read(self) -> None:
         try:

@@ -38,7 +38,7 @@ from allocator.addresses.status_write import (
 )
 from allocator.events import ReportedEvents, ServiceEvent
 from allocator.steps import Steps, run_at_once
-from crier.kube.model.addresses import Address, Network, valid_addresses
+from crier.kube.model.addresses import Address, Network, parse_valid_addresses
 from crier.kube.model.pool import Pool
 from crier.kube.model.service import Service
 from crier.kube.model.taken_addresses import Taken
@@ -247,8 +247,8 @@ class Allocator:
 
     def _index_spec_addresses(self, key: str, service: Service | None) -> None:
         """Tell the table a Service's cluster IPs and external IPs, which other Services should not get."""
-        cluster_ips = valid_addresses(service.cluster_ips if service else ())
-        external_ips = valid_addresses(service.external_ips if service else ())
+        cluster_ips = parse_valid_addresses(service.cluster_ips if service else ())
+        external_ips = parse_valid_addresses(service.external_ips if service else ())
         self.table.set_spec_addresses(key, cluster_ips, external_ips)
 
     def _explain_missing_pools(

@@ -14,7 +14,14 @@ from typing import Final
 from allocator.addresses.assignment import NO_KEY, SharingKey
 from allocator.addresses.avoided import Risk
 from crier.kube.model import annotations as names
-from crier.kube.model.addresses import Address, Family, family_of_all, parse_address, quoted, valid_addresses
+from crier.kube.model.addresses import (
+    Address,
+    Family,
+    family_of_all,
+    parse_address,
+    parse_valid_addresses,
+    quoted,
+)
 from crier.kube.model.service import MAX_SHARED_PORTS, Service, ServicePort, share_port
 from crier.ops.text import printable
 from crier.policy.common_mistakes import useless_annotations
@@ -165,7 +172,7 @@ def read_request(service: Service, namespace_labels: Mapping[str, str]) -> Addre
         addresses=() if wants_dhcp else addresses,
         wants_dhcp=wants_dhcp,
         invalid=invalid,
-        external=tuple(valid_addresses(islice(service.external_ips, MAX_EXTERNAL))),
+        external=tuple(parse_valid_addresses(islice(service.external_ips, MAX_EXTERNAL))),
         pool=service.annotation(names.ADDRESS_POOL),
         ports=ports_of(service),
         listed_ports=service.ports or service.unshared_ports,

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from allocator import events
 from allocator.addresses.assignment import Assignment
 from allocator.events import ServiceEvent
-from crier.kube.model.addresses import Address, valid_addresses
+from crier.kube.model.addresses import Address, parse_valid_addresses
 from crier.kube.model.annotations import ALLOCATED_FROM, UNTRIED_ANNOTATION, deprecated
 from crier.kube.model.service import Service
 
@@ -92,7 +92,7 @@ def plan_status_write(
 
 def addresses_in(service: Service) -> tuple[Address, ...]:
     """Return the valid addresses in the Service's status, each once."""
-    return tuple(dict.fromkeys(valid_addresses(service.ingress_ips)))
+    return tuple(dict.fromkeys(parse_valid_addresses(service.ingress_ips)))
 
 
 def most_addresses_first(service: Service) -> tuple[int, str, str]:

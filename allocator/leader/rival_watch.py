@@ -18,7 +18,7 @@ from crier.kube.errors import ApiError, Forbidden
 from crier.kube.resources import PODS
 from crier.kube.watch import Mirror, watch
 from crier.ops import logs
-from crier.ops.pacing import Wakeup, backoff
+from crier.ops.pacing import Wakeup, backoff_seconds
 
 log = logs.get(__name__)
 
@@ -88,6 +88,6 @@ class RivalWatch:
             except ApiError as problem:
                 log.warning("pods_not_listed", error=str(problem))
                 failures += 1
-                await trio.sleep(backoff(failures))
+                await trio.sleep(backoff_seconds(failures))
             else:
                 return True

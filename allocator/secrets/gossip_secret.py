@@ -19,7 +19,7 @@ from crier.kube.model.secret import Secret
 from crier.kube.model.wire import decode_meta
 from crier.kube.resources import DEPLOYMENTS, SECRETS
 from crier.ops import logs
-from crier.ops.pacing import backoff
+from crier.ops.pacing import backoff_seconds
 
 log = logs.get(__name__)
 
@@ -64,7 +64,7 @@ async def ensure_secret(api: Api, namespace: str, name: str, deployment: str, ke
         except (ApiError, DecodeError) as problem:
             failures += 1
             log.warning("gossip_secret_not_created", object=name, error=problem, attempt=failures)
-            await trio.sleep(backoff(failures))
+            await trio.sleep(backoff_seconds(failures))
 
 
 async def _ensure(api: Api, namespace: str, name: str, deployment: str, key: bytes) -> bytes:

@@ -36,7 +36,7 @@ from crier.kube.model.states import (
 from crier.kube.resources import CONFIGURATION_STATES, IP_ADDRESS_POOLS, PODS
 from crier.ops import logs
 from crier.ops.clock import unix_time
-from crier.ops.pacing import Wakeup, backoff
+from crier.ops.pacing import Wakeup, backoff_seconds
 
 log = logs.get(__name__)
 
@@ -99,7 +99,7 @@ class ConfigStatusWriter:
                     failures += 1
                     log.warning("status_not_written", error=problem, attempt=failures)
                     self._wakeup.set()
-                    await trio.sleep(backoff(failures))
+                    await trio.sleep(backoff_seconds(failures))
                 await trio.sleep(COALESCE_DELAY)
 
     async def _follow_controller(self) -> None:

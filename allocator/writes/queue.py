@@ -24,7 +24,7 @@ from crier.kube.model.service import Service
 from crier.kube.watch_events import version_number
 from crier.ops import logs
 from crier.ops.clock import monotonic
-from crier.ops.pacing import backoff
+from crier.ops.pacing import backoff_seconds
 
 log = logs.get(__name__)
 
@@ -168,7 +168,7 @@ class WriteQueue:
     async def _retry(self, attempt: _Attempt, problem: ApiError) -> None:
         """Repeat the write.  It has no effect if the Service has changed since the decision."""
         wait = problem.retry_after if isinstance(problem, TooManyRequests) else 0.0
-        await trio.sleep(max(wait, backoff(attempt.number + 1)))
+        await trio.sleep(max(wait, backoff_seconds(attempt.number + 1)))
         self._to_write.send_nowait(replace(attempt, number=attempt.number + 1))
 
     def _finish(self, attempt: _Attempt, outcome: Done | Stale) -> None:

@@ -40,7 +40,7 @@ from memberlist.wire.messages import (
     User,
 )
 from memberlist.wire.packet import MAX_PACKET, Wire
-from speaker.dataplane.l2.responder import pack
+from speaker.dataplane.l2.responder import ip_to_bytes
 from speaker.dataplane.ownership import messages as handover_messages
 from speaker.dataplane.ownership.messages import MAX_RECORDS_PER_DATAGRAM, Records
 from speaker.dataplane.ownership.record import Record, group, ungroup
@@ -70,10 +70,10 @@ class Crowd:
         self._udp = socket.socket(type=socket.SOCK_DGRAM)
         self._udp.bind((address, PORT))
         self._udp.setblocking(False)
-        names, packed = name_members(members), pack(address)
+        names, packed = name_members(members), ip_to_bytes(address)
         self._records: dict[str, dict[bytes, Record]] = {name: {} for name in names}
         self._owners = {
-            pack(address_vip(vip)): place(vip, names) for vip in range(vips) if vip not in REAL_VIPS
+            ip_to_bytes(address_vip(vip)): place(vip, names) for vip in range(vips) if vip not in REAL_VIPS
         }
         for vip, name in self._owners.items():
             self._records[name][vip] = Record(1, name, name)

@@ -23,7 +23,7 @@ from typing import Any, Final
 from bgp_lite.arguments import AddressLike, Field, default, store_as_text
 from bgp_lite.bfd.packet import BadPacket, ControlPacket, State
 from bgp_lite.errors import UsageError
-from bgp_lite.host.socket_options import mark, open_socket, set_ttl
+from bgp_lite.host.socket_options import open_socket, set_high_priority, set_ttl
 
 SINGLE_HOP: Final = 3784
 """UDP port for sessions with a peer on the same network (RFC 5881)."""
@@ -146,7 +146,7 @@ class Sockets:
 def _open_sender(peer: Peer, rng: random.Random) -> socket.socket:
     with open_socket(peer.family, socket.SOCK_DGRAM, device=peer.device) as sock:
         set_ttl(sock)
-        mark(sock)
+        set_high_priority(sock)
         # 6 is the highest priority in this host's queues that needs no capability.
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_PRIORITY, 6)
         _bind_source_port(sock, peer, rng)

@@ -72,7 +72,7 @@ def set_ttl(sock: socket.socket, ttl: int = TTL) -> None:
         sock.setsockopt(socket.IPPROTO_IP, socket.IP_TTL, ttl)
 
 
-def mark(sock: socket.socket) -> None:
+def set_high_priority(sock: socket.socket) -> None:
     """Let switches and routers send the socket's packets before others."""
     if sock.family == socket.AF_INET6:
         sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_TCLASS, CLASS_SELECTOR_6)
@@ -93,7 +93,7 @@ def tune(sock: socket.socket, config: PeerConfig) -> None:
     for option in (socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL):
         sock.setsockopt(socket.IPPROTO_TCP, option, max(1, min(timeout // 3, MAX_KEEPALIVE)))
     set_ttl(sock)
-    mark(sock)
+    set_high_priority(sock)
     if config.ttl_security and sock.family == socket.AF_INET6:
         sock.setsockopt(socket.IPPROTO_IPV6, IPV6_MINHOPCOUNT, TTL)
     elif config.ttl_security:

@@ -19,7 +19,7 @@ from crier.kube.model.endpoints import EndpointPort, EndpointSlice
 from crier.kube.model.network_policy import NetworkPolicy
 from crier.kube.model.selector import Selector, parse_selector
 from crier.kube.model.service import Service
-from crier.ops.text import some
+from crier.ops.text import short_list
 from crier.policy.network_policy import admits, admits_all, find_networks, is_within
 
 
@@ -133,7 +133,7 @@ class Admissions:
 
 def name_policies(policies: Iterable[NetworkPolicy]) -> str:
     """Return the first few policies as `namespace/name`, for a message."""
-    return some(f"{policy.metadata.namespace}/{policy.metadata.name}" for policy in policies)
+    return short_list(f"{policy.metadata.namespace}/{policy.metadata.name}" for policy in policies)
 
 
 def _are_all_within(addresses: Sequence[str], networks: Sequence[str]) -> bool:

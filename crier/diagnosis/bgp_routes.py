@@ -15,7 +15,7 @@ from crier.diagnosis.observations import RouteFault
 from crier.inspect.cluster import Speaker
 from crier.inspect.speaker_documents import SpeakerBgpSession
 from crier.kube.model.states import ServiceBgpStatus
-from crier.ops.text import some
+from crier.ops.text import short_list
 
 ESTABLISHED: Final = "Established"
 
@@ -58,7 +58,7 @@ def describe_session_problem(problem: str, error: Explanation, *addresses: str) 
     The explanation can have the placeholder `{local}`.  It is replaced by `addresses`, the local addresses of
     all nodes with this problem.
     """
-    return ": ".join(filter(None, (problem, error.problem))).replace("{local}", some(addresses))
+    return ": ".join(filter(None, (problem, error.problem))).replace("{local}", short_list(addresses))
 
 
 class RouteReceivers:

@@ -18,7 +18,7 @@ from typing import Literal, NamedTuple, TypeAlias
 
 from crier.diagnosis.scales import STATE_OF_SEVERITY, Grade, Severity, State
 from crier.ops.remedies import Remedy
-from crier.ops.text import some
+from crier.ops.text import short_list
 
 Kind: TypeAlias = Literal["Service", "Address", "Node", "BGPPeer", "Program"]
 """The kinds of subjects.  The only `Program` is Crier's controller."""
@@ -31,7 +31,7 @@ class Subject(NamedTuple):
     name: str
 
 
-def named(kind: Kind, *names: str) -> tuple[Subject, ...]:
+def make_subjects(kind: Kind, *names: str) -> tuple[Subject, ...]:
     """Return a subject of this kind for each name."""
     return tuple(Subject(kind, name) for name in names)
 
@@ -120,7 +120,7 @@ class Finding:
         """The evidence, the testing hosts and the possible causes, as one text."""
         parts = [self.evidence] if self.evidence else []
         if self.tested_from:
-            parts.append(f"tested from {some(self.tested_from)}")
+            parts.append(f"tested from {short_list(self.tested_from)}")
         if self.ruled_out:
             parts.append(f"ruled out: {', '.join(self.ruled_out)}")
         if self.causes:
@@ -147,7 +147,7 @@ class Finding:
 
     def restricted_to(self, subjects: Container[Subject]) -> Finding:
         """Return a merged finding whose heading and remedy name only these subjects."""
-        matching = some(subject.name for subject in self.remedies if subject in subjects)
+        matching = short_list(subject.name for subject in self.remedies if subject in subjects)
         return replace(self.with_remedy_for(subjects), about=matching or self.about)
 
     def names(self, kind: Kind) -> tuple[str, ...]:
@@ -155,7 +155,7 @@ class Finding:
         return tuple(subject.name for subject in self.subjects if subject.kind == kind)
 
 
-def step(
+def step_finding(
     check: str, severity: Severity, text: str, remedy: Remedy = Remedy(), *, grade: Grade = "possible"
 ) -> Finding:
     """Return a finding without subjects, such as one step of `crier why`.
@@ -179,7 +179,7 @@ def merge_findings(kind: Kind, findings: Iterable[tuple[str, Finding]]) -> Itera
     for finding_without_remedy, remedies in groups.items():
         yield replace(
             finding_without_remedy,
-            about=some(subject.name for subject in remedies),
+            about=short_list(subject.name for subject in remedies),
             subjects=tuple(remedies),
             remedy=next(iter(remedies.values())),
             remedies=remedies,

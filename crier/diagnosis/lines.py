@@ -22,7 +22,7 @@ from crier.inspect.speaker_documents import SpeakerBgpSession, SpeakerDocument, 
 from crier.kube.model.dynamic_pools import DynamicState
 from crier.kube.model.node import Node
 from crier.kube.model.pool import Counters, PoolObject
-from crier.ops.text import some
+from crier.ops.text import short_list
 from crier.version import sort_key
 
 MAX_INT64: Final = 2**63 - 1
@@ -92,7 +92,7 @@ class NodeLine:
         """The state of the node, for people."""
         notes = []
         if self.draining:
-            notes.append("drained" if "*" in self.draining else f"draining {some(self.draining)}")
+            notes.append("drained" if "*" in self.draining else f"draining {short_list(self.draining)}")
         if self.excluded:
             notes.append("excluded from load balancers")
         if self.bgp:

@@ -20,7 +20,7 @@ from crier.diagnosis.finding import Finding
 from crier.diagnosis.vip_health import VipHealth
 from crier.inspect.speaker_documents import Connection, HostDocument, KubeProxyStatus, SpeakerVip
 from crier.kube.model.distributions import KUBEADM, Distribution
-from crier.ops.remedies import Remedy, shell
+from crier.ops.remedies import Remedy, format_command
 from crier.policy.node_addresses import NodeAddress
 from crier.policy.node_entries import NodeEntry
 
@@ -107,11 +107,13 @@ class Observations:
 
     @property
     def read_events(self) -> Remedy:
-        return Remedy("read why in its events", shell("crier", "events", self.service))
+        return Remedy("read why in its events", format_command("crier", "events", self.service))
 
     @property
     def test_from_lan(self) -> Remedy:
-        return Remedy("test from a host on its network", shell("crier", "why", self.service, "--lan", "eth0"))
+        return Remedy(
+            "test from a host on its network", format_command("crier", "why", self.service, "--lan", "eth0")
+        )
 
     @property
     def responders(self) -> tuple[str, ...]:

@@ -21,8 +21,8 @@ from crier.election.reasons import Limit, NotAnnounceable, ServedByNode, UsedByN
 from crier.election.subnets import OutsideSubnet
 from crier.inspect.speaker_documents import HinderedServices
 from crier.kube.model.node import EXCLUDE_LABEL
-from crier.ops.remedies import Remedy, shell
-from crier.ops.text import some
+from crier.ops.remedies import Remedy, format_command
+from crier.ops.text import short_list
 from crier.policy.node_addresses import NodeAddress
 
 
@@ -55,7 +55,7 @@ USE_NODE_SUBNET: Final = "use addresses of the nodes' subnet, or give a node an 
 _ANOTHER_ADDRESS: Final = "remove it from the IPAddressPool, and give the Service another address"
 _REMEDIES: Final[Mapping[object, Fix | Remedy]] = {
     NotAnnounceable.OTHER_CLASS: Remedy("set its loadBalancerClass to that of the speakers' --lb-class"),
-    NotAnnounceable.NO_CONFIGURATION: Remedy("find the invalid object", shell("crier", "doctor")),
+    NotAnnounceable.NO_CONFIGURATION: Remedy("find the invalid object", format_command("crier", "doctor")),
     NotAnnounceable.INVALID_ADDRESS: Remedy("find the program that writes its status"),
     NotAnnounceable.NOT_IN_POOL: Fix.ADD_TO_POOL,
     UsedByNode: Remedy(_ANOTHER_ADDRESS),
@@ -80,12 +80,14 @@ def find_remedy(reason: object, node: str = "") -> Fix | Remedy:
         case NodeExclusion.NETWORK_UNAVAILABLE:
             return Remedy(f"repair the pod network (CNI) on {node}")
         case NodeExclusion.EXCLUDED:
-            return Remedy("remove the label", shell("kubectl", "label", "node", node, f"{EXCLUDE_LABEL}-"))
+            return Remedy(
+                "remove the label", format_command("kubectl", "label", "node", node, f"{EXCLUDE_LABEL}-")
+            )
         case NodeExclusion.DRAINED:
-            return Remedy("end the drain", shell("crier", "undrain", node))
+            return Remedy("end the drain", format_command("crier", "undrain", node))
         case WithoutSpeaker():
             words = "let the speakers' DaemonSet tolerate its taints and select it, or remove the taint"
-            return Remedy(words, shell("kubectl", "edit", "node", node))
+            return Remedy(words, format_command("kubectl", "edit", "node", node))
     return _REMEDIES.get(reason) or _REMEDIES.get(type(reason), Remedy())
 
 
@@ -134,5 +136,5 @@ def _explain_nodes(excluded: Mapping[str, Exclusion]) -> HinderedServices:
     ]
     # The remedy concerns the first node of the largest group.
     first = max(with_endpoint or nodes.values(), key=len)[0]
-    reasons = "; ".join(f"{some(names)}: {text}" for text, names in nodes.items())
+    reasons = "; ".join(f"{short_list(names)}: {text}" for text, names in nodes.items())
     return describe_obstacle(f"no node may announce it ({reasons})", excluded[first], first)

@@ -29,7 +29,7 @@ from crier.diagnosis.vips import VipLine
 from crier.inspect.cluster import ClusterState
 from crier.kube.model.timestamps import format_time
 from crier.ops.remedies import Remedy
-from crier.ops.text import some
+from crier.ops.text import short_list
 
 MAX_MOVES: Final = 200
 """Largest number of moves, and of outages, in an overview."""
@@ -67,7 +67,7 @@ class Problem:
         # addresses.
         effect = f"; it affects {len(addresses)} addresses" if finding.explains and addresses[1:] else ""
         # A finding about the controller has collected the Services that wait for an address.
-        if finding.names("Program") and (waiting_services := some(finding.names("Service"))):
+        if finding.names("Program") and (waiting_services := short_list(finding.names("Service"))):
             effect = f"; no address for {waiting_services}"
         return cls(
             severity=STATUS_OF_SEVERITY[finding.severity],

@@ -29,7 +29,7 @@ from crier.diagnosis.even_counts import Mobility, spread_evenly
 from crier.diagnosis.lines import NodeLine
 from crier.diagnosis.vips import NODE_PROTOCOL, VipLine
 from crier.election.candidate_list import Candidates, Tiers
-from crier.election.candidates import find_only_nodes
+from crier.election.candidates import find_nodes_allowed_by_endpoints
 from crier.election.cluster_state import group_by_service
 from crier.election.moves import GroupMember, find_move, find_ready_nodes
 from crier.inspect.cluster import ClusterState
@@ -171,7 +171,7 @@ def _find_spread_nodes(
         if avoided := member.service.list_avoided_nodes(now):
             nodes = nodes.difference(avoided)
         # With externalTrafficPolicy Local, only nodes with a pod can serve it.
-        if find_only_nodes(member.service, member.slices):
+        if find_nodes_allowed_by_endpoints(member.service, member.slices):
             nodes &= ready_nodes  # a node with only terminating pods is still a candidate
     return nodes if owner in nodes else nodes | {owner}
 

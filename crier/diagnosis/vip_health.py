@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from crier.diagnosis.finding import Finding, Symptom, named
+from crier.diagnosis.finding import Finding, Symptom, make_subjects
 from crier.diagnosis.scales import SEVERITY_OF_HEALTH, Health
 from crier.ops.remedies import Remedy
 
@@ -46,5 +46,5 @@ def symptom_finding(text: str, next_step: Remedy, symptom: Symptom = Symptom.NON
     `next_step` helps to find the cause, and `suspects` are the nodes on which the cause can be.
     """
     return Finding(
-        "error", text, next_step, grade="possible", symptom=symptom, suspects=named("Node", *suspects)
+        "error", text, next_step, grade="possible", symptom=symptom, suspects=make_subjects("Node", *suspects)
     )

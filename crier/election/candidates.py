@@ -260,7 +260,7 @@ def elect(
         rank(texts[0], nodes),
         selection.tiers,
         placed_on if placed_on in nodes or placed_on in selection.excluded else "",
-        only_on=find_only_nodes(service, slices),
+        only_on=find_nodes_allowed_by_endpoints(service, slices),
         not_on=draining,
     )
     return ServiceDecision(
@@ -280,7 +280,9 @@ def elect(
     )
 
 
-def find_only_nodes(service: Service, slices: Iterable[EndpointSlice]) -> frozenset[str] | None:
+def find_nodes_allowed_by_endpoints(
+    service: Service, slices: Iterable[EndpointSlice]
+) -> frozenset[str] | None:
     """Return the only nodes that may announce the Service because of its endpoints; None: all nodes may.
 
     With externalTrafficPolicy Local, a node needs an endpoint.  If the endpoints name no node at all, they

@@ -21,7 +21,7 @@ from collections.abc import Set as AbstractSet
 from enum import Enum
 from typing import NamedTuple
 
-from crier.election.candidates import find_only_nodes
+from crier.election.candidates import find_nodes_allowed_by_endpoints
 from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.node import Node
 from crier.kube.model.service import Service
@@ -68,8 +68,8 @@ def find_ready_nodes(slices: Iterable[EndpointSlice]) -> frozenset[str]:
 
 def should_avoid(node: Node, service: Service, slices: Sequence[EndpointSlice]) -> bool:
     """Return whether routers should send a Service's new connections to other nodes than this one."""
-    # `find_only_nodes` is None unless the policy is Local and the endpoints name their nodes.
-    is_local = find_only_nodes(service, slices) is not None
+    # `find_nodes_allowed_by_endpoints` is None unless the policy is Local and the endpoints name their nodes.
+    is_local = find_nodes_allowed_by_endpoints(service, slices) is not None
     reason = find_reason(node, find_ready_nodes(slices), is_local=is_local)
     return reason is not None and reason.is_urgent
 
@@ -122,7 +122,7 @@ def find_move(owner: str, group: Sequence[GroupMember], nodes: Mapping[str, Node
 
 def _needs_local_pod(member: GroupMember) -> bool:
     is_announced = member.preferred is not None
-    return is_announced and find_only_nodes(member.service, member.slices) is not None
+    return is_announced and find_nodes_allowed_by_endpoints(member.service, member.slices) is not None
 
 
 def _find_allowed_nodes(

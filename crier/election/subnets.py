@@ -31,7 +31,7 @@ from typing import ClassVar, Final, TypeAlias
 
 from msgspec import Struct
 
-from crier.kube.model.addresses import Address, Network, valid_addresses
+from crier.kube.model.addresses import Address, Network, parse_valid_addresses
 from crier.kube.model.node_subnets import NodeSubnet
 
 LOST: Final = "-"
@@ -208,7 +208,7 @@ def combine_reports(
     router advertisements and has no route to the clients, so its other subnets on the LAN do not count.
     """
     reported = _ReportsBySubnet(reports)
-    parsed = {node: list(valid_addresses(texts)) for node, texts in addresses.items()}
+    parsed = {node: list(parse_valid_addresses(texts)) for node, texts in addresses.items()}
     # Kubernetes also knows the addresses of nodes that report only other subnets.
     members = {
         subnet: reporting | {node for node, ips in parsed.items() if any(ip in subnet for ip in ips)}

@@ -104,8 +104,7 @@ class Event:
     def decode(cls, data: bytes) -> Event:
         """Decode a JSON object.  Raises DecodeError."""
         event = wire.decode(_EVENT, data)
-        # `named` raises DecodeError if the name or the namespace is missing.
-        meta = wire.named(event.metadata, namespaced=True)
+        meta = wire.require_name(event.metadata, namespaced=True)
         about = event.involved_object or _AboutWire()
         source = event.source or _SourceWire()
         return cls(
@@ -229,7 +228,7 @@ class ProgramPod:
     def decode(cls, data: bytes) -> ProgramPod:
         """Decode a JSON object.  Raises DecodeError."""
         pod = wire.decode(_POD, data)
-        meta = wire.named(pod.metadata, namespaced=True)
+        meta = wire.require_name(pod.metadata, namespaced=True)
         spec = pod.spec or _PodSpecWire()
         status = pod.status or _PodStatusWire()
         component = find_component(meta.labels or {}, spec.variables)

@@ -20,7 +20,7 @@ from crier.kube.model.errors import DecodeError
 from crier.kube.resources import LEASES
 from crier.kube.watch import Mirror, watch
 from crier.ops import logs
-from crier.ops.pacing import backoff
+from crier.ops.pacing import backoff_seconds
 
 log = logs.get(__name__)
 
@@ -63,7 +63,7 @@ class DynamicStateWatch:
                 break
             except ApiError as problem:
                 log.warning("dynamic_pools_not_read", error=problem, attempt=failures)
-                await trio.sleep(backoff(failures))
+                await trio.sleep(backoff_seconds(failures))
         return None
 
     def _use(self, lease: StateLease | None) -> None:

@@ -23,7 +23,7 @@ from crier.kube.errors import ApiError, NotFound, TooManyRequests, Unavailable
 from crier.kube.model.timestamps import format_time
 from crier.kube.resources import EVENTS
 from crier.ops.clock import unix_time
-from crier.ops.pacing import RateLimit, Wakeup, backoff
+from crier.ops.pacing import RateLimit, Wakeup, backoff_seconds
 
 log = logging.getLogger(__name__)
 
@@ -183,7 +183,7 @@ class Recorder:
             # If some events were sent, the API has worked in between, so the backoff starts again.
             failures = 1 if done else failures + 1
             wait = problem.retry_after if isinstance(problem, TooManyRequests) else 0.0
-            await trio.sleep(max(wait, backoff(failures)))
+            await trio.sleep(max(wait, backoff_seconds(failures)))
 
     def _send_all(self, events: Sequence[Event]) -> tuple[int, ApiError | None]:
         """Send events. Return how many were sent, and the error that stopped the others."""

@@ -22,7 +22,7 @@ from crier.ops import logs
 from crier.ops.http import server as http
 from crier.ops.http.server import Handler, Request, Response
 from crier.ops.http.tls import BadTls, Tls
-from crier.ops.pacing import RateLimit, backoff
+from crier.ops.pacing import RateLimit, backoff_seconds
 from crier.ops.settings.common import CommonSettings
 
 log = logs.get(__name__)
@@ -91,7 +91,7 @@ async def serve_metrics(routes: Mapping[str, Handler], settings: CommonSettings,
     async with trio.open_nursery() as nursery:
         if settings.plain_metrics_port:
             plain = {"/metrics": routes["/metrics"]}
-            nursery.start_soon(http.serve_when_free, plain, "", settings.plain_metrics_port)
+            nursery.start_soon(http.serve_once_port_is_free, plain, "", settings.plain_metrics_port)
         if not port:
             return  # the nursery still waits for the plain server
         while True:
@@ -100,7 +100,7 @@ async def serve_metrics(routes: Mapping[str, Handler], settings: CommonSettings,
             except* (OSError, BadTls) as problems:
                 failures += 1
                 log.warning("metrics_not_served", port=port, error=problems.exceptions[0])
-            await trio.sleep(backoff(failures))
+            await trio.sleep(backoff_seconds(failures))
 
 
 class _UserWire(msgspec.Struct, frozen=True):

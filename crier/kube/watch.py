@@ -31,7 +31,7 @@ from crier.kube.resources import Resource
 from crier.kube.transport import Stream
 from crier.kube.watch_events import Change, EventDecoder, version_number
 from crier.ops.clock import monotonic
-from crier.ops.pacing import backoff
+from crier.ops.pacing import backoff_seconds
 
 log = logging.getLogger(__name__)
 
@@ -209,7 +209,7 @@ async def watch(
     """Keep the local copy `mirror` up to date until cancelled, and call `changed` after each change.
 
     `nursery.start` waits until the first list is complete. Failures are logged, and the next attempt follows
-    after a pause (see `backoff`).
+    after a pause (see `backoff_seconds`).
     """
     pager = Pager(
         api.transport,
@@ -239,7 +239,7 @@ async def watch(
             failures = await watcher.handle(problem, failures)
         mirror.connected = False
         if failures:
-            await trio.sleep(backoff(failures))
+            await trio.sleep(backoff_seconds(failures))
 
 
 class _Watcher(Generic[T]):

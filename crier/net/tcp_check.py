@@ -37,7 +37,7 @@ def find_family(address: str) -> int:
     return trio.socket.AF_INET6 if ":" in address else trio.socket.AF_INET
 
 
-async def connect(address: str, port: int, timeout: float) -> OSError | None:
+async def find_connect_error(address: str, port: int, timeout: float) -> OSError | None:
     """Return None if a TCP port accepts a connection within `timeout` seconds, otherwise the error."""
     with trio.move_on_after(timeout):
         try:

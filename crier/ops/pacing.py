@@ -15,7 +15,7 @@ MAX: Final = 30.0
 """Longest wait after many failures, in seconds."""
 
 
-def backoff(failures: int, rng: random.Random | None = None) -> float:
+def backoff_seconds(failures: int, rng: random.Random | None = None) -> float:
     """Return the seconds to wait after this many failures in a row (exponential backoff); 0 for none.
 
     The limit doubles with each failure, from `FIRST` to `MAX`.  The result is a random value between half of
@@ -28,10 +28,10 @@ def backoff(failures: int, rng: random.Random | None = None) -> float:
 
 
 MAX_PAUSE: Final = 0.1
-"""Longest pause of `yield_after`, in seconds."""
+"""Longest pause of `sleep_as_long_as_worked`, in seconds."""
 
 
-async def yield_after(started_at: float) -> None:
+async def sleep_as_long_as_worked(started_at: float) -> None:
     """Pause for as long as the work since `started_at` (trio time) has taken.
 
     Other tasks run during the pause. So they get half of the time, even during a flood of packets.

@@ -15,7 +15,7 @@ class Remedy(NamedTuple):
     words: str = ""
     """A short sentence.  If the command must run on a node, it ends with `on node-1`."""
     command: str = ""
-    """A command that does what the words say.  Build it with `shell`, which quotes its arguments."""
+    """A command that does what the words say.  Build it with `format_command`, which quotes its arguments."""
 
     def __str__(self) -> str:
         """Return the remedy as JSON documents have it."""
@@ -27,16 +27,16 @@ class Remedy(NamedTuple):
         return cls(remedy.removesuffix(command).removesuffix(": "), command)
 
 
-def shell(*words: str) -> str:
+def format_command(*words: str) -> str:
     """Return a command in which each of these words is one argument, whatever it contains."""
     return shlex.join(words)
 
 
 def kubectl(namespace: str, *words: str) -> str:
-    return shell("kubectl", "-n", namespace, *words)
+    return format_command("kubectl", "-n", namespace, *words)
 
 
-def edit(kind: str, namespace: str, *names: str) -> str:
+def kubectl_edit_command(kind: str, namespace: str, *names: str) -> str:
     """Return the command that opens objects in an editor.  Without a name, it opens all of this kind."""
     return kubectl(namespace, "edit", kind, *names)
 
@@ -44,7 +44,7 @@ def edit(kind: str, namespace: str, *names: str) -> str:
 def edit_service(key: str) -> str:
     """Return the command that opens a Service in an editor.  `key`: `namespace/name`."""
     namespace, _, name = key.rpartition("/")
-    return edit("service", namespace or "default", name)
+    return kubectl_edit_command("service", namespace or "default", name)
 
 
 def describe_slices(namespace: str, service: str) -> str:
@@ -52,15 +52,15 @@ def describe_slices(namespace: str, service: str) -> str:
     return kubectl(namespace, "describe", "endpointslices", "-l", f"kubernetes.io/service-name={service}")
 
 
-def watch_packets(words: str, node: str, *condition: str) -> Remedy:
+def tcpdump_remedy(words: str, node: str, *condition: str) -> Remedy:
     """Return a remedy that runs tcpdump on a node.  `condition` has the words of its filter."""
-    return Remedy(f"{words}; on {node}", shell("tcpdump", "-eni", "any", *condition))
+    return Remedy(f"{words}; on {node}", format_command("tcpdump", "-eni", "any", *condition))
 
 
 def watch_arp(words: str, node: str, address: str) -> Remedy:
     """Return a remedy that shows the ARP packets for an address on a node, or for IPv6 all ICMPv6."""
     condition = ("icmp6",) if ":" in address else ("arp", "host", address)
-    return watch_packets(words, node, *condition)
+    return tcpdump_remedy(words, node, *condition)
 
 
-DOCTOR_COMMAND: Final = shell("crier", "doctor")
+DOCTOR_COMMAND: Final = format_command("crier", "doctor")

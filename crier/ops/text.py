@@ -27,7 +27,7 @@ def printable(text: str, limit: int = LIMIT) -> str:
     return shown if len(shown) <= limit else shown[: max(limit - 3, 0)] + "..."[:limit]
 
 
-def some(names: Iterable[str], most: int = 3) -> str:
+def short_list(names: Iterable[str], most: int = 3) -> str:
     """Return a short list for a message, such as "a, b, c and 4 more".  Each name counts once."""
     ordered = list(dict.fromkeys(names))
     more = len(ordered) - most

@@ -11,7 +11,7 @@ from contextlib import suppress
 from ipaddress import ip_network
 from typing import Final
 
-from crier.kube.model.addresses import Address, Network, valid_addresses
+from crier.kube.model.addresses import Address, Network, parse_valid_addresses
 from crier.kube.model.node import Node
 from crier.kube.model.node_subnets import NodeSubnet
 
@@ -29,7 +29,7 @@ def find_pod_ranges(nodes: Iterable[Node]) -> dict[Network, str]:
     ranges: dict[Network, str] = {}
     node_addresses: list[tuple[int, int]] = []
     for node in nodes:
-        node_addresses += ((each.version, int(each)) for each in valid_addresses(node.internal_ips))
+        node_addresses += ((each.version, int(each)) for each in parse_valid_addresses(node.internal_ips))
         for text in node.pod_ranges:
             with suppress(ValueError):
                 ranges[ip_network(text, strict=False)] = node.name
@@ -51,7 +51,7 @@ def find_subnet_addresses(nodes: Iterable[Node], subnets: Iterable[NodeSubnet]) 
     /64 around each IPv6 address of a node is assumed to be a subnet, too.
     """
     lans = {subnet.network for subnet in subnets}
-    for address in valid_addresses(text for node in nodes for text in node.internal_ips if ":" in text):
+    for address in parse_valid_addresses(text for node in nodes for text in node.internal_ips if ":" in text):
         if address.version == 6 and not any(address in lan for lan in lans):
             lans.add(ip_network((address, _USUAL_IPV6_PREFIX), strict=False))
     descriptions: dict[Address, str] = {}

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import ip_interface
 from typing import Final
 
-from crier.kube.model.addresses import Address, Network, parse_address, valid_addresses
+from crier.kube.model.addresses import Address, Network, parse_address, parse_valid_addresses
 from crier.kube.model.annotations import (
     ALLOW_SHARED_IP,
     BALANCE_ANNOTATION,
@@ -96,7 +96,7 @@ def _explain_egress_networks(service: Service) -> Iterator[str]:
         request = read_egress(service)
     except EgressMistake:
         return  # that has a message of its own
-    of_addresses = {f"IPv{address.version}" for address in valid_addresses(service.ingress_ips)}
+    of_addresses = {f"IPv{address.version}" for address in parse_valid_addresses(service.ingress_ips)}
     families = of_addresses or set(service.ip_families)
     if request is None or not families:
         return

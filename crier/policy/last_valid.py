@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
 from typing import Generic, Protocol, TypeVar
 
-from crier.kube.model.errors import find_object
+from crier.kube.model.errors import object_name_in_error
 
 
 class ConfigObject(Protocol):
@@ -67,7 +67,7 @@ class LastValid(Generic[T, V]):
         """Return what is valid in the objects to use, and all errors of the newest versions."""
         newest = tuple(newest)
         value, problems = self._read(newest)
-        # `find_object` returns the name with which an error begins.
-        chosen = self._versions.choose(newest, set(map(find_object, problems)))
+        # `object_name_in_error` returns the name with which an error begins.
+        chosen = self._versions.choose(newest, set(map(object_name_in_error, problems)))
         # If a previous version was chosen, parse again with it, but keep the errors of the newest versions.
         return (value if chosen == newest else self._read(chosen)[0]), problems

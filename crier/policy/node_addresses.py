@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 
-from crier.kube.model.addresses import Address, valid_addresses
+from crier.kube.model.addresses import Address, parse_valid_addresses
 from crier.kube.model.node import Node
 from crier.kube.model.node_addresses import parse_annotation
 from crier.kube.model.node_facts import NodeFacts
@@ -81,6 +81,6 @@ def find_confirmed_addresses(
 def _find_kubelet_addresses(nodes: Iterable[Node]) -> dict[Address, NodeAddress]:
     owners: dict[Address, NodeAddress] = {}
     for node in sorted(nodes, key=lambda node: node.name):
-        for address in valid_addresses((*node.internal_ips, *node.external_ips)):
+        for address in parse_valid_addresses((*node.internal_ips, *node.external_ips)):
             owners.setdefault(address, NodeAddress(node.name, is_main=True))
     return owners

@@ -19,7 +19,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from crier.kube.model.addresses import Address, valid_addresses
+from crier.kube.model.addresses import Address, parse_valid_addresses
 from crier.kube.model.bgppeer import BgpPeerObject
 from crier.kube.model.node import Node
 from crier.kube.model.node_addresses import parse_annotation
@@ -28,7 +28,7 @@ from crier.kube.model.node_facts import NodeFacts
 from crier.kube.model.other_hosts import OtherHost, Role
 from crier.kube.model.pool import PoolIndex
 from crier.kube.model.service import MAX_SHARED_PORTS, ServicePort
-from crier.ops.text import some
+from crier.ops.text import short_list
 from crier.policy.other_hosts import find_api_ports, find_other_hosts
 
 WELL_KNOWN_TCP_PORTS: Final = {
@@ -149,7 +149,7 @@ class _EntryRules:
             return "and the default gateway of other nodes"
         if host is not None and host.role is Role.BGP_PEER:
             return f"and of {host}"
-        if other_nodes := some(sorted(set(self._find_nodes_with(address)) - {node.name})):
+        if other_nodes := short_list(sorted(set(self._find_nodes_with(address)) - {node.name})):
             return f"but it floats: {other_nodes} has it, too, or had it a few minutes ago"
         # An API server on a control-plane node normally listens on the node's first address, which is
         # harmless.  If it is reached at a further address of the node, that is a virtual IP, as of kube-vip
@@ -164,8 +164,9 @@ class _EntryRules:
             )
         if self._ipvs_nodes and len(self._nodes) > 1:
             return (
-                f"and kube-proxy's IPVS mode (on {some(self._ipvs_nodes)}) would put it on the other nodes, "
-                f"which then could not reach {node.name}; use the mode iptables or nftables"
+                f"and kube-proxy's IPVS mode (on {short_list(self._ipvs_nodes)}) would put "
+                f"it on the other nodes, which then could not reach {node.name}; "
+                "use the mode iptables or nftables"
             )
         return ""
 
@@ -184,7 +185,7 @@ class _EntryRules:
         if self._reports[node.name].omits_ports:
             return f"whose speaker has not reported its ports yet, or finds more than {MAX_LISTENING_PORTS}"
         # A cloud reports an ExternalIP that it translates (1:1 NAT), so no packet arrives with that address.
-        is_external = address not in valid_addresses(node.internal_ips)
+        is_external = address not in parse_valid_addresses(node.internal_ips)
         if is_external and address not in parse_annotation(self._leases[node.name].node_addresses):
             return "but none of its interfaces has it; behind NAT, put the node's InternalIP into the pool"
         return ""
@@ -192,7 +193,7 @@ class _EntryRules:
 
 def list_node_addresses(node: Node) -> list[Address]:
     """Return the addresses that a node's kubelet reports."""
-    return list(valid_addresses((*node.internal_ips, *node.external_ips)))
+    return list(parse_valid_addresses((*node.internal_ips, *node.external_ips)))
 
 
 def _is_first_address(address: Address, node: Node) -> bool:
@@ -201,7 +202,7 @@ def _is_first_address(address: Address, node: Node) -> bool:
     A kubelet may also list the addresses that kube-vip or keepalived has added to an interface.
     """
     for texts in (node.internal_ips, node.external_ips):
-        same_version = [each for each in valid_addresses(texts) if each.version == address.version]
+        same_version = [each for each in parse_valid_addresses(texts) if each.version == address.version]
         if same_version[:1] == [address]:
             return True
     return False

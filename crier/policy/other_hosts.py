@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from typing import Final, TypeAlias
 
-from crier.kube.model.addresses import Address, valid_addresses
+from crier.kube.model.addresses import Address, parse_valid_addresses
 from crier.kube.model.bgppeer import BgpPeerObject
 from crier.kube.model.node_facts import NodeFacts
 from crier.kube.model.other_hosts import OtherHost, Role, parse_annotation
@@ -55,7 +55,7 @@ def _find_peers(peers: Iterable[BgpPeerObject]) -> dict[Address, OtherHost]:
     return {
         address: OtherHost(Role.BGP_PEER, peer.name)
         for peer in sorted(peers, key=lambda peer: peer.name, reverse=True)
-        for address in valid_addresses([peer.spec.peer_address or ""])
+        for address in parse_valid_addresses([peer.spec.peer_address or ""])
     }
 
 
@@ -108,7 +108,7 @@ def without_own_api_servers(
     for service in services:
         if ports.isdisjoint(service.tcp_ports):  # saves parsing the addresses of nearly all Services
             continue
-        for address in valid_addresses(service.ingress_ips):
+        for address in parse_valid_addresses(service.ingress_ips):
             if address in servers and servers[address].is_behind(service.tcp_ports):
                 remaining.pop(address, None)
     return remaining

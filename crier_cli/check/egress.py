@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from crier.kube.model.annotations import ALLOW_SHARED_IP, EGRESS_ANNOTATION
 from crier.kube.model.egress import read_egress
 from crier.kube.model.service import Service
-from crier.ops.text import some
+from crier.ops.text import short_list
 from crier.policy.selector_index import SelectorIndex
 from crier_cli.check.documents import Fields
 from crier_cli.check.without_effect import Remark, get_mapping
@@ -77,7 +77,7 @@ class Senders:
             yield Remark(workload.host_network_line, cause, fix)
         elif len(names) > 1 and not may_share:
             cause = (
-                f"the Services {some(names)} have {EGRESS_ANNOTATION} and match its pods; "
+                f"the Services {short_list(names)} have {EGRESS_ANNOTATION} and match its pods; "
                 "the pods send only from the address of the oldest"
             )
             yield Remark(workload.labels_line, cause, "keep the annotation on one of these Services")

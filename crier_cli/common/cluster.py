@@ -53,7 +53,7 @@ async def read_cluster(command: Command, options: ReadOptions) -> ClusterState:
     return cluster
 
 
-def is_partial(cluster: ClusterState) -> bool:
+def has_missing_data(cluster: ClusterState) -> bool:
     """Return True if a speaker did not respond or a resource could not be read."""
     has_silent_speaker = any(speaker.error or speaker.host_error for speaker in cluster.speakers)
     return bool(cluster.read_errors) or not cluster.speakers or has_silent_speaker

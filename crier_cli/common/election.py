@@ -32,7 +32,7 @@ from crier.inspect.speaker_documents import SpeakerMember
 from crier.kube.model.annotations import NODE_ANNOTATION
 from crier.kube.model.node import ALL_ADDRESSES, EXCLUDE_LABEL, Node
 from crier.kube.model.timestamps import format_time
-from crier.ops.text import some
+from crier.ops.text import short_list
 from crier.policy.dynamic_pools import resolve_pools
 from crier.policy.node_addresses import find_confirmed_addresses
 from crier.policy.node_subnets import find_node_subnets
@@ -194,7 +194,7 @@ def _join_refusals(move: Move, refusals: Mapping[str, str]) -> str:
     if move.reason is MoveReason.PODS:  # the only target is the node with all ready pods
         (why,) = reasons.values()
         return why
-    listed = some(f"{node}: {why}" for node, why in reasons.items())
+    listed = short_list(f"{node}: {why}" for node, why in reasons.items())
     return f"no other node can take over ({listed})" if listed else "there is no other node"
 
 

@@ -16,7 +16,7 @@ from crier.diagnosis.lines import ControllerLine, NodeLine, PoolLine, VersionLin
 from crier.diagnosis.scales import TONES
 from crier.diagnosis.vips import VipLine
 from crier.kube.model.timestamps import parse_time
-from crier.ops.text import format_age, some
+from crier.ops.text import format_age, short_list
 from crier_cli.common.output import Styled, Table
 
 # colour only repeats the meaning of the word, because some readers cannot see it
@@ -24,7 +24,7 @@ STYLES: Final = {"good": "green", "warn": "yellow", "bad": "bold red", "info": "
 BAR_WIDTH: Final = 10
 
 
-def mark(word: str) -> Styled:
+def colour_state(word: str) -> Styled:
     """Return a state such as "ok" or "dead" in its colour, for example green or red."""
     return Styled(word or "-", STYLES.get(TONES.get(word, ""), ""))
 
@@ -55,7 +55,7 @@ def nodes_table(nodes: Iterable[NodeLine], *, details: bool = False) -> Table:
         timeout = f"{node.failure_timeout_ms:g} ms" if node.failure_timeout_ms else "-"
         values = (timeout, node.speaker or "-", node.version or "-", late) if details else ()
         # A node is away if it works and keeps its VIPs, but its speaker is down.
-        state = mark("away" if node.away else node.state)
+        state = colour_state("away" if node.away else node.state)
         table.add_row(node.name, state, reached, str(node.vips), *values, node.note)
     return table
 
@@ -86,14 +86,14 @@ def vips_table(vips: Iterable[VipLine]) -> Table:
     for vip in vips:
         notes = [vip.note] if vip.note else []
         if vip.bgp_nodes:
-            notes.append(f"route sent by {some(vip.bgp_nodes)}; the router can refuse it")
+            notes.append(f"route sent by {short_list(vip.bgp_nodes)}; the router can refuse it")
         table.add_row(
             vip.address,
             listed(vip.services),
             vip.pool or "-",
             listed(vip.protocols),
             vip.owner or "-",
-            mark(vip.health),
+            colour_state(vip.health),
             "; ".join(notes),
         )
     return table
@@ -110,7 +110,7 @@ def vip_groups_table(vips: Iterable[VipLine]) -> Table:
         groups.items(), key=lambda item: (item[0][2] == "ok", item[0])
     ):
         first, last = group[0].address, group[-1].address
-        table.add_row(pool, protocols, mark(health), str(len(group)), first, last)
+        table.add_row(pool, protocols, colour_state(health), str(len(group)), first, last)
     return table
 
 
@@ -119,8 +119,8 @@ def controllers_table(controllers: Iterable[ControllerLine]) -> Table:
         (
             each.pod,
             each.node or "-",
-            mark("yes" if each.ready else "no"),
-            mark("yes" if each.leading else "no"),
+            colour_state("yes" if each.ready else "no"),
+            colour_state("yes" if each.leading else "no"),
             each.version or "-",
             each.error,
         )

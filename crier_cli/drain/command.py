@@ -28,7 +28,7 @@ from crier.inspect.cluster import ClusterState
 from crier.inspect.pod_client import Unreachable
 from crier.kube.errors import Forbidden
 from crier.kube.model.node import ALL_ADDRESSES, EXCLUDE_LABEL
-from crier.ops.text import some
+from crier.ops.text import short_list
 from crier_cli.common.address_query import check_interface
 from crier_cli.common.cluster import FOR_ELECTION, check_node, check_speakers, read_cluster
 from crier_cli.common.command import Command, Exit, parse_seconds, run_subcommand, subcommand_parser
@@ -124,7 +124,10 @@ def _warn_of_own_addresses(cluster: ClusterState, node: str) -> None:
     """Name the Services that have the node's own address, because no other node can take that over."""
     for vip in vip_lines(cluster):
         if NODE_PROTOCOL in vip.protocols and vip.owner == node:
-            text = f"{some(vip.services)} stays on {node}, because {vip.address} is that node's own address"
+            text = (
+                f"{short_list(vip.services)} stays on {node}, "
+                f"because {vip.address} is that node's own address"
+            )
             Output(sys.stderr).say(f"warning: {text}")
 
 

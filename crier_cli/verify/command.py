@@ -5,7 +5,7 @@ connects to their addresses (VIPs).  The command repeats its checks until all pa
 deletes the namespace.  The pods use the image of the speakers, Crier's pods on the nodes.
 
 A target is one pool and address family to test, and the `Stage` is the temporary namespace with its objects.
-`step` makes one line of the result.  `explain` is the function behind `crier why`.
+`step_finding` makes one line of the result.  `explain` is the function behind `crier why`.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Final
 
 import trio
 
-from crier.diagnosis.finding import Finding, step
+from crier.diagnosis.finding import Finding, step_finding
 from crier.diagnosis.step_names import StepName
 from crier.inspect.reader import ReadOptions
 from crier.kube.errors import Forbidden
@@ -119,7 +119,7 @@ class Verifier:
             return
         await stage.create()
         targets, refused = await stage.create_services(targets, cluster.speaker_flag("lb-class"))
-        self.checks += [step(StepName.ADDRESS, "skipped", text) for text in refused]
+        self.checks += [step_finding(StepName.ADDRESS, "skipped", text) for text in refused]
         vips = await stage.wait_for_addresses(targets, ADDRESS_TIMEOUT)
         assigned = [vip for vip in vips if vip.address]
         if assigned:
@@ -130,7 +130,7 @@ class Verifier:
         if self.command.options.failover:
             if any(check.state == "fail" for check in self.checks):
                 text = "no speaker was restarted, because other checks fail"
-                self.checks.append(step(StepName.FAILOVER, "skipped", text))
+                self.checks.append(step_finding(StepName.FAILOVER, "skipped", text))
             else:
                 self.checks.append(await failover.restart_owner(self.command, stage, vips))
 

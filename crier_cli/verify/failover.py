@@ -4,8 +4,8 @@ The speaker is Crier's pod on the node that has the Service's address (VIP) in l
 the test's client pods measure the longest time without a connection, and this machine keeps connections open
 to see whether any is reset.
 
-The owner is the node that has the VIP.  The `Stage` is the test's namespace with its pods, and `step` makes
-one line of the result.  The grade `possible` says that the cause of a fault is unknown.
+The owner is the node that has the VIP.  The `Stage` is the test's namespace with its pods, and `step_finding`
+makes one line of the result.  The grade `possible` says that the cause of a fault is unknown.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ from typing import Final
 import trio
 
 from crier.diagnosis.address_groups import AddressGroup
-from crier.diagnosis.finding import Finding, step
+from crier.diagnosis.finding import Finding, step_finding
 from crier.diagnosis.step_names import StepName
 from crier.inspect.cluster import Speaker
 from crier.inspect.reader import ReadOptions
 from crier.kube.resources import PODS
-from crier.ops.remedies import Remedy, kubectl, shell
+from crier.ops.remedies import Remedy, format_command, kubectl
 from crier_cli.common.cluster import read_cluster_best_effort
 from crier_cli.common.command import Command
 from crier_cli.drain.steps import read_owners
@@ -55,7 +55,7 @@ async def restart_owner(command: Command, stage: Stage, vips: tuple[CheckedVip, 
         speaker = next((speaker for speaker in speakers if speaker.node == owner), None)
         if speaker is not None:
             return await _restart(command, stage, vip, speaker)
-    return step(StepName.FAILOVER, "skipped", "no node answers for an address in layer 2")
+    return step_finding(StepName.FAILOVER, "skipped", "no node answers for an address in layer 2")
 
 
 async def _restart(command: Command, stage: Stage, vip: CheckedVip, speaker: Speaker) -> Finding:
@@ -73,7 +73,7 @@ async def _restart(command: Command, stage: Stage, vip: CheckedVip, speaker: Spe
         nursery.cancel_scope.cancel()
     if not is_back:
         text = f"{speaker.node} has no working speaker {RESTART_TIMEOUT:.0f} s after its restart"
-        return step(
+        return step_finding(
             StepName.FAILOVER,
             "error",
             text,
@@ -89,9 +89,9 @@ async def _restart(command: Command, stage: Stage, vip: CheckedVip, speaker: Spe
         parts.append(f"{ended} of {connections.opened} connections from this machine ended")
     text = f"{vip.address}: the speaker on {speaker.node} was restarted; {'; '.join(parts)}"
     if gap > LONG_GAP or ended:
-        next_step = Remedy("see whether the address has moved, and why", shell("crier", "events"))
-        return step(StepName.FAILOVER, "warning", text, next_step, grade="possible")
-    return step(StepName.FAILOVER, "ok", text)
+        next_step = Remedy("see whether the address has moved, and why", format_command("crier", "events"))
+        return step_finding(StepName.FAILOVER, "warning", text, next_step, grade="possible")
+    return step_finding(StepName.FAILOVER, "ok", text)
 
 
 async def _wait_for_successor(command: Command, before: Speaker) -> bool:

@@ -5,9 +5,9 @@ pods, one on each node, and the explanation that `crier why` would give for a te
 to the Service's address (VIP) through its node's kernel, and with raw frames over the LAN.  Speakers are
 Crier's pods on the nodes, and the owner is the node that has a VIP in layer 2.
 
-`step` makes such a line.  A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows`
-(the configuration proves it) or `possible` (only a symptom was observed).  With balancing (`--balance`),
-several nodes serve a VIP, and a node's `share` is its part of the connections.
+`step_finding` makes such a line.  A finding's `grade` says how sure its cause is: `seen` (it was observed),
+`follows` (the configuration proves it) or `possible` (only a symptom was observed).  With balancing
+(`--balance`), several nodes serve a VIP, and a node's `share` is its part of the connections.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from crier.diagnosis.checks.gossip import members
 from crier.diagnosis.checks.persistence import balancing
 from crier.diagnosis.checks.programs import speakers
 from crier.diagnosis.checks.survey import Survey
-from crier.diagnosis.finding import Finding, step
+from crier.diagnosis.finding import Finding, step_finding
 from crier.diagnosis.step_names import StepName
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import BgpPlacement
-from crier.ops.remedies import DOCTOR_COMMAND, Remedy, shell, watch_packets
-from crier.ops.text import some
+from crier.ops.remedies import DOCTOR_COMMAND, Remedy, format_command, tcpdump_remedy
+from crier.ops.text import short_list
 from crier_cli.drain.routes import Announcements
 from crier_cli.verify.objects import BACKEND_PORT, Target
 from crier_cli.verify.reports import Report, VipReport
@@ -84,17 +84,17 @@ def check_speakers(cluster: ClusterState) -> Iterator[Finding]:
     ]
     if not_joined and not problems:
         problems = [
-            step(
+            step_finding(
                 StepName.SPEAKERS,
                 "error",
-                f"the speaker on {some(not_joined)} has not joined the others",
+                f"the speaker on {short_list(not_joined)} has not joined the others",
                 Remedy("look again in a minute", DOCTOR_COMMAND),
                 grade="possible",
             )
         ]
     yield from (replace(each, severity="error", check=StepName.SPEAKERS) for each in problems)
     if not problems:
-        yield step(
+        yield step_finding(
             StepName.SPEAKERS, "ok", f"all {len(survey.cluster.documents)} answer and reach each other"
         )
     yield from (each for each in balancing.run(survey) if each.is_problem)
@@ -103,25 +103,27 @@ def check_speakers(cluster: ClusterState) -> Iterator[Finding]:
 def check_allocation(vip: CheckedVip, explanation: Explanation | None) -> Finding:
     """Check that a test Service has got its VIP."""
     if vip.address:
-        return step(StepName.ADDRESS, "ok", f"{vip} after {vip.seconds:.1f} s")
+        return step_finding(StepName.ADDRESS, "ok", f"{vip} after {vip.seconds:.1f} s")
     text = f"{vip.target}: no address within {vip.seconds:.0f} s{_reason(explanation)}"
     if explanation is None:
-        return step(
+        return step_finding(
             StepName.ADDRESS, "error", text, Remedy("run all checks", DOCTOR_COMMAND), grade="possible"
         )
-    return step(StepName.ADDRESS, "error", text, explanation.fix, grade=explanation.grade or "possible")
+    return step_finding(
+        StepName.ADDRESS, "error", text, explanation.fix, grade=explanation.grade or "possible"
+    )
 
 
 def check_announcement(vip: CheckedVip, explanation: Explanation) -> Finding:
     """Check that one node responds to ARP or NDP for the VIP, or that nodes announce it by BGP."""
     if not explanation.healthy:
         text = f"{vip}{_reason(explanation)}"
-        return step(
+        return step_finding(
             StepName.ANNOUNCEMENT, "error", text, explanation.fix, grade=explanation.grade or "possible"
         )
     if is_in_layer2(explanation):
-        return step(StepName.ANNOUNCEMENT, "ok", f"{vip}: {explanation.owner} answers")
-    return step(StepName.ANNOUNCEMENT, "ok", f"{vip}: announced by BGP only")
+        return step_finding(StepName.ANNOUNCEMENT, "ok", f"{vip}: {explanation.owner} answers")
+    return step_finding(StepName.ANNOUNCEMENT, "ok", f"{vip}: announced by BGP only")
 
 
 def is_in_layer2(explanation: Explanation) -> bool:
@@ -139,16 +141,16 @@ def check_clients(clients: Sequence[Client]) -> Iterator[Finding]:
         if not client.reports:
             text = f"the test's pod on {client.node} does not run: {client.error}"
             next_step = Remedy(
-                "check the node and its kubelet", shell("kubectl", "describe", "node", client.node)
+                "check the node and its kubelet", format_command("kubectl", "describe", "node", client.node)
             )
-            yield step(StepName.NODES, "error", text, next_step, grade="possible")
+            yield step_finding(StepName.NODES, "error", text, next_step, grade="possible")
 
 
 def check_backend(reason: str) -> Finding:
     """Report that the test's own server does not run, with the reason that Kubernetes gives."""
     text = f"the server of the test does not run: {reason}"
     advice = "remove this reason; the server is a normal pod with the image of the speakers"
-    return step(StepName.NODES, "error", text, Remedy(advice), grade="seen")
+    return step_finding(StepName.NODES, "error", text, Remedy(advice), grade="seen")
 
 
 def check_service(vip: CheckedVip, clients: Sequence[Client]) -> Finding:
@@ -156,15 +158,15 @@ def check_service(vip: CheckedVip, clients: Sequence[Client]) -> Finding:
     clients = [client for client in clients if client.reports]
     errors = {client.node: error for client in clients if (error := client.last(vip.address).error)}
     if errors:
-        text = f"{vip}: no connection from {some(errors)}: {next(iter(errors.values()))}"
+        text = f"{vip}: no connection from {short_list(errors)}: {next(iter(errors.values()))}"
         causes = CLUSTER_POLICY, "the pod network", "the node has no rule for the Service"
-        next_step = watch_packets(
+        next_step = tcpdump_remedy(
             "see where the packets are dropped", next(iter(errors)), "port", str(BACKEND_PORT)
         )
         return Finding("error", text, next_step, grade="possible", causes=causes, check=StepName.SERVICE)
     if not clients:
-        return step(StepName.SERVICE, "skipped", f"{vip}: no node could be asked")
-    return step(StepName.SERVICE, "ok", f"{vip}: answers on all {len(clients)} nodes")
+        return step_finding(StepName.SERVICE, "skipped", f"{vip}: no node could be asked")
+    return step_finding(StepName.SERVICE, "ok", f"{vip}: answers on all {len(clients)} nodes")
 
 
 def check_lan(vip: CheckedVip, clients: Sequence[Client], owner: str) -> Finding:
@@ -176,8 +178,8 @@ def check_lan(vip: CheckedVip, clients: Sequence[Client], owner: str) -> Finding
     if not lan_clients:
         errors = [client.reports[-1].lan_error for client in clients if client.reports]
         reason = next(filter(None, errors), "there is no second node")
-        remedy = Remedy("ask from another host", shell("crier", "why", "SERVICE", "--lan", "eth0"))
-        return step(StepName.LAN, "skipped", f"{vip}: {reason}", remedy)
+        remedy = Remedy("ask from another host", format_command("crier", "why", "SERVICE", "--lan", "eth0"))
+        return step_finding(StepName.LAN, "skipped", f"{vip}: {reason}", remedy)
     reports = {client.node: client.last(vip.address) for client in lan_clients}
     return _evaluate_lan_reports(vip, reports, node_names(clients), owner)
 
@@ -190,24 +192,24 @@ def _evaluate_lan_reports(
     without_arp_reply = [node for node, report in reports.items() if not report.macs]
     without_syn_ack = [node for node, report in reports.items() if not report.connected]
     if not without_syn_ack and len(hosts) == 1:
-        return step(
+        return step_finding(
             StepName.LAN,
             "ok",
-            f"{vip}: {hosts[0]} answers and accepts connections, asked from {some(reports)}",
+            f"{vip}: {hosts[0]} answers and accepts connections, asked from {short_list(reports)}",
         )
     next_step = Remedy("run all checks", DOCTOR_COMMAND)
     causes: tuple[str, ...] = ()
     if without_arp_reply:
         protocol = "ARP" if vip.target.family == "IPv4" else "NDP"
-        text = f"no host answers {protocol} queries from {some(without_arp_reply)}"
+        text = f"no host answers {protocol} queries from {short_list(without_arp_reply)}"
         causes = "they are on another LAN", "the switch drops queries or answers"
-        next_step = watch_packets("see whether the queries arrive", owner, "arp", "or", "icmp6")
+        next_step = tcpdump_remedy("see whether the queries arrive", owner, "arp", "or", "icmp6")
     elif len(hosts) > 1:
-        text = f"several hosts answer: {some(hosts)}"
+        text = f"several hosts answer: {short_list(hosts)}"
     else:
-        text = f"{hosts[0]} answers ARP and NDP, but accepts no connection from {some(without_syn_ack)}"
+        text = f"{hosts[0]} answers ARP and NDP, but accepts no connection from {short_list(without_syn_ack)}"
         causes = CLUSTER_POLICY, "a firewall or rp_filter on the node"
-        next_step = watch_packets(
+        next_step = tcpdump_remedy(
             "see where the packets are dropped", owner, "tcp", "and", "host", vip.address
         )
     return Finding("error", f"{vip}: {text}", next_step, grade="possible", causes=causes, check=StepName.LAN)
@@ -229,13 +231,13 @@ def check_shares(vip: CheckedVip, clients: Sequence[Client], explanation: Explan
     if missing := sorted(expected_nodes - serving):
         return Finding(
             "error",
-            f"{vip}: other hosts get no answer from {some(missing)}",
-            watch_packets("see whether its answers leave", missing[0], "src", "host", vip.address),
+            f"{vip}: other hosts get no answer from {short_list(missing)}",
+            tcpdump_remedy("see whether its answers leave", missing[0], "src", "host", vip.address),
             grade="possible",
             causes=(f"a switch drops its replies ({GUIDE}, Balancing does not work)", CLUSTER_POLICY),
             check=StepName.BALANCING,
         )
-    return step(StepName.BALANCING, "ok", f"{vip}: {some(sorted(serving))} serve other hosts")
+    return step_finding(StepName.BALANCING, "ok", f"{vip}: {short_list(sorted(serving))} serve other hosts")
 
 
 def _find_serving(vip: CheckedVip, clients: Sequence[Client], nodes_by_mac: Mapping[str, str]) -> set[str]:
@@ -257,14 +259,16 @@ def check_bgp(vip: CheckedVip, cluster: ClusterState, routes: Announcements) -> 
     received = {node: routes.at(vip.address, node).peers for node in placements}
     for node, placement in placements.items():
         if node not in routes.errors and (lacking := set(placement.peers) - received[node]):
-            text = f"{vip}: {node} should announce it to {some(sorted(lacking))}, and has not"
-            return step(
+            text = f"{vip}: {node} should announce it to {short_list(sorted(lacking))}, and has not"
+            return step_finding(
                 StepName.BGP, "error", text, Remedy("check the sessions", DOCTOR_COMMAND), grade="possible"
             )
     if routes.errors:
-        return step(StepName.BGP, "skipped", f"{vip}: {next(iter(routes.errors.values()))}")
-    if announcements := [f"{node} to {some(sorted(peers))}" for node, peers in received.items() if peers]:
-        return step(StepName.BGP, "ok", f"{vip}: announced by {'; '.join(announcements)}")
+        return step_finding(StepName.BGP, "skipped", f"{vip}: {next(iter(routes.errors.values()))}")
+    if announcements := [
+        f"{node} to {short_list(sorted(peers))}" for node, peers in received.items() if peers
+    ]:
+        return step_finding(StepName.BGP, "ok", f"{vip}: announced by {'; '.join(announcements)}")
     return _explain_unrouted(vip, placements.values())
 
 
@@ -272,7 +276,7 @@ def _explain_unrouted(vip: CheckedVip, placements: Iterable[BgpPlacement]) -> Fi
     reason = next((placement.objection for placement in placements if placement.objection), "")
     text = f"{vip}: no node announces it to a BGP peer{f': {reason}' if reason else ''}"
     remedy = Remedy("create a BGPPeer and a BGPAdvertisement, or omit --bgp")
-    return step(StepName.BGP, "error", text, remedy, grade="follows")
+    return step_finding(StepName.BGP, "error", text, remedy, grade="follows")
 
 
 def longest_gap(clients: Sequence[Client], address: str, since: Mapping[str, int]) -> tuple[float, str]:

@@ -3,7 +3,8 @@
 The test has its own namespace with a Service for each pool and address family (a target), one backend pod
 behind all of them, and a client pod on each node.
 
-`step` makes one line of the test's result.  The grade `follows` says that the configuration proves a fault.
+`step_finding` makes one line of the test's result.  The grade `follows` says that the configuration proves a
+fault.
 """
 
 from __future__ import annotations
@@ -14,14 +15,14 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from typing import Any, Final
 
-from crier.diagnosis.finding import Finding, step
+from crier.diagnosis.finding import Finding, step_finding
 from crier.diagnosis.step_names import StepName
 from crier.inspect.cluster import ClusterState
 from crier.kube.model.annotations import ADDRESS_POOL, PREFIX
 from crier.kube.model.pool import read_pools
 from crier.kube.model.timestamps import parse_time
 from crier.ops.remedies import Remedy
-from crier.ops.text import some
+from crier.ops.text import short_list
 from crier_cli.verify.client import PORT
 
 MANAGED_BY: Final = "app.kubernetes.io/managed-by"
@@ -69,32 +70,41 @@ def choose_targets(cluster: ClusterState, only: Collection[str]) -> tuple[list[T
     checks = _check_pools(cluster, only)
     if not pools and not checks:
         remedy = Remedy("create one (docs/installation.md)")
-        return [], [step(StepName.POOLS, "error", "there is no IPAddressPool", remedy, grade="follows")]
+        return [], [
+            step_finding(StepName.POOLS, "error", "there is no IPAddressPool", remedy, grade="follows")
+        ]
     targets = []
     for each in pools:
         # Skip a pool whose `serviceAllocation` would refuse the test's namespace, the namespace's labels
         # ({}), or the Service's labels.
         if each.allocation and (reason := each.allocation.objection(NAMESPACE_PREFIX, {}, LABELS)):
             checks.append(
-                step(StepName.POOLS, "skipped", f"pool {each.name} {reason.replace(NAMESPACE_PREFIX, '')}")
+                step_finding(
+                    StepName.POOLS, "skipped", f"pool {each.name} {reason.replace(NAMESPACE_PREFIX, '')}"
+                )
             )
             continue
         families = sorted(f"IPv{version}" for version in each.versions)
         targets += [Target(each.name, family) for family in families]
     if len(targets) > MAX_TARGETS:
         text = f"only the first {MAX_TARGETS} of {len(targets)} pools and address families are tested"
-        checks.append(step(StepName.POOLS, "skipped", text, Remedy("select others with --pool")))
+        checks.append(step_finding(StepName.POOLS, "skipped", text, Remedy("select others with --pool")))
     return targets[:MAX_TARGETS], checks
 
 
 def _check_pools(cluster: ClusterState, only: Collection[str]) -> list[Finding]:
     _, problems = read_pools(pool for pool in cluster.pools.values() if not only or pool.name in only)
     correct = Remedy("correct this IPAddressPool")
-    checks = [step(StepName.POOLS, "error", problem, correct, grade="follows") for problem in problems]
+    checks = [
+        step_finding(StepName.POOLS, "error", problem, correct, grade="follows") for problem in problems
+    ]
     names = {pool.name for pool in cluster.pools.values()}
     if names and (unknown := sorted(set(only) - names)):
-        text, choose = f"there is no pool {some(unknown)}", Remedy(f"choose from {some(sorted(names))}")
-        checks.append(step(StepName.POOLS, "error", f"--pool: {text}", choose, grade="follows"))
+        text, choose = (
+            f"there is no pool {short_list(unknown)}",
+            Remedy(f"choose from {short_list(sorted(names))}"),
+        )
+        checks.append(step_finding(StepName.POOLS, "error", f"--pool: {text}", choose, grade="follows"))
     return checks
 
 

@@ -28,7 +28,7 @@ from crier.diagnosis.admission import Admissions
 from crier.diagnosis.checks.client.arp import THIS_MACHINE, check_neighbor_entry, judge_replies
 from crier.diagnosis.checks.client.connections import FailureExplainer
 from crier.diagnosis.checks.return_path import find_asymmetry
-from crier.diagnosis.finding import Finding, step
+from crier.diagnosis.finding import Finding, step_finding
 from crier.diagnosis.observer import find_skip_reason
 from crier.diagnosis.scales import OUTCOME_OF_SEVERITY, Outcome
 from crier.diagnosis.step_names import StepName
@@ -38,7 +38,7 @@ from crier.inspect.lan_document import ClientFlows, LanConnection
 from crier.inspect.local_probe import LocalProbe
 from crier.kube.model.service import Service
 from crier.ops.remedies import Remedy
-from crier.ops.text import format_age, format_ranges, some
+from crier.ops.text import format_age, format_ranges, short_list
 from crier_cli.why.port_table import PortRow, combine
 
 TestsBySender: TypeAlias = Mapping[str, Sequence[LanConnection]]
@@ -73,7 +73,7 @@ def drop_disproved(
                 kept.append(own_test)
         for address, ports in disproved.items():
             text = f"{speaker.node} cannot connect to port {format_ranges(ports)} itself, but other hosts can"
-            steps.append(step(StepName.PORT, "skipped", f"{address}: {text}"))
+            steps.append(step_finding(StepName.PORT, "skipped", f"{address}: {text}"))
         speakers[index] = replace(speaker, why=msgspec.structs.replace(speaker.why, connections=tuple(kept)))
     return replace(cluster, speakers=tuple(speakers)), steps
 
@@ -191,9 +191,9 @@ class ClientPath:
             self._rows["TCP", port] = replace(self._get_row("TCP", port), other_nodes=combine(port_outcomes))
         steps = [self._describe_working(working)] if working else []
         steps += self._merge_ports(failures)
-        if results and (untested := some(sorted(self._vip.serving - {node for node, _ in results}))):
+        if results and (untested := short_list(sorted(self._vip.serving - {node for node, _ in results}))):
             text = f"{self._vip.address}: no connection went to {untested} over the LAN"
-            steps.append(step(StepName.CLIENT, "skipped", text))
+            steps.append(step_finding(StepName.CLIENT, "skipped", text))
         return steps
 
     def _judge_this_machine(self, local: LocalProbe) -> list[Finding]:
@@ -221,12 +221,12 @@ class ClientPath:
 
     def _describe_working(self, working_ports: Mapping[tuple[str, int], ResultsBySender]) -> Finding:
         """Return the step for the ports that accept the SYNs of other nodes.  The keys are node and port."""
-        nodes = some(node for node, _ in working_ports)
+        nodes = short_list(node for node, _ in working_ports)
         ports = format_ranges(port for _, port in working_ports)
         results = chain.from_iterable(by_sender.items() for by_sender in working_ports.values())
-        senders = some(sorted(sender for sender, result in results if result.accepted))
+        senders = short_list(sorted(sender for sender, result in results if result.accepted))
         text = f"port {ports} on {nodes} answers other nodes over the LAN (tried from {senders})"
-        return step(StepName.CLIENT, "ok", f"{self._vip.address}: {text}")
+        return step_finding(StepName.CLIENT, "ok", f"{self._vip.address}: {text}")
 
     def _list_local_steps(self, local: LocalProbe) -> Iterator[Finding]:
         """Yield the steps for this machine's test, except for the ports that have failed."""
@@ -238,7 +238,7 @@ class ClientPath:
             yield judge_replies(self._cluster, self._vip, local.answer, local.location)
         if local.open_ports:
             ports = format_ranges(local.open_ports)
-            yield step(StepName.CLIENT, "ok", f"{local.address}: port {ports} answers {THIS_MACHINE}")
+            yield step_finding(StepName.CLIENT, "ok", f"{local.address}: port {ports} answers {THIS_MACHINE}")
 
 
 def _describe_replies(replies: Sequence[ClientFlows]) -> Iterator[Finding]:
@@ -249,7 +249,7 @@ def _describe_replies(replies: Sequence[ClientFlows]) -> Iterator[Finding]:
         count = f"{replied} of {replied + sum(each.unreplied for each in flows)} flows"
         ports = format_ranges(each.port for each in flows)
         text = f"{protocol} port {ports} replied to clients {format_age(age)} ({count})"
-        yield step(StepName.REPLIES, "ok", f"{flows[0].address}: {text}")
+        yield step_finding(StepName.REPLIES, "ok", f"{flows[0].address}: {text}")
 
 
 def _read_outcome(failure: Finding) -> Outcome:

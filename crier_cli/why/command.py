@@ -26,8 +26,8 @@ from crier.inspect.lan_document import ClientFlows
 from crier.inspect.local_probe import Answer, LocalProbe
 from crier.inspect.reader import ReadOptions
 from crier.kube.model.service import Service
-from crier.ops.remedies import Remedy, shell
-from crier.ops.text import some
+from crier.ops.remedies import Remedy, format_command
+from crier.ops.text import short_list
 from crier_cli.common import tables
 from crier_cli.common.cluster import read_cluster
 from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
@@ -290,7 +290,9 @@ def _list_gaps(cluster: ClusterState) -> Iterator[str]:
     for speaker in cluster.speakers:
         if error := speaker.error or speaker.test_error:
             silent.setdefault(error, []).append(speaker.node)
-    yield from (f"the speaker on {some(nodes)} did not respond: {error}" for error, nodes in silent.items())
+    yield from (
+        f"the speaker on {short_list(nodes)} did not respond: {error}" for error, nodes in silent.items()
+    )
 
 
 def render(command: Command, explanation: Explanation) -> None:
@@ -304,14 +306,14 @@ def render(command: Command, explanation: Explanation) -> None:
     for step in steps:
         text = "see the first line" if _is_in_conclusion(step, explanation) else step.text
         padding = " " * (state_width - len(step.state))
-        command.say(tables.mark(step.state), f"{padding}  {step.step:{name_width}}  {text}")
+        command.say(tables.colour_state(step.state), f"{padding}  {step.step:{name_width}}  {text}")
         if step.step == StepName.EGRESS and step.remedy != explanation.remedy:
             command.out.remedy(Remedy.read(step.remedy, step.command), indent=state_width + name_width + 4)
     if explanation.egress:
         command.say()
         command.table(make_senders_table(explanation.egress, MAX_SENDERS))
     # `-o wide`, which all subcommands have, sets the same option as --all.
-    wide = shell("crier", "why", explanation.service, "-o", "wide")
+    wide = format_command("crier", "why", explanation.service, "-o", "wide")
     command.say(Styled(f"All steps, the nodes, and what was not tested: {wide}", "dim"))
 
 
@@ -349,7 +351,7 @@ def render_all(command: Command, explanation: Explanation) -> None:
     command.say()
     addresses = tables.listed(explanation.addresses, "no address")
     command.say(f"{explanation.service}  {addresses}  owner: {explanation.owner or 'none'}")
-    rows = ((tables.mark(step.state), step.step, step.grade, step.text) for step in explanation.steps)
+    rows = ((tables.colour_state(step.state), step.step, step.grade, step.text) for step in explanation.steps)
     command.table(Table("", "STEP", "GRADE", "RESULT", rows=rows))
     if explanation.ports:
         command.table(make_ports_table(explanation.ports))
@@ -359,7 +361,9 @@ def render_all(command: Command, explanation: Explanation) -> None:
         command.table(make_senders_table(explanation.egress))
     for step in explanation.steps:
         if step.step == StepName.EGRESS and step.remedy:
-            command.out.finding(tables.mark(step.state), step.text, Remedy.read(step.remedy, step.command))
+            command.out.finding(
+                tables.colour_state(step.state), step.text, Remedy.read(step.remedy, step.command)
+            )
     for event in explanation.events:
         command.say(event)
 
@@ -368,7 +372,7 @@ def _render_verdict(command: Command, explanation: Explanation) -> None:
     command.say(Styled(explanation.conclusion, "bold"))
     command.out.remedy(explanation.fix)
     if explanation.exit_status is Exit.PARTIAL:
-        command.say(f"Incomplete (exit status {Exit.PARTIAL}): {some(explanation.gaps)}")
+        command.say(f"Incomplete (exit status {Exit.PARTIAL}): {short_list(explanation.gaps)}")
 
 
 def _make_nodes_table(nodes: Sequence[NodeRole]) -> Table:
@@ -381,8 +385,8 @@ def _make_nodes_table(nodes: Sequence[NodeRole]) -> Table:
         table.add_row(
             str(node.rank or "-"),
             node.node,
-            tables.mark("yes" if node.reachable else "no"),
-            tables.mark("yes" if node.answers else "no"),
+            tables.colour_state("yes" if node.reachable else "no"),
+            tables.colour_state("yes" if node.answers else "no"),
             *((f"{node.share:.0%}",) if has_balancing else ()),
             tables.listed(node.bgp_peers),
             # `objection` says why the node is no candidate, and `obstacle` why a candidate cannot serve at

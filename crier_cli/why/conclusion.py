@@ -29,8 +29,8 @@ from crier.diagnosis.step_names import StepName
 from crier.inspect.lan_document import MAX_PORTS, ClientFlows
 from crier.inspect.local_probe import LocalProbe
 from crier.kube.model.service import Service
-from crier.ops.remedies import DOCTOR_COMMAND, Remedy, kubectl, shell
-from crier.ops.text import format_ranges, some
+from crier.ops.remedies import DOCTOR_COMMAND, Remedy, format_command, kubectl
+from crier.ops.text import format_ranges, short_list
 from crier_cli.why.causes import find_cause, is_fault, rank
 from crier_cli.why.port_table import (
     MAX_NAMED_RANGES,
@@ -188,7 +188,7 @@ def _list_missing_proofs(results: Results) -> Iterator[tuple[Finding, bool]]:
 def _advise_client_test(results: Results, address: str) -> Remedy:
     if any(vip.address == address and vip.is_only_routed for vip in results.path.vips):
         return Remedy("look for the route on the router, whose import policy can refuse it")
-    again = shell("crier", "why", results.path.service.key)
+    again = format_command("crier", "why", results.path.service.key)
     return Remedy("test it from a machine where its clients are", again)
 
 
@@ -214,7 +214,7 @@ def _explain_untestable(
     service: Service, reason: Unproven, address: str, protocol: str, ports: str
 ) -> Finding:
     """Return the finding about ports that only real clients can prove."""
-    again = shell("crier", "why", service.key)
+    again = format_command("crier", "why", service.key)
     if reason is Unproven.OVER_LIMIT:
         text = f"port {ports} of {address} was not tested, because the test ends after {MAX_PORTS} ports"
         remedy = Remedy("connect to them; if the nodes' conntrack sees that, this confirms them", again)
@@ -298,7 +298,7 @@ def _list_untested(results: Results, asymmetry: str) -> Iterator[str]:
     yield "requests (the test only opens connections)"
     if any((each.check, each.severity) == (StepName.EGRESS, "skipped") for each in results.steps):
         yield StepName.EGRESS
-    if ranges := some(results.path.service.source_ranges):
+    if ranges := short_list(results.path.service.source_ranges):
         yield f"whether your clients are in its loadBalancerSourceRanges ({ranges})"
     if asymmetry:
         yield ROUTED_CLIENTS

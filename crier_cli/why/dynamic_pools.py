@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from crier.diagnosis.finding import Finding, step
+from crier.diagnosis.finding import Finding, step_finding
 from crier.diagnosis.step_names import StepName
 from crier.inspect.cluster import ClusterState
-from crier.kube.model.addresses import valid_addresses
+from crier.kube.model.addresses import parse_valid_addresses
 from crier.kube.model.annotations import ALLOCATED_FROM
 from crier.kube.model.dynamic_pools import WantedLease
 from crier.kube.model.service import Service
@@ -20,11 +20,11 @@ from crier.kube.model.service import Service
 
 def explain_dynamic_addresses(cluster: ClusterState, service: Service) -> Iterator[Finding]:
     """Yield where the Service's addresses come from; nothing if they are fixed."""
-    addresses = tuple(valid_addresses(service.ingress_ips))
+    addresses = tuple(parse_valid_addresses(service.ingress_ips))
     prefix = cluster.dynamic_pools.prefixes.get(service.annotations.get(ALLOCATED_FROM, ""))
     if prefix is not None and any(address in prefix for address in addresses):
         text = f"the pool follows the LAN's prefix, now {prefix}; the Service keeps its suffix"
-        yield step(StepName.PREFIX, "ok", text)
+        yield step_finding(StepName.PREFIX, "ok", text)
     for lease in cluster.dynamic_pools.leases:
         is_for_service = lease.grant.address in addresses if lease.grant else lease.service == service.key
         if is_for_service and not lease.is_released:
@@ -35,4 +35,4 @@ def _describe_lease(lease: WantedLease) -> Finding:
     """Return the identity under which users can reserve the address."""
     identity = f"MAC address {lease.mac}, host name {lease.host_name}"
     origin = f"leased from {lease.grant.server}" if lease.grant else "a lease is requested"
-    return step(StepName.DHCP, "ok", f"{origin} for {identity}")
+    return step_finding(StepName.DHCP, "ok", f"{origin} for {identity}")

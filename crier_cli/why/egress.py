@@ -19,13 +19,13 @@ from msgspec.structs import asdict
 
 from crier.diagnosis.checks.egress import EXCLUDED_POD_PROBLEMS, find_pod_nodes, requests_egress
 from crier.diagnosis.checks.service import check_udp_source_ports
-from crier.diagnosis.finding import Finding, Symptom, step
+from crier.diagnosis.finding import Finding, Symptom, step_finding
 from crier.diagnosis.step_names import StepName
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import EGRESS_DOUBTS, EgressService
 from crier.kube.model.egress import EgressMistake, EgressRequest, read_egress
 from crier.kube.model.service import Service
-from crier.ops.text import format_age, some
+from crier.ops.text import format_age, short_list
 from crier_cli.common.output import Table
 
 MAX_PODS: Final = 3
@@ -114,14 +114,14 @@ def describe_senders(
     if working := _select_working(senders, has_error=has_error):
         yield from _describe_evidence(working, _describe_destinations(request))
     elif not addresses:
-        yield step(StepName.EGRESS, "skipped", "it has no address to SNAT its pods to")
+        yield step_finding(StepName.EGRESS, "skipped", "it has no address to SNAT its pods to")
     elif not any(sender.problems for sender in senders):
-        yield step(StepName.EGRESS, "skipped", f"no speaker reports a pod with SNAT to {addresses}")
+        yield step_finding(StepName.EGRESS, "skipped", f"no speaker reports a pod with SNAT to {addresses}")
     # A hint that a pod keeps its UDP source port reliably only with externalTrafficPolicy Local.
     yield from check_udp_source_ports(service)
     not_responding = {speaker.node for speaker in cluster.speakers if not speaker.document}
-    if nodes := some(sorted(not_responding & find_pod_nodes(cluster)[service.key])):
-        yield step(
+    if nodes := short_list(sorted(not_responding & find_pod_nodes(cluster)[service.key])):
+        yield step_finding(
             StepName.EGRESS, "skipped", f"nothing is known of the pods on {nodes}: no speaker answers there"
         )
 
@@ -133,8 +133,8 @@ def _select_working(senders: Sequence[Sender], *, has_error: bool) -> list[Sende
 
 
 def _describe_destinations(request: EgressRequest) -> str:
-    destinations = some(map(str, request.destinations)) or "the outside"
-    exceptions = some(map(str, request.exceptions))
+    destinations = short_list(map(str, request.destinations)) or "the outside"
+    exceptions = short_list(map(str, request.exceptions))
     return f"{destinations}, except {exceptions}" if exceptions else destinations
 
 
@@ -155,13 +155,13 @@ def _describe_group(group: Mapping[Sender, SourcePorts], path: str, *, has_repli
     reports = group.values()
     count = sum(len(sender.pods) for sender in group)
     noun, verb = ("pod", "sends") if count == 1 else ("pods", "send")
-    pods = f"{count} {noun} on {some(sorted(sender.node for sender in group))}"
-    servers = some(sorted({server for report in reports for server in report.unreplied}))
+    pods = f"{count} {noun} on {short_list(sorted(sender.node for sender in group))}"
+    servers = short_list(sorted({server for report in reports for server in report.unreplied}))
     unreplied = f"; no reply from {servers}" if servers else ""
     if has_replies:
-        networks = some(sorted({network for report in reports for network in report.replying}))
+        networks = short_list(sorted({network for report in reports for network in report.replying}))
         age = format_age(max(report.reply_age or 0 for report in reports))
-        return step(
+        return step_finding(
             StepName.EGRESS, "ok", f"{pods} {verb} {path}; {networks} replied {age}{unreplied}", grade="seen"
         )
     text = f"not tested: {pods} should send {path}, but {_explain_no_evidence(reports)}{unreplied}"
@@ -189,7 +189,7 @@ def make_senders_table(senders: Sequence[Sender], max_nodes: int | None = None) 
         pods = [*sender.pods, *(f"{name} (waits)" for name in sender.waiting)]
         table.add_row(
             sender.node,
-            some(pods, MAX_PODS if max_nodes else len(pods)) or "-",
+            short_list(pods, MAX_PODS if max_nodes else len(pods)) or "-",
             "; ".join(map(str, sender.addresses)) or "-",
             ", ".join(sender.problems) or "-",
         )

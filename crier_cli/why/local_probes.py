@@ -169,7 +169,9 @@ async def _connect_all(targets: list[LanConnection]) -> tuple[LanConnection, ...
     results: dict[LanConnection, list[OSError | None]] = {target: [] for target in targets}
 
     async def attempt(target: LanConnection) -> None:
-        results[target].append(await tcp_check.connect(target.address, target.port, CONNECT_TIMEOUT))
+        results[target].append(
+            await tcp_check.find_connect_error(target.address, target.port, CONNECT_TIMEOUT)
+        )
 
     await tcp_check.run_paced(attempt, _repeat(targets))
     return tuple(

@@ -17,14 +17,14 @@ from collections import Counter
 from collections.abc import Iterator
 
 from crier.diagnosis.checks.service import check_node_annotation, explain_owner_outside_subnet
-from crier.diagnosis.finding import Finding, step
+from crier.diagnosis.finding import Finding, step_finding
 from crier.diagnosis.history import moves
 from crier.diagnosis.step_names import StepName
 from crier.election.moves import Move, MoveReason
 from crier.inspect.cluster import ClusterState
 from crier.kube.model.annotations import NODE_ANNOTATION
 from crier.kube.model.service import Service
-from crier.ops.text import some
+from crier.ops.text import short_list
 from crier_cli.common.election import Election
 
 
@@ -40,7 +40,7 @@ class OwnerExplainer:
         if not self._decision.candidates or not self._owner:
             return
         yield from check_node_annotation(self._cluster, self._service)
-        yield step(
+        yield step_finding(
             StepName.NODE, "ok", f"{self._owner}: {self._describe_choice()}{self._describe_due_move()}"
         )
         yield from self._check_subnet()
@@ -112,7 +112,7 @@ class OwnerExplainer:
         target = due.move.rank_targets(vip_counts)[0]
         verb = "follow" if due.move.reason is MoveReason.PODS else f"move to {target}"
         text = f"; {reason}, and the addresses {verb} as soon as that resets nothing"
-        if nodes := some(filter(self._lacks_persistence, (self._owner, target))):
+        if nodes := short_list(filter(self._lacks_persistence, (self._owner, target))):
             text += f": without connection persistence on {nodes}, that is when no connection is open"
             text += " (`crier rebalance` does not wait)"
         return text
@@ -134,7 +134,7 @@ class OwnerExplainer:
 
 def _describe_reason(move: Move) -> str:
     if move.reason is MoveReason.PODS:
-        return f"all ready pods are on {some(move.ready_nodes)}"
+        return f"all ready pods are on {short_list(move.ready_nodes)}"
     if move.reason is MoveReason.CORDON:
         return "the node is cordoned"
-    return f"its pods are terminating, and a ready one runs on {some(sorted(move.ready_nodes))}"
+    return f"its pods are terminating, and a ready one runs on {short_list(sorted(move.ready_nodes))}"

@@ -17,7 +17,7 @@ from typing import Final
 from crier.diagnosis.scales import Outcome
 from crier.ops.text import format_ranges
 from crier_cli.common.output import Table
-from crier_cli.common.tables import mark
+from crier_cli.common.tables import colour_state
 
 FAILURES: Final = frozenset({"partial", "fail"})
 SUCCESSES: Final = frozenset({"ok", "partial"})
@@ -148,7 +148,7 @@ def make_ports_table(rows: Iterable[PortRow]) -> Table:
         groups.setdefault(replace(row, port=0), []).append(row.port)
     table = Table("ADDRESS", "PORTS", "THIS MACHINE", "CLIENTS", "OTHER NODES", "SERVING NODES")
     for row, ports in groups.items():
-        others = map(mark, (row.clients, row.other_nodes, row.serving_nodes))
+        others = map(colour_state, (row.clients, row.other_nodes, row.serving_nodes))
         names = f"{row.protocol} {format_ranges(ports, MAX_NAMED_RANGES)}"
-        table.add_row(row.address, names, mark(row.this_machine or "not tested"), *others)
+        table.add_row(row.address, names, colour_state(row.this_machine or "not tested"), *others)
     return table

@@ -8,9 +8,9 @@ findings of the cluster-wide checks follow, as far as they concern this Service 
 
 The speakers, Crier's pods on the nodes, elect the owner; `elect` repeats that election.  An *obstacle* is a
 reason why no node may announce the Service, such as a missing L2Advertisement.  A finding `explains` the
-symptoms that its fault can cause.  `speaker.why` has the test connections of a speaker.  `step` takes the
-printed name, the severity and the text.  A `Survey` holds the cluster's table of VIPs, and `diagnose` runs
-all checks on it.
+symptoms that its fault can cause.  `speaker.why` has the test connections of a speaker.  `step_finding` takes
+the printed name, the severity and the text.  A `Survey` holds the cluster's table of VIPs, and `diagnose`
+runs all checks on it.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from crier.diagnosis.checks.vip.node_entries import describe_entry
 from crier.diagnosis.checks.vip.refused import explain_refused, find_refused, may_concern
 from crier.diagnosis.checks.vip.unannounced import explain_obstacle
 from crier.diagnosis.diagnose import diagnose
-from crier.diagnosis.finding import Finding, Subject, Symptom, named, step
+from crier.diagnosis.finding import Finding, Subject, Symptom, make_subjects, step_finding
 from crier.diagnosis.observer import find_skip_reason
 from crier.diagnosis.obstacles import find_obstacle
 from crier.diagnosis.step_names import StepName
@@ -53,7 +53,7 @@ from crier.inspect.lan_document import select_ports
 from crier.inspect.speaker_documents import Connection
 from crier.kube.model.annotations import LOAD_BALANCER_IPS
 from crier.kube.model.service import Service
-from crier.ops.text import format_ranges, some
+from crier.ops.text import format_ranges, short_list
 from crier_cli.common.election import elect
 from crier_cli.common.tables import listed
 from crier_cli.why.dynamic_pools import explain_dynamic_addresses
@@ -112,7 +112,7 @@ class ServicePath:
         )
         self.serving = {node for vip in self.vips for node in (*vip.answering, *vip.serving)}
         """The nodes that get the packets."""
-        self._subjects = {subject, *named("Address", *self.addresses)}
+        self._subjects = {subject, *make_subjects("Address", *self.addresses)}
         self.findings = self._select_findings_on_path(findings)
         """The results of checks about the Service, its addresses and the nodes on its path."""
 
@@ -142,8 +142,8 @@ class ServicePath:
 
         For a node that only runs its pods, only the faults that make pods unreachable count.
         """
-        on_path = {*self._subjects, *named("Node", *self._find_nodes_on_path())}
-        on_path_or_with_pods = {*on_path, *named("Node", *self._find_remote_pod_nodes())}
+        on_path = {*self._subjects, *make_subjects("Node", *self._find_nodes_on_path())}
+        on_path_or_with_pods = {*on_path, *make_subjects("Node", *self._find_remote_pod_nodes())}
         selected = []
         for finding in findings:
             subjects = on_path_or_with_pods if finding.explains & Symptom.PODS_FAIL else on_path
@@ -188,7 +188,7 @@ class ServicePath:
             yield wrong_type
         else:
             policy, ports = self.service.external_traffic_policy, listed(map(str, self.service.ports))
-            yield step(
+            yield step_finding(
                 StepName.SERVICE, "ok", f"type LoadBalancer, externalTrafficPolicy {policy}, ports {ports}"
             )
             yield self._describe_allocation()
@@ -208,13 +208,13 @@ class ServicePath:
             yield from self._describe_responders()
             if not self.is_idle:
                 yield from self._describe_ports()
-        if ranges := some(self.service.source_ranges, MAX_NAMES):
+        if ranges := short_list(self.service.source_ranges, MAX_NAMES):
             text = f"only clients in {ranges} may connect (loadBalancerSourceRanges)"
-            yield step(StepName.SOURCE_RANGES, "ok", text)
+            yield step_finding(StepName.SOURCE_RANGES, "ok", text)
 
     def _describe_allocation(self) -> Finding:
-        if pools := some(vip.pool for vip in self.vips if vip.pool):
-            return step(StepName.ALLOCATION, "ok", f"{', '.join(self.addresses)}, from pool {pools}")
+        if pools := short_list(vip.pool for vip in self.vips if vip.pool):
+            return step_finding(StepName.ALLOCATION, "ok", f"{', '.join(self.addresses)}, from pool {pools}")
         if self.addresses:
             return explain_no_pool(self.addresses, self.cluster.namespace)
         # The check `services` has the controller's reason why the Service gets no address.
@@ -234,9 +234,9 @@ class ServicePath:
         if not ready:
             fault = explain_endpoints(self.service, self._slices, self.cluster.nodes)
             return replace(fault, check=StepName.ENDPOINTS)
-        nodes = some(sorted(each.node_name for each in ready if each.node_name), MAX_NAMES)
+        nodes = short_list(sorted(each.node_name for each in ready if each.node_name), MAX_NAMES)
         where = f" on {nodes}" if nodes else ""
-        return step(StepName.ENDPOINTS, "ok", f"{count_pods(ready)} ready or serving{where}")
+        return step_finding(StepName.ENDPOINTS, "ok", f"{count_pods(ready)} ready or serving{where}")
 
     def _describe_node_addresses(self) -> Iterator[Finding]:
         """Yield a step for each address that is a node's own, which no speaker announces."""
@@ -244,7 +244,7 @@ class ServicePath:
             if NODE_PROTOCOL not in vip.protocols:
                 continue
             text = f"{vip.address}: {describe_entry(vip.owner)}; the node's kernel replies to ARP and NDP"
-            yield step(StepName.ANSWER, "ok", text)
+            yield step_finding(StepName.ANSWER, "ok", text)
             if vip_health.cause and vip.health != "unserved":
                 yield _as_answer_step(vip_health.cause)
 
@@ -256,11 +256,15 @@ class ServicePath:
             return
         speakers_report_obstacle = any(vip_health.is_obstacle for _, vip_health in self.vips_with_health)
         if (candidates := decision.candidates) and not speakers_report_obstacle:
-            yield step(StepName.LAYER2, "ok", f"{len(candidates)} candidates: {some(candidates, MAX_NAMES)}")
+            yield step_finding(
+                StepName.LAYER2, "ok", f"{len(candidates)} candidates: {short_list(candidates, MAX_NAMES)}"
+            )
             first = candidates[0]
             can_serve = not election.obstacle(decision, first)
             if can_serve and election.owner(decision) != first:
-                yield step(StepName.LAYER2, "ok", f"{first} returned after a failure; VIPs do not move back")
+                yield step_finding(
+                    StepName.LAYER2, "ok", f"{first} returned after a failure; VIPs do not move back"
+                )
         # After an invalid change of a pool or advertisement, speakers keep announcing with the old version.
         elif not self._planned_peers and not may_use_last_valid_config(election, decision):
             cause = self._find_obstacle()
@@ -282,8 +286,8 @@ class ServicePath:
         """Yield which nodes have sent the routes, or why none has."""
         for vip, vip_health in self.vips_with_health:
             if vip.bgp_nodes:
-                text = f"{vip.address}: sent to BGP peers by {some(vip.bgp_nodes, MAX_NAMES)}"
-                yield step(StepName.BGP, "ok", text)
+                text = f"{vip.address}: sent to BGP peers by {short_list(vip.bgp_nodes, MAX_NAMES)}"
+                yield step_finding(StepName.BGP, "ok", text)
             elif vip.protocols == ("bgp",) and vip_health.cause:
                 yield replace(vip_health.cause, check=StepName.BGP, about=vip.address)
         if any(vip.bgp_nodes for vip in self.vips):
@@ -291,7 +295,7 @@ class ServicePath:
         # The Service works in layer 2, and the BGPAdvertisements may be meant only for other Services.  So
         # the lack of a route is no fault.
         if self.cluster.bgp_advertisements and self._decision.candidates and not self._planned_peers:
-            yield step(StepName.BGP, "skipped", "no node announces it to a BGP peer")
+            yield step_finding(StepName.BGP, "skipped", "no node announces it to a BGP peer")
 
     def _describe_candidates(self) -> Iterator[Finding]:
         """Yield how many candidates work, whether the speakers agree on them, and how connections are
@@ -305,8 +309,10 @@ class ServicePath:
             yield check_spare_candidate(candidates=count, working=count - unable)
         if disagreeing := [role.node for role in self.roles if not role.agrees]:
             yield explain_other_candidates(self.service, disagreeing)
-        if shares := some((f"{role.node} {role.share:.0%}" for role in self.roles if role.share), MAX_NAMES):
-            yield step(StepName.BALANCING, "ok", f"connections go to {shares}")
+        if shares := short_list(
+            (f"{role.node} {role.share:.0%}" for role in self.roles if role.share), MAX_NAMES
+        ):
+            yield step_finding(StepName.BALANCING, "ok", f"connections go to {shares}")
 
     def _describe_responders(self) -> Iterator[Finding]:
         """Yield which node responds to ARP or NDP for each VIP, and whether other nodes get its replies."""
@@ -318,9 +324,11 @@ class ServicePath:
             if (cause := vip_health.cause) and vip.health != "unserved":
                 yield replace(_as_answer_step(cause), about="", text=f"{text}: {vip.note}")
                 continue
-            yield step(StepName.ANSWER, "ok", text + (f" ({vip.note})" if vip.note and not cause else ""))
+            yield step_finding(
+                StepName.ANSWER, "ok", text + (f" ({vip.note})" if vip.note and not cause else "")
+            )
             if vip.seen:
-                yield step(StepName.LAN, "ok", f"{vip.address}: {vip.seen}")
+                yield step_finding(StepName.LAN, "ok", f"{vip.address}: {vip.seen}")
 
     def _describe_ports(self) -> Iterator[Finding]:
         """Say whether the nodes that get the packets serve them."""
@@ -343,7 +351,7 @@ class ServicePath:
         connections = speaker.why.connections if speaker.why else ()
         tests = [each for each in connections if each.address == vip.address and not each.node]
         if served := _describe_served(tests):
-            yield step(StepName.PORT, "ok", f"{vip.address}: {node} {served}")
+            yield step_finding(StepName.PORT, "ok", f"{vip.address}: {node} {served}")
         yield from self._describe_skipped(node, tests)
 
     def _describe_skipped(self, node: str, tests: Sequence[Connection]) -> Iterator[Finding]:
@@ -352,7 +360,7 @@ class ServicePath:
             admissions = [Admissions(self.cluster).of(self.service)]
             if reason := find_skip_reason(self.cluster, admissions, node, failed[0]):
                 text = f"port {_list_ports(failed)} was not tested on {node}: {reason}"
-                yield step(StepName.PORT, "skipped", f"{failed[0].address}: {text}")
+                yield step_finding(StepName.PORT, "skipped", f"{failed[0].address}: {text}")
 
 
 def _as_answer_step(cause: Finding) -> Finding:

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from crier.election.cluster_state import Configuration, addresses
 from crier.kube.model.advertisement import L2AdvertisementObject, read_l2_advertisements
 from crier.kube.model.annotations import ALLOCATED_FROM
-from crier.kube.model.errors import find_object
+from crier.kube.model.errors import object_name_in_error
 from crier.kube.model.pool import PoolObject, ResolvePools, read_pools
 from crier.kube.model.service import Service
 from crier.kube.model.states import Condition, find_condition
@@ -95,7 +95,7 @@ class ActiveConfig:
         self._faulty_pools = frozenset(
             (
                 # An error text begins with its object's name, and a key of `errors` ends with it.
-                *(find_object(text) for text in pool_problems),
+                *(object_name_in_error(text) for text in pool_problems),
                 *(key.rpartition("/")[2] for key in errors if key.startswith(IP_ADDRESS_POOLS.kind)),
             )
         )

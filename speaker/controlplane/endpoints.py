@@ -13,7 +13,7 @@ from __future__ import annotations
 from typing import Final, cast
 
 from crier.kube import metrics_server
-from crier.ops.http.server import REQUEST_TIMEOUT, Handler, Queried, Response, serve_when_free
+from crier.ops.http.server import REQUEST_TIMEOUT, Handler, Queried, Response, serve_once_port_is_free
 from crier.ops.metrics import CONTENT_TYPE, Registry
 from speaker.controlplane.feature import Context
 from speaker.controlplane.health import KEY_TIMEOUT, Probes
@@ -45,7 +45,9 @@ class HttpEndpoints:
         # the key that encrypts gossip.  The kubelet refreshes the Secret's volume when the startup probe
         # succeeds, and then not for up to 90 s.
         timeout = KEY_TIMEOUT + REQUEST_TIMEOUT
-        await serve_when_free(self._handlers, PROBES_HOST, self._context.settings.health_port, timeout)
+        await serve_once_port_is_free(
+            self._handlers, PROBES_HOST, self._context.settings.health_port, timeout
+        )
 
     async def serve_https(self) -> None:
         """Serve the public paths on the metrics port, until cancelled."""

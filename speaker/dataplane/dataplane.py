@@ -44,7 +44,7 @@ from speaker.dataplane.l2.driver import Layer2Driver
 from speaker.dataplane.l2.link_state import LinkState
 from speaker.dataplane.l2.links import Excluded, Link
 from speaker.dataplane.l2.respond import Use
-from speaker.dataplane.l2.responder import pack
+from speaker.dataplane.l2.responder import ip_to_bytes
 from speaker.dataplane.l2.sockets import AddressFilter
 from speaker.dataplane.ownership.effects import (
     AnnounceTakeover,
@@ -213,7 +213,7 @@ class DataPlane:
     def reconnecting(self, address: str) -> None:
         """Refresh the kernel's neighbor entry of a silent peer, to which gossip is about to send."""
         with contextlib.suppress(ValueError):
-            self.l2.refresh_neighbour(pack(address), self._macs.macs(address))
+            self.l2.refresh_neighbour(ip_to_bytes(address), self._macs.macs(address))
 
     def inform_first(self, name: str) -> AbstractSet[str]:
         """Return the nodes that would take over the VIPs of the member `name`, so they learn of a failure
@@ -299,7 +299,7 @@ class DataPlane:
             case StartResponding():
                 self._start_responding(effect)
             case AnnounceTakeover():
-                self.l2.schedule_gratuitous(pack(effect.address), rounds=None)
+                self.l2.schedule_gratuitous(ip_to_bytes(effect.address), rounds=None)
             case ReportEvent(what, subject, why, mac):
                 self.reports.events.report(what, subject, why, mac)
             case Command():
@@ -326,7 +326,7 @@ class DataPlane:
         else:
             # Proxy ARP for a node whose speaker is down: the replies contain that node's MAC addresses.
             owner_macs = self.core.peers.view.away_macs.get(effect.stand_in_for, {})
-        self.l2.start_responding(pack(effect.address), effect.interfaces, owner_macs)
+        self.l2.start_responding(ip_to_bytes(effect.address), effect.interfaces, owner_macs)
 
     def _run_command(self, command: Command) -> None:
         match command:
@@ -344,18 +344,18 @@ class DataPlane:
             case ResolveNode(target, interfaces):
                 self.l2.resolve_node(target.address, target.mac, interfaces)
             case StopGratuitous(address):
-                self.l2.stop_gratuitous(pack(address))
+                self.l2.stop_gratuitous(ip_to_bytes(address))
             case StopResponding(address):
-                self.l2.stop_responding(pack(address))
+                self.l2.stop_responding(ip_to_bytes(address))
                 self._on_responding(address, False)
             case RepeatGratuitous(address, rounds):
-                self.l2.schedule_gratuitous(pack(address), rounds)
+                self.l2.schedule_gratuitous(ip_to_bytes(address), rounds)
             case SendProbe(address, interfaces):
-                self.l2.probe(pack(address), interfaces)
+                self.l2.probe(ip_to_bytes(address), interfaces)
             case ResolveVip(address, interfaces):
-                self.l2.resolve(pack(address), interfaces)
+                self.l2.resolve(ip_to_bytes(address), interfaces)
             case SendSelfCheck(query):
-                if self.l2.resolve(pack(query.address), query.interfaces):
+                if self.l2.resolve(ip_to_bytes(query.address), query.interfaces):
                     self.core.handle_self_check_sent(query, trio.current_time())
             case SetPacketFilter():
                 self._set_filter(effect)

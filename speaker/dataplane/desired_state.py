@@ -23,7 +23,7 @@ import msgspec
 from crier.election.node_order import add_nodes, rank
 from crier.net.bpf import block
 from speaker.dataplane.l2.links import Subnet
-from speaker.dataplane.l2.responder import pack
+from speaker.dataplane.l2.responder import ip_to_bytes
 from speaker.dataplane.l2.subnets import parse_subnets
 from speaker.ipc.candidates import add_candidates
 from speaker.ipc.messages import (
@@ -107,7 +107,7 @@ class DecodedState:
     def remove(self, address: str, node: str) -> None:
         """Remove all entries of an address, if it has any."""
         for vip in self.entries.pop(address, ()):
-            self.texts.pop(packed := pack(address), None)
+            self.texts.pop(packed := ip_to_bytes(address), None)
             count, example = self.kinds[kind := _VipKind.of(vip, packed, node)]
             if count > 1:
                 self.kinds[kind] = count - 1, example
@@ -284,6 +284,6 @@ def _check_subnets(subnets: tuple[str, ...]) -> None:
 
 def _pack(address: str) -> bytes:
     try:
-        return pack(address)
+        return ip_to_bytes(address)
     except ValueError:
         raise MessageError(f"vips: {address!r} is not an IP address") from None

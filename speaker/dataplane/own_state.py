@@ -14,7 +14,7 @@ from collections.abc import Mapping
 
 from speaker.dataplane.desired_state import VipsByNetwork
 from speaker.dataplane.l2.link_state import LinkState
-from speaker.dataplane.l2.responder import pack
+from speaker.dataplane.l2.responder import ip_to_bytes
 from speaker.dataplane.peers import metadata as member_metadata
 from speaker.dataplane.peers.metadata import Ability, MemberMetadata
 from speaker.ipc.messages import ConnectionRules, FailoverTime, KubeProxyState, MedBid
@@ -56,7 +56,7 @@ class OwnState:
         # this node has none of the interfaces that its L2Advertisements name.
         failed = {vip.network_id for vip in examples if self.interfaces.has_failed(vip, now)}
         missing = {vip.network_id for vip in examples if subnets.lacks(vip.interfaces)} - failed
-        ipv4 = {name: pack(text) for text, name in self.addresses.items() if ":" not in text}
+        ipv4 = {name: ip_to_bytes(text) for text, name in self.addresses.items() if ":" not in text}
         # While this speaker is down, a peer responds with the node's first MAC address in each subnet.
         preferred = {names[0] for names in subnets.interfaces.values()}
         links = sorted(self.interfaces.links, key=lambda link: link.name not in preferred)

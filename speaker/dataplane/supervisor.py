@@ -28,7 +28,7 @@ from typing import Final
 import trio
 
 from crier.ops import logs
-from crier.ops.pacing import yield_after
+from crier.ops.pacing import sleep_as_long_as_worked
 from crier.ops.system_calls import pidfd_open
 from speaker.dataplane.child_process import ChildProcess, Process
 from speaker.dataplane.reports.outbox import Outbox
@@ -173,7 +173,7 @@ class Supervisor:
                 with trio.CancelScope(shield=True):
                     await self._handle(message)
                 # Sleep as long as this message took (at most 0.1 s), so that a flood cannot starve ARP.
-                await yield_after(began)
+                await sleep_as_long_as_worked(began)
         except MessageError as problem:
             return f"sent an invalid message: {problem}"
         return "closed its socket"
@@ -192,7 +192,7 @@ class Supervisor:
                 log.warning("report_too_large", error=problem)
             # Sleep in the same way between two messages.  After the last one, that would be a useless wakeup.
             if self._outbox.has_messages:
-                await yield_after(began)
+                await sleep_as_long_as_worked(began)
             await self._outbox.wait()
             began = trio.current_time()
             message = await self._outbox.next()

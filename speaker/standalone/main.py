@@ -18,7 +18,7 @@ from typing import Final
 import trio
 
 from crier.ops import gc_tuning, logs
-from crier.ops.http.server import serve_when_free
+from crier.ops.http.server import serve_once_port_is_free
 from crier.ops.lifecycle import watch_stop_signals
 from crier.ops.settings.flags import SettingsError, exit_with_usage_error
 from crier.ops.subnet_edge import subnet_edge
@@ -86,7 +86,7 @@ async def serve(settings: Settings, vips: Sequence[VipSettings], keyring: Keyrin
         if settings.key_file is not None:
             program.start_soon(key_rotation.follow, keyring, settings.key_file, key.derive)
         program.start_soon(
-            serve_when_free, standalone.handlers(), str(settings.status_address), settings.status_port
+            serve_once_port_is_free, standalone.handlers(), str(settings.status_address), settings.status_port
         )
         # An automatic garbage collection could delay a failover, so collect only on a timer.
         gc_tuning.disable_collector()

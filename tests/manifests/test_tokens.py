@@ -14,7 +14,7 @@ import pytest
 from crier.kube.client import Api, PatchType
 from crier.kube.errors import ApiError, Forbidden
 from crier.kube.kubeconfig import from_kubeconfig
-from crier.kube.model.names import speaker_name
+from crier.kube.model.names import speaker_object_name
 from crier.kube.model.node_facts import facts_document
 from crier.kube.model.states import NODE_LABEL, SERVICE_NAME_LABEL, SERVICE_NAMESPACE_LABEL
 from crier.kube.resources import (
@@ -79,7 +79,7 @@ def is_refused(request: Any) -> bool:
 def publish(api: Api, node: str) -> None:
     """Publish that a node has the address of a Service."""
     body = facts_document(node, f"uid-{node}", {"crier.dev/node-addresses": "192.0.2.200=eth0"}, {}, ())
-    path, query = LEASES.path(SYSTEM, speaker_name(node)), {"fieldManager": "test", "force": "true"}
+    path, query = LEASES.path(SYSTEM, speaker_object_name(node)), {"fieldManager": "test", "force": "true"}
     api.call("PATCH", path, query=query, body=body, content_type=PatchType.APPLY.value)
 
 

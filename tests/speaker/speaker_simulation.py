@@ -35,7 +35,7 @@ from speaker.dataplane.l2.gratuitous import ROUNDS, GratuitousSchedule
 from speaker.dataplane.l2.link_state import LinkState
 from speaker.dataplane.l2.links import Link
 from speaker.dataplane.l2.respond import Use
-from speaker.dataplane.l2.responder import pack
+from speaker.dataplane.l2.responder import ip_to_bytes
 from speaker.dataplane.l2.subnets import Subnets, parse_subnets
 from speaker.dataplane.ownership.effects import (
     AnnounceTakeover,
@@ -298,7 +298,7 @@ class SpeakerSimulation(Simulation):
         self._act(speaker, speaker.core._emit(set_reachable(speaker.ownership, members, self.now), self.now))
 
     def load(self, name: str, pause: Callable[[], float], work: Callable[[], float]) -> None:
-        """Freeze a speaker for `pause` seconds after each `work` seconds, until `relieve`."""
+        """Freeze a speaker for `pause` seconds after each `work` seconds, until `end_load`."""
         self._loaded.add(name)
 
         def take() -> None:
@@ -367,7 +367,7 @@ class SpeakerSimulation(Simulation):
         )
         for vip in self.state.vips:
             if vip.candidates:
-                state.add(vip, pack(vip.address), name)
+                state.add(vip, ip_to_bytes(vip.address), name)
         return state
 
     def _set_bpf_program(self, speaker: Speaker, state: ConnectionRules) -> None:

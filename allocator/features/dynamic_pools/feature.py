@@ -35,7 +35,7 @@ from crier.kube.model.pool import Pool, PoolObject
 from crier.kube.model.service import Service
 from crier.kube.resources import LEASES
 from crier.ops import logs
-from crier.ops.pacing import Wakeup, backoff
+from crier.ops.pacing import Wakeup, backoff_seconds
 from crier.policy.dynamic_pools import resolve_pools
 
 log = logs.get(__name__)
@@ -133,7 +133,7 @@ class DynamicPools(PassFeature):
                     failures += 1
                     log.warning("dynamic_pools_not_written", error=problem, attempt=failures)
                     self._write_due.set()
-                await trio.sleep(WRITE_INTERVAL + (backoff(failures) if failures else 0.0))
+                await trio.sleep(WRITE_INTERVAL + (backoff_seconds(failures) if failures else 0.0))
 
     def _handle_lease(self) -> None:
         self._context.request_pass()

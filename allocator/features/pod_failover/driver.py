@@ -48,7 +48,7 @@ from crier.kube.watch import Mirror, watch
 from crier.ops import logs
 from crier.ops.clock import unix_time
 from crier.ops.metrics import Counter, Reported
-from crier.ops.pacing import Wakeup, backoff
+from crier.ops.pacing import Wakeup, backoff_seconds
 
 log = logs.get(__name__)
 
@@ -249,7 +249,7 @@ class PodFailover:
             except ApiError as problem:
                 failures += 1
                 log.warning("pods_not_changed", error=problem, failures=failures)
-                await trio.sleep(backoff(failures))
+                await trio.sleep(backoff_seconds(failures))
 
     def _report_refused(self, refused: Mapping[str, str]) -> None:
         for node in refused.keys() - self.refused.keys():

@@ -27,7 +27,7 @@ from crier.kube.model.node_report import SELECTOR, NodeReport
 from crier.kube.pages import Pager
 from crier.kube.resources import LEASES
 from crier.ops import logs
-from crier.ops.pacing import Wakeup, backoff
+from crier.ops.pacing import Wakeup, backoff_seconds
 
 log = logs.get(__name__)
 
@@ -90,7 +90,7 @@ class ForgottenPods:
                 self._unchecked.add(node)
                 failures += 1
                 log.warning("pods_not_checked", node=node, error=problem, failures=failures)
-                await trio.sleep(backoff(failures))
+                await trio.sleep(backoff_seconds(failures))
 
     async def _check(self, node: str) -> None:
         """Make the forgotten pods of a node ready.  Raises ApiError."""

@@ -20,7 +20,7 @@ from crier.kube.model.wire import decode_meta
 from crier.kube.pages import decode_page
 from crier.kube.resources import PODS
 from crier.ops import logs
-from crier.ops.pacing import backoff
+from crier.ops.pacing import backoff_seconds
 
 log = logs.get(__name__)
 
@@ -62,7 +62,7 @@ class PolicyCheck:
                 failures += 1
                 log.warning("policies_not_checked", error=problem)
                 if has_started:
-                    await trio.sleep(backoff(failures))
+                    await trio.sleep(backoff_seconds(failures))
                     # Keep the last result: the failed node may have had an API server, and its pods must
                     # still become unready.
                     continue
@@ -76,7 +76,7 @@ class PolicyCheck:
             if has_started or why == TOO_OLD or trio.current_time() > deadline:
                 self._set_problem(why)
             pause = RECHECK_INTERVAL if why in ("", TOO_OLD) else POLICY_INTERVAL
-            await trio.sleep(max(pause, backoff(failures)))
+            await trio.sleep(max(pause, backoff_seconds(failures)))
 
     def _set_problem(self, why: str) -> None:
         if why == self.problem:

@@ -24,7 +24,7 @@ from crier.kube.resources import NODES, Resource
 from crier.ops import logs
 from crier.ops.http.server import Request, Response, Server
 from crier.ops.http.tls import BadTls, Tls, load_pem
-from crier.ops.pacing import RateLimit, backoff
+from crier.ops.pacing import RateLimit, backoff_seconds
 
 log = logs.get(__name__)
 
@@ -136,8 +136,8 @@ async def serve_webhook(
             except (ApiError, CertificateError, OSError, ssl.SSLError) as problem:
                 failures += 1
                 log.warning("webhook_not_served", error=problem, attempt=failures)
-            # `backoff` is 0 without failures.
-            await trio.sleep(backoff(failures) or CHECK_INTERVAL)
+            # `backoff_seconds` is 0 without failures.
+            await trio.sleep(backoff_seconds(failures) or CHECK_INTERVAL)
 
 
 def server_for(webhook: Webhook, context: ssl.SSLContext) -> Server:

@@ -24,17 +24,17 @@ from typing import Final
 
 from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.checks.vip.conflicts import DUPLICATES_CHECK, advise_freeing_address, explain_other_host
-from crier.diagnosis.finding import Finding, Subject, Symptom, merge_findings, named
+from crier.diagnosis.finding import Finding, Subject, Symptom, make_subjects, merge_findings
 from crier.diagnosis.legacy_messages import read_remedy
 from crier.diagnosis.overwritten import find_overwritten
 from crier.diagnosis.spread import uneven_vips
 from crier.diagnosis.vips import VipLine
-from crier.election.candidates import find_only_nodes
+from crier.election.candidates import find_nodes_allowed_by_endpoints
 from crier.election.cluster_state import group_by_service
-from crier.kube.model.addresses import valid_addresses
+from crier.kube.model.addresses import parse_valid_addresses
 from crier.kube.model.annotations import ALLOW_SHARED_IP, PREFIX, SHARE_ACROSS_NAMESPACES
-from crier.ops.remedies import Remedy, edit, edit_service, kubectl, shell
-from crier.ops.text import some
+from crier.ops.remedies import Remedy, edit_service, format_command, kubectl, kubectl_edit_command
+from crier.ops.text import short_list
 from crier.policy.cluster_networks import find_pod_ranges
 from crier.policy.common_mistakes import shared_across_namespaces
 from crier.policy.node_addresses import find_node_addresses
@@ -70,7 +70,7 @@ def _merge_vips(group: Sequence[tuple[VipLine, Finding]]) -> Finding:
     suspects = tuple(dict.fromkeys(suspect for _, each in group for suspect in each.suspects))
     cause = replace(cause, subjects=_subjects(vips), suspects=suspects)
     if len(vips) == 1:
-        return replace(cause, about=f"{first.address} ({some(first.services)})", text=first.note)
+        return replace(cause, about=f"{first.address} ({short_list(first.services)})", text=first.note)
     where = f" of pool {first.pool}" if first.pool and all(vip.pool == first.pool for vip in vips) else ""
     count_text = f"{len(vips)} addresses{where}"
     if cause.about:
@@ -80,7 +80,7 @@ def _merge_vips(group: Sequence[tuple[VipLine, Finding]]) -> Finding:
 
 def _subjects(vips: Sequence[VipLine]) -> tuple[Subject, ...]:
     services = dict.fromkeys(service for vip in vips for service in vip.services)
-    return named("Address", *(vip.address for vip in vips)) + named("Service", *services)
+    return make_subjects("Address", *(vip.address for vip in vips)) + make_subjects("Service", *services)
 
 
 @check(DUPLICATES_CHECK, ok="no address is used twice", needs=["services"])
@@ -107,9 +107,9 @@ def duplicates(survey: Survey) -> Iterator[Finding]:
         # Services may share an address only if all have the same, non-empty sharing key.
         if len(keys) > 1 and (len(sharing_keys) > 1 or "" in sharing_keys):
             words = f"give both the same annotation {PREFIX}{ALLOW_SHARED_IP}, or this one another address"
-            text = f"{some(keys)} have the address {vip} but do not share it"
+            text = f"{short_list(keys)} have the address {vip} but do not share it"
             remedy = Remedy(words, edit_service(keys[-1]))
-            yield Finding("error", text, remedy, named("Service", *keys), grade="follows")
+            yield Finding("error", text, remedy, make_subjects("Service", *keys), grade="follows")
     if not cluster.documents:
         yield Finding("skipped", "no speaker reported other hosts on the LAN")
 
@@ -147,13 +147,13 @@ def cluster_networks(survey: Survey) -> Iterator[Finding]:
             if any(map(network.overlaps, pool.networks)):
                 overlaps.setdefault(pool.name, []).append(f"the pod range {network} of {node}")
     for key, service in sorted(cluster.services.items()):
-        for address in valid_addresses(service.cluster_ips):
+        for address in parse_valid_addresses(service.cluster_ips):
             if (containing_pool := pools.containing(address)) is not None:
                 overlaps.setdefault(containing_pool.name, []).append(f"the cluster IP {address} of {key}")
     for name, overlapped in sorted(overlaps.items()):
         words = "give the pool addresses outside the cluster's ranges for pods and Services"
-        remedy = Remedy(words, edit("ipaddresspool", cluster.namespace, name))
-        yield Finding("warning", f"pool {name} overlaps {some(overlapped)}", remedy, grade="seen")
+        remedy = Remedy(words, kubectl_edit_command("ipaddresspool", cluster.namespace, name))
+        yield Finding("warning", f"pool {name} overlaps {short_list(overlapped)}", remedy, grade="seen")
 
 
 @check("services", ok="every Service of type LoadBalancer has an address", needs=["services"])
@@ -171,7 +171,10 @@ def waiting(survey: Survey) -> Iterator[Finding]:
 def _find_refusals(survey: Survey) -> dict[str, Finding]:
     """Return the controller's reason for each Service to which it gives no address."""
     reasons = {  # MetalLB's controller and older ones say it only in Events
-        event.about: (event.message, Remedy("read its Events", shell("crier", "events", event.about)))
+        event.about: (
+            event.message,
+            Remedy("read its Events", format_command("crier", "events", event.about)),
+        )
         for event in survey.cluster.events
         if event.reason == "AllocationFailed"
     }
@@ -188,14 +191,14 @@ def _explain_waiting(survey: Survey) -> Finding:
     """Return the finding for a Service without a VIP for which the controller gives no reason."""
     why, next_step = (
         "the controller has not allocated one",
-        Remedy("read its Events", shell("crier", "events")),
+        Remedy("read its Events", format_command("crier", "events")),
     )
     if reason := survey.cluster.read_errors.get("pods"):
         why = f"the controller could not be asked: {reason}"
     for each in survey.cluster.controllers:
         if each.document and each.document.leading:
             next_step = Remedy("read its log", kubectl(survey.cluster.namespace, "logs", each.pod.name))
-    suspects = named("Program", "controller")
+    suspects = make_subjects("Program", "controller")
     return Finding(
         "error",
         f"no address: {why}",
@@ -211,8 +214,8 @@ def sharing(survey: Survey) -> Iterator[Finding]:
     """Report VIPs that are shared across namespaces, or whose node lacks a pod of one of their Services."""
     remedy = Remedy(f'if this is not intended, annotate the pool with {SHARE_ACROSS_NAMESPACES}: "false"')
     for address, keys in shared_across_namespaces(survey.cluster.services.values()).items():
-        text = f"Services of several namespaces share {address}: {some(keys)}"
-        yield Finding("hint", text, remedy, named("Service", *keys), grade="follows")
+        text = f"Services of several namespaces share {address}: {short_list(keys)}"
+        yield Finding("hint", text, remedy, make_subjects("Service", *keys), grade="follows")
     yield from _find_shared_vips_without_local_pod(survey)
 
 
@@ -226,12 +229,12 @@ def _find_shared_vips_without_local_pod(survey: Survey) -> Iterator[Finding]:
         for key in vip.services:
             # With the policy Local, these are the nodes with the Service's pods; None means that any node
             # will do.
-            nodes = find_only_nodes(survey.cluster.services[key], slices.get(key, ()))
-            if nodes and (without := some(sorted(vip.serving.difference(nodes)))):
+            nodes = find_nodes_allowed_by_endpoints(survey.cluster.services[key], slices.get(key, ()))
+            if nodes and (without := short_list(sorted(vip.serving.difference(nodes)))):
                 text = f"{key} has the policy Local, but no pod on {without}, which gets {vip.address}"
                 other_way = "use a pool without BGP" if vip.bgp_nodes else "add the component balance"
-                words = f"run pods of {some(vip.services)} on the same nodes, or {other_way}"
-                remedy, subjects = Remedy(words, edit_service(key)), named("Service", key)
+                words = f"run pods of {short_list(vip.services)} on the same nodes, or {other_way}"
+                remedy, subjects = Remedy(words, edit_service(key)), make_subjects("Service", key)
                 yield Finding(
                     "error", text, remedy, subjects, grade="follows", explains=Symptom.VIP_UNREACHABLE
                 )
@@ -265,11 +268,11 @@ def uneven(survey: Survey) -> Iterator[Finding]:
     moves = uneven_vips(survey.cluster, survey.vips, survey.nodes)
     spreading_moves = sum(not move.is_due for move in moves)
     if survey.vips and spreading_moves * VIPS_PER_REPORTED_MOVE >= len(survey.vips):
-        counts = some((f"{node.name} has {node.vips}" for node in survey.nodes if node.responding), 10)
+        counts = short_list((f"{node.name} has {node.vips}" for node in survey.nodes if node.responding), 10)
         text = f"are not spread evenly ({counts}); `crier rebalance` moves {len(moves)} of them"
-        remedy = Remedy("spread them evenly", shell("crier", "rebalance"))
+        remedy = Remedy("spread them evenly", format_command("crier", "rebalance"))
         # If a node that should get VIPs is down (`NODE_SILENT`), this note becomes an effect of that fault.
-        target_nodes = named("Node", *(move.after for move in moves))
+        target_nodes = make_subjects("Node", *(move.after for move in moves))
         yield Finding(
             "note",
             text,

@@ -23,12 +23,12 @@ from typing import Final, NamedTuple
 from bgp_lite.errors import Explanation
 from crier.diagnosis.bgp_routes import ESTABLISHED, describe_session_problem, session_problem
 from crier.diagnosis.checks.survey import Survey, check
-from crier.diagnosis.finding import Finding, Symptom, merge_findings, named
+from crier.diagnosis.finding import Finding, Symptom, make_subjects, merge_findings
 from crier.diagnosis.legacy_messages import read_session_error
 from crier.diagnosis.scales import Severity
 from crier.inspect.speaker_documents import SpeakerBgpSession
-from crier.ops.remedies import Remedy, edit, watch_packets
-from crier.ops.text import some
+from crier.ops.remedies import Remedy, kubectl_edit_command, tcpdump_remedy
+from crier.ops.text import short_list
 
 BGP_FILTER: Final = ("tcp", "port", "179")
 BFD_FILTER: Final = ("udp", "port", "3784", "or", "4784")
@@ -152,14 +152,16 @@ def _merge_faults(
         groups.setdefault((peer, problem, replace(error, local="")), {})[node] = error.local
     for (peer, problem, error), nodes in groups.items():
         text = describe_session_problem(problem, error, *nodes.values())
-        subjects = named("Node", *nodes) + named("BGPPeer", peer)
+        subjects = make_subjects("Node", *nodes) + make_subjects("BGPPeer", peer)
         if error.is_guess or not error.remedy:
-            next_step = watch_packets(
+            next_step = tcpdump_remedy(
                 "read the router's log, and see what it answers", min(nodes), *tcpdump_filter
             )
-            yield Finding("warning", text, next_step, subjects, grade="possible", about=some(nodes))
+            yield Finding("warning", text, next_step, subjects, grade="possible", about=short_list(nodes))
         else:
             # `is_here`: a setting on Crier's side, and so in the BGPPeer, can be wrong.
-            command = edit("bgppeers", survey.cluster.namespace, peer) if error.is_here else ""
-            remedy = Remedy(error.remedy.replace("{local}", some(nodes.values())), command)
-            yield Finding("warning", text, remedy, subjects, grade="seen", about=some(nodes))
+            command = (
+                kubectl_edit_command("bgppeers", survey.cluster.namespace, peer) if error.is_here else ""
+            )
+            remedy = Remedy(error.remedy.replace("{local}", short_list(nodes.values())), command)
+            yield Finding("warning", text, remedy, subjects, grade="seen", about=short_list(nodes))

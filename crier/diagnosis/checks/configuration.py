@@ -22,15 +22,15 @@ from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.checks.vip.refused import explain_refused, find_refused
 from crier.diagnosis.checks.vip.unannounced import add_command
 from crier.diagnosis.checks.webhooks import find_unserved_webhooks
-from crier.diagnosis.finding import Finding, Symptom, merge_findings, named
+from crier.diagnosis.finding import Finding, Symptom, make_subjects, merge_findings
 from crier.diagnosis.observer import read_node_entries
 from crier.diagnosis.obstacles import Fix
 from crier.inspect.surroundings import WEBHOOKS
-from crier.kube.model.addresses import valid_addresses
+from crier.kube.model.addresses import parse_valid_addresses
 from crier.kube.model.advertisement import read_l2_advertisements
 from crier.kube.model.annotations import LOAD_BALANCER_IPS, PREFIX
-from crier.ops.remedies import Remedy, edit, edit_service, shell, watch_packets
-from crier.ops.text import some
+from crier.ops.remedies import Remedy, edit_service, format_command, kubectl_edit_command, tcpdump_remedy
+from crier.ops.text import short_list
 from crier.policy.common_mistakes import (
     OLD_CONFIG_MAP,
     OLD_CONFIG_MAP_FIX,
@@ -50,7 +50,7 @@ _SNAT_EXPLANATION: Final = "SNATs clients to the node's address, or with an over
 def kinds(survey: Survey) -> Iterator[Finding]:
     """Report CRDs that are not installed."""
     if missing := survey.cluster.unknown_kinds:
-        remedy = Remedy("install Crier's CRDs", shell("kubectl", "apply", "-k", "manifests/crds"))
+        remedy = Remedy("install Crier's CRDs", format_command("kubectl", "apply", "-k", "manifests/crds"))
         yield Finding("error", f"the API server does not know {', '.join(missing)}", remedy, grade="seen")
 
 
@@ -61,11 +61,16 @@ def objects(survey: Survey) -> Iterator[Finding]:
     for plural, why in cluster.read_errors.items():
         if plural not in cluster.unknown_kinds:
             remedy = (
-                Remedy("check your permissions", shell("crier", "doctor")) if cluster.forbidden else Remedy()
+                Remedy("check your permissions", format_command("crier", "doctor"))
+                if cluster.forbidden
+                else Remedy()
             )
             yield Finding("warning", f"could not be read: {why}", remedy, grade="seen", about=plural)
     for each, why in cluster.invalid_objects.items():
-        remedy = Remedy("correct it", edit(each.kind.lower(), each.namespace or cluster.namespace, each.name))
+        remedy = Remedy(
+            "correct it",
+            kubectl_edit_command(each.kind.lower(), each.namespace or cluster.namespace, each.name),
+        )
         yield Finding("error", f"is invalid: {why}", remedy, grade="follows", about=str(each))
 
 
@@ -91,7 +96,7 @@ def pools(survey: Survey) -> Iterator[Finding]:
     for pool in survey.pools:
         about, command = (
             f"IPAddressPool {pool.name}",
-            edit("ipaddresspool", survey.cluster.namespace, pool.name),
+            kubectl_edit_command("ipaddresspool", survey.cluster.namespace, pool.name),
         )
         for mistake in filter(None, map(misaligned_cidr, pool.addresses)):
             yield Finding("hint", mistake, Remedy("correct it", command), grade="follows", about=about)
@@ -174,10 +179,11 @@ def annotations_(survey: Survey) -> Iterator[Finding]:
         # `crier drain` lists a node's drained addresses in an annotation.  This is its parse error.
         if node.drain_fault:
             remedy = Remedy(
-                "drain it again", f"{shell('crier', 'undrain', name)} && {shell('crier', 'drain', name)}"
+                "drain it again",
+                f"{format_command('crier', 'undrain', name)} && {format_command('crier', 'drain', name)}",
             )
             yield Finding(
-                "warning", node.drain_fault, remedy, named("Node", name), grade="follows", about=name
+                "warning", node.drain_fault, remedy, make_subjects("Node", name), grade="follows", about=name
             )
 
 
@@ -192,11 +198,11 @@ def external_ips(survey: Survey) -> Iterator[Finding]:
     for key, service in sorted(cluster.services.items()):
         unknown = [address for address in service.external_ips if address not in known_addresses]
         if unknown and service.is_load_balancer and cluster.serves(service):
-            text = f"Crier does not announce {some(unknown)} of its spec.externalIPs"
+            text = f"Crier does not announce {short_list(unknown)} of its spec.externalIPs"
             request = PREFIX + LOAD_BALANCER_IPS
             words = f"if nothing else routes it here, add it to a pool, and request it with {request}"
             remedy = Remedy(words, edit_service(key))
-            yield Finding("hint", text, remedy, named("Service", key), grade="follows", about=key)
+            yield Finding("hint", text, remedy, make_subjects("Service", key), grade="follows", about=key)
 
 
 def _find_useless_annotations(survey: Survey) -> Iterator[tuple[str, Finding]]:
@@ -205,7 +211,7 @@ def _find_useless_annotations(survey: Survey) -> Iterator[tuple[str, Finding]]:
         if not service.is_load_balancer or not survey.cluster.serves(service):
             continue
         # A Service that has a node's own address cannot use annotations for egress, placement or balancing.
-        on_node = useless_on_node_address(service, valid_addresses(service.ingress_ips), entries)
+        on_node = useless_on_node_address(service, parse_valid_addresses(service.ingress_ips), entries)
         for mistake in (*useless_annotations(service), *on_node):
             remedy = Remedy("correct or remove the annotation", edit_service(key))
             yield key, Finding("warning", mistake, remedy, grade="follows")
@@ -229,7 +235,9 @@ def network_policies(survey: Survey) -> Iterator[Finding]:
         if service.is_load_balancer and (finding := _judge_policies(survey, admissions, key)):
             groups.setdefault(finding, []).append(key)
     for finding, keys in groups.items():
-        yield replace(finding, text=f"{finding.text} to {some(keys)}", subjects=named("Service", *keys))
+        yield replace(
+            finding, text=f"{finding.text} to {short_list(keys)}", subjects=make_subjects("Service", *keys)
+        )
 
 
 def _judge_policies(survey: Survey, admissions: Admissions, key: str) -> Finding | None:
@@ -243,7 +251,9 @@ def _judge_policies(survey: Survey, admissions: Admissions, key: str) -> Finding
     if not admission.policies or admission.is_open_by(admission.policies):
         return None
     policies = f"NetworkPolicy {name_policies(admission.policies)}"
-    command = edit("networkpolicy", admission.service.namespace, admission.policies[0].metadata.name)
+    command = kubectl_edit_command(
+        "networkpolicy", admission.service.namespace, admission.policies[0].metadata.name
+    )
     explains = _POLICY_SYMPTOMS | Symptom.CLIENTS_FAIL
     if admission.blocks_all_clients:
         remedy = Remedy("add an ingress rule with the clients' and the nodes' networks (ipBlock)", command)
@@ -251,7 +261,7 @@ def _judge_policies(survey: Survey, admissions: Admissions, key: str) -> Finding
         return Finding("warning", text, remedy, grade="follows", explains=explains)
     if not admission.networks:
         return None  # only a policy that may not select the pods admits clients, so nothing is certain
-    text = f"{policies} admits only {some(admission.networks)}"
+    text = f"{policies} admits only {short_list(admission.networks)}"
     # With the policy Local, pods see the client's address, so the policy works as written.  With Cluster,
     # they usually see an address of the node or of the pod range instead (SNAT), and the policy must admit
     # that address.
@@ -261,7 +271,7 @@ def _judge_policies(survey: Survey, admissions: Admissions, key: str) -> Finding
     if admits_nodes and admits_pod_range:
         return Finding("note", text, grade="follows")
     port = ("port", str(admission.ports[0].port)) if admission.ports else ("tcp",)
-    next_step = watch_packets("see which source address reaches a pod", "the node of a pod", *port)
+    next_step = tcpdump_remedy("see which source address reaches a pod", "the node of a pod", *port)
     evidence = f"with externalTrafficPolicy Cluster, a node usually {_SNAT_EXPLANATION}"
     if (
         admits_nodes or admits_pod_range

@@ -11,10 +11,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from crier.diagnosis.checks.survey import Survey, check
-from crier.diagnosis.finding import Finding, named
+from crier.diagnosis.finding import Finding, make_subjects
 from crier.kube.model.dynamic_pools import decode_report
 from crier.ops.remedies import Remedy
-from crier.ops.text import printable, some
+from crier.ops.text import printable, short_list
 from crier.policy.dynamic_pools import find_newest_results
 
 
@@ -36,7 +36,7 @@ def renewals(survey: Survey) -> Iterator[Finding]:
             "warning",
             f"the DHCP lease is not renewed: {printable(problem)}",
             Remedy("check the DHCP server, before it gives the address to another host"),
-            named("Address", *addresses) + named("Service", *services),
+            make_subjects("Address", *addresses) + make_subjects("Service", *services),
             grade="seen",
-            about=f"{some(addresses)} ({some(services)})",
+            about=f"{short_list(addresses)} ({short_list(services)})",
         )

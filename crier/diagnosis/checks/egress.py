@@ -37,8 +37,8 @@ from crier.kube.model.annotations import ADDRESS_POOL, EGRESS_ANNOTATION, PREFIX
 from crier.kube.model.egress import ADD_COMPONENT, NO_COMPONENT, NO_EFFECT, EgressMistake, read_egress
 from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.service import Service
-from crier.ops.remedies import Remedy, edit_service, kubectl, shell, watch_packets
-from crier.ops.text import printable, some
+from crier.ops.remedies import Remedy, edit_service, format_command, kubectl, tcpdump_remedy
+from crier.ops.text import printable, short_list
 from crier.policy.network_policy import is_within
 
 EXCLUDED_POD_PROBLEMS: Final = frozenset({"host_network", "two_services"})
@@ -91,9 +91,9 @@ def egress(survey: Survey) -> Iterator[Finding]:
     yield from merge_findings("Service", faults)
     if egress_services and survey.cluster.documents and not faults:
         with_replies = {report.service for report in _list_reports(survey) if _has_replies(report)}
-        if working := some(key for key in egress_services if key in with_replies):
+        if working := short_list(key for key in egress_services if key in with_replies):
             yield Finding("ok", f"replies reach the pods of {working}")
-        if untested := some(key for key in egress_services if key not in with_replies):
+        if untested := short_list(key for key in egress_services if key not in with_replies):
             yield Finding("skipped", f"not tested: no speaker has seen a recent reply to {untested}")
 
 
@@ -200,7 +200,7 @@ def _find_nodes_without_egress(survey: Survey, egress_services: list[str]) -> It
     pod_nodes = find_pod_nodes(survey.cluster)
     wait = "wait until all speakers are updated, or run the pods only on nodes with a speaker"
     for key in egress_services:
-        if nodes := some(sorted(pod_nodes[key] - enabled_nodes - not_responding)):
+        if nodes := short_list(sorted(pod_nodes[key] - enabled_nodes - not_responding)):
             text = f"on {nodes}, {NO_EFFECT}: {NO_COMPONENT} there"
             yield key, Finding("error", text, Remedy(wait if enabled_nodes else ADD_COMPONENT), grade="seen")
 
@@ -222,7 +222,7 @@ def _find_unknown_pods(survey: Survey, egress_services: list[str]) -> Iterator[t
             node for node in pod_nodes[key] & reported_services.keys() if key not in reported_services[node]
         )
         if nodes and any(survey.cluster.services[key].ingress_ips):
-            text = f"on {some(nodes)}, {NO_EFFECT}: the speaker sees none of them"
+            text = f"on {short_list(nodes)}, {NO_EFFECT}: the speaker sees none of them"
             next_step = Remedy(
                 "read its log", kubectl(survey.cluster.namespace, "logs", survey.speaker_pod(nodes[0]))
             )
@@ -263,15 +263,15 @@ def _compare_nodes(
     dead_servers = {server for report in working.values() for server in report.unreplied}
     for node, servers in silent.items():
         live_servers = set(servers) - dead_servers
-        text = f"on {node}: connections from {vip.address} to {some(servers)} get no reply"
+        text = f"on {node}: connections from {vip.address} to {short_list(servers)} get no reply"
         gets_no_replies = reports[node].reply_age is None
         if live_servers and gets_no_replies and (gateway := _find_unreachable_gateway(survey, vip, node)):
             text += f", and the node has no interface to the pool's gateway {gateway}"
             words = "run its pods only on nodes of that network, or connect this node to it"
             return Finding("error", text, Remedy(words), grade="follows")
         if any(is_within(server, replying_networks) for server in live_servers):
-            next_step = watch_packets("see by which interface they leave", node, "host", servers[0])
-            evidence = f"this network replies to the pods on {some(working)}"
+            next_step = tcpdump_remedy("see by which interface they leave", node, "host", servers[0])
+            evidence = f"this network replies to the pods on {short_list(working)}"
             causes = (
                 "a router drops the address on this node's network (anti-spoofing)",
                 "a firewall on the node",
@@ -311,8 +311,8 @@ def _explain_problem(survey: Survey, key: str, by_node: Mapping[str, EgressProbl
     pods.
     """
     node, problem = next(iter(by_node.items()))
-    same = some(name for name, each in by_node.items() if each.text == problem.text)
-    similar = some(name for name, each in by_node.items() if each.text != problem.text)
+    same = short_list(name for name, each in by_node.items() if each.text == problem.text)
+    similar = short_list(name for name, each in by_node.items() if each.text != problem.text)
     grade, remedy = _find_remedy(survey, key, node, problem)
     return Finding(
         _find_severity(survey, key, problem.kind, by_node),
@@ -375,7 +375,9 @@ def _find_remedy(survey: Survey, key: str, node: str, problem: EgressProblem) ->
     if kind == "no_replies":
         words = "see whether the SYNs leave, and whether a SYN-ACK returns"
         # The filter matches TCP packets with the flag SYN, in IPv4 and in IPv6.
-        return "possible", watch_packets(words, node, "tcp[13] & 2 != 0 or (ip6[6] = 6 and ip6[53] & 2 != 0)")
+        return "possible", tcpdump_remedy(
+            words, node, "tcp[13] & 2 != 0 or (ip6[6] = 6 and ip6[53] & 2 != 0)"
+        )
     if kind in _FIXES:
         return "seen", Remedy(_FIXES[kind], edit_service(key) if kind in ("pool", "two_services") else "")
     # Nodes pass replies on to each other in frames with a low TTL, and test that path with such frames.  The
@@ -386,11 +388,13 @@ def _find_remedy(survey: Survey, key: str, node: str, problem: EgressProblem) ->
             "switches accept their frames with any source address, and a hypervisor's stateful firewall must "
             "pass invalid packets (Proxmox: nf_conntrack_allow_invalid: 1)"
         )
-        return "possible", watch_packets(words, node, "ip[8] < 16 or ip6[7] < 16")
+        return "possible", tcpdump_remedy(words, node, "ip[8] < 16 or ip6[7] < 16")
     # All nodes SNAT to the same address, so a reply's destination port must show which node has the flow.
     # Each speaker therefore reserves source ports in its Kubernetes Lease, and gets none if it cannot write
     # the Lease.
     if kind == "no_ports":
         words = "look for API errors, because a speaker claims its ports in its Lease"
         return "possible", Remedy(words, kubectl(survey.cluster.namespace, "logs", survey.speaker_pod(node)))
-    return "possible", Remedy("read the Service's Events", shell("crier", "events", key))  # an unknown kind
+    return "possible", Remedy(
+        "read the Service's Events", format_command("crier", "events", key)
+    )  # an unknown kind

@@ -15,9 +15,9 @@ from collections.abc import Iterator
 from typing import Final
 
 from crier.diagnosis.checks.survey import Survey, check
-from crier.diagnosis.finding import Finding, named
+from crier.diagnosis.finding import Finding, make_subjects
 from crier.ops.remedies import Remedy
-from crier.ops.text import some
+from crier.ops.text import short_list
 
 STARTUP_GRACE_PERIOD: Final = 30.0
 """Seconds that a new speaker gets to start connection persistence, before its absence is reported."""
@@ -54,9 +54,11 @@ def short_time_is_not_used(survey: Survey) -> Iterator[Finding]:
         "hint",
         text,
         Remedy("enable connection persistence on all nodes, or remove --failover-time"),
-        named("Node", *without_persistence),
+        make_subjects("Node", *without_persistence),
         grade="seen",
-        evidence=f"no connection persistence on {some(without_persistence)}" if without_persistence else "",
+        evidence=f"no connection persistence on {short_list(without_persistence)}"
+        if without_persistence
+        else "",
     )
 
 
@@ -79,12 +81,13 @@ def pauses_delay_the_failover(survey: Survey) -> Iterator[Finding]:
         longest = _ms(delays[nodes[0]])
         yield Finding(
             "hint",
-            f"a failover takes up to {longest} longer, because replies reached {some(sorted(watchers))} late;"
+            f"a failover takes up to {longest} longer, "
+            f"because replies reached {short_list(sorted(watchers))} late;"
             " one of these nodes or the network has paused",
             Remedy("this ends ten minutes after the last pause; if it recurs, raise --failover-time"),
-            named("Node", *nodes),
+            make_subjects("Node", *nodes),
             grade="seen",
-            about=some(nodes),
+            about=short_list(nodes),
         )
 
 

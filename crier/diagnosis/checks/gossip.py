@@ -28,11 +28,11 @@ from typing import Final, TypeAlias
 
 from crier.diagnosis.checks.links import find_nodes_with_same_mac, leads_to_speakers
 from crier.diagnosis.checks.survey import Survey, check
-from crier.diagnosis.finding import Finding, Symptom, merge_findings, named, step
+from crier.diagnosis.finding import Finding, Symptom, make_subjects, merge_findings, step_finding
 from crier.diagnosis.scales import Grade
 from crier.inspect.speaker_documents import PortCheck
-from crier.ops.remedies import DOCTOR_COMMAND, Remedy, kubectl, shell, watch_packets
-from crier.ops.text import some
+from crier.ops.remedies import DOCTOR_COMMAND, Remedy, format_command, kubectl, tcpdump_remedy
+from crier.ops.text import short_list
 
 Pair: TypeAlias = tuple[str, str]
 """The node that has run a test (the source), and the node that it has tested (the target)."""
@@ -89,14 +89,14 @@ def _explain_unreached(survey: Survey, node: str, peers: list[str]) -> Finding:
     tests = [survey.gossip_tests[pair] for pair in pairs if pair in survey.gossip_tests]
     finding = Finding(
         "warning" if tests else "error",
-        f"its speaker and that of {some(peers)} do not reach each other",
+        f"its speaker and that of {short_list(peers)} do not reach each other",
         Remedy("test their ports", DOCTOR_COMMAND),
-        named("Node", node),
+        make_subjects("Node", node),
         grade="possible",
         about=node,
         # This is both the effect of a closed port, and the cause of an address that is on two nodes.
         symptom=Symptom.SPLIT_BRAIN,
-        suspects=named("Node", *peers),
+        suspects=make_subjects("Node", *peers),
         explains=Symptom.SPLIT_BRAIN,
     )
     # Only port tests that have all succeeded rule out causes.  The check `ports` explains failed tests.
@@ -111,7 +111,9 @@ def ports(survey: Survey) -> Iterator[Finding]:
     """Report wrong keys, lost packets, closed ports and MTU faults, from the speakers' mutual tests."""
     port_tests = _select_tests(survey)
     if not port_tests:
-        yield from (step(f"gossip-{each}", "skipped", "no two speakers can be tested") for each in PROTOCOLS)
+        yield from (
+            step_finding(f"gossip-{each}", "skipped", "no two speakers can be tested") for each in PROTOCOLS
+        )
         return
     key_mismatches = {pair for pair, port in port_tests.items() if port.other_key}
     yield from _check_keys(survey, port_tests, key_mismatches)
@@ -157,7 +159,9 @@ def _check_protocols(survey: Survey, port_tests: PortTests, explained: Collectio
                 finding, check=f"gossip-{protocol}", is_effect=both_fail_alike and protocol == "udp"
             )
         if not failed and not explained:
-            yield step(f"gossip-{protocol}", "ok", f"{len(port_tests)} connections between speakers work")
+            yield step_finding(
+                f"gossip-{protocol}", "ok", f"{len(port_tests)} connections between speakers work"
+            )
 
 
 def _select_failed(port_tests: PortTests, protocol: str) -> PortTests:
@@ -167,7 +171,13 @@ def _select_failed(port_tests: PortTests, protocol: str) -> PortTests:
 def _fault(name: str, text: str, fix: Remedy, nodes: list[str], grade: Grade) -> Finding:
     """Return an error of the check `name`, which explains why speakers disagree."""
     return Finding(
-        "error", text, fix, named("Node", *nodes), grade=grade, check=name, explains=Symptom.SPLIT_BRAIN
+        "error",
+        text,
+        fix,
+        make_subjects("Node", *nodes),
+        grade=grade,
+        check=name,
+        explains=Symptom.SPLIT_BRAIN,
     )
 
 
@@ -180,7 +190,10 @@ def _check_keys(survey: Survey, port_tests: PortTests, key_mismatches: Collectio
     majority, *minorities = sorted(groups, key=len, reverse=True)
     words = "let a new pod read the Secret memberlist (if you have just changed it, wait two minutes instead)"
     for nodes in minorities:
-        text = f"the gossip key of {some(nodes)} is not that of {some(majority)}, so they ignore each other"
+        text = (
+            f"the gossip key of {short_list(nodes)} is not that of {short_list(majority)}, "
+            "so they ignore each other"
+        )
         command = kubectl(survey.cluster.namespace, "delete", "pod", *map(survey.speaker_pod, nodes))
         yield _fault("gossip-key", text, Remedy(words, command), [*nodes], "seen")
 
@@ -205,17 +218,19 @@ def _check_paths(port_tests: PortTests, disconnected: Collection[Pair]) -> Itera
         (source, target) for source, target in disconnected if not senders[source, target] and source < target
     ]
     for first, second in _group_pairs(one_way):
-        text = f"packets from {some(first)} do not reach {some(second)}, but the return path works"
+        text = (
+            f"packets from {short_list(first)} do not reach {short_list(second)}, but the return path works"
+        )
         yield _explain_path(port_tests, text, first, second)
     for first, second in _group_pairs(both_ways):
-        text = f"no packet arrives between {some(first)} and {some(second)}"
+        text = f"no packet arrives between {short_list(first)} and {short_list(second)}"
         yield _explain_path(port_tests, text, first, second)
 
 
 def _explain_path(port_tests: PortTests, text: str, senders: list[str], receivers: list[str]) -> Finding:
     source = port_tests[receivers[0], senders[0]].address
     words = f"see whether the packets of {senders[0]} reach its interface"
-    next_step = watch_packets(words, receivers[0], "src", "host", source)
+    next_step = tcpdump_remedy(words, receivers[0], "src", "host", source)
     return replace(
         _fault("gossip-path", text, next_step, senders + receivers, "possible"),
         causes=("a firewall on a node", "a switch port or VLAN between them"),
@@ -249,7 +264,7 @@ def _explain_port(
     does = "do" if targets[1:] else "does"
     # One faulty node is more likely than many, so the finding names the side with fewer nodes.
     is_at_targets = len(targets) <= len(sources)
-    text = f"{some(targets)} {does} not answer {some(sources)} on {protocols} port {port.port}"
+    text = f"{short_list(targets)} {does} not answer {short_list(sources)} on {protocols} port {port.port}"
     if port.node_answers:
         text += ", only on other ports"
     grade, evidence, remedy = _find_port_cause(survey, protocols, sources, targets, port)
@@ -271,7 +286,7 @@ def _find_port_cause(
         (each for each in survey.cluster.documents[port.name].members if each.name == port.name), None
     )
     if target_member and target_member.port != port.port:
-        where = some(targets) if len(targets) <= len(sources) else "all nodes"
+        where = short_list(targets) if len(targets) <= len(sources) else "all nodes"
         words = f"let the speaker on {where} use gossip port {port.port} (METALLB_ML_BIND_PORT)"
         return "seen", f"its speaker uses port {target_member.port}", Remedy(words)
     if target_member and target_member.address != port.address:
@@ -290,14 +305,14 @@ def _find_port_cause(
             "its speaker has the port open, so a firewall drops or rejects the packets",
             Remedy(words),
         )
-    next_step = watch_packets("see whether the packets arrive", port.name, "port", str(port.port))
+    next_step = tcpdump_remedy("see whether the packets arrive", port.name, "port", str(port.port))
     return "possible", "the cause is unknown; its speaker runs", next_step
 
 
 def _advise_firewall(port: str, sources: list[str], targets: list[str]) -> str:
     """Say where to open a port.  If only one source fails, the firewall can be at either end."""
     if len(sources) > 1:
-        return f"open {port} on {some(targets)}, for packets from every node"
+        return f"open {port} on {short_list(targets)}, for packets from every node"
     if len(targets) > 1:
         return f"open {port} for packets that leave {sources[0]}; if it is open there, on all other nodes"
     return f"open {port} on {targets[0]}; if it is open there, for packets that leave {sources[0]}"
@@ -318,17 +333,20 @@ def _check_mtu(survey: Survey, port_tests: PortTests) -> Iterator[Finding]:
 def _explain_mtu(survey: Survey, senders: list[str], receivers: list[str], port: PortCheck) -> Finding:
     """Return the finding for lost large packets.  Name the receiver's interface if its MTU is too small."""
     size, nodes = port.lost_size, senders + receivers
-    text = f"packets of {size} bytes from {some(senders)} do not reach {some(receivers)}, smaller ones do"
+    text = (
+        f"packets of {size} bytes from {short_list(senders)} do not reach {short_list(receivers)}, "
+        "smaller ones do"
+    )
     for node in filter(survey.cluster.hosts.get, receivers):
         host = survey.cluster.hosts[node]
         for each in host.interfaces:
             # tunnels and the interfaces of pods have a smaller MTU on purpose
             if each.up and 0 < each.mtu < size and leads_to_speakers(host, each.name):
-                command = shell("ip", "link", "set", each.name, "mtu", str(size))
+                command = format_command("ip", "link", "set", each.name, "mtu", str(size))
                 remedy = Remedy(f"{each.name} has an MTU of {each.mtu}; on {node}", command)
                 return _fault("mtu", text, remedy, nodes, "seen")
     next_step = Remedy(
-        f"find the hop with the smaller MTU; on {senders[0]}", shell("tracepath", "-n", port.address)
+        f"find the hop with the smaller MTU; on {senders[0]}", format_command("tracepath", "-n", port.address)
     )
     causes = ("a smaller MTU of a switch, router or tunnel between them",)
     return replace(_fault("mtu", text, next_step, nodes, "possible"), causes=causes)

@@ -19,13 +19,13 @@ from contextlib import suppress
 from typing import Final
 
 from crier.diagnosis.checks.survey import Survey, check
-from crier.diagnosis.finding import Finding, Symptom, merge_findings, named
+from crier.diagnosis.finding import Finding, Symptom, make_subjects, merge_findings
 from crier.diagnosis.scales import Severity
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import HostDocument
-from crier.ops.remedies import Remedy, edit, kubectl, shell
+from crier.ops.remedies import Remedy, format_command, kubectl, kubectl_edit_command
 from crier.ops.settings import go_regexp
-from crier.ops.text import some
+from crier.ops.text import short_list
 
 CONTAINER_INTERFACE: Final = re.compile(
     r"^(docker|cbr|dummy|virbr|lxcbr|veth|cali|tunl|flannel|kube-ipvs|cni|nodelocaldns|lxc)"
@@ -47,7 +47,9 @@ FATAL_CLOCK_SKEW: Final = 30.0
 @check("nodes")
 def unreported(survey: Survey) -> Iterator[Finding]:
     """Report speakers that returned their `/status`, but not their `/host`."""
-    next_step = Remedy("check again with a longer timeout", shell("crier", "doctor", "--timeout", "30"))
+    next_step = Remedy(
+        "check again with a longer timeout", format_command("crier", "doctor", "--timeout", "30")
+    )
     causes = "the speaker waits for gossip ports that do not answer", "its node is busy"
     late = (
         (
@@ -71,21 +73,24 @@ def strict_arp(survey: Survey) -> Iterator[Finding]:
         node: mode for node, host in survey.cluster.hosts.items() if (mode := _find_proxy_mode(survey, host))
     }
     not_strict = find_without_strict_arp(survey)
-    subjects, explains = named("Node", *not_strict), Symptom.SECOND_RESPONDER
+    subjects, explains = make_subjects("Node", *not_strict), Symptom.SECOND_RESPONDER
     # Some Kubernetes distributions have their own way to set strictARP, which `set_strict_arp` describes.
     distribution = survey.cluster.distribution
     if not modes:
         yield Finding("ok", "no speaker has found kube-proxy on its node; a network plugin may do its work")
     elif not not_strict:
-        yield Finding("ok", f"mode {some(sorted(modes.values()))}")
+        yield Finding("ok", f"mode {short_list(sorted(modes.values()))}")
     elif survey.cluster.bgp_advertisements and not survey.cluster.l2_advertisements:
         yield Finding("ok", "mode ipvs without strictARP, which only layer 2 needs")
     elif survey.cluster.surroundings.strict_arp:
-        text = f"strictARP is configured but has no effect yet on {some(not_strict)}"
+        text = f"strictARP is configured but has no effect yet on {short_list(not_strict)}"
         remedy = Remedy("restart kube-proxy", RESTART_PROXIES)
         yield Finding("warning", text, remedy, subjects, grade="seen", explains=explains)
     else:
-        text = f"mode ipvs without strictARP: each of these nodes answers for every VIP: {some(not_strict)}"
+        text = (
+            "mode ipvs without strictARP: each of these nodes answers for every VIP: "
+            f"{short_list(not_strict)}"
+        )
         remedy = Remedy("set ipvs.strictARP: true in kube-proxy's ConfigMap, and restart it", SET_STRICT_ARP)
         if distribution.set_strict_arp:
             remedy = Remedy(distribution.set_strict_arp)
@@ -134,11 +139,12 @@ def rp_filter(survey: Survey) -> Iterator[Finding]:
     if without_counter:
         yield Finding(
             "warning",
-            f"rp_filter would drop {_DROPPED_PACKETS}: {some(without_counter.values())}",
+            f"rp_filter would drop {_DROPPED_PACKETS}: {short_list(without_counter.values())}",
             Remedy(
-                f"see whether it does; on {some(without_counter)}", shell("nstat", "-asz", RP_FILTER_COUNTER)
+                f"see whether it does; on {short_list(without_counter)}",
+                format_command("nstat", "-asz", RP_FILTER_COUNTER),
             ),
-            named("Node", *without_counter),
+            make_subjects("Node", *without_counter),
             grade="possible",
             explains=Symptom.CLIENTS_FAIL,
         )
@@ -157,13 +163,13 @@ def _explain_drops(cluster: ClusterState, dropping: Mapping[str, str]) -> Findin
     verb = "has dropped" if may_be_old_drops else "drops"
     words = (
         "if this is client traffic, use loose mode (an interface without an address needs "
-        f"rp_filter=0); on {some(dropping)}"
+        f"rp_filter=0); on {short_list(dropping)}"
     )
     return Finding(
         "hint" if may_be_old_drops else "warning",
-        f"the kernel {verb} {_DROPPED_PACKETS}: {some(dropping.values())}",
-        Remedy(words, shell("sysctl", "net.ipv4.conf.all.rp_filter=2")),
-        named("Node", *dropping),
+        f"the kernel {verb} {_DROPPED_PACKETS}: {short_list(dropping.values())}",
+        Remedy(words, format_command("sysctl", "net.ipv4.conf.all.rp_filter=2")),
+        make_subjects("Node", *dropping),
         grade="seen",
         evidence=f"{sum(cluster.hosts[node].rp_filter_drops or 0 for node in dropping)} so far",
         explains=Symptom.NONE if may_be_old_drops else Symptom.CLIENTS_FAIL,
@@ -188,7 +194,7 @@ def clocks(survey: Survey) -> Iterator[Finding]:
     """Report nodes whose clocks differ from this machine's."""
     skews = {each.node: each.skew for each in survey.cluster.speakers if each.skew is not None}
     wrong = {node: skew for node, skew in skews.items() if abs(skew) > MAX_CLOCK_SKEW}
-    set_ntp = shell("timedatectl", "set-ntp", "true")
+    set_ntp = format_command("timedatectl", "set-ntp", "true")
     all_differ = len(wrong) == len(skews) > 1
     if all_differ and max(wrong.values()) - min(wrong.values()) <= MAX_CLOCK_SKEW:
         text = f"the nodes' clocks agree, but differ from this machine's by {min(wrong.values()):+.1f} s"
@@ -198,7 +204,7 @@ def clocks(survey: Survey) -> Iterator[Finding]:
         text = f"the clock of {node} differs from this machine's by {skew:+.1f} s"
         remedy = Remedy(f"install chrony or systemd-timesyncd on both; on {node}", set_ntp)
         severity: Severity = "error" if abs(skew) > FATAL_CLOCK_SKEW else "warning"
-        yield Finding(severity, text, remedy, named("Node", node), grade="seen")
+        yield Finding(severity, text, remedy, make_subjects("Node", node), grade="seen")
 
 
 @check("interfaces", ok="each node announces only on its own networks", needs=["hosts"])
@@ -207,7 +213,10 @@ def interfaces(survey: Survey) -> Iterator[Finding]:
 
     The list can be invalid, exclude all interfaces, or lack those of container networks.
     """
-    remedy = Remedy("correct its ConfigMap", edit("configmap", survey.cluster.namespace, "metallb-excludel2"))
+    remedy = Remedy(
+        "correct its ConfigMap",
+        kubectl_edit_command("configmap", survey.cluster.namespace, "metallb-excludel2"),
+    )
     faults = []
     for node, host in survey.cluster.hosts.items():
         if why := host.exclude_l2_problem:
@@ -218,12 +227,12 @@ def interfaces(survey: Survey) -> Iterator[Finding]:
         excluded = list(_compile(host.exclude_l2))
         used = [name for name in names if not any(pattern.search(name) for pattern in excluded)]
         if names and not used:
-            text = f"announces on no interface, because all are excluded ({some(names)})"
+            text = f"announces on no interface, because all are excluded ({short_list(names)})"
             faults.append(
                 (node, Finding("error", text, remedy, grade="follows", explains=Symptom.NO_ARP_REPLY))
             )
         elif container := list(filter(CONTAINER_INTERFACE.match, used)):
-            text = f"also announces to its container network ({some(container)}), which is not excluded"
+            text = f"also announces to its container network ({short_list(container)}), which is not excluded"
             faults.append((node, Finding("hint", text, remedy, grade="follows")))
     return merge_findings("Node", faults)
 

@@ -20,7 +20,7 @@ from typing import Final
 from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.finding import Finding, Symptom, merge_findings
 from crier.inspect.speaker_documents import HostDocument
-from crier.ops.remedies import Remedy, shell
+from crier.ops.remedies import Remedy, format_command
 
 SPARE_NEIGHBOR_ENTRIES: Final = 256
 """Entries that the neighbor table needs besides those of the nodes.  All pods of a node share its limits."""
@@ -31,7 +31,7 @@ RECEIVE_BUFFER: Final = 2 * 1024 * 1024
 
 
 def _advise_sysctl(settings: dict[str, int]) -> Remedy:
-    command = shell("sysctl", *(f"{name}={value}" for name, value in settings.items()))
+    command = format_command("sysctl", *(f"{name}={value}" for name, value in settings.items()))
     return Remedy("add this to sysctl.conf, and run it, on each of these nodes", command)
 
 

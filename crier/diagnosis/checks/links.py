@@ -21,10 +21,10 @@ from operator import attrgetter
 from typing import Final, TypeAlias
 
 from crier.diagnosis.checks.survey import Survey, check
-from crier.diagnosis.finding import Finding, Symptom, named
+from crier.diagnosis.finding import Finding, Symptom, make_subjects
 from crier.inspect.speaker_documents import HostDocument, PortCheck
-from crier.ops.remedies import Remedy, shell
-from crier.ops.text import some
+from crier.ops.remedies import Remedy, format_command
+from crier.ops.text import short_list
 from crier.policy.network_policy import is_within
 
 Link: TypeAlias = frozenset[str]
@@ -52,7 +52,7 @@ def loss(survey: Survey) -> Iterator[Finding]:
             )
             unexplained -= links_by_node[node]
     if nodes := sorted(set[str]().union(*unexplained)):
-        between = " and ".join(nodes) if len(nodes) == 2 else f"the nodes {some(nodes)}"
+        between = " and ".join(nodes) if len(nodes) == 2 else f"the nodes {short_list(nodes)}"
         yield _report_loss(between, [worst_tests[link] for link in unexplained], nodes)
 
 
@@ -89,12 +89,12 @@ def _find_lossy_nodes(
 
 def _report_loss(between: str, tests: list[PortCheck], nodes: list[str]) -> Finding:
     lost, total = sum(each.lost_pings for each in tests), sum(each.pings for each in tests)
-    words = f"check cable, switch port and interface for errors and drops; on {some(nodes)}"
+    words = f"check cable, switch port and interface for errors and drops; on {short_list(nodes)}"
     return Finding(
         "warning",
         f"{lost / total:.0%} of the packets between {between} get lost",
-        Remedy(words, shell("ip", "-s", "link")),
-        named("Node", *nodes),
+        Remedy(words, format_command("ip", "-s", "link")),
+        make_subjects("Node", *nodes),
         grade="possible",
         evidence=f"{lost} of {total} pings got no reply",
         explains=Symptom.CLIENTS_FAIL,
@@ -105,13 +105,13 @@ def _report_loss(between: str, tests: list[PortCheck], nodes: list[str]) -> Find
 def same_mac(survey: Survey) -> Iterator[Finding]:
     """Report nodes that have the same MAC address, as cloned virtual machines often do."""
     for mac, nodes in _find_shared_macs(survey):
-        interfaces = some(sorted(filter(None, nodes.values())))
+        interfaces = short_list(sorted(filter(None, nodes.values())))
         where = f" on {interfaces}" if interfaces else ""
         yield Finding(
             "error",
-            f"{some(nodes)} have the same MAC address{where}, {mac}, so each gets packets of the other",
+            f"{short_list(nodes)} have the same MAC address{where}, {mac}, so each gets packets of the other",
             Remedy("give each its own MAC address; machines that were cloned often have the same"),
-            named("Node", *nodes),
+            make_subjects("Node", *nodes),
             grade="seen",
             explains=Symptom.SPLIT_BRAIN
             | Symptom.NODE_SILENT

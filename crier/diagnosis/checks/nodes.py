@@ -22,10 +22,10 @@ from typing import Final
 
 from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.checks.vip.endpoints import find_pressures
-from crier.diagnosis.finding import Finding, Symptom, named
+from crier.diagnosis.finding import Finding, Symptom, make_subjects
 from crier.inspect.cluster import ClusterState
-from crier.ops.remedies import DOCTOR_COMMAND, Remedy, shell
-from crier.ops.text import some
+from crier.ops.remedies import DOCTOR_COMMAND, Remedy, format_command
+from crier.ops.text import short_list
 
 MIN_POD_FAILOVER_SPEAKERS: Final = 3
 """Smallest number of speakers with which `--pod-failover` can act."""
@@ -47,10 +47,10 @@ def renamed(survey: Survey) -> Iterator[Finding]:
             text = f"Node {old.name} has the address {address} of {ready_nodes[address]}, and is not ready"
             remedy = Remedy(
                 "if its machine was renamed or is gone, delete it",
-                shell("kubectl", "delete", "node", old.name),
+                format_command("kubectl", "delete", "node", old.name),
             )
             yield Finding(
-                "warning", text, remedy, named("Node", old.name, ready_nodes[address]), grade="seen"
+                "warning", text, remedy, make_subjects("Node", old.name, ready_nodes[address]), grade="seen"
             )
 
 
@@ -67,13 +67,13 @@ def same_address(survey: Survey) -> Iterator[Finding]:
         vips = (vip.address for vip in survey.vips if vip.health != "ok" and vip.owner in names)
         yield Finding(
             "error",
-            f"{some(sorted(names))} report the same InternalIP, {address}, so neither the API server nor "
-            "other speakers can tell them apart",
+            f"{short_list(sorted(names))} report the same InternalIP, {address}, "
+            "so neither the API server nor other speakers can tell them apart",
             Remedy(
                 "give each kubelet its node's address on the LAN (--node-ip), and restart the speakers",
-                shell("kubectl", "get", "nodes", "-o", "wide"),
+                format_command("kubectl", "get", "nodes", "-o", "wide"),
             ),
-            (*named("Node", *sorted(names)), *named("Address", *vips)),
+            (*make_subjects("Node", *sorted(names)), *make_subjects("Address", *vips)),
             grade="follows",
             explains=Symptom.SPLIT_BRAIN
             | Symptom.NODE_SILENT
@@ -88,9 +88,11 @@ def drains(survey: Survey) -> Iterator[Finding]:
     for node in survey.nodes:
         # `draining` lists the drained addresses, or has "*" for all.
         if node.draining:
-            text = f"is drained of {'all addresses' if '*' in node.draining else some(node.draining)}"
-            remedy = Remedy("when the maintenance is over", shell("crier", "undrain", node.name))
-            yield Finding("note", text, remedy, named("Node", node.name), grade="seen", about=node.name)
+            text = f"is drained of {'all addresses' if '*' in node.draining else short_list(node.draining)}"
+            remedy = Remedy("when the maintenance is over", format_command("crier", "undrain", node.name))
+            yield Finding(
+                "note", text, remedy, make_subjects("Node", node.name), grade="seen", about=node.name
+            )
 
 
 @check("pod-failover")
@@ -98,13 +100,13 @@ def down(survey: Survey) -> Iterator[Finding]:
     """Report the nodes that most speakers consider dead.  The text says what the controller has done."""
     for name, text in survey.cluster.down_nodes.items():
         next_step = Remedy(
-            "see whether its kubelet still reports", shell("kubectl", "describe", "node", name)
+            "see whether its kubelet still reports", format_command("kubectl", "describe", "node", name)
         )
         finding = Finding(
             "warning",
             text,
             next_step,
-            named("Node", name),
+            make_subjects("Node", name),
             grade="possible",
             about=name,
             symptom=Symptom.NODE_SILENT,

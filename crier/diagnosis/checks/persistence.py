@@ -19,12 +19,12 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from crier.diagnosis.checks.survey import Survey, check
-from crier.diagnosis.finding import Finding, Symptom, merge_findings, named
+from crier.diagnosis.finding import Finding, Symptom, make_subjects, merge_findings
 from crier.diagnosis.scales import Grade, Severity
 from crier.inspect.speaker_documents import BalancingStatus, KeepingStatus
-from crier.ops.remedies import Remedy, shell, watch_packets
+from crier.ops.remedies import Remedy, format_command, tcpdump_remedy
 
-_LIST_BPF_PROGRAMS: Final = shell("bpftool", "net", "show")
+_LIST_BPF_PROGRAMS: Final = format_command("bpftool", "net", "show")
 KERNEL_REFUSAL: Final = "refuses the BPF program"
 """These words are in each problem that comes from the node's kernel."""
 _FIXES: Final = {
@@ -73,7 +73,7 @@ def advise_on_bpf_problem(problem: str, node: str, section: str, *, is_silent: b
             f"see whether frames with a TTL below 16 leave and return (docs/operating.md, {section})"
         )
         # The filter matches the TTL in IPv4 and the hop limit in IPv6.
-        return "possible", watch_packets(words, node, "ip[8] < 16 or ip6[7] < 16")
+        return "possible", tcpdump_remedy(words, node, "ip[8] < 16 or ip6[7] < 16")
     return "seen", Remedy(f"docs/operating.md, section {section}, says what a node needs")
 
 
@@ -134,7 +134,7 @@ def _check_feature(
                 remedy,
                 grade=grade,
                 symptom=Symptom.NODE_SILENT if state.silent else Symptom.NONE,
-                suspects=named("Node", *state.silent),
+                suspects=make_subjects("Node", *state.silent),
             )
             findings.append((node, finding))
     yield from merge_findings("Node", findings)

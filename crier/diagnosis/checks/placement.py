@@ -23,7 +23,7 @@ from crier.election.cluster_state import group_by_service
 from crier.election.moves import find_ready_nodes
 from crier.kube.model.annotations import AVOIDED_NODES_ANNOTATION
 from crier.kube.model.timestamps import format_time
-from crier.ops.remedies import Remedy, shell, watch_packets
+from crier.ops.remedies import Remedy, format_command, tcpdump_remedy
 
 _CAUSES: Final = (
     "the node's firewall drops the clients' packets",
@@ -62,7 +62,7 @@ def _find_undone_moves(survey: Survey) -> Iterator[tuple[tuple[str, str], Findin
         finding = Finding(
             "warning",
             f"clients got no replies after a move to {node.name}, so the move was undone",
-            watch_packets(words, node.name, "host", owners[key].address),
+            tcpdump_remedy(words, node.name, "host", owners[key].address),
             grade="possible",
             evidence=f"that node is avoided until {format_time(latest[node.name])}, except in a failover",
             causes=_CAUSES,
@@ -90,7 +90,9 @@ def _find_failed_tests(survey: Survey) -> Iterator[tuple[tuple[str, str], Findin
             finding = Finding(
                 "warning",
                 f"test connections through {node} fail, so the VIP does not move there",
-                Remedy("see whether the Service works on its present node", shell("crier", "why", key)),
+                Remedy(
+                    "see whether the Service works on its present node", format_command("crier", "why", key)
+                ),
                 grade="possible",
                 evidence="the speaker that has the VIP repeats the test",
                 causes=(*_CAUSES, "the pods accept no connection from nodes, or none at all"),

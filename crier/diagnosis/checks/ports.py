@@ -19,7 +19,7 @@ from crier.election.cluster_state import group_by_service
 from crier.kube.model.endpoints import Endpoint, EndpointSlice
 from crier.kube.model.service import Service, ServicePort
 from crier.ops.remedies import Remedy, describe_slices, edit_service
-from crier.ops.text import format_ranges, printable, some
+from crier.ops.text import format_ranges, printable, short_list
 
 
 @check("ports", needs=["services", "endpointslices"])
@@ -95,12 +95,12 @@ def _find_missing(service: Service, slices: Sequence[EndpointSlice]) -> list[Ser
 def _explain_missing(service: Service, ports: Sequence[ServicePort], where: str) -> Finding:
     """Return the finding for ports without an endpoint.  `where` names the node, if it is about one."""
     text = f"port {format_ranges(port.port for port in ports)} has no endpoint{where}"
-    targets = some(printable(port.target, 63) for port in ports if isinstance(port.target, str))
+    targets = short_list(printable(port.target, 63) for port in ports if isinstance(port.target, str))
     if targets and service.selector:
         words = "correct its targetPort, or give the pods' containerPort this name and protocol"
         text += f": no ready pod{where} has a port with the name of its targetPort, {targets}"
         return _make_error(text, Remedy(words, edit_service(service.key)))
-    names = some(f'"{printable(port.name, 63)}" ({port.protocol})' for port in ports)
+    names = short_list(f'"{printable(port.name, 63)}" ({port.protocol})' for port in ports)
     command = describe_slices(service.namespace, service.name)
     remedy = Remedy("give the ports of its EndpointSlices the names and protocols of the Service's", command)
     return _make_error(f"{text}: its EndpointSlices lack the port {names}", remedy)

@@ -26,7 +26,7 @@ from typing import Final
 
 from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.checks.vip.serving_nodes import kube_proxy_fault
-from crier.diagnosis.finding import Finding, Symptom, merge_findings, named
+from crier.diagnosis.finding import Finding, Symptom, make_subjects, merge_findings
 from crier.diagnosis.kube_proxy import kube_proxy_problem
 from crier.diagnosis.lines import NodeLine
 from crier.diagnosis.observer import read_kube_proxies
@@ -36,7 +36,7 @@ from crier.inspect.objects import ProgramPod
 from crier.inspect.pod_client import port_of
 from crier.inspect.speaker_documents import PortCheck
 from crier.kube.model.timestamps import format_time
-from crier.ops.remedies import Remedy, kubectl, shell
+from crier.ops.remedies import Remedy, format_command, kubectl
 
 STARTUP_GRACE_PERIOD: Final = 120.0
 """Seconds for which a pod may be unready after its creation or restart.  So a rolling update is no problem.
@@ -61,7 +61,7 @@ def controller(survey: Survey) -> Iterator[Finding]:
         yield Finding("error", text, remedy, grade="seen", about="--pod-failover")
     if not any(document.leading for document in documents):
         fault = _explain_no_leader(survey)
-        yield replace(fault, subjects=named("Program", "controller"), explains=Symptom.NO_ADDRESS)
+        yield replace(fault, subjects=make_subjects("Program", "controller"), explains=Symptom.NO_ADDRESS)
 
 
 def _explain_no_leader(survey: Survey) -> Finding:
@@ -112,7 +112,7 @@ def speakers(survey: Survey) -> Iterator[Finding]:
     for fault in merge_findings("Node", _find_faulty_speakers(survey)):
         dead = {*fault.names("Node")} - away if fault.symptom & Symptom.NODE_DOWN else ()
         services = _find_affected_services(survey, dead) if dead else ()
-        yield replace(fault, subjects=(*fault.subjects, *named("Service", *services)))
+        yield replace(fault, subjects=(*fault.subjects, *make_subjects("Service", *services)))
 
 
 def _find_affected_services(survey: Survey, dead: Container[str]) -> Iterator[str]:
@@ -201,7 +201,9 @@ def _explain_unreachable_node(node: NodeLine, pod: ProgramPod, ports: Sequence[P
     return Finding(
         "error",
         text,
-        Remedy("see whether its kubelet still reports", shell("kubectl", "describe", "node", node.name)),
+        Remedy(
+            "see whether its kubelet still reports", format_command("kubectl", "describe", "node", node.name)
+        ),
         grade="possible",
         causes=tuple(causes),
         symptom=Symptom.NODE_SILENT | Symptom.NODE_DOWN if node_replies else Symptom.NODE_SILENT,
@@ -254,7 +256,7 @@ def lateness(survey: Survey) -> Iterator[Finding]:
     late = {node: each.dataplane.loop_late_max for node, each in survey.cluster.documents.items()}
     text = f"the speaker was once delayed by up to {max(late.values(), default=0) * 1000:.0f} ms"
     next_step = Remedy(
-        "see how long programs wait for a CPU; on each of them", shell("cat", "/proc/pressure/cpu")
+        "see how long programs wait for a CPU; on each of them", format_command("cat", "/proc/pressure/cpu")
     )
     causes = "too little CPU time (a limit, or no CAP_SYS_NICE on a busy node)", "a pause of the machine"
     hint = Finding("hint", text, next_step, grade="possible", causes=causes)

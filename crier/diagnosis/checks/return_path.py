@@ -22,12 +22,12 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from crier.diagnosis.checks.survey import Survey, check
-from crier.diagnosis.finding import Finding, Subject, Symptom, merge_findings, named
+from crier.diagnosis.finding import Finding, Subject, Symptom, make_subjects, merge_findings
 from crier.diagnosis.vips import VipLine
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import GatewayStatus, HostDocument, KernelRoute
 from crier.kube.model.gateways import GATEWAYS_ANNOTATION, explain_invalid
-from crier.ops.remedies import Remedy, edit
+from crier.ops.remedies import Remedy, kubectl_edit_command
 from crier.policy.network_policy import is_within
 
 GUIDE: Final = "docs/symmetric-routing.md"
@@ -119,7 +119,10 @@ def return_path(survey: Survey) -> Iterator[Finding]:
     """Report invalid gateway annotations, gateways that nodes cannot use, and asymmetric return paths."""
     for name, pool in survey.cluster.pools.items():
         if why := explain_invalid(pool.gateways):
-            remedy = Remedy("correct the annotation", edit("ipaddresspool", survey.cluster.namespace, name))
+            remedy = Remedy(
+                "correct the annotation",
+                kubectl_edit_command("ipaddresspool", survey.cluster.namespace, name),
+            )
             yield Finding(
                 "warning", f"pool {name}: {why}", remedy, _list_services(survey, name), grade="seen"
             )
@@ -128,7 +131,9 @@ def return_path(survey: Survey) -> Iterator[Finding]:
 
 
 def _list_services(survey: Survey, pool: str) -> tuple[Subject, ...]:
-    return named("Service", *sorted({key for vip in survey.vips if vip.pool == pool for key in vip.services}))
+    return make_subjects(
+        "Service", *sorted({key for vip in survey.vips if vip.pool == pool for key in vip.services})
+    )
 
 
 def _group_addresses(survey: Survey) -> dict[tuple[str, bool], list[VipLine]]:
@@ -144,7 +149,9 @@ def _find_unusable_gateways(survey: Survey) -> Iterator[tuple[str, Finding]]:
     for node, document in survey.cluster.documents.items():
         for each in document.gateways:
             if each.problem:
-                remedy = Remedy(each.fix, edit("ipaddresspool", survey.cluster.namespace, each.pool))
+                remedy = Remedy(
+                    each.fix, kubectl_edit_command("ipaddresspool", survey.cluster.namespace, each.pool)
+                )
                 text = f"pool {each.pool}: {each.problem}"
                 scope = scopes.get((each.pool, ":" in each.gateway), frozenset())
                 yield (

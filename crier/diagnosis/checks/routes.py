@@ -21,15 +21,15 @@ from ipaddress import ip_network
 from crier.diagnosis.checks.hosts import CONTAINER_INTERFACE, find_without_strict_arp
 from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.checks.vip.unannounced import add_command
-from crier.diagnosis.finding import Finding, Symptom, named
+from crier.diagnosis.finding import Finding, Symptom, make_subjects
 from crier.diagnosis.observer import try_parse
 from crier.diagnosis.obstacles import USE_NODE_SUBNET, Fix
 from crier.diagnosis.vips import VipLine
 from crier.inspect.speaker_documents import HostDocument, KernelRoute
 from crier.kube.model.addresses import Network
-from crier.ops.remedies import Remedy, edit, edit_service, shell
+from crier.ops.remedies import Remedy, edit_service, format_command, kubectl_edit_command
 from crier.ops.subnet_edge import subnet_edge
-from crier.ops.text import some
+from crier.ops.text import short_list
 from crier.policy.network_policy import is_within
 
 
@@ -80,10 +80,11 @@ def _find_nodes_without_route(
 
 def _explain_other_subnet(nodes: Sequence[str], addresses: Sequence[str]) -> Finding:
     text = (
-        f"{some(addresses)} is in no subnet of {some(nodes)}: a router needs an on-link route for it, "
+        f"{short_list(addresses)} is in no subnet of {short_list(nodes)}: "
+        "a router needs an on-link route for it, "
         "and replies to clients in its subnet go through a router, where a firewall may drop them"
     )
-    subjects = named("Address", *addresses)
+    subjects = make_subjects("Address", *addresses)
     return Finding(
         "hint", text, Remedy(USE_NODE_SUBNET), subjects, grade="follows", explains=Symptom.CLIENTS_FAIL
     )
@@ -148,14 +149,15 @@ def _explain_no_route(nodes: Sequence[str], addresses: Sequence[str]) -> Finding
     It is only a guess: speakers report only the main routing table, and the clients' addresses are unknown.
     """
     have = "have" if nodes[1:] else "has"
-    text = f"{some(nodes)} {have} no route back to clients in the subnet of {some(addresses)}"
+    text = f"{short_list(nodes)} {have} no route back to clients in the subnet of {short_list(addresses)}"
     return Finding(
         "warning",
         f"{text}, unless it is in another routing table",
         Remedy(
-            f"look for a route to your clients; on {nodes[0]}", shell("ip", "route", "show", "table", "all")
+            f"look for a route to your clients; on {nodes[0]}",
+            format_command("ip", "route", "show", "table", "all"),
         ),
-        named("Address", *addresses),
+        make_subjects("Address", *addresses),
         grade="possible",
         causes=("the pool is in no subnet of the nodes",),
         explains=Symptom.VIP_UNREACHABLE,
@@ -182,11 +184,11 @@ def routed_on_the_lan(survey: Survey) -> Iterator[Finding]:
             addresses = [vip.address for vip in vips]
             yield Finding(
                 "warning",
-                f"only BGP announces {some(addresses)}, but hosts in {subnets[0]} ask for it with "
+                f"only BGP announces {short_list(addresses)}, but hosts in {subnets[0]} ask for it with "
                 f"{'NDP' if ':' in subnets[0] else 'ARP'}, and no node answers",
                 # The command creates an L2Advertisement for the pool.  "": for no Service in particular.
                 add_command(Fix.ADVERTISE, "", vips[0].pool, survey.cluster.namespace),
-                named("Address", *addresses),
+                make_subjects("Address", *addresses),
                 grade="follows",
                 explains=Symptom.CLIENTS_FAIL | Symptom.NO_ARP_REPLY,
             )
@@ -204,20 +206,21 @@ def subnet_edges(survey: Survey) -> Iterator[Finding]:
             mistake = subnet_edge(edge, [subnet])
             if mistake and (services := vips.get(str(edge))):
                 remedy = Remedy("request another address", edit_service(services[0]))
-                subjects = named("Address", str(edge))
+                subjects = make_subjects("Address", str(edge))
                 yield Finding(
                     "error",
                     mistake,
                     remedy,
                     subjects,
                     grade="follows",
-                    about=some(services),
+                    about=short_list(services),
                     explains=Symptom.VIP_UNREACHABLE,
                 )
             # No Service has the address yet, but a pool could allocate it.
             elif mistake and (pool := survey.pool_index.locate(edge)):
                 remedy = Remedy(
-                    f"remove {edge} from it", edit("ipaddresspool", survey.cluster.namespace, pool.name)
+                    f"remove {edge} from it",
+                    kubectl_edit_command("ipaddresspool", survey.cluster.namespace, pool.name),
                 )
                 yield Finding("warning", mistake, remedy, grade="follows", about=f"pool {pool.name}")
 

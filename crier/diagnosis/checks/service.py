@@ -5,9 +5,9 @@ expects Crier to serve it.  Others need the election of the Service's node, whic
 So these functions have no `@check`; `crier_cli/why/` calls them, and prints each result as one step.
 
 The speakers, Crier's pods on the nodes, elect one of the Service's candidate nodes as its owner, which gets
-the packets.  `step` takes the printed name, the severity, the text and the remedy.  A finding's `grade` says
-how sure its cause is: `seen` (it was observed), `follows` (the configuration proves it) or `possible` (only a
-symptom was observed).
+the packets.  `step_finding` takes the printed name, the severity, the text and the remedy.  A finding's
+`grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves it) or
+`possible` (only a symptom was observed).
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Sequence
 
-from crier.diagnosis.finding import Finding, step
+from crier.diagnosis.finding import Finding, step_finding
 from crier.diagnosis.scales import Severity
 from crier.diagnosis.step_names import StepName
 from crier.inspect.cluster import ClusterState, Speaker
 from crier.kube.model.annotations import NODE_ANNOTATION
 from crier.kube.model.service import Service
-from crier.ops.remedies import Remedy, edit, edit_service, kubectl, shell
-from crier.ops.text import printable, some
+from crier.ops.remedies import Remedy, edit_service, format_command, kubectl, kubectl_edit_command
+from crier.ops.text import printable, short_list
 
 
 def check_type(cluster: ClusterState, service: Service) -> Finding | None:
@@ -30,13 +30,15 @@ def check_type(cluster: ClusterState, service: Service) -> Finding | None:
     if not service.is_load_balancer:
         remedy = Remedy("set its spec.type to LoadBalancer", edit_service(service.key))
         text = f"its type is {service.type}, not LoadBalancer"
-        return step(StepName.SERVICE, "error", text, remedy, grade="follows")
+        return step_finding(StepName.SERVICE, "error", text, remedy, grade="follows")
     if cluster.serves(service):
         return None
     served_class = cluster.speaker_flag("lb-class")
     text = f"its loadBalancerClass is {service.load_balancer_class or 'not set'}"
     text += f"; Crier serves {served_class or 'Services without one'}"
-    return step(StepName.SERVICE, "error", text, _advise_class(service, served_class), grade="follows")
+    return step_finding(
+        StepName.SERVICE, "error", text, _advise_class(service, served_class), grade="follows"
+    )
 
 
 def _advise_class(service: Service, served_class: str) -> Remedy:
@@ -53,13 +55,15 @@ def _advise_class(service: Service, served_class: str) -> Remedy:
 
 
 def explain_no_pool(addresses: Sequence[str], namespace: str) -> Finding:
-    remedy = Remedy("add the address to a pool", edit("ipaddresspools", namespace))
-    return step(StepName.ALLOCATION, "error", f"{', '.join(addresses)}, in no pool", remedy, grade="follows")
+    remedy = Remedy("add the address to a pool", kubectl_edit_command("ipaddresspools", namespace))
+    return step_finding(
+        StepName.ALLOCATION, "error", f"{', '.join(addresses)}, in no pool", remedy, grade="follows"
+    )
 
 
 def explain_unknown_cause(service: Service, symptom: str) -> Finding:
     """Return the finding for a symptom, such as "no address", for which no program gives a reason."""
-    next_step = Remedy("read its Events", shell("crier", "events", service.key))
+    next_step = Remedy("read its Events", format_command("crier", "events", service.key))
     return Finding("error", symptom, next_step, grade="possible")
 
 
@@ -68,38 +72,42 @@ def check_node_annotation(cluster: ClusterState, service: Service) -> Iterator[F
     node = service.annotations.get(NODE_ANNOTATION, "")
     if node and node not in cluster.nodes:
         text = f"annotation {NODE_ANNOTATION}: there is no node {printable(node, 100)}"
-        yield step(StepName.NODE, "warning", text, grade="follows")
+        yield step_finding(StepName.NODE, "warning", text, grade="follows")
 
 
 def explain_owner_outside_subnet(owner: str, subnet: str, node_in_subnet: str) -> Finding:
     """Return the warning if the only node with an interface in the Service's subnet is not the owner."""
     text = f"only {node_in_subnet} has an interface in {subnet}, but the addresses stay on {owner}"
     text += f"; {NODE_ANNOTATION}={node_in_subnet} moves them"
-    return step(StepName.SUBNET, "warning", text, grade="seen")
+    return step_finding(StepName.SUBNET, "warning", text, grade="seen")
 
 
 def explain_no_speakers() -> Finding:
-    return step(StepName.SPEAKERS, "error", "there is no speaker pod", grade="seen")
+    return step_finding(StepName.SPEAKERS, "error", "there is no speaker pod", grade="seen")
 
 
 def check_spare_candidate(*, candidates: int, working: int) -> Finding:
     """Say how many candidates can serve the Service.  Warn if faults have left none for a failover."""
     severity: Severity = "warning" if working < min(candidates, 2) else "ok"
-    return step(StepName.GOSSIP, severity, f"{working} of {candidates} candidates can serve it", grade="seen")
+    return step_finding(
+        StepName.GOSSIP, severity, f"{working} of {candidates} candidates can serve it", grade="seen"
+    )
 
 
 def explain_other_candidates(service: Service, nodes: Sequence[str]) -> Finding:
     """Return the warning for speakers that list other candidates than `crier` has computed from the API."""
-    text = f"{some(nodes)}: the speaker has other candidates than the API shows"
-    next_step = Remedy("ask again, because it may only be lagging", shell("crier", "why", service.key))
-    return step(StepName.ELECTION, "warning", text, next_step, grade="possible")
+    text = f"{short_list(nodes)}: the speaker has other candidates than the API shows"
+    next_step = Remedy(
+        "ask again, because it may only be lagging", format_command("crier", "why", service.key)
+    )
+    return step_finding(StepName.ELECTION, "warning", text, next_step, grade="possible")
 
 
 def explain_untested_ports(service: Service, address: str, speaker: Speaker) -> Finding:
     """Return the hint for a speaker that was asked to connect to the Service, and has not responded."""
     text = f"{address}: {speaker.node} has not tested its ports: {speaker.test_error}"
-    next_step = Remedy("ask again", shell("crier", "why", service.key, "--timeout", "30"))
-    return step(StepName.PORT, "hint", text, next_step, grade="possible")
+    next_step = Remedy("ask again", format_command("crier", "why", service.key, "--timeout", "30"))
+    return step_finding(StepName.PORT, "hint", text, next_step, grade="possible")
 
 
 def check_udp_source_ports(service: Service) -> Iterator[Finding]:
@@ -109,9 +117,9 @@ def check_udp_source_ports(service: Service) -> Iterator[Finding]:
     Cluster, kube-proxy masquerades that flow.  The flow then occupies the conntrack tuple that the pod needs
     to send from port 5060 to that host.
     """
-    ports = some(str(each.port) for each in service.ports if each.protocol == "UDP")
+    ports = short_list(str(each.port) for each in service.ports if each.protocol == "UDP")
     if ports and service.external_traffic_policy != "Local":
         text = (
             f"a pod that sends from UDP port {ports} keeps it reliably only with externalTrafficPolicy: Local"
         )
-        yield step(StepName.SOURCE_PORT, "hint", text, grade="follows")
+        yield step_finding(StepName.SOURCE_PORT, "hint", text, grade="follows")

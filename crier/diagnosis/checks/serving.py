@@ -17,8 +17,8 @@ from collections.abc import Iterator
 from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.finding import Finding, Symptom, merge_findings
 from crier.inspect.speaker_documents import CannotServe
-from crier.ops.remedies import Remedy, edit, shell
-from crier.ops.text import some
+from crier.ops.remedies import Remedy, format_command, kubectl_edit_command
+from crier.ops.text import short_list
 from crier.policy.node_addresses import find_node_addresses
 from crier.policy.other_hosts import find_other_hosts
 
@@ -43,7 +43,7 @@ def _explain(fault: CannotServe, namespace: str) -> Finding | None:
     replies do not reach the node either.  With `interface_missing`, the node has never had the interfaces
     that the L2Advertisements name.
     """
-    interfaces = some(fault.interfaces) or f"the LAN of {fault.address}"
+    interfaces = short_list(fault.interfaces) or f"the LAN of {fault.address}"
     last_resort = "so it gets addresses there only if no other node can serve them"
     match fault.reason:
         case "cut_off":
@@ -61,7 +61,7 @@ def _explain(fault: CannotServe, namespace: str) -> Finding | None:
                 f"other nodes got no replies from it on {interfaces}, {last_resort}",
                 Remedy(
                     "see whether their ARP or NDP requests arrive",
-                    shell("tcpdump", "-ni", "any", "arp or icmp6"),
+                    format_command("tcpdump", "-ni", "any", "arp or icmp6"),
                 ),
                 grade="possible",
                 evidence="this holds until its speaker restarts",
@@ -76,7 +76,8 @@ def _explain(fault: CannotServe, namespace: str) -> Finding | None:
                 "note",
                 f"has no interface {interfaces}, {last_resort}",
                 Remedy(
-                    "if it should serve them, name its interface, too", edit("l2advertisements", namespace)
+                    "if it should serve them, name its interface, too",
+                    kubectl_edit_command("l2advertisements", namespace),
                 ),
                 grade="seen",
             )
@@ -100,5 +101,8 @@ def other_hosts(survey: Survey) -> Iterator[Finding]:
         text = f"pool {pool.name} contains {address}, the address of {host}.  No Service gets it"
         words = "give the pool only free addresses, because Crier does not know the other hosts of the LAN"
         yield Finding(
-            "hint", text, Remedy(words, edit("ipaddresspool", cluster.namespace, pool.name)), grade="seen"
+            "hint",
+            text,
+            Remedy(words, kubectl_edit_command("ipaddresspool", cluster.namespace, pool.name)),
+            grade="seen",
         )

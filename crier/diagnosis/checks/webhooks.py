@@ -16,7 +16,7 @@ from crier.election.cluster_state import group_by_service
 from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.service import Service
 from crier.kube.model.webhooks import Webhook
-from crier.ops.remedies import Remedy, describe_slices, shell
+from crier.ops.remedies import Remedy, describe_slices, format_command
 
 _EFFECT: Final = "refuses changes of pools, advertisements or peers"
 
@@ -53,13 +53,13 @@ def find_unserved_webhooks(
 
 
 def delete_command(webhook: Webhook) -> str:
-    return shell("kubectl", "delete", webhook.kind.lower(), webhook.name, "--ignore-not-found")
+    return format_command("kubectl", "delete", webhook.kind.lower(), webhook.name, "--ignore-not-found")
 
 
 def _advise_removal(webhook: Webhook) -> Remedy:
     if webhook.is_dedicated:
         return Remedy("delete it, if it is left over from MetalLB", delete_command(webhook))
-    command = shell("kubectl", "edit", webhook.kind.lower(), webhook.name)
+    command = format_command("kubectl", "edit", webhook.kind.lower(), webhook.name)
     return Remedy("start its server, or take metallb.io out of its rules", command)
 
 

@@ -40,7 +40,7 @@ def parse_address(text: str) -> Address:
     return address
 
 
-def valid_addresses(texts: Iterable[str]) -> Iterator[Address]:
+def parse_valid_addresses(texts: Iterable[str]) -> Iterator[Address]:
     """Yield the addresses in the texts.  Skip host names and other invalid texts."""
     for text in texts:
         try:

@@ -30,5 +30,5 @@ class ConfigMap(msgspec.Struct, frozen=True, kw_only=True):
     def decode(cls, data: bytes) -> ConfigMap:
         """Decode the JSON of a ConfigMap. Raises DecodeError if it is invalid."""
         decoded = wire.decode(_DECODER, data)
-        meta = wire.named(decoded.metadata, namespaced=True)
+        meta = wire.require_name(decoded.metadata, namespaced=True)
         return cls(namespace=meta.namespace or "", name=meta.name, data=decoded.data or {})

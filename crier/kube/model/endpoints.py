@@ -86,7 +86,7 @@ class EndpointSlice(Namespaced):
     def decode(cls, data: bytes) -> EndpointSlice:
         """Decode the JSON of an EndpointSlice. Raises DecodeError if it is invalid."""
         decoded = wire.decode(_DECODER, data)
-        meta = wire.named(decoded.metadata, namespaced=True)
+        meta = wire.require_name(decoded.metadata, namespaced=True)
         service = (meta.labels or {}).get(SERVICE_LABEL, "")
         return cls(
             namespace=meta.namespace or "",

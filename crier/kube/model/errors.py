@@ -32,7 +32,7 @@ def quote(value: str) -> str:
     return ascii(shown) + (f" ({', '.join(names[:3])})" if names else "")
 
 
-def find_object(problem: str) -> str:
+def object_name_in_error(problem: str) -> str:
     """Return the name of the object that an error is about.  Each error has the form `NAME: FIELD: TEXT`."""
     return problem.partition(": ")[0]
 

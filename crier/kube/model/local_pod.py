@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from crier.kube.model.addresses import Address, valid_addresses
+from crier.kube.model.addresses import Address, parse_valid_addresses
 from crier.kube.model.wire import NO_LABELS, MetaWire, Namespaced, ObjectDecoder, select_labels
 
 
@@ -70,7 +70,7 @@ class LocalPod(Namespaced):
             name=meta.name,
             uid=meta.uid or "",
             labels=select_labels(meta.labels, labels),
-            addresses=tuple(valid_addresses(texts)) if has_network else (),
+            addresses=tuple(parse_valid_addresses(texts)) if has_network else (),
             host_network=bool(spec.host_network),
             has_ended=status.phase in ("Succeeded", "Failed"),
             created=meta.creation_timestamp or "",

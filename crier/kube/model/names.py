@@ -16,7 +16,7 @@ MAX_LABEL: Final = 63
 MAX_NAME: Final = 253
 
 
-def fit_label(node: str) -> str:
+def shorten_to_label_value(node: str) -> str:
     """Return the label value for a node.  A shortened value has a `_`, so it never equals another node's
     name.
     """
@@ -30,7 +30,7 @@ def fit_name(name: str) -> str:
     return name if len(name) <= MAX_NAME else name[:237] + _hash(name)
 
 
-def speaker_name(node: str) -> str:
+def speaker_object_name(node: str) -> str:
     """Return the name of the Lease and of the ConfigurationState of a node's speaker."""
     return fit_name(f"speaker-{node}")
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
-from crier.kube.model.addresses import Address, valid_addresses
+from crier.kube.model.addresses import Address, parse_valid_addresses
 from crier.kube.model.service import ServicePort
 
 DEFAULT_GOSSIP_PORT: Final = 7946
@@ -77,7 +77,7 @@ class SpeakerReport(NamedTuple):
         return cls(
             gossip_port=int(port),
             has_ipvs="ipvs" in values,
-            default_gateways=tuple(valid_addresses(values.get("gateways", "").split()[:MAX_GATEWAYS])),
+            default_gateways=tuple(parse_valid_addresses(values.get("gateways", "").split()[:MAX_GATEWAYS])),
             listening_ports=listening if "tcp" in values else None,
             omits_ports="omits-ports" in values,
             dropping_cilium=cilium if _VERSION.fullmatch(cilium) else "",

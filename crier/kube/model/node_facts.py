@@ -18,7 +18,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, fields, replace
 from typing import Any, Final
 
-from crier.kube.model.addresses import Address, parse_address, valid_addresses
+from crier.kube.model.addresses import Address, parse_address, parse_valid_addresses
 from crier.kube.model.node_report import lease_document, read_lease, read_node
 from crier.kube.model.states import (
     NODE_SUBNETS_ANNOTATION,
@@ -181,4 +181,4 @@ def format_addresses(addresses: Iterable[Address]) -> str:
 
 
 def parse_addresses(text: str) -> frozenset[Address]:
-    return frozenset(valid_addresses(text.split(",", MAX_ADDRESSES)[:MAX_ADDRESSES]))
+    return frozenset(parse_valid_addresses(text.split(",", MAX_ADDRESSES)[:MAX_ADDRESSES]))

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from crier.kube.model import wire
 from crier.kube.model.errors import DecodeError
-from crier.kube.model.names import find_node, name_annotation, speaker_name
+from crier.kube.model.names import find_node, name_annotation, speaker_object_name
 from crier.kube.model.timestamps import format_micro_time, parse_time
 from crier.kube.model.wire import MetaWire, Namespaced
 from crier.kube.resources import LEASES
@@ -36,7 +36,7 @@ MAX_NODES: Final = 256
 
 def read_lease(data: bytes) -> MetaWire:
     """Decode the metadata of a speaker's Lease.  Raises DecodeError if they are invalid."""
-    meta = wire.named(wire.decode_meta(data), namespaced=True)
+    meta = wire.require_name(wire.decode_meta(data), namespaced=True)
     if not meta.name.startswith(PREFIX):
         raise DecodeError(f"metadata.name: {meta.name} does not start with {PREFIX}")
     return meta
@@ -45,7 +45,7 @@ def read_lease(data: bytes) -> MetaWire:
 def read_node(meta: MetaWire) -> str:
     """Return the name of the node to which a speaker's Lease belongs."""
     # A very long node name is shortened in the Lease's name, and an annotation has the whole name.
-    return find_node(meta.name, meta.annotations, speaker_name) or meta.name.removeprefix(PREFIX)
+    return find_node(meta.name, meta.annotations, speaker_object_name) or meta.name.removeprefix(PREFIX)
 
 
 def lease_document(
@@ -59,7 +59,7 @@ def lease_document(
         "apiVersion": LEASES.api_version,
         "kind": LEASES.kind,
         "metadata": {
-            "name": speaker_name(node),
+            "name": speaker_object_name(node),
             "labels": labels,
             "annotations": {**annotations, **name_annotation(node)},
             "ownerReferences": [{"apiVersion": "v1", "kind": "Node", "name": node, "uid": uid}],

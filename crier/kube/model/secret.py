@@ -39,7 +39,7 @@ class Secret(Namespaced):
     def decode(cls, data: bytes) -> Secret:
         """Decode the JSON of a Secret. Raises DecodeError, which never shows the data."""
         decoded = wire.decode(_DECODER, data)
-        meta = wire.named(decoded.metadata, namespaced=True)
+        meta = wire.require_name(decoded.metadata, namespaced=True)
         values: dict[str, bytes] = {}
         for name, text in (decoded.data or {}).items():
             try:

@@ -22,7 +22,7 @@ import msgspec
 
 from crier.kube.model import annotations as known_annotations
 from crier.kube.model import wire
-from crier.kube.model.addresses import Address, valid_addresses
+from crier.kube.model.addresses import Address, parse_valid_addresses
 from crier.kube.model.avoided_nodes import AvoidedNode, parse_avoided
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.field_managers import is_pinned
@@ -199,7 +199,7 @@ class Service(Namespaced):
         """The new addresses that the controller still replaces if an ARP probe finds another host there."""
         text = self.annotations.get(known_annotations.UNTRIED_ANNOTATION)
         # A Service has at most one address of each IP family.
-        return tuple(valid_addresses(text.split(",")[:2])) if text else ()
+        return tuple(parse_valid_addresses(text.split(",")[:2])) if text else ()
 
     @property
     def avoided_nodes(self) -> tuple[AvoidedNode, ...]:

@@ -20,7 +20,7 @@ from typing import Any, Final
 
 import msgspec
 
-from crier.kube.model.names import find_node, fit_label
+from crier.kube.model.names import find_node, shorten_to_label_value
 from crier.kube.model.timestamps import format_time
 from crier.kube.model.wire import MetaWire, Namespaced, ObjectDecoder, OwnerWire, Skipped
 
@@ -306,7 +306,7 @@ class ServiceBgpStatus(ServiceStatus):
 def _read_node(meta: MetaWire, label: str) -> str:
     """Return the node that a label names.  A long name is shortened there, and whole in an annotation."""
     value = (meta.labels or {}).get(label, "")
-    return find_node(value, meta.annotations, fit_label) or value
+    return find_node(value, meta.annotations, shorten_to_label_value) or value
 
 
 def _split(text: str) -> tuple[str, ...]:

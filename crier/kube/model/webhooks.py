@@ -91,7 +91,7 @@ def decode_webhooks(kind: str, data: bytes) -> list[Webhook]:
     Raises DecodeError.
     """
     decoded = wire.decode(_DECODER, data)
-    name, webhooks = wire.named(decoded.metadata, namespaced=False).name, decoded.webhooks or ()
+    name, webhooks = wire.require_name(decoded.metadata, namespaced=False).name, decoded.webhooks or ()
     by_service: dict[str, list[_WebhookWire]] = {}
     for webhook in webhooks:
         service = webhook.client_config.service

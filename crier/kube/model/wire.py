@@ -177,7 +177,7 @@ def object_key(namespace: str | None, name: str) -> str:
     return f"{namespace}/{name}" if namespace else name
 
 
-def named(meta: MetaWire, *, namespaced: bool) -> MetaWire:
+def require_name(meta: MetaWire, *, namespaced: bool) -> MetaWire:
     """Return `meta` if it has a name and, with `namespaced`, a namespace. Raises DecodeError otherwise."""
     if not meta.name:
         raise DecodeError("metadata.name is missing")
@@ -231,7 +231,7 @@ class ObjectDecoder(Generic[Meta, Spec, Status]):
         Raises DecodeError if the object is invalid, or has no name or namespace.
         """
         found = decode(self._decoder, data)
-        named(found.metadata, namespaced=self._namespaced)
+        require_name(found.metadata, namespaced=self._namespaced)
         return found.metadata, found.spec or self._no_spec, found.status or self._no_status
 
 

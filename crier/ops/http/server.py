@@ -28,7 +28,7 @@ import trio
 
 from crier.ops import logs
 from crier.ops.http import early_port
-from crier.ops.pacing import RateLimit, backoff
+from crier.ops.pacing import RateLimit, backoff_seconds
 
 MAX_HEAD: Final = 16 * 1024
 """Limit for the size of a request line with its headers, in bytes. A bearer token has up to 4 KiB."""
@@ -170,7 +170,7 @@ async def serve(
     await Server(respond, tls=tls, timeout=timeout).serve(host, port, task_status=task_status)
 
 
-async def serve_when_free(
+async def serve_once_port_is_free(
     routes: Mapping[str, Handler],
     host: str,
     port: int,
@@ -186,7 +186,7 @@ async def serve_when_free(
         except OSError as problem:
             failures += 1
             log.warning("port_not_served", port=port, error=problem)
-        await trio.sleep(backoff(failures))
+        await trio.sleep(backoff_seconds(failures))
 
 
 class _Budget:

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Protocol
 
-from crier.ops.text import some
+from crier.ops.text import short_list
 from crier_cli.check.preflight.findings import ClusterFinding
 
 
@@ -93,7 +93,7 @@ def _join_reasons(reasons: dict[str, str]) -> str:
     nodes: dict[str, list[str]] = defaultdict(list)
     for node, reason in sorted(reasons.items()):
         nodes[reason].append(node)
-    return "; ".join(f"{some(names)}: {reason}" for reason, names in nodes.items())
+    return "; ".join(f"{short_list(names)}: {reason}" for reason, names in nodes.items())
 
 
 def report_other_nodes(
@@ -106,10 +106,10 @@ def report_other_nodes(
         for node, change_text in _list_node_changes(each, explainer):
             causes[change_text][node].append(each.service)
     for change_text, nodes in causes.items():
-        services = some(service for of_node in nodes.values() for service in of_node)
+        services = short_list(service for of_node in nodes.values() for service in of_node)
         yield ClusterFinding(
             "warning",
-            f"Node {some(sorted(nodes))}",
+            f"Node {short_list(sorted(nodes))}",
             change_text.replace("{services}", services),
             "check that you want this",
         )

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import Final
 
-from crier.ops.text import printable, some
+from crier.ops.text import printable, short_list
 from crier_cli.check.preflight.announcements import Announcement
 from crier_cli.check.preflight.managers import Tool
 from crier_cli.check.preflight.result import Preflight, compute_preflight
@@ -38,7 +38,7 @@ async def check_cluster(command: Command) -> Exit:
     snapshot = await read_snapshot(command.api, command.namespace)
     if not snapshot.workloads and not snapshot.configuration.pools:
         # `misplaced` are the pools, advertisements and peers in other namespaces.
-        other_namespaces = some(sorted({name.namespace for name in snapshot.surroundings.misplaced}))
+        other_namespaces = short_list(sorted({name.namespace for name in snapshot.surroundings.misplaced}))
         hint = f"; its objects are in {other_namespaces}" if other_namespaces else ""
         raise CliError(
             Exit.NOT_FOUND, f"MetalLB is not in {command.namespace}: name its namespace with -n{hint}"
@@ -59,7 +59,7 @@ def _show(command: Command, result: Preflight) -> None:
     _show_announcements(command, result)
     _show_deletions(command, result)
     if result.unread:
-        command.say(f"Could not read {some(result.unread, 10)}, so the result is incomplete.")
+        command.say(f"Could not read {short_list(result.unread, 10)}, so the result is incomplete.")
     for what in result.not_checked:
         command.say(f"Not checked: {what}.")
     _show_steps(command, result)
@@ -109,11 +109,11 @@ def _describe(announcement: Announcement) -> str:
     if announcement.layer2:
         # The first node responds to ARP and NDP, and the rest take over if it fails.
         owner, *backups = announcement.layer2
-        parts.append(f"layer 2 by {owner}" + (f" (else {some(backups, 2)})" if backups else ""))
+        parts.append(f"layer 2 by {owner}" + (f" (else {short_list(backups, 2)})" if backups else ""))
     senders: dict[str, set[str]] = defaultdict(set)
     for route in announcement.bgp:
         senders[route.peer].update(route.nodes)
-    parts += [f"BGP to {peer} by {some(sorted(nodes))}" for peer, nodes in senders.items()]
+    parts += [f"BGP to {peer} by {short_list(sorted(nodes))}" for peer, nodes in senders.items()]
     return "; ".join(parts) or "not announced"
 
 
@@ -123,7 +123,7 @@ def _show_deletions(command: Command, result: Preflight) -> None:
         if titles := [each.title for each in result.deletions if each.origin == origin]:
             most = len(titles) if _is_wide(command) else 8
             command.out.write(
-                f"Would delete these objects {owner}: {printable(some(titles, most), _MAX_LINE)}.\n"
+                f"Would delete these objects {owner}: {printable(short_list(titles, most), _MAX_LINE)}.\n"
             )
 
 

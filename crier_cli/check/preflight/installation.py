@@ -20,7 +20,7 @@ from typing import Any, Final
 
 from crier.diagnosis.checks.webhooks import delete_command
 from crier.inspect.surroundings import WEBHOOKS
-from crier.ops.remedies import kubectl, shell
+from crier.ops.remedies import format_command, kubectl
 from crier.ops.text import printable
 from crier_cli.check.preflight.carry_over import make_merge_patch, make_patches, make_values, render
 from crier_cli.check.preflight.deletions import PROTECTIONS
@@ -91,7 +91,7 @@ class _Steps:
         if self._values:
             yield from _write_file(VALUES, self._values)
         if self._kustomization:
-            yield shell("mkdir", "-p", KUSTOMIZATION)
+            yield format_command("mkdir", "-p", KUSTOMIZATION)
             yield from _write_file(f"{KUSTOMIZATION}/kustomization.yaml", self._kustomization)
         yield from self._replace_metallb()
         yield from self._delete_webhooks()
@@ -183,10 +183,14 @@ class _Steps:
                 yield _comment(f"replace its dependency on MetalLB by {source}: {_GUIDE}#helm")
             case Tool.HELM:
                 where = ("--namespace", self._namespace)
-                get_values = shell("helm", "get", "values", migration.release, *where, "--output", "yaml")
+                get_values = format_command(
+                    "helm", "get", "values", migration.release, *where, "--output", "yaml"
+                )
                 yield f"test -f values.yaml || {get_values} > values.yaml"
                 force = ("--force-conflicts",) if self._has_conflicts() else ()
-                yield shell("helm", "upgrade", migration.release, _CHART, *where, *self._value_files, *force)
+                yield format_command(
+                    "helm", "upgrade", migration.release, _CHART, *where, *self._value_files, *force
+                )
             case Tool.FLUX_HELM_RELEASE:
                 chart = _CHART if self._snapshot.related.flux_chart == "crier" else _CHART_FOR_FLUX
                 yield _comment(f"commit {chart}: Flux uninstalls a release whose chart changes its name")
@@ -239,12 +243,12 @@ class _Steps:
             version = () if self._snapshot.related.has_admission_policies else ("--kube-version", "1.29.0")
             where = ("--namespace", self._namespace)
             yield (
-                shell("helm", "template", release, _CHART, *where, *version, *self._value_files)
+                format_command("helm", "template", release, _CHART, *where, *version, *self._value_files)
                 + " > crier.yaml"
             )
         # After a server-side apply, only the same field manager can remove MetalLB's fields.
         if manager := find_server_side_applier(self._workload.metadata):
-            apply = shell(
+            apply = format_command(
                 "kubectl",
                 "apply",
                 "--server-side",
@@ -254,7 +258,7 @@ class _Steps:
             )
             yield f"{apply} --dry-run=server && {apply}"
         else:
-            yield shell("kubectl", "apply", *source)
+            yield format_command("kubectl", "apply", *source)
 
     def _relax_edited_limits(self) -> Iterator[str]:
         """Yield patches that raise or remove the resource limits which were set by hand and are too tight for
@@ -301,4 +305,6 @@ def _release_ca_bundle(crd: Metadata | None) -> Iterator[str]:
                 {"op": "test", "path": f"{path}/manager", "value": entry.manager},
                 {"op": "remove", "path": path},
             ]
-            yield shell("kubectl", "patch", "crd", crd.name, "--type=json", "--patch", json.dumps(patch))
+            yield format_command(
+                "kubectl", "patch", "crd", crd.name, "--type=json", "--patch", json.dumps(patch)
+            )

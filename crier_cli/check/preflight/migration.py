@@ -22,7 +22,7 @@ import yaml
 from crier.kube.model.annotations import GOSSIP_FAILOVER_ANNOTATION
 from crier.kube.model.bgppeer import NO_MED_IN_FRR_K8S
 from crier.kube.model.node import EXCLUDE_LABEL
-from crier.ops.text import some
+from crier.ops.text import short_list
 from crier_cli.check.preflight.deletions import PROTECTIONS, Deletion, find_deletions
 from crier_cli.check.preflight.differences import Difference, Fate, find_differences, report_differences
 from crier_cli.check.preflight.findings import ClusterFinding
@@ -114,7 +114,10 @@ def _list_missing_flags(
     # that.
     labeled = [each.name for each in nodes if each.excluded and each.name in metallb.nodes]
     if labeled and not metallb.behavior.reads_exclude_label and not read_flag(settings, _IGNORE_LABEL):
-        why = f"MetalLB ignores the label {EXCLUDE_LABEL} of {some(labeled)}; Crier needs this flag for that"
+        why = (
+            f"MetalLB ignores the label {EXCLUDE_LABEL} of {short_list(labeled)}; "
+            "Crier needs this flag for that"
+        )
         yield Difference(make_flag(_IGNORE_LABEL), Fate.ADDED, why)
 
 
@@ -152,7 +155,7 @@ def _report_frr_k8s(snapshot: Snapshot, migration: Migration) -> Iterator[Cluste
     if migration.protected:
         effects = ["end all BGP sessions at once"] if snapshot.configuration.peers else []
         if own := [each.title for each in migration.protected if each.origin == "user"]:
-            effects.append(f"delete your {some(own)}")
+            effects.append(f"delete your {short_list(own)}")
         cause = f"the installer would delete it on all nodes, and so {' and '.join(effects) or 'stop it'}"
         yield ClusterFinding("error", "FRR-K8s", cause, fix)
     elif migration.keeps_frr_k8s and snapshot.configuration.peers:

@@ -21,7 +21,7 @@ from crier.election.candidates import ServiceOptions, serving_endpoints
 from crier.inspect.objects import flag_of
 from crier.inspect.surroundings import WEBHOOKS
 from crier.kube.model.service import Service
-from crier.ops.text import some
+from crier.ops.text import short_list
 from crier_cli.check.preflight import findings as checks
 from crier_cli.check.preflight.announcements import (
     Announcement,
@@ -185,7 +185,7 @@ class _Comparison:
             cause = f"after the guide's plain commands, {saved_by_script[0].why}"
             fix = "use the steps below, which give the speakers the settings for that"
             yield ClusterFinding(
-                "error", f"Service {some(each.service for each in saved_by_script)}", cause, fix
+                "error", f"Service {short_list(each.service for each in saved_by_script)}", cause, fix
             )
 
 
@@ -201,7 +201,9 @@ def _report_unknown_version(snapshot: Snapshot, metallb: MetallbSetup) -> Iterat
     if names := [
         each.name for each in nodes if oldest.may_announce(each) != metallb.behavior.may_announce(each)
     ]:
-        cause = f"its version is unknown; MetalLB 0.13 may announce from {some(names)}, and Crier would not"
+        cause = (
+            f"its version is unknown; MetalLB 0.13 may announce from {short_list(names)}, and Crier would not"
+        )
         fix = "add the tag to the image's digest, and check again"
         yield ClusterFinding("error", speaker.title, cause, fix)
 

@@ -21,7 +21,7 @@ from crier.election.candidates import (
     NodeExclusion,
     ServiceOptions,
     WithoutSpeaker,
-    find_only_nodes,
+    find_nodes_allowed_by_endpoints,
     serving_endpoints,
 )
 from crier.election.cluster_state import ClusterView, Configuration, addresses, group_by_service
@@ -146,7 +146,7 @@ class CrierSpeakers:
         """Return the nodes that would announce a Service, in layer 2 and to each BGP peer."""
         service = self._view.services[key]
         # With the policy Local, only the nodes with a pod may announce.  None means all nodes.
-        allowed_nodes = find_only_nodes(service, self._slices.get(key, _ON_EVERY_NODE))
+        allowed_nodes = find_nodes_allowed_by_endpoints(service, self._slices.get(key, _ON_EVERY_NODE))
         routes = self._list_routes(key, addresses(service) or (), allowed_nodes)
         return Announcement(service.ingress_ips, self._elect(key, allowed_nodes), tuple(routes))
 

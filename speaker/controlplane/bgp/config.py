@@ -29,7 +29,7 @@ from crier.kube.model.bgpadvertisement import (
 )
 from crier.kube.model.bgppeer import BgpPeer, BgpPeerObject, read_bgp_peers
 from crier.kube.model.community import CommunityObject, read_communities
-from crier.kube.model.errors import by_age, find_object
+from crier.kube.model.errors import by_age, object_name_in_error
 from crier.kube.model.node import Node
 from crier.kube.model.pool import Pool
 from crier.kube.model.secret import Secret
@@ -290,4 +290,4 @@ class ActiveBgpConfig:
 
 def make_fault(kind: str, text: str) -> Fault:
     """Return the fault for an error text, which begins with the name of the object."""
-    return Fault(kind, find_object(text), text)
+    return Fault(kind, object_name_in_error(text), text)

@@ -24,7 +24,7 @@ from bgp_lite.wire.attributes import Path
 from crier.kube.model.bgppeer import RESTART_TIME, BgpPeer
 from crier.ops import logs
 from crier.ops.clock import unix_time
-from crier.ops.pacing import backoff
+from crier.ops.pacing import backoff_seconds
 from speaker.controlplane.bgp.backend import SessionView, with_error
 from speaker.controlplane.bgp.bfd import BfdChange
 from speaker.controlplane.bgp.router_id import router_id
@@ -106,7 +106,7 @@ class PeerSession:
             except (OSError, UsageError) as problem:
                 failures += 1
                 self._failed(f"cannot prepare the session: {problem}")
-                await trio.sleep(min(backoff(failures, self.rng), 5.0))
+                await trio.sleep(min(backoff_seconds(failures, self.rng), 5.0))
                 continue
             session = Session(config, rng=self.rng)
             session.rib.replace(self.routes)

@@ -25,7 +25,7 @@ from msgspec import Struct
 
 from bgp_lite.prefix import Family, Prefix
 from bgp_lite.wire.attributes import DEFAULT_LOCAL_PREF, Path, fits_into_message, graceful_shutdown_path
-from crier.election.candidates import ServiceOptions, find_only_nodes
+from crier.election.candidates import ServiceOptions, find_nodes_allowed_by_endpoints
 from crier.election.cluster_state import ClusterView, Configuration
 from crier.election.moves import find_ready_nodes, should_avoid
 from crier.election.reasons import NotAnnounceable, Obstacle, Reason, locate_pool
@@ -263,7 +263,7 @@ class RoutePlanner:
         if self._alternatives is None or not isinstance(located, tuple):
             return False
         ips, pool = located
-        only_on = find_only_nodes(service, slices)
+        only_on = find_nodes_allowed_by_endpoints(service, slices)
         return self._alternatives.can_take_over(service, ips, pool, only_on, find_ready_nodes(slices))
 
     def _reset_if_inputs_changed(
@@ -310,7 +310,7 @@ class RoutePlanner:
             return self._refuse(service, view, result), ()
         ips, ads = result
         # With externalTrafficPolicy Local, the nodes with endpoints; otherwise None.
-        only_on = find_only_nodes(service, view.slices.get(key, ()))
+        only_on = find_nodes_allowed_by_endpoints(service, view.slices.get(key, ()))
         if self._substitutes.nodes and view.configuration:
             pool = view.configuration.pools.locate_all(ips)
             if pool is not None and self._substitutes.announce(service, ips, pool, only_on):
@@ -373,7 +373,7 @@ class RoutePlanner:
         slices = view.slices.get(service.key, ())
         if not _has_endpoint(slices):
             return RouteDecision(service.key, objection, root=NotRouted.NO_ENDPOINT)
-        is_local = find_only_nodes(service, slices) is not None
+        is_local = find_nodes_allowed_by_endpoints(service, slices) is not None
         if is_local and not _has_endpoint(slices, self._me):
             return RouteDecision(service.key, objection)
         return RouteDecision(service.key, objection, is_local=is_local, root=objection)
@@ -534,7 +534,7 @@ def _find_why_not_served(
     if node.excluded and (not options.ignore_exclude_lb or _drains(node, ips)):
         return NotRouted.EXCLUDED
     slices = view.slices.get(service.key, ())
-    if find_only_nodes(service, slices) is not None and not _has_endpoint(slices, node.name):
+    if find_nodes_allowed_by_endpoints(service, slices) is not None and not _has_endpoint(slices, node.name):
         return NotRouted.NO_LOCAL_ENDPOINT
     if not _has_endpoint(slices):
         return NotRouted.NO_ENDPOINT

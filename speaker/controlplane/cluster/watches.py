@@ -31,7 +31,7 @@ from crier.kube.model.bgppeer import BgpPeerObject
 from crier.kube.model.community import CommunityObject
 from crier.kube.model.configmap import ConfigMap
 from crier.kube.model.endpoints import EndpointNodes, EndpointSlice
-from crier.kube.model.names import fit_label, speaker_name
+from crier.kube.model.names import shorten_to_label_value, speaker_object_name
 from crier.kube.model.node import Node
 from crier.kube.model.node_facts import SELECTOR, NodeFacts, combine
 from crier.kube.model.node_subnets import NodeSubnet
@@ -124,7 +124,7 @@ class Watches:
     def own_lease(self) -> NodeFacts | None:
         """This speaker's Lease; None until it has been created."""
         settings = self._settings
-        return self.node_leases.objects.get(f"{settings.namespace}/{speaker_name(settings.node_name)}")
+        return self.node_leases.objects.get(f"{settings.namespace}/{speaker_object_name(settings.node_name)}")
 
     @property
     def synced(self) -> bool:
@@ -175,7 +175,7 @@ class Watches:
         self._listeners, settings = listeners, self._settings
         watch_cluster = functools.partial(watch, api)
         watch_namespace = functools.partial(watch, api, namespace=settings.namespace)
-        own_label = f"{NODE_LABEL}={fit_label(settings.node_name)}"
+        own_label = f"{NODE_LABEL}={shorten_to_label_value(settings.node_name)}"
         async with trio.open_nursery() as nursery:
             start = nursery.start_soon
             for kind, mirror in self.list_bgp_kinds():

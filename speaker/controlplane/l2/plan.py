@@ -28,7 +28,7 @@ from crier.election.candidates import (
     ServiceOptions,
     canonical_texts,
     elect,
-    find_only_nodes,
+    find_nodes_allowed_by_endpoints,
     select_nodes,
     serving_endpoints,
 )
@@ -241,7 +241,7 @@ class L2Planner:
             key
             for key, planned in self._plan.services.items()
             if planned.placed_on in nodes
-            or not nodes.isdisjoint(find_only_nodes(planned.service, planned.slices) or ())
+            or not nodes.isdisjoint(find_nodes_allowed_by_endpoints(planned.service, planned.slices) or ())
         }
 
     def _leave_out_excess(self, updates: dict[str, PlannedService | None]) -> None:
@@ -369,7 +369,9 @@ class L2Planner:
         texts, untried = canonical_texts(ips), canonical_texts(service.untried_addresses)
         # Users can write any node name into annotations and EndpointSlices.  Ignore the names that belong to
         # no existing node.
-        nodes_with_endpoints = find_only_nodes(service, slices)  # None unless the policy is Local
+        nodes_with_endpoints = find_nodes_allowed_by_endpoints(
+            service, slices
+        )  # None unless the policy is Local
         only_on = (
             None if nodes_with_endpoints is None else tuple(sorted(self._nodes.keys() & nodes_with_endpoints))
         )

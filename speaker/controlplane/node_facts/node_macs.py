@@ -14,7 +14,7 @@ from typing import Final
 
 import trio
 
-from crier.kube.model.addresses import Address, valid_addresses
+from crier.kube.model.addresses import Address, parse_valid_addresses
 from crier.kube.model.node import Node
 from crier.kube.model.taken_addresses import MAX_NODE_MACS
 from crier.net.host_query import probe_host
@@ -61,7 +61,7 @@ class NodeMacs:
         # For each IP version, the node of each address.  A dual-stack node has two InternalIPs.
         families: dict[int, dict[Address, str]] = {}
         for node in islice(nodes, MAX_NODES):
-            for address in valid_addresses(node.internal_ips[:2]):
+            for address in parse_valid_addresses(node.internal_ips[:2]):
                 families.setdefault(address.version, {})[address] = node.name
         macs, self._waiting = self._waiting, []
         async with trio.open_nursery() as nursery:

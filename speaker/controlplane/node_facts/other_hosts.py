@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from typing import Final
 from urllib.parse import urlsplit
 
-from crier.kube.model.addresses import Address, parse_address, valid_addresses
+from crier.kube.model.addresses import Address, parse_address, parse_valid_addresses
 from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.pool import PoolIndex
 from speaker.ipc.messages import NodeAddresses
@@ -44,7 +44,7 @@ def read_endpoints(slices: Iterable[EndpointSlice]) -> set[tuple[Address, int]]:
         (address, port.port)
         for group in slices
         for endpoint in group.endpoints
-        for address in valid_addresses(endpoint.addresses)
+        for address in parse_valid_addresses(endpoint.addresses)
         for port in group.ports
     }
 

@@ -27,7 +27,7 @@ from crier.kube.errors import Forbidden, NotFound
 from crier.kube.model.addresses import Address, parse_address
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.lease import CONTROLLER_LEASE, Lease
-from crier.kube.model.names import speaker_name
+from crier.kube.model.names import speaker_object_name
 from crier.kube.model.node_addresses import parse_annotation
 from crier.kube.model.node_facts import NodeFacts, facts_document
 from crier.kube.model.other_hosts import Role
@@ -235,7 +235,7 @@ class NodeLeaseWriter(Writer):
         if facts is None or node is None or not self._leases.synced:
             return check_at
         leases, now = self._leases.objects, unix_time()
-        existing = leases.get(f"{self._namespace}/{speaker_name(self._node)}")
+        existing = leases.get(f"{self._namespace}/{speaker_object_name(self._node)}")
         former = find_former(existing, self._facts.list_addresses(), now)
         confirmed = find_confirmed(self._node, leases.values(), self._dataplane.vip_statuses)
         confirmed |= find_confirmed_gateways(self._node, leases.values(), self._dataplane.vip_statuses)

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from crier.inspect.lan_document import RECENT_REPLY, ClientFlows
-from crier.kube.model.addresses import Address, valid_addresses
+from crier.kube.model.addresses import Address, parse_valid_addresses
 from crier.net import conntrack
 from crier.net.conntrack import IPS_ASSURED, IPS_SEEN_REPLY
 from crier.net.netlink import BadNetlink
@@ -57,12 +57,12 @@ def read_client_flows(
     `ports`: each with its protocol.  `nodes`, `routers`: the addresses of all nodes, and of default gateways.
     """
     with suppress(OSError, BadNetlink, struct.error):
-        find_hop, vips = cache(find_next_hop), list(valid_addresses(addresses))
+        find_hop, vips = cache(find_next_hop), list(parse_valid_addresses(addresses))
         # Pods and tunnels have other interfaces than those to the routers, the VIPs and other nodes.
         # Two nodes are enough, because at most one of them is this node.
-        hops = map(find_hop, (*vips, *valid_addresses((*routers, *nodes[:2]))))
+        hops = map(find_hop, (*vips, *parse_valid_addresses((*routers, *nodes[:2]))))
         uplinks = {hop.interface for hop in hops if hop}
-        node_addresses = set(valid_addresses(nodes))
+        node_addresses = set(parse_valid_addresses(nodes))
         flows: list[Flow] = []
         for vip in vips:
             flows += sample_ports((flow for flow in _scan(vip) if flow.client not in node_addresses), ports)

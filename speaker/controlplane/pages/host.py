@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from crier.inspect.speaker_documents import HostDocument, KernelRoute, PortCheck, SpeakerInterface
 from crier.net.kube_proxy import kube_proxy_mode
-from crier.net.tcp_check import connect, explain
+from crier.net.tcp_check import explain, find_connect_error
 from crier.ops.clock import unix_time
 from crier.ops.settings.flags import SettingsError
 from speaker.controlplane.pages import path_check
@@ -202,7 +202,7 @@ async def _check_speaker(
 
 async def check_tcp(member: MemberStatus) -> str:
     """Return "" if the port accepts a connection, or the reason why not."""
-    return explain(await connect(member.address, member.port, CONNECT_TIMEOUT))
+    return explain(await find_connect_error(member.address, member.port, CONNECT_TIMEOUT))
 
 
 def interfaces() -> list[SpeakerInterface]:

@@ -15,7 +15,7 @@ from typing import Final
 import trio
 
 from crier.net import kernel_tables
-from crier.net.tcp_check import connect
+from crier.net.tcp_check import find_connect_error
 
 TIMEOUT: Final = 0.4
 """Longest time in seconds to wait for the reply to one datagram."""
@@ -37,9 +37,9 @@ _PROBE: Final = 3
 async def replies_to_tcp(address: str, port: int) -> bool:
     """Return whether a node accepts or refuses a TCP connection.  Both show that packets arrive.
 
-    `connect` returns the error, or None after a success.
+    `find_connect_error` returns the error, or None after a success.
     """
-    return isinstance(await connect(address, port, CONNECT_TIMEOUT), ConnectionRefusedError | None)
+    return isinstance(await find_connect_error(address, port, CONNECT_TIMEOUT), ConnectionRefusedError | None)
 
 
 async def find_lost_size(address: str) -> int:

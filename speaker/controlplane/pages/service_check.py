@@ -26,7 +26,7 @@ from crier.kube.model.endpoints import SERVICE_LABEL, EndpointSlice
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.service import Service, ServicePort
 from crier.kube.resources import ENDPOINT_SLICES, SERVICES
-from crier.net.tcp_check import connect, explain, find_family, run_paced
+from crier.net.tcp_check import explain, find_connect_error, find_family, run_paced
 from crier.ops.clock import unix_time
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import AskLan, VipStatus
@@ -140,7 +140,7 @@ async def try_connect(address: str, port: int) -> str | None:
 
     Return None if this node has no route to the address.  It can serve clients all the same.
     """
-    return _explain(await connect(address, port, CONNECT_TIMEOUT))
+    return _explain(await find_connect_error(address, port, CONNECT_TIMEOUT))
 
 
 async def try_datagram(address: str, port: int) -> str | None:

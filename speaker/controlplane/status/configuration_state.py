@@ -14,7 +14,7 @@ from typing import Any, Final, TypeAlias
 from crier.election.subnets import LOST
 from crier.kube.model import node_subnets
 from crier.kube.model.addresses import Address, parse_address
-from crier.kube.model.names import fit_label, name_annotation, speaker_name
+from crier.kube.model.names import name_annotation, shorten_to_label_value, speaker_object_name
 from crier.kube.model.node_addresses import format_annotation
 from crier.kube.model.node_subnets import NodeSubnet
 from crier.kube.model.pool import PoolIndex
@@ -126,8 +126,8 @@ def metadata_patch(
 def new_object(node: str, pod: PodReference | None, wanted: Annotations | None) -> dict[str, Any]:
     """Return a new ConfigurationState without a status.  `wanted`: the annotations, or None if unknown."""
     metadata: dict[str, Any] = {
-        "name": speaker_name(node),
-        "labels": {COMPONENT_LABEL: "speaker", NODE_NAME_LABEL: fit_label(node)},
+        "name": speaker_object_name(node),
+        "labels": {COMPONENT_LABEL: "speaker", NODE_NAME_LABEL: shorten_to_label_value(node)},
     }
     facts = {name: value for name, value in (wanted or {}).items() if value is not None}
     # A node's name may be too long for the label, so an annotation has it in full then.

@@ -7,8 +7,9 @@ object, whose labels name the node and the Service (`node_label`, `service_key`)
 both again (`node`, `status_service_key`).  The objects belong to the speaker's Pod, so that Kubernetes
 deletes them together with it.
 
-A label value has at most 63 characters.  `fit_label` shortens a longer node name, and `name_annotation` then
-stores the whole name.  The decoder restores it from there, so `node_label` is always the whole name.
+A label value has at most 63 characters.  `shorten_to_label_value` shortens a longer node name, and
+`name_annotation` then stores the whole name.  The decoder restores it from there, so `node_label` is always
+the whole name.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 from msgspec import Struct
 
-from crier.kube.model.names import fit_label, name_annotation
+from crier.kube.model.names import name_annotation, shorten_to_label_value
 from crier.kube.model.states import (
     NODE_LABEL,
     SERVICE_NAME_LABEL,
@@ -154,7 +155,11 @@ def new_object(kind: StatusKind[S], service: str, node: str, pod: PodReference |
     namespace, _, name = service.partition("/")
     metadata: dict[str, Any] = {
         "generateName": kind.prefix,
-        "labels": {NODE_LABEL: fit_label(node), SERVICE_NAME_LABEL: name, SERVICE_NAMESPACE_LABEL: namespace},
+        "labels": {
+            NODE_LABEL: shorten_to_label_value(node),
+            SERVICE_NAME_LABEL: name,
+            SERVICE_NAMESPACE_LABEL: namespace,
+        },
     }
     if annotations := name_annotation(node):
         metadata["annotations"] = annotations

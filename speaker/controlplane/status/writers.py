@@ -22,14 +22,14 @@ from crier.kube import resources
 from crier.kube.client import Api
 from crier.kube.errors import AlreadyExists, ApiError, Conflict, NotFound
 from crier.kube.model.errors import DecodeError
-from crier.kube.model.names import speaker_name
+from crier.kube.model.names import speaker_object_name
 from crier.kube.model.pod import Pod
 from crier.kube.model.states import Condition, ConfigurationState, condition_document
 from crier.kube.watch import Mirror
 from crier.kube.watch_events import Change
 from crier.ops import logs
 from crier.ops.clock import unix_time
-from crier.ops.pacing import backoff
+from crier.ops.pacing import backoff_seconds
 from speaker.api_writer import WATCH_TIMEOUT, Writer
 from speaker.controlplane.status import configuration_state as configstate
 from speaker.controlplane.status.service_statuses import (
@@ -203,7 +203,7 @@ class ConfigurationStateWriter(Writer):
         condition = self._condition()
         if condition is None or not self._states.synced:
             return math.inf
-        name = speaker_name(self._node)
+        name = speaker_object_name(self._node)
         state = self._states.objects.get(f"{self._namespace}/{name}")
         annotations = self._annotations()
         if state is None:
@@ -264,4 +264,4 @@ async def find_pod(api: Api, settings: Settings) -> PodReference | None:
         except (ApiError, DecodeError) as problem:
             failures += 1
             log.warning("own_pod_not_read", error=problem, failures=failures)
-            await trio.sleep(backoff(failures))
+            await trio.sleep(backoff_seconds(failures))

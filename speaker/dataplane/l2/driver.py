@@ -24,7 +24,7 @@ from bgp_lite.host.addresses import source_address
 from crier.net.ethernet import BROADCAST, MAX_FRAME
 from crier.net.frame_counters import count_received
 from crier.ops import logs
-from crier.ops.pacing import Wakeup, yield_after
+from crier.ops.pacing import Wakeup, sleep_as_long_as_worked
 from speaker.dataplane.l2.carrier import IPV4, IPV6, CarrierMonitor
 from speaker.dataplane.l2.link_watch import watch_links
 from speaker.dataplane.l2.links import Excluded, Interfaces, Link, LinkTable, Subnet
@@ -354,7 +354,7 @@ class Layer2Driver:
             await self._gratuitous_due.wait(deadline)
             began = trio.current_time()
             self.flush()
-            await yield_after(began)
+            await sleep_as_long_as_worked(began)
 
     async def _reopen_failed(self) -> None:
         """Try again to open the interfaces that could not be opened."""
@@ -383,7 +383,7 @@ class Layer2Driver:
                 await trio.sleep(_ERROR_PAUSE)
                 continue
             if more:
-                await yield_after(began)
+                await sleep_as_long_as_worked(began)
 
     def _handle_frames(
         self,

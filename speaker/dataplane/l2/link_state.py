@@ -10,7 +10,7 @@ import msgspec
 
 from speaker.dataplane.l2.carrier import IPV4, CarrierMonitor
 from speaker.dataplane.l2.links import Link
-from speaker.dataplane.l2.responder import pack
+from speaker.dataplane.l2.responder import ip_to_bytes
 from speaker.dataplane.l2.subnets import Subnets, parse_subnets
 from speaker.ipc.messages import Vip
 
@@ -29,7 +29,10 @@ class LinkState(msgspec.Struct, frozen=True):
         Otherwise, any interface that the L2Advertisements allow will do: `carrier.lost` is True if this node
         had some of them, and none works now.
         """
-        address, names = pack(vip.address), None if vip.interfaces is None else frozenset(vip.interfaces)
+        address, names = (
+            ip_to_bytes(vip.address),
+            None if vip.interfaces is None else frozenset(vip.interfaces),
+        )
         if vip.in_subnet:
             return not self.subnets.works(address, names, parse_subnets(vip.subnets))
         # A node reports a failure to its peers for all VIPs with the same `network_id`, a hash of their

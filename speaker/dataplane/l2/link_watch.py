@@ -17,7 +17,7 @@ from crier.net import rtnetlink as netlink
 from crier.net.netlink import MAX_DATAGRAM, ROUTING, BadNetlink, open_socket
 from crier.net.rtnetlink import DumpDone, DumpInterrupted
 from crier.ops import logs
-from crier.ops.pacing import yield_after
+from crier.ops.pacing import sleep_as_long_as_worked
 from speaker.dataplane.l2 import routes
 from speaker.dataplane.l2.links import Excluded, LinkTable
 
@@ -136,7 +136,7 @@ async def watch_links(
                     task_status.started()
                 reported_version = table.version
             # Pause as long as this work took, so that a flood of events cannot starve other tasks.
-            await yield_after(began)
+            await sleep_as_long_as_worked(began)
 
 
 def read_addresses() -> dict[str, str]:

@@ -350,7 +350,7 @@ class Layer2:
             effects.append(LeaveGroup(interface.link.index, group))
 
 
-def pack(address: str) -> bytes:
+def ip_to_bytes(address: str) -> bytes:
     """Convert an IP address to bytes.  Raises ValueError if it is invalid."""
     # This is several times faster than `ipaddress`.  A message can have 10,000 addresses.
     try:

@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final, get_args
 
 from speaker.dataplane.l2.links import Interfaces
-from speaker.dataplane.l2.responder import pack
+from speaker.dataplane.l2.responder import ip_to_bytes
 from speaker.dataplane.l2.subnets import Subnets, parse_subnets
 from speaker.dataplane.ownership.election import OwnerElection
 from speaker.dataplane.ownership.retransmits import RecordRetransmitter
@@ -101,4 +101,4 @@ class Context:
             subnets_on_lan = subnets_on_lan or entry.subnets
         # If an L2Advertisement names no interfaces, the subnets decide.
         lan = parse_subnets(subnets_on_lan)
-        return self.subnets.select(pack(entries[0].address), names, in_subnet=in_subnet, lan=lan)
+        return self.subnets.select(ip_to_bytes(entries[0].address), names, in_subnet=in_subnet, lan=lan)

@@ -35,7 +35,7 @@ from typing import Final
 from msgspec import Struct
 
 from crier.election.owner import find_owner, find_speaker
-from crier.ops.text import some
+from crier.ops.text import short_list
 from speaker.dataplane.l2.links import Interfaces
 from speaker.dataplane.ownership.lan_activity import LanActivity
 from speaker.dataplane.ownership.partitions import CONVERGENCE_TIME, NodeHistory, is_on_lan
@@ -86,7 +86,7 @@ class MembershipChange(Struct, frozen=True):
             ("gossip has removed {}", self.forgotten),
         ):
             if names:
-                return text.format(some(sorted(names), most=5))
+                return text.format(short_list(sorted(names), most=5))
         return "nothing has changed"
 
     @property

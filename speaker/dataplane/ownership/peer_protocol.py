@@ -18,7 +18,7 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from memberlist import Conflict, Event, Lagged, Silent, UserMessage
-from speaker.dataplane.l2.responder import pack
+from speaker.dataplane.l2.responder import ip_to_bytes
 from speaker.dataplane.ownership import messages
 from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.effects import (
@@ -115,7 +115,7 @@ class PeerProtocol:
                 # None: this speaker has just started, and sends no reply, because it may not know the owners.
                 if confirmed is not None:
                     effects.append(
-                        _send([sender], messages.OwnershipReply(number, tuple(map(pack, confirmed))))
+                        _send([sender], messages.OwnershipReply(number, tuple(map(ip_to_bytes, confirmed))))
                     )
                 return effects
             case messages.OwnershipReply():
@@ -167,7 +167,7 @@ class PeerProtocol:
         """
         records: dict[bytes, Record] = {}
         if join or len(self.texts) <= MAX_PUSH_PULL_VIPS:
-            records = {pack(address): record for address, record in self._ownership.records()}
+            records = {ip_to_bytes(address): record for address, record in self._ownership.records()}
         return messages.encode(messages.Records("", group(records), self._list_away(self._peers.view.away)))
 
     def merge_state(
@@ -199,11 +199,13 @@ class PeerProtocol:
         for effect in effects:
             match effect:
                 case QuerySuccessor(address, speaker):
-                    queries.setdefault((speaker, False), []).append(pack(address))
+                    queries.setdefault((speaker, False), []).append(ip_to_bytes(address))
                 case QueryPredecessor(address, speaker):
-                    queries.setdefault((speaker, True), []).append(pack(address))
+                    queries.setdefault((speaker, True), []).append(ip_to_bytes(address))
                 case SendRecord(address, speaker):
-                    records_to_send.setdefault(speaker, {})[pack(address)] = self._ownership.record(address)
+                    records_to_send.setdefault(speaker, {})[ip_to_bytes(address)] = self._ownership.record(
+                        address
+                    )
                 case SendGossip():
                     encoded_messages.append(effect)
                 # The third field is the away node whose MAC address the replies contain, or None.

@@ -18,7 +18,7 @@ from typing import Final, TypeVar
 
 from memberlist import Node, State
 from speaker.dataplane.l2.links import Interfaces, is_selected
-from speaker.dataplane.l2.responder import pack
+from speaker.dataplane.l2.responder import ip_to_bytes
 from speaker.dataplane.peers import metadata as member_metadata
 from speaker.dataplane.peers.away_nodes import AwayNodes, Peer, Target
 from speaker.dataplane.peers.mac_table import MemberMacs
@@ -229,7 +229,7 @@ class Peers:
         {}.
         """
         own = self._members.get(self._me)
-        if own is None or self.find_interface(pack(own.address)) not in self._replying_macs[name]:
+        if own is None or self.find_interface(ip_to_bytes(own.address)) not in self._replying_macs[name]:
             return {}
         # Of several interfaces in one subnet, the node's speaker lists the interface in use first.
         targets = reversed(self.away_nodes.list_own_addresses(name))

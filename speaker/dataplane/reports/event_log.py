@@ -13,7 +13,7 @@ from typing import Final
 import trio
 
 from crier.ops import logs
-from crier.ops.pacing import Wakeup, yield_after
+from crier.ops.pacing import Wakeup, sleep_as_long_as_worked
 from speaker.dataplane.reports.outbox import Outbox
 from speaker.ipc.messages import DataPlaneEvent
 
@@ -59,4 +59,4 @@ class EventLog:
             began = trio.current_time()
             self.forward(_BATCH_SIZE)
             # Pause as long as the logging took, so that other tasks get half of the time.
-            await yield_after(began)
+            await sleep_as_long_as_worked(began)

@@ -24,7 +24,7 @@ from memberlist import Statistics
 from speaker.dataplane.bfd import Sessions
 from speaker.dataplane.l2.driver import Layer2Driver
 from speaker.dataplane.l2.links import Subnet
-from speaker.dataplane.l2.responder import Layer2, pack
+from speaker.dataplane.l2.responder import Layer2, ip_to_bytes
 from speaker.dataplane.l2.routes import Gateway
 from speaker.dataplane.own_state import OwnState
 from speaker.dataplane.ownership.all_vips import Ownership
@@ -122,7 +122,7 @@ class VipReport:
         )
 
     def _status(self, vip: VipState) -> VipStatus:
-        address = pack(vip.address)
+        address = ip_to_bytes(vip.address)
         interfaces = self._layer2.interfaces(address) if vip.is_responding else ()
         counters = self._layer2.counters.get(address)
         monitor: VipMonitor | None = self._monitor

@@ -19,7 +19,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from collections.abc import Set as AbstractSet
 
-from speaker.dataplane.l2.responder import pack
+from speaker.dataplane.l2.responder import ip_to_bytes
 from speaker.dataplane.ownership import messages
 from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.effects import Effect, ReportEvent, SendGossip
@@ -66,7 +66,9 @@ class OwnNodeTests:
                 effects += self._send_replies_missing(peers, address)
         # Tell the peers that have asked for which VIPs this node does get replies.
         for address, requesters in self._cut_off_test.take_replies(now).items():
-            effects.append(SendGossip(requesters, messages.encode(messages.VipRepliesArrive(pack(address)))))
+            effects.append(
+                SendGossip(requesters, messages.encode(messages.VipRepliesArrive(ip_to_bytes(address))))
+            )
         return effects + self._decide(now)
 
     def _decide(self, now: float) -> list[Effect]:
@@ -105,5 +107,5 @@ class OwnNodeTests:
 
     def _send_replies_missing(self, speakers: Collection[str], address: str) -> list[Effect]:
         """Build the message that makes these speakers query a VIP themselves."""
-        message = messages.VipRepliesMissing(self._ownership.me, pack(address))
+        message = messages.VipRepliesMissing(self._ownership.me, ip_to_bytes(address))
         return [SendGossip(speakers, messages.encode(message))] if speakers else []

@@ -25,7 +25,7 @@ from crier.kube.model.bgppeer import BgpPeerObject
 from crier.kube.resources import BGP_PEERS
 from crier.ops import logs
 from crier.ops.pacing import Wakeup
-from crier.ops.text import some
+from crier.ops.text import short_list
 from speaker.controlplane.feature import Context, Feature
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.controlplane.status import events
@@ -93,7 +93,7 @@ class BgpFailover(Feature):
     def add_status(self, document: SpeakerDocument) -> SpeakerDocument:
         problem = self._unsupported
         if self._bidder is not None and self._bidder.waits_for:
-            problem = f"the routes of {some(self._bidder.waits_for)} may have no MED"
+            problem = f"the routes of {short_list(self._bidder.waits_for)} may have no MED"
         sessions = (
             replace(each, med=self._meds.get(each.peer, 0), failover_problem=problem)
             if each.peer in self._participants.names
@@ -129,7 +129,7 @@ class BgpFailover(Feature):
         if meds != self._meds:
             self._meds = meds
             context.bgp.set_meds(meds)
-            log.info("bgp_med_changed", med=med, waits_for=some(self._bidder.waits_for) or None)
+            log.info("bgp_med_changed", med=med, waits_for=short_list(self._bidder.waits_for) or None)
         if self._publisher.update(self._bidder.bid, speakers, now):
             context.send(PublishBid(self._publisher.published))
         self._deadline_changed.set()

@@ -21,7 +21,7 @@ from crier.election.cluster_state import ClusterView
 from crier.kube import resources
 from crier.kube.dynamic_state_watch import DynamicStateWatch
 from crier.kube.model.dynamic_pools import DynamicState, LanReport, LeaseResult, PoolReport, encode
-from crier.kube.model.names import speaker_name
+from crier.kube.model.names import speaker_object_name
 from crier.kube.model.node_facts import LAN_REPORT_ANNOTATION
 from crier.kube.model.pool import Pool, ResolvePools
 from crier.policy.dynamic_pools import resolve_pools
@@ -153,7 +153,7 @@ class _ReportWriter(Writer):
 
     async def write(self) -> float:
         """Patch the Lease if its report differs.  Return the time of the next check: only after `wake`."""
-        name = speaker_name(self._node)
+        name = speaker_object_name(self._node)
         lease = self._cluster.own_lease
         if lease is not None and self._wanted not in (None, lease.lan_report):
             patch = {"metadata": {"annotations": {LAN_REPORT_ANNOTATION: self._wanted or None}}}

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from ipaddress import ip_network
 
-from crier.kube.model.addresses import valid_addresses
+from crier.kube.model.addresses import parse_valid_addresses
 from crier.kube.model.advertisement import L2Advertisement
 from crier.kube.model.node import Node
 from speaker.ipc.messages import LanLink, NodeAddresses
@@ -27,7 +27,7 @@ def find_lan_link(
     links = {
         link.name: link for link in own.links if any(ad.selects_interface(link.name) for ad in selecting)
     }
-    for address in valid_addresses((*own.default_gateways, *node.internal_ips)):
+    for address in parse_valid_addresses((*own.default_gateways, *node.internal_ips)):
         for entry in own.subnets:
             if entry.interface in links and address in ip_network(entry.subnet):
                 return links[entry.interface]

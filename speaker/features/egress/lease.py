@@ -14,7 +14,7 @@ from typing import NamedTuple
 import trio
 
 from crier.kube import resources
-from crier.kube.model.names import speaker_name
+from crier.kube.model.names import speaker_object_name
 from crier.kube.model.node_facts import EGRESS_PORTS_ANNOTATION, LAN_ADDRESSES_ANNOTATION, NodeFacts
 from speaker.api_writer import WATCH_TIMEOUT, Writer
 from speaker.controlplane.feature import Context
@@ -53,7 +53,7 @@ class ClaimsWriter(Writer):
 
     async def write(self) -> float:
         """Patch the Lease if it differs.  Return the time of the next check; infinity: only after `wake`."""
-        name = speaker_name(self._node)
+        name = speaker_object_name(self._node)
         lease = self._cluster.own_lease
         wanted = self._wanted
         if lease is None or wanted is None:

@@ -24,7 +24,7 @@ from typing import NamedTuple
 
 import trio
 
-from crier.kube.model.addresses import Address, parse_address, valid_addresses
+from crier.kube.model.addresses import Address, parse_address, parse_valid_addresses
 from crier.net.kernel_tables import list_neighbours
 from crier.ops import logs
 from speaker.controlplane.status import events
@@ -38,7 +38,7 @@ from speaker.features.egress.problems import LastingProblems, NodeState, find_by
 from speaker.features.egress.rules import ClusterBoundary
 from speaker.features.egress.sample import ScanSample
 from speaker.features.persistence.kernel import conntrack
-from speaker.features.persistence.kernel.keys import address_text, widen
+from speaker.features.persistence.kernel.keys import address_text, to_16_bytes
 from speaker.features.persistence.kernel.layout import Arrival, FlowKey
 from speaker.features.persistence.manager import ProgramManager
 from speaker.ipc.dataplane_state import DataPlaneState
@@ -136,7 +136,7 @@ class EgressMonitor:
             {each.network for each in doubts if each.kind != "other_interface"}
         ):
             with suppress(OSError):
-                alive += valid_addresses(await trio.to_thread.run_sync(list_neighbours))
+                alive += parse_valid_addresses(await trio.to_thread.run_sync(list_neighbours))
         self.reset_if_idle()
         self._evidence.forget(
             planner.claimers,
@@ -184,4 +184,4 @@ class EgressMonitor:
 def _make_reply_key(flow: Flow) -> FlowKey:
     """Return the BPF program's key for a flow's replies, in which the server is the sender."""
     ports = flow.server_port.to_bytes(2), flow.port.to_bytes(2)
-    return FlowKey(widen(flow.server), widen(flow.address), *ports, flow.protocol)
+    return FlowKey(to_16_bytes(flow.server), to_16_bytes(flow.address), *ports, flow.protocol)

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 from crier.inspect.speaker_documents import EgressProblem
 from crier.kube.model.addresses import Address
-from crier.ops.text import some
+from crier.ops.text import short_list
 from speaker.features.egress.doubtful_networks import DoubtfulNetwork
 from speaker.features.egress.evidence import ReplyVerdict
 from speaker.features.egress.exhaustion import Exhaustion
@@ -77,13 +77,15 @@ def find_problems(selected: SelectedPods, state: NodeState) -> Iterator[EgressPr
             "no_rules", (), f"the kernel refuses the nftables table: {state.kernel_error}. {_AS_BEFORE}"
         )
     if bypassing := [pod.name for pod in selected.chosen if not state.bypassing.isdisjoint(pod.addresses)]:
-        text = f"the network plugin takes the packets of {some(bypassing)} past netfilter. {_AS_BEFORE}"
+        text = f"the network plugin takes the packets of {short_list(bypassing)} past netfilter. {_AS_BEFORE}"
         yield make_problem("bypassed", bypassing, text)
     result = f"New flows wait for {WAIT_TIME} s, and then leave as without the annotation"
     if not selected.source.addresses:
         yield make_problem("no_ports", (), f"the Service has no address that speakers announce. {result}")
     elif without := [str(each) for each in selected.source.addresses if each not in state.with_ports]:
-        yield make_problem("no_ports", without, f"the node has no source ports of {some(without)}. {result}")
+        yield make_problem(
+            "no_ports", without, f"the node has no source ports of {short_list(without)}. {result}"
+        )
     yield from _find_exhaustion(selected.source, state)
     yield from _find_unforwarded_replies(selected, state)
     yield from _find_reply_problems(selected.source, state)
@@ -95,11 +97,12 @@ def _find_refusals(selected: SelectedPods) -> Iterator[EgressProblem]:
             "pool", [pool], f"pods may not send from the pool {pool} (--egress-pools). {_AS_BEFORE}"
         )
     elif names := [pod.name for pod in selected.refused]:
-        text = f"pods with hostNetwork cannot send from the address: {some(names)}. {_AS_BEFORE}"
+        text = f"pods with hostNetwork cannot send from the address: {short_list(names)}. {_AS_BEFORE}"
         yield make_problem("host_network", names, text)
     if older := sorted(selected.older_services):
         text = (
-            f"its pods also belong to the older Service {some(older)}, and send from the address of that one"
+            f"its pods also belong to the older Service {short_list(older)}, "
+            "and send from the address of that one"
         )
         yield make_problem("two_services", older, text)
 
@@ -114,15 +117,15 @@ def _find_unforwarded_replies(selected: SelectedPods, state: NodeState) -> Itera
     result = "The pods' packets leave with the Service's address, but replies that arrive there are lost"
     if nodes := find_receivers(state.not_forwarding):
         text = (
-            f"replies can arrive at {some(nodes)}, whose speaker does not pass them on: it is still "
+            f"replies can arrive at {short_list(nodes)}, whose speaker does not pass them on: it is still "
             f"starting, or it runs without --egress or its BPF program. {result}"
         )
         yield make_problem("not_passed_on", nodes, text)
     if nodes := find_receivers(state.unreached - state.not_forwarding):
         text = (
-            f"replies can arrive at {some(nodes)}, and no test frame returns from there: it is on another "
-            f"LAN, a switch or a stateful hypervisor firewall drops it, or this node has no BPF program. "
-            f"{result}"
+            f"replies can arrive at {short_list(nodes)}, and no test frame returns from there: "
+            "it is on another LAN, a switch or a stateful hypervisor firewall drops it, "
+            f"or this node has no BPF program. {result}"
         )
         yield make_problem("no_path", nodes, text)
 

@@ -18,7 +18,7 @@ from crier.kube.model.addresses import Address, Network
 from crier.kube.model.annotations import EGRESS_EXCEPT_ANNOTATION, EGRESS_TO_ANNOTATION
 from crier.kube.model.egress import EgressRequest
 from crier.kube.model.gateways import GATEWAYS_ANNOTATION
-from crier.ops.text import some
+from crier.ops.text import short_list
 from speaker.features.egress.doubtful_networks import DoubtfulNetwork
 from speaker.features.egress.evidence import Fault, Loss
 
@@ -41,7 +41,7 @@ def find_doubt(network: Network, doubts: Iterable[DoubtfulNetwork]) -> DoubtfulN
 def describe_fault(
     fault: Fault, vip: Address, request: EgressRequest, doubts: Sequence[DoubtfulNetwork]
 ) -> EgressProblem:
-    servers, networks = some(map(str, fault.servers)), some(map(str, fault.networks))
+    servers, networks = short_list(map(str, fault.servers)), short_list(map(str, fault.networks))
     if fault.loss is Loss.DROPPED:
         text = (
             f"replies from {servers} to {vip} reach the node, but are dropped before conntrack: by a "
@@ -69,7 +69,7 @@ def describe_doubts(request: EgressRequest, doubts: Sequence[DoubtfulNetwork]) -
     """Yield one problem for all doubtful subnets, and one for a doubtful default route."""
     if limited := [each for each in doubts if each.network.prefixlen]:
         networks = [each.network for each in limited]
-        text = f"replies from {some(map(str, networks))} may not arrive: {_explain(limited[0])}"
+        text = f"replies from {short_list(map(str, networks))} may not arrive: {_explain(limited[0])}"
         yield make_problem("doubtful_network", networks, text, _exempt(request, networks))
     if default_routes := [each for each in doubts if not each.network.prefixlen]:
         text = f"replies from beyond the default route may not arrive: {_explain(default_routes[0])}"

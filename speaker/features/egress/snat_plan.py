@@ -18,7 +18,7 @@ from functools import lru_cache
 from ipaddress import ip_network
 from typing import Final
 
-from crier.kube.model.addresses import Address, Network, valid_addresses
+from crier.kube.model.addresses import Address, Network, parse_valid_addresses
 from crier.kube.model.egress_ports import CATCH_ALL, PORTS_IN_BLOCK, Blocks, list_blocks
 from crier.kube.model.node import Node
 from crier.kube.model.service import ServicePort
@@ -49,11 +49,11 @@ def find_boundary(
     """
     nodes, lans = tuple(nodes), frozenset(interfaces)
     addresses = frozenset(
-        valid_addresses(ip for node in nodes for ip in (*node.internal_ips, *node.external_ips))
+        parse_valid_addresses(ip for node in nodes for ip in (*node.internal_ips, *node.external_ips))
     )
     inside = frozenset((*map(ip_network, addresses), *find_pod_ranges(nodes)))
-    plugin_next_hops = valid_addresses(ip for node in nodes for ip in node.pod_next_hops)
-    next_hops = addresses.union(lan_addresses, plugin_next_hops).difference(valid_addresses(gateways))
+    plugin_next_hops = parse_valid_addresses(ip for node in nodes for ip in node.pod_next_hops)
+    next_hops = addresses.union(lan_addresses, plugin_next_hops).difference(parse_valid_addresses(gateways))
     return ClusterBoundary(
         lans, inside, next_hops, tuple((subnet, name) for subnet, name in subnets if name in lans)
     )

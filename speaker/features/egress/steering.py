@@ -21,7 +21,7 @@ from crier.kube.model.egress_ports import BLOCK_COUNT, CATCH_ALL, Claim, list_bl
 from speaker.features.egress.claims import PublishedClaims
 from speaker.features.egress.sources import Sources
 from speaker.features.persistence.contents import Steering
-from speaker.features.persistence.kernel.keys import PROTOCOLS, widen
+from speaker.features.persistence.kernel.keys import PROTOCOLS, to_16_bytes
 from speaker.features.persistence.kernel.node_ids import NO_NODE, node_id
 from speaker.features.persistence.kernel.shares import Port
 
@@ -47,13 +47,13 @@ def plan_steering(
     # `sources.ports`: for each VIP with egress, the ports of its Services.  Skip VIPs without any claim.
     for address in islice(filter(claims.of_address, sources.ports), MAX_ADDRESSES):
         of_nodes, text = claims.of_address(address), str(address)
-        senders[widen(address.packed)] = _list_nodes(frozenset(of_nodes.items()))
+        senders[to_16_bytes(address.packed)] = _list_nodes(frozenset(of_nodes.items()))
         only_sender = _find_only_sender(of_nodes, dead)
         for each in sources.ports[address]:
             if each.protocol in PROTOCOLS:
                 may_be_pod_source = each.protocol == "UDP" and each.port in sources.own_udp_ports[address]
                 ports[Port(text, each.protocol, each.port)] = only_sender if may_be_pod_source else NO_NODE
-    return Steering(senders, ports, {widen(pod.packed): b"" for pod in islice(pods, MAX_PODS)})
+    return Steering(senders, ports, {to_16_bytes(pod.packed): b"" for pod in islice(pods, MAX_PODS)})
 
 
 def _find_only_sender(claims: Mapping[str, Claim], dead: AbstractSet[str]) -> bytes:

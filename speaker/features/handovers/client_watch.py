@@ -19,7 +19,7 @@ from typing import Final
 import trio
 
 from crier.election.moves import find_ready_nodes
-from crier.kube.model.addresses import valid_addresses
+from crier.kube.model.addresses import parse_valid_addresses
 from crier.kube.model.states import ANSWERED_BEFORE_ANNOTATION, UNANSWERED_ANNOTATION
 from crier.net.conntrack import FlowTuple
 from crier.ops.pacing import Wakeup
@@ -113,9 +113,9 @@ class ClientWatch:
         """Return the flows of clients' new attempts.  Skip nodes, whose test SYNs complete no handshake."""
         if not (flows := self._sampler.take()):
             return []
-        vips = {address.packed for address in valid_addresses(self._watched)}
+        vips = {address.packed for address in parse_valid_addresses(self._watched)}
         members = (member.address for member in self._context.dataplane.member_statuses)
-        nodes = {address.packed for address in valid_addresses(members)}
+        nodes = {address.packed for address in parse_valid_addresses(members)}
         return [flow for flow in flows if flow.destination in vips and flow.source not in nodes]
 
     def _note(self, found: Iterable[Attempt]) -> None:

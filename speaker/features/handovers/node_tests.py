@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from crier.election.moves import find_ready_nodes
 from crier.inspect import move_tests
 from crier.inspect.lan_document import LanConnection
-from crier.net.tcp_check import connect
+from crier.net.tcp_check import find_connect_error
 from speaker.controlplane.feature import Context
 from speaker.controlplane.l2.plan import L2Plan, PlannedService
 
@@ -83,5 +83,5 @@ async def is_no_worse(context: Context, test: NodeTest) -> bool:
         return False
     # The pods' port may be closed, which is not the node's fault.  So connect from this node, too.  If that
     # succeeds, the pod's program does see a connection.
-    outcomes = [await connect(each.address, each.port, SYN_TIMEOUT) for each in results]
+    outcomes = [await find_connect_error(each.address, each.port, SYN_TIMEOUT) for each in results]
     return all(isinstance(each, ConnectionRefusedError) for each in outcomes)

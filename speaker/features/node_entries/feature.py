@@ -19,7 +19,7 @@ import trio
 from crier.election.cluster_state import ClusterView
 from crier.election.reasons import has_node_entries
 from crier.kube import resources
-from crier.kube.model.addresses import Address, valid_addresses
+from crier.kube.model.addresses import Address, parse_valid_addresses
 from crier.kube.model.node_entry_report import MAX_LISTENING_PORTS, SpeakerReport
 from crier.kube.model.node_facts import LABEL, LABEL_VALUE, NODE_ENTRY_REPORT_ANNOTATION
 from crier.kube.model.node_report import lease_document
@@ -101,7 +101,7 @@ class ReportWriter(Writer):
 
     async def _collect(self) -> SpeakerReport:
         addresses = self._dataplane.addresses
-        gateways = tuple(valid_addresses(addresses.default_gateways if addresses else ()))
+        gateways = tuple(parse_valid_addresses(addresses.default_gateways if addresses else ()))
         report = SpeakerReport(self._gossip_port, await has_ipvs(), gateways, omits_ports=True)
         if not self.own_addresses:
             return report

@@ -27,7 +27,14 @@ import trio
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.features.persistence import probes, vips
 from speaker.features.persistence.kernel import layout, shares
-from speaker.features.persistence.kernel.keys import Contents, Entries, address_key, number, port_key, widen
+from speaker.features.persistence.kernel.keys import (
+    Contents,
+    Entries,
+    address_key,
+    number,
+    port_key,
+    to_16_bytes,
+)
 from speaker.features.persistence.kernel.layout import PortFlag, VipFlag
 from speaker.features.persistence.kernel.node_ids import NO_NODE
 from speaker.features.persistence.paths import Paths
@@ -94,7 +101,7 @@ class VipInputs(NamedTuple):
 def list_vips(inputs: VipInputs) -> Entries:
     """Return the entries of the map `vips`."""
     # The destination of the test frames between nodes counts as a VIP, and takes one entry.
-    entries = {widen(probes.TARGET): layout.Vip(flags=VipFlag.FOR_TESTS).pack()}
+    entries = {to_16_bytes(probes.TARGET): layout.Vip(flags=VipFlag.FOR_TESTS).pack()}
     for address, ping_flag in islice(inputs.ping_flags.items(), MAX_VIPS - 1):
         flags = int(ping_flag)
         if address in inputs.settled:

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 from crier.kube.model.annotations import BALANCE_ANNOTATION
 from crier.kube.model.service import Service
-from crier.ops.text import some
+from crier.ops.text import short_list
 from speaker.controlplane.l2.plan import L2Plan, PlannedService
 from speaker.features.persistence.kernel.shares import Weights
 
@@ -96,5 +96,5 @@ def _explain_owner(planned: PlannedService, node: NodeState) -> str:
     with_pods = planned.vips[0].only_on if planned.vips else None
     if with_pods and node.name not in with_pods and not node.find_weights(planned.service.key):
         causes = "it is drained, or lacks --balance, the BPF program or a path"
-        return f"{node.name} cannot pass them to {some(with_pods)}: {causes}; see crier doctor"
+        return f"{node.name} cannot pass them to {short_list(with_pods)}: {causes}; see crier doctor"
     return ""

@@ -19,7 +19,7 @@ from contextlib import suppress
 from typing import Final
 
 from crier.net.packets import RST, SYN, Segment
-from speaker.features.persistence.kernel.keys import pack
+from speaker.features.persistence.kernel.keys import ip_to_bytes
 from speaker.features.persistence.kernel.layout import Bound, Signal
 from speaker.features.persistence.paths import Probe
 from speaker.ipc.messages import InterfaceAddress
@@ -41,7 +41,7 @@ def find_source(addresses: Sequence[InterfaceAddress], interface: str, vip: str)
     """Return an address of this node from which to connect to a VIP, if possible on the interface; or b""."""
     fitting = [each for each in addresses if (":" in each.address) == (":" in vip)]
     best = next((each for each in fitting if each.interface == interface), fitting[0] if fitting else None)
-    return b"" if best is None else pack(best.address)
+    return b"" if best is None else ip_to_bytes(best.address)
 
 
 def encode(probe: Probe, addresses: Sequence[InterfaceAddress], *, ends: bool = False) -> tuple[bytes, bytes]:
@@ -52,7 +52,7 @@ def encode(probe: Probe, addresses: Sequence[InterfaceAddress], *, ends: bool = 
     """
     if probe.port is None:
         return _ETHER_TYPES[4], _encode_reset(probe.number, Signal.TEST)
-    vip = pack(probe.port.address)
+    vip = ip_to_bytes(probe.port.address)
     source = find_source(addresses, probe.link.name, probe.port.address) or bytes(len(vip))
     # The SYN-ACK acknowledges the SYN's sequence number plus one, which is the test's number.
     flags, sequence = (RST, probe.number) if ends else (SYN, probe.number - 1)

@@ -15,7 +15,7 @@ from typing import Final
 
 from crier.inspect.speaker_documents import BalancingStatus, KeepingStatus
 from crier.ops.metrics import Family, Reported, reading
-from crier.ops.text import some
+from crier.ops.text import short_list
 from speaker.features.persistence.kernel.layout import Counters
 from speaker.features.persistence.kernel.node_ids import node_id
 from speaker.features.persistence.manager import ProgramManager
@@ -74,7 +74,7 @@ class Report:
         manager = self._manager
         if manager.is_ready and (unreached := tuple(manager.paths.find_unreached_nodes())):
             return (
-                f"no test frame returns from {some(unreached)}: another LAN, or a switch drops it",
+                f"no test frame returns from {short_list(unreached)}: another LAN, or a switch drops it",
                 unreached,
             )
         if manager.program is not None and manager.program.was_full():
@@ -87,7 +87,7 @@ class Report:
             # The value is the reason, in words, why this node cannot serve.
             return self._dataplane.availability.judge(self._dataplane.hello.node).value, ()
         if refusing := tuple(self._manager.paths.find_refusing()):
-            return f"a connection that it passes on to {some(refusing)} gets no answer", refusing
+            return f"a connection that it passes on to {short_list(refusing)} gets no answer", refusing
         # A node without a path gets no share either.
         return self._find_partial_failure() if self._manager.paths.find_unreached_nodes() else ("", ())
 

@@ -19,7 +19,7 @@ from msgspec import Struct, field
 
 from crier.election.candidates import L2Objection
 from speaker.controlplane.l2.plan import L2Plan, PlannedService
-from speaker.features.persistence.kernel.keys import PROTOCOLS, address_key, widen
+from speaker.features.persistence.kernel.keys import PROTOCOLS, address_key, to_16_bytes
 from speaker.features.persistence.kernel.layout import PingRange, PortFlag, VipFlag
 from speaker.features.persistence.kernel.node_ids import node_id
 from speaker.features.persistence.kernel.shares import Port
@@ -148,7 +148,7 @@ def _list_ranges(vip: str, ranges: Iterable[str]) -> Iterator[bytes]:
             if (network.version == 6) == (":" in vip):
                 # The key of this prefix trie has 128 bits for the VIP, and 128 for the client.
                 bits = 256 - (network.max_prefixlen - network.prefixlen)
-                yield PingRange(bits, address_key(vip), widen(network.network_address.packed)).pack()
+                yield PingRange(bits, address_key(vip), to_16_bytes(network.network_address.packed)).pack()
 
 
 def _find_gone_protocols(planned: PlannedService, me: str) -> AbstractSet[str]:

@@ -25,7 +25,7 @@ import trio
 
 from crier.ops import logs
 from crier.ops.pacing import Wakeup
-from crier.ops.text import some
+from crier.ops.text import short_list
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.features.persistence.balancer import Balancer
 from speaker.features.persistence.contents import Steering, WantedContents, list_hooks
@@ -241,7 +241,7 @@ class MapWriter:
         if reached != before:
             names = {node_id(each.name): each.name for each in self._dataplane.member_statuses}
             found, lost = (
-                some(sorted(names.get(node, node.hex()) for node in nodes))
+                short_list(sorted(names.get(node, node.hex()) for node in nodes))
                 for nodes in (reached - before, before - reached)
             )
             log.info("paths_changed", found=found, lost=lost, nodes=len(reached))

@@ -17,7 +17,7 @@ from crier.kube import resources
 from crier.kube.access import SHORT_CONNECTION_TIMEOUT
 from crier.kube.errors import NotFound
 from crier.kube.model.errors import DecodeError
-from crier.kube.model.names import speaker_name
+from crier.kube.model.names import speaker_object_name
 from crier.kube.model.node_report import NodeReport, report_document
 from crier.net import tcp_check
 from crier.ops import logs
@@ -40,7 +40,7 @@ async def connect(address: str, port: int) -> ConnectResult:
 
     async def attempt() -> None:
         nonlocal result
-        problem = await tcp_check.connect(address, port, REPLY_TIMEOUT)
+        problem = await tcp_check.find_connect_error(address, port, REPLY_TIMEOUT)
         if problem is None or isinstance(problem, ConnectionRefusedError):
             result = ConnectResult.REFUSED if problem else ConnectResult.ACCEPTED
             nursery.cancel_scope.cancel()
@@ -131,7 +131,9 @@ class NodeReportWriter(Writer):
     async def _read(self) -> dict[str, float]:
         """Return the nodes that the Lease lists as down, each with the Unix time."""
         try:
-            lease = await self._api.get(resources.LEASES, speaker_name(self._node), namespace=self._namespace)
+            lease = await self._api.get(
+                resources.LEASES, speaker_object_name(self._node), namespace=self._namespace
+            )
             return dict(NodeReport.decode(lease).down)
         except NotFound:
             return {}

@@ -47,17 +47,18 @@ from tests.crier_cli.builders import AT, NODES, bgp_statuses, change_documents, 
 from tests.tools.grades import find_order
 
 LAN = KernelRoute("10.20.0.0/16", "eth0")
+SEVERITY_POSITION = {"Finding": 0, "step_finding": 1}
+"""The callables that make findings, and which of their arguments is the severity."""
 
 
 def find_calls() -> Iterator[tuple[str, ast.Call, ast.expr]]:
     """Yield each call that makes a finding, with its place and its severity."""
     root = Path(crier.__file__).parent
-    # The command's helper `step(name, severity, ...)` makes findings, too.
     for file in (*root.glob("diagnosis/**/*.py"), *root.parent.glob("crier_cli/**/*.py")):
         text, name = file.read_text(encoding="utf-8"), file.relative_to(root.parent)
         for call in ast.walk(ast.parse(text if "crier.diagnosis.finding" in text else "")):
-            if isinstance(call, ast.Call) and (function := ast.unparse(call.func)) in ("Finding", "step"):
-                yield f"{name}:{call.lineno}", call, call.args[1 if function == "step" else 0]
+            if isinstance(call, ast.Call) and (function := ast.unparse(call.func)) in SEVERITY_POSITION:
+                yield f"{name}:{call.lineno}", call, call.args[SEVERITY_POSITION[function]]
 
 
 def test_only_the_checks_explain_faults() -> None:

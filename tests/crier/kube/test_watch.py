@@ -35,7 +35,7 @@ from crier.kube.selected_labels import SelectedLabels
 from crier.kube.watch import MAX_DELETED, Mirror, watch
 from crier.kube.watch_events import Change, EventDecoder, version_number
 from crier.ops.clock import monotonic
-from crier.ops.pacing import backoff
+from crier.ops.pacing import backoff_seconds
 from lab.api import FaultRule, Faults
 from tests.tools.virtual import on_virtual_clock
 from tests.tools.virtual.api import open_embedded
@@ -481,7 +481,7 @@ def test_any_bytes_can_be_decoded_as_events(lines: list[bytes]) -> None:
 def test_backoff_doubles_up_to_its_limit() -> None:
     rng = random.Random(7)
     for failures, ceiling in [(1, 0.1), (2, 0.2), (3, 0.4), (8, 12.8), (9, 25.6), (10, 30.0), (10_000, 30.0)]:
-        waits = [backoff(failures, rng) for _ in range(200)]
+        waits = [backoff_seconds(failures, rng) for _ in range(200)]
         assert ceiling / 2 <= min(waits)
         assert max(waits) <= ceiling
         assert len(set(waits)) > 100

@@ -24,7 +24,7 @@ from scapy.layers.l2 import ARP, Ether
 
 from crier.net import bpf
 from crier.net.ethernet import ETH_P_ARP, ETH_P_IP, ETH_P_IPV6
-from speaker.dataplane.l2.responder import pack
+from speaker.dataplane.l2.responder import ip_to_bytes
 from tests.speaker.lan import lan
 from tests.tools.waiting import PATIENCE
 
@@ -60,10 +60,10 @@ def test_the_kernel_drops_frames_about_other_addresses() -> None:
     """Run the longest possible program on a real interface."""
     rng = random.Random(7)
     many = [str(IPv4Address(rng.randrange(2**32))) for _ in range(100)]
-    ranges4 = bpf.ranges({bpf.block(pack(text)) for text in [*OURS4, *many]})
+    ranges4 = bpf.ranges({bpf.block(ip_to_bytes(text)) for text in [*OURS4, *many]})
     assert len(ranges4) == bpf.MAX_RANGES
-    narrow4 = bpf.ranges({bpf.block(pack(text)) for text in OURS4})
-    ranges6 = bpf.ranges({bpf.block(pack(text)) for text in OURS6})
+    narrow4 = bpf.ranges({bpf.block(ip_to_bytes(text)) for text in OURS4})
+    ranges6 = bpf.ranges({bpf.block(ip_to_bytes(text)) for text in OURS6})
 
     def arp_frame(target: str, sender: str = "10.9.9.9", op: int = 1) -> bytes:
         return bytes(Ether(src=SENDER_MAC, dst="ff:ff:ff:ff:ff:ff") / ARP(op=op, psrc=sender, pdst=target))
@@ -151,7 +151,7 @@ def test_of_the_packets_to_a_vip_only_syns_and_datagrams_are_attempts() -> None:
             wanted = [ip(dst=ours) / each for each in (TCP(flags="S"), TCP(flags="SEC"), UDP())]
             foreign = [ip(dst=ours) / TCP(flags=flags) for flags in ("SA", "A", "R")]
             foreign += [ip(dst=other) / TCP(flags="S"), ip(dst=other) / UDP(), unusual]
-            program = bpf.attempts_to(index, version, bpf.ranges({bpf.block(pack(ours))}))
+            program = bpf.attempts_to(index, version, bpf.ranges({bpf.block(ip_to_bytes(ours))}))
             wanted, foreign = ([bytes(ether / each) for each in packets] for packets in (wanted, foreign))
             check_filter(client, a, protocol, program, wanted=wanted, foreign=foreign)
 

@@ -18,7 +18,7 @@ import trio
 
 from crier.diagnosis import checks, diagnose
 from crier.diagnosis.checks.survey import DeclaredCheck, Survey
-from crier.diagnosis.finding import Finding, Subject, named
+from crier.diagnosis.finding import Finding, Subject, make_subjects
 from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import LanConnection
 from crier.inspect.local_probe import ClientLocation, LocalProbe
@@ -150,7 +150,7 @@ def test_the_table_has_each_check_that_can_report_an_error_about_a_service() -> 
 @pytest.mark.parametrize("name", ERRORS)
 def test_the_error_of_a_check_is_the_first_line(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     state = ERRORS[name]()
-    about_web = {*named("Service", KEY), *named("Address", *state.services[KEY].ingress_ips)}
+    about_web = {*make_subjects("Service", KEY), *make_subjects("Address", *state.services[KEY].ingress_ips)}
     (error,) = [each for each in RULES[name].run(Survey(state)) if each.severity == "error"]
     assert not about_web.isdisjoint(error.subjects)
     explanation, status = run_why(state, monkeypatch)
@@ -174,7 +174,11 @@ def test_a_new_error_of_any_check_about_the_service_is_the_first_line(
 @pytest.mark.variants
 @pytest.mark.parametrize("name", RULES)
 def test_an_error_about_another_service_does_not_appear(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    others = *named("Service", "default/other"), *named("Address", "10.20.30.2"), *named("Node", "iris2")
+    others = (
+        *make_subjects("Service", "default/other"),
+        *make_subjects("Address", "10.20.30.2"),
+        *make_subjects("Node", "iris2"),
+    )
     replace_check(RULES[name], others, monkeypatch)
     explanation, status = run_why(HEALTHY, monkeypatch)
     assert (explanation.verdict, status) == ("works", Exit.OK)

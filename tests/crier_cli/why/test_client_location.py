@@ -127,7 +127,7 @@ async def test_it_works_from_here_only_if_programs_can_connect(
         await trio.lowlevel.checkpoint()
         return error
 
-    monkeypatch.setattr(tcp_check, "connect", connect)
+    monkeypatch.setattr(tcp_check, "find_connect_error", connect)
     answer = Answer(VIP, (NODE_MAC,), nodes=("iris1",))
     # Raw SYNs were accepted.  Now the same ports are tried with a normal socket.
     own = await confirm_with_kernel(

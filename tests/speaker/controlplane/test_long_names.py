@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from crier.kube import resources
-from crier.kube.model.names import NODE_ANNOTATION, fit_label, speaker_name
+from crier.kube.model.names import NODE_ANNOTATION, shorten_to_label_value, speaker_object_name
 from crier.kube.model.node_report import NodeReport, report_document
 from tests.speaker.controlplane.lab import SPACE, open_cluster, running
 from tests.tools.virtual import on_virtual_clock
@@ -23,11 +23,18 @@ NAME = re.compile(r"(?=.{1,253}$)[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0
 @pytest.mark.parametrize("start", ["a.", "ab.", "a-", "ab-"])
 def test_each_name_fits_and_stays_distinct(start: str) -> None:
     nodes = [(start * 127)[:size] + end for size in range(253) for end in "12"]
-    assert all(LABEL.fullmatch(fit_label(node)) and NAME.fullmatch(speaker_name(node)) for node in nodes)
-    assert len(set(map(fit_label, nodes))) == len(set(map(speaker_name, nodes))) == len(nodes)
-    assert all(fit_label(node) == node for node in nodes if len(node) <= 63)
+    assert all(
+        LABEL.fullmatch(shorten_to_label_value(node)) and NAME.fullmatch(speaker_object_name(node))
+        for node in nodes
+    )
+    assert (
+        len(set(map(shorten_to_label_value, nodes)))
+        == len(set(map(speaker_object_name, nodes)))
+        == len(nodes)
+    )
+    assert all(shorten_to_label_value(node) == node for node in nodes if len(node) <= 63)
     # 253 with the prefix
-    assert all(speaker_name(node) == f"speaker-{node}" for node in nodes if len(node) <= 245)
+    assert all(speaker_object_name(node) == f"speaker-{node}" for node in nodes if len(node) <= 245)
 
 
 def test_an_annotation_cannot_speak_for_another_node() -> None:

@@ -23,7 +23,7 @@ import trio
 from crier.inspect.speaker_documents import GatewayStatus
 from crier.kube import resources
 from crier.kube.model.gateways import GATEWAYS_ANNOTATION
-from crier.kube.model.names import speaker_name
+from crier.kube.model.names import speaker_object_name
 from crier.kube.model.node_facts import EGRESS_PORTS_ANNOTATION
 from crier.kube.model.node_facts import NODE_ENTRY_REPORT_ANNOTATION as ENTRY_REPORT
 from crier.kube.model.node_report import ANNOTATION as REPORT_ANNOTATION
@@ -136,7 +136,7 @@ async def after_each_input(cluster, *flags):
 
 
 async def read_lease(cluster):
-    lease = await cluster.get_object(resources.LEASES, speaker_name("iris1"), SPACE)
+    lease = await cluster.get_object(resources.LEASES, speaker_object_name("iris1"), SPACE)
     return lease and lease["metadata"].get("annotations", {})
 
 

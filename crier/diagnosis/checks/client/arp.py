@@ -3,7 +3,7 @@
 On the VIP's LAN, `crier why` sends ARP requests or neighbor solicitations.  Exactly one node should reply:
 the VIP's owner.  The faults are no reply, several replies, a reply from a foreign host, and a neighbor table
 that still had the previous owner.  Each result is a `Finding`, which is printed as one line (a step) under
-the name in `check`; `step` makes a simple one.
+the name in `check`; `step_finding` makes a simple one.
 
 `location.doubt` is the reason why a failure from this machine proves nothing, such as a router in between; it
 is "" on the nodes' LAN.  Most findings have the grade `possible`: the test shows only a `symptom`, for which
@@ -18,13 +18,13 @@ from dataclasses import replace
 from typing import Final
 
 from crier.diagnosis.checks.vip.conflicts import explain_other_host
-from crier.diagnosis.finding import Finding, Symptom, step
+from crier.diagnosis.finding import Finding, Symptom, step_finding
 from crier.diagnosis.step_names import StepName
 from crier.diagnosis.vips import VipLine
 from crier.inspect.cluster import ClusterState
 from crier.inspect.local_probe import Answer, ClientLocation, LocalProbe
-from crier.ops.remedies import DOCTOR_COMMAND, Remedy, shell, watch_arp
-from crier.ops.text import some
+from crier.ops.remedies import DOCTOR_COMMAND, Remedy, format_command, watch_arp
+from crier.ops.text import short_list
 
 THIS_MACHINE: Final = "this machine"
 IGNORES_ARP: Final = "/proc/sys/net/ipv4/conf/{}/drop_gratuitous_arp"
@@ -36,11 +36,11 @@ def check_neighbor_entry(cluster: ClusterState, vip: VipLine, local: LocalProbe)
     """Report a stale neighbor entry: this machine has missed the gratuitous ARP of a failover."""
     if not _had_old_mac(cluster, vip, local):
         return
-    who = some(_find_nodes_with_mac(cluster, local.known_mac)) or "a former owner"
+    who = short_list(_find_nodes_with_mac(cluster, local.known_mac)) or "a former owner"
     text = f"{THIS_MACHINE} still had the MAC address of {who} ({local.known_mac}) in its neighbor table"
     file = IGNORES_NDP if ":" in local.address else IGNORES_ARP
     interfaces = filter(None, ("all", local.location.interface))
-    settings = shell("cat", *map(file.format, interfaces))
+    settings = format_command("cat", *map(file.format, interfaces))
     yield Finding(
         "error",
         f"{text}, so it has missed the move to {vip.owner or 'another node'}",
@@ -74,15 +74,17 @@ def judge_replies(cluster: ClusterState, vip: VipLine, answer: Answer, location:
     """
     address, nodes, foreign_macs = vip.address, sorted(set(filter(None, answer.nodes))), answer.foreign_macs
     if answer.problem:
-        return step(StepName.LAN, "skipped", f"{address}: {answer.problem}")
+        return step_finding(StepName.LAN, "skipped", f"{address}: {answer.problem}")
     # A router that does proxy ARP, as in a private VLAN, forwards the packets, and so is no conflict.
     if foreign_macs and cluster.arp_proxies >= set(foreign_macs):
-        text = f"a router ({some(foreign_macs)}) answers {THIS_MACHINE} by local proxy ARP"
-        return step(StepName.LAN, "ok", f"{address}: {text}")
+        text = f"a router ({short_list(foreign_macs)}) answers {THIS_MACHINE} by local proxy ARP"
+        return step_finding(StepName.LAN, "ok", f"{address}: {text}")
     if nodes and foreign_macs:
         return _explain_conflict(cluster, address, nodes, foreign_macs[0])
     if len(nodes) == 1:
-        return step(StepName.LAN, "ok", f"{address}: {nodes[0]} ({some(answer.macs)}) answers {THIS_MACHINE}")
+        return step_finding(
+            StepName.LAN, "ok", f"{address}: {nodes[0]} ({short_list(answer.macs)}) answers {THIS_MACHINE}"
+        )
     if nodes:
         return _explain_several_replies(address, "nodes", nodes)
     # On the nodes' LAN, several unknown MAC addresses may be nodes whose speakers have not responded to
@@ -99,14 +101,14 @@ def _explain_conflict(cluster: ClusterState, address: str, nodes: Sequence[str],
     cause = explain_other_host(
         foreign_mac, address, cluster.routers, cluster.nodes_without_speaker, cluster.namespace
     )
-    text = f"{some(nodes)} and {cause.about}, which has no speaker, both answer {THIS_MACHINE}"
+    text = f"{short_list(nodes)} and {cause.about}, which has no speaker, both answer {THIS_MACHINE}"
     return replace(cause, check=StepName.LAN, about=address, text=text)
 
 
 def _explain_several_replies(address: str, kind: str, names: Sequence[str]) -> Finding:
     return Finding(
         "error",
-        f"{address}: several {kind} answer {THIS_MACHINE}: {some(names)}",
+        f"{address}: several {kind} answer {THIS_MACHINE}: {short_list(names)}",
         Remedy("run all checks", DOCTOR_COMMAND),
         grade="possible",
         check=StepName.LAN,
@@ -118,10 +120,10 @@ def _judge_foreign_reply(
     cluster: ClusterState, vip: VipLine, macs: Sequence[str], location: ClientLocation
 ) -> Finding:
     """Return the step if only MAC addresses of no known node reply."""
-    text = f"{vip.address}: {some(macs)} answers {THIS_MACHINE}"
+    text = f"{vip.address}: {short_list(macs)} answers {THIS_MACHINE}"
     # With BGP alone, the host is a router.  Or it is an owner whose speaker has not reported its interfaces.
     if vip.is_only_routed or (vip.owner and vip.owner not in cluster.hosts):
-        return step(StepName.LAN, "ok", text)
+        return step_finding(StepName.LAN, "ok", text)
     causes = "another host has the address", "a router or access point does proxy ARP"
     return Finding(
         "warning",

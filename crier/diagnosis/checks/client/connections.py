@@ -25,15 +25,15 @@ from typing import Final
 from crier.diagnosis.admission import Admission
 from crier.diagnosis.checks.client.arp import THIS_MACHINE
 from crier.diagnosis.checks.return_path import find_interfaces
-from crier.diagnosis.finding import Finding, Symptom, named, step
+from crier.diagnosis.finding import Finding, Symptom, make_subjects, step_finding
 from crier.diagnosis.observer import find_addresses
 from crier.diagnosis.step_names import StepName
 from crier.diagnosis.vips import VipLine
 from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import LanConnection
 from crier.inspect.local_probe import ClientLocation, LocalProbe
-from crier.ops.remedies import Remedy, shell, watch_packets
-from crier.ops.text import some
+from crier.ops.remedies import Remedy, format_command, tcpdump_remedy
+from crier.ops.text import short_list
 from crier.policy.network_policy import is_within
 
 ANTI_SPOOFING: Final = "the switch or hypervisor drops packets from this address (anti-spoofing)"
@@ -62,27 +62,29 @@ class FailureExplainer:
         # A foreign host (`conflict`) or a second node (`several`) also replies to ARP or NDP for the VIP.
         # The SYNs went to the host that replied first, so their failure says nothing about this node.
         if self._vip.health in ("conflict", "several"):
-            return step(StepName.CLIENT, "skipped", "the SYNs may have gone to another host")
+            return step_finding(StepName.CLIENT, "skipped", "the SYNs may have gone to another host")
         policies = {
             sender: self._admission.find_blocking_policy(find_addresses(self._cluster, sender), address)
             for sender in results
         }
         conclusive = {sender: each for sender, each in results.items() if not policies[sender]}
         if not conclusive:
-            why = f"{some(policies.values())} may block the nodes"
-            return step(StepName.CLIENT, "skipped", f"not tested from the nodes, because {why}")
+            why = f"{short_list(policies.values())} may block the nodes"
+            return step_finding(StepName.CLIENT, "skipped", f"not tested from the nodes, because {why}")
         failure = _describe_failure(conclusive.values())
-        text = f"{node} {failure} that come over the LAN from {some(sorted(conclusive))}"
+        text = f"{node} {failure} that come over the LAN from {short_list(sorted(conclusive))}"
         fault = self._make_port_failure(port, [node], conclusive.values(), text)
         if fault.severity == "warning":  # some SYNs pass, so no filter blocks the nodes
             return replace(
-                fault, suspects=named("Node", *conclusive), symptom=fault.symptom | Symptom.CLIENTS_FAIL
+                fault,
+                suspects=make_subjects("Node", *conclusive),
+                symptom=fault.symptom | Symptom.CLIENTS_FAIL,
             )
         # This machine reaches the only serving node from the LAN, so only the other nodes are blocked, and no
         # client.
         if local and port in local.open_ports and not local.location.doubt and self._vip.serving == {node}:
             text += f", but it answers {THIS_MACHINE}, which is a client"
-            return step(StepName.CLIENT, "skipped", text)
+            return step_finding(StepName.CLIENT, "skipped", text)
         barrier = "a firewall or policy that admits clients, but no nodes"
         if local and port in local.closed_ports:
             barrier = "a firewall or policy"  # this machine is blocked, too
@@ -135,7 +137,7 @@ class FailureExplainer:
         return replace(
             fault,
             evidence=f"the SYN went to the router {location.gateway}, and the reply came straight from "
-            f"{some(nodes_in_subnet)}, in the subnet of {THIS_MACHINE}",
+            f"{short_list(nodes_in_subnet)}, in the subnet of {THIS_MACHINE}",
             causes=("the router is a stateful firewall, and drops what it sees in only one direction",),
         )
 
@@ -157,8 +159,8 @@ class FailureExplainer:
         return Finding(
             "warning" if any(each.accepted for each in results) else "error",
             text,
-            watch_packets("see where the packets are dropped", some(nodes) or "a node", *condition),
-            named("Node", *nodes),
+            tcpdump_remedy("see where the packets are dropped", short_list(nodes) or "a node", *condition),
+            make_subjects("Node", *nodes),
             grade="possible",
             check=StepName.CLIENT,
             symptom=Symptom.PORT_FAILS,
@@ -183,7 +185,7 @@ def _add_kernel_evidence(fault: Finding, result: LanConnection, local: LocalProb
     if result.port not in local.ports_failing_in_kernel:
         return fault
     words = "see to which MAC address, and from which address, its packets go"
-    next_step = watch_packets(words, THIS_MACHINE, "host", result.address)
+    next_step = tcpdump_remedy(words, THIS_MACHINE, "host", result.address)
     evidence = fault.evidence, "it answers frames that bypass the kernel of this machine"
     return replace(fault, remedy=next_step, evidence="; ".join(filter(None, evidence)), causes=LOCAL_CAUSES)
 
@@ -197,8 +199,8 @@ def _explain_no_route_back(fault: Finding, nodes: Sequence[str], client: str) ->
     return replace(
         fault,
         severity="warning",
-        evidence=f"the main routing table of {some(nodes)} has no route back to {client}",
-        remedy=Remedy(f"ask the kernel for one; on {nodes[0]}", shell("ip", "route", "get", client)),
+        evidence=f"the main routing table of {short_list(nodes)} has no route back to {client}",
+        remedy=Remedy(f"ask the kernel for one; on {nodes[0]}", format_command("ip", "route", "get", client)),
         check=StepName.LAN,
         explains=Symptom.CLIENTS_FAIL,
     )
@@ -206,7 +208,9 @@ def _explain_no_route_back(fault: Finding, nodes: Sequence[str], client: str) ->
 
 def _make_inconclusive_failure(doubt: str) -> Finding:
     """Return the step for a port to which this machine gets no connection, although clients may."""
-    return step(StepName.HERE, "warning", f"{THIS_MACHINE} gets no connection; {doubt}", grade="possible")
+    return step_finding(
+        StepName.HERE, "warning", f"{THIS_MACHINE} gets no connection; {doubt}", grade="possible"
+    )
 
 
 def _describe_failure(results: Collection[LanConnection]) -> str:

@@ -16,7 +16,7 @@ from typing import Final
 from crier.diagnosis.finding import Finding, Symptom
 from crier.diagnosis.observations import Observations
 from crier.diagnosis.vip_health import VipHealth, unhealthy
-from crier.ops.remedies import Remedy, edit, shell
+from crier.ops.remedies import Remedy, format_command, kubectl_edit_command
 from crier.policy.node_addresses import NodeAddress
 
 DUPLICATES_CHECK: Final = "duplicates"
@@ -72,7 +72,7 @@ def explain_other_host(
         )
     elif address in routers.values():
         about, text = f"router {address} ({mac})", "a Service has the address of this gateway"
-        remedy = Remedy("remove it from the pool", edit("ipaddresspools", namespace))
+        remedy = Remedy("remove it from the pool", kubectl_edit_command("ipaddresspools", namespace))
     elif router := routers.get(mac):
         about, text = f"router {router} ({mac})", "it answers for addresses of Services"
         remedy = Remedy(
@@ -95,6 +95,6 @@ def advise_freeing_address(address: str, node_address: NodeAddress, namespace: s
     # The node needs the address that its kubelet reports (`is_main`), and without an interface there is no
     # command to remove the address.
     if node_address.is_main or not node_address.interface:
-        return Remedy("remove it from the pool", edit("ipaddresspools", namespace))
+        return Remedy("remove it from the pool", kubectl_edit_command("ipaddresspools", namespace))
     words = f"remove it from the pool or, if {node_address.node} does not need it, on {node_address.node}"
-    return Remedy(words, shell("ip", "address", "del", address, "dev", node_address.interface))
+    return Remedy(words, format_command("ip", "address", "del", address, "dev", node_address.interface))

@@ -14,11 +14,11 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from itertools import chain
 
-from crier.diagnosis.finding import Finding, named
+from crier.diagnosis.finding import Finding, make_subjects
 from crier.kube.model.endpoints import Endpoint, EndpointSlice
 from crier.kube.model.node import Node
 from crier.kube.model.service import Service
-from crier.ops.remedies import Remedy, describe_slices, edit_service, kubectl, shell
+from crier.ops.remedies import Remedy, describe_slices, edit_service, format_command, kubectl
 
 
 def count_pods(endpoints: Iterable[Endpoint]) -> int:
@@ -45,7 +45,7 @@ def explain_endpoints(
             return replace(fault, text=f"{text}, because {fault.text}")
         if not nodes[name].ready:
             next_step = Remedy(
-                "check its power, network and kubelet", shell("kubectl", "describe", "node", name)
+                "check its power, network and kubelet", format_command("kubectl", "describe", "node", name)
             )
             return Finding("error", f"{text}, because {name} is not ready", next_step, grade="seen")
     command = kubectl(service.namespace, "describe", "pods", "-l", selector)
@@ -73,7 +73,7 @@ def find_pressures(node: Node) -> Iterator[Finding]:
     """Yield a finding for each pressure condition of a node (disk, memory, PIDs), under which pods are
     evicted.
     """
-    name, prune = node.name, shell("crictl", "rmi", "--prune")
+    name, prune = node.name, format_command("crictl", "rmi", "--prune")
     for kind in node.pressures:
         what, remedy = {
             "DiskPressure": ("disk space", Remedy(f"delete old logs and unused images; on {name}", prune)),
@@ -81,4 +81,4 @@ def find_pressures(node: Node) -> Iterator[Finding]:
             "PIDPressure": ("process ids", Remedy(f"find the pod on {name} that starts too many processes")),
         }[kind]
         text = f"{name} has no free {what} ({kind}): its kubelet evicts pods and starts no new ones"
-        yield Finding("error", text, remedy, named("Node", name), grade="seen")
+        yield Finding("error", text, remedy, make_subjects("Node", name), grade="seen")

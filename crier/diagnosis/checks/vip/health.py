@@ -31,12 +31,12 @@ from fnmatch import fnmatchcase
 
 from crier.diagnosis.checks.vip.conflicts import explain_other_host, find_conflict
 from crier.diagnosis.checks.vip.serving_nodes import judge_serving_nodes
-from crier.diagnosis.finding import Finding, Symptom, named
+from crier.diagnosis.finding import Finding, Symptom, make_subjects
 from crier.diagnosis.observations import Observations
 from crier.diagnosis.vip_health import VipHealth, symptom_finding, unhealthy
 from crier.inspect.speaker_documents import HostDocument, SpeakerVip
-from crier.ops.remedies import DOCTOR_COMMAND, Remedy, edit, shell, watch_arp
-from crier.ops.text import format_age, some
+from crier.ops.remedies import DOCTOR_COMMAND, Remedy, format_command, kubectl_edit_command, watch_arp
+from crier.ops.text import format_age, short_list
 
 
 def judge_health(observed: Observations) -> VipHealth:
@@ -55,7 +55,7 @@ def _judge_path(observed: Observations) -> VipHealth:
         next_step = Remedy("test the gossip between them", DOCTOR_COMMAND)
         return unhealthy(
             "several",
-            symptom_finding(f"{some(responders)} answer", next_step, Symptom.SPLIT_BRAIN, *responders),
+            symptom_finding(f"{short_list(responders)} answer", next_step, Symptom.SPLIT_BRAIN, *responders),
         )
     if responders:
         return _judge_owner(observed, responders[0])
@@ -85,8 +85,8 @@ def _judge_owner(observed: Observations, responder: str) -> VipHealth:
 def _judge_routes(observed: Observations) -> VipHealth:
     """Judge a VIP that only BGP announces.  BGP does not say whether a router accepts a route."""
     if observed.announced_by:
-        return VipHealth("ok", evidence=f"its route was sent by {some(observed.announced_by)}")
-    peers = named("BGPPeer", observed.route_faults[min(observed.route_faults)].peer)
+        return VipHealth("ok", evidence=f"its route was sent by {short_list(observed.announced_by)}")
+    peers = make_subjects("BGPPeer", observed.route_faults[min(observed.route_faults)].peer)
     cause = symptom_finding(
         observed.route_problem, Remedy("check the sessions", DOCTOR_COMMAND), Symptom.NO_ROUTE
     )
@@ -111,7 +111,7 @@ def _judge_replies(observed: Observations, responder: str, owner: str) -> VipHea
         return _explain_anomaly(observed, owner, expected, sorted(ages))
     if ages:
         return VipHealth(
-            "ok", note, evidence=f"{some(sorted(ages))} got its reply {format_age(min(ages.values()))}"
+            "ok", note, evidence=f"{short_list(sorted(ages))} got its reply {format_age(min(ages.values()))}"
         )
     return _judge_without_confirmation(observed, responder, owner)
 
@@ -133,7 +133,7 @@ def _judge_without_confirmation(observed: Observations, responder: str, owner: s
     note = _describe_responder(observed, responder, owner)
     # `is_isolated`: this speaker gets no ARP reply from any node on that LAN, so the silence proves nothing.
     if isolated := sorted(node for node, report in observed.reports.items() if report.is_isolated):
-        why = f"on its LAN, no other node answers {some(isolated)} (isolated ports?)"
+        why = f"on its LAN, no other node answers {short_list(isolated)} (isolated ports?)"
         return VipHealth("ok", note, evidence=f"{responder} answers; the nodes cannot test that: {why}")
     # Only another candidate with a working interface on the VIP's LAN can run a self-check.
     off_lan = {node for node, report in observed.reports.items() if not report.has_interface}
@@ -175,14 +175,16 @@ def _explain_anomaly(
     testers = observed.nodes_with_anomaly
     if hosts := {host for node in testers for host in observed.reports[node].answered_by} - expected:
         cause = _explain_second_responder(observed, owner, min(hosts))
-        return unhealthy("anomaly", cause, f"{cause.about} answers, too, as {some(testers)} reports")
-    note = f"{some(testers)} {'gets' if len(testers) == 1 else 'get'} no answer from {owner}"
+        return unhealthy("anomaly", cause, f"{cause.about} answers, too, as {short_list(testers)} reports")
+    note = f"{short_list(testers)} {'gets' if len(testers) == 1 else 'get'} no answer from {owner}"
     if not confirming:
         return unhealthy("unanswered", _explain_no_reply(observed, owner, testers), note)
-    note += f", but {some(confirming)} {'does' if len(confirming) == 1 else 'do'}"
-    next_step = watch_arp(f"see whether the requests of {some(testers)} arrive", owner, observed.address)
+    note += f", but {short_list(confirming)} {'does' if len(confirming) == 1 else 'do'}"
+    next_step = watch_arp(
+        f"see whether the requests of {short_list(testers)} arrive", owner, observed.address
+    )
     cause = symptom_finding(note, next_step, Symptom.NO_ARP_REPLY, owner, *testers)
-    causes = f"a switch port or VLAN between {owner} and {some(testers)}", "a filter there"
+    causes = f"a switch port or VLAN between {owner} and {short_list(testers)}", "a filter there"
     return unhealthy("anomaly", replace(cause, causes=causes))
 
 
@@ -193,7 +195,8 @@ def _explain_second_responder(observed: Observations, owner: str, host: str) -> 
             host, observed.address, observed.routers, observed.nodes_without_speaker, observed.namespace
         )
     next_step = Remedy(
-        f"see whether an interface has it; on {host}", shell("ip", "address", "show", "to", observed.address)
+        f"see whether an interface has it; on {host}",
+        format_command("ip", "address", "show", "to", observed.address),
     )
     cause = symptom_finding(
         f"it also answers for addresses of {owner}",
@@ -226,7 +229,7 @@ def _explain_no_reply(observed: Observations, owner: str, testers: Sequence[str]
         ruled_out=(cut_off,) if is_connected else (),
         causes=tuple(causes) if is_connected else (cut_off, *causes),
         symptom=Symptom.NO_ARP_REPLY,
-        suspects=named("Node", owner),
+        suspects=make_subjects("Node", owner),
     )
 
 
@@ -244,7 +247,9 @@ def _judge_without_responder(observed: Observations) -> VipHealth:
             return _explain_missing_interface(observed, node)
     if owners := {report.owner for report in observed.reports.values() if report.owner}:
         return _judge_silent_owner(observed, min(owners))
-    next_step = Remedy("read the reason for each node", shell("crier", "why", observed.service, "-o", "wide"))
+    next_step = Remedy(
+        "read the reason for each node", format_command("crier", "why", observed.service, "-o", "wide")
+    )
     if any(report.candidates for report in observed.reports.values()):
         cause = symptom_finding(
             "no candidate for it works", next_step, Symptom.NO_ARP_REPLY, *observed.reports
@@ -279,8 +284,8 @@ def _explain_missing_interface(observed: Observations, owner: str) -> VipHealth:
     )
     text, words = f"the nodes have no interface {names}", "correct or remove its spec.interfaces"
     if nodes_with_it:
-        text = f"{owner} has no interface {names}, unlike {some(nodes_with_it)}"
+        text = f"{owner} has no interface {names}, unlike {short_list(nodes_with_it)}"
         words = f"give {owner} this interface, or leave it out with spec.nodeSelectors"
-    remedy = Remedy(words, edit("l2advertisements", observed.namespace))
+    remedy = Remedy(words, kubectl_edit_command("l2advertisements", observed.namespace))
     cause = Finding("error", text, remedy, grade="seen", about="L2Advertisement")
     return unhealthy("unanswered", cause, f"{owner} has no interface {names}; no host answers")

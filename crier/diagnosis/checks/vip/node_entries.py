@@ -15,13 +15,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 
 from crier.diagnosis.checks.vip.endpoints import explain_endpoints
-from crier.diagnosis.finding import Finding, Symptom, named
+from crier.diagnosis.finding import Finding, Symptom, make_subjects
 from crier.diagnosis.vip_health import VipHealth, symptom_finding, unhealthy
-from crier.election.candidates import find_only_nodes, serving_endpoints
+from crier.election.candidates import find_nodes_allowed_by_endpoints, serving_endpoints
 from crier.inspect.cluster import ClusterState
 from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.service import Service
-from crier.ops.remedies import Remedy, edit, edit_service, shell
+from crier.ops.remedies import Remedy, edit_service, format_command, kubectl_edit_command
 from crier.policy.node_entries import NodeEntry
 
 
@@ -43,9 +43,11 @@ def judge_entry(
     node = entry.node
     # `danger` says why no Service may have the address, for example because it is also a gateway's.
     if entry.danger:
-        remedy = Remedy("remove it from the pool", edit("ipaddresspools", cluster.namespace))
+        remedy = Remedy("remove it from the pool", kubectl_edit_command("ipaddresspools", cluster.namespace))
         return unhealthy("conflict", Finding("error", entry.describe(entry.danger), remedy, grade="seen"))
-    inspect_node = Remedy("check its power, network and speaker", shell("kubectl", "describe", "node", node))
+    inspect_node = Remedy(
+        "check its power, network and speaker", format_command("kubectl", "describe", "node", node)
+    )
     # `documents` has the reports of the speakers that have responded, which proves that their nodes run.
     has_speaker = node in cluster.documents
     if not has_speaker and not cluster.nodes[node].ready:
@@ -72,13 +74,13 @@ def _find_missing_pod(
     if not any(serving_endpoints(slices)):
         return explain_endpoints(service, slices, cluster.nodes)
     # None means that every node can forward, as with externalTrafficPolicy Cluster.
-    nodes_with_pods = find_only_nodes(service, slices)
+    nodes_with_pods = find_nodes_allowed_by_endpoints(service, slices)
     if nodes_with_pods is None or node in nodes_with_pods:
         return None
     return Finding(
         "error",
         f"{service.key} has externalTrafficPolicy Local, but no ready pod on {node}, whose address it has",
         Remedy(f"run a pod on {node}, or set externalTrafficPolicy to Cluster", edit_service(service.key)),
-        named("Service", service.key),
+        make_subjects("Service", service.key),
         grade="follows",
     )

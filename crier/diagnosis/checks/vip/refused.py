@@ -20,9 +20,9 @@ from crier.diagnosis.obstacles import Fix
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import Mistake
 from crier.kube.model.advertisement import AdvertisementSpecWire, read_l2_advertisements
-from crier.kube.model.errors import find_object
+from crier.kube.model.errors import object_name_in_error
 from crier.kube.model.pool import read_pools
-from crier.ops.remedies import Remedy, edit
+from crier.ops.remedies import Remedy, kubectl_edit_command
 
 POOL, LAYER2, BGP, PEER = "IPAddressPool", "L2Advertisement", "BGPAdvertisement", "BGPPeer"
 _MISSING_KINDS: Final[Mapping[Fix | None, tuple[str, ...]]] = {
@@ -56,8 +56,8 @@ def _find_mistakes(cluster: ClusterState) -> list[Mistake]:
     """Validate pools and L2Advertisements here, and add the other mistakes, which only speakers know."""
     _, pool_errors = read_pools(cluster.pools.values())
     _, layer2_errors = read_l2_advertisements(cluster.l2_advertisements)
-    mistakes = [Mistake(text, POOL, find_object(text)) for text in pool_errors]
-    mistakes += [Mistake(text, LAYER2, find_object(text)) for text in layer2_errors]
+    mistakes = [Mistake(text, POOL, object_name_in_error(text)) for text in pool_errors]
+    mistakes += [Mistake(text, LAYER2, object_name_in_error(text)) for text in layer2_errors]
     # `mistakes` is None if a speaker is too old to report them in its `/status`.
     reported = {node: each.mistakes for node, each in cluster.documents.items() if each.mistakes is not None}
     mistakes += chain.from_iterable(reported.values())
@@ -75,7 +75,8 @@ def explain_refused(mistake: Mistake, namespace: str) -> Finding:
     remedy = Remedy(f"correct the object that the message names; {_UNTIL_CORRECTED}")
     if mistake.kind:
         remedy = Remedy(
-            f"correct it; {_UNTIL_CORRECTED}", edit(mistake.kind.lower(), namespace, mistake.name)
+            f"correct it; {_UNTIL_CORRECTED}",
+            kubectl_edit_command(mistake.kind.lower(), namespace, mistake.name),
         )
     return Finding("error", mistake.text, remedy, grade="follows")
 
@@ -115,7 +116,7 @@ def find_refused_cause(
     for kind in _MISSING_KINDS.get(fix, ()):
         for mistake in (*refused, *undecoded):
             if mistake.kind == kind and may_concern(cluster, mistake, (pool,)):
-                command = edit(kind.lower(), cluster.namespace, mistake.name)
+                command = kubectl_edit_command(kind.lower(), cluster.namespace, mistake.name)
                 text = f"Crier refuses {kind} {mistake.text}"
                 return Finding("error", text, Remedy(f"correct this {kind}", command), grade="follows")
     return None

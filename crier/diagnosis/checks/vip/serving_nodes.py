@@ -20,14 +20,14 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from crier.diagnosis.finding import Finding, Symptom, named
+from crier.diagnosis.finding import Finding, Symptom, make_subjects
 from crier.diagnosis.kube_proxy import kube_proxy_problem
 from crier.diagnosis.observations import Observations
 from crier.diagnosis.vip_health import VipHealth, symptom_finding, unhealthy
 from crier.inspect.speaker_documents import Connection
 from crier.kube.model.distributions import Distribution
-from crier.ops.remedies import Remedy, kubectl, shell, watch_packets
-from crier.ops.text import format_ranges, some
+from crier.ops.remedies import Remedy, format_command, kubectl, tcpdump_remedy
+from crier.ops.text import format_ranges, short_list
 
 HEALTH_URL: Final = "http://localhost:10256/healthz"
 CONNECTION_REFUSED: Final = os.strerror(errno.ECONNREFUSED)
@@ -81,7 +81,11 @@ def _blame_proxy(observed: Observations, node: str, problem: str, effect: str) -
     # Reuse the remedy of the node's finding, but make this one its effect, so that it is printed once.
     fault = kube_proxy_fault(node, problem, observed.distribution, has_kube_proxy=observed.has_kube_proxy)
     return replace(
-        fault, text=text, explains=Symptom.NONE, symptom=Symptom.PORT_FAILS, suspects=named("Node", node)
+        fault,
+        text=text,
+        explains=Symptom.NONE,
+        symptom=Symptom.PORT_FAILS,
+        suspects=make_subjects("Node", node),
     )
 
 
@@ -96,7 +100,7 @@ def _explain_port(
     return Finding(
         "error",
         f"the address reaches {node}, but {_name_ports(failed)} does not answer there: {failed[0].error}",
-        watch_packets("see whether the node forwards the packets to a pod", node, *condition),
+        tcpdump_remedy("see whether the node forwards the packets to a pod", node, *condition),
         grade="possible",
         tested_from=(node,),
         ruled_out=(f"port {pods[0].port} of the pods",) if pods else (),
@@ -106,17 +110,17 @@ def _explain_port(
             "no pod listens at the targetPort of this port",
         ),
         symptom=Symptom.PORT_FAILS,
-        suspects=named("Node", node),
+        suspects=make_subjects("Node", node),
     )
 
 
 def _explain_pods(observed: Observations, node: str, pods: Sequence[Connection]) -> Finding:
     """Return the finding for a node that cannot connect to some or all pods of the Service."""
     failed_pods = [pod for pod in pods if pod.error]
-    where = some(sorted(pod.node for pod in failed_pods))
+    where = short_list(sorted(pod.node for pod in failed_pods))
     text = f"the address reaches {node}, but pods on {where} do not answer there: {failed_pods[0].error}"
     network = f"the network or a network policy between {node} and {where}"
-    next_step = watch_packets(
+    next_step = tcpdump_remedy(
         "see whether the packets arrive", failed_pods[0].node, "host", failed_pods[0].address
     )
     # The network is not the cause if a TCP reset has come back, or if the pod is on the same node.
@@ -147,7 +151,7 @@ def kube_proxy_fault(node: str, problem: str, distribution: Distribution, *, has
     """
     text = f"its {_name_proxy(has_kube_proxy=has_kube_proxy)} {problem}"
     if not has_kube_proxy:
-        next_step = Remedy(f"ask it for its state; on {node}", shell("curl", "-m", "5", HEALTH_URL))
+        next_step = Remedy(f"ask it for its state; on {node}", format_command("curl", "-m", "5", HEALTH_URL))
         causes = "it has exited or hangs", "its health port 10256 is turned off"
         return Finding(
             "warning", text, next_step, grade="possible", causes=causes, explains=Symptom.PORT_FAILS
@@ -159,6 +163,6 @@ def kube_proxy_fault(node: str, problem: str, distribution: Distribution, *, has
 
 def _advise_restart(node: str, distribution: Distribution) -> Remedy:
     if distribution.restart_kube_proxy:
-        return Remedy(f"restart it; on {node}", shell(*distribution.restart_kube_proxy))
+        return Remedy(f"restart it; on {node}", format_command(*distribution.restart_kube_proxy))
     selectors = "-l", "k8s-app=kube-proxy", "--field-selector", f"spec.nodeName={node}"
     return Remedy("restart it", kubectl("kube-system", "delete", "pod", *selectors))

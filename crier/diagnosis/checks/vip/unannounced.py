@@ -28,8 +28,8 @@ from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import HinderedServices, Mistake
 from crier.kube.model.distributions import GUIDE
 from crier.kube.model.endpoints import EndpointSlice
-from crier.ops.remedies import Remedy, edit, edit_service, kubectl, shell
-from crier.ops.text import some
+from crier.ops.remedies import Remedy, edit_service, format_command, kubectl, kubectl_edit_command
+from crier.ops.text import short_list
 
 BGP_FIXES: Final = frozenset(
     {
@@ -84,7 +84,7 @@ def _explain_unrouted(reasons: Mapping[str, HinderedServices]) -> HinderedServic
         return HinderedServices(why, fix=Fix.ASK.name)
     # A node that the BGPAdvertisement selects has a more specific reason than "not selected".
     best = min(reasons.values(), key=lambda group: group.fix == Fix.ROUTE_FROM_NODES.name)
-    nodes = some(node for node, group in reasons.items() if group.why == best.why)
+    nodes = short_list(node for node, group in reasons.items() if group.why == best.why)
     why = f"no L2Advertisement selects it, and no node announces it by BGP ({nodes}: {best.why})"
     return msgspec.structs.replace(best, why=why)
 
@@ -131,7 +131,7 @@ def explain_obstacle(
 def _describe_misplaced(cluster: ClusterState, fix: Fix | None) -> str:
     """Name the advertisements that `fix` would create, but that exist in a wrong namespace; "" if none do."""
     kinds: dict[Fix | None, str] = {Fix.ADVERTISE: "L2Advertisement", Fix.ROUTE: "BGPAdvertisement"}
-    names = some(str(name) for name in cluster.surroundings.misplaced if name.kind == kinds.get(fix))
+    names = short_list(str(name) for name in cluster.surroundings.misplaced if name.kind == kinds.get(fix))
     return f"Crier ignores {names}" if names else ""
 
 
@@ -145,14 +145,14 @@ def add_command(fix: Fix, service: str, pool: str, namespace: str) -> Remedy:
     if fix in (Fix.START_PODS, Fix.MOVE_PODS):
         return Remedy(fix.value, edit_service(service) if fix is Fix.MOVE_PODS else "")
     if fix is Fix.ASK:
-        return Remedy(fix.value, shell("crier", "why", service, "-o", "wide"))
+        return Remedy(fix.value, format_command("crier", "why", service, "-o", "wide"))
     kinds = {
         Fix.PEER_WITH_FAMILY: "bgppeers",
         Fix.SELECT_NODES: "l2advertisements",
         Fix.ADD_TO_POOL: "ipaddresspools",
         Fix.PEER_WITH_NODES: "bgppeers",
     }
-    return Remedy(fix.value, edit(kinds.get(fix, "bgpadvertisements"), namespace))
+    return Remedy(fix.value, kubectl_edit_command(kinds.get(fix, "bgpadvertisements"), namespace))
 
 
 def _create_advertisement_command(protocol: str, pool: str, namespace: str) -> str:
@@ -162,7 +162,7 @@ def _create_advertisement_command(protocol: str, pool: str, namespace: str) -> s
         "metadata": {"generateName": f"{pool or 'all'}-"},
         "spec": {"ipAddressPools": [pool]} if pool else {},
     }
-    return f"{shell('echo', json.dumps(item))} | {kubectl(namespace, 'create', '-f', '-')}"
+    return f"{format_command('echo', json.dumps(item))} | {kubectl(namespace, 'create', '-f', '-')}"
 
 
 def _advise_on_restored_label(cluster: ClusterState, labeled_node: str) -> Remedy | None:

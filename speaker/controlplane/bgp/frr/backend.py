@@ -29,7 +29,7 @@ from crier.kube.model.bgppeer import BgpPeer
 from crier.kube.model.node import Node
 from crier.ops import logs
 from crier.ops.clock import unix_time
-from crier.ops.pacing import Wakeup, backoff
+from crier.ops.pacing import Wakeup, backoff_seconds
 from speaker.controlplane.bgp.backend import SessionView, find_lasting_peers, with_error
 from speaker.controlplane.bgp.frr import state
 from speaker.controlplane.bgp.frr.changes import (
@@ -225,7 +225,7 @@ class FrrBackend:
                 self._record_problem(str(problem))
             if not self._paths.socket(BGPD).exists():
                 await self._configure_by_file()
-            await trio.sleep(min(backoff(failures, rng), 5.0))
+            await trio.sleep(min(backoff_seconds(failures, rng), 5.0))
 
     async def close(self) -> None:
         self._closing = True

@@ -21,12 +21,12 @@ from crier.kube.client import Api
 from crier.kube.errors import AlreadyExists, ApiError, Conflict, NotFound
 from crier.kube.model.bgppeer import NO_MED_IN_FRR_K8S, BgpPeer
 from crier.kube.model.errors import DecodeError
-from crier.kube.model.names import fit_label
+from crier.kube.model.names import shorten_to_label_value
 from crier.kube.model.node import Node
 from crier.kube.watch import Mirror, watch
 from crier.ops import logs
 from crier.ops.clock import unix_time
-from crier.ops.pacing import Wakeup, backoff
+from crier.ops.pacing import Wakeup, backoff_seconds
 from speaker.controlplane.bgp.backend import SessionView, find_lasting_peers, with_error
 from speaker.controlplane.bgp.frr import k8sdocument as document
 from speaker.controlplane.bgp.frr.backend import same_tables
@@ -100,7 +100,7 @@ class FrrK8sBackend:
         self._stored: Mapping[str, Any] = {}
         """What the API server has made of `_written`: with defaults, and without unknown fields."""
         self._written_at = float("-inf")
-        self._hostname = fit_label(self._me)
+        self._hostname = shorten_to_label_value(self._me)
         """The label by which FRR-K8s selects this node.  It can differ from the node's name."""
         self._closing = False
         self._writing = trio.Lock()
@@ -158,7 +158,7 @@ class FrrK8sBackend:
 
     async def run(self) -> None:
         name_selector = f"metadata.name={document.object_name(self._me)}"
-        label = f"{document.NODE_LABEL}={fit_label(self._me)}"
+        label = f"{document.NODE_LABEL}={shorten_to_label_value(self._me)}"
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch_session_states, label)
             nursery.start_soon(self._poll_node_state)
@@ -216,7 +216,7 @@ class FrrK8sBackend:
                 failures += 1
                 log.warning("frr_configuration_not_written", error=problem, failures=failures)
                 write_problem = f"FRRConfiguration {document.object_name(self._me)}: {problem}"
-                until = trio.current_time() + backoff(failures, rng)
+                until = trio.current_time() + backoff_seconds(failures, rng)
             if write_problem != self._problem:
                 self._problem = write_problem
                 self._update_views()

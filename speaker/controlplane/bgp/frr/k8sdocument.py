@@ -219,7 +219,7 @@ class StoredConfiguration(msgspec.Struct, frozen=True):
         """Decode an FRRConfiguration.  Raises DecodeError."""
         configuration = wire.decode(_SPEC, data)
         # Raises DecodeError if the object lacks a name or a namespace.
-        wire.named(configuration.metadata, namespaced=True)
+        wire.require_name(configuration.metadata, namespaced=True)
         return configuration
 
 
@@ -268,7 +268,7 @@ class SessionState:
         status = session.status
         bfd = BFD_STATES.get(status.bfd.lower(), "")
         vrf = "" if status.vrf == "default" else status.vrf
-        wire.named(session.metadata, namespaced=True)
+        wire.require_name(session.metadata, namespaced=True)
         return cls(status.peer, vrf, status.bgp, bfd)
 
 

@@ -2,8 +2,8 @@
 
 A newly loaded program learns from them which connections this node already serves.
 
-A `FlowKey` has the client and the VIP as 16 bytes each (`widen` maps IPv4 to ::ffff:a.b.c.d), and their ports
-in network byte order.
+A `FlowKey` has the client and the VIP as 16 bytes each (`to_16_bytes` maps IPv4 to ::ffff:a.b.c.d), and their
+ports in network byte order.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 
 from crier.net import conntrack
 from crier.net.netlink import BadNetlink
-from speaker.features.persistence.kernel.keys import IPV4_PREFIX, PROTOCOLS, widen
+from speaker.features.persistence.kernel.keys import IPV4_PREFIX, PROTOCOLS, to_16_bytes
 from speaker.features.persistence.kernel.layout import FlowKey
 
 MAX_READ: Final = 1 << 22
@@ -48,7 +48,7 @@ def find_flows(vips: Collection[bytes]) -> Iterator[Tracked]:
     for version in (4, 6):
         with suppress(OSError, BadNetlink, struct.error):
             for body in islice(conntrack.dump(version), MAX_READ):
-                if widen(conntrack.peek_original_destination(body, version)) not in vips:
+                if to_16_bytes(conntrack.peek_original_destination(body, version)) not in vips:
                     continue
                 if (entry := conntrack.decode(body, version)) and _is_open(entry):
                     yield Tracked(_make_key(entry.original), entry.timeout)
@@ -75,4 +75,4 @@ def _is_open(entry: conntrack.Entry) -> bool:
 
 def _make_key(flow: conntrack.FlowTuple) -> FlowKey:
     ports = flow.source_port.to_bytes(2), flow.destination_port.to_bytes(2)
-    return FlowKey(widen(flow.source), widen(flow.destination), *ports, flow.protocol)
+    return FlowKey(to_16_bytes(flow.source), to_16_bytes(flow.destination), *ports, flow.protocol)

@@ -23,18 +23,18 @@ def number(value: int) -> bytes:
     return value.to_bytes(4, "little")
 
 
-def pack(address: str) -> bytes:
+def ip_to_bytes(address: str) -> bytes:
     """Return the 4 or 16 bytes that an address has in a packet."""
     return socket.inet_pton(socket.AF_INET6 if ":" in address else socket.AF_INET, address)
 
 
-def widen(packed: bytes) -> bytes:
+def to_16_bytes(packed: bytes) -> bytes:
     """Return the 16 bytes that an address of a packet has in the maps."""
     return IPV4_PREFIX + packed if len(packed) == 4 else packed
 
 
 def address_key(address: str) -> bytes:
-    return widen(pack(address))
+    return to_16_bytes(ip_to_bytes(address))
 
 
 def address_text(key: bytes) -> str:

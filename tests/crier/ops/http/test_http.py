@@ -330,7 +330,7 @@ async def test_serving_begins_when_the_port_is_free(
         holder.close()
 
     nursery.start_soon(let_go)
-    assert await nursery.start(http.serve_when_free, ROUTES, "", port) == port
+    assert await nursery.start(http.serve_once_port_is_free, ROUTES, "", port) == port
     assert trio.current_time() > 60
 
 

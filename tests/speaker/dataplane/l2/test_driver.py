@@ -30,7 +30,7 @@ from speaker.dataplane.l2.driver import MAX_SENDS, Layer2Driver
 from speaker.dataplane.l2.gratuitous import ROUNDS
 from speaker.dataplane.l2.link_watch import LinkFollower, read_messages
 from speaker.dataplane.l2.links import Excluded, Link, LinkTable
-from speaker.dataplane.l2.responder import pack
+from speaker.dataplane.l2.responder import ip_to_bytes
 from speaker.dataplane.l2.sockets import AddressFilter, Full
 from speaker.dataplane.ownership.messages import Records, encode
 from speaker.dataplane.ownership.record import Record, group
@@ -42,7 +42,7 @@ from tests.tools.waiting import wait_until
 
 ETH0 = Link(2, "eth0", b"\2\0\0\0\0\1", arp=True, ndp=True, carrier=True)
 ETH1 = Link(3, "eth1", b"\2\0\0\0\0\2", arp=True, ndp=True, carrier=True)
-V4, V6 = pack("192.0.2.1"), pack("2001:db8::1")
+V4, V6 = ip_to_bytes("192.0.2.1"), ip_to_bytes("2001:db8::1")
 
 
 class FakeSockets:
@@ -68,7 +68,7 @@ class FakeSockets:
     def request_from_kernel_address(self, target: bytes, mac: bytes) -> bool:
         """Do what `PacketSockets` does for a node with addresses in 192.0.2.0/24."""
         if is_near := target[:3] == V4[:3]:
-            self.send(arp.unicast_request(self.link.mac, pack("192.0.2.99"), target, mac))
+            self.send(arp.unicast_request(self.link.mac, ip_to_bytes("192.0.2.99"), target, mac))
         return is_near
 
     def join(self, group: bytes) -> None:
@@ -111,7 +111,7 @@ async def test_a_query_that_waits_gets_its_reply_before_the_vip_goes_to_another_
     ours, lans = socket.socketpair(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
     async with trio.open_nursery() as plane.l2._nursery:
         plane.l2._apply(plane.l2.layer2.set_links([ETH0], 0.0))
-        plane.l2.set_vips([pack(VIP)])
+        plane.l2.set_vips([ip_to_bytes(VIP)])
         # Speaker a is the first of two candidates, so it responds.
         apply_state(plane.ownership, desired_state("a", "b", tiers=(2,)), 0.0)
         plane._perform(plane.core.handle_joined(0.0))
@@ -124,7 +124,9 @@ async def test_a_query_that_waits_gets_its_reply_before_the_vip_goes_to_another_
             bytes(Ether(src=client, dst="ff:ff:ff:ff:ff:ff") / ARP(hwsrc=client, psrc="192.0.2.99", pdst=VIP))
         )
         # Gossip says with a higher version, 9, that b owns the VIP and responds.
-        plane._on_gossip_event(UserMessage(encode(Records("b", group({pack(VIP): Record(9, "b", "b")})))))
+        plane._on_gossip_event(
+            UserMessage(encode(Records("b", group({ip_to_bytes(VIP): Record(9, "b", "b")}))))
+        )
     assert not plane.ownership.is_responding
     assert [Ether(frame).dst for _, frame in fake_sockets.sent].count(client) == 1
 
@@ -135,8 +137,8 @@ async def test_announcements_wait_while_an_interface_is_full(fake_sockets, autoj
             nursery.start_soon(driver._repeat_gratuitous)
             fake_sockets.errors["eth0"] = Full()
             for number in range(200):
-                driver.start_responding(pack(f"192.0.2.{number}"), None)
-                driver.schedule_gratuitous(pack(f"192.0.2.{number}"), None)
+                driver.start_responding(ip_to_bytes(f"192.0.2.{number}"), None)
+                driver.schedule_gratuitous(ip_to_bytes(f"192.0.2.{number}"), None)
             for _ in range(5):
                 assert driver.flush() == MAX_SENDS, "what waits is bounded"
             assert fake_sockets.sent == []
@@ -271,10 +273,10 @@ def test_one_request_makes_both_kernels_learn_each_other() -> None:
 
 
 async def test_an_ipv6_neighbor_is_refreshed_by_a_solicitation(fake_sockets: type[FakeSockets]) -> None:
-    link = replace(ETH0, source=pack("fe80::1"))
+    link = replace(ETH0, source=ip_to_bytes("fe80::1"))
     async with trio.open_nursery() as nursery:
         with driving(nursery, link) as (driver, _):
-            driver.refresh_neighbour(pack("fd77::2"), ())
+            driver.refresh_neighbour(ip_to_bytes("fd77::2"), ())
             ((name, frame),) = fake_sockets.sent
             asked = Ether(frame)
             assert (name, asked.dst, asked[IPv6].src) == ("eth0", "33:33:ff:00:00:02", "fe80::1")
@@ -286,7 +288,7 @@ async def test_a_query_is_a_normal_request_because_proxies_ignore_probes(fake_so
         with driving(nursery, ETH0) as (driver, _):
             # Only outside the node's subnets is there no sender address, so that the request is a probe.
             for vip, sender in (("192.0.2.1", "192.0.2.99"), ("198.51.100.1", "0.0.0.0")):
-                assert driver.resolve(pack(vip), None)
+                assert driver.resolve(ip_to_bytes(vip), None)
                 ((_, frame),) = fake_sockets.sent
                 query = Ether(frame)[ARP]
                 assert (query.op, query.psrc, query.pdst) == (1, sender, vip)

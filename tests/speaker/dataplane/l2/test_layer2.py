@@ -23,13 +23,13 @@ from speaker.dataplane.l2.responder import (
     LeaveGroup,
     LinkEffect,
     OpenLink,
-    pack,
+    ip_to_bytes,
 )
 from tests.crier.net.scapy_arp import encode_with_scapy
 
 ETH0 = Link(2, "eth0", b"\2\0\0\0\0\1", arp=True, ndp=True, carrier=True)
 ETH1 = Link(3, "eth1", b"\2\0\0\0\0\2", arp=True, ndp=True, carrier=True)
-V4, V6 = pack("192.0.2.1"), pack("2001:db8::1")
+V4, V6 = ip_to_bytes("192.0.2.1"), ip_to_bytes("2001:db8::1")
 GROUP = ndp.solicited_node(V6)
 
 
@@ -170,7 +170,7 @@ def test_a_vip_that_is_no_longer_announced_still_gets_replies() -> None:
 def test_a_group_is_left_with_its_last_user() -> None:
     core = Layer2()
     core.set_links([ETH0], 0.0)
-    same_group = pack("2001:db8:1::1")  # the last 24 bits choose the group
+    same_group = ip_to_bytes("2001:db8:1::1")  # the last 24 bits choose the group
     assert core.start_responding(V6, None, 0.0) == [JoinGroup(2, GROUP)]
     assert core.start_responding(same_group, None, 0.0) == []
     assert core.stop_responding(V6) == []
@@ -226,7 +226,7 @@ class SendDue:
     pass
 
 
-ADDRESSES = st.sampled_from([V4, V6, pack("::1")])
+ADDRESSES = st.sampled_from([V4, V6, ip_to_bytes("::1")])
 STEPS = st.lists(
     st.one_of(
         st.builds(Links, LINKS),
@@ -274,7 +274,7 @@ def test_the_replies_depend_on_the_newest_state_only(steps):
                 for send in core.due(now, 1000):
                     assert send.link in links
                     assert send.link.name in core.interfaces(send.address)
-    for address in (V4, V6, pack("::1")):
+    for address in (V4, V6, ip_to_bytes("::1")):
         wanted = [
             link.name
             for link in links

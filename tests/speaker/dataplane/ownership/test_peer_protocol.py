@@ -14,7 +14,7 @@ import random
 import pytest
 
 from memberlist import UserMessage
-from speaker.dataplane.l2.responder import pack
+from speaker.dataplane.l2.responder import ip_to_bytes
 from speaker.dataplane.ownership.context import RETURN_DELAY
 from speaker.dataplane.ownership.effects import CheckVipReplies, RepeatGratuitous, SendGossip
 from speaker.dataplane.ownership.messages import (
@@ -37,7 +37,7 @@ from tests.speaker.ownership_helpers import (
     set_reachable,
 )
 
-PACKED = pack(VIP)
+PACKED = ip_to_bytes(VIP)
 
 
 class Speaker:

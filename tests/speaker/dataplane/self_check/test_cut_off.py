@@ -14,7 +14,7 @@ from collections.abc import Iterable
 import pytest
 
 from memberlist import UserMessage
-from speaker.dataplane.l2.responder import pack
+from speaker.dataplane.l2.responder import ip_to_bytes
 from speaker.dataplane.ownership.effects import CheckVipReplies, Effect, NoteVipReply, SendGossip
 from speaker.dataplane.ownership.peer_protocol import PeerProtocol
 from speaker.dataplane.ownership.record import Record
@@ -44,7 +44,7 @@ class Speaker:
         self.monitor = VipMonitor(name, 60.0, random.Random(name))
         self.tests = OwnNodeTests(self.ownership, self.monitor)
         self.peer_protocol = PeerProtocol(self.ownership, Peers(name, {}.get, 0.0), random.Random(0))
-        self.peer_protocol.texts = {pack(vip): vip for vip in owners}
+        self.peer_protocol.texts = {ip_to_bytes(vip): vip for vip in owners}
 
 
 class Lan:

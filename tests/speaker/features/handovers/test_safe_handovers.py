@@ -228,5 +228,5 @@ async def test_a_target_is_not_blamed_for_a_port_that_is_closed_through_this_nod
     test = choose_test(a.handovers.plan, [a.handovers.plan.services[WEB]], "b")
     refusals = [replace_field(each, sent=3, refused=3) for each in test.targets]
     context = MagicMock(send_test_syns=AsyncMock(return_value=refusals))
-    monkeypatch.setattr(node_tests, "connect", AsyncMock(return_value=own_outcome))
+    monkeypatch.setattr(node_tests, "find_connect_error", AsyncMock(return_value=own_outcome))
     assert await node_tests.is_no_worse(context, test) is may_move

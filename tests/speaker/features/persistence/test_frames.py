@@ -32,7 +32,7 @@ from scapy.layers.l2 import ARP, Dot1Q, Ether
 from scapy.layers.sctp import SCTP, SCTPChunkCookieEcho, SCTPChunkHeartbeatReq, SCTPChunkInit
 
 from speaker.features.persistence import dataplane, probes
-from speaker.features.persistence.kernel.keys import address_key, number, widen
+from speaker.features.persistence.kernel.keys import address_key, number, to_16_bytes
 from speaker.features.persistence.kernel.layout import Link, Mode, PingRange, Signal, VipFlag
 from speaker.features.persistence.kernel.node_ids import node_id
 from speaker.features.persistence.kernel.program import limit_rate
@@ -399,7 +399,7 @@ def test_a_packet_that_the_node_has_translated_to_a_vip_leaves(lan, vip):
 
 def test_a_test_frame_is_not_routed_on(lan):
     header = IP(src="192.0.0.8", dst=".".join(map(str, probes.TARGET)))
-    assert widen(probes.TARGET) in lan["a"].program.maps["vips"].read()
+    assert to_16_bytes(probes.TARGET) in lan["a"].program.maps["vips"].read()
     verdicts = []
     # Routing has lowered the first two TTLs.  The last is the program's own reply.
     for ttl in (Signal.TEST - 1, Signal.TESTED - 1, int(Signal.TESTED)):
