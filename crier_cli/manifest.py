@@ -52,6 +52,7 @@ def main(argv: list[str]) -> int:
     )
     # During a shell's Tab completion, this hands the parser over and does not return.
     complete(parser)
+    # Editors turn `--` into a long dash.  `restore_dashes` undoes that, and `flag_names` calls it, too.
     options, flags = parser.parse_known_args(restore_dashes(argv))
     is_pod = options.kind == "api-server"
     given = flag_names(argv)

@@ -8,7 +8,8 @@ Then it adds the moves that the controller would make later: to the node with th
 cordoned node.  A cordon causes only such moves.
 
 An election has a `decision` for each Service, with the nodes that may own its VIPs.  Its `network_id`
-identifies the interfaces on which they are announced, such as one VLAN.
+identifies the interfaces on which they are announced, such as one VLAN.  Its `view` has the API objects on
+which it is based.  `speakers.judge` says whether a node can serve (`verdict`), and if not, why (`value`).
 """
 
 from __future__ import annotations
@@ -148,14 +149,14 @@ def _shift(
     bgp_after = tuple(name for name in bgp_nodes if name != node)
     outcome: Outcome = "none"
     # After a drain, the reason for the node should be "it is the node to drain".  Only a drain changes the
-    # Node.
+    # Node in `view`: it marks the Node as drained, and as excluded from load balancers.
     to_drain = node if after.view.nodes.get(node) != before.view.nodes.get(node) else ""
     # A Service that only BGP announces needs no owner.
     why = after.why_no_owner(new_decision, to_drain) if old_owner or not bgp_nodes else ""
     if old_owner:
         outcome = _compare(old_owner, new_owner)
         # A move to a node that cannot serve the VIP, for example without a working kube-proxy, is a loss,
-        # too.
+        # too.  `list_obstacles` says for each possible owner why it cannot.
         if outcome == "moves" and _stops_serving(before, [old_owner], [new_owner], decision.network_id):
             outcome, why = "lost", after.list_obstacles(new_decision)
     elif bgp_nodes:
@@ -184,6 +185,7 @@ def _shift_by_cordon(
     """
     owner, view, key = before.owner(decision), after.view, decision.service
     slices = view.slices.get(key, ())
+    # `is_local`: externalTrafficPolicy Local allows only nodes with endpoints.  None would allow all nodes.
     ready_nodes, is_local = (
         find_ready_nodes(slices),
         find_nodes_allowed_by_endpoints(view.services[key], slices) is not None,
@@ -245,7 +247,9 @@ class _LaterMove(NamedTuple):
 def _find_later_move(
     election: Election, decision: ServiceDecision, owner: str, vip_counts: Counter[str]
 ) -> _LaterMove:
-    if not decision.tiers:  # the speakers elect by MetalLB's hash, and ignore the controller
+    # `tiers` groups the possible owners by preference.  It is empty if the controller has not placed the
+    # Service on a node.  Then the speakers elect by MetalLB's hash.
+    if not decision.tiers:
         return _LaterMove(why_not="a hash elects the owner")
     # None means that the controller wants no move.  `rank_targets` prefers nodes with a ready pod, and then
     # those with the fewest VIPs.

@@ -33,6 +33,9 @@ def find_lease(pool: Pool, request: AddressRequest, table: AllocationTable) -> A
     """
 
     def is_usable(address: Address) -> bool:
+        # A conflict: other Services have the address, with another sharing key or one of the same ports.
+        # An obstacle: a node or another host has it, or it is reserved for a Service that has just lost it.
+        # `locate` gives another result if another pool has the address, or `avoidBuggyIPs` excludes it.
         conflict = table.find_conflict(address, request.service, request.ports, request.key)
         return (
             table.pools.locate(address) is pool
@@ -48,7 +51,8 @@ def find_lease(pool: Pool, request: AddressRequest, table: AllocationTable) -> A
         address = pool.leases.get(client)
         if address is not None and is_usable(address):
             return address
-        # The client has no lease yet, or one whose address nobody can use.  Wait for a new one.
+        # The client has no lease yet, or one with an unusable address that no Service has.  The key names no
+        # address, so the Service waits until this one is usable, or the server grants the client another.
         if address is None or not table.holders(address):
             return LeaseKey(pool.name, client)
     return None

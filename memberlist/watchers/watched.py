@@ -10,8 +10,15 @@ Each state has only its own fields, so no value of an earlier silence carries ov
 
 A silent member may only be busy.  So the watcher waits for a shorter time if there is *evidence* of a
 failure: the member's host is silent too, its port is closed, or its idle TCP connection has ended.  The
-watcher waits longer if the member has recovered from a *pause* before.  `memberlist/failover_time.py` derives
-the timeouts.
+watcher waits longer if the member has recovered from a *pause* before.  Without evidence, it suspects no
+member in its *grace period*: just after a reconnection, when queued packets delay the replies.
+
+`Timing` derives all times from the *failover time*, in which all members must know of a host's failure.
+Without evidence and by default, these follow the first unanswered ping:
+
+    missed_after      40 ms    extra pings begin
+    indirect_after    80 ms    indirect pings, and a ping over TCP in case a firewall drops UDP
+    timeout          160 ms    the suspicion, but no sooner than `indirect_wait` after the indirect pings
 
 The *watcher* is the local member.  In an *indirect ping*, it asks other members to ping for it.  A *watch
 interval* is the time between two regular pings.
@@ -169,7 +176,7 @@ class WatchedMember:
 
     @property
     def needs_rtt_samples(self) -> bool:
-        """True if too few measurements of the round-trip time make the failover time longer."""
+        """True if a long round-trip time has raised the failover time (`is_extended`), on too few samples."""
         return self.timing.is_extended and self.rtt_samples < MIN_RTT_SAMPLES
 
     def add_rtt(self, rtt: float) -> None:

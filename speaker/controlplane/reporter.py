@@ -5,7 +5,8 @@ ConfigurationState objects and of this node's Lease.
 
 The Lease has the *node facts*: this node's addresses and subnets, and other hosts' addresses.  The *plan*
 lists all VIPs with the nodes that may own them.  The *data plane* is the speaker's other process, which
-replies to ARP, and reports owners and events.
+replies to ARP, and reports owners and events.  An event's `why` is a text for users, such as "another host
+also announced it".
 """
 
 from __future__ import annotations
@@ -82,8 +83,10 @@ class Reporter:
             api,
             settings,
             watches.config_states,
+            # Whether the configuration is valid.  `planner.config.condition` omits the errors of BGP objects.
             lambda: planner.condition,
             lambda: summarize(planner.config.condition, bgp.summary),
+            # The node facts as annotations, for older versions of Crier, or if the Lease cannot be used.
             lambda: facts.annotate(is_needed=self.node_lease.needs_annotations),
             on_error,
         )
@@ -133,7 +136,8 @@ class Reporter:
 
     def _is_reporter(self, node: str) -> bool:
         """Return whether this speaker writes the Event about a node's fault, which all speakers see."""
-        # The node's own speaker does, or the first reachable one by name if that is down.
+        # The node's own speaker does, or the first reachable one by name if that is down.  Gossip knows which
+        # speakers are reachable.  `speakers`, the API's list, is only needed without gossip.
         has_gossip = self._dataplane.availability.reachable is not None
         speakers = frozenset() if has_gossip else self._watches.speaker_nodes()
         return self._dataplane.reports_node(node, speakers)

@@ -5,10 +5,12 @@ hold time 9 s).  `connect` opens the TCP connection, `establish` also exchanges 
 delivers messages to the session, and `wait` lets virtual time pass.  `perform` carries out the session's
 effects, and collects what it sends in `received_messages`.
 
-`open_from_router` lets the router open a second connection and send an OPEN.  It raises PeerError if the
-session refuses that connection; otherwise `session.accepted(now, local addresses, ...)` switches to it, with
-the effects `Close` for the old connection, whose `last` is its final message, and `Adopt` for the new one.
-NOTIFICATION code 6 is Cease.
+`open_from_router(session, message, more)` lets the router open a second connection, for which
+`session.greet()` returns our OPEN.  The router sends its OPEN, `message`, followed by the bytes `more`.  The
+helper raises PeerError if the session refuses that connection.  Otherwise it returns a `framer`, the receive
+buffer that still holds `more`, and the OPEN.  `session.accepted(now, local addresses, framer, OPEN)` switches
+to the connection, with the effects `Close` for the old one, whose `last` is its final message, and `Adopt`
+for the new one.  NOTIFICATION code 6 is Cease.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Takes the pods of a failed node out of all Services, long before Kubernetes does it.
 
-The speakers, Crier's pods on the nodes, report nodes that are down, and `node_failures.decide` compares the
-reports.  Then the pods of the node get the condition Ready=False, and Kubernetes' EndpointSlice controller
-and kube-proxy do the rest.
+The speakers, Crier's pods on the nodes, report nodes that are down.  `decide` requires reports from a
+majority of all speakers that should run.  Then the pods of the node get the condition Ready=False, and
+Kubernetes' EndpointSlice controller and kube-proxy do the rest.
 
 This runs in every controller and not only in the leader, because the leader may run on the failed node.  The
 others wait a moment, and find nothing left to do.  Nothing needs to be stored: the reason of the condition
@@ -66,6 +66,8 @@ REPORT_GRACE_PERIOD: Final = 60.0
 
 class ObservedTransport(WrappedTransport):
     """Sends requests over another transport, and records when the API was unavailable.
+
+    After an outage, the speakers' reports may be out of date, so `decide` waits before it trusts them.
 
     If another request succeeds at once, only one of several API servers has failed.  That server may have
     been on the dead node, so such a failure does not count.
@@ -210,7 +212,7 @@ class PodFailover:
     def _evidence(self) -> Evidence:
         return Evidence(
             reports={report.speaker: report.down for report in self._reports.objects.values()},
-            # In a large cluster, only some chosen speakers report each dead node.
+            # Above 60 speakers, they choose 30 reporters for each node by a hash, and 20 of these suffice.
             chosen={report.speaker for report in self._reports.objects.values() if report.is_chosen},
             speakers=self._count_speakers(),
             nodes={name: node.ready for name, node in self._nodes.objects.items()},
@@ -270,6 +272,8 @@ class PodFailover:
         if not leadership.is_leading() and leadership.leader not in own_namespace_pods:
             await trio.sleep(STANDBY_DELAY)
             pods = await self._api.in_thread(partial(list_conditions, self._api, node, cached=True))
+        # `make_unready` maps each failed node to the time of the newest report: here, `failed_at` is the
+        # node's failure, not the API's.  A pod that became ready later shows that its kubelet works again.
         failed_at = self._decide().make_unready.get(node)
         if failed_at is None:
             return  # the evidence has changed during the requests

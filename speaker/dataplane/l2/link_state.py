@@ -25,9 +25,13 @@ class LinkState(msgspec.Struct, frozen=True):
     def has_failed(self, vip: Vip, now: float) -> bool:
         """Return whether the interfaces of this node for a VIP have failed.
 
-        If several nodes report a subnet with the VIP (`in_subnet`), the interface in that subnet decides.
-        Otherwise, any interface that the L2Advertisements allow will do: `carrier.lost` is True if this node
-        had some of them, and none works now.
+        If several nodes report a subnet with the VIP (`in_subnet`), the first of `vip.subnets` (the subnets
+        of its LAN) that is also in `self.subnets` (this node's) decides: the preferred interface there must
+        work.  Otherwise, any interface that the L2Advertisements allow will do: `carrier.lost` is True if
+        this node had some of them, and none works `now`.
+
+        An interface works if it has a carrier, and for IPv6 also a link-local address.  After a failure, it
+        must have had them for a second.
         """
         address, names = (
             ip_to_bytes(vip.address),
@@ -38,4 +42,5 @@ class LinkState(msgspec.Struct, frozen=True):
         # A node reports a failure to its peers for all VIPs with the same `network_id`, a hash of their
         # interfaces and subnets.  VIPs that may use any interface have the ID 0, in both IP versions.  A
         # fault of IPv6 alone must not move the IPv4 VIPs, so the state of IPv4 decides for that ID.
+        # The last argument gives the IP version as the length of an address: `IPV4` is 4 bytes.
         return self.carrier.lost(names, now, len(address) if vip.network_id else IPV4)

@@ -15,6 +15,12 @@ If the attributes differ between the peers, the entries of their outgoing route-
 numbers are really hashes of their content, so they are the same after a restart of the control plane.
 
 `Path` is the BGP attributes of a route.  `Block.path` is unrelated: the commands that open a section.
+
+`RunningConfig` is what FRR has now: `lines` outside of sections, `routers` by VRF, the numbers of `classes`,
+`out_maps` as {route-map: {sequence number: tag}}, the lines of BFD `profiles` by name, and `meds` by
+(route-map, sequence number).  A `RunningRouter` is one `router bgp` section: its `asn` and `lines`,
+`neighbors` as {address or interface: description}, the `Neighbor` objects that this process has `sent`, and
+`networks` as {prefix: class number}.
 """
 
 from __future__ import annotations
@@ -331,7 +337,8 @@ def _find_outdated(
 def _lines_in_place(old: Neighbor, new: Neighbor) -> tuple[str, ...]:
     """Return the lines that change a neighbor without a new session; () if that is not possible.
 
-    FRR uses changed timers for the next connection, and a changed BFD profile at once.
+    FRR uses changed timers for the next connection, and a changed BFD profile at once.  `source` is the
+    BGPPeer from which a neighbor's lines were made.
     """
     added = tuple(line for line in new.lines if line not in old.lines)
     return (*added, _description(new)) if added and not needs_new_session(old.source, new.source) else ()

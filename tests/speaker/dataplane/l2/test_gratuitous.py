@@ -1,7 +1,10 @@
 """Tests at which times a VIP gets gratuitous ARP.  `due(now, limit)` returns the VIPs whose turn it is.
 
-`start` schedules rounds after 0, 0.05, 0.2, 1.1, 2.2, 3.3 and 4.4 s.  With fewer `rounds`, they are
-`INTERVAL`, 1.1 s, apart.  Two rounds of a VIP are always at least 0.05 s apart.
+`start` schedules rounds after 0, 0.05, 0.2, 1.1, 2.2, 3.3 and 4.4 s.  With up to four `rounds`, they are
+`INTERVAL`, 1.1 s, apart.  A late round delays the next one only if less than half of their gap would remain.
+
+If the VIP has rounds left, `start` keeps the larger number of rounds.  It brings the next round forward to
+now, but to no less than 0.05 s after the last one.
 """
 
 from __future__ import annotations
@@ -45,7 +48,7 @@ def test_many_starts_at_the_same_time_cause_one_announcement() -> None:
     schedule: GratuitousSchedule[str] = GratuitousSchedule()
     for number in range(10):
         schedule.start("a", number / 1000)
-    assert schedule.due(0.01, 10) == ["a"]
+    assert schedule.due(0.01, 10) == ["a"]  # the round for 0 s, sent late; the next stays at 0.05 s
     for number in range(10):
         schedule.start("a", 0.01 + number / 1000, rounds=1)
     assert schedule.due(0.02, 10) == []

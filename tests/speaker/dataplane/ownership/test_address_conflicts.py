@@ -1,10 +1,11 @@
 """Tests how the owner of a VIP defends it when another sender announces it by ARP.
 
 `joined_speaker(me, *candidates, others=...)` returns the `Ownership` of a speaker with one VIP, which goes to
-the first running candidate; with `tiers=(2,)` it does not move back.  `set_reachable` says which peers gossip
-reaches; a peer that is missing in `speakers` runs MetalLB.  `receive_record_from` delivers a peer's gossip
-that it owns the VIP.  All take the time, and return effects; `actions` leaves out events, gossip and the
-gratuitous ARP of a takeover.
+the first running candidate; with `tiers=(2,)` it does not move back.  `others` are the peers that gossip
+reaches at first, and `set_reachable` changes them.  Its `speakers` maps Crier's peers to their protocol
+features (`ABILITIES`); any other peer runs MetalLB.  A *record* is the gossip that names a VIP's owner:
+`receive_record_from` delivers a peer's claim, and the effect `SendRecord` sends the record to a peer.  Calls
+take the time, and return effects; `actions` leaves out events, gossip and the gratuitous ARP of a takeover.
 
 `RepeatGratuitous(VIP, 1)` is one defence, and None instead of 1 a whole series.  It waits for `DEFEND_DELAY`,
 0.2 s, because gossip may yet name the sender as the new owner.  `OTHER_HOST`, `SPEAKER_B` and
@@ -59,7 +60,7 @@ def test_the_owner_defends_its_vip_once_every_ten_seconds_without_end(sender: Se
     ("policy", "reaction"),
     [
         (ConflictPolicy.DEFEND, [RepeatGratuitous(VIP, 1)]),
-        # It yields only an address that it still probes for.
+        # A speaker yields only during its ARP probes, before it uses a new address.  This VIP is in use.
         (ConflictPolicy.YIELD, [RepeatGratuitous(VIP, 1)]),
         (ConflictPolicy.REPORT, []),
     ],
@@ -111,10 +112,13 @@ def test_the_owner_announces_again_when_a_competitor_returns(b_is: str) -> None:
         set_reachable(ownership, set(), 0.5)
     else:
         ownership, speakers = joined_speaker("a", "a", "b", tiers=(2,)), {}
+    # A new owner repeats its record twice.  Let both timers expire, so that no other deadline remains.
     ownership.tick(1.0)
     ownership.tick(2.0)
     assert actions(set_reachable(ownership, {"b"}, 5.0, speakers=speakers)) == []
+    # b may have owned the VIP during the partition.  After `RETURN_DELAY`, 0.2 s, a wins b's clients back.
     assert ownership.next_deadline() == 5.0 + RETURN_DELAY
     assert ownership.tick(5.0 + RETURN_DELAY) == [RepeatGratuitous(VIP, None)]
+    # A peer that cannot have owned the VIP only gets the record.
     assert set_reachable(ownership, {"b", "no candidate"}, 6.0) == [SendRecord(VIP, "no candidate")]
     assert ownership.next_deadline() == float("inf")

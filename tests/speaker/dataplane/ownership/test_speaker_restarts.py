@@ -59,6 +59,7 @@ def play_faults(seed: int, size: int, *, power: bool, loss: float = 0.0, latenes
         if "power off" in what:
             story.powered_off.append(lan.now)
             lan.power_off(victim)
+        # 0.4 to 40 s: the speaker returns while gossip suspects it, has declared it dead, or has removed it.
         lan.run(rng.choice(DOWNTIMES))
         lan.start(victim)
         lan.run(rng.choice((2.0, 8.0, 20.0)))
@@ -140,8 +141,8 @@ def test_a_node_without_power_loses_its_vips_at_once(seed: int, loss: float, lat
         DETECTION_TIME
         + EXTRA_TIME
         + max(ARP_PING_TIME, STAND_IN_TIMEOUT)
-        + 8 * lateness
-        + (0.1 if loss else 0.0)
+        + 8 * lateness  # a margin: several timers in a row can each be late
+        + (0.1 if loss else 0.0)  # a margin for repeating lost packets
     )
     for address, since, until in story.lan.outages:
         assert since in accidents, f"seed {seed}: {address} at {since:.3f}, for {until - since:.3f} s"
@@ -154,7 +155,9 @@ def test_a_node_without_power_loses_its_vips_at_once(seed: int, loss: float, lat
 @seeds
 @pytest.mark.parametrize("size", [3, 10])
 def test_the_new_owner_responds_as_soon_as_gossip_has_lost_the_old_one(seed: int, size: int) -> None:
-    """It has already asked the kernel of the old owner, even if it is not one of its watchers."""
+    """It has already sent ARP pings to the old owner's kernel, even if it is not one of the three peers
+    that watch the old owner by gossip pings.
+    """
     lan = SpeakerSimulation(seed=seed, size=size, vips=3, stand_in_time=300.0)
     lan.run(5.0)
     victim = lan.state.vips[0].candidates[0]
@@ -203,6 +206,7 @@ def test_a_living_node_loses_its_vips_in_one_move_when_the_api_says_that_it_leav
 @pytest.mark.variants
 def test_no_vip_moves_if_a_speaker_starts_while_the_stand_in_stops_or_fails(seed, later, end):
     """The new speaker learns from the others which nodes work without their speakers."""
+    # `equal`: all nodes are equally preferred, so no VIP moves back to a preferred one.
     lan = SpeakerSimulation(seed=seed, size=4, vips=6, stand_in_time=300.0, equal=True)
     lan.run(5.0)
     owner, starting, *_ = lan.state.vips[0].candidates
