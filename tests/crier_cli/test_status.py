@@ -157,7 +157,8 @@ def test_other_clocks_make_no_answer_old(skew: float) -> None:
     summary = overview(replace(state, at=AT + skew))
     # The ARP replies still count, and so does the report about iris1's kube-proxy.
     assert [vip.health for vip in summary.vips] != ["unknown"] or summary.vips[0].owner == "iris1"
-    assert [problem.about for problem in summary.problems if problem.severity == "error"] != []
+    errors = [problem for problem in summary.problems if problem.severity == "error"]
+    assert any("kube-proxy" in f"{error.about} {error.text}" for error in errors), errors
 
 
 def test_a_speaker_that_has_just_started_may_still_be_joining() -> None:

@@ -103,7 +103,7 @@ def test_any_input_is_a_message_or_raises_the_declared_exception(frame: bytes) -
 
 @given(st.data())
 def test_a_damaged_solicitation_is_decoded_or_raises_bad_frame(data: st.DataObject) -> None:
-    """Random bytes rarely get past the headers, so the test damages a frame that has random options."""
+    """Random bytes rarely get past the checksum, so the frame starts out valid, but with random options."""
     packet = solicitation(options=Raw(data.draw(st.binary(max_size=40))))
     frame = bytearray(bytes(packet))
     for _ in range(data.draw(st.integers(0, 3))):
