@@ -37,7 +37,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from bench.open_connections import REQUEST
 from crier.net.ebpf.hooks import has_tcx
-from crier.net.packets import ACK, SYN, Segment
+from crier.net.packets import ACK, SYN, Segment, ip_to_bytes
 from lab.cluster import Cluster, ClusterSettings, check_machine
 from lab.host import netns, run_directory
 from lab.host.run_directory import Run
@@ -46,7 +46,7 @@ from speaker.features.persistence.contents import VipInputs, list_vips
 from speaker.features.persistence.kernel import loader
 from speaker.features.persistence.kernel.attachments import Attachments
 from speaker.features.persistence.kernel.flows import FlowTables
-from speaker.features.persistence.kernel.keys import ip_to_bytes, number
+from speaker.features.persistence.kernel.keys import number
 from speaker.features.persistence.kernel.layout import Link, Mode, VipFlag
 from speaker.features.persistence.kernel.memory import Sizes
 from speaker.features.persistence.kernel.program import PersistenceProgram, make_settings

@@ -19,6 +19,7 @@ from typing import Final
 import trio
 
 from bench.large.objects import address_vip
+from crier.net.packets import ip_to_bytes
 from lab.host.realtime import use_realtime_priority
 from memberlist.driver import tcp
 from memberlist.watchers.assignment import rank
@@ -40,7 +41,6 @@ from memberlist.wire.messages import (
     User,
 )
 from memberlist.wire.packet import MAX_PACKET, Wire
-from speaker.dataplane.l2.responder import ip_to_bytes
 from speaker.dataplane.ownership import messages as handover_messages
 from speaker.dataplane.ownership.messages import MAX_RECORDS_PER_DATAGRAM, Records
 from speaker.dataplane.ownership.record import Record, group, ungroup

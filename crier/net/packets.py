@@ -1,7 +1,8 @@
-"""Computes the checksum of IP, TCP and ICMPv6 (RFC 1071), and encodes TCP segments without data."""
+"""Encodes IP addresses and TCP segments without data, and computes the Internet checksum (RFC 1071)."""
 
 from __future__ import annotations
 
+import socket
 import struct
 from typing import Final, NamedTuple
 
@@ -17,6 +18,15 @@ _TCP_HEADER: Final = struct.Struct("!HHIIBBHHH")
 _IPV4_START: Final = struct.Struct("!BBHHHBB")
 # version, payload length, next header, hop limit; the addresses follow
 _IPV6_START: Final = struct.Struct("!IHBB")
+
+
+def ip_to_bytes(address: str) -> bytes:
+    """Convert an IP address to bytes.  Raises ValueError if it is invalid."""
+    # This is several times faster than `ipaddress`.  A message can have 10,000 addresses.
+    try:
+        return socket.inet_pton(socket.AF_INET6 if ":" in address else socket.AF_INET, address)
+    except (OSError, ValueError, UnicodeEncodeError):
+        raise ValueError(f"{address!r} is not an IP address") from None
 
 
 def add_words(data: bytes) -> int:

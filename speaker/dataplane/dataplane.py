@@ -20,6 +20,7 @@ import trio
 
 from crier.net.bpf import block
 from crier.net.ethernet import render_mac
+from crier.net.packets import ip_to_bytes
 from crier.ops import logs
 from crier.ops.pacing import Wakeup
 from memberlist import Config, Event, Node
@@ -44,7 +45,6 @@ from speaker.dataplane.l2.driver import Layer2Driver
 from speaker.dataplane.l2.link_state import LinkState
 from speaker.dataplane.l2.links import Excluded, Link
 from speaker.dataplane.l2.respond import Use
-from speaker.dataplane.l2.responder import ip_to_bytes
 from speaker.dataplane.l2.sockets import AddressFilter
 from speaker.dataplane.ownership.effects import (
     AnnounceTakeover,

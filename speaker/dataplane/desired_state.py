@@ -22,8 +22,8 @@ import msgspec
 
 from crier.election.node_order import add_nodes, rank
 from crier.net.bpf import block
+from crier.net.packets import ip_to_bytes
 from speaker.dataplane.l2.links import Subnet
-from speaker.dataplane.l2.responder import ip_to_bytes
 from speaker.dataplane.l2.subnets import parse_subnets
 from speaker.ipc.candidates import add_candidates
 from speaker.ipc.messages import (

@@ -12,9 +12,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from crier.net.packets import ip_to_bytes
 from speaker.dataplane.desired_state import VipsByNetwork
 from speaker.dataplane.l2.link_state import LinkState
-from speaker.dataplane.l2.responder import ip_to_bytes
 from speaker.dataplane.peers import metadata as member_metadata
 from speaker.dataplane.peers.metadata import Ability, MemberMetadata
 from speaker.ipc.messages import ConnectionRules, FailoverTime, KubeProxyState, MedBid

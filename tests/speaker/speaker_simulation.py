@@ -14,6 +14,7 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
+from crier.net.packets import ip_to_bytes
 from memberlist import Delegate, Node
 from memberlist.driver import reconnect
 from memberlist.effects import Effect as GossipEffect
@@ -35,7 +36,6 @@ from speaker.dataplane.l2.gratuitous import ROUNDS, GratuitousSchedule
 from speaker.dataplane.l2.link_state import LinkState
 from speaker.dataplane.l2.links import Link
 from speaker.dataplane.l2.respond import Use
-from speaker.dataplane.l2.responder import ip_to_bytes
 from speaker.dataplane.l2.subnets import Subnets, parse_subnets
 from speaker.dataplane.ownership.effects import (
     AnnounceTakeover,

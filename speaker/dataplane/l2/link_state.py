@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import msgspec
 
+from crier.net.packets import ip_to_bytes
 from speaker.dataplane.l2.carrier import IPV4, CarrierMonitor
 from speaker.dataplane.l2.links import Link
-from speaker.dataplane.l2.responder import ip_to_bytes
 from speaker.dataplane.l2.subnets import Subnets, parse_subnets
 from speaker.ipc.messages import Vip
 

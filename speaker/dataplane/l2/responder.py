@@ -12,7 +12,6 @@ node's own address, which shows whether its kernel runs.
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from typing import Final, TypeAlias
@@ -348,12 +347,3 @@ class Layer2:
         if not users:
             del interface.groups[group]
             effects.append(LeaveGroup(interface.link.index, group))
-
-
-def ip_to_bytes(address: str) -> bytes:
-    """Convert an IP address to bytes.  Raises ValueError if it is invalid."""
-    # This is several times faster than `ipaddress`.  A message can have 10,000 addresses.
-    try:
-        return socket.inet_pton(socket.AF_INET6 if ":" in address else socket.AF_INET, address)
-    except (OSError, ValueError, UnicodeEncodeError):
-        raise ValueError(f"{address!r} is not an IP address") from None

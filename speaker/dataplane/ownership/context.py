@@ -12,8 +12,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final, get_args
 
+from crier.net.packets import ip_to_bytes
 from speaker.dataplane.l2.links import Interfaces
-from speaker.dataplane.l2.responder import ip_to_bytes
 from speaker.dataplane.l2.subnets import Subnets, parse_subnets
 from speaker.dataplane.ownership.election import OwnerElection
 from speaker.dataplane.ownership.retransmits import RecordRetransmitter

@@ -17,8 +17,8 @@ from ipaddress import ip_address
 from itertools import islice
 from typing import Final, NamedTuple
 
+from crier.net.packets import ip_to_bytes
 from memberlist import Conflict, Event, Lagged, Silent, UserMessage
-from speaker.dataplane.l2.responder import ip_to_bytes
 from speaker.dataplane.ownership import messages
 from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.effects import (

@@ -16,9 +16,9 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from typing import Final, TypeVar
 
+from crier.net.packets import ip_to_bytes
 from memberlist import Node, State
 from speaker.dataplane.l2.links import Interfaces, is_selected
-from speaker.dataplane.l2.responder import ip_to_bytes
 from speaker.dataplane.peers import metadata as member_metadata
 from speaker.dataplane.peers.away_nodes import AwayNodes, Peer, Target
 from speaker.dataplane.peers.mac_table import MemberMacs

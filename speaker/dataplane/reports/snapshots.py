@@ -19,12 +19,13 @@ from typing import Final
 import msgspec
 import trio
 
+from crier.net.packets import ip_to_bytes
 from crier.ops import logs
 from memberlist import Statistics
 from speaker.dataplane.bfd import Sessions
 from speaker.dataplane.l2.driver import Layer2Driver
 from speaker.dataplane.l2.links import Subnet
-from speaker.dataplane.l2.responder import Layer2, ip_to_bytes
+from speaker.dataplane.l2.responder import Layer2
 from speaker.dataplane.l2.routes import Gateway
 from speaker.dataplane.own_state import OwnState
 from speaker.dataplane.ownership.all_vips import Ownership

@@ -19,7 +19,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from collections.abc import Set as AbstractSet
 
-from speaker.dataplane.l2.responder import ip_to_bytes
+from crier.net.packets import ip_to_bytes
 from speaker.dataplane.ownership import messages
 from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.effects import Effect, ReportEvent, SendGossip

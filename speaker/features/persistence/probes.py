@@ -18,8 +18,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
-from crier.net.packets import RST, SYN, Segment
-from speaker.features.persistence.kernel.keys import ip_to_bytes
+from crier.net.packets import RST, SYN, Segment, ip_to_bytes
 from speaker.features.persistence.kernel.layout import Bound, Signal
 from speaker.features.persistence.paths import Probe
 from speaker.ipc.messages import InterfaceAddress

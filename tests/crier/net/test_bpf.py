@@ -24,7 +24,7 @@ from scapy.layers.l2 import ARP, Ether
 
 from crier.net import bpf
 from crier.net.ethernet import ETH_P_ARP, ETH_P_IP, ETH_P_IPV6
-from speaker.dataplane.l2.responder import ip_to_bytes
+from crier.net.packets import ip_to_bytes
 from tests.speaker.lan import lan
 from tests.tools.waiting import PATIENCE
 

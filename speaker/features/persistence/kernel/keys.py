@@ -6,6 +6,7 @@ import socket
 from collections.abc import Mapping
 from typing import Final, TypeAlias
 
+from crier.net.packets import ip_to_bytes
 from speaker.features.persistence.kernel.layout import PortKey
 
 Entries: TypeAlias = Mapping[bytes, bytes]
@@ -21,11 +22,6 @@ IPV4_PREFIX: Final = bytes(10) + b"\xff\xff"
 def number(value: int) -> bytes:
     """Return the index of an interface, or of an entry in an array, as a key."""
     return value.to_bytes(4, "little")
-
-
-def ip_to_bytes(address: str) -> bytes:
-    """Return the 4 or 16 bytes that an address has in a packet."""
-    return socket.inet_pton(socket.AF_INET6 if ":" in address else socket.AF_INET, address)
 
 
 def to_16_bytes(packed: bytes) -> bytes:

@@ -23,6 +23,7 @@ from scapy.layers.l2 import ARP, Ether
 
 from crier.net import arp
 from crier.net import rtnetlink as netlink
+from crier.net.packets import ip_to_bytes
 from memberlist import Config, UserMessage
 from speaker.dataplane.dataplane import DataPlane
 from speaker.dataplane.l2 import driver as module
@@ -30,7 +31,6 @@ from speaker.dataplane.l2.driver import MAX_SENDS, Layer2Driver
 from speaker.dataplane.l2.gratuitous import ROUNDS
 from speaker.dataplane.l2.link_watch import LinkFollower, read_messages
 from speaker.dataplane.l2.links import Excluded, Link, LinkTable
-from speaker.dataplane.l2.responder import ip_to_bytes
 from speaker.dataplane.l2.sockets import AddressFilter, Full
 from speaker.dataplane.ownership.messages import Records, encode
 from speaker.dataplane.ownership.record import Record, group

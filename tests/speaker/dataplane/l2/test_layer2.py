@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 
 from crier.net import ndp
 from crier.net.arp import ETHERNET_IPV4, Arp
+from crier.net.packets import ip_to_bytes
 from speaker.dataplane.l2.gratuitous import INTERVAL, ROUNDS
 from speaker.dataplane.l2.links import Interfaces, Link
 from speaker.dataplane.l2.respond import Drop, Reply, respond_arp
@@ -23,7 +24,6 @@ from speaker.dataplane.l2.responder import (
     LeaveGroup,
     LinkEffect,
     OpenLink,
-    ip_to_bytes,
 )
 from tests.crier.net.scapy_arp import encode_with_scapy
 

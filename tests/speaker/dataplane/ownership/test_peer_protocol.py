@@ -13,8 +13,8 @@ import random
 
 import pytest
 
+from crier.net.packets import ip_to_bytes
 from memberlist import UserMessage
-from speaker.dataplane.l2.responder import ip_to_bytes
 from speaker.dataplane.ownership.context import RETURN_DELAY
 from speaker.dataplane.ownership.effects import CheckVipReplies, RepeatGratuitous, SendGossip
 from speaker.dataplane.ownership.messages import (

@@ -13,8 +13,8 @@ from collections.abc import Iterable
 
 import pytest
 
+from crier.net.packets import ip_to_bytes
 from memberlist import UserMessage
-from speaker.dataplane.l2.responder import ip_to_bytes
 from speaker.dataplane.ownership.effects import CheckVipReplies, Effect, NoteVipReply, SendGossip
 from speaker.dataplane.ownership.peer_protocol import PeerProtocol
 from speaker.dataplane.ownership.record import Record
