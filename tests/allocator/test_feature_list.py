@@ -82,6 +82,7 @@ async def test_without_its_features_the_controller_allocates_and_places(
 
         await cluster.add_service("web")
 
-        await until(lambda: (cluster.ips("web"), cluster.node_of("web")) == (["192.0.2.10"], "node-1"))
+        await until(lambda: cluster.ips("web") == ["192.0.2.10"])
+        await until(lambda: cluster.node_of("web") == "node-1")
         assert caplog.text.count("feature_not_installed") == len(feature_list.FEATURES)
         nursery.cancel_scope.cancel()
