@@ -4,7 +4,8 @@ As in MetalLB, the first frame leaves at once and then one every 1.1 s, five in 
 of a neighbor entry per second (`locktime`), so it accepts each of these frames.  Two more frames follow soon
 after the first.  Otherwise, if the first was lost, traffic would go to a dead node for another second.
 
-A request to repeat the gratuitous ARP takes effect at once, but at most every `MIN_INTERVAL` seconds.
+A request to repeat the gratuitous ARP takes effect at once.  While a VIP has rounds left, the request joins
+them, and its frame leaves at least `MIN_INTERVAL` seconds after the last one.
 """
 
 from __future__ import annotations
@@ -23,8 +24,8 @@ GAPS: Final = (0.05, 0.15, 0.9, INTERVAL, INTERVAL, INTERVAL)
 ROUNDS: Final = 1 + len(GAPS)
 """Number of these rounds."""
 MIN_INTERVAL: Final = 0.05
-"""Shortest time in seconds between two rounds for a VIP.  Ten peers that return together request ten rounds,
-but one is enough.
+"""Seconds after a round before which a request cannot bring the next round forward.  Ten peers that return
+together request ten rounds, but one is enough.
 """
 
 Key = TypeVar("Key", bound=Hashable)
