@@ -51,8 +51,8 @@ def find_lease(pool: Pool, request: AddressRequest, table: AllocationTable) -> A
         address = pool.leases.get(client)
         if address is not None and is_usable(address):
             return address
-        # The client has no lease yet, or one with an unusable address that no Service has.  The key names no
-        # address, so the Service waits until this one is usable, or the server grants the client another.
+        # The client has no lease yet, or one with an unusable address that no Service has.  The Service waits
+        # until a reservation of that address ends, or until it is declined and the server grants another.
         if address is None or not table.holders(address):
             return LeaseKey(pool.name, client)
     return None

@@ -83,6 +83,8 @@ class DhcpLeases:
                 self._release(key, now)
                 continue
             lease = self._use_result(listed_lease, allocator, now)
+            if key in waiting:
+                lease = self._decline_if_unusable(lease, table, now)
             lease = self.leases[key] = self._decline_if_in_use(lease, allocator, now)
             if problem := self._find_problem(lease, table, now):
                 self.problems |= dict.fromkeys(users, f"{problem} (MAC address {lease.mac})")
@@ -126,6 +128,13 @@ class DhcpLeases:
         if self._is_granted_to_a_lease(grant.address):
             return lease  # wait until the other lease has got a NAK, and has moved to a new address
         return self._revise(lease, now, grant=grant, declined=None)
+
+    def _decline_if_unusable(self, lease: WantedLease, table: AllocationTable, now: float) -> WantedLease:
+        """Return the lease with its address declined, if no Service has it and none may get it any more."""
+        grant = lease.grant
+        if grant is None or table.holders(grant.address) or not _find_obstacle(grant, lease.pool, table):
+            return lease
+        return self._revise(lease, now, grant=None, declined=grant)
 
     def _decline_if_in_use(self, lease: WantedLease, allocator: Allocator, now: float) -> WantedLease:
         """Return the lease with its address declined, if that has failed its trial, within the limit."""

@@ -212,6 +212,27 @@ def test_the_address_of_a_node_or_of_another_pool_is_declined(address):
     assert cluster.warnings() == ""
 
 
+@pytest.mark.parametrize(
+    ("edited_pools", "obstacle"),
+    [
+        ([pool("home", "0.0.0.0/32", avoidBuggyIPs=True)], "excluded by avoidBuggyIPs"),
+        ([HOME, pool("other", "192.0.2.255/32", serviceAllocation={"namespaces": ["x"]})], "in pool other"),
+    ],
+)
+def test_an_address_that_its_service_loses_by_an_edit_of_the_pools_is_declined(edited_pools, obstacle):
+    cluster = DhcpCluster()
+    cluster.add(service("web"))
+    cluster.report("web", "192.0.2.255")
+    cluster.end_trials()
+
+    cluster.pools = pools(*edited_pools)
+
+    assert cluster.run_passes() == {"web": ()}
+    assert f"the DHCP server has granted 192.0.2.255, which is {obstacle}" in cluster.warnings()
+    assert cluster.report("web", "192.0.2.50") == {"web": ("192.0.2.50",)}
+    assert cluster.warnings() == ""
+
+
 def test_an_address_for_which_a_host_replies_to_the_first_probe_is_declined():
     cluster = DhcpCluster()
     cluster.add(service("web"))
