@@ -38,7 +38,7 @@ from allocator.addresses.former import RESERVATION_DURATION
 from allocator.addresses.former_lease import FormerAddressesLease
 from allocator.addresses.node_addresses import ReservedNodeAddresses
 from allocator.addresses.reconcile import AllocationPlan, Allocator
-from allocator.addresses.status_write import StatusWrite, addresses_in
+from allocator.addresses.status_write import StatusWrite, addresses_in_status
 from allocator.addresses.trials import ANNOUNCED_GRACE_PERIOD, BGP_TRIAL_TIMEOUT
 from allocator.events import ServiceEvent
 from allocator.feature import NodeSnapshot, PassContext
@@ -48,9 +48,9 @@ from allocator.placement.placement import Placement
 from allocator.steps import Steps, run_in_batches
 from allocator.writes.overwrites import OverwriteDetector, Pause, name_last_writer
 from allocator.writes.queue import WriteQueue
-from allocator.writes.service_writer import is_in_place
+from allocator.writes.service_writer import is_already_applied
 from crier.election.candidates import ServiceOptions
-from crier.election.own_addresses import find_own_addresses
+from crier.election.own_addresses import find_status_addresses_in_pools
 from crier.kube.client import Api
 from crier.kube.errors import ApiError
 from crier.kube.events import Recorder, Reference
@@ -86,7 +86,7 @@ from crier.policy.cluster_networks import find_pod_ranges, find_subnet_addresses
 from crier.policy.last_valid import LastValid
 from crier.policy.node_subnets import find_node_subnets
 from crier.policy.other_hosts import find_other_hosts
-from crier.policy.taken_addresses import find_expiry, find_taken
+from crier.policy.taken_addresses import merge_unexpired_taken, taken_expires_at
 
 log = logs.get(__name__)
 
@@ -275,7 +275,7 @@ class Controller:
             await self._wakeup.wait(deadline)
 
     async def _restore_reservations(self) -> None:
-        self.allocator.restore(await self._reservation_lease.read(), self._now())
+        self.allocator.restore_reservations(await self._reservation_lease.read(), self._now())
 
     async def _list_reservations_to_store(self) -> list[Reservation]:
         """Return the reservations to store in the Lease, because no Service's annotation or status has them.
@@ -288,7 +288,7 @@ class Controller:
         async with self.table_lock:
             reservations = [each for each in table.reservations.values() if not each.exclusive]
             for key, paused_until in self._paused_until.items():
-                if (assignment := table.get(key)) is not None:
+                if (assignment := table.assignment_of(key)) is not None:
                     until = paused_until + RESERVATION_DURATION
                     reservations.append(Reservation(key, assignment.addresses, until, exclusive=False))
         return reservations
@@ -320,7 +320,7 @@ class Controller:
             await trio.sleep(EVENT_REPEAT_INTERVAL)
             async with self.table_lock:
                 of_features = (event for feature in self._features for event in feature.list_warnings())
-                for event in (*self.allocator.reported.warnings, *of_features):
+                for event in (*self.allocator.reported_events.warnings, *of_features):
                     self._report(event)
                 # Some statuses list another load balancer's address beside ours, because it kept writing that
                 # back.  That load balancer may be gone by now, so try again without its address.  A pause
@@ -401,8 +401,7 @@ class Controller:
         """Queue the planned statuses with their nodes, then the writes that change only a VIP's node."""
         services, placement = self._pass_services, self._placement
         for write in plan.writes:
-            # `place` adds the node for the VIP to the write.
-            self._send(placement.place(write, services[write.service]), changes.received_at, now)
+            self._send(placement.add_node_to_write(write, services[write.service]), changes.received_at, now)
             yield
         blocked = changes.busy | {*self._paused_until, *(write.service for write in plan.writes)}
         yield from placement.plan_moves(services, blocked, now, knows_pods=knows_pods)
@@ -434,8 +433,8 @@ class Controller:
         self.allocator.set_node_addresses({**other_hosts, **node_addresses})
         subnets = chain.from_iterable(find_node_subnets(nodes, node_leases).values())
         # The addresses at which another host has replied to a speaker's ARP probe.
-        taken = find_taken((lease.taken for lease in node_leases), now)
-        self._next_conflict_expiry = min(map(find_expiry, taken.values()), default=inf)
+        taken = merge_unexpired_taken((lease.taken for lease in node_leases), now)
+        self._next_conflict_expiry = min(map(taken_expires_at, taken.values()), default=inf)
         subnet_addresses = find_subnet_addresses(nodes.values(), subnets)
         self.allocator.set_suspect_addresses(find_pod_ranges(nodes.values()), subnet_addresses, taken)
         self._placement.set_nodes(nodes, states, node_leases)
@@ -461,10 +460,10 @@ class Controller:
         """Schedule when these Services' new addresses stop waiting for an ARP probe (`trials.py`)."""
         trials = self.allocator.trials
         for key in keys:
-            service, assignment = self._pass_services.get(key), self.allocator.table.get(key)
+            service, assignment = self._pass_services.get(key), self.allocator.table.assignment_of(key)
             # Until the addresses are in its status, a node can announce only the Service's earlier ones.
-            if service and assignment and {*assignment.addresses} <= {*addresses_in(service)}:
-                trials.set_ends([key], self._find_trial_time, now)
+            if service and assignment and {*assignment.addresses} <= {*addresses_in_status(service)}:
+                trials.schedule_ends([key], self._find_trial_time, now)
                 if self._placement.is_announced(key):
                     trials.note_announced(key, assignment.addresses)
 
@@ -482,18 +481,19 @@ class Controller:
         """
         key, overwrites = write.service, self.overwrites
         service = self._pass_services[key]
-        # `is_shared`: another load balancer also writes this status, and the write must keep its addresses.
         shared = replace(write, foreign_entries=self._find_foreign_addresses(write, service))
-        if overwrites.is_shared(key) and is_in_place(shared, service):
+        if overwrites.keeps_foreign_addresses(key) and is_already_applied(shared, service):
             return
-        if pause := overwrites.check(key, write.content, now):
+        if pause := overwrites.find_pause(key, write.content, now):
             self._pause(key, pause)
             return
-        self._queue.put(shared if overwrites.is_shared(key) else write, received_at.get(key, monotonic()))
+        self._queue.put(
+            shared if overwrites.keeps_foreign_addresses(key) else write, received_at.get(key, monotonic())
+        )
 
     def _find_foreign_addresses(self, write: StatusWrite, service: Service) -> frozenset[str]:
         """Return the addresses in the Service's status that another load balancer gave it."""
-        own = find_own_addresses(service, self.allocator.table.pools)
+        own = find_status_addresses_in_pools(service, self.allocator.table.pools)
         return frozenset(service.ingress_ips).difference(own, write.addresses)
 
     def _read_pools(self, now: float) -> Steps[bool]:
@@ -517,7 +517,7 @@ class Controller:
         yield from self.allocator.use_pools_in_steps(
             pools, set(map(object_name_in_error, self.problems)), now
         )
-        if self.allocator.configured:
+        if self.allocator.has_valid_pools:
             log.info("config_accepted", pools=[pool.name for pool in pools])
         if self.problems:
             self.errors += 1

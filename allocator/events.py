@@ -75,7 +75,7 @@ def suspect_kept(service: str, address: Address, what: str, why: str) -> Service
     return ServiceEvent(service, "Warning", "SuspectAddressAssigned", message)
 
 
-def cleared(service: str, reason: str) -> ServiceEvent:
+def assignment_cleared(service: str, reason: str) -> ServiceEvent:
     """Return the Event for a Service that may not keep its addresses."""
     message = (
         f'current IP for "{service}" not allowed by config, will attempt for new IP assignment: {reason}'
@@ -219,7 +219,7 @@ class ReportedEvents:
             if event.type == "Warning"
         ]
 
-    def replace(self, service: str, events: Collection[ServiceEvent]) -> list[ServiceEvent]:
+    def replace_and_list_new(self, service: str, events: Collection[ServiceEvent]) -> list[ServiceEvent]:
         """Replace the events that apply to a Service.  Return the new ones."""
         before = self._current.pop(service, frozenset())
         if events:

@@ -12,7 +12,7 @@ from typing import Final, NoReturn
 import trio
 
 from allocator.feature_list import load_replica_features
-from allocator.secrets.gossip_secret import keep_secret
+from allocator.secrets.gossip_secret import keep_gossip_secret
 from allocator.settings import PROGRAM, Settings, parse
 from allocator.term import Terms
 from crier import __version__
@@ -102,7 +102,7 @@ async def run(api: Api, settings: Settings) -> None:
         # The Secret has the key that encrypts the speakers' gossip (memberlist).
         if settings.ml_secret_name and not only_webhook:
             nursery.start_soon(
-                keep_secret, api, settings.namespace, settings.ml_secret_name, settings.deployment
+                keep_gossip_secret, api, settings.namespace, settings.ml_secret_name, settings.deployment
             )
         nursery.start_soon(metrics_server.serve_metrics, documents, settings, PROGRAM, api)
         if not only_webhook:

@@ -163,7 +163,7 @@ def allocation_rate() -> float:
 
     def allocate(number: int) -> None:
         name = f"default/s{number}"
-        address = table.lowest("p", 6, name, ports, NO_KEY)
+        address = table.find_best_address("p", 6, name, ports, NO_KEY)
         assert address is not None
         table.assign(Assignment(name, "p", (address,), ports, NO_KEY))
 

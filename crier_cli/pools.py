@@ -16,7 +16,7 @@ from crier.diagnosis.lines import PoolLine, pool_lines
 from crier.diagnosis.observer import pool_index, read_node_entries
 from crier.inspect.cluster import ClusterState
 from crier.inspect.reader import ReadOptions
-from crier.policy.taken_addresses import find_expiry, find_taken
+from crier.policy.taken_addresses import merge_unexpired_taken, taken_expires_at
 from crier_cli.common import tables
 from crier_cli.common.cluster import read_cluster
 from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
@@ -124,7 +124,7 @@ def _list_node_addresses(cluster: ClusterState) -> Iterator[NodeAddressLine]:
             ports = tuple(map(str, sorted(entry.protected_ports)))
             # Ask why a new Service without ports would not get the address, which leaves the reasons that
             # hold for all Services.
-            obstacle = entry.find_obstacle((), is_new=True)
+            obstacle = entry.explain_refusal((), is_new=True)
             yield NodeAddressLine(str(entry.address), pool.name, entry.node, ports, obstacle)
 
 
@@ -138,11 +138,11 @@ def _node_addresses_table(lines: tuple[NodeAddressLine, ...]) -> Table:
 
 def _list_taken(cluster: ClusterState) -> Iterator[TakenLine]:
     # Each speaker, Crier's pod on a node, publishes the results of its ARP probes in its Lease.
-    taken = find_taken((lease.taken for lease in cluster.leases), cluster.at)
+    taken = merge_unexpired_taken((lease.taken for lease in cluster.leases), cluster.at)
     pools = pool_index(cluster)
     for address in sorted(taken, key=lambda address: (address.version, int(address))):
         if (pool := pools.containing(address)) is not None:
-            yield TakenLine(str(address), pool.name, taken[address].mac, find_expiry(taken[address]))
+            yield TakenLine(str(address), pool.name, taken[address].mac, taken_expires_at(taken[address]))
 
 
 def _taken_table(taken: list[TakenLine], now: float) -> Table:

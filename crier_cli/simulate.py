@@ -21,7 +21,7 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 
 from crier.diagnosis.bgp_routes import planned_peers
 from crier.election.candidates import ServiceDecision, find_nodes_allowed_by_endpoints
-from crier.election.moves import find_ready_nodes, should_avoid
+from crier.election.moves import find_ready_nodes, should_routers_avoid_node
 from crier.inspect.cluster import ClusterState
 from crier_cli.common import tables
 from crier_cli.common.cluster import FOR_ELECTION, check_node, read_cluster
@@ -197,8 +197,9 @@ def _shift_by_cordon(
         for name in bgp_nodes
         if not is_local or name in ready_nodes
     )
-    # `should_avoid` is False if the Service needs this node anyway, as when all its ready pods are there.
-    is_avoided = has_substitute and should_avoid(view.nodes[node], view.services[key], slices)
+    # `should_routers_avoid_node` is False if the Service needs this node anyway, as when all its ready pods
+    # are there.
+    is_avoided = has_substitute and should_routers_avoid_node(view.nodes[node], view.services[key], slices)
     bgp_after = tuple(name for name in bgp_nodes if name != node or not is_avoided)
     outcome: Outcome = "none"
     if owner:

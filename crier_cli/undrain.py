@@ -19,7 +19,7 @@ from typing import Final
 
 from crier.diagnosis.address_groups import AddressGroup, address_groups
 from crier.election.cluster_state import group_by_service
-from crier.election.moves import should_avoid
+from crier.election.moves import should_routers_avoid_node
 from crier.inspect.cluster import ClusterState, Speaker
 from crier.kube.model.node import EXCLUDE_LABEL, MAX_DRAINED
 from crier_cli.common.address_query import check_interface
@@ -155,7 +155,9 @@ def _find_addresses_that_avoid(cluster: ClusterState, node: str) -> set[str]:
         address
         for address, keys in cluster.vips.items()
         if node_object
-        and all(should_avoid(node_object, cluster.services[key], slices.get(key, ())) for key in keys)
+        and all(
+            should_routers_avoid_node(node_object, cluster.services[key], slices.get(key, ())) for key in keys
+        )
     }
 
 

@@ -23,12 +23,12 @@ from allocator.addresses.avoided import UNUSABLE, Risk
 from allocator.addresses.choose import (
     Choice,
     Refusal,
-    await_lease,
-    choose,
+    choose_addresses,
     choose_in_pool,
-    choose_instead,
+    choose_replacement,
+    ip_versions_of,
     refuse_exhausted,
-    versions_of,
+    refuse_until_leased,
 )
 from allocator.addresses.request import AddressRequest
 from allocator.addresses.review import Allocate, Keep, ServiceReview
@@ -56,7 +56,7 @@ class NewAddresses:
         """Allocate the addresses that stage 1 has found missing, to the oldest Service first."""
         for review in sorted(reviews, key=lambda review: (review.service.created, review.service.key)):
             match review.decision:
-                case Allocate(request) if self._table.get(request.service) is None:
+                case Allocate(request) if self._table.assignment_of(request.service) is None:
                     self._allocate(review, request)
                 # `Keep` has a request only if a PreferDualStack Service lacks its second address.
                 case Keep(AddressRequest() as request):
@@ -68,13 +68,13 @@ class NewAddresses:
         key = request.service
         # The Service may get back an address that is pending release in its own status.
         with self._table.ignoring_pending_release(key):
-            choice = choose(request, self._table)
+            choice = choose_addresses(request, self._table)
             if isinstance(choice, Refusal):
                 review.refusal = choice
                 return
             review.refusal = None
             # If the address is still in another Service's status, wait until that status is written.
-            review.is_deferred = self._table.awaits_release(choice.addresses, key)
+            review.is_deferred = self._table.is_still_in_other_status(choice.addresses, key)
             if not review.is_deferred:
                 self._begin_trial(review, request, choice)
                 self._state.assign_new(request, choice.pool, choice.addresses)
@@ -82,19 +82,19 @@ class NewAddresses:
 
     def _add_second_family(self, review: ServiceReview, request: AddressRequest) -> None:
         """Add an address of the missing IP family, from the pool of the address that the Service has."""
-        assignment = self._table.get(request.service)
+        assignment = self._table.assignment_of(request.service)
         if assignment is None or len(assignment.addresses) != 1:
             return
         missing = Family.IPV6 if assignment.addresses[0].version == 4 else Family.IPV4
-        (version,) = versions_of(missing)
+        (version,) = ip_versions_of(missing)
         address = choose_in_pool(assignment.pool, version, request, self._table)
         if address is None:
             pool = self._table.pools.pools[assignment.pool]
-            waiting = await_lease(pool, request, self._table) if version == 4 else None
+            waiting = refuse_until_leased(pool, request, self._table) if version == 4 else None
             review.refusal = waiting or refuse_exhausted(pool, missing)
             return
         review.refusal = None
-        review.is_deferred = self._table.awaits_release((address,), request.service)
+        review.is_deferred = self._table.is_still_in_other_status((address,), request.service)
         if not review.is_deferred:
             self._begin_trial(review, request, Choice(assignment.pool, (address,)))
             self._state.assign_new(request, assignment.pool, (*assignment.addresses, address))
@@ -109,37 +109,36 @@ class NewAddresses:
             return
         key, avoided = request.service, self._table.avoided
         in_use = set(review.status_addresses).difference(review.service.untried_addresses)
-        # `announced`: the last addresses that a node has announced for a Service of this name.
-        used_before = in_use.union(self._trials.announced(key))
-        untried = list(self._trials.addresses(key))
+        used_before = in_use.union(self._trials.last_announced_addresses(key))
+        untried = list(self._trials.untried_addresses(key))
         # A node's own address, which a pool offers on purpose, gets no trial: no speaker probes it.
         for address in (chosen for chosen in choice.addresses if chosen not in avoided.node_entries):
-            if self._table.is_leased(address) and address not in in_use:
+            if self._table.is_dhcp_address(address) and address not in in_use:
                 untried.append(address)  # whatever its risk, because the DHCP server can grant another
                 continue
             is_new = address not in used_before
             if self._needs_warning(address, is_new=is_new):
-                review.events_after_write.append(avoided.report_kept(key, address, _NONE_FREE))
-            if is_new and avoided.find(address).risk < UNUSABLE:
+                review.events_after_write.append(avoided.make_kept_event(key, address, _NONE_FREE))
+            if is_new and avoided.reason_to_avoid(address).risk < UNUSABLE:
                 untried.append(address)
         self._trials.begin(key, untried if self._expects_probe(review.service, choice.pool) else ())
 
     def _needs_warning(self, address: Address, *, is_new: bool) -> bool:
         """Return whether a Service gets this address at a risk, only because no better one is free."""
-        risk = self._table.avoided.find(address).risk
+        risk = self._table.avoided.reason_to_avoid(address).risk
         if risk >= UNUSABLE:
             return True
         # A small risk is worth a warning only for the first Service that uses the address.
-        return risk > Risk.NONE and is_new and not self._table.holders(address)
+        return risk > Risk.NONE and is_new and not self._table.services_with(address)
 
     def try_new_lease_address(self, review: ServiceReview) -> None:
         """Begin a trial if the DHCP lease of a Service has got another address."""
         key, request = review.service.key, review.resolved_request
-        assignment, untried = self._table.get(key), self._trials.addresses(key)
+        assignment, untried = self._table.assignment_of(key), self._trials.untried_addresses(key)
         if assignment is None or request is None or request.addresses:
             return
-        old = {*review.status_addresses, *untried, *self._trials.announced(key)}
-        new = [ip for ip in assignment.addresses if ip not in old and self._table.is_leased(ip)]
+        old = {*review.status_addresses, *untried, *self._trials.last_announced_addresses(key)}
+        new = [ip for ip in assignment.addresses if ip not in old and self._table.is_dhcp_address(ip)]
         if new and self._expects_probe(review.service, assignment.pool):
             self._trials.begin(key, (*untried, *new))
 
@@ -150,22 +149,22 @@ class NewAddresses:
         """
         key, request = review.service.key, review.resolved_request
         self._trials.set_suspended(key, is_suspended=False)
-        unusable = [address for address in self._trials.addresses(key) if self._is_unusable(address)]
-        assignment = self._table.get(key)
+        unusable = [address for address in self._trials.untried_addresses(key) if self._is_unusable(address)]
+        assignment = self._table.assignment_of(key)
         if not unusable or assignment is None or request is None:
             return
         if why_futile := self._explain_futile_retry(key, unusable):
             self._keep_unusable(review, unusable, why_futile)
-        elif any(map(self._table.is_leased, unusable)):
+        elif any(map(self._table.is_dhcp_address, unusable)):
             # Only the DHCP server can replace such an address.  The Service waits for that.
             self._trials.set_suspended(key, is_suspended=True)
         else:
-            choice = choose_instead(assignment, unusable, request, self._table)
-            if choice is None or self._table.awaits_release(choice.addresses, key):
+            choice = choose_replacement(assignment, unusable, request, self._table)
+            if choice is None or self._table.is_still_in_other_status(choice.addresses, key):
                 self._keep_unusable(review, unusable, _NONE_FREE)
             else:
                 # A dual-stack Service may keep one address that has passed its trial already.
-                proven = set(assignment.addresses).difference(self._trials.addresses(key))
+                proven = set(assignment.addresses).difference(self._trials.untried_addresses(key))
                 self._state.assign_new(request, choice.pool, choice.addresses)
                 self._state.update_pending_release(review)
                 self._trials.begin(key, (new for new in choice.addresses if new not in proven), is_retry=True)
@@ -174,7 +173,7 @@ class NewAddresses:
     def _is_unusable(self, address: Address) -> bool:
         avoided = self._table.avoided
         # Of course a host has a node's own address.  If a pool offers it on purpose, that does not count.
-        return avoided.find(address).risk >= UNUSABLE and address not in avoided.node_entries
+        return avoided.reason_to_avoid(address).risk >= UNUSABLE and address not in avoided.node_entries
 
     def _explain_futile_retry(self, service: str, unusable: Iterable[Address]) -> str:
         """Return why yet another address would not help the Service, or "" if it may."""
@@ -185,10 +184,10 @@ class NewAddresses:
     def _keep_unusable(self, review: ServiceReview, unusable: Sequence[Address], why: str) -> None:
         """End the trial of these addresses with a warning.  The Service keeps them."""
         key = review.service.key
-        review.events += [self._table.avoided.report_kept(key, address, why) for address in unusable]
-        self._trials.keep_only(key, set(self._trials.addresses(key)).difference(unusable))
+        review.events += [self._table.avoided.make_kept_event(key, address, why) for address in unusable]
+        self._trials.end_all_except(key, set(self._trials.untried_addresses(key)).difference(unusable))
 
     def _report_replacement(self, review: ServiceReview, unusable: Sequence[Address], new: Choice) -> None:
         key, avoided = review.service.key, self._table.avoided
-        review.events += [avoided.report_replaced(key, address, new.addresses) for address in unusable]
+        review.events += [avoided.make_replaced_event(key, address, new.addresses) for address in unusable]
         review.events_after_write = [events.assigned(key, new.addresses)]

@@ -13,7 +13,7 @@ from crier.kube.model.service import ServicePort
 class SharingKey:
     """The properties that Services must have in common to share an address.  Their ports must differ, too."""
 
-    sharing: str = ""
+    shared_ip_annotation: str = ""
     """Value of the annotation `allow-shared-ip`; "" if the Service does not share its addresses."""
     backend: str = ""
     """The pod selector if externalTrafficPolicy is Local, else "".  Only nodes with such pods may announce
@@ -26,7 +26,7 @@ class SharingKey:
     @property
     def group(self) -> tuple[str, str]:
         """The fields that must always be equal."""
-        return self.sharing, self.namespace
+        return self.shared_ip_annotation, self.namespace
 
     def matches(self, other: SharingKey) -> bool:
         """Return whether Services with these two keys may share an address.
@@ -35,7 +35,7 @@ class SharingKey:
         annotation to one Service after the other, and none loses the address meanwhile.
         """
         backends_match = self.backend == other.backend or (self.any_backend and other.any_backend)
-        return bool(self.sharing) and self.group == other.group and backends_match
+        return bool(self.shared_ip_annotation) and self.group == other.group and backends_match
 
 
 NO_KEY: Final = SharingKey()
@@ -52,7 +52,7 @@ class Assignment:
     addresses: tuple[Address, ...]
     """One address, or one of each family, in the order of the Service's status."""
     ports: frozenset[ServicePort] = frozenset()
-    key: SharingKey = NO_KEY
+    sharing_key: SharingKey = NO_KEY
 
 
 @dataclass(frozen=True, slots=True)

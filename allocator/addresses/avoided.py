@@ -97,7 +97,7 @@ class AvoidedAddresses:
         of_services = chain(self.cluster_ips.services, self.external_ips.services)
         return chain(self.hosts, self.node_entries, self.subnet_addresses, self.taken, of_services)
 
-    def find(self, address: Address) -> Reason:
+    def reason_to_avoid(self, address: Address) -> Reason:
         """Return the strongest reason to avoid the address."""
         if host := self.hosts.get(address):
             return Reason(Risk.CERTAIN, f"an address of {host}")
@@ -128,14 +128,14 @@ class AvoidedAddresses:
         same_family = (reply for ip, reply in self.taken.items() if ip.version == address.version)
         return taken.node if sum(reply.node == taken.node for reply in same_family) > 1 else ""
 
-    def report_kept(self, service: str, address: Address, why: str) -> ServiceEvent:
+    def make_kept_event(self, service: str, address: Address, why: str) -> ServiceEvent:
         """Return the Event for a Service that gets a suspect address.  `why`: why it gets no other one."""
         if taken := self.taken.get(address):
             return events.taken_kept(service, address, taken.host, why)
-        return events.suspect_kept(service, address, self.find(address).what, why)
+        return events.suspect_kept(service, address, self.reason_to_avoid(address).what, why)
 
-    def report_replaced(self, service: str, address: Address, new: Sequence[Address]) -> ServiceEvent:
+    def make_replaced_event(self, service: str, address: Address, new: Sequence[Address]) -> ServiceEvent:
         """Return the Event for a Service whose suspect address is replaced by the addresses `new`."""
         if taken := self.taken.get(address):
             return events.taken_replaced(service, address, taken.host, new)
-        return events.suspect_replaced(service, address, self.find(address).what, new)
+        return events.suspect_replaced(service, address, self.reason_to_avoid(address).what, new)

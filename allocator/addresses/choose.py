@@ -3,7 +3,7 @@
 The choice depends on the Service's request, the pools and the allocation table, and changes none of them.
 The allocator (`allocate.py`) and `crier check` use it.  The texts of refusals start with MetalLB's.
 
-`choose` takes the first of these that applies:
+`choose_addresses` takes the first of these that applies:
 
 1. The addresses that the Service lost when their pool was removed, if a pool has them again.  They are
    *reserved* for it *exclusively* for some minutes.
@@ -14,12 +14,6 @@ The allocator (`allocate.py`) and `crier check` use it.  The texts of refusals s
 The best address has the lowest `Risk` that another host uses it.  The scale runs from NONE, over "in a pod
 range" and "in spec.externalIPs", to UNUSABLE (a host has replied to an ARP probe) and CERTAIN (a node or a
 gateway has it).  A search skips addresses from `request.refused_risk` on, which is CERTAIN at first.
-
-Two checks of the table return why a Service cannot have an address, or "":
-
-- `find_conflict`: other Services have it.  Services share an address only if their `request.ports` differ and
-  their `request.key` matches.  `key.sharing` is the annotation `allow-shared-ip`, or "" without sharing.
-- `find_obstacle`: a node or another host has it, or it is reserved exclusively for another Service.
 
 Three kinds of pool entries are special:
 
@@ -129,7 +123,7 @@ class Refusal:
         return f"{self.text}{suffix}{f' ({pools})' if pools else ''}"
 
 
-def find_exclusion(pool: Pool, request: AddressRequest) -> str:
+def explain_pool_exclusion(pool: Pool, request: AddressRequest) -> str:
     """Return why the pool's serviceAllocation excludes the Service, or "" if it does not."""
     if pool.allocation is None:
         return ""
@@ -137,7 +131,7 @@ def find_exclusion(pool: Pool, request: AddressRequest) -> str:
 
 
 def _check_pool(pool: Pool, request: AddressRequest) -> Refusal | None:
-    exclusion = find_exclusion(pool, request)
+    exclusion = explain_pool_exclusion(pool, request)
     if not exclusion:
         return None
     text = f"pool {pool.name} not compatible for ip assignment: {exclusion}"
@@ -154,11 +148,11 @@ def requests_other_pool(request: AddressRequest, pool: str, table: AllocationTab
     return request.pool != pool and request.pool in table.pools.pools
 
 
-def choose(request: AddressRequest, table: AllocationTable) -> Choice | Refusal:
+def choose_addresses(request: AddressRequest, table: AllocationTable) -> Choice | Refusal:
     """Choose addresses for a Service that has none, or explain why it gets none."""
-    if request.invalid:
-        return Refusal(RefusalReason.INVALID, request.invalid)
-    if former := choose_former(request, table):
+    if request.why_invalid:
+        return Refusal(RefusalReason.INVALID, request.why_invalid)
+    if former := choose_former_addresses(request, table):
         return former
     if request.addresses:
         return _choose_requested(request, table)
@@ -189,7 +183,7 @@ def _choose_automatically(request: AddressRequest, table: AllocationTable) -> Ch
     choice = _choose_from_named_pool(request, table) if request.pool else _choose_any(request, table)
     if isinstance(choice, Refusal):
         return choice
-    risk = max(table.avoided.find(address).risk for address in choice.addresses)
+    risk = max(table.avoided.reason_to_avoid(address).risk for address in choice.addresses)
     if Risk.NONE < risk < request.refused_risk:
         # Choose again without addresses of this risk.  The risk falls with each recursion.
         safer = _choose_automatically(replace(request, refused_risk=risk), table)
@@ -199,7 +193,7 @@ def _choose_automatically(request: AddressRequest, table: AllocationTable) -> Ch
     return choice
 
 
-def choose_instead(
+def choose_replacement(
     assignment: Assignment, unusable: Collection[Address], request: AddressRequest, table: AllocationTable
 ) -> Choice | None:
     """Return the Service's addresses with others in place of the unusable ones; None if there are none.
@@ -230,7 +224,7 @@ def choose_in_pool(
         # A `LeaseKey` names a DHCP lease that a speaker has yet to get.
         if leased is None or isinstance(leased, LeaseKey):
             return None
-        return leased if table.avoided.find(leased).risk < request.refused_risk else None
+        return leased if table.avoided.reason_to_avoid(leased).risk < request.refused_risk else None
     node_entries = [
         address
         for address in _list_node_entries(pool, table)
@@ -240,8 +234,8 @@ def choose_in_pool(
     for address in node_entries:
         if reservation is not None and address in reservation.addresses:
             return address  # the Service gets the address back that it has lost
-    free = table.lowest(
-        pool, version, request.service, request.ports, request.key, below=request.refused_risk
+    free = table.find_best_address(
+        pool, version, request.service, request.ports, request.sharing_key, below=request.refused_risk
     )
     # A node's own address is the last choice, because it has no failover.
     return free or next(iter(node_entries), None)
@@ -264,9 +258,9 @@ def _check_node_entries(
     for entry in filter(None, map(table.avoided.node_entries.get, addresses)):
         # The obstacle is a port that the node needs, or a danger such as an address that moves between nodes.
         # Unlike `ports`, `listed_ports` has the ports even if the Service does not share.
-        if obstacle := entry.find_obstacle(request.listed_ports, is_new=is_new):
+        if obstacle := entry.explain_refusal(request.listed_ports, is_new=is_new):
             # If a Service without ports would be allowed, the ports are the only obstacle.
-            is_about_ports = not entry.find_obstacle((), is_new=is_new)
+            is_about_ports = not entry.explain_refusal((), is_new=is_new)
             hint = ANOTHER_PORT_THAN_NODE if is_about_ports else ANOTHER_ADDRESS
             return Refusal(RefusalReason.IN_USE, obstacle, hint=hint)
     return None
@@ -278,14 +272,14 @@ def _refuse_node_entries(
     """Return why the Service does not get the first of the nodes' addresses that these pools offer."""
     for pool in pools:
         for address in _list_node_entries(pool.name, table):
-            if address.version in versions_of(request.family):
+            if address.version in ip_versions_of(request.family):
                 checked = _check_new((address,), request, table)
                 if isinstance(checked, Refusal):
                     return replace(checked, faulty_pool=pool.name)
     return None
 
 
-def await_lease(pool: Pool, request: AddressRequest, table: AllocationTable) -> Refusal | None:
+def refuse_until_leased(pool: Pool, request: AddressRequest, table: AllocationTable) -> Refusal | None:
     """Return the refusal for a Service that lacks only a DHCP lease to use the pool; otherwise None."""
     if not pool.uses_dhcp or request.family is Family.IPV6:
         return None
@@ -298,12 +292,12 @@ def await_lease(pool: Pool, request: AddressRequest, table: AllocationTable) -> 
     return Refusal(RefusalReason.EXHAUSTED, f"no DHCP lease in pool {pool.name}", awaited_lease=lease)
 
 
-def choose_former(request: AddressRequest, table: AllocationTable) -> Choice | None:
+def choose_former_addresses(request: AddressRequest, table: AllocationTable) -> Choice | None:
     """Return the addresses that the Service lost when their pool was removed, if it can have them again."""
     reservation = table.reservation(request.service)
-    if reservation is None or not reservation.exclusive or request.addresses or request.invalid:
+    if reservation is None or not reservation.exclusive or request.addresses or request.why_invalid:
         return None
-    if not request.accepts(family_of_all(reservation.addresses)):
+    if not request.accepts_family(family_of_all(reservation.addresses)):
         return None
     pool = _check_new(reservation.addresses, request, table)
     if isinstance(pool, Refusal) or requests_other_pool(request, pool.name, table):
@@ -311,7 +305,7 @@ def choose_former(request: AddressRequest, table: AllocationTable) -> Choice | N
     return Choice(pool.name, reservation.addresses)
 
 
-def check_existing(
+def check_existing_addresses(
     addresses: Sequence[Address], request: AddressRequest, table: AllocationTable
 ) -> Refusal | Pool:
     """Check the addresses that a Service has.  Return their pool, or why the Service may not keep them."""
@@ -325,9 +319,13 @@ def check_existing(
     if not is_invalid and (refusal := _check_pool(pool, request)):
         return refusal
     for address in addresses:
-        if conflict := table.find_conflict(address, request.service, request.ports, request.key):
+        if conflict := table.explain_sharing_conflict(
+            address, request.service, request.ports, request.sharing_key
+        ):
             # If there is no conflict without ports, the sharing keys match, and another port is the remedy.
-            may_share = not table.find_conflict(address, request.service, frozenset(), request.key)
+            may_share = not table.explain_sharing_conflict(
+                address, request.service, frozenset(), request.sharing_key
+            )
             return Refusal(RefusalReason.IN_USE, conflict, hint=ANOTHER_PORT if may_share else "")
     return _check_node_entries(addresses, request, table, is_new=False) or pool
 
@@ -337,16 +335,17 @@ def _check_new(
 ) -> Refusal | Pool:
     """Check addresses that a Service does not have yet.  Return their pool, or why it may not get them.
 
-    Unlike `check_existing`, refuse addresses that belong to a host or are reserved for another Service.
+    Unlike `check_existing_addresses`, refuse addresses that belong to a host or are reserved for another
+    Service.
     """
-    pool = check_existing(addresses, request, table)
+    pool = check_existing_addresses(addresses, request, table)
     if isinstance(pool, Refusal):
         return pool
     if refusal := _check_pool(pool, request) or _check_node_entries(addresses, request, table, is_new=True):
         return refusal
     for address in addresses:
         # `tcp_ports` allows one exception: a Service with the API server's port may get its address.
-        if obstacle := table.find_obstacle(address, request.service, request.tcp_ports):
+        if obstacle := table.explain_host_or_reservation(address, request.service, request.tcp_ports):
             return Refusal(RefusalReason.IN_USE, obstacle, hint=ANOTHER_ADDRESS)
     return pool
 
@@ -384,7 +383,7 @@ def _choose_requested(request: AddressRequest, table: AllocationTable) -> Choice
         return pool
     for address in request.addresses:
         # An unused DHCP lease belongs to the Service for which it was requested.
-        if address in pool.leases.values() and not table.holders(address):
+        if address in pool.leases.values() and not table.services_with(address):
             return Refusal(RefusalReason.IN_USE, f'"{address}" is a DHCP lease', hint=RESERVE_IN_ROUTER)
     if request.pool and request.pool != pool.name:
         return Refusal(
@@ -406,7 +405,7 @@ def _choose_from_named_pool(request: AddressRequest, table: AllocationTable) -> 
         return refusal
     if choice := _choose_among([pool], request, table):
         return choice
-    if waiting := await_lease(pool, request, table):
+    if waiting := refuse_until_leased(pool, request, table):
         return waiting
     refusal = replace(refuse_exhausted(pool, request.family), hint=_advise_on_full_pool(pool, request))
     if node_entry_refusal := _refuse_node_entries([pool], request, table):
@@ -422,11 +421,10 @@ def _explain_blocked_pool(pool: Pool, request: AddressRequest, table: Allocation
         return node_entry_refusal.text
     is_one_address = len(pool.networks) == 1 and pool.networks[0].num_addresses == 1
     if is_one_address and (
-        obstacle := table.find_obstacle(pool.networks[0].network_address, request.service)
+        obstacle := table.explain_host_or_reservation(pool.networks[0].network_address, request.service)
     ):
         return obstacle
-    # `skipped` gives an example, such as: "192.0.2.7" is an address of node a.
-    if _has_versions(pool, request.family) and (skipped := table.explain_skipped(pool)):
+    if _has_versions(pool, request.family) and (skipped := table.describe_address_of_host(pool)):
         return f"{_describe_exhaustion(pool, request.family)}, and {skipped}"
     return ""
 
@@ -435,7 +433,7 @@ def _advise_on_full_pool(pool: Pool, request: AddressRequest) -> str:
     """Return the remedy for a pool without a free address; "" if it is the usual one."""
     if _lacks_prefix(pool, request.family):
         return PROVIDE_PREFIX
-    return SHARE_OR_ADD if request.key.sharing else ""
+    return SHARE_OR_ADD if request.sharing_key.shared_ip_annotation else ""
 
 
 def _advise_on_node_entry(refusal: Refusal) -> tuple[str, str]:
@@ -468,7 +466,7 @@ def _choose_any(request: AddressRequest, table: AllocationTable) -> Choice | Ref
 
 def _explain_not_automatic(pool: Pool, request: AddressRequest) -> str:
     """Return why a Service that names no pool may not get an address from this one, or "" if it may."""
-    if exclusion := find_exclusion(pool, request):
+    if exclusion := explain_pool_exclusion(pool, request):
         return exclusion
     return "" if pool.auto_assign or request.wants_dhcp else "autoAssign is false"
 
@@ -504,7 +502,7 @@ def _choose_or_await_lease(
 ) -> Choice | Refusal | None:
     """Choose among the pools, in their order.  Wait for a pool's DHCP lease rather than use a later pool."""
     for count, pool in enumerate(pools, 1):
-        if waiting := await_lease(pool, request, table):
+        if waiting := refuse_until_leased(pool, request, table):
             return _choose_among(pools[:count], request, table) or waiting
     return _choose_among(pools, request, table)
 
@@ -519,7 +517,9 @@ def _find_remedy(pools: Sequence[Pool], usable: Sequence[Pool], request: Address
     if usable:
         what = "IPv4 and IPv6" if request.family is Family.DUAL else request.family.value
         return f"add {what} addresses to the pool, or change the Service's ipFamilyPolicy", usable[0].name
-    if manual_pool := next((p for p in pools if not p.auto_assign and not find_exclusion(p, request)), None):
+    if manual_pool := next(
+        (p for p in pools if not p.auto_assign and not explain_pool_exclusion(p, request)), None
+    ):
         hint = (
             "set autoAssign: true on the pool, or name it in the Service's annotation metallb.io/address-pool"
         )
@@ -548,7 +548,7 @@ def _choose_from(
     pool: Pool, family: Family, request: AddressRequest, table: AllocationTable
 ) -> Choice | None:
     addresses: list[Address] = []
-    for version in versions_of(family):
+    for version in ip_versions_of(family):
         address = choose_in_pool(pool.name, version, request, table)
         if address is None:
             return None
@@ -556,7 +556,7 @@ def _choose_from(
     return Choice(pool.name, tuple(addresses))
 
 
-def versions_of(family: Family) -> Iterable[int]:
+def ip_versions_of(family: Family) -> Iterable[int]:
     match family:
         case Family.IPV4:
             return (4,)
@@ -583,7 +583,7 @@ def _describe_exhaustion(pool: Pool, family: Family) -> str:
 
 
 def _has_versions(pool: Pool, family: Family) -> bool:
-    return pool.versions.issuperset(versions_of(family))
+    return pool.versions.issuperset(ip_versions_of(family))
 
 
 def _explain_shortage(pool: Pool, family: Family) -> str:

@@ -1,8 +1,8 @@
 """Finds the IPv4 address of a Service in a pool that gets its addresses by DHCP (entry `0.0.0.0/32`).
 
 Such a pool has no free addresses: each is the lease of one *client*, and `pool.leases` maps the clients to
-their addresses.  A client is a Service, or all Services with the same sharing key (`key.sharing`, from the
-annotation `metallb.io/allow-shared-ip`).  If the client has no lease yet, the Service waits, and
+their addresses.  A client is a Service, or all Services with the same sharing key (the annotation
+`metallb.io/allow-shared-ip`).  If the client has no lease yet, the Service waits, and
 `allocator/features/dynamic_pools/` lets a speaker request one.  `choose.py` calls `find_lease`.
 """
 
@@ -33,18 +33,22 @@ def find_lease(pool: Pool, request: AddressRequest, table: AllocationTable) -> A
     """
 
     def is_usable(address: Address) -> bool:
-        # A conflict: other Services have the address, with another sharing key or one of the same ports.
-        # An obstacle: a node or another host has it, or it is reserved for a Service that has just lost it.
         # `locate` gives another result if another pool has the address, or `avoidBuggyIPs` excludes it.
-        conflict = table.find_conflict(address, request.service, request.ports, request.key)
+        conflict = table.explain_sharing_conflict(
+            address, request.service, request.ports, request.sharing_key
+        )
         return (
             table.pools.locate(address) is pool
             and not conflict
-            and not table.find_obstacle(address, request.service)
+            and not table.explain_host_or_reservation(address, request.service)
         )
 
-    # A Service with a sharing key first tries to share an address that other Services have (`table.holders`).
-    in_use = sorted(filter(table.holders, pool.leases.values())) if request.key.sharing else []
+    # A Service with a sharing key first tries to share an address that other Services have.
+    in_use = (
+        sorted(filter(table.services_with, pool.leases.values()))
+        if request.sharing_key.shared_ip_annotation
+        else []
+    )
     if shareable := next(filter(is_usable, in_use), None):
         return shareable
     for client in _list_clients(pool, request):
@@ -53,7 +57,7 @@ def find_lease(pool: Pool, request: AddressRequest, table: AllocationTable) -> A
             return address
         # The client has no lease yet, or one with an unusable address that no Service has.  The Service waits
         # until a reservation of that address ends, or until it is declined and the server grants another.
-        if address is None or not table.holders(address):
+        if address is None or not table.services_with(address):
             return LeaseKey(pool.name, client)
     return None
 
@@ -63,8 +67,10 @@ def _list_clients(pool: Pool, request: AddressRequest) -> Iterator[str]:
 
     The Service needs its own lease if its ports conflict with those on the shared address.
     """
-    if request.key.sharing:
+    if request.sharing_key.shared_ip_annotation:
         scope = "" if pool.shares_across_namespaces else request.namespace
-        digest = hashlib.sha256(f"{scope}/{request.key.sharing}".encode(errors="replace")).hexdigest()
+        digest = hashlib.sha256(
+            f"{scope}/{request.sharing_key.shared_ip_annotation}".encode(errors="replace")
+        ).hexdigest()
         yield f"shared:{digest[:16]}"
     yield request.service

@@ -15,10 +15,15 @@ from dataclasses import replace
 
 from allocator import events
 from allocator.addresses.assignment import Assignment
-from allocator.addresses.choose import Refusal, check_existing, choose_former, requests_other_pool
+from allocator.addresses.choose import (
+    Refusal,
+    check_existing_addresses,
+    choose_former_addresses,
+    requests_other_pool,
+)
 from allocator.addresses.external import ExternalAddresses
-from allocator.addresses.former import is_assignable
-from allocator.addresses.renumber import complete_suffixes, follow_prefix
+from allocator.addresses.former import is_one_per_family
+from allocator.addresses.renumber import complete_suffixes, move_to_present_prefix
 from allocator.addresses.request import AddressRequest
 from allocator.addresses.review import (
     Allocate,
@@ -58,14 +63,14 @@ class ExistingAddresses:
         for review in reviews:
             key = review.service.key
             if this_pass.is_first:  # read what the previous controller has left in the annotations
-                state.former.restore(review.service, this_pass.now)
+                state.former.restore_from_annotation(review.service, this_pass.now)
                 state.trials.restore(review.service)
             review.decision = self._decide(review, this_pass)
             if isinstance(review.decision, Allocate | Release) and review.old_assignment is not None:
                 state.former.reserve_released(key, review.old_assignment.addresses, this_pass.now)
             # No other Service may get a lost address until it has left this Service's status.
             state.update_pending_release(review)
-            self._table.note_change(key, review.old_assignment)  # waiting Services may get what is free now
+            self._table.note_if_address_freed(key, review.old_assignment)
             self._end_obsolete_trial(review)
             yield
 
@@ -80,8 +85,11 @@ class ExistingAddresses:
             old is not None
             and isinstance(request, AddressRequest)
             and old.ports == request.ports
-            # `key` is what Services must have in common to share.  The table may have added the namespace.
-            and (old.key == request.key or replace(old.key, namespace="") == request.key)
+            # The table may have added the namespace to the sharing key.
+            and (
+                old.sharing_key == request.sharing_key
+                or replace(old.sharing_key, namespace="") == request.sharing_key
+            )
         )
         sequence_number = self._state.sequence_number(review.service.key)
         return (not is_unchanged, sequence_number, *most_addresses_first(review.service))
@@ -126,7 +134,7 @@ class ExistingAddresses:
         """Move addresses of an earlier IPv6 prefix of the Service's pool to the pool's present prefix."""
         old = review.old_assignment
         pool = old.pool if old else review.service.annotations.get(ALLOCATED_FROM, "")
-        return follow_prefix(addresses, pool, self._table.pools)
+        return move_to_present_prefix(addresses, pool, self._table.pools)
 
     def _assign_again(self, review: ServiceReview, request: AddressRequest) -> Assignment | None:
         """Assign the Service's addresses to it again.  Return None if it has none or may not keep them."""
@@ -144,11 +152,11 @@ class ExistingAddresses:
         except ValueError as problem:
             review.events.append(events.no_ingress_family(request.service, status_texts, str(problem)))
             return None
-        if not request.accepts(family):
+        if not request.accepts_family(family):
             return None
-        pool = check_existing(addresses, request, self._table)
+        pool = check_existing_addresses(addresses, request, self._table)
         if isinstance(pool, Refusal):
-            review.events.append(events.cleared(request.service, str(pool)))
+            review.events.append(events.assignment_cleared(request.service, str(pool)))
             return None
         return self._state.assign(request, pool.name, addresses)
 
@@ -160,7 +168,7 @@ class ExistingAddresses:
         """
         in_pools = tuple(address for address in in_status if self._table.pools.containing(address))
         for addresses in (in_status, in_pools):
-            if is_assignable(addresses) and request.accepts(family_of_all(addresses)):
+            if is_one_per_family(addresses) and request.accepts_family(family_of_all(addresses)):
                 return addresses
         return in_status
 
@@ -169,8 +177,8 @@ class ExistingAddresses:
     ) -> Decision:
         """Decide about a Service that may keep its addresses: it does, unless it requests others."""
         key = review.service.key
-        if request.invalid:
-            review.events.append(events.invalid_request(key, request.invalid))
+        if request.why_invalid:
+            review.events.append(events.invalid_request(key, request.why_invalid))
         elif self._wants_other_addresses(request, assignment):
             self._table.release(key)
             return Allocate(request)
@@ -181,11 +189,11 @@ class ExistingAddresses:
             review.events_after_write.append(events.assigned(key, assignment.addresses))
         lacks_second_family = request.prefer_dual and len(assignment.addresses) == 1 and not request.addresses
         # A request in `Keep` makes stage 2 look for an address of the other IP family.
-        return Keep(request if lacks_second_family and not request.invalid else None)
+        return Keep(request if lacks_second_family and not request.why_invalid else None)
 
     def _wants_other_addresses(self, request: AddressRequest, current: Assignment) -> bool:
         """Return whether the Service can get its former addresses, or requests others or another pool."""
-        if choose_former(request, self._table) is not None:
+        if choose_former_addresses(request, self._table) is not None:
             return True
         if request.addresses and set(request.addresses) != set(current.addresses):
             return True
@@ -196,6 +204,6 @@ class ExistingAddresses:
         if isinstance(review.decision, KeepWithoutPool):
             return
         key, request = review.service.key, review.resolved_request
-        assignment = self._table.get(key)
-        is_automatic = request is not None and not request.addresses and not request.invalid
-        self._state.trials.keep_only(key, assignment.addresses if assignment and is_automatic else ())
+        assignment = self._table.assignment_of(key)
+        is_automatic = request is not None and not request.addresses and not request.why_invalid
+        self._state.trials.end_all_except(key, assignment.addresses if assignment and is_automatic else ())

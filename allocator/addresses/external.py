@@ -9,20 +9,20 @@ from __future__ import annotations
 from collections.abc import Collection
 from dataclasses import replace
 
-from allocator.addresses.choose import find_exclusion
-from allocator.addresses.request import AddressRequest, RequestError, check_requested
+from allocator.addresses.choose import explain_pool_exclusion
+from allocator.addresses.request import AddressRequest, RequestError, require_one_per_family
 from allocator.addresses.table import AllocationTable
 from crier.kube.model.addresses import Address
 from crier.kube.model.service import Service
 
 
-def resolve_external(request: AddressRequest, table: AllocationTable) -> AddressRequest:
+def add_external_ips(request: AddressRequest, table: AllocationTable) -> AddressRequest:
     """Return the request with the addresses of spec.externalIPs that lie in one of the Service's pools.
 
     `request.external` has that field.  The annotation loadBalancerIPs and spec.loadBalancerIP take
-    precedence, whether they name `addresses`, request DHCP, or are `invalid`.
+    precedence, whether they name `addresses`, request DHCP, or are invalid.
     """
-    if not request.external or request.addresses or request.wants_dhcp or request.invalid:
+    if not request.external or request.addresses or request.wants_dhcp or request.why_invalid:
         return request
     addresses = tuple(
         address
@@ -30,12 +30,12 @@ def resolve_external(request: AddressRequest, table: AllocationTable) -> Address
         if not table.belongs_to_node(address)
         and (pool := table.pools.containing(address)) is not None
         and request.pool in ("", pool.name)
-        and not find_exclusion(pool, request)  # the pool's serviceAllocation admits the Service
+        and not explain_pool_exclusion(pool, request)
     )
     try:
-        check_requested(addresses)  # at most one of each IP family
+        require_one_per_family(addresses)
     except RequestError as problem:
-        return replace(request, invalid=f"spec.externalIPs: {problem}")
+        return replace(request, why_invalid=f"spec.externalIPs: {problem}")
     return replace(request, addresses=addresses)
 
 
@@ -63,8 +63,8 @@ class ExternalAddresses:
 
         `is_first_pass`: the controller has just started, and sees the Service for the first time.
         """
-        resolved = resolve_external(request, table)
-        # `resolve_external` returns the same object if the field does not apply.
+        resolved = add_external_ips(request, table)
+        # `add_external_ips` returns the same object if the field does not apply.
         if is_first_pass and in_status and resolved is not request and {*resolved.addresses} != {*in_status}:
             self._ignored[service.key] = service.external_ips
         return request if self._ignored.get(service.key) == service.external_ips else resolved

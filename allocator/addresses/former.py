@@ -58,7 +58,7 @@ class FormerAddresses:
         """The Services that keep their addresses for the grace period, although no pool contains them."""
         return self._keep_until.keys()
 
-    def end_timers(self, now: float) -> set[str]:
+    def take_expired(self, now: float) -> set[str]:
         """End the reservations that have expired.  Return the Services of all timers that have ended."""
         due = set()
         while self._timers and self._timers[0][0] <= now:
@@ -106,7 +106,7 @@ class FormerAddresses:
         ):
             return True  # the Service gets its suffix again as soon as a node reports the LAN's prefix
         is_new = service.key not in self._keep_until
-        if is_new and pool and pool not in self._table.pools.pools and is_assignable(present_addresses):
+        if is_new and pool and pool not in self._table.pools.pools and is_one_per_family(present_addresses):
             # the pool was removed before this controller started
             self.handle_pool_removal(service.key, present_addresses, now)
         return now < self._keep_until.get(service.key, 0.0)
@@ -116,14 +116,14 @@ class FormerAddresses:
         if self._table.reservation(key) is None:
             self._reserve(Reservation(key, addresses, now + RESERVATION_DURATION, exclusive=False))
 
-    def restore_stored(self, reservations: Iterable[Reservation], now: float) -> None:
+    def restore_from_lease(self, reservations: Iterable[Reservation], now: float) -> None:
         """Restore the reservations that the previous controller has stored in the Lease."""
         for stored in reservations:
             if stored.until > now:
                 until = min(stored.until, now + RESERVATION_DURATION)
                 self._reserve(replace(stored, until=until, exclusive=False))
 
-    def restore(self, service: Service, now: float) -> None:
+    def restore_from_annotation(self, service: Service, now: float) -> None:
         """Restore the reservation that the previous controller has written into the Service's annotation."""
         text, reservation = service.annotations.get(ANNOTATION, ""), self._table.reservation(service.key)
         if not text or (reservation is not None and reservation.exclusive):
@@ -138,7 +138,7 @@ class FormerAddresses:
             until = min(until, now + RESERVATION_DURATION)
             self._reserve(Reservation(service.key, addresses, until, exclusive=True))
 
-    def annotation(self, key: str, now: float) -> str:
+    def format_annotation(self, key: str, now: float) -> str:
         """Return the value for the Service's annotation `crier.dev/former-addresses`; "" removes it."""
         reservation = self._table.reservation(key)
         if reservation is None or not reservation.exclusive or reservation.until <= now:
@@ -160,13 +160,13 @@ class FormerAddresses:
         heapq.heappush(self._timers, (reservation.until, reservation.service))
 
 
-def is_assignable(addresses: tuple[Address, ...]) -> bool:
+def is_one_per_family(addresses: tuple[Address, ...]) -> bool:
     """Return whether these are one address, or one of each family.
 
     The status of a Service can have any addresses, because other load balancers write there, too.
     """
     try:
-        family_of_all(addresses)  # raises in all other cases
+        family_of_all(addresses)  # raises ValueError otherwise
     except ValueError:
         return False
     return True

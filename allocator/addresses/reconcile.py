@@ -32,7 +32,7 @@ from allocator.addresses.review import KeepWithoutPool, PassInput, ServiceReview
 from allocator.addresses.state import AllocatorState
 from allocator.addresses.status_write import (
     StatusWrite,
-    addresses_in,
+    addresses_in_status,
     most_addresses_first,
     plan_status_write,
 )
@@ -42,7 +42,7 @@ from crier.kube.model.addresses import Address, Network, parse_valid_addresses
 from crier.kube.model.pool import Pool
 from crier.kube.model.service import Service
 from crier.kube.model.taken_addresses import Taken
-from crier.policy.common_mistakes import useless_on_node_address
+from crier.policy.common_mistakes import explain_useless_on_node_address
 from crier.policy.node_entries import NodeEntry, keep_lost_entries
 from crier.policy.other_hosts import AddressUser
 
@@ -82,8 +82,8 @@ class Allocator:
         self._state = AllocatorState()
         self.table = self._state.table
         self.trials = self._state.trials
-        self.reported = ReportedEvents()
-        self.configured = False
+        self.reported_events = ReportedEvents()
+        self.has_valid_pools = False
         """True after the first valid pools.  Before that, no Service changes."""
         self._lb_class = lb_class
         self._namespaces: NamespaceLabels = {}
@@ -124,20 +124,20 @@ class Allocator:
         `faulty_pools`: names of the pools with errors.  If no pool has ever been valid, no Service changes.
         """
         # Skip this only if all pools have errors, and none has ever been valid.
-        if pools or self.configured or not faulty_pools:
+        if pools or self.has_valid_pools or not faulty_pools:
             # The table returns the assignments that no pool allows any more.
             for assignment in (yield from self.table.configure_in_steps(pools)):
                 self._former.handle_pool_removal(assignment.service, assignment.addresses, now)
                 yield
-            self.configured, self._faulty_pools = True, ()
+            self.has_valid_pools, self._faulty_pools = True, ()
         if faulty_pools:
-            self.reject(sorted(faulty_pools))
+            self.set_faulty_pools(sorted(faulty_pools))
 
     def configure(self, pools: Collection[Pool], now: float) -> None:
         """Replace the pools, none of which has errors.  The caller must reconcile all Services next."""
         run_at_once(self.use_pools_in_steps(pools, (), now))
 
-    def reject(self, faulty_pools: Collection[str]) -> None:
+    def set_faulty_pools(self, faulty_pools: Collection[str]) -> None:
         """Record that these pools have errors, so that the Events of pending Services name them."""
         if self._faulty_pools != tuple(faulty_pools):
             self._faulty_pools = tuple(faulty_pools)
@@ -151,7 +151,7 @@ class Allocator:
     def set_node_addresses(self, node_addresses: Mapping[Address, AddressUser]) -> None:
         """Replace the addresses of nodes and other hosts.  The search for free addresses skips them."""
         for address in node_addresses.keys() ^ self.table.avoided.hosts.keys():
-            self._to_recheck.update(self.table.holders(address))  # an address on trial is replaced
+            self._to_recheck.update(self.table.services_with(address))  # an address on trial is replaced
         self.table.set_node_addresses(node_addresses)
 
     def set_node_entries(self, entries: Mapping[Address, NodeEntry]) -> None:
@@ -160,7 +160,7 @@ class Allocator:
         # would be announced like any other, although another host may have it now.
         entries = keep_lost_entries(self.table.avoided.node_entries, entries, self.table.pools)
         for address in self.table.set_node_entries(entries):
-            self._to_recheck.update(self.table.holders(address))
+            self._to_recheck.update(self.table.services_with(address))
 
     def set_suspect_addresses(
         self,
@@ -175,11 +175,11 @@ class Allocator:
         """
         self.table.set_pod_ranges(pod_ranges)
         for address in self.table.set_subnet_addresses(subnet_addresses) | self.table.set_taken(taken):
-            self._to_recheck.update(self.table.holders(address))
+            self._to_recheck.update(self.table.services_with(address))
 
-    def restore(self, reservations: Iterable[Reservation], now: float) -> None:
+    def restore_reservations(self, reservations: Iterable[Reservation], now: float) -> None:
         """Use the reservations of the previous controller.  Call this before the first pass."""
-        self._former.restore_stored(reservations, now)
+        self._former.restore_from_lease(reservations, now)
 
     def confirm_write(self, service: str) -> None:
         """Record that a Service's status is written.  Other Services can now get the addresses it lost."""
@@ -196,7 +196,7 @@ class Allocator:
 
     def keep_leased_address(self, address: Address, why: str) -> None:
         """End the trial of an address that may be in use, because its DHCP lease gets no other one."""
-        for service in self.table.holders(address):
+        for service in self.table.services_with(address):
             self.trials.give_up(service, why)
             self._to_recheck.add(service)
 
@@ -229,16 +229,15 @@ class Allocator:
         for key in changed:
             self._index_spec_addresses(key, services.get(key))
             yield
-        if not self.configured:
+        if not self.has_valid_pools:
             return AllocationPlan(events=self._explain_missing_pools(services, changed))
-        expired = self._former.end_timers(now)
+        expired = self._former.take_expired(now)
         keys = {*changed, *expired, *self._to_recheck}.difference(busy)
         self._to_recheck.clear()
         reviews = yield from self._review_existing(services, keys, this_pass)
         yield from self._new.allocate_all(reviews.values())
         # An allocation can free or share further addresses, so repeat until nothing changes.
-        # `take_new_capacity` says whether that has happened since its last call.
-        while self.table.take_new_capacity():
+        while self.table.take_may_have_free_address():
             retries = [key for key in self._pending.list_to_retry() if key not in reviews and key not in busy]
             reviews |= yield from self._review_existing(services, retries, this_pass)
             yield from self._new.allocate_all(reviews.values())
@@ -262,8 +261,7 @@ class Allocator:
             service = services.get(key)
             is_pending = service is not None and self._is_ours(service) and _lacks_address(service)
             applying = [explain_no_valid_pool(key, self._faulty_pools)] if is_pending else []
-            # `replace` stores the Events that apply to the Service, and returns only the new ones.
-            new_events += self.reported.replace(key, applying)
+            new_events += self.reported_events.replace_and_list_new(key, applying)
         return tuple(new_events)
 
     def _review_existing(
@@ -279,7 +277,7 @@ class Allocator:
                 # Release all assignments before any is made again: Services that change together must not
                 # conflict with each other's old assignments.
                 old_assignment, request = self.table.release(key), self._read_request(service)
-                reviews.append(ServiceReview(service, addresses_in(service), old_assignment, request))
+                reviews.append(ServiceReview(service, addresses_in_status(service), old_assignment, request))
             yield
         yield from self._existing.decide_all(reviews, this_pass)
         for review in reviews:
@@ -311,10 +309,10 @@ class Allocator:
         assignment = self.table.release(key)
         if assignment is not None:
             self._former.reserve_released(key, assignment.addresses, now)
-        self.table.note_change(key, assignment)
+        self.table.note_if_address_freed(key, assignment)
         self.confirm_write(key)
         self._pending.forget(key)
-        self.reported.replace(key, ())
+        self.reported_events.replace_and_list_new(key, ())
         self._state.forget_sequence_number(key)  # its place in the order in which Services got addresses
         self._existing.forget(key)
         self.trials.forget(key, may_return=self.table.reservation(key) is not None)
@@ -331,11 +329,11 @@ class Allocator:
             if not isinstance(review.decision, KeepWithoutPool):
                 if write := self._plan_write(review, now):
                     writes.append(write)
-                if self.table.get(key) is None:
+                if self.table.assignment_of(key) is None:
                     self._state.forget_sequence_number(key)
             self._pending.update(review, has_reservation=self.table.reservation(key) is not None)
             review.events += self._explain_problems(review)
-            new_events += self.reported.replace(key, review.events)
+            new_events += self.reported_events.replace_and_list_new(key, review.events)
             yield
         return AllocationPlan(tuple(writes), tuple(new_events))
 
@@ -345,8 +343,8 @@ class Allocator:
         Also warn of the annotations that cannot apply to its address.
         """
         key, refusal = review.service.key, review.refusal
-        if (entries := self.table.avoided.node_entries) and (assignment := self.table.get(key)):
-            for text in useless_on_node_address(review.service, assignment.addresses, entries):
+        if (entries := self.table.avoided.node_entries) and (assignment := self.table.assignment_of(key)):
+            for text in explain_useless_on_node_address(review.service, assignment.addresses, entries):
                 yield events.unknown_annotation(key, text)
         lease_problem = self._lease_problems.get(key, "")
         if refusal is not None and refusal.awaited_lease is not None:
@@ -360,9 +358,9 @@ class Allocator:
         key = review.service.key
         return plan_status_write(
             review.service,
-            self.table.get(key),
-            untried=",".join(map(str, self.trials.addresses(key))),
-            former=self._former.annotation(key, now),
+            self.table.assignment_of(key),
+            untried=",".join(map(str, self.trials.untried_addresses(key))),
+            former=self._former.format_annotation(key, now),
             events_after_write=review.events_after_write,
         )
 

@@ -15,7 +15,9 @@ from crier.kube.model.addresses import Address
 from crier.kube.model.pool import PoolIndex
 
 
-def follow_prefix(addresses: Iterable[Address], pool_name: str, pools: PoolIndex) -> tuple[Address, ...]:
+def move_to_present_prefix(
+    addresses: Iterable[Address], pool_name: str, pools: PoolIndex
+) -> tuple[Address, ...]:
     """Return the addresses, with those of an earlier prefix of the pool moved to its present prefix."""
     pool = pools.pools.get(pool_name)
     if pool is None or pool.prefix is None:
@@ -35,7 +37,7 @@ def renumber(addresses: Iterable[Address], before: PoolIndex, after: PoolIndex) 
         elif client := next((name for name, leased in old_pool.leases.items() if leased == address), ""):
             successors.append(new_pool.leases.get(client, address))
         else:
-            successors += follow_prefix([address], new_pool.name, after)
+            successors += move_to_present_prefix([address], new_pool.name, after)
     return tuple(successors)
 
 

@@ -24,7 +24,7 @@ from crier.kube.model.addresses import (
 )
 from crier.kube.model.service import MAX_SHARED_PORTS, Service, ServicePort, share_port
 from crier.ops.text import printable
-from crier.policy.common_mistakes import useless_annotations
+from crier.policy.common_mistakes import explain_useless_annotations
 
 _ONE: Final = "must be an IP address"
 _ONE_OF_EACH: Final = (
@@ -63,7 +63,7 @@ class AddressRequest:
     """The addresses that the Service names, in its order; empty if it names none."""
     wants_dhcp: bool = False
     """True if the Service names `BY_DHCP`, so that only pools with DHCP count; `addresses` is empty then."""
-    invalid: str = ""
+    why_invalid: str = ""
     """Why the named addresses are invalid; `addresses` is empty then."""
     external: tuple[Address, ...] = ()
     """The addresses in spec.externalIPs.  Those in one of the Service's pools are a request, too."""
@@ -75,14 +75,14 @@ class AddressRequest:
     """The Service's ports, even without sharing.  They decide whether it may have a node's own address."""
     tcp_ports: tuple[int, ...] = ()
     """The Service's first TCP ports.  With the API server's port, it may get the API server's address."""
-    key: SharingKey = NO_KEY
+    sharing_key: SharingKey = NO_KEY
     """What another Service must have in common with this one to share an address."""
     warnings: tuple[str, ...] = ()
     """Explains annotations that are probably mistakes."""
     refused_risk: Risk = Risk.CERTAIN
     """The Service gets no address whose risk of a conflict is this or higher, unless it names the address."""
 
-    def accepts(self, family: Family) -> bool:
+    def accepts_family(self, family: Family) -> bool:
         """Return whether the Service may have addresses of this family."""
         return family is self.family or (self.prefer_dual and family is not Family.DUAL)
 
@@ -116,11 +116,11 @@ def requested_addresses(service: Service) -> tuple[Address, ...]:
         addresses = tuple(parse_address(text.strip()) for text in annotation.split(","))
     except ValueError:
         raise RequestError(invalid) from None
-    check_requested(addresses)
+    require_one_per_family(addresses)
     return addresses
 
 
-def check_requested(addresses: tuple[Address, ...]) -> None:
+def require_one_per_family(addresses: tuple[Address, ...]) -> None:
     """Raise RequestError if a Service names more than one address of a family."""
     if len(addresses) > 2:
         raise RequestError(f"more than two addresses {quoted(addresses)}: {_ONE_OF_EACH}")
@@ -171,12 +171,12 @@ def read_request(service: Service, namespace_labels: Mapping[str, str]) -> Addre
         prefer_dual=family is Family.DUAL and service.ip_family_policy == "PreferDualStack",
         addresses=() if wants_dhcp else addresses,
         wants_dhcp=wants_dhcp,
-        invalid=invalid,
+        why_invalid=invalid,
         external=tuple(parse_valid_addresses(islice(service.external_ips, MAX_EXTERNAL))),
         pool=service.annotation(names.ADDRESS_POOL),
         ports=ports_of(service),
         listed_ports=service.ports or service.unshared_ports,
         tcp_ports=service.tcp_ports,
-        key=sharing_key(service),
-        warnings=useless_annotations(service),
+        sharing_key=sharing_key(service),
+        warnings=explain_useless_annotations(service),
     )

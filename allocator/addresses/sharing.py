@@ -56,18 +56,18 @@ class HolderIndex:
     def __contains__(self, address: Address) -> bool:
         return address in self._holders
 
-    def holders(self, address: Address) -> tuple[str, ...]:
+    def services_with(self, address: Address) -> tuple[str, ...]:
         return tuple(sorted(self._holders.get(address, ())))
 
     def add(self, address: Address, assignment: Assignment) -> bool:
         """Add a holder.  Return whether it is the first holder of the address."""
         holders = self._holders.setdefault(address, {})
-        is_first, key = not holders, assignment.key
+        is_first, key = not holders, assignment.sharing_key
         holders[assignment.service] = assignment
         self._ports.setdefault(address, {}).update(dict.fromkeys(assignment.ports, assignment.service))
-        if key.sharing:
+        if key.shared_ip_annotation:
             self._keys.setdefault(address, Counter())[key] += 1
-        if key.sharing and is_first:
+        if key.shared_ip_annotation and is_first:
             shared = self._shared.setdefault((key.group, address.version), _SharedAddresses())
             bisect.insort(shared.numbers, int(address))
             # Searches must not start beyond the new address, which may have free ports.
@@ -82,10 +82,10 @@ class HolderIndex:
         del holders[assignment.service]
         for port in assignment.ports:
             del ports[port]
-        is_last, key = not holders, assignment.key
+        is_last, key = not holders, assignment.sharing_key
         if is_last:
             del self._holders[address], self._ports[address]
-        if key.sharing:
+        if key.shared_ip_annotation:
             self._keys[address] -= Counter([key])
             shared = self._shared[key.group, address.version]
             shared.conflict_below.clear()
@@ -96,14 +96,14 @@ class HolderIndex:
                 del self._shared[key.group, address.version]
         return is_last
 
-    def scope_key(self, address: Address, service: str, key: SharingKey) -> SharingKey:
+    def add_namespace_to_key(self, address: Address, service: str, key: SharingKey) -> SharingKey:
         """Return the key, with the Service's namespace if the address's pool shares only within one."""
         pool = self._pools.containing(address)
-        shares_widely = not key.sharing or pool is None or pool.shares_across_namespaces
+        shares_widely = not key.shared_ip_annotation or pool is None or pool.shares_across_namespaces
         namespace = "" if shares_widely else service.partition("/")[0]
         return key if key.namespace == namespace else replace(key, namespace=namespace)
 
-    def find_conflict(
+    def explain_sharing_conflict(
         self, address: Address, service: str, ports: frozenset[ServicePort], key: SharingKey
     ) -> str:
         """Return why the Service cannot share the address with its other holders, or "" if it can."""
@@ -111,12 +111,12 @@ class HolderIndex:
         other_holder = next((holder for name, holder in holders.items() if name != service), None)
         if other_holder is None:
             return ""
-        scoped_key, own = self.scope_key(address, service, key), holders.get(service)
+        scoped_key, own = self.add_namespace_to_key(address, service, key), holders.get(service)
         # Compare the Service's key with each key of the holders.  If the only holder does not share, `_keys`
         # has no entry, so use that holder's key.  Skip a key that only the Service itself has, because the
         # new key replaces it.
-        for holder_key, count in self._keys.get(address, {other_holder.key: 1}).items():
-            is_only_own = own is not None and own.key == holder_key and count == 1
+        for holder_key, count in self._keys.get(address, {other_holder.sharing_key: 1}).items():
+            is_only_own = own is not None and own.sharing_key == holder_key and count == 1
             if not is_only_own and not scoped_key.matches(holder_key):
                 return self._explain_key_mismatch(address, service, scoped_key, holder_key)
         used_ports = self._ports[address]
@@ -130,12 +130,12 @@ class HolderIndex:
     def _explain_key_mismatch(
         self, address: Address, service: str, key: SharingKey, holder_key: SharingKey
     ) -> str:
-        names = name_some(name for name in self._holders[address] if name != service)
+        names = format_service_names(name for name in self._holders[address] if name != service)
         if replace(key, namespace=holder_key.namespace).matches(holder_key):
             pool = self._pools.containing(address)
             return f'pool {pool and pool.name} does not share "{address}" with another namespace: {names}'
         text = f'can\'t change sharing key for "{service}", address also in use by {names}'
-        if key.sharing and key.sharing == holder_key.sharing:
+        if key.shared_ip_annotation and key.shared_ip_annotation == holder_key.shared_ip_annotation:
             text += (
                 ". Their keys are equal, but not their policies: both need externalTrafficPolicy "
                 "Cluster, or both Local and equal selectors, or both the annotation crier.dev/share-local"
@@ -155,7 +155,7 @@ class HolderIndex:
 
         Return `below` if there is no lower one.  Skip the addresses that `is_allowed` refuses.
         """
-        scoped_key = self.scope_key(address_range.address(address_range.start), service, key)
+        scoped_key = self.add_namespace_to_key(address_range.address(address_range.start), service, key)
         shared = self._shared.get((scoped_key.group, address_range.version))
         if shared is None:
             return below
@@ -176,7 +176,7 @@ class HolderIndex:
         return below
 
 
-def name_some(services: Iterable[str]) -> str:
+def format_service_names(services: Iterable[str]) -> str:
     """Return the names of at most `MAX_NAMED` Services for a message, sorted."""
     names = list(itertools.islice(services, MAX_NAMED + 1))
     return ",".join(sorted(names[:MAX_NAMED])) + (",..." if len(names) > MAX_NAMED else "")

@@ -35,7 +35,7 @@ class AllocatorState:
     def assign(self, request: AddressRequest, pool: str, addresses: tuple[Address, ...]) -> Assignment:
         """Enter the addresses into the table.  End the Service's reservation if it has got them back."""
         key = request.service
-        assignment = Assignment(key, pool, addresses, request.ports, request.key)
+        assignment = Assignment(key, pool, addresses, request.ports, request.sharing_key)
         self.table.assign(assignment)
         last_addresses, _ = self._allocations.get(key, ((), 0))
         if not set(addresses) <= set(last_addresses):  # assigning the same addresses again keeps the number
@@ -47,9 +47,9 @@ class AllocatorState:
 
     def assign_new(self, request: AddressRequest, pool: str, addresses: tuple[Address, ...]) -> None:
         """Do the same as `assign`, for other addresses than the Service has had so far."""
-        before = self.table.get(request.service)
+        before = self.table.assignment_of(request.service)
         self.assign(request, pool, addresses)
-        self.table.note_change(request.service, before)  # waiting Services may now get or share an address
+        self.table.note_if_address_freed(request.service, before)
 
     def sequence_number(self, service: str) -> float:
         """Return a number that is lower for a Service that got its addresses earlier; infinity if unknown."""
@@ -66,7 +66,7 @@ class AllocatorState:
         if isinstance(review.decision, KeepWithoutPool):
             kept = review.status_addresses
         else:
-            assignment = self.table.get(key)
+            assignment = self.table.assignment_of(key)
             kept = assignment.addresses if assignment is not None else ()
         lost = [address for address in review.status_addresses if address not in kept]
         self.table.set_pending_release(key, lost)

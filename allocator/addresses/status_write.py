@@ -65,7 +65,7 @@ def plan_status_write(
     """
     wanted = assignment.addresses if assignment is not None else ()
     pool = assignment.pool if assignment is not None else ""
-    in_status = addresses_in(service)
+    in_status = addresses_in_status(service)
     # Compare addresses, not texts: an address has several spellings, and the API adds fields.
     # A host name or an invalid text in the status makes the number of entries differ.
     has_addresses = wanted == in_status and len(in_status) == len(service.ingress_ips)
@@ -90,7 +90,7 @@ def plan_status_write(
     )
 
 
-def addresses_in(service: Service) -> tuple[Address, ...]:
+def addresses_in_status(service: Service) -> tuple[Address, ...]:
     """Return the valid addresses in the Service's status, each once."""
     return tuple(dict.fromkeys(parse_valid_addresses(service.ingress_ips)))
 

@@ -12,7 +12,7 @@ that has one base risk, for example because it lies in a podCIDR.  An address wi
 range is avoided.  Finding a free address takes the same time however many addresses are in use.
 
 The table also notices when an address may have become free or shareable.  The allocator asks for that with
-`take_new_capacity`, and then tries the Services again that are waiting for an address.
+`take_may_have_free_address`, and then tries the Services again that are waiting for an address.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from allocator.addresses.address_range import AddressRange, make_ranges
 from allocator.addresses.assignment import Assignment, Reservation, SharingKey
 from allocator.addresses.avoided import AvoidedAddresses, Risk
 from allocator.addresses.renumber import renumber
-from allocator.addresses.sharing import HolderIndex, name_some
+from allocator.addresses.sharing import HolderIndex, format_service_names
 from allocator.steps import Steps, run_at_once
 from crier.kube.model.addresses import Address, Network, family_of_all, quoted
 from crier.kube.model.other_hosts import OtherHost
@@ -101,12 +101,12 @@ class AllocationTable:
         """All assignments by Service.  Do not change this mapping."""
         return self._assignments
 
-    def get(self, service: str) -> Assignment | None:
+    def assignment_of(self, service: str) -> Assignment | None:
         return self._assignments.get(service)
 
-    def holders(self, address: Address) -> tuple[str, ...]:
+    def services_with(self, address: Address) -> tuple[str, ...]:
         """Return the Services that have the address."""
-        return self._holders.holders(address)
+        return self._holders.services_with(address)
 
     def usage(self, pool: str) -> Usage:
         counts = {4: 0, 6: 0}
@@ -114,13 +114,13 @@ class AllocationTable:
             counts[address_range.version] += address_range.in_use
         return Usage(counts[4], counts[6])
 
-    def find_conflict(
+    def explain_sharing_conflict(
         self, address: Address, service: str, ports: frozenset[ServicePort], key: SharingKey
     ) -> str:
         """Return why the Service cannot share the address with the Services that have it, or "" if it can."""
-        return self._holders.find_conflict(address, service, ports, key)
+        return self._holders.explain_sharing_conflict(address, service, ports, key)
 
-    def is_leased(self, address: Address) -> bool:
+    def is_dhcp_address(self, address: Address) -> bool:
         """Return whether a DHCP server has granted the address."""
         pool = self._index.containing(address) if address.version == 4 else None
         return pool is not None and pool.uses_dhcp
@@ -128,7 +128,9 @@ class AllocationTable:
     def belongs_to_node(self, address: Address) -> bool:
         return isinstance(self.avoided.hosts.get(address), NodeAddress)
 
-    def find_obstacle(self, address: Address, service: str, tcp_ports: Iterable[int] = ()) -> str:
+    def explain_host_or_reservation(
+        self, address: Address, service: str, tcp_ports: Iterable[int] = ()
+    ) -> str:
         """Return why a host or a reservation keeps a Service from getting the address, or "".
 
         `tcp_ports`: the Service's ports, if it requests the address by name.  They show whether the Service
@@ -146,7 +148,8 @@ class AllocationTable:
         reservations = self._reserved.get(address, {})
         is_exclusive = any(reservation.exclusive for reservation in reservations.values())
         if is_exclusive and service not in reservations:
-            return f'"{address}" is reserved for {name_some(reservations)}, which had it a few minutes ago'
+            names = format_service_names(reservations)
+            return f'"{address}" is reserved for {names}, which had it a few minutes ago'
         return ""
 
     def _is_api_server_vip(self, address: Address, host: OtherHost, tcp_ports: Iterable[int]) -> bool:
@@ -162,7 +165,7 @@ class AllocationTable:
         """The addresses at which a speaker's ARP probe has found another host."""
         return self.avoided.taken
 
-    def explain_skipped(self, pool: Pool) -> str:
+    def describe_address_of_host(self, pool: Pool) -> str:
         """Return an example of the pool's addresses that a host has, and no Service; "" if there is none."""
         for address_range in self._ranges.get(pool.name, ()):
             for number, reason in address_range.avoided.items():
@@ -170,7 +173,7 @@ class AllocationTable:
                     return f'"{address_range.address(number)}" is {reason.what}'
         return ""
 
-    def lowest(
+    def find_best_address(
         self,
         pool: str,
         version: int,
@@ -194,7 +197,7 @@ class AllocationTable:
                 if (
                     address.version == version
                     and self._is_available(address, pool, service, ports, key)
-                    and self.avoided.find(address).risk <= risk
+                    and self.avoided.reason_to_avoid(address).risk <= risk
                 ):
                     return address
             return None
@@ -221,13 +224,13 @@ class AllocationTable:
         """Return the lowest address that the Service can share, or that is free and has this risk."""
 
         def may_share(address: Address) -> bool:
-            is_safe = self.avoided.find(address).risk <= MAX_REUSE_RISK
-            return is_safe and not self.find_obstacle(address, service)
+            is_safe = self.avoided.reason_to_avoid(address).risk <= MAX_REUSE_RISK
+            return is_safe and not self.explain_host_or_reservation(address, service)
 
         beyond_end = address_range.end + 1
         free = address_range.lowest_free() if address_range.risk is risk else None
         lowest = beyond_end if free is None else free
-        if key.sharing:  # the Service has the annotation `allow-shared-ip`
+        if key.shared_ip_annotation:
             lowest = self._holders.find_lowest_shareable(
                 address_range, lowest, service, ports, key, may_share
             )
@@ -238,19 +241,19 @@ class AllocationTable:
     ) -> bool:
         """Return whether the address is in the pool, and nothing keeps the Service from getting it."""
         owner = self._index.locate(address)  # unlike `containing`, None for .0 and .255 with avoidBuggyIPs
-        if owner is None or owner.name != pool or self.find_obstacle(address, service):
+        if owner is None or owner.name != pool or self.explain_host_or_reservation(address, service):
             return False
-        return not self.find_conflict(address, service, ports, key)
+        return not self.explain_sharing_conflict(address, service, ports, key)
 
     # ---------------------------------------------------------------------- writing
 
-    def take_new_capacity(self) -> bool:
+    def take_may_have_free_address(self) -> bool:
         """Return whether an address may have become free or shareable since the last call."""
         has_new_capacity, self._has_new_capacity = self._has_new_capacity, False
         return has_new_capacity
 
-    def note_change(self, service: str, before: Assignment | None) -> None:
-        """Compare a Service's assignment with the one that it had `before`, for `take_new_capacity`.
+    def note_if_address_freed(self, service: str, before: Assignment | None) -> None:
+        """Compare a Service's assignment with the one that it had `before`, for `take_may_have_free_address`.
 
         `release` and `assign` cannot tell: the allocator calls both for each edited Service, and mostly
         assigns the same addresses again.
@@ -258,7 +261,7 @@ class AllocationTable:
         after = self._assignments.get(service)
         if before is not None and after != before:
             self._has_new_capacity = True  # an address or a port may be free
-        elif before is None and after is not None and after.key.sharing:
+        elif before is None and after is not None and after.sharing_key.shared_ip_annotation:
             self._has_new_capacity = True  # other Services may share the new address
 
     def assign(self, assignment: Assignment) -> None:
@@ -277,12 +280,13 @@ class AllocationTable:
             raise AssignmentError(f"{quoted(assignment.addresses)} is not allowed in config")
         service = assignment.service
         for address in assignment.addresses:
-            if conflict := self.find_conflict(address, service, assignment.ports, assignment.key):
+            if conflict := self.explain_sharing_conflict(
+                address, service, assignment.ports, assignment.sharing_key
+            ):
                 raise AssignmentError(conflict)
         self.release(service)
-        # Add the Service's namespace to the key, if the pool forbids sharing across namespaces.
-        key = self._holders.scope_key(assignment.addresses[0], service, assignment.key)
-        assignment = assignment if key == assignment.key else replace(assignment, key=key)
+        key = self._holders.add_namespace_to_key(assignment.addresses[0], service, assignment.sharing_key)
+        assignment = assignment if key == assignment.sharing_key else replace(assignment, sharing_key=key)
         self._assignments[service] = assignment
         for address in assignment.addresses:
             if self._holders.add(address, assignment):
@@ -364,7 +368,7 @@ class AllocationTable:
             if not self._reserved[address]:
                 del self._reserved[address]
                 self._update_range(address)
-        # If the Service has got its addresses back, `note_change` decides.
+        # If the Service has got its addresses back, `note_if_address_freed` decides.
         assignment = self._assignments.get(service)
         if assignment is None or not set(reservation.addresses) <= set(assignment.addresses):
             self._has_new_capacity = True
@@ -417,7 +421,7 @@ class AllocationTable:
         if any(map(self._index.containing, changed)):
             self._has_new_capacity = True
 
-    def awaits_release(self, addresses: Iterable[Address], service: str) -> bool:
+    def is_still_in_other_status(self, addresses: Iterable[Address], service: str) -> bool:
         """Return whether one of the addresses is still in the status of another Service that has lost it."""
         return any(self._releasing_services.get(address, set()) - {service} for address in addresses)
 
@@ -474,7 +478,7 @@ class AllocationTable:
         index = bisect.bisect_right(ranges, number, key=lambda item: item.start) - 1
         if index < 0 or number > ranges[index].end:
             return
-        address_range, reason = ranges[index], self.avoided.find(address)
+        address_range, reason = ranges[index], self.avoided.reason_to_avoid(address)
         address_range.in_use += in_use_change
         is_avoided = reason.risk > address_range.risk
         if is_avoided:

@@ -55,7 +55,7 @@ class _Trial:
 class Trials:
     """Tracks the untried addresses of each Service, and when their trials end.
 
-    Call `set_ends` after changes.  Reconcile the Services of `take_ended`, at the latest at `next_at`.
+    Call `schedule_ends` after changes.  Reconcile the Services of `take_ended`, at the latest at `next_at`.
     """
 
     def __init__(self) -> None:
@@ -75,12 +75,12 @@ class Trials:
     def services(self) -> Iterable[str]:
         return self._trials.keys()
 
-    def addresses(self, service: str) -> tuple[Address, ...]:
+    def untried_addresses(self, service: str) -> tuple[Address, ...]:
         """Return the untried addresses of a Service."""
         trial = self._trials.get(service)
         return trial.addresses if trial is not None else ()
 
-    def announced(self, service: str) -> tuple[Address, ...]:
+    def last_announced_addresses(self, service: str) -> tuple[Address, ...]:
         """Return the last addresses that a node has announced for a Service of this name."""
         return self._announced.get(service, ())
 
@@ -130,7 +130,7 @@ class Trials:
         """Continue the trial that the previous controller has begun."""
         self.begin(service.key, service.untried_addresses)
 
-    def keep_only(self, service: str, addresses: Iterable[Address]) -> None:
+    def end_all_except(self, service: str, addresses: Iterable[Address]) -> None:
         """End the trial of all the Service's addresses except these."""
         if (trial := self._trials.get(service)) is not None:
             kept = frozenset(addresses)
@@ -138,7 +138,7 @@ class Trials:
             if not trial.addresses:
                 del self._trials[service]
 
-    def set_ends(self, services: Iterable[str], find_time: Callable[[str], float], now: float) -> None:
+    def schedule_ends(self, services: Iterable[str], find_time: Callable[[str], float], now: float) -> None:
         """Let the trials of these Services end in `find_time(service)` seconds, unless they end earlier."""
         for service in services:
             trial = self._trials.get(service)

@@ -33,7 +33,7 @@ from crier.kube.model.pool import PoolIndex, PoolObject
 from crier.kube.model.states import CONFIGURATION_ERROR
 from crier.kube.model.wire import SpecObject
 from crier.kube.resources import Resource
-from crier.policy.common_mistakes import misaligned_cidr
+from crier.policy.common_mistakes import explain_misaligned_cidr
 from crier.policy.node_addresses import find_node_addresses
 
 UNKNOWN_REFERENCE: Final = "UnknownReference"
@@ -192,7 +192,7 @@ def _find_likely_mistakes(objects: ConfigObjects, pools: PoolIndex) -> Iterator[
         explanations = [
             f"spec.addresses[{index}]: {explanation}"
             for index, text in enumerate(pool.spec.addresses or ())
-            if (explanation := misaligned_cidr(text))
+            if (explanation := explain_misaligned_cidr(text))
         ]
         if pool.name in node_in_pool:
             explanations.append(

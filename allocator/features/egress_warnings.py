@@ -27,7 +27,7 @@ class EgressWarnings(PassFeature):
     def __init__(self, context: PassContext) -> None:
         super().__init__(context)
         self._reported = ReportedEvents()
-        """The warnings that apply to each Service.  Its `replace` returns only those that are new."""
+        """The warnings that apply to each Service."""
         self._requesting: set[str] = set()
         """The Services with a valid request."""
         self._is_disabled = False
@@ -60,7 +60,7 @@ class EgressWarnings(PassFeature):
                 dict.fromkeys(sorted(self._requesting), now + WARNING_GRACE_PERIOD) if is_disabled else {}
             )
             for key in self._requesting:
-                self._reported.replace(key, ())
+                self._reported.replace_and_list_new(key, ())
 
     def finish_pass(
         self, services: Mapping[str, Service], changed: Collection[str], now: float
@@ -71,7 +71,9 @@ class EgressWarnings(PassFeature):
             key = next(iter(self._warn_at))
             del self._warn_at[key]
             message = f"{NO_EFFECT}: {NO_COMPONENT}; {ADD_COMPONENT}"
-            new += self._reported.replace(key, [ServiceEvent(key, "Warning", "EgressOff", message)])
+            new += self._reported.replace_and_list_new(
+                key, [ServiceEvent(key, "Warning", "EgressOff", message)]
+            )
         return new
 
     def _read(self, key: str, service: Service | None, now: float) -> list[ServiceEvent]:
@@ -83,7 +85,7 @@ class EgressWarnings(PassFeature):
         except EgressMistake as mistake:
             self._forget(key)
             warning = ServiceEvent(key, "Warning", "InvalidEgress", f"{NO_EFFECT}: {mistake}")
-            return self._reported.replace(key, [warning])
+            return self._reported.replace_and_list_new(key, [warning])
         if not requests_egress:
             self._forget(key)
         # Nothing has changed, so an earlier warning stays.
@@ -93,7 +95,7 @@ class EgressWarnings(PassFeature):
             self._requesting.add(key)
             if self._is_disabled:
                 self._warn_at[key] = now + WARNING_GRACE_PERIOD
-        return self._reported.replace(key, ())
+        return self._reported.replace_and_list_new(key, ())
 
     def _is_ours(self, service: Service) -> bool:
         return not service.is_load_balancer or (service.load_balancer_class or "") == self._context.lb_class

@@ -47,7 +47,7 @@ def with_node(write: StatusWrite, service: Service, node: str, *events: ServiceE
     )
 
 
-def annotate(service: Service, node: str, *events: ServiceEvent) -> StatusWrite:
+def make_node_write(service: Service, node: str, *events: ServiceEvent) -> StatusWrite:
     """Return the write that changes only the Service's node and its mark."""
     unchanged = StatusWrite(
         service=service.key,
@@ -62,7 +62,7 @@ def annotate(service: Service, node: str, *events: ServiceEvent) -> StatusWrite:
     return with_node(unchanged, service, node, *events)
 
 
-def is_own_choice(service: Service) -> bool:
+def is_node_chosen_by_crier(service: Service) -> bool:
     """Return whether the mark shows that Crier has chosen the Service's node."""
     return _is_marked(service) and not service.is_pinned
 
@@ -102,4 +102,4 @@ class ChoiceMarks:
         for key in keys:
             del self._wrong[key]
             self._writes[key] += 1
-        return [annotate(services[key], services[key].annotations[NODE_ANNOTATION]) for key in keys]
+        return [make_node_write(services[key], services[key].annotations[NODE_ANNOTATION]) for key in keys]

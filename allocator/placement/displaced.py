@@ -62,7 +62,9 @@ class DisplacedVips:
     def forget(self, service: str) -> None:
         self._displacements.pop(service, None)
 
-    def note(self, service: str, announcing: str, annotated: str, *, is_requested: bool, now: float) -> bool:
+    def note_and_check_overdue(
+        self, service: str, announcing: str, annotated: str, *, is_requested: bool, now: float
+    ) -> bool:
         """Record that a Service is displaced.  Return whether its annotation should have followed already.
 
         `announcing`: the node that has the VIP.  `annotated`: the node in the annotation.  `is_requested`:

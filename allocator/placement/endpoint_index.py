@@ -51,7 +51,7 @@ class EndpointIndex:
                 self._slices[new.service] = (*self._slices.get(new.service, ()), key)
         return services
 
-    def find(self, services: Iterable[str]) -> PodNodes:
+    def find_pod_nodes(self, services: Iterable[str]) -> PodNodes:
         """Return where the pods of all these Services are."""
         keys = (key for service in services for key in self._slices.get(service, ()))
         return PodNodes.combine(self._summaries[key].pods for key in keys)

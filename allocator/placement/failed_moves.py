@@ -21,13 +21,13 @@ MAX_AVOIDANCE: Final = 86_400.0
 """The limit of that time.  A failure is forgotten when its avoidance has been over for as long."""
 
 
-def find_way_back(statuses: Iterable[ServiceL2Status], placed_on: str) -> str:
+def find_node_to_return_to(statuses: Iterable[ServiceL2Status], placed_on: str) -> str:
     """Return the former node if clients get no replies on the present one, `placed_on`; else ""."""
     failed = (each for each in statuses if each.node == placed_on and each.unanswered)
     return next((each.answered_before_by for each in failed if each.answered_before_by), "")
 
 
-def find_avoided(services: Iterable[Service]) -> dict[str, float]:
+def find_avoided_nodes(services: Iterable[Service]) -> dict[str, float]:
     """Return each node that one of these Services has avoided, with the Unix time at which that ends."""
     entries = (each for service in services for each in service.avoided_nodes)
     return {each.name: each.until for each in sorted(entries, key=lambda each: each.until)}

@@ -1,7 +1,7 @@
 """Decides when a layer 2 VIP that should leave its node does so.  `crier/election/moves.py` has the reasons.
 
-A VIP is a Service's address.  `placement.py` calls `review` after each change of the Service, its pods or its
-speaker's report.  A move must reset no connection, so it needs one of two kinds of evidence:
+A VIP is a Service's address.  `placement.py` calls `find_due_move` after each change of the Service, its pods
+or its speaker's report.  A move must reset no connection, so it needs one of two kinds of evidence:
 
 - The VIP is *unused*: its address is new, or its Service has had no pod at all, and no node has announced it
   since.  Such a VIP goes to its pods at once, if possible before they are ready.
@@ -122,7 +122,7 @@ class MoveTiming:
     def forget(self, service: str) -> None:
         self._histories.pop(service, None)
 
-    def review(self, service: str, state: VipState, now: float) -> DueMove | None:
+    def find_due_move(self, service: str, state: VipState, now: float) -> DueMove | None:
         """Record the present state of a Service.  Return the move that is due, if any."""
         history = self._histories.setdefault(service, _History())
         _update_evidence(history, state, now)

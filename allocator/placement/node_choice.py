@@ -14,7 +14,7 @@ from collections.abc import Set as AbstractSet
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from crier.election.candidates import NodeSelection, ServiceOptions, elect, select_nodes
+from crier.election.candidates import NodeSelection, ServiceOptions, decide_candidates, select_nodes
 from crier.election.cluster_state import Configuration
 from crier.kube.model.addresses import parse_address
 from crier.kube.model.advertisement import L2Advertisement
@@ -110,10 +110,9 @@ class NodeChooser:
         selection = self._select_nodes(service, pool)
         if selection is None:
             return NodeChoice()
-        # With the policy Cluster and no EndpointSlices, `elect` excludes no node for the lack of a pod.
+        # With the policy Cluster, no node is excluded for the lack of a pod.
         anywhere = replace(service, external_traffic_policy="Cluster") if service.is_local else service
-        # `elect` returns the candidates in MetalLB's order, and why each other node is none.
-        decision = elect(anywhere, tuple(map(parse_address, addresses)), (), selection)
+        decision = decide_candidates(anywhere, tuple(map(parse_address, addresses)), (), selection)
         if not decision.candidates:
             return NodeChoice()
         if requested in decision.candidates:
@@ -126,7 +125,7 @@ class NodeChooser:
         node = pod_node if pod_node in options else min(options, key=vip_counts.__getitem__)
         if not requested:
             return NodeChoice(node)
-        exclusion = decision.why_not(requested) if requested in self.nodes else None
+        exclusion = decision.why_not_candidate(requested) if requested in self.nodes else None
         return NodeChoice(node, exclusion.text if exclusion else "there is no such node")
 
     def may_move_to(self, node: str, service: Service, addresses: tuple[str, ...], pool: str) -> bool:
@@ -153,13 +152,13 @@ class NodeChooser:
     def _find_preferred(self, selection: NodeSelection, addresses: tuple[str, ...]) -> _Preferred:
         """Return the most preferred of the selected nodes that may announce these VIPs."""
         # For 192.0.2.10, only the nodes with an interface in 192.0.2.0/24 count, if nodes have that subnet.
-        vip_subnets = selection.subnets.locate(map(parse_address, addresses))
-        in_subnet = selection.within(vip_subnets)
-        drained = selection.find_draining(addresses)  # `crier drain` has told them to give these VIPs up
+        vip_subnets = selection.subnets.find_zones(map(parse_address, addresses))
+        in_subnet = selection.restrict_to_subnets(vip_subnets)
+        drained = selection.find_drained_nodes(addresses)
         # `preferredNodeSelectors` groups the nodes into tiers, the best first.
         for tier in in_subnet.tiers:
             if nodes := tier.difference(drained):
-                interface_down = selection.subnets.find_failed(vip_subnets)
+                interface_down = selection.subnets.find_nodes_with_interface_down(vip_subnets)
                 return _Preferred(nodes, usable=nodes.intersection(self._usable) - interface_down)
         return _Preferred(frozenset(), usable=frozenset())
 

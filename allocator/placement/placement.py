@@ -24,19 +24,19 @@ from dataclasses import replace
 from itertools import chain, islice
 
 from allocator import events
-from allocator.addresses.status_write import StatusWrite, addresses_in
+from allocator.addresses.status_write import StatusWrite, addresses_in_status
 from allocator.placement import failed_moves
-from allocator.placement.annotating import ChoiceMarks, annotate, is_own_choice, with_node
+from allocator.placement.annotating import ChoiceMarks, is_node_chosen_by_crier, make_node_write, with_node
 from allocator.placement.displaced import DisplacedVips
 from allocator.placement.endpoint_index import EndpointIndex, SliceSummary
 from allocator.placement.move_timing import DueMove, MoveTiming, VipState
 from allocator.placement.node_choice import NodeChoice, NodeChooser
 from allocator.placement.vip_index import VipIndex
 from allocator.steps import Steps
-from crier.election.candidates import ServiceOptions, canonical_texts
+from crier.election.candidates import ServiceOptions, format_unique_addresses
 from crier.election.cluster_state import ObjectsByService
-from crier.election.moves import MoveReason, find_reason
-from crier.election.own_addresses import with_own_addresses
+from crier.election.moves import MoveReason, find_move_reason
+from crier.election.own_addresses import without_foreign_addresses
 from crier.kube.model.addresses import parse_address
 from crier.kube.model.advertisement import L2Advertisement
 from crier.kube.model.annotations import ALLOCATED_FROM, NODE_ANNOTATION
@@ -50,8 +50,8 @@ from crier.kube.model.states import ConfigurationState, ServiceL2Status
 class Placement:
     """Places the VIPs of all Services on nodes.
 
-    In each pass of the controller, and at `next_at`: call `observe` for the changed Services, `place` for
-    each write of addresses, and then `plan_moves` and `take_writes`.
+    In each pass of the controller, and at `next_at`: call `observe` for the changed Services,
+    `add_node_to_write` for each write of addresses, and then `plan_moves` and `take_writes`.
     """
 
     def __init__(self, options: ServiceOptions) -> None:
@@ -118,7 +118,7 @@ class Placement:
     def read_statuses(self, changed: Iterable[str], statuses: Mapping[str, ServiceL2Status]) -> set[str]:
         """Read changed ServiceL2Statuses.  Return their Services, for which `observe` must be called."""
         services = self._statuses.update(changed, statuses)
-        self._to_review.update(filter(self.vips.addresses, services))
+        self._to_review.update(filter(self.vips.addresses_of, services))
         return services
 
     def read_slices(self, changed: Iterable[str], summaries: Mapping[str, SliceSummary]) -> bool:
@@ -126,14 +126,14 @@ class Placement:
 
         This may be called at any time, also between two steps of `plan_moves`.
         """
-        with_vip = set(filter(self.vips.addresses, self.endpoints.update(changed, summaries)))
+        with_vip = set(filter(self.vips.addresses_of, self.endpoints.update(changed, summaries)))
         self._to_review |= with_vip
         return bool(with_vip)
 
     def observe(self, key: str, service: Service | None, now: float) -> None:
         """Compare the annotation of a Service with the node that announces it.  None: it was deleted."""
         addresses = self._read_addresses(service) if service is not None else ()
-        if addresses != (old_addresses := self.vips.addresses(key)):
+        if addresses != (old_addresses := self.vips.addresses_of(key)):
             self._review_sharers(key, old_addresses)
         if service is None or not addresses:
             self._forget(key)
@@ -141,7 +141,7 @@ class Placement:
         annotated, announcing = service.annotations.get(NODE_ANNOTATION, ""), self._announcing_node(key)
         # `self.vips` still has the previous annotation.  If that named the announcing node, a difference now
         # means that the annotation was edited, and not that the VIP has failed over.
-        is_move_requested = annotated in self.chooser.nodes and self.vips.node(key) == announcing
+        is_move_requested = annotated in self.chooser.nodes and self.vips.node_of(key) == announcing
         self.vips.put(key, addresses, annotated or announcing)
         self._to_review.add(key)
         self._marks.observe(service)
@@ -151,8 +151,9 @@ class Placement:
             self._displaced.forget(key)
             return
         self._unplaced.discard(key)
-        # Start the delay after which the annotation follows.  True: that delay is already over.
-        if self._displaced.note(key, announcing, annotated, is_requested=is_move_requested, now=now):
+        if self._displaced.note_and_check_overdue(
+            key, announcing, annotated, is_requested=is_move_requested, now=now
+        ):
             self._due_annotations[key] = announcing  # the last write did not take effect
 
     def _review_sharers(self, key: str, addresses: tuple[str, ...]) -> None:
@@ -161,7 +162,7 @@ class Placement:
         One Service of each address is enough, because a review covers its whole group.
         """
         for address in addresses:
-            remaining = (sharer for sharer in self.vips.holders([address]) if sharer != key)
+            remaining = (sharer for sharer in self.vips.services_with([address]) if sharer != key)
             self._to_review.update(islice(remaining, 1))
 
     def _forget(self, key: str) -> None:
@@ -186,8 +187,8 @@ class Placement:
         if not service.is_load_balancer or (service.load_balancer_class or "") != self._lb_class:
             return ()
         if self.chooser.configuration is not None:
-            service = with_own_addresses(service, self.chooser.configuration.pools)
-        return canonical_texts(addresses_in(service))
+            service = without_foreign_addresses(service, self.chooser.configuration.pools)
+        return format_unique_addresses(addresses_in_status(service))
 
     def _announcing_node(self, service: str) -> str:
         """Return the node that announces a Service; "" if that is not clear.
@@ -200,21 +201,21 @@ class Placement:
 
     # -------------------------------------------------------------------------------------- new VIPs
 
-    def place(self, write: StatusWrite, service: Service) -> StatusWrite:
+    def add_node_to_write(self, write: StatusWrite, service: Service) -> StatusWrite:
         """Add the node to a write that changes the addresses of a Service."""
         if not write.addresses:
             return write
         key, annotated = service.key, service.annotations.get(NODE_ANNOTATION, "")
         # The Service keeps its first address, and so its node.
         if write.addresses[0] in service.ingress_ips:
-            return with_node(write, service, annotated or self.vips.node(key))
+            return with_node(write, service, annotated or self.vips.node_of(key))
         # In a Service that was restored or copied, Crier's earlier choice means nothing.
-        chosen_by_user = "" if is_own_choice(service) else annotated
+        chosen_by_user = "" if is_node_chosen_by_crier(service) else annotated
         # Another client may have removed the address and the annotation.  The VIP still is where it was.
         requested = chosen_by_user or self._announcing_node(key)
         node, refusal = self._choose(service, write.addresses, write.pool, requested)
         # No Service has had this address, so it has no connections, and may follow its pods at once.
-        if not requested and next(self.vips.holders(write.addresses), None) is None:
+        if not requested and next(self.vips.services_with(write.addresses), None) is None:
             self._timing.note_new_address(key)
         self.vips.put(key, write.addresses, node)
         if not node:
@@ -225,10 +226,10 @@ class Placement:
 
     def _choose(self, service: Service, addresses: tuple[str, ...], pool: str, requested: str) -> NodeChoice:
         """Choose a node for new addresses.  A Service that shares an address gets the node of its group."""
-        sharers = (sharer for sharer in self.vips.holders(addresses) if sharer != service.key)
-        if node := next(filter(None, map(self.vips.node, sharers)), ""):
+        sharers = (sharer for sharer in self.vips.services_with(addresses) if sharer != service.key)
+        if node := next(filter(None, map(self.vips.node_of, sharers)), ""):
             return NodeChoice(node)
-        pod_node = self.endpoints.find([service.key]).expected_node
+        pod_node = self.endpoints.find_pod_nodes([service.key]).expected_node
         return self.chooser.choose(
             service, addresses, pool, requested=requested, pod_node=pod_node, vip_counts=self.vips.counts
         )
@@ -261,9 +262,11 @@ class Placement:
         for key, node in self._displaced.take_settled(now):
             self._due_annotations[key] = node
             # Services that share the address must follow, too.  Without endpoints, they have no status.
-            addresses = [address for address in self.vips.addresses(key) if (address, node) not in followed]
+            addresses = [
+                address for address in self.vips.addresses_of(key) if (address, node) not in followed
+            ]
             followed.update((address, node) for address in addresses)
-            for sharer in self.vips.holders(addresses):
+            for sharer in self.vips.services_with(addresses):
                 if not self._announcing_node(sharer):
                     self._due_annotations[sharer] = node
             yield
@@ -286,11 +289,11 @@ class Placement:
         members = [services[key] for key in group if key in services]
         statuses = list(chain.from_iterable(self._statuses.groups.get(key, ()) for key in group))
         state = self._read_vip_state(group, members, statuses)
-        move = self._timing.review(group_key, state, now)
+        move = self._timing.find_due_move(group_key, state, now)
         # `is_pinned`: a user has set the annotation.
         if not state.placed_on or any(each.is_pinned for each in members):
             return
-        former = failed_moves.find_way_back(statuses, state.placed_on)
+        former = failed_moves.find_node_to_return_to(statuses, state.placed_on)
         if self._may_return_to(former, state, now):
             self._due_moves[group_key] = DueMove(former, is_undo=True)
         elif move is not None and self._may_move_all(members, move):
@@ -306,11 +309,11 @@ class Placement:
     def _read_vip_state(
         self, group: set[str], members: Collection[Service], statuses: Collection[ServiceL2Status]
     ) -> VipState:
-        placed_on, pods = self.vips.node(min(group)), self.endpoints.find(group)
+        placed_on, pods = self.vips.node_of(min(group)), self.endpoints.find_pod_nodes(group)
         # `pods.ready` names at most two nodes.  With pods on three, `placed_on` may seem to have none, and
         # the reason is wrong.  That is harmless: the speaker knows all pods, and then reports no safe target.
         node = self.chooser.nodes.get(placed_on) or Node(name=placed_on)
-        reason = find_reason(node, pods.ready, is_local=any(each.is_local for each in members))
+        reason = find_move_reason(node, pods.ready, is_local=any(each.is_local for each in members))
         # The speaker that has the VIP reports in each ServiceL2Status to which node it can hand over without
         # resetting connections.  That counts only if this speaker is on the annotated node, and names the
         # same target for all Services of the group.
@@ -319,7 +322,7 @@ class Placement:
             pods,
             placed_on,
             reason,
-            failed_moves.find_avoided(members),
+            failed_moves.find_avoided_nodes(members),
             is_announced=bool(statuses),
             safe_target=targets.pop() if len(targets) == 1 else "",
             idle_at=max((status.idle_at for status in statuses), default=""),
@@ -333,7 +336,7 @@ class Placement:
         return all(self._may_move(each, move.node) for each in members)
 
     def _may_move(self, service: Service, node: str) -> bool:
-        addresses = self.vips.addresses(service.key)
+        addresses = self.vips.addresses_of(service.key)
         configuration = self.chooser.configuration
         pool = configuration.pools.containing(parse_address(addresses[0])) if configuration else None
         return pool is not None and self.chooser.may_move_to(node, service, addresses, pool.name)
@@ -368,12 +371,12 @@ class Placement:
                 continue
             annotated = service.annotations.get(NODE_ANNOTATION, "")
             if annotated in nodes and annotated != node:
-                writes.append(annotate(service, node, events.node_changed(key, annotated, node)))
+                writes.append(make_node_write(service, node, events.node_changed(key, annotated, node)))
             elif annotated and annotated != node:
                 event = events.node_refused(key, annotated, "there is no such node", node)
-                writes.append(annotate(service, node, event))
+                writes.append(make_node_write(service, node, event))
             elif not annotated:
-                writes.append(annotate(service, node))
+                writes.append(make_node_write(service, node))
         return writes
 
     def _start_move(
@@ -393,8 +396,8 @@ class Placement:
             return
         # The VIP follows its pods.  With replicas, its next such move must wait longer.
         if move.reason is MoveReason.PODS:
-            self._timing.note_move_to_pods(group_key, self.endpoints.find(group))
-        before = self.vips.node(group_key)
+            self._timing.note_move_to_pods(group_key, self.endpoints.find_pod_nodes(group))
+        before = self.vips.node_of(group_key)
         for service in sorted((services[key] for key in group), key=lambda each: (each.created, each.key)):
             yield _write_move(service, before, move, now)
 
@@ -404,7 +407,7 @@ def _write_move(service: Service, before: str, move: DueMove, now: float) -> Sta
     if move.is_undo:  # clients got no replies on `before`, so the Service avoids that node for a while
         avoided_nodes, duration = failed_moves.add_failure(service, before, now)
         event = events.move_undone(service.key, before, move.node, duration)
-        return replace(annotate(service, move.node, event), avoided_nodes=avoided_nodes)
+        return replace(make_node_write(service, move.node, event), avoided_nodes=avoided_nodes)
     if move.reason is None:  # no client has used the VIP
-        return annotate(service, move.node)
-    return annotate(service, move.node, events.moved(service.key, before, move.node, move.reason))
+        return make_node_write(service, move.node)
+    return make_node_write(service, move.node, events.moved(service.key, before, move.node, move.reason))

@@ -32,7 +32,7 @@ class VipIndex:
             self._nodes[service] = node
         self._count(touched, 1)
 
-    def node(self, service: str) -> str:
+    def node_of(self, service: str) -> str:
         """Return the node of a Service; "" if it has none."""
         return self._nodes.get(service, "")
 
@@ -40,19 +40,19 @@ class VipIndex:
         """Return the Services on these nodes."""
         return [service for service, node in self._nodes.items() if node in nodes] if nodes else []
 
-    def addresses(self, service: str) -> tuple[str, ...]:
+    def addresses_of(self, service: str) -> tuple[str, ...]:
         return self._shared.addresses(service)
 
-    def holders(self, addresses: Iterable[str]) -> Iterator[str]:
+    def services_with(self, addresses: Iterable[str]) -> Iterator[str]:
         """Yield the Services that have one of these addresses."""
         return (service for address in addresses for service in self._shared.services(address))
 
     def groups(self, services: Iterable[str]) -> Iterator[set[str]]:
         """Yield each of these Services once, in a set with all Services that share addresses with it."""
-        return self._shared.groups(address for service in services for address in self.addresses(service))
+        return self._shared.groups(address for service in services for address in self.addresses_of(service))
 
     def _count(self, addresses: Iterable[str], amount: int) -> None:
         """Add `amount` to the count of each address's node, which is that of its first Service."""
         for address in addresses:
             if holders := self._shared.services(address):
-                self.counts[self.node(next(iter(holders)))] += amount
+                self.counts[self.node_of(next(iter(holders)))] += amount

@@ -43,7 +43,7 @@ def secret_object(namespace: str, name: str, value: bytes, owner: dict[str, Any]
     return {"metadata": metadata, "type": "Opaque", "data": {KEY: base64.b64encode(value).decode()}}
 
 
-async def keep_secret(api: Api, namespace: str, name: str, deployment: str) -> NoReturn:
+async def keep_gossip_secret(api: Api, namespace: str, name: str, deployment: str) -> NoReturn:
     """Create the Secret whenever it is missing, with its last key: running speakers still use that."""
     key = b""
     while True:

@@ -28,7 +28,7 @@ OTHER_POOL: Final = re.compile(r'overlaps with already defined CIDR "[^"]*" in p
 """Finds the name of the second pool in a message about overlapping pools."""
 
 
-def capacity(pool: Pool) -> Usage:
+def pool_capacity(pool: Pool) -> Usage:
     """Return how many addresses the pool contains, by IP family; each number is at most `MAX_INT64`.
 
     For addresses from DHCP, it is the pool's limit of leases, because the server's range is unknown.
@@ -50,9 +50,9 @@ def _count_buggy(network: Network) -> int:
     return sum(map(is_buggy, {network.network_address, network.broadcast_address}))
 
 
-def counters(pool: Pool, table: AllocationTable) -> Counters:
+def count_pool_addresses(pool: Pool, table: AllocationTable) -> Counters:
     """Return the status of an IPAddressPool: the numbers of its assigned and available addresses."""
-    total, used = capacity(pool), table.usage(pool.name)
+    total, used = pool_capacity(pool), table.usage(pool.name)
     return Counters(used.ipv4, used.ipv6, total.ipv4 - used.ipv4, total.ipv6 - used.ipv6)
 
 
@@ -80,7 +80,7 @@ def pool_findings(
 def list_refusals(controller: Controller) -> tuple[HinderedServices, ...]:
     """Return the Services that get no address, by reason.  The remedy names a group's first Service."""
     refused: dict[str, list[ServiceEvent]] = {}
-    for event in controller.allocator.reported.warnings:
+    for event in controller.allocator.reported_events.warnings:
         # Only an Event about a missing address has `why`.
         if event.why:
             refused.setdefault(event.why, []).append(event)
@@ -96,7 +96,7 @@ def list_refusals(controller: Controller) -> tuple[HinderedServices, ...]:
 
 
 def list_pools(table: AllocationTable) -> tuple[PoolUsage, ...]:
-    counted = {name: counters(pool, table) for name, pool in sorted(table.pools.pools.items())}
+    counted = {name: count_pool_addresses(pool, table) for name, pool in sorted(table.pools.pools.items())}
     return tuple(
         PoolUsage(
             name=name,

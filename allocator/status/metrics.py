@@ -10,7 +10,7 @@ from typing import Final
 
 from allocator.addresses.table import Usage
 from allocator.controller import Controller
-from allocator.status.document import MAX_INT64, capacity
+from allocator.status.document import MAX_INT64, pool_capacity
 from crier.ops import process_metrics
 from crier.ops.metrics import Family, Labels, Registry, Reported, reading
 
@@ -28,7 +28,7 @@ _LEADER_METRICS: Final[tuple[tuple[str, str, Callable[[Controller], float]], ...
     (
         "metallb_k8s_client_config_loaded_bool",
         "1 if a configuration is in use.",
-        lambda controller: controller.allocator.configured,
+        lambda controller: controller.allocator.has_valid_pools,
     ),
     (
         "metallb_k8s_client_config_stale_bool",
@@ -89,7 +89,7 @@ def registry(
 
 def _pool_metrics(controller: Controller) -> Iterator[Reported]:
     def total(pool: str) -> Usage:
-        return capacity(controller.allocator.table.pools.pools[pool])
+        return pool_capacity(controller.allocator.table.pools.pools[pool])
 
     def used(pool: str) -> Usage:
         return controller.allocator.table.usage(pool)

@@ -122,8 +122,7 @@ class ConfigStatusWriter:
         pools = controller.pools.objects.values()
         faults = status_document.pool_findings(controller.problems, pools, self._namespace)
         self._report((*faults, *(self._validate() or ())))
-        # `configured`: valid pools are in use.  `synced`: the objects have been read from the API.
-        if controller.allocator.configured:
+        if controller.allocator.has_valid_pools:
             for key in list(controller.pools.objects):
                 await self._write_counters(key)
         if controller.states.synced and controller.synced:
@@ -159,7 +158,7 @@ class ConfigStatusWriter:
 
     def _is_paused(self, name: str, content: object) -> bool:
         """Return True if the write of this content must wait, because another client keeps undoing it."""
-        pause = self._overwrites.check(name, content, trio.current_time())
+        pause = self._overwrites.find_pause(name, content, trio.current_time())
         if pause is None:
             return False
         if pause.is_new:
@@ -176,7 +175,7 @@ class ConfigStatusWriter:
             pool = table.pools.pools.get(pool_object.name) if pool_object else None
             if pool_object is None or pool is None:
                 return  # deleted, or not in use
-            counters = status_document.counters(pool, table)
+            counters = status_document.count_pool_addresses(pool, table)
         if pool_object.counters == counters:
             return
         next_at = self._counters_written.get(pool_object.uid, -inf) + COUNTERS_INTERVAL

@@ -1,6 +1,6 @@
 """Detects another client that undoes the controller's writes, and decides how long to wait.  Does no I/O.
 
-The controller calls `check` before each write, and `record_write` after it.  For example, Crier writes
+The controller calls `find_pause` before each write, and `record_write` after it.  For example, Crier writes
 192.0.2.10 into a Service's status, and a second load balancer at once replaces it by its own 198.51.100.7:
 
 1. After the first time, the controller writes 192.0.2.10 again.
@@ -37,7 +37,7 @@ class _LastWrite:
     undone: int = 0
     """Number of times in a row that another client undid this write."""
     is_undone: bool = False
-    """True once `check` has counted this write as undone."""
+    """True once `find_pause` has counted this write as undone."""
     retry_at: float = 0.0
 
 
@@ -73,7 +73,7 @@ class OverwriteDetector:
             if self._last[key].written_at < now - UNDO_WINDOW - MAX_PAUSE:
                 del self._last[key]
 
-    def check(self, name: str, content: object, now: float) -> Pause | None:
+    def find_pause(self, name: str, content: object, now: float) -> Pause | None:
         """Return a `Pause` if another client has undone the same write too often; None if it may be sent.
 
         A write counts as undone when the controller needs to write the same `content` again.
@@ -95,7 +95,7 @@ class OverwriteDetector:
                 last.retry_at = now + min(MAX_PAUSE, FIRST_PAUSE * 2 ** (last.undone - MAX_UNDONE))
         return Pause(last.retry_at, last.undone, is_new) if now < last.retry_at else None
 
-    def is_shared(self, name: str) -> bool:
+    def keeps_foreign_addresses(self, name: str) -> bool:
         """Return whether writes to this object should keep what the other client has written."""
         return name in self._shared
 

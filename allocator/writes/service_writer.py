@@ -99,7 +99,7 @@ def write_service(api: Api, write: StatusWrite) -> Done | Stale:
         return newer
 
 
-def is_in_place(write: StatusWrite, service: Service) -> bool:
+def is_already_applied(write: StatusWrite, service: Service) -> bool:
     """Return whether the Service already is as the write would make it."""
     annotations = service.annotations
     return (

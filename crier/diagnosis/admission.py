@@ -20,7 +20,7 @@ from crier.kube.model.network_policy import NetworkPolicy
 from crier.kube.model.selector import Selector, parse_selector
 from crier.kube.model.service import Service
 from crier.ops.text import short_list
-from crier.policy.network_policy import admits, admits_all, find_networks, is_within
+from crier.policy.network_policy import admits, admits_all, is_within, list_admitted_networks
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +40,9 @@ class Admission:
     def blocks_all_clients(self) -> bool:
         """True if the policies admit no address outside the cluster: no ingress rule allows an IP range."""
         all_policies = (*self.policies, *self.possible_policies)
-        return bool(self.policies) and not any(find_networks(policy, self.ports) for policy in all_policies)
+        return bool(self.policies) and not any(
+            list_admitted_networks(policy, self.ports) for policy in all_policies
+        )
 
     @property
     def blocks_some_clients(self) -> bool:
@@ -51,7 +53,9 @@ class Admission:
     @property
     def networks(self) -> tuple[str, ...]:
         """The networks that the policies admit."""
-        return tuple(network for policy in self.policies for network in find_networks(policy, self.ports))
+        return tuple(
+            network for policy in self.policies for network in list_admitted_networks(policy, self.ports)
+        )
 
     def is_open_by(self, policies: Sequence[NetworkPolicy]) -> bool:
         """Return whether these policies admit every client, in each IP family of the Service."""

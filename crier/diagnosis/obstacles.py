@@ -75,7 +75,7 @@ def find_remedy(reason: object, node: str = "") -> Fix | Remedy:
         case Fix():
             return reason
         # The VIP is also a node's own address, but not the main one that its kubelet reports.
-        case UsedByNode(user=NodeAddress(node=user_node, is_main=False)):
+        case UsedByNode(user=NodeAddress(node=user_node, is_from_kubelet=False)):
             return Remedy(f"{_ANOTHER_ADDRESS}; or, if {user_node} does not need it, remove it there")
         case NodeExclusion.NETWORK_UNAVAILABLE:
             return Remedy(f"repair the pod network (CNI) on {node}")

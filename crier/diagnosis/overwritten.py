@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from crier.diagnosis.legacy_messages import read_summary
-from crier.election.own_addresses import find_own_addresses
+from crier.election.own_addresses import find_status_addresses_in_pools
 from crier.inspect.cluster import ClusterState
 from crier.kube.model.pool import PoolIndex, read_pools
 from crier.kube.model.timestamps import format_time
@@ -37,7 +37,9 @@ def find_overwritten(cluster: ClusterState, pools: PoolIndex) -> dict[str, str]:
         service = cluster.services.get(event.about)
         if service is None or event.reason not in EVENT_REASONS or event.last < oldest_valid:
             continue
-        # `find_own_addresses` returns the addresses in the status without those of the other load balancer.
-        if event.last >= oldest_fresh or find_own_addresses(service, pools) != service.ingress_ips:
+        if (
+            event.last >= oldest_fresh
+            or find_status_addresses_in_pools(service, pools) != service.ingress_ips
+        ):
             overwritten[event.about] = f"another load balancer writes its status: {read_summary(event)}"
     return overwritten

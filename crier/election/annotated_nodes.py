@@ -40,7 +40,7 @@ class AnnotatedNodes:
         """The annotation that counts for each of these Services."""
 
     def update(self, changed: Iterable[str], services: Mapping[str, Service]) -> set[str]:
-        """Read the changed Services again.  Return all Services for which `find` returns another node now."""
+        """Read the changed Services again.  Return all Services that have another node now."""
         affected: set[str] = set()
         changed_addresses: set[str] = set()
         for key in changed:
@@ -69,7 +69,7 @@ class AnnotatedNodes:
             self._nodes.update(dict.fromkeys(group, node))
         return affected
 
-    def find(self, service: str) -> str:
+    def node_of(self, service: str) -> str:
         """Return the node in the annotation that counts for the Service; "" if there is no annotation."""
         return self._nodes.get(service, "")
 

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from itertools import chain
 from typing import TypeAlias, overload
 
-from crier.election.node_order import rank, sort_candidates
+from crier.election.node_order import sort_by_metallb_hash, sort_candidates
 
 Tiers: TypeAlias = tuple[frozenset[str], ...]
 """Sets of equally preferred nodes, the most preferred first."""
@@ -64,7 +64,7 @@ class Candidates(Sequence[str]):
 
     def __iter__(self) -> Iterator[str]:
         tiers = self.tiers
-        order = rank(self.hashed, chain(*tiers))
+        order = sort_by_metallb_hash(self.hashed, chain(*tiers))
         # `tiers` is already filtered.  The first item of the result is the sorted names.
         return iter(sort_candidates(order, tiers, self.placed_on, only_on=None, not_on=())[0])
 

@@ -4,7 +4,7 @@ Every speaker finds the same order, because all speakers read the same objects. 
 that are down.  `owner.py` elects the owner among the candidates.
 
 - `NodeExclusion` names each rule that excludes a node.  `select_nodes` applies the rules that depend only on
-  the node and the L2Advertisements.  `elect` applies the rules that also depend on the Service.
+  the node and the L2Advertisements.  `decide_candidates` applies the rules that also depend on the Service.
 - If a VIP lies in the subnet of some node's interface, nodes without such an interface are excluded, too.
 - `node_order` sorts the remaining nodes: first by `preferredNodeSelectors`, then the node on which the
   controller has placed the Service, then by MetalLB's hash.  Without a placement, the order is MetalLB's.
@@ -32,7 +32,7 @@ from typing import ClassVar, TypeAlias
 
 import msgspec
 
-from crier.election.node_order import rank, sort_candidates
+from crier.election.node_order import sort_by_metallb_hash, sort_candidates
 from crier.election.reasons import Obstacle, Reason
 from crier.election.subnets import LOST, NO_ZONE6, OutsideSubnet, SubnetNodes, Zones, combine_reports
 from crier.kube.model.addresses import Address, Network
@@ -102,7 +102,7 @@ class ServiceDecision(msgspec.Struct, frozen=True, gc=False):
     """The reason why no node announces the Service."""
     excluded: Exclusions = msgspec.field(default_factory=dict)
 
-    def why_not(self, node: str) -> Obstacle | L2Objection | Exclusion | None:
+    def why_not_candidate(self, node: str) -> Obstacle | L2Objection | Exclusion | None:
         """Return why a node is not a candidate, or None if it is one."""
         if node in self.candidates:
             return None
@@ -128,13 +128,13 @@ class NodeSelection:
     lan: tuple[str, ...] = ()
     """All subnets on the LAN of the Service's addresses, those with the most nodes first."""
     _within: dict[Zones, NodeSelection] = field(default_factory=dict, init=False, compare=False, repr=False)
-    """Cache for the results of `within`."""
+    """Cache for the results of `restrict_to_subnets`."""
 
-    def within(self, zones: Zones) -> NodeSelection:
+    def restrict_to_subnets(self, zones: Zones) -> NodeSelection:
         """Return the selection without the nodes that have no interface in the subnets of a Service's VIPs.
 
         A node needs one for each VIP, because all VIPs of a Service are on one node.
-        `zones`: the result of `SubnetNodes.locate`.
+        `zones`: the result of `SubnetNodes.find_zones`.
         """
         if not any(zones):
             return self
@@ -143,7 +143,7 @@ class NodeSelection:
         return self._within[zones]
 
     def _find_within(self, zones: Zones) -> NodeSelection:
-        """Compute the result of `within`, with a network ID that also covers the subnets."""
+        """Compute the result of `restrict_to_subnets`, with a network ID that also covers the subnets."""
         # For each VIP, the subnets that contain it.  `NO_ZONE6` counts as zone 0, which has none.
         subnets = [self.subnets.zones[max(zone, 0)] for zone in zones]
         # Reversed, so that the reason names the subnet of the first address that a node lacks.
@@ -151,7 +151,7 @@ class NodeSelection:
             node: OutsideSubnet(containing[0])
             for containing in reversed(subnets)
             if containing
-            for node in self.subnets.outside(chain(*self.tiers), containing)
+            for node in self.subnets.nodes_outside(chain(*self.tiers), containing)
         }
         names = " ".join(
             str(subnet)
@@ -169,7 +169,7 @@ class NodeSelection:
             lan=tuple(map(str, self.subnets.find_lan(zones))),
         )
 
-    def find_draining(self, vips: Iterable[str]) -> tuple[str, ...]:
+    def find_drained_nodes(self, vips: Iterable[str]) -> tuple[str, ...]:
         """Return the nodes that `crier drain` has told to give up one of a Service's VIPs, and so all."""
         if not self.draining:
             return ()
@@ -237,7 +237,7 @@ def _find_interfaces(ads: Sequence[L2Advertisement], node: Node | None) -> tuple
     return tuple(sorted({name for ad in selecting for name in ad.interfaces}))
 
 
-def elect(
+def decide_candidates(
     service: Service,
     addresses: Sequence[Address],
     slices: Iterable[EndpointSlice],
@@ -249,15 +249,15 @@ def elect(
     `placed_on` is the node that the controller has chosen for the Service, in the annotation
     `crier.dev/node`.  That node comes first in its tier.  "", or a name that no node has, has no effect.
     """
-    texts = canonical_texts(addresses)
+    texts = format_unique_addresses(addresses)
     # A subnet that only one node reports may be a network of its containers.  It must not take a working VIP
     # from another node, so the zones depend on where the Service is placed.
-    zones = selection.subnets.locate(addresses, placed_on)
-    selection = selection.within(zones)
+    zones = selection.subnets.find_zones(addresses, placed_on)
+    selection = selection.restrict_to_subnets(zones)
     nodes = frozenset(chain(*selection.tiers))
-    draining = selection.find_draining(texts)
+    draining = selection.find_drained_nodes(texts)
     candidates, tiers = sort_candidates(
-        rank(texts[0], nodes),
+        sort_by_metallb_hash(texts[0], nodes),
         selection.tiers,
         placed_on if placed_on in nodes or placed_on in selection.excluded else "",
         only_on=find_nodes_allowed_by_endpoints(service, slices),
@@ -290,11 +290,11 @@ def find_nodes_allowed_by_endpoints(
     """
     if not service.is_local:
         return None
-    names = find_local_nodes(slices)
+    names = find_serving_endpoint_nodes(slices)
     return None if names == {""} else names
 
 
-def find_local_nodes(slices: Iterable[EndpointSlice]) -> frozenset[str]:
+def find_serving_endpoint_nodes(slices: Iterable[EndpointSlice]) -> frozenset[str]:
     """Return the nodes of the endpoints that are ready or serving; "" for endpoints without a node."""
     return frozenset(endpoint.node_name for endpoint in serving_endpoints(slices))
 
@@ -306,7 +306,7 @@ def serving_endpoints(slices: Iterable[EndpointSlice]) -> Iterable[Endpoint]:
     )
 
 
-def canonical_texts(addresses: Iterable[Address]) -> tuple[str, ...]:
+def format_unique_addresses(addresses: Iterable[Address]) -> tuple[str, ...]:
     return tuple(dict.fromkeys(map(str, addresses)))
 
 

@@ -27,7 +27,7 @@ class Configuration(Struct, frozen=True, eq=False):
     """Pools and L2Advertisements that were checked together.  `==` is only true for the same object."""
 
     pools: PoolIndex
-    attached: Mapping[str, tuple[L2Advertisement, ...]]
+    ads_by_pool: Mapping[str, tuple[L2Advertisement, ...]]
     """The advertisements that select each pool, by the pool's name."""
 
     @classmethod
@@ -56,7 +56,7 @@ class Configuration(Struct, frozen=True, eq=False):
 
     def advertisements(self, pool: Pool, service: Service) -> tuple[L2Advertisement, ...]:
         """Return the advertisements that select the pool and the Service."""
-        return tuple(ad for ad in self.attached.get(pool.name, ()) if ad.selects_service(service.labels))
+        return tuple(ad for ad in self.ads_by_pool.get(pool.name, ()) if ad.selects_service(service.labels))
 
 
 class ChangeSet(Struct, frozen=True):
@@ -160,7 +160,7 @@ def _sorted_by_name(objects: Iterable[T]) -> tuple[T, ...]:
     return tuple(sorted(objects, key=lambda obj: obj.name))
 
 
-def addresses(service: Service) -> tuple[Address, ...] | None:
+def parse_status_addresses(service: Service) -> tuple[Address, ...] | None:
     """Return the Service's addresses in the order of its status; None if one of them is invalid."""
     try:
         return tuple(parse_address(text) for text in service.ingress_ips)

@@ -40,7 +40,7 @@ class MoveReason(Enum):
         return self is not MoveReason.PODS
 
 
-def find_reason(node: Node, ready_nodes: Collection[str], *, is_local: bool) -> MoveReason | None:
+def find_move_reason(node: Node, ready_nodes: Collection[str], *, is_local: bool) -> MoveReason | None:
     """Return why a VIP should leave this node; None if it should stay.
 
     `ready_nodes`: the nodes with ready pods of the VIP's Services.  `is_local`: a node can serve the VIP only
@@ -66,11 +66,11 @@ def find_ready_nodes(slices: Iterable[EndpointSlice]) -> frozenset[str]:
     )
 
 
-def should_avoid(node: Node, service: Service, slices: Sequence[EndpointSlice]) -> bool:
+def should_routers_avoid_node(node: Node, service: Service, slices: Sequence[EndpointSlice]) -> bool:
     """Return whether routers should send a Service's new connections to other nodes than this one."""
     # `find_nodes_allowed_by_endpoints` is None unless the policy is Local and the endpoints name their nodes.
     is_local = find_nodes_allowed_by_endpoints(service, slices) is not None
-    reason = find_reason(node, find_ready_nodes(slices), is_local=is_local)
+    reason = find_move_reason(node, find_ready_nodes(slices), is_local=is_local)
     return reason is not None and reason.is_urgent
 
 
@@ -111,7 +111,7 @@ def find_move(owner: str, group: Sequence[GroupMember], nodes: Mapping[str, Node
     local_members = list(filter(_needs_local_pod, group))
     for member in local_members:
         ready_nodes &= find_ready_nodes(member.slices)
-    reason = find_reason(nodes[owner], ready_nodes, is_local=bool(local_members))
+    reason = find_move_reason(nodes[owner], ready_nodes, is_local=bool(local_members))
     if reason is None:
         return None
     targets = _find_allowed_nodes(group, nodes, now) - {owner}

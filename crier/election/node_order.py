@@ -49,7 +49,7 @@ def sort_candidates(
     return tuple(candidates), tuple(sizes) if placed_on else ()
 
 
-def rank(address: IPv4Address | IPv6Address | str, nodes: Iterable[str]) -> tuple[str, ...]:
+def sort_by_metallb_hash(address: IPv4Address | IPv6Address | str, nodes: Iterable[str]) -> tuple[str, ...]:
     """Return the nodes in MetalLB's order, which is that of SHA-256 of `node#address`.
 
     `address`: the first address of the Service.  Python and Go write it in the same form (RFC 5952), so the
@@ -58,13 +58,13 @@ def rank(address: IPv4Address | IPv6Address | str, nodes: Iterable[str]) -> tupl
     return tuple(sorted(nodes, key=_hash_with(address)))
 
 
-def add_nodes(
+def insert_by_metallb_hash(
     order: tuple[str, ...], address: IPv4Address | IPv6Address | str, nodes: Collection[str]
 ) -> tuple[str, ...]:
-    """Add nodes to the result of `rank` for this address.  For a few nodes, this needs only a few hashes."""
+    """Add nodes to MetalLB's order for this address.  For a few nodes, this needs only a few hashes."""
     # Each insertion hashes about log2(n) nodes, and sorting again hashes all n.
     if len(nodes) * len(order).bit_length() >= len(order):
-        return rank(address, (*order, *nodes))
+        return sort_by_metallb_hash(address, (*order, *nodes))
     longer = list(order)
     for node in nodes:
         insort(longer, node, key=_hash_with(address))

@@ -13,7 +13,7 @@ from crier.kube.model.pool import PoolIndex
 from crier.kube.model.service import Service
 
 
-def find_own_addresses(service: Service, pools: PoolIndex) -> tuple[str, ...]:
+def find_status_addresses_in_pools(service: Service, pools: PoolIndex) -> tuple[str, ...]:
     """Return the addresses in the Service's status that lie in a pool, each once."""
     own: dict[Address, str] = {}
     for text in service.ingress_ips:
@@ -26,7 +26,7 @@ def find_own_addresses(service: Service, pools: PoolIndex) -> tuple[str, ...]:
     return tuple(own.values())
 
 
-def with_own_addresses(service: Service, pools: PoolIndex) -> Service:
+def without_foreign_addresses(service: Service, pools: PoolIndex) -> Service:
     """Return the Service without the addresses of others in its status, if it has own ones."""
-    own = find_own_addresses(service, pools)
+    own = find_status_addresses_in_pools(service, pools)
     return replace(service, ingress_ips=own) if own and own != service.ingress_ips else service

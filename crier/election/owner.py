@@ -66,7 +66,7 @@ def find_owner(
     is_eligible = nodes.works if recorded_owner is None else nodes.can_respond
     if not tiers:  # MetalLB's speakers have no health checks, and all speakers must elect the same node
         return next((name for name in candidates if name == owner or is_eligible(name, network_id)), None)
-    for tier in split(candidates, tiers):
+    for tier in split_into_tiers(candidates, tiers):
         if owner and owner in tier and nodes.judge(owner, network_id).verdict is not False:
             # The owner stays, also while its health is unknown.  Only the very first candidate may replace
             # it, and only with `prefer_first`.
@@ -75,7 +75,9 @@ def find_owner(
         if found := _find_healthy(nodes, tier, network_id, is_eligible):
             return found
     # No node is known to be healthy, so a move would reset connections for nothing.
-    return owner if owner and owner in candidates else find_speaker(nodes, candidates, network_id)
+    return (
+        owner if owner and owner in candidates else find_responding_candidate(nodes, candidates, network_id)
+    )
 
 
 def _find_healthy(
@@ -88,7 +90,7 @@ def _find_healthy(
     return None
 
 
-def find_speaker(nodes: Nodes, candidates: Iterable[str], network_id: int) -> str | None:
+def find_responding_candidate(nodes: Nodes, candidates: Iterable[str], network_id: int) -> str | None:
     """Return the first candidate whose speaker can respond, if possible on a healthy node.
 
     A health check can be wrong, so a node that has failed one is still better than no node.
@@ -104,7 +106,7 @@ def find_speaker(nodes: Nodes, candidates: Iterable[str], network_id: int) -> st
     return first.get(None) or first.get(False)
 
 
-def split(candidates: Sequence[str], tiers: Sequence[int]) -> Iterator[Sequence[str]]:
+def split_into_tiers(candidates: Sequence[str], tiers: Sequence[int]) -> Iterator[Sequence[str]]:
     """Yield the tiers, given their sizes.  Candidates beyond these sizes form a last tier."""
     start = 0
     for size in (*tiers, len(candidates)):

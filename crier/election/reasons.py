@@ -1,7 +1,7 @@
 """Checks whether a Service may be announced at all, by layer 2 or BGP, and names the reason if not.
 
-The speakers (Crier's pods on the nodes) call `locate_pool` first for each Service.  They log the reasons, and
-the command `crier why` prints them.
+The speakers (Crier's pods on the nodes) call `find_pool_or_obstacle` first for each Service.  They log the
+reasons, and the command `crier why` prints them.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import ClassVar, Self, TypeAlias
 
 from msgspec import Struct
 
-from crier.election.cluster_state import ClusterView, Configuration, addresses
+from crier.election.cluster_state import ClusterView, Configuration, parse_status_addresses
 from crier.kube.model.addresses import Address
 from crier.kube.model.pool import Pool, PoolIndex
 from crier.kube.model.service import Service
@@ -86,7 +86,7 @@ Obstacle: TypeAlias = NotAnnounceable | UsedByNode | ServedByNode | Limit
 """Any reason against announcing a Service that does not depend on the protocol."""
 
 
-def locate_pool(
+def find_pool_or_obstacle(
     service: Service,
     configuration: Configuration | None,
     node_addresses: Mapping[Address, AddressUser],
@@ -108,7 +108,7 @@ def locate_pool(
         return NotAnnounceable.NO_CONFIGURATION
     if not service.ingress_ips:
         return NotAnnounceable.NO_ADDRESS
-    ips = addresses(service)
+    ips = parse_status_addresses(service)
     if ips is None:
         return NotAnnounceable.INVALID_ADDRESS
     pool = configuration.pools.locate_all(ips)
@@ -136,12 +136,12 @@ def _omit_node_addresses(
 
 def find_serving_node(address: Address, user: AddressUser, pools: PoolIndex) -> str:
     """Return the node whose kubelet reports the address, if a pool names exactly that address; else ""."""
-    if isinstance(user, NodeAddress) and user.is_main and pools.has_single_entry(address):
+    if isinstance(user, NodeAddress) and user.is_from_kubelet and pools.has_single_entry(address):
         return user.node
     return ""
 
 
-def has_node_entries(view: ClusterView) -> bool:
+def pools_offer_node_addresses(view: ClusterView) -> bool:
     """Return whether an entry of a pool is exactly the own address of some node."""
     if view.configuration is None:
         return False

@@ -1,8 +1,8 @@
 """Finds the nodes that have an interface in the subnet of a VIP.
 
 Only such a node may announce the VIP (a Service's address) by ARP or NDP, because clients look for it on that
-LAN.  `candidates.py` calls `combine_reports` with the subnets that the nodes have reported, and then `locate`
-for each Service.  The reports can differ, so these rules protect VIPs that work:
+LAN.  `candidates.py` calls `combine_reports` with the subnets that the nodes have reported, and then
+`find_zones` for each Service.  The reports can differ, so these rules protect VIPs that work:
 
 - Subnets on the same interface are on one LAN.  If node-1 gets a second address in 198.51.100.0/24 on eth0,
   the other nodes on that LAN may still announce 198.51.100.7.
@@ -83,16 +83,14 @@ class SubnetNodes:
     """For each zone that only one node reports, the name of that node."""
 
     def __post_init__(self) -> None:
-        """Cut the address space at each subnet's first and last address, so that `locate` needs one binary
-        search.
-        """
+        """Cut the address space at the subnets' bounds, so that `find_zones` needs one binary search."""
         zone_indexes: dict[tuple[Network, ...], int] = {(): 0}
         bounds: dict[int, tuple[list[int], list[int]]] = {}
         for version in (4, 6):
             bounds[version] = self._cut_into_zones(version, zone_indexes)
         sole_reporters = {}
         for subnets, zone in zone_indexes.items():
-            if len(nodes := self.inside(subnets)) == 1:
+            if len(nodes := self.nodes_inside(subnets)) == 1:
                 (sole_reporters[zone],) = nodes
         object.__setattr__(self, "zones", list(zone_indexes))
         object.__setattr__(self, "_bounds", bounds)
@@ -114,7 +112,7 @@ class SubnetNodes:
             zones.append(zone_indexes.setdefault(containing, len(zone_indexes)))
         return starts, zones
 
-    def locate(self, addresses: Iterable[Address], placed_on: str = "") -> Zones:
+    def find_zones(self, addresses: Iterable[Address], placed_on: str = "") -> Zones:
         """Return the zone of each address.
 
         `placed_on` is the node that has the Service now, or "".  A weak zone that another node reports must
@@ -138,34 +136,34 @@ class SubnetNodes:
         lost = (self.failed.get(subnet, frozenset()) for subnet in self.zones[zone])
         return node in self.selected and not any(node in nodes for nodes in lost)
 
-    def find_sole(self, addresses: Iterable[Address]) -> tuple[Network, str] | None:
+    def find_single_reporter(self, addresses: Iterable[Address]) -> tuple[Network, str] | None:
         """Return the subnet and the only reporter of the first address in a weak zone; else None."""
-        zones = (zone for zone in self.locate(addresses) if zone in self._weak_zone_reporters)
+        zones = (zone for zone in self.find_zones(addresses) if zone in self._weak_zone_reporters)
         return next(((self.zones[zone][0], self._weak_zone_reporters[zone]) for zone in zones), None)
 
-    def is_certain(self, zone: int) -> bool:
+    def has_several_reporters(self, zone: int) -> bool:
         """Return whether several nodes report subnets of this zone.  Then VIPs are only announced there."""
         return zone > 0 and zone not in self._weak_zone_reporters
 
-    def locates_like(self, other: SubnetNodes) -> bool:
-        """Return whether `locate` and `is_certain` have the same results for both."""
+    def has_same_zones_as(self, other: SubnetNodes) -> bool:
+        """Return whether `find_zones` and `has_several_reporters` have the same results for both."""
         if (self.zones, self._weak_zone_reporters) != (other.zones, other._weak_zone_reporters):
             return False
         if self._bounds != other._bounds:
             return False
-        # `locate` reads these two fields only for weak zones.
+        # `find_zones` reads these two fields only for weak zones.
         return not self._weak_zone_reporters or (self.selected, self.failed) == (other.selected, other.failed)
 
-    def inside(self, subnets: Iterable[Network]) -> frozenset[str]:
+    def nodes_inside(self, subnets: Iterable[Network]) -> frozenset[str]:
         """Return the nodes that have an interface in one of these subnets."""
         return frozenset().union(*(self.nodes[subnet] for subnet in subnets))
 
-    def outside(self, nodes: Iterable[str], subnets: Sequence[Network]) -> Iterable[str]:
+    def nodes_outside(self, nodes: Iterable[str], subnets: Sequence[Network]) -> Iterable[str]:
         """Return the nodes that have no interface in any of these subnets."""
-        inside = self.unknown | self.inside(subnets)
+        inside = self.unknown | self.nodes_inside(subnets)
         return [node for node in nodes if node not in inside]
 
-    def find_failed(self, zones: Iterable[int]) -> frozenset[str]:
+    def find_nodes_with_interface_down(self, zones: Iterable[int]) -> frozenset[str]:
         """Return the nodes that have no working interface for one of a Service's addresses now."""
         without_interface: set[str] = set()
         for zone in zones:
@@ -186,7 +184,7 @@ class SubnetNodes:
             if zone > 0
             for subnet in self.zones[zone]
             # A weak zone counts, too, if a further node was in the subnet, and has lost its interface there.
-            if self.is_certain(zone) or self.failed.get(subnet, frozenset()) - self.nodes[subnet]
+            if self.has_several_reporters(zone) or self.failed.get(subnet, frozenset()) - self.nodes[subnet]
         ]
         return tuple(
             dict.fromkeys(each for subnet in containing for each in self.lans.get(subnet, (subnet,)))

@@ -21,7 +21,7 @@ from crier.kube.model.errors import DecodeError
 from crier.kube.model.network_policy import NetworkPolicy
 from crier.kube.model.webhooks import Webhook, decode_webhooks
 from crier.kube.model.wire import decode_meta
-from crier.policy.common_mistakes import is_old_configuration
+from crier.policy.common_mistakes import is_legacy_metallb_config
 
 CONFIGURATION: Final = (
     resources.IP_ADDRESS_POOLS,
@@ -116,7 +116,7 @@ async def read_surroundings(api: Api, namespace: str) -> Surroundings:
                 webhooks += decode_webhooks(kind.kind, item)
     text = await _read_config_map(api, "kube-system", "kube-proxy", "config.conf")  # only kubeadm has it
     # MetalLB 0.12 was configured by the key "config" of the ConfigMap "config".
-    is_old = is_old_configuration(await _read_config_map(api, namespace, "config", "config"))
+    is_old = is_legacy_metallb_config(await _read_config_map(api, namespace, "config", "config"))
     mode = re.search(r"^\s*mode:\s*\"?([a-z]+)", text, re.MULTILINE)
     strict_arp = re.search(r"^\s*strictARP:\s*true", text, re.MULTILINE) is not None
     misplaced = tuple(name for name in names if name.namespace != namespace)

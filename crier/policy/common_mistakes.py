@@ -53,7 +53,7 @@ OLD_CONFIG_MAP_FIX: Final = (
 )
 
 
-def misaligned_cidr(text: str) -> str:
+def explain_misaligned_cidr(text: str) -> str:
     """Return a warning for a network like 192.0.2.16/24, whose address is not the first one of the network.
 
     The network starts at 192.0.2.0, and the user may not expect this.  Return "" for all other entries.
@@ -71,12 +71,12 @@ def misaligned_cidr(text: str) -> str:
     )
 
 
-def is_old_configuration(text: str) -> bool:
+def is_legacy_metallb_config(text: str) -> bool:
     """Return whether the key `config` of a ConfigMap has pools in the form of MetalLB 0.12."""
     return re.search(r"^ *address-pools *:", text, re.MULTILINE) is not None
 
 
-def useless_annotations(service: Service) -> tuple[str, ...]:
+def explain_useless_annotations(service: Service) -> tuple[str, ...]:
     """Return a warning for each annotation of a Service that has no effect.
 
     A cloud provider's annotation gets none if the Service also sets the field that does its job.
@@ -87,7 +87,7 @@ def useless_annotations(service: Service) -> tuple[str, ...]:
     }
     annotations = service.annotations
     to_check = {key: annotations[key] for key in annotations if not is_set.get(find_field(key))}
-    return (*unknown_annotations(to_check), *_explain_egress_networks(service))
+    return (*explain_unknown_annotations(to_check), *_explain_egress_networks(service))
 
 
 def _explain_egress_networks(service: Service) -> Iterator[str]:
@@ -118,7 +118,7 @@ def _is_covered(network: Network, others: Iterable[Network]) -> bool:
     return any(network[0] in other and network[-1] in other for other in others)
 
 
-def useless_on_node_address(
+def explain_useless_on_node_address(
     service: Service, addresses: Iterable[Address], entries: Mapping[Address, NodeEntry]
 ) -> Iterator[str]:
     """Yield a warning for each annotation that cannot apply, because the Service has a node's own address.
@@ -142,7 +142,7 @@ def useless_on_node_address(
         yield f'annotation "{key}" has no effect: {reason}, which serves it alone'
 
 
-def unknown_annotations(annotations: Annotations) -> tuple[str, ...]:
+def explain_unknown_annotations(annotations: Annotations) -> tuple[str, ...]:
     """Return a warning for each annotation that is meant for a load balancer, but has no effect.
 
     `is_misspelled` finds both kinds of them: wrong spellings of Crier's or MetalLB's annotations, and the
@@ -178,13 +178,13 @@ def _explain_unknown(key: str) -> str:
     if is_for_other_load_balancer(key):
         hint = f'; Crier has "{BY_LOWER_CASE[name]}"' if name in BY_LOWER_CASE else ""
         return f'annotation "{key}" is for another load balancer and has no effect{hint}'
-    meant = find_meant(key)
+    meant = guess_intended_annotation(key)
     place = "" if not meant or meant in DECLARED else f" on the {ON_ANY_KIND[meant].kind}"
     hint = f': did you mean "{meant}"{place}?' if meant else ""
     return f'annotation "{key}" is unknown and has no effect{hint}'
 
 
-def find_meant(key: str, similarity: float = 0.6) -> str:
+def guess_intended_annotation(key: str, similarity: float = 0.6) -> str:
     """Return the valid annotation that the user probably meant by `key`, or "".  Prefixes are ignored."""
     name = re.split("[/.]", key)[-1].lower()
     import difflib  # only a mistake needs its memory
@@ -209,7 +209,7 @@ def _explain_values(annotations: Annotations) -> Iterator[str]:
         yield f'annotation "{SHARE_LOCAL_ANNOTATION}" has no effect without "{needed}"'
 
 
-def annotations_as_labels(service: Service, pools: Iterable[Pool]) -> list[str]:
+def find_labels_meant_as_annotations(service: Service, pools: Iterable[Pool]) -> list[str]:
     """Return the labels of a Service that are meant as annotations, unless a pool selects by them."""
     misplaced = (SET_BY_USERS & service.labels.keys()) - service.annotations.keys()
     if not misplaced:

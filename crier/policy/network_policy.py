@@ -20,7 +20,7 @@ from crier.kube.model.network_policy import IngressRuleWire, IpBlockWire, Networ
 _EVERYWHERE: Final = (IpBlockWire("0.0.0.0/0"), IpBlockWire("::/0"))
 
 
-def find_networks(policy: NetworkPolicy, ports: Sequence[EndpointPort]) -> list[str]:
+def list_admitted_networks(policy: NetworkPolicy, ports: Sequence[EndpointPort]) -> list[str]:
     """Return the networks in which a rule allows addresses, each with its exceptions, for people."""
     return list(map(str, _find_blocks(policy, ports)))
 

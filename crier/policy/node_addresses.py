@@ -33,7 +33,7 @@ class NodeAddress:
     """Name of the interface.  Empty if it is unknown, because only the kubelet reports the address."""
     is_former: bool = False
     """True if the node had the address until recently, and may get it back."""
-    is_main: bool = field(default=False, compare=False)
+    is_from_kubelet: bool = field(default=False, compare=False)
     """True if the kubelet reports it.  Then the cluster reaches the node at this address."""
 
     def __str__(self) -> str:
@@ -55,7 +55,7 @@ def find_node_addresses(
             for address, interface in parse_annotation(claim.node_addresses).items():
                 owners.setdefault(address, NodeAddress(claim.node, interface))
     for address, owner in _find_kubelet_addresses(nodes).items():
-        owners[address] = replace(owners.get(address, owner), is_main=True)
+        owners[address] = replace(owners.get(address, owner), is_from_kubelet=True)
     return owners
 
 
@@ -74,7 +74,7 @@ def find_confirmed_addresses(
         # than the claim.
         witnesses = (lease.node for lease in claims if address in lease.confirmed)
         if address in confirmed or any(witness != owner.node for witness in witnesses):
-            confirmed[address] = replace(owner, is_main=address in confirmed)
+            confirmed[address] = replace(owner, is_from_kubelet=address in confirmed)
     return confirmed
 
 
@@ -82,5 +82,5 @@ def _find_kubelet_addresses(nodes: Iterable[Node]) -> dict[Address, NodeAddress]
     owners: dict[Address, NodeAddress] = {}
     for node in sorted(nodes, key=lambda node: node.name):
         for address in parse_valid_addresses((*node.internal_ips, *node.external_ips)):
-            owners.setdefault(address, NodeAddress(node.name, is_main=True))
+            owners.setdefault(address, NodeAddress(node.name, is_from_kubelet=True))
     return owners

@@ -55,7 +55,7 @@ class NodeEntry:
     """Why no further Service gets the address, in the same form.  A Service that has the address keeps it,
     for example while MetalLB's speaker still runs on the node."""
 
-    def find_obstacle(self, ports: Collection[ServicePort], *, is_new: bool) -> str:
+    def explain_refusal(self, ports: Collection[ServicePort], *, is_new: bool) -> str:
         """Return why a Service with these ports may not get the address (`is_new`) or keep it; else ""."""
         reason = self.danger or self._find_port_conflict(ports) or (self.missing_evidence if is_new else "")
         return self.describe(reason) if reason else ""

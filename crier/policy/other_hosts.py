@@ -82,7 +82,7 @@ def find_confirmed_hosts(
     """Return the addresses that no speaker may announce, even if a Service has them already.
 
     A speaker's report counts if a second speaker names the address, too, or finds it in use on the LAN, or if
-    the cluster has no second speaker.  Callers then apply `without_own_api_servers`.
+    the cluster has no second speaker.  Callers then apply `without_api_server_vips`.
     """
     hosts, reporters = _read_reports(leases)
     for lease in leases:
@@ -92,7 +92,7 @@ def find_confirmed_hosts(
     return {each: host for each, host in hosts.items() if len(reporters[each]) >= needed} | _find_peers(peers)
 
 
-def without_own_api_servers(
+def without_api_server_vips(
     users: dict[Address, AddressUser], services: Iterable[Service]
 ) -> dict[Address, AddressUser]:
     """Return the addresses without those at which a LoadBalancer Service is in front of the API server.

@@ -17,7 +17,7 @@ TAKEN_TIME: Final = 3600.0
 """Seconds for which an address counts as taken."""
 
 
-def find_taken(reports: Iterable[Mapping[Address, Taken]], now: float) -> dict[Address, Taken]:
+def merge_unexpired_taken(reports: Iterable[Mapping[Address, Taken]], now: float) -> dict[Address, Taken]:
     """Return the addresses that count as taken at this Unix time, each with its newest report."""
     newest: dict[Address, Taken] = {}
     for report in reports:
@@ -28,6 +28,6 @@ def find_taken(reports: Iterable[Mapping[Address, Taken]], now: float) -> dict[A
     return newest
 
 
-def find_expiry(taken: Taken) -> float:
+def taken_expires_at(taken: Taken) -> float:
     """Return the Unix time from which the address no longer counts as taken."""
     return taken.at + TAKEN_TIME

@@ -24,7 +24,7 @@ from crier.kube.model.gateways import InvalidGateways, parse_gateways
 from crier.kube.model.node import parse_drain
 from crier.kube.model.pool import Pool
 from crier.ops.text import find_variable, printable
-from crier.policy.common_mistakes import find_meant
+from crier.policy.common_mistakes import guess_intended_annotation
 from crier_cli.check.documents import Fields
 from crier_cli.check.without_effect import Remark, get_mapping
 
@@ -105,9 +105,9 @@ def _check_spelling(kind: str, key: str) -> tuple[str, str] | None:
     # match is enough.  Under one like MetalLB's (`is_for_us`), the name must be very similar.
     meant = ""
     if is_crier:
-        meant = find_meant(key)
+        meant = guess_intended_annotation(key)
     elif names.is_for_us(key):
-        meant = find_meant(key, _MIN_SIMILARITY)
+        meant = guess_intended_annotation(key, _MIN_SIMILARITY)
     # The name is right, but lacks its prefix.
     if not prefix and (bare := names.BY_LOWER_CASE.get(name)) and names.ON_ANY_KIND[bare].kind == kind:
         meant = bare

@@ -6,9 +6,9 @@ A manifest lacks what only a cluster knows, such as cluster IPs, the LAN's IPv6 
 files.  The module assumes the best for these, or reports only a warning.
 
 A `Source` is one object of the input: its YAML `document`, and the `decoded` Service.  An `AddressRequest` is
-what a Service asks for: `addresses`, a `pool`, a DHCP lease, and its IP `family`; `invalid` is the error if
-its addresses cannot be parsed.  `choose` returns the addresses for a request (a `Choice`), or else a
-`Refusal`.
+what a Service asks for: `addresses`, a `pool`, a DHCP lease, and its IP `family`; `why_invalid` is the error
+if its addresses cannot be parsed.  `choose_addresses` returns the addresses for a request (a `Choice`), or
+else a `Refusal`.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from ipaddress import IPv6Network, ip_network
 from typing import Final
 
 from allocator.addresses.assignment import Assignment
-from allocator.addresses.choose import Choice, Refusal, RefusalReason, choose
-from allocator.addresses.external import resolve_external
+from allocator.addresses.choose import Choice, Refusal, RefusalReason, choose_addresses
+from allocator.addresses.external import add_external_ips
 from allocator.addresses.request import AddressRequest, read_request
 from allocator.addresses.table import AllocationTable
 from crier.kube import resources as api
@@ -30,7 +30,11 @@ from crier.kube.model.egress import EgressMistake
 from crier.kube.model.pool import Pool
 from crier.kube.model.service import Service
 from crier.ops.text import find_variable
-from crier.policy.common_mistakes import annotations_as_labels, useless_annotations, useless_on_node_address
+from crier.policy.common_mistakes import (
+    explain_useless_annotations,
+    explain_useless_on_node_address,
+    find_labels_meant_as_annotations,
+)
 from crier.policy.node_entries import find_node_entries
 from crier_cli.check.documents import Fields, find_line
 from crier_cli.check.egress import Senders
@@ -61,9 +65,9 @@ class ServiceChecker:
         # Services that request a specific address come first, so that no other Service takes it.
         for request, source in sorted(requests, key=lambda pair: not pair[0].addresses):
             service = _assume_families(source.decoded, request, self._pools)
-            self._report_annotations(source, useless_annotations(service))
+            self._report_annotations(source, explain_useless_annotations(service))
             # A Service that requests nothing specific can get any free address, and is not checked.
-            if request.addresses or request.wants_dhcp or request.pool or request.invalid:
+            if request.addresses or request.wants_dhcp or request.pool or request.why_invalid:
                 self._allocate(source, request)
         self._check_labels()
         self._check_egress()
@@ -71,19 +75,23 @@ class ServiceChecker:
     def _allocate(self, source: Source, request: AddressRequest) -> None:
         """Give a Service the address or the pool that it requests, or report why it cannot have it."""
         table = self._table
-        # If no pool offers what the Service requests, `choose` refuses it with a reason for every pool.  That
-        # is slow with thousands of pools, and these reasons are not printed.  An empty table gives the
-        # refusal without them.
+        # If no pool offers what the Service requests, `choose_addresses` refuses it with a reason for every
+        # pool.  That is slow with thousands of pools, and these reasons are not printed.  An empty table
+        # gives the refusal without them.
         has_address = any(map(table.pools.containing, request.addresses))
         is_offered = has_address or request.wants_dhcp or request.pool in table.pools.pools
-        choice = choose(request, table if is_offered else AllocationTable())
+        choice = choose_addresses(request, table if is_offered else AllocationTable())
         if isinstance(choice, Choice):
-            sharing_key = request.key  # Services with matching keys and different ports share an address
+            sharing_key = (
+                request.sharing_key
+            )  # Services with matching keys and different ports share an address
             table.assign(
                 Assignment(request.service, choice.pool, choice.addresses, request.ports, sharing_key)
             )
             # On a node's own address, the annotations for egress, placement and balancing have no effect.
-            warnings = useless_on_node_address(source.decoded, choice.addresses, table.avoided.node_entries)
+            warnings = explain_useless_on_node_address(
+                source.decoded, choice.addresses, table.avoided.node_entries
+            )
             self._report_annotations(source, warnings)
         elif choice.awaited_lease is None:  # a Service that only waits for a DHCP lease is no mistake
             self._report_refusal(source, request, choice)
@@ -120,7 +128,7 @@ class ServiceChecker:
     def _check_labels(self) -> None:
         """Report annotations of Services that were written as labels."""
         for source in self._services:
-            for label in annotations_as_labels(source.decoded, self._pools):
+            for label in find_labels_meant_as_annotations(source.decoded, self._pools):
                 cause = f"metadata.labels[{label}]: it has no effect as a label"
                 is_error = not label.endswith(ADDRESS_POOL)  # a pool in another file may select by this one
                 self._manifests.report(source, cause, "move it to metadata.annotations", error=is_error)
@@ -159,7 +167,7 @@ class ServiceChecker:
         # `spec.externalIPs` can request an address, too.  Without pools in the input, a requested pool cannot
         # be checked.
         request = (
-            resolve_external(request, self._table)
+            add_external_ips(request, self._table)
             if self._pools
             else replace(request, pool="", wants_dhcp=False)
         )
@@ -198,7 +206,9 @@ def _assume_lan(pool: Pool) -> Pool:
 def _find_request(service: Fields, request: AddressRequest) -> int:
     """Return the line in which a Service asks for its address or pool."""
     ending = (
-        "/loadBalancerIPs" if request.addresses or request.wants_dhcp or request.invalid else "/address-pool"
+        "/loadBalancerIPs"
+        if request.addresses or request.wants_dhcp or request.why_invalid
+        else "/address-pool"
     )
     annotations = get_mapping(service["metadata"], "annotations")
     paths = [f"metadata.annotations[{key}]" for key in annotations if key.endswith(ending)]

@@ -23,7 +23,7 @@ from crier.diagnosis.spread import find_failed_targets
 from crier.election.candidates import L2Objection, ServiceDecision, ServiceOptions
 from crier.election.cluster_state import ClusterView, Configuration, group_by_service
 from crier.election.moves import GroupMember, Move, MoveReason, find_move, find_ready_nodes
-from crier.election.own_addresses import with_own_addresses
+from crier.election.own_addresses import without_foreign_addresses
 from crier.election.owner import find_owner
 from crier.election.shared_addresses import SharedAddresses
 from crier.election.unready_senders import UnreadySenders
@@ -36,7 +36,7 @@ from crier.ops.text import short_list
 from crier.policy.dynamic_pools import resolve_pools
 from crier.policy.node_addresses import find_confirmed_addresses
 from crier.policy.node_subnets import find_node_subnets
-from crier.policy.other_hosts import find_confirmed_hosts, without_own_api_servers
+from crier.policy.other_hosts import find_confirmed_hosts, without_api_server_vips
 from speaker.controlplane.l2.plan import L2Plan, plan
 from speaker.ipc.availability import Availability
 from speaker.ipc.messages import MemberStatus
@@ -144,7 +144,7 @@ class Election:
                     return f"a move there was undone, and it is avoided until {format_time(avoided.until)}"
             if (preferred := _find_preferred(decision)) is None:
                 continue
-            if exclusion := decision.why_not(node):
+            if exclusion := decision.why_not_candidate(node):
                 return exclusion.text
             if node not in preferred:
                 return "preferredNodeSelectors prefers other nodes"
@@ -212,7 +212,7 @@ def elect(cluster: ClusterState) -> Election:
     )
     pools = configuration.pools
     # Ignore addresses that another load balancer has written into a Service's status.
-    services = {key: with_own_addresses(each, pools) for key, each in cluster.services.items()}
+    services = {key: without_foreign_addresses(each, pools) for key, each in cluster.services.items()}
     # No speaker announces an address that certainly belongs to a gateway, a BGP peer, an API server or a
     # node.  The exception is an API server that is reached through a LoadBalancer Service.
     hosts = find_confirmed_hosts(cluster.node_leases, cluster.peers)
@@ -223,7 +223,7 @@ def elect(cluster: ClusterState) -> Election:
         group_by_service(cluster.slices),
         _mark_nodes_without_speaker(cluster, speakers),
         configuration,
-        without_own_api_servers(hosts | node_addresses, services.values()),
+        without_api_server_vips(hosts | node_addresses, services.values()),
         has_metallb_election(cluster),
         find_node_subnets(cluster.nodes, cluster.node_leases),
     )

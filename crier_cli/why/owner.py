@@ -52,8 +52,10 @@ class OwnerExplainer:
         planned = plan.services.get(self._service.key)
         if planned is None or not planned.ips:
             return
-        node_subnets = plan.selections[planned.ads].subnets  # of the nodes that the L2Advertisements select
-        if subnet_with_one_node := node_subnets.find_sole(planned.ips):
+        node_subnets = plan.selections[
+            planned.selection_index
+        ].subnets  # of the nodes that the L2Advertisements select
+        if subnet_with_one_node := node_subnets.find_single_reporter(planned.ips):
             subnet, node = subnet_with_one_node
             if node != self._owner:
                 yield explain_owner_outside_subnet(self._owner, str(subnet), node)

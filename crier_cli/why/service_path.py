@@ -46,7 +46,7 @@ from crier.diagnosis.observer import find_skip_reason
 from crier.diagnosis.obstacles import find_obstacle
 from crier.diagnosis.step_names import StepName
 from crier.diagnosis.vips import NODE_PROTOCOL, VipLine
-from crier.election.own_addresses import find_own_addresses
+from crier.election.own_addresses import find_status_addresses_in_pools
 from crier.election.reasons import ServedByNode
 from crier.inspect.cluster import ClusterState, Speaker
 from crier.inspect.lan_document import select_ports
@@ -80,7 +80,7 @@ class ServicePath:
         """The findings that name this Service, by the name of their check."""
         if "other-load-balancer" in self._own_findings:
             # Ignore the addresses that the other load balancer has written into the status.
-            service = replace(service, ingress_ips=find_own_addresses(service, survey.pool_index))
+            service = replace(service, ingress_ips=find_status_addresses_in_pools(service, survey.pool_index))
         self.cluster, self.service, self._election = cluster, service, election
         self._refused = find_refused(cluster)
         """The configuration objects that Crier refuses as invalid."""

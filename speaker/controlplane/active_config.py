@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from crier.election.cluster_state import Configuration, addresses
+from crier.election.cluster_state import Configuration, parse_status_addresses
 from crier.kube.model.advertisement import L2AdvertisementObject, read_l2_advertisements
 from crier.kube.model.annotations import ALLOCATED_FROM
 from crier.kube.model.errors import object_name_in_error
@@ -31,9 +31,9 @@ class ActiveConfig:
         self.in_use: Configuration | None = None
         self.condition: Condition | None = None
         """The condition for this speaker's ConfigurationState; None before the first `update`."""
-        self.waiting = ""
+        self.why_waiting = ""
         """Why the newest configuration cannot be used yet."""
-        self.unusable = ""
+        self.why_unusable = ""
         """The errors, if no IPAddressPool or no L2Advertisement can be used because of them."""
         self._pools = LastValid(read_pools)
         """Parses the objects, and uses the last valid version of each invalid one.  So does `_ads`."""
@@ -71,13 +71,15 @@ class ActiveConfig:
         if self._inputs != (objects, resolve) or self._newest is None:
             self._inputs = (objects, resolve)
             self._newest = self._read(pools, advertisements, errors, resolve)
-        self.condition, self.waiting = find_condition(configstate.CONDITION, self._problems), ""
+        self.condition, self.why_waiting = find_condition(configstate.CONDITION, self._problems), ""
         if self._newest is not self.in_use:
             if self.in_use is not None and (why := find_service_outside_pools(self._newest, announced)):
                 # If only the addresses from the LAN differ, the controller is renumbering the Services.
                 if objects != self._objects_in_use:
-                    self.condition = configstate.with_problems(configstate.waiting(why), self._problems)
-                    self.waiting = why
+                    self.condition = configstate.with_problems(
+                        configstate.waiting_condition(why), self._problems
+                    )
+                    self.why_waiting = why
                 return
             self.in_use, self._objects_in_use = self._newest, objects
 
@@ -101,9 +103,9 @@ class ActiveConfig:
         )
         undecoded = (f"{key}: {text}" for key, text in sorted(errors.items()))
         self._problems = "; ".join((*undecoded, *pool_problems, *ad_problems))
-        # There are L2Advertisements, but no valid one selects a pool (`attached` has them by pool).
-        lacks_ads = bool(advertisements) and not any(configuration.attached.values())
-        self.unusable = self._problems if lacks_ads or not configuration.pools.pools else ""
+        # There are L2Advertisements, but no valid one selects a pool.
+        lacks_ads = bool(advertisements) and not any(configuration.ads_by_pool.values())
+        self.why_unusable = self._problems if lacks_ads or not configuration.pools.pools else ""
         return configuration
 
     def find_lost_service(self, services: Iterable[Service]) -> str:
@@ -116,7 +118,7 @@ class ActiveConfig:
         for service in services:
             # The controller notes in this annotation from which pool the addresses come.
             pool = service.annotations.get(ALLOCATED_FROM, "")
-            ips = addresses(service) if pool in self._faulty_pools else ()
+            ips = parse_status_addresses(service) if pool in self._faulty_pools else ()
             if ips and self.in_use.pools.locate_all(ips) is None:
                 return (
                     f"service {service.key} has {', '.join(map(str, ips))} from pool {pool}: {self._problems}"
@@ -127,7 +129,7 @@ class ActiveConfig:
 def find_service_outside_pools(configuration: Configuration, announced: Iterable[Service]) -> str:
     """Return an error that names a Service with an address outside of the new pools, or ""."""
     for service in sorted(announced, key=lambda service: service.key):
-        ips = addresses(service)
+        ips = parse_status_addresses(service)
         if ips and configuration.pools.locate_all(ips) is None:
             shown = ", ".join(map(str, ips))
             return (

@@ -38,7 +38,7 @@ from speaker.controlplane.health import Probes
 from speaker.controlplane.kube_proxy import KubeProxyWatch
 from speaker.controlplane.node_facts.collect import FactCollector
 from speaker.controlplane.pages.handlers import Documents
-from speaker.controlplane.pages.lan_check import check_targets
+from speaker.controlplane.pages.lan_check import send_test_syns
 from speaker.controlplane.planner import Planner
 from speaker.controlplane.reporter import Reporter
 from speaker.controlplane.sender import StateSender
@@ -126,7 +126,7 @@ class ControlPlane:
             dataplane,
             bgp,
             self.reporter.announced.services,
-            send_test_syns=partial(check_targets, dataplane, balance=settings.balance),
+            send_test_syns=partial(send_test_syns, dataplane, balance=settings.balance),
             send=link.send,
             record_event=self._record_event,
             count_api_error=self.metrics.api_errors.add,
@@ -303,9 +303,9 @@ class ControlPlane:
         for feature in self.features:
             feature.handle_members()
         is_in_minority = self.dataplane.is_in_minority(self.watches.speaker_nodes())
-        # The duration of a partition that has just ended, or None.  On the old TCP connections, the API
-        # server's changes would arrive only after a long retransmission timeout.
-        if seconds := self._partition.update(trio.current_time(), is_in_minority=is_in_minority):
+        # On the TCP connections from before a partition, the API server's changes would arrive only after a
+        # long retransmission timeout.
+        if seconds := self._partition.take_ended_duration(trio.current_time(), is_in_minority=is_in_minority):
             log.info("network_returned", after=round(seconds, 1))
             self._api.restart_watches()
         if self.bgp.handle_members():

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 import trio
 
 from crier.election.cluster_state import ClusterView
-from crier.election.reasons import has_node_entries
+from crier.election.reasons import pools_offer_node_addresses
 from crier.inspect.speaker_documents import SpeakerDocument
 from crier.kube.model.pool import ResolvePools
 from crier.ops import logs
@@ -44,14 +44,14 @@ class FeatureSet:
         """Load the features that the settings, the objects in the API or the newest view now call for."""
         context, cluster = self._context, self._context.cluster
         # All that decides whether a feature is needed.  `has_published_med`: gossip still says that this
-        # speaker takes part in BGP failover.  `has_node_entries`: a pool offers a node's own address.
+        # speaker takes part in BGP failover.
         situation = Situation(
             context.settings,
             cluster.pools.objects.values(),
             cluster.bgp_peers.objects.values(),
             cluster.own_lease,
             has_published_med=context.dataplane.own_bid.peers != 0,
-            has_node_entries=view is not None and has_node_entries(view),
+            has_node_entries=view is not None and pools_offer_node_addresses(view),
         )
         for entry in feature_list.FEATURES:
             if entry not in self._loaded and entry.is_configured(situation):

@@ -93,7 +93,7 @@ class Probes:
         # of all nodes.  So wait for them without a limit, but for the BGP objects only until `BGP_TIMEOUT`.
         may_wait = self._watches.bgp_synced or trio.current_time() < self._started_at + BGP_TIMEOUT
         if may_wait and not self._was_ready:
-            awaited += self._bgp.awaited
+            awaited += self._bgp.awaited_objects
         return awaited
 
     def _find_missing_prerequisites(self) -> list[str]:
@@ -114,7 +114,7 @@ class Probes:
     def _find_unusable(self) -> str:
         """Return the errors that leave no usable pool, advertisement or BGPPeer, or drop a VIP in use."""
         services = self._watches.services.objects.values()
-        return self._config.unusable or self._bgp.unusable or self._config.find_lost_service(services)
+        return self._config.why_unusable or self._bgp.why_unusable or self._config.find_lost_service(services)
 
     def _awaits_key(self) -> bool:
         """Return whether gossip waits for its key file.

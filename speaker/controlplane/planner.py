@@ -73,7 +73,7 @@ class Planner:
         # To save memory, the speaker stores only the Service labels that advertisements select.  If a new
         # advertisement selects another label, the Services must be read again, and this call returns False
         # meanwhile.  The configuration waits, or that advertisement would match no Service.
-        if self._watches.read_selected_labels():
+        if self._watches.request_selected_labels():
             self._update_config(features.find_pool_resolver())
         # The view is a snapshot of all objects.  Optional features, such as egress SNAT, may add to it.
         view = features.adjust_view(self._make_view())
@@ -91,7 +91,7 @@ class Planner:
     def _make_view(self) -> ClusterView:
         watches = self._watches
         # The nodes that will get no speaker pod, for example because of a taint, and so must lose their VIPs.
-        without_speaker = self._missing_speakers.find(
+        without_speaker = self._missing_speakers.find_nodes(
             watches.nodes.objects, watches.pods.objects.values(), trio.current_time()
         )
         return watches.view(

@@ -27,10 +27,10 @@ from speaker.controlplane.node_facts.writer import NodeLeaseWriter
 from speaker.controlplane.planner import Planner
 from speaker.controlplane.sender import StateSender
 from speaker.controlplane.status import events
-from speaker.controlplane.status.configuration_state import summarize
+from speaker.controlplane.status.configuration_state import metallb_error_summary
 from speaker.controlplane.status.service_changes import report_change
 from speaker.controlplane.status.service_statuses import BGP_STATUS, L2_STATUS
-from speaker.controlplane.status.writers import ConfigurationStateWriter, ServiceStatusWriter, find_pod
+from speaker.controlplane.status.writers import ConfigurationStateWriter, ServiceStatusWriter, find_own_pod
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import DataPlaneEvent
 from speaker.metrics import Metrics
@@ -74,10 +74,10 @@ class Reporter:
             lambda: announced.interfaces if announced.is_current else None,
             on_error,
             # The Services for which this speaker does proxy ARP, because their node's speaker is down.
-            lambda: announced.stand_ins,
+            lambda: announced.stand_in_nodes,
         )
         self.bgp_statuses = ServiceStatusWriter(
-            api, settings, BGP_STATUS, watches.bgp_statuses, bgp.wanted_statuses, on_error
+            api, settings, BGP_STATUS, watches.bgp_statuses, bgp.peers_by_announced_service, on_error
         )
         self.config_state = ConfigurationStateWriter(
             api,
@@ -85,9 +85,9 @@ class Reporter:
             watches.config_states,
             # Whether the configuration is valid.  `planner.config.condition` omits the errors of BGP objects.
             lambda: planner.condition,
-            lambda: summarize(planner.config.condition, bgp.summary),
+            lambda: metallb_error_summary(planner.config.condition, bgp.metallb_error_text),
             # The node facts as annotations, for older versions of Crier, or if the Lease cannot be used.
-            lambda: facts.annotate(is_needed=self.node_lease.needs_annotations),
+            lambda: facts.as_legacy_annotations(is_needed=self.node_lease.needs_annotations),
             on_error,
         )
         self.node_lease = NodeLeaseWriter(
@@ -98,7 +98,7 @@ class Reporter:
         """Report until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._follow_announced_services)
-            pod = await find_pod(self._api, self._settings)
+            pod = await find_own_pod(self._api, self._settings)
             self.l2_statuses.pod = self.bgp_statuses.pod = self.config_state.pod = pod
             for writer in (self.l2_statuses, self.bgp_statuses, self.config_state, self.node_lease):
                 nursery.start_soon(writer.run)
@@ -175,7 +175,7 @@ class Reporter:
         """
         address = event.subject
         # Start to find out whether the host is one of the cluster's nodes.
-        self.node_lease.identify(event.mac)
+        self.node_lease.look_up_node_by_mac(event.mac)
         if event.what == "taken":
             self.node_lease.add_taken(address, event.mac)
         elif self._conflicts.is_lasting(address, trio.current_time()):

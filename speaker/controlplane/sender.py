@@ -50,9 +50,7 @@ class StateSender:
         plan, before = self._planner.plan, self.desired_state
         # `leaving`: cordoned, being deleted, or not ready.
         leaving = tuple(sorted(name for name, node in self._watches.nodes.objects.items() if node.leaving))
-        # `find_claimed`: the VIPs that other nodes report as addresses of hosts, which the data plane must
-        # verify.
-        parts = (self._bgp.bfd_peers, leaving, plan.grouped, self._facts.find_claimed(plan))
+        parts = (self._bgp.bfd_peers, leaving, plan.grouped, self._facts.find_vips_to_verify(plan))
         if before is not None and (before.bfd, before.leaving, before.grouped, before.claimed) == parts:
             return
         self.generation += 1
@@ -70,11 +68,11 @@ class StateSender:
         # A restarted control plane has lost the last valid versions of objects that are now invalid.  The
         # data plane still has the VIPs that were made from them.
         is_restarted = self.desired_state is None and self.generation > 0
-        if is_restarted and config.unusable:
+        if is_restarted and config.why_unusable:
             return True
         has_bfd_sessions = self._dataplane.bfd is not None and bool(self._dataplane.bfd.peers)
         # Until the BGP configuration is read, the list of BFD peers would be empty.
-        return has_bfd_sessions and not self._bgp.planned
+        return has_bfd_sessions and not self._bgp.has_configuration
 
     def send_bfd_peers(self) -> None:
         """Send the desired state again if the BFD peers have changed without a new plan.
@@ -86,7 +84,7 @@ class StateSender:
 
     def send_seeds(self) -> None:
         """Send the addresses of the other speakers, which gossip joins, if they have changed."""
-        seeds = self._watches.seeds()
+        seeds = self._watches.gossip_seeds()
         if seeds != self._seeds:
             self._seeds = seeds
             self._send(Seeds(seeds))

@@ -20,7 +20,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
 
-from crier.election.node_order import add_nodes, rank
+from crier.election.node_order import insert_by_metallb_hash, sort_by_metallb_hash
 from crier.net.bpf import block
 from crier.net.packets import ip_to_bytes
 from speaker.dataplane.l2.links import Subnet
@@ -239,9 +239,9 @@ def _decode_grouped(
         raise MessageError(f"{vip.address}: there is no group {vip.group}")
     if cached is None:
         # `hashed` is the address that is hashed with each node's name.
-        order = rank(vip.hashed, nodes)
+        order = sort_by_metallb_hash(vip.hashed, nodes)
     else:
-        order = add_nodes(cached.order, vip.hashed, new_nodes) if new_nodes else cached.order
+        order = insert_by_metallb_hash(cached.order, vip.hashed, new_nodes) if new_nodes else cached.order
     # Keep the nodes of the VIP's group, sorted by tier and then by `order`.  None if no node is left.
     decoded = add_candidates(vip, cluster, order)
     if cached is not None and decoded == cached.vip:

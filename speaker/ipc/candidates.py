@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from crier.election.node_order import rank, sort_candidates
+from crier.election.node_order import sort_by_metallb_hash, sort_candidates
 from speaker.ipc.messages import GroupedVip, GroupedVips, LazyGroupedVips, Vip
 
 
@@ -46,5 +46,7 @@ def add_candidates(
 
 def list_vips(cluster: GroupedVips) -> tuple[Vip, ...]:
     """Return all VIPs that have a candidate."""
-    vips = (add_candidates(vip, cluster, rank(vip.hashed, cluster.nodes)) for vip in cluster.vips)
+    vips = (
+        add_candidates(vip, cluster, sort_by_metallb_hash(vip.hashed, cluster.nodes)) for vip in cluster.vips
+    )
     return tuple(vip for vip in vips if vip is not None)

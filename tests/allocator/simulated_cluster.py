@@ -11,7 +11,7 @@ import msgspec
 
 from allocator.addresses.former import ANNOTATION
 from allocator.addresses.reconcile import AllocationPlan, Allocator, NamespaceLabels
-from allocator.addresses.status_write import StatusWrite, addresses_in
+from allocator.addresses.status_write import StatusWrite, addresses_in_status
 from allocator.events import ServiceEvent
 from allocator.placement.placement import Placement
 from allocator.steps import run_at_once
@@ -136,7 +136,7 @@ class SimulatedCluster:
     def restart(self) -> Self:
         """Replace the allocator by a new one, which knows only the API's objects."""
         self.under_way.clear()
-        configured, self.allocator = self.allocator.configured, Allocator()
+        configured, self.allocator = self.allocator.has_valid_pools, Allocator()
         self.allocator.set_namespaces(self.namespaces)
         pools = strict(read_pools(self.objects.values()))
         if configured:
@@ -168,7 +168,7 @@ class SimulatedCluster:
     def _place(self, writes: tuple[StatusWrite, ...]) -> Iterator[StatusWrite]:
         """Yield the writes with their nodes, and the writes of annotations that follow a VIP."""
         assert self.placement is not None
-        yield from (self.placement.place(write, self.services[write.service]) for write in writes)
+        yield from (self.placement.add_node_to_write(write, self.services[write.service]) for write in writes)
         blocked = {*self.under_way, *(write.service for write in writes)}
         run_at_once(self.placement.plan_moves(self.services, blocked, self.now, knows_pods=True))
         for write in self.placement.take_writes(self.services, blocked, 10, self.now):
@@ -230,7 +230,7 @@ class SimulatedCluster:
 
     def statuses(self) -> Mapping[str, tuple[Address, ...]]:
         """Return the addresses in the status of each Service that has any."""
-        held = {name: addresses_in(service) for name, service in self.services.items()}
+        held = {name: addresses_in_status(service) for name, service in self.services.items()}
         return {name: addresses for name, addresses in held.items() if addresses}
 
 

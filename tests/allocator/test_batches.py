@@ -94,9 +94,13 @@ async def test_nothing_is_written_from_an_incomplete_table(pauses, monkeypatch) 
             await until(lambda: cluster.pool_counters("one")["assigned"][0] == len(NAMES))
             await trio.sleep(30)  # until the controller is idle
             # Record each set of counters that is computed for the pool's status.
-            before, counted, count = {name: cluster.ips(name) for name in NAMES}, [], document.counters
+            before, counted, count = (
+                {name: cluster.ips(name) for name in NAMES},
+                [],
+                document.count_pool_addresses,
+            )
             monkeypatch.setattr(
-                document, "counters", lambda *args: counted.append(count(*args)) or counted[-1]
+                document, "count_pool_addresses", lambda *args: counted.append(count(*args)) or counted[-1]
             )
             await start_long_pass(cluster, controller)
             controller.reconciled.set()  # wakes the writer of the pools' counters

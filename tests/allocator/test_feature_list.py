@@ -49,7 +49,7 @@ async def test_a_feature_adds_its_metrics_and_its_fields_of_the_status():
     )
     features = feature_list.load_replica_features(api, settings)
     terms = Terms(api, settings, features=features)
-    with patch.object(PodFailover, "document", return_value={"node-2": "its pods are unready"}):
+    with patch.object(PodFailover, "describe_down_nodes", return_value={"node-2": "its pods are unready"}):
         status = json.loads((await terms.show_status()).body)
     assert status["down_nodes"] == {"node-2": "its pods are unready"}
     assert b"crier_controller_nodes_down" in (await terms.show_metrics()).body

@@ -12,7 +12,7 @@ from unittest.mock import patch
 
 import pytest
 
-from allocator.addresses.choose import choose
+from allocator.addresses.choose import choose_addresses
 from allocator.addresses.request import read_request
 from allocator.controller import Controller
 from allocator.events import COMPONENT, allocation_failed
@@ -59,9 +59,8 @@ def test_a_service_that_waits_is_not_read_again() -> None:
     cluster.put(*(service(f"tenant/{number}", ports=PORTS) for number in range(20))).settle()
     cluster.put(service("tenant/outside", load_balancer_ip="203.0.113.1")).settle()
     with (
-        # `read_request` parses a Service, and `choose` searches an address for it.
         patch("allocator.addresses.reconcile.read_request", wraps=read_request) as read,
-        patch("allocator.addresses.allocate.choose", wraps=choose) as choosing,
+        patch("allocator.addresses.allocate.choose_addresses", wraps=choose_addresses) as choosing,
     ):
         cluster.delete("a").settle()
     assert [call.args[0].key for call in read.call_args_list] == ["tenant/0"], "its status was written"

@@ -18,7 +18,12 @@ import pytest
 import trio
 
 from allocator.features.pod_failover.driver import PodFailover
-from allocator.features.pod_failover.pod_readiness import REASON, Written, list_conditions, write_conditions
+from allocator.features.pod_failover.pod_readiness import (
+    REASON,
+    Written,
+    list_ready_conditions,
+    write_conditions,
+)
 from allocator.settings import parse
 from crier.kube.client import Api, PatchType
 from crier.kube.errors import Forbidden
@@ -125,7 +130,7 @@ def wait_for_policy(api: Api) -> None:
 
 def test_the_controller_makes_pods_unready_and_ready_again(accounts: Accounts, web: Object) -> None:
     api = accounts.controller
-    (condition,) = [pod for pod in list_conditions(api, NODE, cached=False) if pod.pod == "web"]
+    (condition,) = [pod for pod in list_ready_conditions(api, NODE, cached=False) if pod.pod == "web"]
     # `Written` counts the changed pods.
     assert write_conditions(api, deque([condition]), ready=False, now=0.0) == Written(1)
     unready = accounts.kube.rest.get("/api/v1/namespaces/default/pods/web") or {}
@@ -134,8 +139,8 @@ def test_the_controller_makes_pods_unready_and_ready_again(accounts: Accounts, w
         "the pod has changed since"
     )
 
-    (condition,) = [pod for pod in list_conditions(api, NODE, cached=False) if pod.pod == "web"]
-    assert condition.is_ours
+    (condition,) = [pod for pod in list_ready_conditions(api, NODE, cached=False) if pod.pod == "web"]
+    assert condition.is_unready_by_crier
     assert write_conditions(api, deque([condition]), ready=True, now=0.0) == Written(1)
     restored = accounts.kube.rest.get("/api/v1/namespaces/default/pods/web") or {}
     assert ready(restored)["status"] == "True"

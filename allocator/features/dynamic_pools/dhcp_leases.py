@@ -132,7 +132,11 @@ class DhcpLeases:
     def _decline_if_unusable(self, lease: WantedLease, table: AllocationTable, now: float) -> WantedLease:
         """Return the lease with its address declined, if no Service has it and none may get it any more."""
         grant = lease.grant
-        if grant is None or table.holders(grant.address) or not _find_obstacle(grant, lease.pool, table):
+        if (
+            grant is None
+            or table.services_with(grant.address)
+            or not _find_obstacle(grant, lease.pool, table)
+        ):
             return lease
         return self._revise(lease, now, grant=None, declined=grant)
 
@@ -141,15 +145,18 @@ class DhcpLeases:
         if lease.grant is None or lease.declined is not None:
             return lease
         address, trials, table = lease.grant.address, allocator.trials, allocator.table
-        holders = table.holders(address)
+        holders = table.services_with(address)
         # The allocator suspends the trial of an address that has failed it, and waits for another address.  A
         # risk from `UNUSABLE` on means that the address probably does not work, as after an ARP reply.
-        if not any(map(trials.is_suspended, holders)) or table.avoided.find(address).risk < UNUSABLE:
+        if (
+            not any(map(trials.is_suspended, holders))
+            or table.avoided.reason_to_avoid(address).risk < UNUSABLE
+        ):
             return lease
         taken = table.taken.get(address)
         # `taken` is that reply.  Declines are rate-limited, or proxy ARP would empty the server's range.
         allowed_at = self.limit.find_earliest_decline(lease.pool, taken.mac) if taken else now
-        if any(address not in trials.addresses(service) for service in holders):
+        if any(address not in trials.untried_addresses(service) for service in holders):
             allocator.keep_leased_address(address, "another Service uses it already")
         elif allowed_at == inf:
             why = "hosts have answered for too many addresses of the DHCP server (proxy ARP?)"
@@ -228,7 +235,7 @@ def _find_users(
     # If the server has granted a new address, the pool still has the old one until the controller has stored
     # the change.  The Services have the pool's address.
     published_address = pool.leases.get(lease.client) if pool else None
-    holders = table.holders(published_address or lease.grant.address)
+    holders = table.services_with(published_address or lease.grant.address)
     # While its pool is missing or invalid, a Service keeps its address only in its status.
     requesting_service = services.get(lease.service)
     keeps_address = (
@@ -239,7 +246,7 @@ def _find_users(
 
 def _find_obstacle(grant: Grant, pool_name: str, table: AllocationTable) -> str:
     """Return why no Service may get a granted address, as the end of "ADDRESS is ..."; or ""."""
-    reason, containing = table.avoided.find(grant.address), table.pools.containing(grant.address)
+    reason, containing = table.avoided.reason_to_avoid(grant.address), table.pools.containing(grant.address)
     if reason.risk >= Risk.SUBNET_ADDRESS:
         return reason.what
     if containing is not None and not containing.uses_dhcp:

@@ -94,7 +94,7 @@ class DynamicPools(PassFeature):
         changed: Collection[str],  # noqa: ARG002
         now: float,
     ) -> Iterable[ServiceEvent]:
-        if self._watch.is_read.is_set() and self._context.allocator.configured:  # it has valid pools
+        if self._watch.is_read.is_set() and self._context.allocator.has_valid_pools:  # it has valid pools
             self._decide(services, now)
         return ()
 

@@ -12,13 +12,13 @@ Row: TypeAlias = tuple[str, ...]
 """The HTML of each cell."""
 
 
-def tag(word: str, title: str = "") -> str:
+def state_badge(word: str, title: str = "") -> str:
     """Return a state such as "ok" as a coloured label.  `title` is its tooltip."""
     explained = f' title="{escape(title)}"' if title else ""
     return f'<span class="tag {TONES.get(word, "plain")}"{explained}>{escape(word)}</span>'
 
 
-def node(name: str, colours: Mapping[str, int]) -> str:
+def coloured_node(name: str, colours: Mapping[str, int]) -> str:
     """Return the name of a node, with a dot in its colour.
 
     `colours`: the number of each node's colour in the style sheet.
@@ -35,7 +35,7 @@ def section(title: str, count: str, body: str) -> str:
     return f"<section><h2>{escape(title)}{small}</h2>{body}</section>"
 
 
-def folded(name: str, summary: str, body: str, *, is_open: bool = False) -> str:
+def collapsible(name: str, summary: str, body: str, *, is_open: bool = False) -> str:
     """Return a collapsible part.  `name`: its id, which keeps it open when the page is refreshed."""
     opened = " open" if is_open else ""
     return f'<details id="{escape(name)}"{opened}><summary>{summary}</summary>{body}</details>'

@@ -6,8 +6,7 @@ style and this script, by their digests.  All text from the cluster is escaped.
 The `Overview` has one *line* for each VIP, node, pool and controller, and the problems that the diagnosis has
 found.  A VIP's *owner* is the node that responds to ARP and NDP for it.
 
-`tag` renders a state as a badge, `node` a node's name in its colour, and `folded` a collapsed block.  In a
-`table`, a heading that begins with `#` marks a column of numbers.
+In a `table`, a heading that begins with `#` marks a column of numbers.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ from importlib import resources
 from typing import Final
 
 from allocator.features.page import timeline
-from allocator.features.page.elements import Row, folded, node, section, table, tag
+from allocator.features.page.elements import Row, collapsible, coloured_node, section, state_badge, table
 from crier.diagnosis.lines import ControllerLine, FamilyLine, NodeLine, PoolLine, count_text
 from crier.diagnosis.overview import Overview, Problem
 from crier.diagnosis.scales import HEALTH_IN_WORDS
@@ -148,8 +147,10 @@ def _problems(title: str, problems: Sequence[Problem]) -> str:
             names = "".join(f"<span>{escape(name)}</span> " for name in problem.addresses[:MAX_NAMED])
             names += f"and {more} more" if more > 0 else ""
             summary = f"{len(problem.addresses)} addresses"
-            parts.append(folded(f"{title.lower()}-{index}", summary, f'<p class="addresses">{names}</p>'))
-        entries.append(f"<li>{tag(problem.severity)}<div>{''.join(parts)}</div></li>")
+            parts.append(
+                collapsible(f"{title.lower()}-{index}", summary, f'<p class="addresses">{names}</p>')
+            )
+        entries.append(f"<li>{state_badge(problem.severity)}<div>{''.join(parts)}</div></li>")
     hidden = len(problems) - MAX_PROBLEMS
     count = f"the first {MAX_PROBLEMS} of {len(problems)}" if hidden > 0 else f"{len(problems)}"
     return section(title, count, f"<ul>{''.join(entries)}</ul>")
@@ -170,10 +171,10 @@ def _vips(vips: Sequence[VipLine], colours: Mapping[str, int]) -> str:
     for health, pool in sorted(groups, key=lambda group: (group[0] == "ok", group)):
         members = groups[health, pool]
         where = f"pool {pool}" if pool else "no pool"
-        summary = f"{tag(health)} <b>{len(members)}</b> of {escape(where)}"
+        summary = f"{state_badge(health)} <b>{len(members)}</b> of {escape(where)}"
         summary += f" <small>{escape(members[0].address)} – {escape(members[-1].address)}</small>"
         body = _vip_table(f"Addresses of {where} with the health {health}", members, colours)
-        parts.append(folded(f"vips-{health}-{pool}", summary, body))
+        parts.append(collapsible(f"vips-{health}-{pool}", summary, body))
     return section("VIPs", count, "".join(parts))
 
 
@@ -187,8 +188,8 @@ def _vip_table(caption: str, vips: Iterable[VipLine], colours: Mapping[str, int]
         rows.append(
             (
                 f"<code>{escape(vip.address)}</code>",
-                f"{tag(vip.health, meaning)}{note}",
-                f"{node(vip.owner, colours)}{_shares(vip)}",
+                f"{state_badge(vip.health, meaning)}{note}",
+                f"{coloured_node(vip.owner, colours)}{_shares(vip)}",
                 escape(", ".join(vip.services)),
                 f"{escape(', '.join(vip.protocols) or '–')}{bgp}",
                 escape(vip.pool or "–"),
@@ -223,7 +224,7 @@ def _nodes(nodes: Sequence[NodeLine], colours: Mapping[str, int], connections: M
     unusual = [line for line in nodes if line.is_unusual]
     unusual_table = show("Nodes with a note", unusual) if unusual else ""
     working_table = show("Nodes that work", working)
-    return unusual_table + folded("nodes-well", f"{len(working)} nodes work", working_table)
+    return unusual_table + collapsible("nodes-well", f"{len(working)} nodes work", working_table)
 
 
 def _node_row(line: NodeLine, colours: Mapping[str, int], connections: int | None) -> Row:
@@ -232,8 +233,8 @@ def _node_row(line: NodeLine, colours: Mapping[str, int], connections: int | Non
     # responded, and `reachable_for` the number of those that reach this node by gossip.
     state = "away" if line.away else line.state
     return (
-        f"{node(line.name, colours)}{note}",
-        tag(state) if state else "–",
+        f"{coloured_node(line.name, colours)}{note}",
+        state_badge(state) if state else "–",
         f"{line.reachable_for} of {line.asked}" if line.asked else "–",
         str(line.vips),
         "–" if connections is None else f"{connections:,}",
@@ -281,14 +282,16 @@ def _timeline(overview: Overview, colours: Mapping[str, int]) -> str:
         (
             f"<code>{escape(move.at.replace('T', ' ').replace('Z', ''))}</code>",
             escape(move.service),
-            node(move.before, colours),
-            node(move.node, colours),
+            coloured_node(move.before, colours),
+            coloured_node(move.node, colours),
             escape(move.why or move.protocol),
         )
         for move in overview.moves[:MAX_SHOWN_MOVES]
     ]
     heads = ("When (UTC)", "Service", "From", "To", "Why")
-    return picture + folded("moves", "Moves as a table", table("Moves, the newest first", heads, rows, ""))
+    return picture + collapsible(
+        "moves", "Moves as a table", table("Moves, the newest first", heads, rows, "")
+    )
 
 
 _LEADER: Final = '<span class="tag good">leader</span>'

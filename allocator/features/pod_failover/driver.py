@@ -26,12 +26,12 @@ import trio
 from allocator.events import COMPONENT
 from allocator.feature import Leadership
 from allocator.features.pod_failover.forgotten_pods import ForgottenPods
-from allocator.features.pod_failover.node_failures import Decision, Evidence, count_majority, decide
+from allocator.features.pod_failover.node_failures import Decision, Evidence, count_required_reports, decide
 from allocator.features.pod_failover.pod_policies import TOO_OLD, PolicyCheck
 from allocator.features.pod_failover.pod_readiness import (
     ReadyCondition,
     Written,
-    list_conditions,
+    list_ready_conditions,
     load_balanced_first,
     write_conditions,
 )
@@ -134,7 +134,7 @@ class PodFailover:
         text = "Nodes that most speakers report as down, by the controller's reaction."
         return self.pods_changed, Reported("crier_controller_nodes_down", text, "gauge", nodes, ("reaction",))
 
-    def document(self) -> dict[str, str]:
+    def describe_down_nodes(self) -> dict[str, str]:
         """Return the failed nodes and the reaction to each, for the `/status` document."""
         handled = (
             "most speakers report that it is down, so its pods are out of all Services until its kubelet "
@@ -144,20 +144,20 @@ class PodFailover:
         return dict.fromkeys(self.handled, handled) | refused
 
     @property
-    def inactive(self) -> str:
+    def why_inactive(self) -> str:
         """Why the cluster is too old or too small for pod failover, which is no fault; "" if it is not."""
         if self._policies.problem == TOO_OLD:  # this Kubernetes has no admission policies
             return TOO_OLD
         speakers = self._count_speakers()
         # A majority would need the dead node's own speaker.
-        if 0 < speakers <= count_majority(speakers):
+        if 0 < speakers <= count_required_reports(speakers):
             return "it needs three nodes with speakers, because more than half of them must report a node"
         return ""
 
     @property
     def problem(self) -> str:
         """The fault because of which pod failover cannot work at all; "" if there is none."""
-        if self.inactive:
+        if self.why_inactive:
             return ""
         why = self._policies.problem or self._check_speakers()
         return f"does not work: {why}" if why else ""
@@ -170,7 +170,7 @@ class PodFailover:
         if not evidence.speakers:
             return f"there is no DaemonSet {self._settings.speaker_daemonset}"
         reporting = len(evidence.reports.keys() & evidence.nodes.keys())
-        if reporting >= count_majority(evidence.speakers):
+        if reporting >= count_required_reports(evidence.speakers):
             return ""
         return (
             f"only {reporting} of {evidence.speakers} speakers write reports about failed nodes (Leases); "
@@ -195,8 +195,8 @@ class PodFailover:
                     first_lists.start_soon(nursery.start, task)
             self._started_at = trio.current_time()
             log.info("pod_failover_started", speakers=self._count_speakers())
-            if self.inactive:
-                log.info("pod_failover_inactive", why=self.inactive)
+            if self.why_inactive:
+                log.info("pod_failover_inactive", why=self.why_inactive)
             nursery.start_soon(self._forgotten.run, lambda: not self._policies.problem)
             await self._apply_decisions(leadership)
 
@@ -266,12 +266,12 @@ class PodFailover:
         """Make the pods of a node unready.  Raises ApiError."""
         started = self._clock()
         self._transport.close()  # an idle connection may lead to an API server on the dead node
-        pods = await self._api.in_thread(partial(list_conditions, self._api, node, cached=True))
+        pods = await self._api.in_thread(partial(list_ready_conditions, self._api, node, cached=True))
         own_namespace_pods = {pod.pod for pod in pods if pod.namespace == self._settings.namespace}
         # Let the leader act first, unless its pod is on the failed node.
         if not leadership.is_leading() and leadership.leader not in own_namespace_pods:
             await trio.sleep(STANDBY_DELAY)
-            pods = await self._api.in_thread(partial(list_conditions, self._api, node, cached=True))
+            pods = await self._api.in_thread(partial(list_ready_conditions, self._api, node, cached=True))
         # `make_unready` maps each failed node to the time of the newest report: here, `failed_at` is the
         # node's failure, not the API's.  A pod that became ready later shows that its kubelet works again.
         failed_at = self._decide().make_unready.get(node)
@@ -290,14 +290,16 @@ class PodFailover:
 
     async def _make_ready(self, node: str) -> None:
         """Make the pods of a node ready again, unless its kubelet has decided otherwise.  Raises ApiError."""
-        pods = await self._api.in_thread(partial(list_conditions, self._api, node, cached=False))
+        pods = await self._api.in_thread(partial(list_ready_conditions, self._api, node, cached=False))
         await self._restore(node, pods)
         del self.handled[node]
         self._forgotten.wake()
 
     async def _restore(self, node: str, pods: list[ReadyCondition]) -> None:
         """Make the pods ready that a controller has made unready.  Raises ApiError."""
-        changed, refused = await self._change_readiness(node, pods, lambda pod: pod.is_ours, ready=True)
+        changed, refused = await self._change_readiness(
+            node, pods, lambda pod: pod.is_unready_by_crier, ready=True
+        )
         if changed or refused:
             text = f"speakers reach the node again: put {changed} pods back into their Services"
             self._record(node, "Normal", "NodeReturned", text + _describe_refusals(refused))
@@ -328,7 +330,7 @@ class PodFailover:
             may_progress = written.changed or written.invalid
             if not may_progress and (written.refused or written.problem):
                 break
-            pods = await self._api.in_thread(partial(list_conditions, self._api, node, cached=False))
+            pods = await self._api.in_thread(partial(list_ready_conditions, self._api, node, cached=False))
         if written.problem is not None:
             raise written.problem
         return total, written.refused | written.invalid

@@ -31,7 +31,7 @@ class PodFailoverFeature(ReplicaFeature):
     def add_status(self, document: ControllerDocument) -> ControllerDocument:
         return replace(
             document,
-            down_nodes=self._failover.document(),  # each failed node, with the reaction to it
+            down_nodes=self._failover.describe_down_nodes(),
             pod_failover=self._failover.problem,  # the fault that keeps it from working, or ""
-            pod_failover_inactive=self._failover.inactive,  # why the cluster is too old or small, or ""
+            pod_failover_inactive=self._failover.why_inactive,
         )

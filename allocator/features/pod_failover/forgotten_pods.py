@@ -5,8 +5,7 @@ when the node returns.  But it remembers only the nodes for which it has finishe
 the API fails in the middle, the pods would stay out of their Services until their kubelet notices.
 
 In `Evidence`, `nodes` says for each node whether Kubernetes considers it ready, and `handled` has the nodes
-whose pods this controller knows to have made unready.  A node is *reported* if enough speakers say that it is
-down.  A pod `is_ours` if its condition Ready is False with Crier's reason.
+whose pods this controller knows to have made unready.
 """
 
 from __future__ import annotations
@@ -18,8 +17,8 @@ from functools import partial
 
 import trio
 
-from allocator.features.pod_failover.node_failures import Evidence, find_reported
-from allocator.features.pod_failover.pod_readiness import ReadyCondition, list_conditions
+from allocator.features.pod_failover.node_failures import Evidence, find_nodes_reported_down
+from allocator.features.pod_failover.pod_readiness import ReadyCondition, list_ready_conditions
 from crier.kube.client import REQUEST_TIMEOUT, Api
 from crier.kube.errors import ApiError
 from crier.kube.model.errors import DecodeError
@@ -73,7 +72,7 @@ class ForgottenPods:
         failures = 0
         while True:
             evidence = self._evidence()
-            reported = find_reported(evidence)
+            reported = find_nodes_reported_down(evidence)
             # Another controller may act on these reports, and die.
             self._unchecked = (self._unchecked | reported) & evidence.nodes.keys()
             # If Kubernetes has given a node up, only its kubelet knows whether the pods work.
@@ -94,8 +93,8 @@ class ForgottenPods:
 
     async def _check(self, node: str) -> None:
         """Make the forgotten pods of a node ready.  Raises ApiError."""
-        pods = await self._api.in_thread(partial(list_conditions, self._api, node, cached=True))
-        if not any(pod.is_ours for pod in pods):
+        pods = await self._api.in_thread(partial(list_ready_conditions, self._api, node, cached=True))
+        if not any(pod.is_unready_by_crier for pod in pods):
             return
         # Another controller may have acted just now, on reports that the local watch has not delivered yet.
         reports = await self._api.in_thread(self._read_reports)
@@ -105,7 +104,7 @@ class ForgottenPods:
             # In a large cluster, only some chosen speakers report each dead node.
             chosen={report.speaker for report in reports if report.is_chosen},
         )
-        if node in find_reported(evidence):
+        if node in find_nodes_reported_down(evidence):
             self._unchecked.add(node)
             await self._wakeup.wait()
         elif evidence.nodes.get(node):

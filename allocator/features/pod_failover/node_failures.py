@@ -69,7 +69,7 @@ class Decision:
     """Unix time at which the decision can change although the evidence is the same."""
 
 
-def count_majority(speakers: int) -> int:
+def count_required_reports(speakers: int) -> int:
     """Return the number of reports about a node that cause an action."""
     return max(speakers // 2 + 1, MIN_REPORTS)
 
@@ -77,7 +77,7 @@ def count_majority(speakers: int) -> int:
 def decide(evidence: Evidence, max_nodes_down: int, now: float) -> Decision:
     """Return the actions that follow from the evidence.  `now`: the Unix time."""
     failure_times = _find_new_failures(evidence, now)
-    reported = find_reported(evidence)
+    reported = find_nodes_reported_down(evidence)
     ready = {name for name, is_ready in evidence.nodes.items() if is_ready}
     # Nothing is to do for a node that Kubernetes has given up itself, or that is handled already.
     down = sorted((failure_times.keys() & ready) - evidence.handled)
@@ -100,10 +100,10 @@ def decide(evidence: Evidence, max_nodes_down: int, now: float) -> Decision:
     return Decision(make_unready={name: failure_times[name] for name in down}, make_ready=returned)
 
 
-def find_reported(evidence: Evidence) -> set[str]:
+def find_nodes_reported_down(evidence: Evidence) -> set[str]:
     """Return the nodes that enough speakers report as down, however old the reports are."""
     chosen = {name: down for name, down in evidence.reports.items() if name in evidence.chosen}
-    majority = count_majority(evidence.speakers)
+    majority = count_required_reports(evidence.speakers)
     by_all = _group_by_node(evidence.reports, evidence.nodes)
     by_chosen = _group_by_node(chosen, evidence.nodes)
     reported = {node for node, times in by_all.items() if len(times) >= majority}
@@ -119,7 +119,7 @@ def _find_new_failures(evidence: Evidence, now: float) -> dict[str, float]:
         for speaker, down in evidence.reports.items()
         if speaker in evidence.chosen and len(down) <= REPORTERS // NODES_PER_FAILURE
     }
-    majority = count_majority(evidence.speakers)
+    majority = count_required_reports(evidence.speakers)
     by_all = _find_recent(_group_by_node(evidence.reports, evidence.nodes), majority, now)
     return by_all | _find_recent(_group_by_node(plausible, evidence.nodes), CHOSEN_REPORTS, now)
 

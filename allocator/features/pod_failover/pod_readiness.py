@@ -66,7 +66,7 @@ class ReadyCondition:
         return since <= at
 
     @property
-    def is_ours(self) -> bool:
+    def is_unready_by_crier(self) -> bool:
         """True if Crier has made the pod unready, and its kubelet has not changed that since."""
         return self.condition.get("status") == "False" and self.condition.get("reason") == REASON
 
@@ -87,7 +87,7 @@ class ReadyCondition:
         ]
 
 
-def list_conditions(api: Api, node: str, *, cached: bool) -> list[ReadyCondition]:
+def list_ready_conditions(api: Api, node: str, *, cached: bool) -> list[ReadyCondition]:
     """Return the condition of each pod on a node.  Blocks the thread.  Raises ApiError.
 
     `cached`: let the API server respond from its cache.  This is faster, but the list can be a little old.

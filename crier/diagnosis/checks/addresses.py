@@ -91,8 +91,8 @@ def duplicates(survey: Survey) -> Iterator[Finding]:
     yield from merge_findings("Address", _find_conflicting_hosts(survey))
     for address, node_address in find_node_addresses(cluster.nodes.values(), cluster.node_leases).items():
         # A pool may offer a node's own address to Services.  For that, the kubelet must report the address
-        # (`is_main`), and an entry of the pool must be exactly that address.
-        if node_address.is_main and survey.pool_index.has_single_entry(address):
+        # (`is_from_kubelet`), and an entry of the pool must be exactly that address.
+        if node_address.is_from_kubelet and survey.pool_index.has_single_entry(address):
             continue
         if (pool := survey.pool_index.containing(address)) is not None and str(address) not in vips:
             text = f"{address} of pool {pool.name} is also an address of {node_address}"

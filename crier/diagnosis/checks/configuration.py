@@ -34,10 +34,10 @@ from crier.ops.text import short_list
 from crier.policy.common_mistakes import (
     OLD_CONFIG_MAP,
     OLD_CONFIG_MAP_FIX,
-    annotations_as_labels,
-    misaligned_cidr,
-    useless_annotations,
-    useless_on_node_address,
+    explain_misaligned_cidr,
+    explain_useless_annotations,
+    explain_useless_on_node_address,
+    find_labels_meant_as_annotations,
 )
 from crier.policy.node_addresses import find_node_addresses
 
@@ -98,7 +98,7 @@ def pools(survey: Survey) -> Iterator[Finding]:
             f"IPAddressPool {pool.name}",
             kubectl_edit_command("ipaddresspool", survey.cluster.namespace, pool.name),
         )
-        for mistake in filter(None, map(misaligned_cidr, pool.addresses)):
+        for mistake in filter(None, map(explain_misaligned_cidr, pool.addresses)):
             yield Finding("hint", mistake, Remedy("correct it", command), grade="follows", about=about)
         full = [family.name for family in pool.families if not family.available]
         if full and pool.name not in of_nodes:
@@ -211,11 +211,13 @@ def _find_useless_annotations(survey: Survey) -> Iterator[tuple[str, Finding]]:
         if not service.is_load_balancer or not survey.cluster.serves(service):
             continue
         # A Service that has a node's own address cannot use annotations for egress, placement or balancing.
-        on_node = useless_on_node_address(service, parse_valid_addresses(service.ingress_ips), entries)
-        for mistake in (*useless_annotations(service), *on_node):
+        on_node = explain_useless_on_node_address(
+            service, parse_valid_addresses(service.ingress_ips), entries
+        )
+        for mistake in (*explain_useless_annotations(service), *on_node):
             remedy = Remedy("correct or remove the annotation", edit_service(key))
             yield key, Finding("warning", mistake, remedy, grade="follows")
-        for label in annotations_as_labels(service, survey.pool_index.pools.values()):
+        for label in find_labels_meant_as_annotations(service, survey.pool_index.pools.values()):
             remedy = Remedy("move it to metadata.annotations", edit_service(key))
             yield key, Finding("warning", f"{label} has no effect as a label", remedy, grade="follows")
 

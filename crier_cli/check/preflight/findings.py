@@ -18,7 +18,7 @@ from crier.kube.model.distributions import GUIDE, choose_for_cluster
 from crier.kube.model.pool import PoolIndex, read_pools
 from crier.kube.model.service import Service
 from crier.kube.model.states import CONFIGURATION_ERROR
-from crier.policy.common_mistakes import OLD_CONFIG_MAP, OLD_CONFIG_MAP_FIX, useless_annotations
+from crier.policy.common_mistakes import OLD_CONFIG_MAP, OLD_CONFIG_MAP_FIX, explain_useless_annotations
 from crier_cli.check.preflight.managers import (
     find_tool,
     find_unsupported_manager,
@@ -66,7 +66,7 @@ def check_objects(snapshot: Snapshot, services: Iterable[Service]) -> Iterator[C
             "warning", str(name), cause, "move it there, unless another installation uses it"
         )
     for service in services:
-        for cause in useless_annotations(service):
+        for cause in explain_useless_annotations(service):
             yield ClusterFinding(
                 "warning", f"Service {service.key}", cause, "correct or remove the annotation"
             )

@@ -14,7 +14,7 @@ from typing import Literal
 
 from allocator.addresses.former import POOL_REMOVAL_GRACE_PERIOD
 from allocator.addresses.reconcile import Allocator
-from allocator.addresses.status_write import addresses_in
+from allocator.addresses.status_write import addresses_in_status
 from allocator.events import ServiceEvent
 from allocator.steps import run_at_once
 from crier.kube.model.addresses import Address
@@ -67,7 +67,7 @@ def forecast_addresses(snapshot: Snapshot, lb_class: str) -> Allocation:
     changes: dict[str, ServiceChange] = {}
     for key, service in snapshot.services.items():
         before, after = service.ingress_ips, final_services[key].ingress_ips
-        old, new = set(addresses_in(service)), set(addresses_in(final_services[key]))
+        old, new = set(addresses_in_status(service)), set(addresses_in_status(final_services[key]))
         # The Service keeps all its addresses, and gets more.
         if old < new:
             why = "it waits for an address, and Crier finds one"

@@ -16,8 +16,8 @@ from dataclasses import dataclass
 from typing import Final, Self
 
 from crier.election.cluster_state import Configuration, group_by_service
-from crier.election.node_order import rank
-from crier.election.reasons import locate_pool
+from crier.election.node_order import sort_by_metallb_hash
+from crier.election.reasons import find_pool_or_obstacle
 from crier.kube.model.addresses import Address
 from crier.kube.model.advertisement import Advertisement, L2Advertisement
 from crier.kube.model.bgpadvertisement import BgpAdvertisement, read_bgp_advertisements
@@ -136,9 +136,7 @@ class MetallbSpeakers:
     def announce(self, service: Service) -> Announcement:
         """Return the nodes that announce a Service, in layer 2 and to each BGP peer."""
         # The {} would name addresses of nodes and other hosts, which only Crier refuses to announce.
-        located = locate_pool(service, self._configuration, {}, self._behavior.lb_class)
-        # `locate_pool` returns the addresses with their pool, or else the reason why the Service is not
-        # announced, such as another class or no pool.
+        located = find_pool_or_obstacle(service, self._configuration, {}, self._behavior.lb_class)
         if not isinstance(located, tuple):
             return Announcement(service.ingress_ips)
         addresses, pool = located
@@ -185,8 +183,8 @@ class MetallbSpeakers:
         may_share = not _SHARING_ANNOTATIONS.isdisjoint(service.annotations)
         if may_share and self._behavior.refuses_selected_sharing and any(ad.service_selectors for ad in ads):
             return ()
-        # `rank` sorts the nodes by MetalLB's hash.  `preferred` are the weighted `preferredNodeSelectors`.
-        order = rank(address, nodes & frozenset[str]().union(*map(self._select_nodes, ads)))
+        # `preferred` are the weighted `preferredNodeSelectors`.
+        order = sort_by_metallb_hash(address, nodes & frozenset[str]().union(*map(self._select_nodes, ads)))
         preferences = [(self._select_nodes(ad), each) for ad in ads for each in ad.preferred]
 
         def sum_weights(node: str) -> int:

@@ -24,7 +24,7 @@ from crier.election.candidates import (
     find_nodes_allowed_by_endpoints,
     serving_endpoints,
 )
-from crier.election.cluster_state import ClusterView, Configuration, addresses, group_by_service
+from crier.election.cluster_state import ClusterView, Configuration, group_by_service, parse_status_addresses
 from crier.election.reasons import NotAnnounceable, ServedByNode
 from crier.kube.model.addresses import Address
 from crier.kube.model.endpoints import Endpoint, EndpointSlice
@@ -147,7 +147,7 @@ class CrierSpeakers:
         service = self._view.services[key]
         # With the policy Local, only the nodes with a pod may announce.  None means all nodes.
         allowed_nodes = find_nodes_allowed_by_endpoints(service, self._slices.get(key, _ON_EVERY_NODE))
-        routes = self._list_routes(key, addresses(service) or (), allowed_nodes)
+        routes = self._list_routes(key, parse_status_addresses(service) or (), allowed_nodes)
         return Announcement(service.ingress_ips, self._elect(key, allowed_nodes), tuple(routes))
 
     def _list_routes(
@@ -197,7 +197,7 @@ class CrierSpeakers:
         layer2 = self._choose_plan(key)
         if key not in layer2.services:
             return NotAnnounceable.OTHER_CLASS.text
-        reason = layer2.decisions[key].why_not(node)
+        reason = layer2.decisions[key].why_not_candidate(node)
         return reason.text if reason else "another Service with the same address has its pods on other nodes"
 
     def explain_bgp(self, key: str, node: str, route: Route) -> str:

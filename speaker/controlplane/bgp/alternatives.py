@@ -5,8 +5,7 @@ the routers to prefer node-2, they send its open connections there, too.  These 
 connection persistence, which forwards them back to node-1.  So the route planner asks
 `Alternatives.can_take_over` first.
 
-`Substitutes` is a set of nodes with their BGP configuration.  Its method `announce` says whether one of these
-nodes announces a Service.
+`Substitutes` is a set of nodes with their BGP configuration.
 """
 
 from __future__ import annotations
@@ -84,8 +83,8 @@ class Alternatives:
         `ready_nodes`: those whose endpoints are ready, and so accept new connections.
         """
         return all(
-            self.staying.announce(service, [address], pool, None if only_on is None else ready_nodes)
-            and not self.resetting.announce(service, [address], pool, only_on)
+            self.staying.any_announces(service, [address], pool, None if only_on is None else ready_nodes)
+            and not self.resetting.any_announces(service, [address], pool, only_on)
             for address in addresses
         )
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from crier.election.cluster_state import addresses
+from crier.election.cluster_state import parse_status_addresses
 from crier.kube.model.service import Service
 from speaker.controlplane.bgp.backend import SessionView
 from speaker.controlplane.bgp.routes import NotRouted, RouteDecision, Routes
@@ -70,7 +70,7 @@ class AnnouncedByBgp:
         before = self.announced.get(key)
         after = None
         if decision is not None and decision.peers and service is not None:
-            after = tuple(dict.fromkeys(str(ip) for ip in addresses(service) or ()))
+            after = tuple(dict.fromkeys(str(ip) for ip in parse_status_addresses(service) or ()))
         if before == after:
             return []
         changes: list[Assigned | Withdrawn] = []
@@ -92,6 +92,6 @@ def _reason(decision: RouteDecision | None) -> tuple[str, str]:
     if decision.peers:
         return "loadBalancerIPChanged", "its addresses changed"
     # `objection` is why this node must not announce the Service.  It is None if only a BGP peer is missing.
-    # `root`, the root cause, may then say why.
-    objection = decision.objection or decision.root or NotRouted.NO_PEER
+    # `root_cause` may then say why.
+    objection = decision.objection or decision.root_cause or NotRouted.NO_PEER
     return objection.reason, objection.text

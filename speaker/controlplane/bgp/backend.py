@@ -18,7 +18,7 @@ SessionView: TypeAlias = SpeakerBgpSession
 """The state of one BGP session, as status pages and metrics show it."""
 
 
-def find_lasting_peers(peers: Sequence[BgpPeer], node: Node) -> tuple[BgpPeer, ...]:
+def find_peers_that_keep_routes(peers: Sequence[BgpPeer], node: Node) -> tuple[BgpPeer, ...]:
     """Return the peers that keep this node's routes from the end of a speaker to the start of the next."""
     # A next speaker is uncertain if the node is cordoned, deleted or unready, or the DaemonSet excludes it.
     has_successor = not node.leaving and not node.without_speaker

@@ -74,7 +74,7 @@ class BgpConfiguration(Struct, frozen=True, eq=False):
     """The valid BGP configuration of one node.  `==` is only true for the same object."""
 
     peers: tuple[BgpPeer, ...]
-    attached: Mapping[str, tuple[BgpAdvertisement, ...]]
+    ads_by_pool: Mapping[str, tuple[BgpAdvertisement, ...]]
     """The advertisements that select each pool, by the pool's name."""
     waiting: tuple[Fault, ...] = ()
     """Errors that do not disable an object: references to missing objects, and BFD echo mode with IPv6."""
@@ -110,7 +110,7 @@ class BgpConfiguration(Struct, frozen=True, eq=False):
     @property
     def is_empty(self) -> bool:
         """True if the cluster does not use BGP: there is neither a peer nor an advertisement."""
-        return not self.peers and not any(self.attached.values())
+        return not self.peers and not any(self.ads_by_pool.values())
 
     def peers_of(self, node: Node) -> tuple[BgpPeer, ...]:
         """Return the peers with which the node has sessions now.
@@ -135,7 +135,7 @@ class BgpConfiguration(Struct, frozen=True, eq=False):
         complete_peers = {peer.name: peer for peer in last.peers if not peer.waiting}
         complete_ads = {
             (pool, ad.name): ad
-            for pool, pool_ads in last.attached.items()
+            for pool, pool_ads in last.ads_by_pool.items()
             for ad in pool_ads
             if not ad.unknown
         }
@@ -143,7 +143,7 @@ class BgpConfiguration(Struct, frozen=True, eq=False):
             tuple(complete_peers.get(peer.name, peer) if peer.waiting else peer for peer in self.peers),
             {
                 pool: tuple(complete_ads.get((pool, ad.name), ad) if ad.unknown else ad for ad in pool_ads)
-                for pool, pool_ads in self.attached.items()
+                for pool, pool_ads in self.ads_by_pool.items()
             },
             self.waiting,
         )
@@ -239,7 +239,7 @@ class ActiveBgpConfig:
         self.active: BgpConfiguration | None = None
         self.faults: tuple[Fault, ...] = ()
         """The errors of the newest objects, then their missing references and conflicts."""
-        self.unusable = ""
+        self.why_unusable = ""
         """The errors of the BGPPeers or BGPAdvertisements, if no usable object of that kind remains."""
         self._peers = PreviousVersions[BgpPeerObject]()
         self._ads = PreviousVersions[BgpAdvertisementObject]()
@@ -270,9 +270,9 @@ class ActiveBgpConfig:
             configuration, _ = BgpConfiguration.read(chosen, pools, node)
         self.faults = (*undecoded, *faults, *configuration.waiting)
         self.active = configuration.keep_complete_objects(self.active)
-        has_usable = {PEER: self.active.peers_of(node), ADVERTISEMENT: any(self.active.attached.values())}
+        has_usable = {PEER: self.active.peers_of(node), ADVERTISEMENT: any(self.active.ads_by_pool.values())}
         missing_kinds = [kind for kind, usable in has_usable.items() if not usable]
-        self.unusable = "; ".join(fault.text for fault in self.faults if fault.kind in missing_kinds)
+        self.why_unusable = "; ".join(fault.text for fault in self.faults if fault.kind in missing_kinds)
 
     def _choose_versions(self, newest: BgpObjects, faults: Iterable[Fault]) -> BgpObjects:
         """Return the objects to use: the previous version of those with errors, if there is one."""

@@ -41,7 +41,7 @@ from speaker.controlplane.bgp.config import ActiveBgpConfig, Fault
 from speaker.controlplane.bgp.native import NativeBackend
 from speaker.controlplane.bgp.routes import RoutePlanner, Routes
 from speaker.controlplane.bgp.substitutes import Substitutes
-from speaker.controlplane.bgp.turns import RECHECK_INTERVAL, Turns, format_annotation, parse
+from speaker.controlplane.bgp.turns import RECHECK_INTERVAL, Turns, format_annotation, parse_annotation
 from speaker.controlplane.cluster.watches import Watches
 from speaker.controlplane.l2.announced_services import Assigned, Withdrawn
 from speaker.controlplane.status import events
@@ -101,7 +101,7 @@ class BgpController:
         self.backend: BgpBackend
         if settings.bgp_type is BgpType.NATIVE:
             self.backend = self._native = NativeBackend(changed=self._on_sessions, rng=random.SystemRandom())
-            self._bfd = PeerBfd(self._native.neighbor)
+            self._bfd = PeerBfd(self._native.unnumbered_peer_address)
         else:
             from speaker.controlplane.bgp.frr import open_frr  # only if needed, to start faster
 
@@ -134,12 +134,12 @@ class BgpController:
         await self.backend.close()
 
     @property
-    def unusable(self) -> str:
+    def why_unusable(self) -> str:
         """The errors of the BGPPeers or BGPAdvertisements, if no usable object of that kind remains."""
-        return self._config.unusable
+        return self._config.why_unusable
 
     @property
-    def awaited(self) -> list[str]:
+    def awaited_objects(self) -> list[str]:
         """The objects that the sessions with routers still need.  Unreadable Secrets stay in this list."""
         if not self._knows_passwords:
             return ["the BGPPeers"]
@@ -153,9 +153,9 @@ class BgpController:
         node = nodes.get(self._me, Node(name=self._me))
         if self._reads_passwords:
             peers = self._watches.bgp_peers.objects.values()
-            self._watches.passwords.want(config.password_secrets(peers, node))
+            self._watches.passwords.watch_only(config.password_secrets(peers, node))
         self._knows_passwords = True
-        if configuration is None or not self._watches.passwords.ready:
+        if configuration is None or not self._watches.passwords.are_read_or_overdue:
             return
         pools = configuration.pools.pools.values()
         before = self._config.active
@@ -246,10 +246,11 @@ class BgpController:
         """Decide with which settings the sessions run now.  Return whether they have changed."""
         before, published = self._peers, self._turns.states
         was_busy = self._turns.is_busy
-        # Each speaker publishes its pending renewals in its node's Lease.  `find_node_facts` reads all these
-        # Leases.
-        states = {facts.node: parse(facts.bgp_sessions) for facts in self._watches.find_node_facts()}
-        self._peers = self._turns.choose(
+        # Each speaker publishes its pending renewals in its node's Lease.
+        states = {
+            facts.node: parse_annotation(facts.bgp_sessions) for facts in self._watches.list_node_facts()
+        }
+        self._peers = self._turns.choose_peer_settings(
             self._configured_peers,
             up={view.peer for view in self.backend.sessions() if view.state == ESTABLISHED},
             others={node: states[node] for node in states if self._is_healthy_other_node(node)},
@@ -297,7 +298,7 @@ class BgpController:
                 self._native.handle_bfd(change)
 
     @property
-    def planned(self) -> bool:
+    def has_configuration(self) -> bool:
         """True after the first valid BGP configuration."""
         return self._config.active is not None
 
@@ -309,7 +310,7 @@ class BgpController:
     @property
     def sessions(self) -> Sequence[SessionView]:
         """The state of all sessions.  `held` says why a session still has its old settings."""
-        held = self._turns.held
+        held = self._turns.why_held
         # `bfd_time`: the seconds in which BFD detects a failure.
         profiles = ((peer.name, peer.bfd) for peer in self._peers if peer.bfd)
         bfd_times = {name: bfd.transmit_interval * bfd.detect_multiplier / 1000 for name, bfd in profiles}
@@ -338,14 +339,14 @@ class BgpController:
         return "; ".join(dict.fromkeys(fault.text for fault in self.faults))
 
     @property
-    def summary(self) -> str:
+    def metallb_error_text(self) -> str:
         """The first error that MetalLB would report, in its words; "" if there is none."""
         return next((fault.metallb for fault in self._config.faults if fault.metallb), "")
 
-    def wanted_statuses(self) -> Mapping[str, tuple[str, ...]] | None:
+    def peers_by_announced_service(self) -> Mapping[str, tuple[str, ...]] | None:
         """Return the names of the peers to which this node announces each Service, or None before the first
         plan."""
-        return self._announced_to if self.planned else None
+        return self._announced_to if self.has_configuration else None
 
     def _report_faults(self) -> None:
         """Log each new error, and write an Event about its object."""
@@ -353,7 +354,7 @@ class BgpController:
         for fault in sorted(faults - self._reported_faults, key=lambda fault: fault.text):
             log.error("bgp_object_not_used", kind=fault.kind, name=fault.name, why=fault.text)
             if (reference := self._reference(fault.kind, fault.name)) is not None:
-                self._record(events.refused(reference, fault.text))
+                self._record(events.config_refused(reference, fault.text))
         self._reported_faults = faults
 
     def _report_unsupported(self) -> None:
@@ -398,8 +399,9 @@ class BgpController:
 
 def _find_conflict_faults(routes: Routes) -> tuple[Fault, ...]:
     """Return each conflict between BGPAdvertisements once, with an affected Service as an example."""
-    # `overruled`: the errors of advertisements that contradict an older one for the same route.
-    conflicts = ((why, key) for key, decision in routes.decisions.items() for why in decision.overruled)
+    conflicts = (
+        (why, key) for key, decision in routes.decisions.items() for why in decision.advertisement_conflicts
+    )
     # The last pair wins, so each conflict keeps its first Service by name.
     examples = dict(sorted(conflicts, reverse=True))
     return tuple(

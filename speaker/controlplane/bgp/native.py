@@ -53,8 +53,8 @@ class NativeBackend:
     def apply(self, peers: Sequence[BgpPeer], routes: Mapping[str, PeerRoutes], node: Node) -> None:
         """Start, change and end sessions, so that exactly these peers have one.
 
-        `routes`: by the peer's name.  A changed peer keeps its session if `PeerSession.change` can apply
-        the change to it, and otherwise gets a new one.
+        `routes`: by the peer's name.  A changed peer keeps its session if the change can be applied in place,
+        and otherwise gets a new one.
         """
         if self._closing:
             return
@@ -63,7 +63,7 @@ class NativeBackend:
         for name in wanted.keys() - self._sessions.keys():
             # If a BGPPeer was renamed, its session goes on.
             for old in self._sessions.keys() - wanted.keys():
-                if self._sessions[old].change(wanted[name]):
+                if self._sessions[old].try_change_in_place(wanted[name]):
                     self._sessions[name] = self._sessions.pop(old)
                     break
         for name in self._sessions.keys() - wanted.keys():
@@ -73,7 +73,7 @@ class NativeBackend:
             session = self._sessions.get(name)
             if session is None:
                 self._begin(self._make_session(peer, peer_routes, node))
-            elif session.peer == peer or session.change(peer):
+            elif session.peer == peer or session.try_change_in_place(peer):
                 session.set_routes(peer_routes)
             else:
                 log.info("bgp_session_renewed", peer=name)
@@ -127,7 +127,7 @@ class NativeBackend:
         if session is not None:
             session.handle_bfd(change)
 
-    def neighbor(self, name: str) -> str:
+    def unnumbered_peer_address(self, name: str) -> str:
         """Return the address and interface of an unnumbered peer, or "" while it is unknown."""
         session = self._sessions.get(name)
         return session.neighbor if session is not None else ""

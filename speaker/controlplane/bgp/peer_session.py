@@ -28,7 +28,7 @@ from crier.ops.pacing import backoff_seconds
 from speaker.controlplane.bgp.backend import SessionView, with_error
 from speaker.controlplane.bgp.bfd import BfdChange
 from speaker.controlplane.bgp.router_id import router_id
-from speaker.controlplane.bgp.routes import differences
+from speaker.controlplane.bgp.routes import diff_route_tables
 
 log = logs.get(__name__)
 
@@ -115,7 +115,7 @@ class PeerSession:
             self._session, self._driver = session, driver
             return driver
 
-    def change(self, peer: BgpPeer) -> bool:
+    def try_change_in_place(self, peer: BgpPeer) -> bool:
         """Apply a changed BGPPeer to the running session.  Return False if it needs a new one."""
         if self._session is None or self._session.state is not State.ESTABLISHED:
             return False
@@ -137,7 +137,7 @@ class PeerSession:
         before, self.routes = self.routes, routes
         if self._session is not None and self._driver is not None:
             rib = self._session.rib
-            for prefix, path in differences(before, routes).items():
+            for prefix, path in diff_route_tables(before, routes).items():
                 if path is None:
                     rib.withdraw(prefix)
                 else:

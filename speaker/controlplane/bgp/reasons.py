@@ -44,12 +44,13 @@ in layer 2, whose remedy also fits here.  A reason that is not listed is its own
 def find_unrouted(decisions: Iterable[RouteDecision], node: str) -> tuple[HinderedServices, ...]:
     """Group the Services that this node does not announce by their root cause, and add the remedies.
 
-    A decision's `root` is None if this node announces the Service, or if only other nodes can know the cause.
+    A decision's `root_cause` is None if this node announces the Service, or if only other nodes can know the
+    cause.
     """
     services: dict[Obstacle | NotRouted, list[str]] = {}
     for decision in decisions:
-        if decision.root is not None:
-            services.setdefault(decision.root, []).append(decision.service)
+        if decision.root_cause is not None:
+            services.setdefault(decision.root_cause, []).append(decision.service)
     # `describe_obstacle` looks the remedy up by its key, and fills in the node's name.  It returns a
     # `HinderedServices` with the reason's text and the remedy, but without Services.
     return tuple(

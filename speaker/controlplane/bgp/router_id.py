@@ -31,17 +31,19 @@ def router_id(peer: BgpPeer, node: str) -> str:
             index = socket.if_nametoindex(peer.interface)
         except OSError:
             raise OSError(f"there is no interface {peer.interface!r}") from None
-        return _first(addresses(), {index}) or from_name(node)
+        return _first(addresses(), {index}) or router_id_from_name(node)
     # Without a configured source, ask the kernel which address it would use.
     local = str(peer.source) if peer.source else source_address(str(peer.address), peer.port, peer.vrf)
     ip = ipaddress.ip_address(local.partition("%")[0])
     if ip.version == 4:
         return str(ip)
     node_addresses = addresses()
-    return _first(node_addresses, {own.index for own in node_addresses if own.ip == ip}) or from_name(node)
+    return _first(
+        node_addresses, {own.index for own in node_addresses if own.ip == ip}
+    ) or router_id_from_name(node)
 
 
-def from_name(node: str) -> str:
+def router_id_from_name(node: str) -> str:
     """Return a router ID made from the node's name: its CRC-32 in little-endian order."""
     checksum = zlib.crc32(node.encode()) or 1  # 0.0.0.0 is no valid router ID
     return str(ipaddress.IPv4Address(checksum.to_bytes(4, "little")))

@@ -27,8 +27,8 @@ from bgp_lite.prefix import Family, Prefix
 from bgp_lite.wire.attributes import DEFAULT_LOCAL_PREF, Path, fits_into_message, graceful_shutdown_path
 from crier.election.candidates import ServiceOptions, find_nodes_allowed_by_endpoints
 from crier.election.cluster_state import ClusterView, Configuration
-from crier.election.moves import find_ready_nodes, should_avoid
-from crier.election.reasons import NotAnnounceable, Obstacle, Reason, locate_pool
+from crier.election.moves import find_ready_nodes, should_routers_avoid_node
+from crier.election.reasons import NotAnnounceable, Obstacle, Reason, find_pool_or_obstacle
 from crier.kube.model.addresses import Address
 from crier.kube.model.bgpadvertisement import MAX_PREPEND, BgpAdvertisement
 from crier.kube.model.bgppeer import BgpPeer
@@ -79,11 +79,11 @@ class RouteDecision:
     """Why this node does not announce the Service.  None if it does, or if only a peer is missing."""
     peers: tuple[str, ...] = ()
     """Sorted names of the peers, including peers without an established session."""
-    overruled: tuple[str, ...] = ()
+    advertisement_conflicts: tuple[str, ...] = ()
     """The errors of the BGPAdvertisements that are not used for a route, because older ones contradict."""
     is_local: bool = field(default=False, compare=False)
     """True if this node announces no route, although the Service is `Local` and has an endpoint here."""
-    root: Obstacle | NotRouted | None = field(default=None, compare=False)
+    root_cause: Obstacle | NotRouted | None = field(default=None, compare=False)
     """The root cause to fix if no node announces the Service; None if only other nodes can know it."""
 
 
@@ -122,7 +122,9 @@ class RouteTable(dict[Prefix, Path]):
         return self._changes if isinstance(other, RouteTable) and other._number == self._previous else None
 
 
-def differences(before: Mapping[Prefix, Path], after: Mapping[Prefix, Path]) -> Mapping[Prefix, Path | None]:
+def diff_route_tables(
+    before: Mapping[Prefix, Path], after: Mapping[Prefix, Path]
+) -> Mapping[Prefix, Path | None]:
     """Return the changes from one table to the other.  None means that the prefix was removed.
 
     Paths are compared by identity, because this module uses one object for equal paths.
@@ -258,8 +260,9 @@ class RoutePlanner:
     def _can_yield(self, planned: _PlannedService, view: ClusterView) -> bool:
         """Return whether other nodes can take over a Service that this node announces."""
         service, slices = planned.service, planned.slices
-        # The Service's addresses and their pool, or else an `Obstacle`.
-        located = locate_pool(service, view.configuration, view.node_addresses, self._options.lb_class)
+        located = find_pool_or_obstacle(
+            service, view.configuration, view.node_addresses, self._options.lb_class
+        )
         if self._alternatives is None or not isinstance(located, tuple):
             return False
         ips, pool = located
@@ -309,11 +312,10 @@ class RoutePlanner:
         if not isinstance(result, tuple):
             return self._refuse(service, view, result), ()
         ips, ads = result
-        # With externalTrafficPolicy Local, the nodes with endpoints; otherwise None.
         only_on = find_nodes_allowed_by_endpoints(service, view.slices.get(key, ()))
         if self._substitutes.nodes and view.configuration:
             pool = view.configuration.pools.locate_all(ips)
-            if pool is not None and self._substitutes.announce(service, ips, pool, only_on):
+            if pool is not None and self._substitutes.any_announces(service, ips, pool, only_on):
                 return RouteDecision(key, NotRouted.CANNOT_SERVE), ()
         return self._route(service, view, ips, ads, is_local=only_on is not None)
 
@@ -360,23 +362,25 @@ class RoutePlanner:
             reason = self._explain_no_peer(ads)
             return replace(self._refuse(service, view, reason), objection=None), ()
         groups = tuple((tuple(names), items) for items, names in grouped_routes.items())
-        return RouteDecision(service.key, peers=peers, overruled=tuple(sorted(overruled))), groups
+        return RouteDecision(
+            service.key, peers=peers, advertisement_conflicts=tuple(sorted(overruled))
+        ), groups
 
     def _refuse(self, service: Service, view: ClusterView, objection: Obstacle | NotRouted) -> RouteDecision:
         """Return the decision not to announce a Service.
 
-        `root` is the cause to show if no node announces the Service.  It stays None if the cluster does not
-        use BGP, or if the endpoints are only on other nodes, which know the cause.
+        `root_cause` is the cause to show if no node announces the Service.  It stays None if the cluster does
+        not use BGP, or if the endpoints are only on other nodes, which know the cause.
         """
         if self._bgp is None or self._bgp.is_empty:
             return RouteDecision(service.key, objection)
         slices = view.slices.get(service.key, ())
         if not _has_endpoint(slices):
-            return RouteDecision(service.key, objection, root=NotRouted.NO_ENDPOINT)
+            return RouteDecision(service.key, objection, root_cause=NotRouted.NO_ENDPOINT)
         is_local = find_nodes_allowed_by_endpoints(service, slices) is not None
         if is_local and not _has_endpoint(slices, self._me):
             return RouteDecision(service.key, objection)
-        return RouteDecision(service.key, objection, is_local=is_local, root=objection)
+        return RouteDecision(service.key, objection, is_local=is_local, root_cause=objection)
 
     def _explain_no_peer(self, ads: Iterable[BgpAdvertisement]) -> NotRouted:
         """Return why these advertisements have yielded no route for any peer."""
@@ -463,7 +467,7 @@ def _should_yield(node: Node, planned: _PlannedService | None) -> bool:
     """Return whether the node announces a Service whose new connections should avoid it."""
     if planned is None or not planned.grouped_routes:
         return False
-    return should_avoid(node, planned.service, planned.slices)
+    return should_routers_avoid_node(node, planned.service, planned.slices)
 
 
 def _with_changes(old: Mapping[K, V], changes: Mapping[K, V | None]) -> Mapping[K, V]:
@@ -503,14 +507,14 @@ def _find_advertisements(
 
     The oldest advertisement is first.  The checks have MetalLB's order, so that the reasons are the same.
     """
-    result = locate_pool(
+    result = find_pool_or_obstacle(
         service, view.configuration if bgp is not None else None, view.node_addresses, options.lb_class
     )
     if not isinstance(result, tuple):
         return result
     assert bgp is not None
     ips, pool = result
-    node_ads = tuple(ad for ad in bgp.attached.get(pool.name, ()) if ad.selects_node(node.labels))
+    node_ads = tuple(ad for ad in bgp.ads_by_pool.get(pool.name, ()) if ad.selects_node(node.labels))
     if not node_ads:
         return NotRouted.NOT_SELECTED
     ads = tuple(ad for ad in node_ads if ad.selects_service(service.labels))

@@ -50,7 +50,7 @@ class Substitutes:
             tuple(ad for ad in ads if not ad.unknown),
         )
 
-    def announce(
+    def any_announces(
         self, service: Service, addresses: Iterable[Address], pool: Pool, only_on: AbstractSet[str] | None
     ) -> bool:
         """Return whether each address of a Service is announced by some substitute.

@@ -1,7 +1,7 @@
 """Lets the nodes reset their BGP sessions one after the other, like a rolling update.  Does no I/O.
 
 A change such as a new password needs a new session: the session is *renewed*.  If all nodes did that at once,
-the routers would have no route for a moment.  So `BgpController` asks `Turns.choose` which settings to use.
+the routers would have no route for a moment.  So `BgpController` asks `Turns` which settings to use.
 
 For example, the BGPPeer `router` gets a new password.  Each node writes `router=pending` into an annotation
 of its Lease, and *holds* the old settings.  node-1, the first by name, writes `router=changing` and
@@ -40,7 +40,7 @@ States = Mapping[str, str]
 """The state of each peer whose session is to be renewed, by the name of the BGPPeer."""
 
 
-def parse(text: str) -> dict[str, str]:
+def parse_annotation(text: str) -> dict[str, str]:
     """Parse the annotation of a node.  Entries that are not understood are ignored."""
     entries = (entry.partition("=") for entry in text.split(maxsplit=MAX_ENTRIES)[:MAX_ENTRIES])
     return {name: state for name, _, state in entries if state in (PENDING, CHANGING, FAILED)}
@@ -101,7 +101,7 @@ class Turns:
         self._current_turn_since = 0.0
         self._passed_over: dict[str, States] = {}
         """Nodes that did not use their turn, with their states at that time."""
-        self.held: dict[str, str] = {}
+        self.why_held: dict[str, str] = {}
         """For each peer that keeps its old settings for now, the reason."""
 
     @property
@@ -115,10 +115,10 @@ class Turns:
 
     @property
     def is_busy(self) -> bool:
-        """True if `choose` must be called again after `RECHECK_INTERVAL` seconds."""
-        return bool(self.held or self._changing or self._failed)
+        """True if `choose_peer_settings` must be called again after `RECHECK_INTERVAL` seconds."""
+        return bool(self.why_held or self._changing or self._failed)
 
-    def choose(
+    def choose_peer_settings(
         self,
         wanted: Sequence[BgpPeer],
         *,
@@ -132,7 +132,7 @@ class Turns:
         `up`: the names of the peers whose sessions are established.  `others`: the annotations of the other
         nodes that work.  `confirmed`: this node's annotation in the API.
 
-        A peer whose change needs a new session keeps its old settings while it is in `held`.
+        A peer whose change needs a new session keeps its old settings while it is in `why_held`.
         """
         self._other_nodes = others
         self._follow_changes({peer.name for peer in wanted}, up, now)
@@ -147,7 +147,7 @@ class Turns:
             waiting &= set(up)
         self._hold(waiting, confirmed, now)
         chosen = tuple(
-            _apply_in_place(self._running[peer.name], peer) if peer.name in self.held else peer
+            _apply_in_place(self._running[peer.name], peer) if peer.name in self.why_held else peer
             for peer in wanted
         )
         self._running = {peer.name: peer for peer in chosen}
@@ -170,19 +170,19 @@ class Turns:
 
     def _hold(self, waiting: set[str], confirmed: States, now: float) -> None:
         """Decide which of the waiting peers keep their old settings for now."""
-        self.held = {}
+        self.why_held = {}
         for name in waiting:
             failed_nodes = [node for node, states in self._other_nodes.items() if states.get(name) == FAILED]
             if failed_nodes:
-                self.held[name] = f"the session of {min(failed_nodes)} did not come up with the new ones"
-        if self._together and self.held:
-            self.held = dict.fromkeys(waiting, next(iter(self.held.values())))
-        not_blocked = waiting - self.held.keys()
+                self.why_held[name] = f"the session of {min(failed_nodes)} did not come up with the new ones"
+        if self._together and self.why_held:
+            self.why_held = dict.fromkeys(waiting, next(iter(self.why_held.values())))
+        not_blocked = waiting - self.why_held.keys()
         self._pending = {name: self._pending.get(name, now) for name in not_blocked}
         if not not_blocked:
             return
         if why := self._reason_to_wait(confirmed, now):
-            self.held |= dict.fromkeys(not_blocked, why)
+            self.why_held |= dict.fromkeys(not_blocked, why)
             return
         self._changing |= {name: _Renewal(now) for name in not_blocked}
         self._pending = {}

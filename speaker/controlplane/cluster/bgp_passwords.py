@@ -41,7 +41,7 @@ class _WatchedSecret(Struct, eq=False):
 
 
 class PasswordSecrets:
-    """Reads the Secrets that `want` names."""
+    """Reads the Secrets that `watch_only` names."""
 
     _api: Api
     _changed: Callable[[], None]
@@ -54,7 +54,7 @@ class PasswordSecrets:
     async def run(self, api: Api, changed: Callable[[], None]) -> None:
         """Watch the Secrets until cancelled.
 
-        `changed` is called when `ready` or `secrets` may have changed.
+        `changed` is called when `are_read_or_overdue` or `secrets` may have changed.
         """
         self._api, self._changed = api, changed
         async with trio.open_nursery() as self._nursery:
@@ -62,7 +62,7 @@ class PasswordSecrets:
                 self._nursery.start_soon(self._watch, name, secret)
             await trio.sleep_forever()
 
-    def want(self, names: Iterable[str]) -> None:
+    def watch_only(self, names: Iterable[str]) -> None:
         """Watch the Secrets with these names, and stop watching all others."""
         wanted = frozenset(names)
         for name in self._watched.keys() - wanted:
@@ -73,7 +73,7 @@ class PasswordSecrets:
                 self._nursery.start_soon(self._watch, name, secret)
 
     @property
-    def ready(self) -> bool:
+    def are_read_or_overdue(self) -> bool:
         """True if each Secret was read, or `SECRET_TIMEOUT` has passed."""
         return all(secret.mirror.synced or secret.overdue for secret in self._watched.values())
 

@@ -28,9 +28,9 @@ class MissingSpeakers:
         """For each node that has lost its speaker's pod, the time at which this was noticed."""
         self._had_pod: frozenset[str] = frozenset()
         self.next_at = math.inf
-        """The time at which to call `find` again even if nothing changes."""
+        """The time at which to call `find_nodes` again even if nothing changes."""
 
-    def find(self, nodes: Mapping[str, Node], pods: Iterable[Pod], now: float) -> frozenset[str]:
+    def find_nodes(self, nodes: Mapping[str, Node], pods: Iterable[Pod], now: float) -> frozenset[str]:
         """Return the nodes without a speaker that will not get one soon.  `pods`: the pods of the
         speakers."""
         pods = tuple(pod for pod in pods if not pod.has_ended)

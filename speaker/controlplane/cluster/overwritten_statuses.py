@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 
-from crier.election.own_addresses import find_own_addresses
+from crier.election.own_addresses import find_status_addresses_in_pools
 from crier.kube.model.annotations import ALLOCATED_FROM
 from crier.kube.model.pool import PoolIndex
 from crier.kube.model.service import Service
@@ -43,7 +43,7 @@ class OverwrittenStatuses:
             uid, addresses = self._written.get(key, ("", ()))
             # The addresses in the status that lie in a pool are Crier's.  If there are none, use the
             # remembered ones, unless the Service was created anew, or the controller has taken them away.
-            if own := find_own_addresses(service, pools) if pools is not None else ():
+            if own := find_status_addresses_in_pools(service, pools) if pools is not None else ():
                 addresses = own
                 self._written[key] = service.uid, own
             elif uid != service.uid or _is_released(service):

@@ -15,7 +15,7 @@ class PartitionTimer:
     def __init__(self) -> None:
         self._cut_off_since = math.inf
 
-    def update(self, now: float, *, is_in_minority: bool) -> float | None:
+    def take_ended_duration(self, now: float, *, is_in_minority: bool) -> float | None:
         """Return the seconds that a partition has lasted, if it has just ended and was long enough."""
         if is_in_minority:
             self._cut_off_since = min(self._cut_off_since, now)

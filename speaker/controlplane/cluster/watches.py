@@ -49,7 +49,7 @@ from crier.policy.other_hosts import (
     AddressUser,
     find_confirmed_hosts,
     find_other_hosts,
-    without_own_api_servers,
+    without_api_server_vips,
 )
 from speaker.controlplane.cluster.bgp_passwords import PasswordSecrets
 from speaker.controlplane.cluster.endpoint_table import EndpointTable
@@ -210,7 +210,7 @@ class Watches:
         self._update_node_facts()
         self._listeners.node_leases()
 
-    def find_node_facts(self) -> tuple[NodeFacts, ...]:
+    def list_node_facts(self) -> tuple[NodeFacts, ...]:
         """Return what the speakers have published about their nodes."""
         return combine(self.node_leases.objects.values(), self.config_states.objects.values())
 
@@ -219,7 +219,7 @@ class Watches:
         facts = frozenset(
             # Blank the fields on which no plan depends, so that their changes cause none.
             replace(each, in_minority=False, bgp_sessions="", former={}, egress_ports=None, lan_report="")
-            for each in self.find_node_facts()
+            for each in self.list_node_facts()
         )
         if facts != self._node_facts:
             self._node_facts = facts
@@ -253,7 +253,7 @@ class Watches:
             nodes,
             configuration,
             # An API server's address may be a Service's VIP on purpose, and must then stay announced.
-            without_own_api_servers(self._node_addresses, services.values()),
+            without_api_server_vips(self._node_addresses, services.values()),
             metallb_election,
             self._subnets,
             ChangeSet(self._views, changed),
@@ -268,7 +268,7 @@ class Watches:
         changed = {key for mirror in mirrors for key in mirror.take_changes()}
         if not changed and configuration is self._configuration:
             return
-        nodes, facts = self.nodes.objects, self.find_node_facts()
+        nodes, facts = self.nodes.objects, self.list_node_facts()
         if changed:
             # An older speaker's ConfigurationState is deleted together with its Pod.  During an update of the
             # speaker, the subnets of its node still count.  Otherwise its VIPs could move to nodes outside.
@@ -293,7 +293,7 @@ class Watches:
         """Return whether another load balancer has written into the Service's status."""
         return service in self._overwritten.restored
 
-    def read_selected_labels(self) -> bool:
+    def request_selected_labels(self) -> bool:
         """Return True if the Services have all labels that the newest advertisements select.
 
         Otherwise the Services are read again, and the new advertisements must wait.
@@ -316,7 +316,7 @@ class Watches:
         """The lines of the ConfigMap `bgpextras` for FRR's configuration."""
         return "\n".join(extras.data.get(EXTRAS_KEY, "") for extras in self.extras.objects.values())
 
-    def seeds(self) -> tuple[str, ...]:
+    def gossip_seeds(self) -> tuple[str, ...]:
         """Return the addresses of the other speakers, through which gossip joins the cluster."""
         own = str(self._settings.ml_bind_addr)
         return tuple(sorted(ip for _, ip in self._list_speaker_pods() if ip != own))

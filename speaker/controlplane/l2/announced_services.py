@@ -114,7 +114,7 @@ class AnnouncedServices:
         """True if the data plane has applied the newest plan.  Then `services` is complete."""
         self.interfaces: Mapping[str, tuple[str, ...]] = {}
         """The interfaces of each Service, for ServiceL2Status.  After a change, this is a new mapping."""
-        self.stand_ins: Mapping[str, str] = {}
+        self.stand_in_nodes: Mapping[str, str] = {}
         """Those Services in `interfaces` that belong to another node, each with that node.  After a change,
         this is a new mapping."""
 
@@ -152,7 +152,7 @@ class AnnouncedServices:
     def _store(self, changed: Mapping[str, _LocalState]) -> None:
         if not changed:
             return
-        interfaces, stand_ins = dict(self.interfaces), dict(self.stand_ins)
+        interfaces, stand_ins = dict(self.interfaces), dict(self.stand_in_nodes)
         for key, state in changed.items():
             _put(self._states, key, None if state == _UNINVOLVED else state)
             _put(self.services, key, state.announced)
@@ -160,7 +160,7 @@ class AnnouncedServices:
             _put(stand_ins, key, state.stand_in_for or None)
         if interfaces != self.interfaces:
             self.interfaces = interfaces
-        self.stand_ins = stand_ins
+        self.stand_in_nodes = stand_ins
 
     def _compare(self, plan: L2Plan, key: str, before: _LocalState, after: _LocalState) -> Iterator[Change]:
         old, new = before.announced, after.announced
@@ -196,7 +196,7 @@ class AnnouncedServices:
         """Return why this node no longer announces a Service: MetalLB's name for the reason, and a text."""
         if decision is None:
             return "serviceDeleted", "it was deleted, or its loadBalancerClass changed"
-        objection = decision.why_not(self._node)
+        objection = decision.why_not_candidate(self._node)
         if objection is None:
             return _NOT_OWNER
         return objection.reason, objection.text
@@ -216,8 +216,7 @@ def _read_state(plan: L2Plan, statuses: tuple[VipStatus, ...], key: str) -> _Loc
     owned = [vip for vip in vips if key in vip.announces]
     responding = [vip for vip in owned if not vip.missing_interfaces]
     without_interface = tuple(vip.address for vip in owned if vip.missing_interfaces)
-    # `selections[planned.ads]`: the nodes and interfaces that the Service's L2Advertisements select.
-    interfaces = _interfaces(plan.selections[planned.ads].interfaces, responding)
+    interfaces = _interfaces(plan.selections[planned.selection_index].interfaces, responding)
     if responding:
         announced = Announced(planned.addresses, interfaces, responding[0].why)
         return _LocalState(announced, without_interface, interfaces=interfaces)

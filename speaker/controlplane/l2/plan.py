@@ -26,15 +26,15 @@ from crier.election.candidates import (
     NodeSelection,
     ServiceDecision,
     ServiceOptions,
-    canonical_texts,
-    elect,
+    decide_candidates,
     find_nodes_allowed_by_endpoints,
+    format_unique_addresses,
     select_nodes,
     serving_endpoints,
 )
-from crier.election.cluster_state import ClusterView, Configuration, addresses
-from crier.election.node_order import rank
-from crier.election.reasons import Limit, NotAnnounceable, Obstacle, locate_pool
+from crier.election.cluster_state import ClusterView, Configuration, parse_status_addresses
+from crier.election.node_order import sort_by_metallb_hash
+from crier.election.reasons import Limit, NotAnnounceable, Obstacle, find_pool_or_obstacle
 from crier.election.subnets import Zones
 from crier.kube.model.addresses import Address
 from crier.kube.model.advertisement import L2Advertisement
@@ -66,7 +66,7 @@ class PlannedService(msgspec.Struct, frozen=True, gc=False):
     """The reason why no node can announce the Service."""
     ips: tuple[Address, ...] = ()
     """The same as `addresses`.  This field and those below are only set without an objection."""
-    ads: int = 0
+    selection_index: int = 0
     """Index of its L2Advertisements in `L2Plan.selections`."""
     vips: tuple[GroupedVip, ...] = ()
 
@@ -133,7 +133,9 @@ class L2Plan:
     def find_vips(self, address: str) -> Iterator[Vip]:
         """Yield the VIP with its sorted candidates, once for each set of candidates among its Services."""
         for vip in find_entries(self.grouped.vips, address):
-            with_candidates = add_candidates(vip, self.grouped, rank(vip.hashed, self.grouped.nodes))
+            with_candidates = add_candidates(
+                vip, self.grouped, sort_by_metallb_hash(vip.hashed, self.grouped.nodes)
+            )
             if with_candidates is not None:
                 yield with_candidates
 
@@ -151,8 +153,8 @@ class _Decisions(Mapping[str, ServiceDecision]):
         planned = self._plan.services[key]
         if planned.objection is not None:
             return ServiceDecision(key, planned.addresses, objection=planned.objection)
-        selection = self._plan.selections[planned.ads]
-        return elect(planned.service, planned.ips, planned.slices, selection, planned.placed_on)
+        selection = self._plan.selections[planned.selection_index]
+        return decide_candidates(planned.service, planned.ips, planned.slices, selection, planned.placed_on)
 
     def __iter__(self) -> Iterator[str]:
         return iter(self._plan.services)
@@ -220,7 +222,7 @@ class L2Planner:
                     updates[key] = None
                 continue
             slices = view.slices.get(key, ())
-            placed_on = "" if self._metallb_election else self._annotated_nodes.find(key)
+            placed_on = "" if self._metallb_election else self._annotated_nodes.node_of(key)
             if (
                 previous is None
                 or key in to_replan
@@ -269,8 +271,8 @@ class L2Planner:
                 services[key] = planned
             elif before is not None:
                 del services[key]
-        self._vips.finish(lambda key: services[key].service.created)
-        selected = (self._selections[ads].within(zones) for ads, zones in self._groups)
+        self._vips.merge_changes(lambda key: services[key].service.created)
+        selected = (self._selections[ads].restrict_to_subnets(zones) for ads, zones in self._groups)
         groups = tuple(NodeGroup(each.tiers, each.interfaces, each.network_id, each.lan) for each in selected)
         grouped = GroupedVips(frozenset(self._nodes), groups, self._vips.vips)
         step = _Step(self._plan.identity, frozenset(updates))
@@ -314,7 +316,7 @@ class L2Planner:
         self._nodes, self._subnets = view.nodes, subnets
         before, self._selections = self._selections, [self._select_nodes(ads) for ads in self._ads]
         if any(
-            old.draining != new.draining or not old.subnets.locates_like(new.subnets)
+            old.draining != new.draining or not old.subnets.has_same_zones_as(new.subnets)
             for old, new in zip(before, self._selections, strict=True)
         ):
             self._groups.clear()
@@ -334,13 +336,18 @@ class L2Planner:
 
         The order of the checks is MetalLB's, so that the first objection is the one that MetalLB logs.
         """
-        # The Service's addresses and their pool, or the reason why it cannot be announced.
-        located = locate_pool(service, self._configuration, self._node_addresses, self._options.lb_class)
+        located = find_pool_or_obstacle(
+            service, self._configuration, self._node_addresses, self._options.lb_class
+        )
         if located is NotAnnounceable.OTHER_CLASS:
             return None
         if not isinstance(located, tuple):
             return PlannedService(
-                service, slices, placed_on, canonical_texts(addresses(service) or ()), located
+                service,
+                slices,
+                placed_on,
+                format_unique_addresses(parse_status_addresses(service) or ()),
+                located,
             )
         assert self._configuration is not None
         ips, pool = located
@@ -352,7 +359,7 @@ class L2Planner:
             objection = L2Objection.NO_ADVERTISEMENT
         # The Service gets no VIPs, but connection persistence and egress SNAT still use its addresses.  `ips`
         # omits a node's own address, which they must leave alone.
-        return PlannedService(service, slices, placed_on, canonical_texts(ips), objection)
+        return PlannedService(service, slices, placed_on, format_unique_addresses(ips), objection)
 
     def _plan_vips(
         self,
@@ -366,7 +373,7 @@ class L2Planner:
         if ads not in self._ads:
             self._ads[ads] = len(self._selections)
             self._selections.append(self._select_nodes(ads))
-        texts, untried = canonical_texts(ips), canonical_texts(service.untried_addresses)
+        texts, untried = format_unique_addresses(ips), format_unique_addresses(service.untried_addresses)
         # Users can write any node name into annotations and EndpointSlices.  Ignore the names that belong to
         # no existing node.
         nodes_with_endpoints = find_nodes_allowed_by_endpoints(
@@ -387,19 +394,20 @@ class L2Planner:
             )
             for text in texts
         )
-        planned = PlannedService(service, slices, placed_on, texts, ips=ips, ads=self._ads[ads], vips=vips)
+        planned = PlannedService(
+            service, slices, placed_on, texts, ips=ips, selection_index=self._ads[ads], vips=vips
+        )
         return self._assign_groups(planned)
 
     def _assign_groups(self, planned: PlannedService) -> PlannedService:
         """Set each VIP's group, and `not_on`: the nodes from which `crier drain` has removed the Service."""
-        selection = self._selections[planned.ads]
-        # One zone for each address.  It `is_certain` if several nodes report its subnet.
-        zones = selection.subnets.locate(planned.ips, planned.placed_on)
-        group = self._groups.setdefault((planned.ads, zones), len(self._groups))
-        not_on = selection.find_draining(planned.addresses)
+        selection = self._selections[planned.selection_index]
+        zones = selection.subnets.find_zones(planned.ips, planned.placed_on)
+        group = self._groups.setdefault((planned.selection_index, zones), len(self._groups))
+        not_on = selection.find_drained_nodes(planned.addresses)
         vips = [
             msgspec.structs.replace(
-                vip, group=group, not_on=not_on, in_subnet=selection.subnets.is_certain(zone)
+                vip, group=group, not_on=not_on, in_subnet=selection.subnets.has_several_reporters(zone)
             )
             for vip, zone in zip(planned.vips, zones, strict=True)
         ]

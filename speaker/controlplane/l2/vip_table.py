@@ -27,7 +27,7 @@ class VipTable:
         """The addresses whose entries must be merged again."""
 
     def replace(self, service: str, before: tuple[GroupedVip, ...], after: tuple[GroupedVip, ...]) -> None:
-        """Replace the VIPs of one Service.  `finish` updates `vips`."""
+        """Replace the VIPs of one Service.  `merge_changes` updates `vips`."""
         if before == after:
             return
         for vip in before:
@@ -37,7 +37,7 @@ class VipTable:
             self._by_service.setdefault(vip.address, {})[service] = vip
             self._changed.add(vip.address)
 
-    def finish(self, find_created: Callable[[str], str]) -> None:
+    def merge_changes(self, find_created: Callable[[str], str]) -> None:
         """Update `vips` after some calls of `replace`.  `find_created` returns a Service's `created`."""
         if not self._changed:
             return

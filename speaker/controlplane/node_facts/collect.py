@@ -37,7 +37,7 @@ class FactCollector:
         about to reset.
         """
         self._node = dataplane.hello.node
-        self._api_server = other_hosts.read_url(api_url)
+        self._api_server = other_hosts.parse_api_server_url(api_url)
         self._dataplane, self._watches = dataplane, watches
         self._configuration, self._bgp_sessions = configuration, bgp_sessions
 
@@ -65,8 +65,8 @@ class FactCollector:
         api_servers = set(self._api_server)
         speakers = (facts.node for facts in self._watches.node_leases.objects.values())
         # Only the first few speakers by name publish the API's endpoints, because these change often.
-        if other_hosts.reports_endpoints(self._node, speakers):
-            api_servers |= other_hosts.read_endpoints(self._watches.api_endpoints.objects.values())
+        if other_hosts.should_publish_api_endpoints(self._node, speakers):
+            api_servers |= other_hosts.list_api_server_endpoints(self._watches.api_endpoints.objects.values())
         return format_annotation(other_hosts.list_gateways(addresses, configuration.pools), api_servers)
 
     def list_addresses(self) -> Iterator[Address]:
@@ -74,7 +74,7 @@ class FactCollector:
         node = self._dataplane.addresses
         return (parse_address(entry.address) for entry in (node.addresses if node is not None else ()))
 
-    def annotate(self, *, is_needed: bool) -> Annotations | None:
+    def as_legacy_annotations(self, *, is_needed: bool) -> Annotations | None:
         """Return the facts as annotations of the ConfigurationState; None while they are not known.
 
         Only older speakers and controllers need them there.  If none runs, each value is None, which removes
@@ -90,7 +90,7 @@ class FactCollector:
             is_needed |= bool(self._watches.speakers_without_lease() - {self._node})
         return facts if is_needed else dict.fromkeys(facts)
 
-    def find_claimed(self, plan: L2Plan) -> tuple[str, ...]:
+    def find_vips_to_verify(self, plan: L2Plan) -> tuple[str, ...]:
         """Return the VIPs that Leases list as addresses of other hosts, and that this speaker must verify by
         ARP.
         """

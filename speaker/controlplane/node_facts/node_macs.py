@@ -38,10 +38,10 @@ class NodeMacs:
         self._looked_up_at: dict[str, float] = {}
         """The time of each recent lookup that has found no node so far, by MAC address."""
         self._waiting: list[str] = []
-        """The MAC addresses for the next `identify`."""
+        """The MAC addresses for the next `run_lookups`."""
 
-    def note(self, mac: str, now: float) -> bool:
-        """Note a host that uses a VIP.  Return True if `identify` must be called."""
+    def queue_lookup(self, mac: str, now: float) -> bool:
+        """Note a host that uses a VIP.  Return True if `run_lookups` must be called."""
         self._looked_up_at = {
             host: at for host, at in self._looked_up_at.items() if now < at + LOOKUP_INTERVAL
         }
@@ -56,7 +56,7 @@ class NodeMacs:
     def is_due(self) -> bool:
         return bool(self._waiting)
 
-    async def identify(self, nodes: Iterable[Node], interfaces: Collection[str]) -> None:
+    async def run_lookups(self, nodes: Iterable[Node], interfaces: Collection[str]) -> None:
         """Look up the hosts that were noted.  `nodes`: those whose MAC addresses gossip does not know."""
         # For each IP version, the node of each address.  A dual-stack node has two InternalIPs.
         families: dict[int, dict[Address, str]] = {}

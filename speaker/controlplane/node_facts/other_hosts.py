@@ -29,7 +29,7 @@ def list_gateways(node: NodeAddresses, pools: PoolIndex) -> list[Address]:
     return list(dict.fromkeys((*map(parse_address, node.default_gateways), *in_pools)))
 
 
-def read_url(url: str) -> set[tuple[Address, int]]:
+def parse_api_server_url(url: str) -> set[tuple[Address, int]]:
     """Return the address and the port in the URL of the API server; nothing if it has a host name."""
     try:
         parts = urlsplit(url)
@@ -38,7 +38,7 @@ def read_url(url: str) -> set[tuple[Address, int]]:
         return set()
 
 
-def read_endpoints(slices: Iterable[EndpointSlice]) -> set[tuple[Address, int]]:
+def list_api_server_endpoints(slices: Iterable[EndpointSlice]) -> set[tuple[Address, int]]:
     """Return the addresses and ports of the Service `default/kubernetes`."""
     return {
         (address, port.port)
@@ -49,7 +49,7 @@ def read_endpoints(slices: Iterable[EndpointSlice]) -> set[tuple[Address, int]]:
     }
 
 
-def reports_endpoints(node: str, speakers: Iterable[str]) -> bool:
+def should_publish_api_endpoints(node: str, speakers: Iterable[str]) -> bool:
     """Return whether a node is one of the `API_REPORTERS`.  `speakers`: the nodes that have a Lease.
 
     They are the first nodes by name.

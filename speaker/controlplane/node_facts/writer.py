@@ -37,7 +37,7 @@ from crier.ops import logs
 from crier.ops.clock import unix_time
 from crier.policy.node_addresses import find_node_addresses
 from crier.policy.other_hosts import find_other_hosts
-from crier.policy.taken_addresses import find_taken
+from crier.policy.taken_addresses import merge_unexpired_taken
 from speaker.api_writer import WATCH_TIMEOUT, Writer
 from speaker.controlplane.cluster.watches import Watches
 from speaker.controlplane.node_facts.collect import FactCollector
@@ -165,9 +165,9 @@ class NodeLeaseWriter(Writer):
         self.node_macs = NodeMacs()
         """Finds out by ARP which hosts that use a VIP are nodes, so that messages can name them."""
 
-    def identify(self, mac: str) -> None:
+    def look_up_node_by_mac(self, mac: str) -> None:
         """Publish the name of a host that uses a VIP, if it is a node."""
-        if self.node_macs.note(mac, trio.current_time()):
+        if self.node_macs.queue_lookup(mac, trio.current_time()):
             self.wake()
 
     def add_taken(self, address: str, mac: str) -> None:
@@ -178,11 +178,11 @@ class NodeLeaseWriter(Writer):
 
     def _collect_taken(self, existing: NodeFacts | None, now: float) -> dict[Address, Taken]:
         """Return the taken addresses that the Lease must have."""
-        # `find_taken` drops expired entries, and `keep_newest` limits their number.
-        published = find_taken([existing.taken] if existing else [], now)
+        # `merge_unexpired_taken` drops expired entries, and `keep_newest` limits their number.
+        published = merge_unexpired_taken([existing.taken] if existing else [], now)
         self._new_taken = {
             address: taken
-            for address, taken in find_taken([self._new_taken], now).items()
+            for address, taken in merge_unexpired_taken([self._new_taken], now).items()
             if address not in published
         }
         return keep_newest(published | self._new_taken)
@@ -215,7 +215,7 @@ class NodeLeaseWriter(Writer):
                 *(each.name for each in self._dataplane.member_statuses if each.reachable),
             }
             unreachable = [node for name, node in self._nodes.objects.items() if name not in reachable]
-            await self.node_macs.identify(unreachable, [link.name for link in own.links])
+            await self.node_macs.run_lookups(unreachable, [link.name for link in own.links])
 
     async def _read_controller(self) -> None:
         """Find out whether the leading controller reads the nodes' Leases."""

@@ -290,14 +290,14 @@ class Snapshot:
 
     def _describe_placement(self, key: str, routes: Routes, *, is_own: bool) -> ServicePlacement:
         decision, routed = self._plan.decisions[key], routes.decisions.get(key)
-        objection = (routed.objection or routed.root) if routed else None
+        objection = (routed.objection or routed.root_cause) if routed else None
         owners = {state.owner for state in map(self._states.get, decision.addresses) if state}
         return ServicePlacement(
             addresses=decision.addresses,
             candidates=() if is_own else decision.candidates,
             objection=decision.objection.text if decision.objection else None,
             nodes={} if is_own else {name: why.text for name, why in sorted(decision.excluded.items())},
-            here=reason.text if (reason := decision.why_not(self._node)) else None,
+            here=reason.text if (reason := decision.why_not_candidate(self._node)) else None,
             bgp=BgpPlacement(routed.peers if routed else (), objection.text if objection else None),
             shares={} if is_own and self._node not in owners else find_shares(self._find_weights(key)),
             # A hash replaces the list, so that `crier` can still compare the speakers' candidates.

@@ -41,7 +41,7 @@ from speaker.controlplane.pages import build as http_documents
 from speaker.controlplane.pages import host
 from speaker.controlplane.pages.build import Snapshot
 from speaker.controlplane.pages.ping_requests import PingRequests
-from speaker.controlplane.pages.service_check import find_vips_to_query, query_lan, try_connections
+from speaker.controlplane.pages.service_check import find_vips_to_query, request_arp_checks, try_connections
 from speaker.controlplane.planner import Planner
 from speaker.controlplane.sender import StateSender
 
@@ -87,7 +87,7 @@ class Documents:
     def _status(self, view: str = "", connections: dict[str, int] | None = None) -> Response:
         uptime = round(trio.current_time() - self._started_at, 3)
         mistakes = [Mistake(each.text, each.kind, each.name) for each in self._bgp.faults[:MAX_MISTAKES]]
-        if waiting := self._planner.config.waiting:
+        if waiting := self._planner.config.why_waiting:
             mistakes.append(Mistake(waiting))
         head = SpeakerDocument(
             self._dataplane.hello.node,
@@ -116,10 +116,10 @@ class Documents:
         # An interval of 0 disables all ARP requests for VIPs.
         if "lan" in query and self._settings.self_check_interval:
             vips = find_vips_to_query(self._dataplane.vip_statuses, unix_time())
-            await query_lan(self._dataplane, self._send, vips)
+            await request_arp_checks(self._dataplane, self._send, vips)
             # A single ARP request can get lost, so repeat those without a reply.
             silent = {each.address for each in self._dataplane.vip_statuses if not each.answered_by}
-            await query_lan(self._dataplane, self._send, [vip for vip in vips if vip in silent])
+            await request_arp_checks(self._dataplane, self._send, [vip for vip in vips if vip in silent])
         return self._status(query.get("view", ""), connections)
 
     def _why(self, query: Mapping[str, str], tried: tuple[Connection, ...] = ()) -> Response:
@@ -147,7 +147,7 @@ class Documents:
             # Run both tests at once.  In sequence, they could exceed the server's time limit for a request.
             async with trio.open_nursery() as nursery:
                 if self._settings.self_check_interval:
-                    nursery.start_soon(query_lan, self._dataplane, self._send, planned.addresses)
+                    nursery.start_soon(request_arp_checks, self._dataplane, self._send, planned.addresses)
                 if gets_packets or key in self._bgp.announced:
                     tried = await try_connections(self._api, key, node)
         return self._why(query, tried)

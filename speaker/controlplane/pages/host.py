@@ -172,7 +172,7 @@ async def _check_speaker(
         nonlocal tcp_error, lost_size, node_answers
         tcp_error = await check_tcp(member)
         if not tcp_error:
-            lost_size = await path_check.find_lost_size(member.address)
+            lost_size = await path_check.find_lost_packet_size(member.address)
             return
         await read_kernel_tables()
         node_answers = "refused" in tcp_error or await path_check.replies_to_tcp(

@@ -98,7 +98,7 @@ async def check_nodes(
     """Send SYNs for a Service to those of these nodes that gossip knows.  Takes at most 2.5 s."""
     peers = _list_peers(dataplane)
     targets = find_targets(planned, [node for node in nodes if node in peers])
-    return await check_targets(dataplane, targets, SYN_TIMEOUT, balance=balance)
+    return await send_test_syns(dataplane, targets, SYN_TIMEOUT, balance=balance)
 
 
 def _list_peers(dataplane: DataPlaneState) -> dict[str, str]:
@@ -107,7 +107,7 @@ def _list_peers(dataplane: DataPlaneState) -> dict[str, str]:
     return {each.name: each.address for each in members if each.address and each.name != dataplane.hello.node}
 
 
-async def check_targets(
+async def send_test_syns(
     dataplane: DataPlaneState, targets: Iterable[LanConnection], timeout: float, *, balance: bool
 ) -> list[LanConnection]:
     """Send the SYNs for these targets, wait `timeout` seconds for the replies, and return the results."""

@@ -42,7 +42,7 @@ async def replies_to_tcp(address: str, port: int) -> bool:
     return isinstance(await find_connect_error(address, port, CONNECT_TIMEOUT), ConnectionRefusedError | None)
 
 
-async def find_lost_size(address: str) -> int:
+async def find_lost_packet_size(address: str) -> int:
     """Return the size in bytes of the largest packet that this node sends, if such packets get lost.
 
     Return 0 if they arrive.  A node replies to each datagram to a closed port with an ICMP error.  Return 0

@@ -53,7 +53,7 @@ def find_vips_to_query(statuses: Iterable[VipStatus], now: float) -> list[str]:
     return [status.address for status in sorted(old, key=attrgetter("answered_at"))[:MAX_VIPS]]
 
 
-async def query_lan(
+async def request_arp_checks(
     dataplane: DataPlaneState, send: Callable[[AskLan], None], addresses: Sequence[str]
 ) -> None:
     """Have the data plane send ARP requests or neighbor solicitations for these VIPs, and wait for it."""

@@ -50,12 +50,12 @@ def with_problems(condition: Condition, problems: str) -> Condition:
     )
 
 
-def waiting(why: str) -> Condition:
+def waiting_condition(why: str) -> Condition:
     """Return the condition for a valid configuration that cannot be used yet."""
     return Condition(CONDITION, "False", UNKNOWN_ERROR, why[:MAX_MESSAGE])
 
 
-def summarize(own: Condition | None, bgp: str) -> str:
+def metallb_error_summary(own: Condition | None, bgp: str) -> str:
     """Return the error summary if MetalLB's differs from the condition's text; "" otherwise.
 
     MetalLB reports only the first error, and its tests compare the whole text.  `own`: the condition without
@@ -67,7 +67,7 @@ def summarize(own: Condition | None, bgp: str) -> str:
 def is_current(state: ConfigurationState, condition: Condition, metallb_summary: str = "") -> bool:
     """Return True if the status has this condition, and the result and summary that follow from it.
 
-    `metallb_summary`: the result of `summarize`.
+    `metallb_summary`: the result of `metallb_error_summary`.
 
     `judge` derives the result (valid or invalid) and the error summary from the conditions.
     """

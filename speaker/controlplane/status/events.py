@@ -118,7 +118,7 @@ def sharing_fails(service: Service, why: str) -> Event:
     return Event(_about(service), "Warning", "LocalSharingFails", message)
 
 
-def refused(about: Reference, why: str) -> Event:
+def config_refused(about: Reference, why: str) -> Event:
     """Return the event for a configuration object that the speaker does not use."""
     return Event(about, "Warning", "configurationError", why)
 
@@ -137,7 +137,7 @@ def used_by_node(service: Service, used: UsedByNode) -> Event:
     return Event(_about(service), "Warning", "addressUsedByNode", message)
 
 
-def left_out(service: Service) -> Event:
+def too_many_addresses(service: Service) -> Event:
     """Return the event for a Service that is not announced because its namespace has too many VIPs."""
     message = (
         "not announced: the LoadBalancer Services of this namespace have more addresses than the speakers "

@@ -51,4 +51,6 @@ def report_change(
         # The Service's namespace has more VIPs than the speakers can handle, so it is not announced.
         case LeftOut(key):
             log.warning("serviceNotAnnounced", service=key, reason="tooManyAddresses")
-            return events.left_out(service) if service and is_reporter("") else None  # no node is at fault
+            return (
+                events.too_many_addresses(service) if service and is_reporter("") else None
+            )  # no node is at fault

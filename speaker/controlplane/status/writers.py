@@ -242,7 +242,7 @@ class ConfigurationStateWriter(Writer):
         )
 
 
-async def find_pod(api: Api, settings: Settings) -> PodReference | None:
+async def find_own_pod(api: Api, settings: Settings) -> PodReference | None:
     """Read the speaker's own Pod.  Repeat this until the API responds.
 
     Return None, and log why, if there is no such Pod.

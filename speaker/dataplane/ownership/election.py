@@ -1,8 +1,8 @@
 """Tracks which speakers and nodes work, and elects the node that should own a VIP.  Does no I/O.
 
 `Ownership` passes each new view of the gossip members to `update`, which says what has changed.  Each
-decision about a VIP then asks `find_desired_node` and `find_speaker`.  No vote is needed: speakers with the
-same view get the same result.
+decision about a VIP then asks `find_desired_node` and `find_responding_candidate`.  No vote is needed:
+speakers with the same view get the same result.
 
 For example, 192.0.2.10 has the *candidates* node-1, node-2 and node-3: the nodes that may own it, best first.
 Its *record*, which the speakers share by gossip, names node-1 as the owner.
@@ -34,7 +34,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from crier.election.owner import find_owner, find_speaker
+from crier.election.owner import find_owner, find_responding_candidate
 from crier.ops.text import short_list
 from speaker.dataplane.l2.links import Interfaces
 from speaker.dataplane.ownership.lan_activity import LanActivity
@@ -255,7 +255,7 @@ class OwnerElection:
             return next(self.list_speakers(vip, without), None)
         others = (name for name in vip.candidates if name != without)
         # The first that can respond, preferring nodes that pass their tests of kube-proxy and of the LAN.
-        return find_speaker(self.peers, others, vip.network_id)
+        return find_responding_candidate(self.peers, others, vip.network_id)
 
     def find_successor(self, vip: Vip) -> str | None:
         """Return the candidate that gets a VIP because this speaker stops; None if there is none."""

@@ -113,7 +113,7 @@ class DynamicPools(Feature):
         pools: dict[str, PoolOnLan] = {}
         # `attached`: the L2Advertisements that select each pool.
         for name, pool in view.configuration.pools.pools.items():
-            if pool.is_dynamic and (link := find_lan_link(view.configuration.attached[name], node, own)):
+            if pool.is_dynamic and (link := find_lan_link(view.configuration.ads_by_pool[name], node, own)):
                 pools[name] = PoolOnLan(pool, link)
         if pools != self.pools:
             self.pools = pools

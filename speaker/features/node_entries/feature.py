@@ -17,7 +17,7 @@ from typing import Final
 import trio
 
 from crier.election.cluster_state import ClusterView
-from crier.election.reasons import has_node_entries
+from crier.election.reasons import pools_offer_node_addresses
 from crier.kube import resources
 from crier.kube.model.addresses import Address, parse_valid_addresses
 from crier.kube.model.node_entry_report import MAX_LISTENING_PORTS, SpeakerReport
@@ -58,7 +58,7 @@ class NodeEntries(Feature):
     def handle_plan(self, plan: L2Plan, view: ClusterView) -> None:  # noqa: ARG002
         if view.configuration is None:
             return
-        needs = has_node_entries(view), self._find_offered_addresses(view.configuration.pools)
+        needs = pools_offer_node_addresses(view), self._find_offered_addresses(view.configuration.pools)
         if needs != (self._writer.is_needed, self._writer.own_addresses):
             self._writer.is_needed, self._writer.own_addresses = needs
             self._writer.wake()

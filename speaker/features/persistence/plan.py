@@ -23,7 +23,7 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from crier.election.candidate_list import Candidates
-from crier.election.moves import find_ready_nodes, find_reason
+from crier.election.moves import find_move_reason, find_ready_nodes
 from crier.kube.model.endpoints import Endpoint
 from crier.kube.model.node import Node
 from speaker.controlplane.l2.plan import L2Plan, PlannedService
@@ -230,7 +230,7 @@ def _find_nodes_to_leave(vip_class: _VipClass, cordoned: Iterable[Node]) -> set[
     Those are all, except a node with the only ready pods.  With the policy Local and no ready pod, none.
     """
     ready_nodes, is_local = vip_class.ready_nodes, vip_class.is_local
-    return {node.name for node in cordoned if find_reason(node, ready_nodes, is_local=is_local)}
+    return {node.name for node in cordoned if find_move_reason(node, ready_nodes, is_local=is_local)}
 
 
 def _divide(nodes: frozenset[str], endpoints: Mapping[str, int], new: AbstractSet[str]) -> Weights:

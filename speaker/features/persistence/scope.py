@@ -44,7 +44,7 @@ def find_scope(configuration: Configuration, node: Node | None, *, has_routers: 
     `has_routers` is True if the node has a BGP peer, which may send on any interface; None if that is
     unknown.
     """
-    ads = [ad for pool_ads in configuration.attached.values() for ad in pool_ads]
+    ads = [ad for pool_ads in configuration.ads_by_pool.values() for ad in pool_ads]
     # An L2Advertisement without `interfaces` selects all of them.
     is_limited = not has_routers and all(ad.interfaces for ad in ads)
     return TrafficScope(

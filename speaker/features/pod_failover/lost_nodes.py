@@ -18,7 +18,7 @@ from enum import Enum, auto
 from functools import lru_cache
 from typing import Final
 
-from crier.election.node_order import rank
+from crier.election.node_order import sort_by_metallb_hash
 from crier.kube.model.node_report import REPORTERS
 from speaker.ipc.messages import MemberStatus
 
@@ -45,7 +45,7 @@ def choose_nodes(me: str, speakers: frozenset[str]) -> frozenset[str] | None:
     """
     if len(speakers) <= 2 * REPORTERS:
         return None
-    ring = rank("reporters", speakers | {me})
+    ring = sort_by_metallb_hash("reporters", speakers | {me})
     first = ring.index(me) + 1
     return frozenset((ring + ring)[first : first + REPORTERS])
 

@@ -97,7 +97,7 @@ class Worker:
         cluster_subnets = {each.network for of_node in view.subnets.values() for each in of_node}
         for name, gateways in sorted(self._gateways.items()):
             if pool := view.configuration.pools.pools.get(name):
-                pool_ads = view.configuration.attached[name]
+                pool_ads = view.configuration.ads_by_pool[name]
                 node_ads = [ad for ad in pool_ads if node is None or ad.selects_node(node.labels)]
                 with_named_interfaces = _add_named_interfaces(own, node_ads or pool_ads)
                 for each in locate_gateways(

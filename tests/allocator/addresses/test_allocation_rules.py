@@ -8,7 +8,7 @@ reads.  An address that a Service has lost stays *reserved* for it: exclusively 
 (stored in an annotation), and otherwise only while other addresses are free (stored in a Lease).  After the
 removal of a pool, its Services first keep their addresses for `POOL_REMOVAL_GRACE_PERIOD`.  A reservation
 lasts `RESERVATION_DURATION` (600 s).  `annotate` takes `pool` and `ips`, which request a pool or addresses.
-`allocator.reject(names)` marks pools as invalid.  An Event's *remedy* says how to fix its cause.
+`allocator.set_faulty_pools(names)` marks pools as invalid.  An Event's *remedy* says how to fix its cause.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from typing import Any
 import pytest
 
 from allocator.addresses.assignment import NO_KEY, Assignment, Reservation, SharingKey
-from allocator.addresses.choose import Refusal, choose
+from allocator.addresses.choose import Refusal, choose_addresses
 from allocator.addresses.former import (
     ANNOTATION,
     POOL_REMOVAL_GRACE_PERIOD,
@@ -119,7 +119,7 @@ def test_after_a_restart_an_address_that_its_pool_has_lost_is_replaced_at_once()
 @pytest.mark.parametrize(("wanted", "address"), [("", MAIN_0), ("main", MAIN_0), ("other", OTHER_0)])
 def test_a_service_keeps_its_address_while_its_pool_has_errors(wanted: str, address: str) -> None:
     cluster = simulate([MAIN, OTHER], service("a")).settle().annotate("a", pool=wanted).set_pools(OTHER)
-    cluster.allocator.reject(["main"])
+    cluster.allocator.set_faulty_pools(["main"])
     assert cluster.wait(2 * POOL_REMOVAL_GRACE_PERIOD).ips("a") == (address,)
     assert MAIN_0 not in cluster.set_pools(OTHER).settle().ips("a"), "the pool was deleted"
 
@@ -197,7 +197,9 @@ def test_a_restart_does_not_prolong_a_reservation(
     cluster, addresses = SimulatedCluster(), (ip_address(MAIN_0),)
     until = cluster.now + seconds_left
     if source == "lease":
-        cluster.allocator.restore([Reservation("default/a", addresses, until, exclusive=False)], cluster.now)
+        cluster.allocator.restore_reservations(
+            [Reservation("default/a", addresses, until, exclusive=False)], cluster.now
+        )
     else:
         cluster.put(service("a", "v4", OTHER_0, annotations={ANNOTATION: format_former(addresses, until)}))
     restored = cluster.set_pools(OTHER).settle().allocator.table.reservation("default/a")
@@ -210,7 +212,7 @@ def test_a_restart_does_not_prolong_a_reservation(
 def test_the_annotation_counts_more_than_the_lease() -> None:
     cluster = after_pool_removal().restart()
     stored = Reservation("default/a", (ip_address(MAIN_1),), cluster.now + 9, exclusive=False)
-    cluster.allocator.restore([stored], cluster.now)
+    cluster.allocator.restore_reservations([stored], cluster.now)
     assert cluster.settle().set_pools(MAIN, OTHER).settle().ips("a") == (MAIN_0,)
 
 
@@ -284,10 +286,10 @@ def test_an_address_that_is_still_in_a_status_is_worth_waiting_for() -> None:
     table.set_node_addresses({ip_address(MAIN_1): NodeAddress("node")})
     table.configure(pools(MAIN))
     # The best address of the pool, in IPv4, for Service b without ports and sharing key.
-    assert str(table.lowest("main", 4, "b", frozenset(), NO_KEY)) == "192.0.2.2"
+    assert str(table.find_best_address("main", 4, "b", frozenset(), NO_KEY)) == "192.0.2.2"
     table.configure(pools(pool("main", "192.0.2.0/31")))
-    assert table.lowest("main", 4, "b", frozenset(), NO_KEY) == address
-    assert [table.awaits_release([address], name) for name in "ab"] == [False, True]
+    assert table.find_best_address("main", 4, "b", frozenset(), NO_KEY) == address
+    assert [table.is_still_in_other_status([address], name) for name in "ab"] == [False, True]
 
 
 def test_a_change_of_the_nodes_does_not_hide_a_free_address() -> None:
@@ -436,13 +438,13 @@ def test_without_a_usable_pool_only_services_that_wait_for_crier_get_an_event() 
         service("d", load_balancer_class="other"),
         service("e"),
     )
-    cluster.allocator.reject(["main"])
+    cluster.allocator.set_faulty_pools(["main"])
     assert [event.service for event in cluster.delete("e").reconcile().events] == ["default/a"]
 
 
 def test_pools_with_errors_are_not_blamed_for_an_address_in_use() -> None:
     cluster = simulate([MAIN], service("a", "v4", MAIN_0), service("b", load_balancer_ip=MAIN_0))
-    cluster.allocator.reject(["other"])
+    cluster.allocator.set_faulty_pools(["other"])
     (message,) = cluster.settle().event_messages("AllocationFailed")
     assert message.endswith("address also in use by default/a")
 
@@ -489,11 +491,13 @@ def test_a_service_with_a_sharing_key_learns_what_sharing_needs(named: dict[str,
 def test_a_pool_of_only_a_nodes_address_says_so(named: dict[str, str]) -> None:
     table = AllocationTable(pools(pool("main", f"{MAIN_0}/32")))
     table.set_node_addresses({ip_address(MAIN_0): NodeAddress("n1")})
-    assert "is an address of node n1" in str(choose(read_request(service("a", annotations=named), {}), table))
+    assert "is an address of node n1" in str(
+        choose_addresses(read_request(service("a", annotations=named), {}), table)
+    )
 
 
 def test_without_pools_the_remedy_is_to_create_one() -> None:
-    refusal = choose(read_request(service("a"), {}), AllocationTable())
+    refusal = choose_addresses(read_request(service("a"), {}), AllocationTable())
     assert isinstance(refusal, Refusal)
     assert str(refusal.find_remedy("default/a", "metallb-system")) == NO_POOL
 
@@ -508,8 +512,8 @@ def test_a_full_pool_is_named_once() -> None:
 def test_a_conflict_names_some_of_the_other_services(others: int, end: str) -> None:
     table, address = AllocationTable(pools(MAIN)), ip_address(MAIN_0)
     for name in ("me", *(f"s{number}" for number in range(others))):
-        table.assign(Assignment(name, "main", (address,), key=SharingKey("key")))
-    assert table.find_conflict(address, "me", frozenset(), NO_KEY).endswith(
+        table.assign(Assignment(name, "main", (address,), sharing_key=SharingKey("key")))
+    assert table.explain_sharing_conflict(address, "me", frozenset(), NO_KEY).endswith(
         f"in use by s0,s1,s2,s3,s4,s5,s6,s7,s8,{end}"
     )
 
@@ -524,19 +528,18 @@ def test_the_table_refuses_an_address_under_the_name_of_another_pool() -> None:
 
 def test_only_an_address_that_becomes_free_causes_new_attempts() -> None:
     table, address = AllocationTable(pools(MAIN)), ip_address(MAIN_0)
-    # `take_new_capacity` says whether an address may have become free since its last call.
-    assert table.take_new_capacity(), "the pools are new"
+    assert table.take_may_have_free_address(), "the pools are new"
     for _ in range(2):
         table.set_node_addresses({address: NodeAddress("node-1")})
         table.set_pending_release("web", [address])
-        assert not table.take_new_capacity()
+        assert not table.take_may_have_free_address()
     with table.ignoring_pending_release("web"):
         assert not table.pending_release("web")
-    assert (table.pending_release("web"), table.take_new_capacity()) == ({address}, False)
+    assert (table.pending_release("web"), table.take_may_have_free_address()) == ({address}, False)
     table.set_node_addresses({})
-    assert table.take_new_capacity()
+    assert table.take_may_have_free_address()
     table.set_pending_release("web", [])
-    assert table.take_new_capacity()
+    assert table.take_may_have_free_address()
 
 
 @pytest.mark.parametrize("seed", range(12))
@@ -560,7 +563,9 @@ def test_the_table_finds_the_same_address_as_a_search_through_the_whole_pool(see
                 table.set_node_addresses({address: NodeAddress("node")})
             case 5 if rng.random() < 0.3:
                 assert table.configure(configured) == ()
-            case 6 | 7 | 8 if address in addresses and not table.find_conflict(address, name, used, key):
+            case 6 | 7 | 8 if address in addresses and not table.explain_sharing_conflict(
+                address, name, used, key
+            ):
                 table.assign(Assignment(name, "main", (address,), used, key))
         held = {each.addresses[0] for each in table.assignments.values()}
         assert table.usage("main").ipv4 == len(held)
@@ -569,8 +574,9 @@ def test_the_table_finds_the_same_address_as_a_search_through_the_whole_pool(see
         possible = [
             each
             for each in addresses
-            if not table.find_obstacle(each, "new") and not table.find_conflict(each, "new", used, key)
+            if not table.explain_host_or_reservation(each, "new")
+            and not table.explain_sharing_conflict(each, "new", used, key)
         ]
         best = [each for each in possible if each in held or each not in reserved]
-        lowest = table.lowest("main", 4, "new", used, key)
+        lowest = table.find_best_address("main", 4, "new", used, key)
         assert lowest in (best[:1] or possible) if possible else lowest is None

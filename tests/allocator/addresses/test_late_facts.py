@@ -48,4 +48,6 @@ def test_annotations_that_cannot_apply_to_the_address_get_an_event() -> None:
         replace(service("web", annotations=annotations), selector={"a": "b"}, is_pinned=True)
     ).settle()
     # Each warning quotes its annotation's name first.
-    assert {each.message.split('"')[1] for each in cluster.allocator.reported.warnings} == annotations.keys()
+    assert {
+        each.message.split('"')[1] for each in cluster.allocator.reported_events.warnings
+    } == annotations.keys()

@@ -7,7 +7,7 @@ also lets seconds pass.  `reconcile` only plans the writes, and `finish_write` a
 reads.  After the removal of a pool, its Services keep their addresses for `POOL_REMOVAL_GRACE_PERIOD` (15 s).
 A lost address is then reserved for its Service for `RESERVATION_DURATION` (600 s), by the annotation
 `crier.dev/former-addresses`.  The Event ClearAssignment reports a lost address, and `ALLOCATED_FROM` is the
-annotation with the pool's name.  `allocator.reject(names)` marks pools as invalid.
+annotation with the pool's name.  `allocator.set_faulty_pools(names)` marks pools as invalid.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ def test_waiting_services_learn_that_new_pools_are_invalid() -> None:
     cluster.change("d", annotations={"metallb.io/address-pool": "new"}).settle()
     full = "no available IPs in pool small for ipv4 IPFamily"
     cluster.events.clear()
-    cluster.allocator.reject(["new", "worse"])
+    cluster.allocator.set_faulty_pools(["new", "worse"])
     cluster.settle()
     not_in_use = "; not all pools are in use, because of faults in new, worse"
     assert cluster.event_messages("AllocationFailed") == [
@@ -68,7 +68,7 @@ def test_waiting_services_learn_that_new_pools_are_invalid() -> None:
     remedy = next(event.remedy for event in cluster.events if event.service == "default/d")
     assert (remedy.words, remedy.command.split()[-2:]) == ("correct the pool", ["ipaddresspool", "new"])
     cluster.events.clear()
-    cluster.allocator.reject(["new", "worse"])
+    cluster.allocator.set_faulty_pools(["new", "worse"])
     cluster.settle()
     assert not cluster.events, "once"
     cluster.set_pools(SMALL).settle()
@@ -83,7 +83,7 @@ def test_waiting_services_learn_that_no_pool_is_in_force() -> None:
     cluster.put(service("default/a"), replace(service("default/b"), ingress_ips=("192.0.2.1",)))
     cluster.reconcile()
     assert not cluster.events, "nothing is known yet"
-    cluster.allocator.reject(["bad"])
+    cluster.allocator.set_faulty_pools(["bad"])
     cluster.put(*cluster.services.values()).settle()
     why = "no available IPs (no pool can be used, because of faults in bad)"
     assert cluster.event_messages("AllocationFailed") == [f'Failed to allocate IP for "default/a": {why}']

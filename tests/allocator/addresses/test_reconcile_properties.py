@@ -20,10 +20,10 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from allocator.addresses.external import resolve_external
+from allocator.addresses.external import add_external_ips
 from allocator.addresses.former import ANNOTATION, POOL_REMOVAL_GRACE_PERIOD, RESERVATION_DURATION
 from allocator.addresses.request import ports_of, read_request, sharing_key
-from allocator.addresses.status_write import StatusWrite, addresses_in
+from allocator.addresses.status_write import StatusWrite, addresses_in_status
 from crier.kube.model.addresses import parse_address
 from crier.kube.model.annotations import ALLOCATED_FROM, NODE_ANNOTATION
 from crier.kube.model.pool import PoolIndex, read_pools
@@ -83,14 +83,15 @@ POLICIES = st.sampled_from(["SingleStack", "PreferDualStack", "RequireDualStack"
 
 def may_share(one: Service, other: Service) -> bool:
     """Return whether two Services can share an address, from their current specs."""
-    # A key consists of the annotation (`sharing`) and of the pods that an external policy Local selects.
+    # A key consists of the annotation (`shared_ip_annotation`) and of the pods that an external policy Local
+    # selects.
     mine, theirs = sharing_key(one), sharing_key(other)
     return bool(mine.sharing) and mine == theirs and not ports_of(one) & ports_of(other)
 
 
 def reason_to_move(cluster: SimulatedCluster, svc: Service) -> bool:
     """Return whether a rule requires that the Service loses its addresses."""
-    held = addresses_in(svc)
+    held = addresses_in_status(svc)
     index = cluster.allocator.table.pools
     if not svc.is_load_balancer or not index.pools or ANNOTATION in svc.annotations:
         return True
@@ -111,15 +112,15 @@ def reason_to_move(cluster: SimulatedCluster, svc: Service) -> bool:
         return True
     # The Service requests another pool or other addresses, also by spec.externalIPs.
     asked = svc.annotation("address-pool")
-    named = resolve_external(read_request(svc, namespace), cluster.allocator.table).addresses
+    named = add_external_ips(read_request(svc, namespace), cluster.allocator.table).addresses
     return (asked in index.pools and asked != owning_pool.name) or (bool(named) and {*named} != {*held})
 
 
 def is_in_conflict(cluster: SimulatedCluster, svc: Service) -> bool:
     """Return whether the Service has an address that another one has, too, and they may not share it."""
-    held = addresses_in(svc)
+    held = addresses_in_status(svc)
     return any(
-        other.key != svc.key and set(addresses_in(other)) & set(held) and not may_share(svc, other)
+        other.key != svc.key and set(addresses_in_status(other)) & set(held) and not may_share(svc, other)
         for other in cluster.services.values()
     )
 
@@ -315,7 +316,7 @@ class History(RuleBasedStateMachine):
     def check_settled(self) -> None:
         """Check that the table, the statuses, the pools' counters and the speaker's plan agree."""
         cluster = self.cluster
-        if not cluster.allocator.configured:
+        if not cluster.allocator.has_valid_pools:
             return
         table = cluster.allocator.table
         index = PoolIndex(strict(read_pools(cluster.objects.values())))
@@ -358,7 +359,7 @@ class History(RuleBasedStateMachine):
             for found in table.pools.pools.values():
                 if found.allocation is None and found.auto_assign:
                     lowest = [
-                        table.lowest(found.name, version, name, request.ports, request.key)
+                        table.find_best_address(found.name, version, name, request.ports, request.sharing_key)
                         for version in (
                             (4, 6)
                             if len(svc.cluster_ips) == 2
@@ -394,8 +395,8 @@ class History(RuleBasedStateMachine):
             self.cluster.allocator.table.assignments.items(), 2
         ):
             if set(mine.addresses) & set(theirs.addresses):
-                assert mine.key.sharing, f"{one} and {other}"
-                assert mine.key == theirs.key, f"{one} and {other}"
+                assert mine.sharing_key.shared_ip_annotation, f"{one} and {other}"
+                assert mine.sharing_key == theirs.sharing_key, f"{one} and {other}"
                 assert not mine.ports & theirs.ports, f"{one} and {other}"
 
     @invariant()

@@ -297,7 +297,7 @@ def test_no_service_gets_an_address_of_a_node() -> None:
         ip_address("192.0.2.1"): NodeAddress("n1", "eth0"),
         ip_address("192.0.2.2"): NodeAddress("n2"),
     }
-    cluster.allocator.trials.keep_only("default/b", ())  # as if announced; an unused address is replaced
+    cluster.allocator.trials.end_all_except("default/b", ())  # as if announced; an unused address is replaced
     cluster.allocator.set_node_addresses(addresses)
     cluster.put(
         service("default/new"),
@@ -345,7 +345,7 @@ def test_many_ports_are_compared_quickly() -> None:
     key = SharingKey("k")
     for number in range(20):
         # The lowest IPv4 address of pool p that the Service can have.  Equal ports prevent any sharing.
-        address = table.lowest("p", 4, f"s{number}", ports, key)
+        address = table.find_best_address("p", 4, f"s{number}", ports, key)
         assert address is not None
         table.assign(Assignment(f"s{number}", "p", (address,), ports, key))
     assert CountedPort.compared < 20 * 8000

@@ -1,9 +1,9 @@
 """Tests that the remedy for a refused address fits the cause.
 
-A *remedy* is the advice in the Event; each constant is one such sentence.  `choose` returns a `Refusal` if
-the Service cannot get the `wanted` address.  In the allocation table, 192.0.2.7 is in use with the sharing
-key "k" and the same port, 192.0.2.8 is reserved for another Service, and the pool avoids addresses that end
-in .255.
+A *remedy* is the advice in the Event; each constant is one such sentence.  `choose_addresses` returns a
+`Refusal` if the Service cannot get the `wanted` address.  In the allocation table, 192.0.2.7 is in use with
+the sharing key "k" and the same port, 192.0.2.8 is reserved for another Service, and the pool avoids
+addresses that end in .255.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from allocator.addresses.choose import (
     ONE_POOL,
     Refusal,
     RefusalReason,
-    choose,
+    choose_addresses,
 )
 from allocator.addresses.request import read_request
 from allocator.addresses.table import AllocationTable
@@ -58,6 +58,6 @@ def test_the_remedy_for_a_requested_address(wanted: str, key: str, remedy: str) 
         ports=(HTTP,),
         annotations={"metallb.io/loadBalancerIPs": wanted, "metallb.io/allow-shared-ip": key},
     )
-    refusal = choose(read_request(service, {}), table)  # {}: the namespace's labels
+    refusal = choose_addresses(read_request(service, {}), table)  # {}: the namespace's labels
     assert isinstance(refusal, Refusal)
     assert refusal.find_remedy("a/web", "metallb-system").words == remedy

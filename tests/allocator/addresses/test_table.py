@@ -1,6 +1,6 @@
 """Tests the allocation table, which knows the addresses of each Service and finds the lowest free one.
 
-`table.lowest(pool, ip_version, service, ports, sharing_key)` returns that address, or None.
+`table.find_best_address(pool, ip_version, service, ports, sharing_key)` returns that address, or None.
 `pools(pool(name, *addresses))` builds and validates IPAddressPools. *Buggy* addresses end in .0 or .255.  An
 `AddressRange(ip_version, first, last)` treats addresses as numbers.
 """
@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 from allocator.addresses.address_range import AddressRange
 from allocator.addresses.assignment import NO_KEY, Assignment, SharingKey
 from allocator.addresses.table import AllocationTable, AssignmentError, ServicePort
-from allocator.status.document import MAX_INT64, capacity
+from allocator.status.document import MAX_INT64, pool_capacity
 from tests.allocator.simulated_cluster import pool, pools
 
 HTTP, HTTPS = ServicePort("TCP", 80), ServicePort("TCP", 443)
@@ -47,7 +47,7 @@ def test_an_invalid_assignment_changes_nothing(texts: list[str], why: str) -> No
     table.assign(assignment("me", "192.0.2.9"))
     with pytest.raises(AssignmentError, match=why.replace("(", r"\(")):
         table.assign(assignment("me", *texts))
-    assert table.get("me") == assignment("me", "192.0.2.9")
+    assert table.assignment_of("me") == assignment("me", "192.0.2.9")
     assert table.usage("p").ipv4 == 2
 
 
@@ -56,7 +56,7 @@ def test_one_address_counts_once() -> None:
     table.assign(assignment("a", "192.0.2.7", key=SharingKey("k")))
     table.assign(assignment("b", "192.0.2.7", key=SharingKey("k"), ports=frozenset({HTTPS})))
     assert table.usage("p").ipv4 == 1
-    assert table.holders(ip_address("192.0.2.7")) == ("a", "b")
+    assert table.services_with(ip_address("192.0.2.7")) == ("a", "b")
     table.release("a")
     assert table.usage("p").ipv4 == 1
     table.release("b")
@@ -96,13 +96,13 @@ def test_addresses_come_in_the_order_of_the_spec() -> None:
     table = AllocationTable(pools(pool("p", "192.0.2.8/31", "192.0.2.0/31", "192.0.2.4-192.0.2.5")))
     given_out = []
     for number in range(6):
-        address = table.lowest("p", 4, f"s{number}", NO_PORTS, NO_KEY)
+        address = table.find_best_address("p", 4, f"s{number}", NO_PORTS, NO_KEY)
         assert address is not None
         table.assign(assignment(f"s{number}", str(address)))
         given_out.append(str(address))
     assert given_out == [f"192.0.2.{n}" for n in (8, 9, 0, 1, 4, 5)]
-    assert table.lowest("p", 4, "s", NO_PORTS, NO_KEY) is None
-    assert table.lowest("p", 6, "s", NO_PORTS, NO_KEY) is None
+    assert table.find_best_address("p", 4, "s", NO_PORTS, NO_KEY) is None
+    assert table.find_best_address("p", 6, "s", NO_PORTS, NO_KEY) is None
 
 
 class CountingRange(AddressRange):
@@ -144,7 +144,7 @@ def test_the_cost_does_not_grow_with_the_addresses_in_use() -> None:
 
 def test_a_huge_network_gives_its_first_address() -> None:
     table = AllocationTable(pools(pool("p", "2001:db8::/32")))
-    assert str(table.lowest("p", 6, "s", NO_PORTS, NO_KEY)) == "2001:db8::"
+    assert str(table.find_best_address("p", 6, "s", NO_PORTS, NO_KEY)) == "2001:db8::"
 
 
 @pytest.mark.parametrize(
@@ -168,7 +168,7 @@ def test_the_capacity_of_a_pool_counts_each_family(
     addresses: list[str], avoid: bool, expected: tuple[int, int]
 ) -> None:
     (configured,) = pools(pool("p", *addresses, avoidBuggyIPs=avoid))
-    total = capacity(configured)
+    total = pool_capacity(configured)
     assert (total.ipv4, total.ipv6) == expected
 
 
@@ -180,10 +180,10 @@ def test_capacity_is_what_can_be_given_out() -> None:
         (configured,) = pools(pool("p", text, avoidBuggyIPs=avoid))
         table = AllocationTable([configured])
         count = 0
-        while (address := table.lowest("p", 4, "s", NO_PORTS, NO_KEY)) is not None:
+        while (address := table.find_best_address("p", 4, "s", NO_PORTS, NO_KEY)) is not None:
             table.assign(assignment(f"s{count}", str(address)))
             count += 1
-        assert count == capacity(configured).ipv4, text
+        assert count == pool_capacity(configured).ipv4, text
 
 
 @settings(deadline=None)
@@ -195,9 +195,9 @@ def test_the_lowest_shareable_address_is_found(rng: random.Random) -> None:
     for number in range(60):
         name, key = f"s{number}", SharingKey(rng.choice(["", "k", "l"]))
         ports = frozenset(ServicePort("TCP", port) for port in rng.sample(range(4), rng.randint(1, 2)))
-        fitting = (ip for ip in addresses if not table.find_conflict(ip, name, ports, key))
+        fitting = (ip for ip in addresses if not table.explain_sharing_conflict(ip, name, ports, key))
         expected = next(fitting, None)
-        assert table.lowest("p", 4, name, ports, key) == expected
+        assert table.find_best_address("p", 4, name, ports, key) == expected
         if expected is not None:
             table.assign(Assignment(name, "p", (expected,), ports, key))
         if table.assignments and rng.random() < 0.4:

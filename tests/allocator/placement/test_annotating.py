@@ -62,6 +62,6 @@ def test_a_restored_service_goes_to_its_pods_without_a_warning(world: World, sav
     write = StatusWrite(
         service=restored.key, uid="", resource_version="1", addresses=("10.20.30.2",), pool=POOL
     )
-    # `place` adds the node and the mark (`chosen_node`) to the write of the address.
-    placed = world.placement.place(write, restored)
+    # `add_node_to_write` adds the node and the mark (`chosen_node`) to the write of the address.
+    placed = world.placement.add_node_to_write(write, restored)
     assert (placed.node, placed.chosen_node, placed.events) == ("node-2", "node-2", ())

@@ -5,7 +5,8 @@ a Service and returns its node, the annotation `crier.dev/node`; `node_of` reads
 and `run_pass` let the controller decide and write, at most `limit` Services and none of `blocked`.
 `report_owner(service, *nodes)` says which nodes announce a VIP.  The annotation follows a VIP that has been
 on another node for `SETTLE_DELAY` (3 s), or longer in special cases.  `configure(*nodes, **spec)` sets the
-nodes and the L2Advertisement, and `node(name, **labels)` builds a node.  `rank` is MetalLB's order of nodes.
+nodes and the L2Advertisement, and `node(name, **labels)` builds a node.  `sort_by_metallb_hash` is MetalLB's
+order of nodes.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ import pytest
 from allocator.placement.displaced import MINORITY_DELAY, MOVE_TIMEOUT, SETTLE_DELAY, TAINT_DELAY
 from allocator.placement.placement import Placement
 from crier.election.candidates import ServiceOptions
-from crier.election.node_order import rank
+from crier.election.node_order import sort_by_metallb_hash
 from crier.kube.model.annotations import ALLOCATED_FROM, NODE_ANNOTATION
 from crier.kube.model.scheduling import Taint
 from crier.kube.model.states import ConfigurationState
@@ -50,11 +51,11 @@ def test_new_vips_are_spread_evenly_and_fill_the_gaps(world: World) -> None:
 
 
 def test_the_first_vip_gets_the_node_that_metallb_would_choose(world: World) -> None:
-    assert world.allocate("web", "10.20.30.7") == rank(ip_address("10.20.30.7"), NODES)[0]
+    assert world.allocate("web", "10.20.30.7") == sort_by_metallb_hash(ip_address("10.20.30.7"), NODES)[0]
 
 
 def test_services_of_another_load_balancer_class_do_not_count(world: World) -> None:
-    first = rank(ip_address("10.20.30.7"), NODES)[0]
+    first = sort_by_metallb_hash(ip_address("10.20.30.7"), NODES)[0]
     world.put(service("foreign", "10.20.30.7", lb_class="other", placed_on=first))
     assert world.allocate("web", "10.20.30.7") == first
     world.report_owner("web", NODES[0] if first != NODES[0] else NODES[1])

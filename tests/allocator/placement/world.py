@@ -66,7 +66,7 @@ class World:
         write = StatusWrite(
             service=waiting.key, uid=waiting.uid, resource_version="1", addresses=ips, pool=POOL
         )
-        self.apply(self.placement.place(write, waiting), waiting)
+        self.apply(self.placement.add_node_to_write(write, waiting), waiting)
         return self.node_of(name)
 
     def apply(self, write: StatusWrite, before: Service) -> None:

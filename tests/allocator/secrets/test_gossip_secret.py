@@ -2,8 +2,8 @@
 
 `open_cluster` starts an in-process API server.  `ensure_secret(api, namespace, name, deployment)` makes that
 Deployment the Secret's owner.  A `FaultRule` with `applied` fails a request after it has taken effect.
-`keep_secret` reads the Secret every `CHECK_INTERVAL` (30 s), and restores it `RESTORE_DELAY` (10 s) after it
-was found missing.
+`keep_gossip_secret` reads the Secret every `CHECK_INTERVAL` (30 s), and restores it `RESTORE_DELAY` (10 s)
+after it was found missing.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from allocator.secrets.gossip_secret import (
     CHECK_INTERVAL,
     RESTORE_DELAY,
     ensure_secret,
-    keep_secret,
+    keep_gossip_secret,
     new_key,
     secret_object,
 )
@@ -104,7 +104,7 @@ async def test_failures_are_retried() -> None:
 async def test_a_deleted_secret_returns_with_its_last_key() -> None:
     async with open_cluster() as cluster, trio.open_nursery() as nursery:
         api = cluster.api
-        nursery.start_soon(keep_secret, api, SYSTEM, "memberlist", "")
+        nursery.start_soon(keep_gossip_secret, api, SYSTEM, "memberlist", "")
         await trio.sleep(1)
         await api.delete(SECRETS, "memberlist", namespace=SYSTEM)
         await trio.sleep(CHECK_INTERVAL)  # the controller has noticed it, but leaves time to replace it

@@ -1,12 +1,12 @@
 """Tests the controller beside a client that undoes its writes: it pauses, and names the client.
 
-`OverwriteDetector.check` is called before each write, and counts the last write as undone if the same content
-is needed again within `UNDO_WINDOW` seconds.  The second time, the status becomes shared.  From the third
-time on (`MAX_UNDONE`), it returns a pause of 10 s that doubles up to 300 s.  A status is *shared* while the
-controller keeps another client's entries in it.  `open_any_cluster` runs a test with the embedded API server
-on a virtual clock, and with a real kube-apiserver.  `open_controller` runs a controller.  `cluster.rest()`
-waits until the controller has nothing left to write.  `cluster.patch` returns when the test's own watch has
-seen the patch.
+`OverwriteDetector.find_pause` is called before each write, and counts the last write as undone if the same
+content is needed again within `UNDO_WINDOW` seconds.  The second time, the status becomes shared.  From the
+third time on (`MAX_UNDONE`), it returns a pause of 10 s that doubles up to 300 s.  A status is *shared* while
+the controller keeps another client's entries in it.  `open_any_cluster` runs a test with the embedded API
+server on a virtual clock, and with a real kube-apiserver.  `open_controller` runs a controller.
+`cluster.rest()` waits until the controller has nothing left to write.  `cluster.patch` returns when the
+test's own watch has seen the patch.
 """
 
 from __future__ import annotations
@@ -40,15 +40,15 @@ WRITE = ("default/s", ("192.0.2.0", "p"))
 def test_the_third_undone_write_causes_a_pause_that_doubles() -> None:
     detector, now, pauses = OverwriteDetector(), 1000.0, []
     for _ in range(10):
-        pause = detector.check(*WRITE, now)
+        pause = detector.find_pause(*WRITE, now)
         if pause is not None:
-            again = detector.check(*WRITE, now)
+            again = detector.find_pause(*WRITE, now)
             assert pause.is_new  # reported for the first time
             assert again is not None
             assert not again.is_new
             pauses.append(pause.until - now)
             now = pause.until
-            assert detector.check(*WRITE, now) is None
+            assert detector.find_pause(*WRITE, now) is None
         detector.record_write(*WRITE, now)
         now += 0.1
     assert pauses == [FIRST_PAUSE * 2**n for n in range(5)] + [MAX_PAUSE] * 2
@@ -59,24 +59,24 @@ def test_other_writes_and_writes_that_lasted_cause_no_pause() -> None:
     detector, now = OverwriteDetector(), 1000.0
     for number in range(20):
         write = ("default/s", number % 2)
-        assert detector.check(*write, now) is None
+        assert detector.find_pause(*write, now) is None
         detector.record_write(*write, now)
         now += 0.1
     for _ in range(20):
         now += UNDO_WINDOW
-        assert detector.check(*write, now) is None
+        assert detector.find_pause(*write, now) is None
         detector.record_write(*write, now)
 
 
 def test_shared_objects_are_tried_again() -> None:
     detector, now = OverwriteDetector(), 1000.0
     for _ in range(2):
-        assert not detector.is_shared("default/s")
+        assert not detector.keeps_foreign_addresses("default/s")
         detector.record_write(*WRITE, now)
-        assert detector.check(*WRITE, now) is None
-    assert detector.is_shared("default/s")
+        assert detector.find_pause(*WRITE, now) is None
+    assert detector.keeps_foreign_addresses("default/s")
     assert detector.end_sharing() == {"default/s"}  # the next write removes the other client's entries again
-    assert not detector.is_shared("default/s")
+    assert not detector.keeps_foreign_addresses("default/s")
 
 
 def test_managed_fields_name_the_other_client() -> None:

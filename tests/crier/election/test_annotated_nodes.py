@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 
 from crier.election.annotated_nodes import AnnotatedNodes
 from crier.election.candidates import ServiceDecision, ServiceOptions
-from crier.election.node_order import rank
+from crier.election.node_order import sort_by_metallb_hash
 from crier.kube.model.annotations import NODE_ANNOTATION
 from crier.kube.model.service import Service
 from speaker.controlplane.l2.plan import plan
@@ -35,7 +35,7 @@ from tests.speaker.controlplane.builders import (
 
 NAMES = ("node-a", "node-b", "node-c", "node-d")
 ADDRESS = "10.20.30.1"
-HASHED = rank(ip_address(ADDRESS), NAMES)
+HASHED = sort_by_metallb_hash(ip_address(ADDRESS), NAMES)
 """MetalLB's order of the nodes for `ADDRESS`."""
 
 
@@ -101,7 +101,7 @@ def test_thousands_of_services_can_share_an_address() -> None:
     world["s7"] = service("s7", ADDRESS, placed_on="node-b")
     placements = AnnotatedNodes()
     assert placements.update(world, world) == world.keys()
-    assert {placements.find(key) for key in world} == {"node-b"}
+    assert {placements.node_of(key) for key in world} == {"node-b"}
 
 
 @given(
@@ -131,8 +131,8 @@ def test_changes_give_the_same_placements_as_a_new_start(worlds: list[dict[str, 
         last = {key: with_last_annotation(service, last.get(key)) for key, service in world.items()}
         fresh = AnnotatedNodes()
         fresh.update(last, last)
-        now = {key: placements.find(key) for key in world}
-        assert now == {key: fresh.find(key) for key in world}
+        now = {key: placements.node_of(key) for key in world}
+        assert now == {key: fresh.node_of(key) for key in world}
         assert {key for key in world if before.get(key, "") != now[key]} <= affected
         before = now
 
@@ -148,7 +148,7 @@ def test_an_annotation_that_a_client_removes_counts_until_there_is_a_new_one() -
 
     def find(found: Service | None) -> str:
         placements.update(["web"], {"web": found} if found is not None else {})
-        return placements.find("web")
+        return placements.node_of("web")
 
     assert find(service("web", "10.20.30.1")) == ""
     assert find(service("web", "10.20.30.1", placed_on="a")) == "a"

@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 
 from crier.election.candidates import L2Objection, NodeExclusion, ServiceDecision, ServiceOptions
-from crier.election.node_order import rank
+from crier.election.node_order import sort_by_metallb_hash
 from crier.election.reasons import NotAnnounceable
 from crier.kube.model.endpoints import Endpoint
 from crier.kube.model.node import ALL_ADDRESSES, DRAIN_ANNOTATION, Node
@@ -70,7 +70,7 @@ def decision(*args: Any, **options: Any) -> ServiceDecision:
 
 def reason(found: ServiceDecision, me: str, alive: Iterable[str]) -> str:
     """Return the result of MetalLB's ShouldAnnounce on node `me`: "" if it announces, or why it does not."""
-    objection = found.why_not(me)
+    objection = found.why_not_candidate(me)
     if objection is NodeExclusion.NOT_SELECTED:
         return objection.reason
     first = next((name for name in found.candidates if name in set(alive)), None)
@@ -100,7 +100,7 @@ def reason(found: ServiceDecision, me: str, alive: Iterable[str]) -> str:
 def test_the_order_is_metallbs(address: str, expected: str) -> None:
     """The expected order was calculated with MetalLB's own code."""
     order = expected.split()
-    assert rank(ipaddress.ip_address(address), sorted(order)) == tuple(order)
+    assert sort_by_metallb_hash(ipaddress.ip_address(address), sorted(order)) == tuple(order)
 
 
 @pytest.mark.parametrize("text", ["FC00:F853:0CCD:E799:0:0:0:0", "fc00:f853:ccd:e799::0"])
@@ -557,7 +557,7 @@ def test_a_drained_node_is_not_a_candidate() -> None:
     l2_plan = plan_with_drained(ALL_ADDRESSES, "", "")
     for key in ("default/web", "default/dual"):
         assert set(l2_plan.decisions[key].candidates) == {"b", "c"}
-        assert l2_plan.decisions[key].why_not("a") is NodeExclusion.DRAINED
+        assert l2_plan.decisions[key].why_not_candidate("a") is NodeExclusion.DRAINED
     assert DRAIN_ANNOTATION in NodeExclusion.DRAINED.text
     assert NodeExclusion.DRAINED.reason == "notOwner"
 

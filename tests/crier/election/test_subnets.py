@@ -180,7 +180,9 @@ def test_a_node_with_another_netmask_has_not_failed() -> None:
     }
     # b and d have lost the /24, but b still has a subnet with the VIP.
     selection = placed(reported, "c", V4).selections[0]
-    assert selection.subnets.find_failed(selection.subnets.locate([ip_address(V4)])) == {"d"}
+    assert selection.subnets.find_nodes_with_interface_down(
+        selection.subnets.find_zones([ip_address(V4)])
+    ) == {"d"}
 
 
 def test_nodes_on_the_same_lan_stay_candidates() -> None:

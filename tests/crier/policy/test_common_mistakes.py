@@ -9,9 +9,9 @@ import pytest
 from crier.kube.model.service import Service
 from crier.policy.common_mistakes import (
     MAX_UNKNOWN,
-    misaligned_cidr,
+    explain_misaligned_cidr,
+    explain_unknown_annotations,
     shared_across_namespaces,
-    unknown_annotations,
 )
 
 
@@ -28,7 +28,7 @@ from crier.policy.common_mistakes import (
     ],
 )
 def test_misaligned_cidr(text: str, start: str) -> None:
-    explanation = misaligned_cidr(text)
+    explanation = explain_misaligned_cidr(text)
     assert start in explanation
     assert bool(explanation) is bool(start)
 
@@ -52,7 +52,7 @@ def test_misaligned_cidr(text: str, start: str) -> None:
     ],
 )
 def test_an_unknown_annotation_gets_a_suggestion(key: str, suggestion: str) -> None:
-    (explanation,) = unknown_annotations({key: "x"})
+    (explanation,) = explain_unknown_annotations({key: "x"})
     assert key in explanation
     assert suggestion in explanation
 
@@ -67,11 +67,11 @@ def test_known_and_foreign_annotations_are_not_reported() -> None:
         "crier.dev/node",
         "purelb.io/service-group",  # another load balancer's, but Crier's address-pool is set, too
     )
-    assert unknown_annotations(dict.fromkeys(annotations, "x")) == ()
+    assert explain_unknown_annotations(dict.fromkeys(annotations, "x")) == ()
 
 
 def test_only_some_of_many_unknown_annotations_are_explained() -> None:
-    explanations = unknown_annotations({f"metallb.io/{number:05}": "x" for number in range(9000)})
+    explanations = explain_unknown_annotations({f"metallb.io/{number:05}": "x" for number in range(9000)})
     assert len(explanations) == MAX_UNKNOWN + 1
     assert "metallb.io/00000" in explanations[0]
     assert explanations[-1].startswith("8995 more")  # `MAX_UNKNOWN` is 5

@@ -34,7 +34,7 @@ def find(*entries, nodes=(NODE,), leases=(LEASE,)):
 
 
 def obstacle(*ports, **cluster):
-    return find(f"{OWN}/32", **cluster)[ip_address(OWN)].find_obstacle(ports, is_new=True)
+    return find(f"{OWN}/32", **cluster)[ip_address(OWN)].explain_refusal(ports, is_new=True)
 
 
 def test_only_an_entry_of_exactly_one_address_counts():
@@ -83,8 +83,8 @@ def test_the_management_ports_of_a_distribution_need_no_listener(leases):
 def test_only_new_services_wait_for_omitted_ports():
     """`omits-ports` says that the speaker has left out its listening ports."""
     entry = find(f"{OWN}/32", leases=reporting("omits-ports"))[ip_address(OWN)]
-    assert "has not reported its ports" in entry.find_obstacle([ServicePort("TCP", 80)], is_new=True)
-    assert not entry.find_obstacle([ServicePort("TCP", 80)], is_new=False)
+    assert "has not reported its ports" in entry.explain_refusal([ServicePort("TCP", 80)], is_new=True)
+    assert not entry.explain_refusal([ServicePort("TCP", 80)], is_new=False)
 
 
 def test_ports_that_were_not_read_are_not_taken_for_harmless():

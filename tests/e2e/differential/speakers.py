@@ -218,7 +218,7 @@ async def run_crier_speakers(kube, nodes, flags):
         observed = Observed()
         for node, speaker in speakers.items():
             assert speaker.dataplane.desired_states
-            assert speaker.program.bgp.planned
+            assert speaker.program.bgp.has_configuration
             observed.layer2 |= {(service, node) for service in list_answerable(speaker, node)}
             for peer, routes in speaker.program.bgp.routes.by_peer.items():
                 observed.routes |= {(str(prefix).removesuffix("/32"), peer, node) for prefix in routes}

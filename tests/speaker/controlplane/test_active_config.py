@@ -1,8 +1,8 @@
 """Tests which pools and L2Advertisements a speaker uses when some are invalid, and what it reports.
 
 `update` takes the pools, the L2Advertisements, the errors of undecodable objects, and the announced Services.
-`in_use.attached` has the L2Advertisements of each pool, and `condition` goes into the ConfigurationState.
-`unusable` is the reason why the speaker is not ready.  `ad_object()` selects all pools.
+`in_use.ads_by_pool` has the L2Advertisements of each pool, and `condition` goes into the ConfigurationState.
+`why_unusable` is the reason why the speaker is not ready.  `ad_object()` selects all pools.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ def test_a_mistake_is_reported_and_everything_else_changes_as_usual() -> None:
     config.update(BAD, [ad_object(), ad_object("second")], {}, [])
     assert pools(config) == {"p": ["10.20.30.0/24"]}
     assert config.in_use is not None
-    assert [ad.name for ad in config.in_use.attached["p"]] == ["ad", "second"]
+    assert [ad.name for ad in config.in_use.ads_by_pool["p"]] == ["ad", "second"]
     assert (config.condition.status, config.condition.reason) == ("False", CONFIGURATION_ERROR)
     assert config.condition.message.startswith("configuration error: ")
     assert "overlaps with already defined CIDR" in config.condition.message
@@ -121,7 +121,7 @@ def test_a_mistake_keeps_the_last_valid_version_of_its_object() -> None:
     config.update([*GOOD, pool_object("q", "10.20.40.0/24")], [ad_object("a", interfaces=["eth0"])], {}, [])
     config.update([*OTHER, TYPO], [ad_object("a", interfaces=["^eth"])], {}, [])
     assert pools(config) == {"p": ["10.20.31.0/24"], "q": ["10.20.40.0/24"]}
-    assert config.in_use.attached["p"][0].interfaces == ("eth0",)
+    assert config.in_use.ads_by_pool["p"][0].interfaces == ("eth0",)
     assert config.condition.message == (
         "configuration error: "
         "q: spec.addresses[0]: invalid IP range '192.168.1.240-250': invalid end IP '250': must be "
@@ -153,19 +153,19 @@ def test_after_a_restart_a_mistake_affects_only_its_object() -> None:
     )
     assert pools(config) == {"p": ["10.20.30.0/24"]}
     assert config.in_use is not None
-    assert [ad.name for ad in config.in_use.attached["p"]] == ["ad"]
-    assert not config.unusable
+    assert [ad.name for ad in config.in_use.ads_by_pool["p"]] == ["ad"]
+    assert not config.why_unusable
 
 
 def test_a_configuration_without_a_valid_pool_or_advertisement_is_unusable() -> None:
     for things in ([TYPO], [ad_object()]), (GOOD, [ad_object(interfaces=["^eth"])]):
         config = ActiveConfig()
         config.update(*things, {}, [])
-        assert config.unusable
+        assert config.why_unusable
         config.update(GOOD, [ad_object()], {}, [])
-        assert not config.unusable
+        assert not config.why_unusable
         config.update(*things, {}, [])
-        assert bool(config.unusable) is (things[0] == [TYPO]), "the previous advertisement is in use"
+        assert bool(config.why_unusable) is (things[0] == [TYPO]), "the previous advertisement is in use"
 
 
 def test_a_service_that_a_restart_would_end_is_found() -> None:
@@ -190,9 +190,9 @@ def test_a_service_that_a_restart_would_end_is_found() -> None:
 def test_a_new_cluster_without_pools_and_one_with_bgp_only_are_usable() -> None:
     config = ActiveConfig()
     config.update([], [], {}, [])
-    assert not config.unusable
+    assert not config.why_unusable
     config.update([*GOOD, TYPO], [], {}, [])
-    assert not config.unusable
+    assert not config.why_unusable
 
 
 def test_a_new_prefix_of_the_lan_is_no_error_while_the_services_follow() -> None:
@@ -202,7 +202,7 @@ def test_a_new_prefix_of_the_lan_is_no_error_while_the_services_follow() -> None
     new = partial(resolve_pools, DynamicState({"p": IPv6Network("2001:db8:2::/64")}))
     for resolve in (old, new):
         config.update(suffixes, [ad_object()], {}, [service("web", "2001:db8:1::200")], resolve)
-        assert (config.condition, config.waiting) == (VALID, "")
+        assert (config.condition, config.why_waiting) == (VALID, "")
         assert pools(config)["p"][0].startswith("2001:db8:1:")
     config.update(suffixes, [ad_object()], {}, [service("web", "2001:db8:2::200")], new)
     assert pools(config)["p"][0].startswith("2001:db8:2:")

@@ -236,7 +236,7 @@ def test_a_mistake_changes_nothing_for_other_services(added, broken):
         speaker = Speaker() if new_speaker else old
         assert speaker.decide(store, cluster.services.values()) == wanted
         assert name in speaker.problems()
-        assert not speaker.config.unusable
+        assert not speaker.config.why_unusable
     if broken:
         store.put("IPAddressPool", "office", {"addresses": ["198.51.100.1-6"]}, since="2026-03-01T00:00:00Z")
         give_pools(start_controller(), store, cluster)

@@ -92,9 +92,9 @@ def explain_other_host(
 
 def advise_freeing_address(address: str, node_address: NodeAddress, namespace: str) -> Remedy:
     """Return the remedy for an address that is in a pool and on an interface of a node."""
-    # The node needs the address that its kubelet reports (`is_main`), and without an interface there is no
-    # command to remove the address.
-    if node_address.is_main or not node_address.interface:
+    # The node needs the address that its kubelet reports (`is_from_kubelet`), and without an interface there
+    # is no command to remove the address.
+    if node_address.is_from_kubelet or not node_address.interface:
         return Remedy("remove it from the pool", kubectl_edit_command("ipaddresspools", namespace))
     words = f"remove it from the pool or, if {node_address.node} does not need it, on {node_address.node}"
     return Remedy(words, format_command("ip", "address", "del", address, "dev", node_address.interface))

@@ -30,16 +30,16 @@ from crier.kube.model.node import Node
 from crier.ops import logs
 from crier.ops.clock import unix_time
 from crier.ops.pacing import Wakeup, backoff_seconds
-from speaker.controlplane.bgp.backend import SessionView, find_lasting_peers, with_error
+from speaker.controlplane.bgp.backend import SessionView, find_peers_that_keep_routes, with_error
 from speaker.controlplane.bgp.frr import state
 from speaker.controlplane.bgp.frr.changes import (
     BFDD,
     BGPD,
     ZEBRA,
     Block,
-    after_changes,
     build_config,
-    changes,
+    diff_config,
+    predict_running_config,
     render_file,
     resend_commands,
 )
@@ -49,7 +49,7 @@ from speaker.controlplane.bgp.frr.render import (
     NEXT_HOP_TRACKING,
     PeerSettings,
     peer_id,
-    render,
+    render_peers,
     vrf_of,
     without_password,
 )
@@ -185,7 +185,7 @@ class FrrBackend:
         ordered = tuple(sorted(peers, key=lambda peer: peer.name))
         if not self._applied or (ordered, node) != (self._peers, self._node):
             self._peers, self._node = ordered, node
-            self._peer_settings = render(ordered, node)
+            self._peer_settings = render_peers(ordered, node)
         elif same_tables(self._routes, routes):
             return
         self._routes = dict(routes)
@@ -231,8 +231,8 @@ class FrrBackend:
         self._closing = True
         # Keep only the peers with graceful restart, if a next speaker will come.  Reconciling removes Crier's
         # other neighbors, with a NOTIFICATION.
-        self._peers = find_lasting_peers(self._peers, self._node)
-        self._peer_settings = render(self._peers, self._node)
+        self._peers = find_peers_that_keep_routes(self._peers, self._node)
+        self._peer_settings = render_peers(self._peers, self._node)
         self._routes = {peer.name: self._routes.get(peer.name, {}) for peer in self._peers}
         with trio.move_on_after(CLOSE_TIMEOUT) as scope:
             try:
@@ -319,12 +319,12 @@ class FrrBackend:
         peer_settings = self._without_refused()
         wanted = build_config(peer_settings, self._routes, self._meds)
         started = trio.current_time()
-        blocks = changes(self._running, wanted)
+        blocks = diff_config(self._running, wanted)
         refusals = await self._send_blocks(daemons, blocks)
         if commands := resend_commands(self._running, wanted):
             # If bgpd refuses one, for example for a session that is down, its own timer does the same.
             await daemons[BGPD].execute_many(["end", *commands])
-        self._running = after_changes(self._running, wanted)
+        self._running = predict_running_config(self._running, wanted)
         self._record_refusals(refusals, peer_settings)
         if refusals:
             await self._remove_refused(daemons, peer_settings, {refusal.peer for refusal in refusals})
@@ -373,7 +373,7 @@ class FrrBackend:
         With one write, FRR gets no incomplete entry if this process ends meanwhile.  If FRR refuses to open
         the block's section, it does not know the other commands either, so they have no effect.
         """
-        commands = ["end", "configure terminal", *block.path, *block.lines]
+        commands = ["end", "configure terminal", *block.section_commands, *block.lines]
         try:
             responses = await vty.execute_many(commands)
         except ValueError as problem:
@@ -490,7 +490,7 @@ class FrrBackend:
                 )
             if trio.current_time() >= retry_at:
                 sent = ()
-            if self._reload.has_reloader and (failure := self._reload.status()):
+            if self._reload.has_reloader and (failure := self._reload.read_error()):
                 self._problem = failure
             self._update_views()
             await self._wakeup.wait(trio.current_time() + POLL_INTERVAL)
@@ -508,13 +508,13 @@ class FrrBackend:
         try:
             # First the whole configuration, for MetalLB's reloader.  Then only the changes, for vtysh.
             await self._reload.put(
-                render_file([head, *changes(RunningConfig(), wanted)]) + extra_text,
-                render_file([head, *changes(self._running, wanted), *to_blocks(undo)]) + extra_text,
+                render_file([head, *diff_config(RunningConfig(), wanted)]) + extra_text,
+                render_file([head, *diff_config(self._running, wanted), *to_blocks(undo)]) + extra_text,
             )
         except ReloadError as problem:
             log.warning("frr_not_configured", why=problem)
             return str(problem)
-        self._running = after_changes(self._running, wanted)
+        self._running = predict_running_config(self._running, wanted)
         self._extras.record_sent(lines)
         return ""
 

@@ -1,8 +1,8 @@
 """Computes the FRR commands that change the running configuration to the wanted one.  Does no I/O.
 
-`FrrBackend` calls `build_config` and `changes` after each new plan.  The usual way to choose the routes for a
-peer is a prefix-list, but FRR 8.4 needs 14 s for 1,000 lines of one.  So prefixes that go to the same peers
-with the same attributes form a *class*, and each prefix needs only one command:
+`FrrBackend` calls `build_config` and `diff_config` after each new plan.  The usual way to choose the routes
+for a peer is a prefix-list, but FRR 8.4 needs 14 s for 1,000 lines of one.  So prefixes that go to the same
+peers with the same attributes form a *class*, and each prefix needs only one command:
 
     network 192.0.2.10/32 route-map crier-class-7   the prefix belongs to class 7
     route-map crier-class-7 permit 10
@@ -14,7 +14,7 @@ with the same attributes form a *class*, and each prefix needs only one command:
 If the attributes differ between the peers, the entries of their outgoing route-maps set them.  Tags and class
 numbers are really hashes of their content, so they are the same after a restart of the control plane.
 
-`Path` is the BGP attributes of a route.  `Block.path` is unrelated: the commands that open a section.
+`Path` is the BGP attributes of a route.
 
 `RunningConfig` is what FRR has now: `lines` outside of sections, `routers` by VRF, the numbers of `classes`,
 `out_maps` as {route-map: {sequence number: tag}}, the lines of BFD `profiles` by name, and `meds` by
@@ -55,7 +55,7 @@ class Block:
     """Commands for one section of one daemon's configuration."""
 
     daemon: str
-    path: tuple[str, ...]
+    section_commands: tuple[str, ...]
     """The commands that open the section, from the outermost one."""
     lines: tuple[str, ...] = field(repr=False)
     peer: str = ""
@@ -126,7 +126,7 @@ def _add_class(
     else:
         class_lines = ()
     lines_by_out_map = [
-        (neighbor.out_map, set_lines(path, neighbor.source.asn)) for neighbor, path in announced
+        (neighbor.out_map, set_lines(path, neighbor.bgp_peer.asn)) for neighbor, path in announced
     ]
     tag = _digest(repr((vrf, lines_by_out_map)))
     for out_map, entry_lines in lines_by_out_map:
@@ -215,7 +215,7 @@ def set_lines(path: Path, asn: int = 0) -> tuple[str, ...]:
     return tuple(lines)
 
 
-def changes(running: RunningConfig, wanted: FrrConfig) -> list[Block]:
+def diff_config(running: RunningConfig, wanted: FrrConfig) -> list[Block]:
     """Return the commands that change the running configuration to the wanted one.
 
     First come the route-maps of new classes (groups of prefixes that are announced alike), then the prefixes,
@@ -241,7 +241,7 @@ def changes(running: RunningConfig, wanted: FrrConfig) -> list[Block]:
     gone = sorted(running.profiles.keys() - peer_settings.profiles.keys())
     if gone:
         blocks.append(Block(BFDD, ("bfd",), tuple(f"no profile {name}" for name in gone)))
-    return [block for block in blocks if block.lines or block.path]
+    return [block for block in blocks if block.lines or block.section_commands]
 
 
 def _shared_settings(running: RunningConfig, wanted: FrrConfig) -> Iterator[Block]:
@@ -341,7 +341,7 @@ def _lines_in_place(old: Neighbor, new: Neighbor) -> tuple[str, ...]:
     BGPPeer from which a neighbor's lines were made.
     """
     added = tuple(line for line in new.lines if line not in old.lines)
-    return (*added, _description(new)) if added and not needs_new_session(old.source, new.source) else ()
+    return (*added, _description(new)) if added and not needs_new_session(old.bgp_peer, new.bgp_peer) else ()
 
 
 def _description(neighbor: Neighbor) -> str:
@@ -451,8 +451,8 @@ def _old_classes(running: RunningConfig, wanted: FrrConfig) -> list[Block]:
     return [Block(BGPD, (), tuple(lines))] if lines else []
 
 
-def after_changes(running: RunningConfig, wanted: FrrConfig) -> RunningConfig:
-    """Return the running configuration after all commands of `changes(running, wanted)`."""
+def predict_running_config(running: RunningConfig, wanted: FrrConfig) -> RunningConfig:
+    """Return the running configuration after all commands of `diff_config(running, wanted)`."""
     peer_settings = wanted.peer_settings
     routers = {
         vrf: RunningRouter(
@@ -492,9 +492,9 @@ def render_lines(blocks: Sequence[Block]) -> str:
     """Format blocks as lines of a configuration file."""
     lines: list[str] = []
     for block in blocks:
-        lines += [" " * depth + line for depth, line in enumerate(block.path)]
-        lines += [" " * len(block.path) + line for line in block.lines]
-        for depth in reversed(range(len(block.path))):
-            is_family = depth == 1 and "address" in block.path[1]
+        lines += [" " * depth + line for depth, line in enumerate(block.section_commands)]
+        lines += [" " * len(block.section_commands) + line for line in block.lines]
+        for depth in reversed(range(len(block.section_commands))):
+            is_family = depth == 1 and "address" in block.section_commands[1]
             lines.append(" " * depth + ("exit-address-family" if is_family else "exit"))
     return "".join(f"{line}\n" for line in lines)

@@ -38,7 +38,7 @@ _NEIGHBOR_ROUTE_MAP: Final = re.compile(r"neighbor (\S+) route-map \S+ (in|out)"
 class Line:
     """One command and its section.  The repr omits the command, which may contain a password."""
 
-    path: tuple[str, ...]
+    section_commands: tuple[str, ...]
     """The commands that open the command's section; () outside of all sections."""
     text: str = field(repr=False)
     opens: bool = False
@@ -123,17 +123,19 @@ def removal_lines(
     own_lines |= {line for _, neighbor in peer_settings.neighbors for line in neighbor.lines}
     removed = _find_removed(old, wanted)
     sections = {
-        (*line.path, line.text) for line in removed if line.opens and not _SHARED_SECTION.fullmatch(line.text)
+        (*line.section_commands, line.text)
+        for line in removed
+        if line.opens and not _SHARED_SECTION.fullmatch(line.text)
     }
     return tuple(
-        Line(line.path, f"no {line.text}")
+        Line(line.section_commands, f"no {line.text}")
         for line in reversed(removed)
         if not _is_inside(line, sections) and not _must_stay(line, own_lines, own_neighbors)
     )
 
 
 def _is_inside(line: Line, sections: Iterable[tuple[str, ...]]) -> bool:
-    return any(line.path[: len(section)] == section for section in sections)
+    return any(line.section_commands[: len(section)] == section for section in sections)
 
 
 def _must_stay(line: Line, own_lines: Container[str], own_neighbors: Container[str]) -> bool:
@@ -156,7 +158,7 @@ def restored_lines(
     lines: list[Line] = []
     for router in peer_settings.routers.values():
         # Skip a `router bgp` section, and below a neighbor, that no removed line has touched.
-        if not any(line.path[:1] == (router.command,) for line in removed):
+        if not any(line.section_commands[:1] == (router.command,) for line in removed):
             continue
         lines += [Line((router.command,), line) for line in router.lines]
         for neighbor in router.neighbors:
@@ -178,7 +180,7 @@ def _find_removed(old: Sequence[Line], wanted: Sequence[Line]) -> list[Line]:
     return [line for line in old if line not in kept]
 
 
-def sections(lines: Iterable[Line]) -> list[tuple[tuple[str, ...], tuple[str, ...]]]:
+def group_by_section(lines: Iterable[Line]) -> list[tuple[tuple[str, ...], tuple[str, ...]]]:
     """Group adjacent lines of the same section.  Return each section's opening commands with its lines."""
-    groups = itertools.groupby(lines, lambda line: line.path)
+    groups = itertools.groupby(lines, lambda line: line.section_commands)
     return [(path, tuple(line.text for line in group)) for path, group in groups]

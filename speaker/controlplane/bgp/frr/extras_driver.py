@@ -14,7 +14,7 @@ from typing import Final
 
 from crier.ops import logs
 from speaker.controlplane.bgp.frr.changes import BGPD, Block, render_lines
-from speaker.controlplane.bgp.frr.extras import Line, attached_route_maps, parse, sections, undo_lines
+from speaker.controlplane.bgp.frr.extras import Line, attached_route_maps, group_by_section, parse, undo_lines
 from speaker.controlplane.bgp.frr.render import PeerSettings, without_password
 from speaker.controlplane.bgp.frr.vty import MAX_REFUSALS, Response, Vty, VtyError
 from speaker.controlplane.cluster.watches import EXTRAS
@@ -84,10 +84,10 @@ class ExtrasDriver:
                 except VtyError:
                     continue  # the socket of a daemon that has ended
                 stack.push_async_callback(daemons[-1].aclose)
-            for path, lines in sections(undo):
+            for path, lines in group_by_section(undo):
                 await _send_section(daemons, path, lines)
             entries = {vty.name: await _read_list_entries(vty) for vty in daemons}
-            for path, lines in sections(wanted):
+            for path, lines in group_by_section(wanted):
                 faults += await _send_section(daemons, path, lines, entries)
         self._sent, self.faults = wanted, tuple(faults[:MAX_REFUSALS])
         for why in self.faults:
@@ -101,7 +101,7 @@ def to_blocks(lines: Iterable[Line]) -> list[Block]:
     All blocks name bgpd as their daemon.  This has no effect, because FRR finds the daemon for each line
     itself.
     """
-    return [Block(BGPD, path, texts) for path, texts in sections(lines)]
+    return [Block(BGPD, path, texts) for path, texts in group_by_section(lines)]
 
 
 async def _read_list_entries(vty: Vty) -> frozenset[str]:

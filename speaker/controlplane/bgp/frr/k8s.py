@@ -27,7 +27,7 @@ from crier.kube.watch import Mirror, watch
 from crier.ops import logs
 from crier.ops.clock import unix_time
 from crier.ops.pacing import Wakeup, backoff_seconds
-from speaker.controlplane.bgp.backend import SessionView, find_lasting_peers, with_error
+from speaker.controlplane.bgp.backend import SessionView, find_peers_that_keep_routes, with_error
 from speaker.controlplane.bgp.frr import k8sdocument as document
 from speaker.controlplane.bgp.frr.backend import same_tables
 from speaker.controlplane.bgp.frr.k8sdocument import (
@@ -36,7 +36,7 @@ from speaker.controlplane.bgp.frr.k8sdocument import (
     SessionState,
     StoredConfiguration,
 )
-from speaker.controlplane.bgp.frr.render import peer_id, render, vrf_of
+from speaker.controlplane.bgp.frr.render import peer_id, render_peers, vrf_of
 from speaker.controlplane.bgp.frr.state import STATES
 
 log = logs.get(__name__)
@@ -117,7 +117,7 @@ class FrrK8sBackend:
         if self._closing:
             return
         ordered = tuple(sorted(peers, key=lambda peer: peer.name))
-        self._lasting_peers = find_lasting_peers(ordered, node)
+        self._lasting_peers = find_peers_that_keep_routes(ordered, node)
         hostname = node.labels.get(document.HOSTNAME, self._hostname)
         is_same = (ordered, hostname) == (self._peers, self._hostname)
         if self._wanted is not None and is_same and same_tables(self._routes, routes):
@@ -126,8 +126,8 @@ class FrrK8sBackend:
         if ordered != self._peers:
             self._unsupported_fields = frozenset()  # FRR-K8s may be newer than at the last try
         self._peers, self._routes = ordered, dict(routes)
-        # `render` finds the peers that FRR cannot combine, such as two AS numbers in one VRF.
-        self._conflicts = render(self._peers, node).refused
+        # `render_peers` finds the peers that FRR cannot combine, such as two AS numbers in one VRF.
+        self._conflicts = render_peers(self._peers, node).refused
         self._update_wanted()
         self._wakeup.set()
 
@@ -135,10 +135,12 @@ class FrrK8sBackend:
         """Make the wanted spec, without the peers that FRR-K8s does not support."""
         self._refused = dict(self._conflicts)
         for peer in self._peers:
-            if why := document.unsupported_setting(peer, self._unsupported_fields):
+            if why := document.explain_unsupported_setting(peer, self._unsupported_fields):
                 self._refused.setdefault(peer.name, why)
         supported = [peer for peer in self._peers if peer.name not in self._refused]
-        self._wanted = document.spec(supported, self._routes, self._hostname, secrets=self._finds_secrets)
+        self._wanted = document.build_spec(
+            supported, self._routes, self._hostname, secrets=self._finds_secrets
+        )
         self._update_views()
 
     def sessions(self) -> Sequence[SessionView]:
@@ -245,13 +247,13 @@ class FrrK8sBackend:
             # Read the newest object, because the watch may not have reported the last write.
             newest = StoredConfiguration.decode(await self._api.get(kind, name, namespace=self._namespace))
         except NotFound:
-            body = document.body(self._namespace, self._me, wanted)
+            body = document.build_object(self._namespace, self._me, wanted)
             raw = await self._api.create(kind, body, namespace=self._namespace)
         else:
             if newest.spec == wanted or (wanted == self._written and newest.spec == self._stored):
                 self._written, self._stored = wanted, newest.spec
                 return float("inf")
-            body = document.body(self._namespace, self._me, wanted, newest.metadata.resource_version)
+            body = document.build_object(self._namespace, self._me, wanted, newest.metadata.resource_version)
             raw = await self._api.replace(kind, name, body, namespace=self._namespace)
         self._written, self._stored, self._written_at = wanted, StoredConfiguration.decode(raw).spec, now
         log.info("frr_configuration_written", peers=len(self._peers), namespace=self._namespace)
@@ -294,7 +296,7 @@ class FrrK8sBackend:
     def _update_views(self) -> None:
         reported = {(state.vrf, state.peer): state for state in self._states.objects.values()}
         views = {
-            peer.name: self._view(peer, reported.get((vrf_of(peer), document.status_name(peer))))
+            peer.name: self._view(peer, reported.get((vrf_of(peer), document.peer_name_in_status(peer))))
             for peer in self._peers
         }
         if views != self._views:
@@ -328,4 +330,4 @@ class FrrK8sBackend:
             return problem
         if reported is None:
             return "FRR-K8s has not reported this session yet"
-        return document.ignored_setting(self._routes.get(peer.name, {}), self._unsupported_fields)
+        return document.explain_ignored_setting(self._routes.get(peer.name, {}), self._unsupported_fields)

@@ -1,7 +1,7 @@
 """Encodes the FRRConfiguration of a node, and decodes the states that FRR-K8s reports.  Does no I/O.
 
-The backend for FRR-K8s writes the result of `spec`.  An older FRR-K8s lacks some fields, and the API server
-drops them without an error.  `dropped_fields` finds them, so that the user learns which setting fails.
+The backend for FRR-K8s writes the result of `build_spec`.  An older FRR-K8s lacks some fields, and the API
+server drops them without an error.  `dropped_fields` finds them, so that the user learns which setting fails.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ def object_name(node: str) -> str:
     return fit_name(f"metallb-{node}")
 
 
-def unsupported_setting(peer: BgpPeer, missing_fields: AbstractSet[str]) -> str:
+def explain_unsupported_setting(peer: BgpPeer, missing_fields: AbstractSet[str]) -> str:
     """Return the setting of a peer that an FRRConfiguration does not support, or "".
 
     Such a peer gets no session, because a session with other settings than the wanted ones would be worse.
@@ -65,7 +65,7 @@ def unsupported_setting(peer: BgpPeer, missing_fields: AbstractSet[str]) -> str:
     return ""
 
 
-def ignored_setting(routes: Mapping[Prefix, Path], missing_fields: AbstractSet[str]) -> str:
+def explain_ignored_setting(routes: Mapping[Prefix, Path], missing_fields: AbstractSet[str]) -> str:
     """Return the setting that has no effect on the routes of a peer, or ""."""
     # A cordoned node adds one prepend together with GRACEFUL_SHUTDOWN.  Only further ones are a user's.
     configured = (path.prepend > int(GRACEFUL_SHUTDOWN in path.communities) for path in routes.values())
@@ -94,7 +94,7 @@ def _has_local_asn(peer: BgpPeer) -> bool:
     return peer.local_asn is not None and peer.local_asn != peer.my_asn
 
 
-def spec(peers: Sequence[BgpPeer], routes: Routes, hostname: str, *, secrets: bool) -> dict[str, Any]:
+def build_spec(peers: Sequence[BgpPeer], routes: Routes, hostname: str, *, secrets: bool) -> dict[str, Any]:
     """Build the `spec` of the FRRConfiguration.
 
     `secrets`: if True, the spec refers to the peers' Secrets and contains no passwords.  This works only if
@@ -112,7 +112,9 @@ def spec(peers: Sequence[BgpPeer], routes: Routes, hostname: str, *, secrets: bo
     return {"bgp": bgp, "nodeSelector": {"matchLabels": {HOSTNAME: hostname}}}
 
 
-def body(namespace: str, node: str, wanted: Mapping[str, Any], version: str | None = None) -> dict[str, Any]:
+def build_object(
+    namespace: str, node: str, wanted: Mapping[str, Any], version: str | None = None
+) -> dict[str, Any]:
     """Build the whole FRRConfiguration.  `version`: the resourceVersion that the write may replace."""
     metadata = {"name": object_name(node), "namespace": namespace}
     if version:
@@ -255,7 +257,7 @@ class SessionState:
     """The state of one BGP session, from a BGPSessionState object of FRR-K8s."""
 
     peer: str
-    """Name of the neighbor, in the format of `status_name`."""
+    """Name of the neighbor, in the format of `peer_name_in_status`."""
     vrf: str
     state: str
     bfd: str
@@ -272,7 +274,7 @@ class SessionState:
         return cls(status.peer, vrf, status.bgp, bfd)
 
 
-def status_name(peer: BgpPeer) -> str:
+def peer_name_in_status(peer: BgpPeer) -> str:
     """Return the name of a neighbor in a BGPSessionState: IPv6 addresses in full, with dashes."""
     if isinstance(peer.address, ipaddress.IPv6Address):
         return peer.address.exploded.replace(":", "-")

@@ -41,7 +41,7 @@ class Reload:
     def has_reloader(self) -> bool:
         return self.pid_file.exists()
 
-    def status(self) -> str:
+    def read_error(self) -> str:
         """Return the reloader's error, or ""."""
         try:
             text = self.config_file.with_name(".status").read_text("ascii", "replace")[:64]

@@ -16,8 +16,8 @@ from typing import Final
 from crier.kube.model.bfdprofile import BfdProfile
 from crier.kube.model.bgppeer import BgpPeer
 from crier.kube.model.node import Node
-from speaker.controlplane.bgp.frr.vty import printable
-from speaker.controlplane.bgp.router_id import from_name
+from speaker.controlplane.bgp.frr.vty import is_one_word
+from speaker.controlplane.bgp.router_id import router_id_from_name
 
 CONNECT_TIME: Final = 30
 """Seconds between attempts to connect, if the BGPPeer has no value.  FRR's default of 120 s would delay the
@@ -51,7 +51,7 @@ class Neighbor:
     lines: tuple[str, ...] = field(repr=False)
     families: tuple[int, ...]
     """The IP versions of the routes that the neighbor gets."""
-    source: BgpPeer = field(repr=False)
+    bgp_peer: BgpPeer = field(repr=False)
     """The BGPPeer from which the lines were made."""
 
     @property
@@ -118,7 +118,7 @@ def own_name(kind: str, name: str) -> str:
     return f"{full[:40]}-{hashlib.sha256(name.encode()).hexdigest()[:16]}"
 
 
-def render(peers: Sequence[BgpPeer], node: Node) -> PeerSettings:
+def render_peers(peers: Sequence[BgpPeer], node: Node) -> PeerSettings:
     """Convert the peers of a node to lines.  If two peers conflict, only the first one by name is used."""
     refused: dict[str, str] = {}
     kept: list[BgpPeer] = []
@@ -151,7 +151,7 @@ def _conflict(peer: BgpPeer, others: Sequence[BgpPeer]) -> str:
     for name, value in (("interface", peer.interface), ("vrf", peer.vrf)):
         if value and not _WORD.fullmatch(value):
             return f"spec.{name}: {value!r} is not a valid name in FRR"
-    if peer.password is not None and not printable(peer.password.decode("utf-8", "replace")):
+    if peer.password is not None and not is_one_word(peer.password.decode("utf-8", "replace")):
         return "spec.password: FRR takes only printable ASCII characters without spaces"
     for other in others:
         if vrf_of(other) == vrf_of(peer) and peer_id(other) == peer_id(peer):
@@ -191,7 +191,7 @@ def _router_id(node: Node) -> str:
     Return "" for other nodes, because FRR chooses the router ID there.
     """
     has_ipv4 = any(":" not in address for address in node.internal_ips)
-    return from_name(node.name) if node.internal_ips and not has_ipv4 else ""
+    return router_id_from_name(node.name) if node.internal_ips and not has_ipv4 else ""
 
 
 def _neighbor(peer: BgpPeer) -> Neighbor:

@@ -197,6 +197,6 @@ class Vty:
 
 
 @functools.cache
-def printable(text: str) -> bool:
+def is_one_word(text: str) -> bool:
     """Return whether a text can be one word of a command.  FRR has no quotes for words with spaces."""
     return text.isascii() and text.isprintable() and " " not in text and text != ""

@@ -81,12 +81,12 @@ class DhcpCluster(SimulatedCluster):
         return is_probed
 
     def untried(self, name):
-        return self.allocator.trials.addresses(f"default/{name}")
+        return self.allocator.trials.untried_addresses(f"default/{name}")
 
     def end_trials(self):
         """End all running trials now, as if no host had replied."""
         trials = self.allocator.trials
-        trials.set_ends(self.services, lambda _: 0.0, self.now)
+        trials.schedule_ends(self.services, lambda _: 0.0, self.now)
         list(trials.take_ended(100, self.now))
         self.run_passes()
 
@@ -108,7 +108,7 @@ class DhcpCluster(SimulatedCluster):
         self.run_passes()
 
     def warnings(self):
-        return " ".join(f"{each.reason}: {each.message}" for each in self.allocator.reported.warnings)
+        return " ".join(f"{each.reason}: {each.message}" for each in self.allocator.reported_events.warnings)
 
 
 def test_each_service_gets_the_address_of_its_own_lease_and_follows_it():

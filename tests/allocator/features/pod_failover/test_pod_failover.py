@@ -5,9 +5,9 @@ The API server runs in this process, with the nodes a to d and two pods on d (`D
 nodes withdraws the reports.  `until_ready` waits for the condition Ready of each pod on d.  `cluster.rest()`
 waits until the controller has nothing left to do.  `DyingTransport` simulates a kill at its N-th request,
 which still takes effect if `applied`.  `FixedElection` says whether this replica leads.  `failover.handled`
-has the nodes whose pods the controller has made unready, and `document()` explains each dead node.  The
-controller acts only while admission policies limit its right to patch pods.  `problem` says why it cannot
-act, and `inactive` why this cluster does not support it.  A report counts for `REPORT_LIFETIME`, and only
+has the nodes whose pods the controller has made unready, and `describe_down_nodes()` explains each dead node.
+The controller acts only while admission policies limit its right to patch pods.  `problem` says why it cannot
+act, and `why_inactive` why this cluster does not support it.  A report counts for `REPORT_LIFETIME`, and only
 with others of about the same time (`MAX_TIME_DIFFERENCE`).
 """
 
@@ -162,12 +162,12 @@ async def test_pods_of_a_dead_node_become_unready_and_return() -> None:
         ((node, message, _),) = world.cluster.events_with("NodeDown")
         assert node == DEAD
         assert "took 2 pods out of all Services" in message
-        assert "its pods are out of all Services" in failover.document()[DEAD]
+        assert "its pods are out of all Services" in failover.describe_down_nodes()[DEAD]
 
         await world.report(NAMES)
         await world.until_ready("True", "True")
         await until(lambda: world.cluster.events_with("NodeReturned"))
-        assert failover.document() == {}
+        assert failover.describe_down_nodes() == {}
         assert failover.pods_changed.value("false") == failover.pods_changed.value("true") == 2
 
 
@@ -211,7 +211,7 @@ async def test_too_many_dead_nodes_are_only_reported() -> None:
         await world.cluster.rest()
         assert await world.read_ready(DEAD) == ["True", "True"]
         # At most a third of the four nodes may be down.
-        assert "the limit is 1" in failover.document()[DEAD]
+        assert "the limit is 1" in failover.describe_down_nodes()[DEAD]
 
 
 @on_virtual_clock
@@ -561,13 +561,13 @@ async def test_it_is_inactive_until_the_cluster_has_three_nodes(
             )
 
         await set_speakers(speakers)
-        await until(lambda: "three nodes" in failover.inactive)
+        await until(lambda: "three nodes" in failover.why_inactive)
         await world.report(("a",), DEAD)
         await world.cluster.rest()
         assert failover.problem == ""
         assert await world.read_ready(DEAD) == ["True", "True"]
         await set_speakers(3)
-        await until(lambda: not failover.inactive)
+        await until(lambda: not failover.why_inactive)
         await world.report(("a", "b"), DEAD)
         await world.until_ready("False", "False")
 
@@ -596,13 +596,13 @@ async def test_it_is_inactive_until_kubernetes_has_admission_policies(
     async with open_world() as world:
         transport = BeforePolicies(world.cluster.access, kind(status, kind.__name__, "no policies"))
         async with run_failover(world, api=Api(transport)) as failover:
-            await until(lambda: "Kubernetes 1.30" in failover.inactive)
+            await until(lambda: "Kubernetes 1.30" in failover.why_inactive)
             await world.report(("a", "b", "c"), DEAD)
             await world.cluster.rest()
             assert failover.problem == ""
             assert await world.read_ready(DEAD) == ["True", "True"]
             transport.is_old = False
-            await until(lambda: not failover.inactive)
+            await until(lambda: not failover.why_inactive)
             await world.report(("a", "b", "c"), DEAD)
             await world.until_ready("False", "False")
 

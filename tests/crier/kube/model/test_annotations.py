@@ -1,7 +1,7 @@
 """Tests that a row in the table of annotations is enough for decoding and warnings.
 
 The table is `DECLARED`, and the tests add a row to it.  `BY_LOWER_CASE` has the annotations that users set.
-`unknown_annotations` returns a warning for each unknown name or value.
+`explain_unknown_annotations` returns a warning for each unknown name or value.
 """
 
 import json
@@ -10,7 +10,7 @@ import pytest
 
 from crier.kube.model.annotations import BY_LOWER_CASE, DECLARED, Declaration, read_choice
 from crier.kube.model.service import Service
-from crier.policy.common_mistakes import unknown_annotations
+from crier.policy.common_mistakes import explain_unknown_annotations
 from tests.docs.blocks import CHECKOUT
 
 NEW = "crier.dev/colour"
@@ -33,7 +33,7 @@ def test_each_decoder_keeps_exactly_the_declared_annotations(new_row):
 @pytest.mark.parametrize(("value", "choice"), [("red", "red"), (" Blue\n", "blue"), ("pink", ""), ("", "")])
 def test_a_value_is_a_choice_or_gets_a_warning(new_row, value, choice):
     assert read_choice({NEW: value}, NEW) == choice
-    assert len(unknown_annotations({NEW: value})) == (0 if choice else 1)
+    assert len(explain_unknown_annotations({NEW: value})) == (0 if choice else 1)
 
 
 def test_the_manual_has_a_row_for_each_annotation_that_users_set():

@@ -28,7 +28,7 @@ from crier.kube.model.secret import Secret
 from crier.kube.model.service import MAX_SHARED_PORTS, Service, ServicePort
 from crier.kube.model.states import Condition, ConfigurationState, Result, ServiceL2Status, judge
 from crier.kube.pages import decode_page
-from crier.policy.common_mistakes import unknown_annotations
+from crier.policy.common_mistakes import explain_unknown_annotations
 
 Decode = Callable[[bytes], object]
 
@@ -193,7 +193,9 @@ def test_programs_keep_little_of_what_users_write() -> None:
         assert len(repr(found)) < 200_000
         assert (found.key, found.is_local, found.uid) == ("shop/web", True, "u")
     assert len(repr(speaker)) < 3000
-    assert len(unknown_annotations(controller.annotations)) == 5  # only five of the 100 unknown ones are kept
+    assert (
+        len(explain_unknown_annotations(controller.annotations)) == 5
+    )  # only five of the 100 unknown ones are kept
     assert len(controller.ports) == MAX_SHARED_PORTS + 1, "so the controller sees that there are too many"
 
     web["metadata"]["annotations"]["metallb.io/allow-shared-ip"] = f"{long}2"

@@ -1,8 +1,8 @@
 """Tests which BGP configuration is active: of each object, the last valid version.
 
 `peer` and `ad` build a BGPPeer (`tor`) and a BGPAdvertisement with valid defaults.  The pool is `default`.
-`active.attached` has the advertisements of each pool.  A `Fault` is (kind, name, text), and `unusable` the
-reason why the speaker is not ready.  `since` is the last change of a spec; without it, an object is new.
+`active.ads_by_pool` has the advertisements of each pool.  A `Fault` is (kind, name, text), and `why_unusable`
+the reason why the speaker is not ready.  `since` is the last change of a spec; without it, an object is new.
 """
 
 from __future__ import annotations
@@ -114,7 +114,7 @@ def test_after_a_restart_only_invalid_objects_are_ignored() -> None:
     )
     assert names(config) == ["y", "z"]
     assert config.active.peers[1].bfd == BfdProfile(name="bad"), "with the default for the invalid value"
-    assert [each.name for each in config.active.attached["default"]] == ["q"]
+    assert [each.name for each in config.active.ads_by_pool["default"]] == ["q"]
     assert {(fault.kind, fault.name) for fault in config.faults} == {
         ("BGPPeer", "x"),
         ("BFDProfile", "bad"),
@@ -126,7 +126,7 @@ def test_after_a_restart_only_invalid_objects_are_ignored() -> None:
 def test_of_two_conflicting_advertisements_at_the_start_the_first_is_used() -> None:
     config = update(ActiveBgpConfig(), peer(), ad("p", localPref=1), ad("q", localPref=2))
     assert config.active is not None
-    assert [each.name for each in config.active.attached["default"]] == ["p"]
+    assert [each.name for each in config.active.ads_by_pool["default"]] == ["p"]
     assert "invalid local preference 2" in config.faults[0].text
 
 
@@ -140,8 +140,11 @@ def test_a_pool_that_an_aggregation_length_does_not_fit_keeps_its_routes() -> No
     config.update(objects(peer(), old, ad("new", aggregationLength=24)), small, ME)
     assert config.active is not None
     # a /24 is wider than the pool
-    assert {each.name: each.length_v4 for each in config.active.attached["default"]} == {"ad": 32, "new": 32}
-    assert {name: ads[0].length_v4 for name, ads in config.active.attached.items()} == {
+    assert {each.name: each.length_v4 for each in config.active.ads_by_pool["default"]} == {
+        "ad": 32,
+        "new": 32,
+    }
+    assert {name: ads[0].length_v4 for name, ads in config.active.ads_by_pool.items()} == {
         "default": 32,
         "large": 24,
     }
@@ -152,20 +155,20 @@ def test_an_edit_that_contradicts_another_object_has_no_effect(config: ActiveBgp
     update(config, peer("x"), ad("p", localPref=1), ad("q", localPref=1))
     update(config, peer("x"), ad("p", localPref=1), ad("q", localPref=2))
     assert config.active is not None
-    assert [each.local_pref for each in config.active.attached["default"]] == [1, 1]
+    assert [each.local_pref for each in config.active.ads_by_pool["default"]] == [1, 1]
     assert "invalid local preference 2" in config.faults[0].text
 
 
 def test_without_a_valid_peer_or_advertisement_bgp_is_unusable(config: ActiveBgpConfig) -> None:
     update(config, peer("x", myASN=0), ad(aggregationLength=40))
-    assert not config.unusable, "the previous versions are in use"
-    assert "missing local ASN" in update(ActiveBgpConfig(), peer("x", myASN=0), ad()).unusable
+    assert not config.why_unusable, "the previous versions are in use"
+    assert "missing local ASN" in update(ActiveBgpConfig(), peer("x", myASN=0), ad()).why_unusable
     assert (
         "invalid aggregation length 40"
-        in update(ActiveBgpConfig(), peer(), ad(aggregationLength=40)).unusable
+        in update(ActiveBgpConfig(), peer(), ad(aggregationLength=40)).why_unusable
     )
-    assert not update(ActiveBgpConfig(), peer("x", myASN=0), peer("y"), ad()).unusable
-    assert not update(ActiveBgpConfig()).unusable
+    assert not update(ActiveBgpConfig(), peer("x", myASN=0), peer("y"), ad()).why_unusable
+    assert not update(ActiveBgpConfig()).why_unusable
 
 
 def test_an_older_object_wins_a_conflict() -> None:
@@ -179,7 +182,7 @@ def test_an_older_object_wins_a_conflict() -> None:
     )
     assert names(config) == ["b"]
     assert config.active is not None
-    assert [each.name for each in config.active.attached["default"]] == ["q"]
+    assert [each.name for each in config.active.ads_by_pool["default"]] == ["q"]
 
 
 def test_a_peer_whose_secret_goes_keeps_its_session(config: ActiveBgpConfig) -> None:
@@ -201,7 +204,7 @@ def test_an_advertisement_whose_community_goes_stays_as_it_was(config: ActiveBgp
     far = CommunityObject.decode(encode_object("c", {"communities": [{"name": "far", "value": "1:2"}]}))
     update(config, peer("x"), ad(communities=["far"]), far)
     update(config, peer("x"), ad(communities=["far"]))
-    assert config.active.attached["default"][0].communities == {1 << 16 | 2}
+    assert config.active.ads_by_pool["default"][0].communities == {1 << 16 | 2}
     assert config.faults[0].text.startswith(
         'invalid community format: far\ninvalid community "far" in BGP advertisement'
     )

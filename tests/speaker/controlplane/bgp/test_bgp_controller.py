@@ -101,7 +101,7 @@ async def test_a_speaker_that_may_not_read_its_passwords_is_not_ready(cluster: C
 async def test_layer_2_does_not_wait_for_the_bgp_kinds(cluster: Cluster) -> None:
     cluster.faults.set(FaultRule(verb="list", resource="bgppeers.metallb.io", status=503))
     async with announcing(cluster) as speaker:
-        assert not speaker.program.bgp.planned
+        assert not speaker.program.bgp.has_configuration
 
 
 async def test_a_new_controlplane_ends_no_bfd_session_before_it_knows_the_peers(cluster: Cluster) -> None:

@@ -28,7 +28,7 @@ from crier.kube.model.selector import Selector
 from speaker.controlplane.bgp.bfd import BfdChange
 from speaker.controlplane.bgp.native import NativeBackend
 from speaker.controlplane.bgp.peer_session import peer_config
-from speaker.controlplane.bgp.router_id import from_name, router_id
+from speaker.controlplane.bgp.router_id import router_id, router_id_from_name
 from tests.tools.virtual.steady import on_steady_clock
 from tests.tools.waiting import until
 
@@ -291,11 +291,11 @@ def test_every_field_reaches_the_session() -> None:
     ("name", "expected"), [("node-1", "95.28.242.19"), ("kind-worker", "192.61.154.117")]
 )
 def test_the_router_id_from_the_node_name_is_that_of_metallb(name: str, expected: str) -> None:
-    assert from_name(name) == expected
+    assert router_id_from_name(name) == expected
 
 
 def test_a_name_with_the_checksum_0_gives_a_valid_router_id() -> None:
-    assert from_name("") == "1.0.0.0"
+    assert router_id_from_name("") == "1.0.0.0"
 
 
 def test_the_router_id_is_the_address_of_the_session() -> None:

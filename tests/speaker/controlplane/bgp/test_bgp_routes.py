@@ -33,7 +33,7 @@ from crier.kube.model.node import Node
 from crier.kube.model.service import Service
 from crier.policy.node_addresses import NodeAddress
 from speaker.controlplane.bgp.config import BgpObjects
-from speaker.controlplane.bgp.routes import NotRouted, RoutePlanner, Routes, differences, prefix_of
+from speaker.controlplane.bgp.routes import NotRouted, RoutePlanner, Routes, diff_route_tables, prefix_of
 from speaker.controlplane.bgp.substitutes import Substitutes
 from tests.speaker.controlplane.bgp.builders import (
     EVERYWHERE,
@@ -337,7 +337,11 @@ def test_an_advertisement_that_adds_too_many_communities_is_overruled() -> None:
     ads = [ad(f"ad{n}", communities=[f"{n}:{m}" for m in range(60)]) for n in range(5)]
     routes = plan_routes(bgp(peer(), *ads), cluster_view())
     assert set(paths(routes)[f"{WEB4}/32"].communities) >= set(range(60))
-    assert routes.decisions["default/web"].overruled[-1].startswith("ad4: spec.communities: too many")
+    assert (
+        routes.decisions["default/web"]
+        .advertisement_conflicts[-1]
+        .startswith("ad4: spec.communities: too many")
+    )
 
 
 @pytest.mark.parametrize(
@@ -358,7 +362,7 @@ def test_a_new_advertisement_leaves_a_route_as_it_is(spec: dict[str, Any], error
         bgp(peer(), peer("y"), old, new), cluster_view(service("web", WEB4, labels={"app": "web"}))
     )
     assert paths(routes) == {f"{WEB4}/32": Path()}
-    assert routes.decisions["default/web"].overruled == errors
+    assert routes.decisions["default/web"].advertisement_conflicts == errors
     assert bool(paths(routes, "y")) is bool(errors), "it applies to the peer that the old one does not name"
 
 
@@ -484,7 +488,7 @@ def test_the_incremental_planner_computes_the_same_routes(steps: list[Any]) -> N
         assert tables == routes
         sent = {each: path for each, path in sent.items() if each[0] in tables.by_peer}
         for name, table in tables.by_peer.items():
-            for prefix, path in differences(last.by_peer.get(name, {}), table).items():
+            for prefix, path in diff_route_tables(last.by_peer.get(name, {}), table).items():
                 if path is None:
                     del sent[name, prefix]
                 else:

@@ -6,8 +6,8 @@ session one at a time, in the order of their names.  If a session is not up afte
 `failed`, and the rest keep the old settings.  A node that does nothing for `TURN_TIMEOUT` is passed over.  A
 session that is down changes at once.
 
-`choose` returns the settings to use now, `states` the entries for the Lease, and `held` the reasons to wait.
-The default hold time is 90 s.  Each node has two sessions.
+`choose_peer_settings` returns the settings to use now, `states` the entries for the Lease, and `why_held` the
+reasons to wait.  The default hold time is 90 s.  Each node has two sessions.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from speaker.controlplane.bgp.turns import (
     TURN_TIMEOUT,
     Turns,
     format_annotation,
-    parse,
+    parse_annotation,
 )
 
 TOR = BgpPeer(name="tor", my_asn=64500, peer_asn=65000, address=ip_address("192.0.2.1"), connect_time=1)
@@ -70,7 +70,9 @@ class Cluster:
         until = self.now + seconds
         while self.now < until:
             self.now += RECHECK_INTERVAL
-            annotations = {node.name: parse(format_annotation(node.turns.states)) for node in self.nodes}
+            annotations = {
+                node.name: parse_annotation(format_annotation(node.turns.states)) for node in self.nodes
+            }
             for node in self.nodes:
                 if not node.hangs:
                     self._choose(node, annotations)
@@ -78,7 +80,7 @@ class Cluster:
 
     def _choose(self, node: Node, annotations: dict[str, dict[str, str]]) -> None:
         seen = [peers for at, peers in self.wanted if at + node.delay <= self.now]
-        chosen = node.turns.choose(
+        chosen = node.turns.choose_peer_settings(
             seen[-1] if seen else (),
             up={peer.name for peer in node.peers if self._is_up(node, peer)},
             others={name: states for name, states in annotations.items() if name != node.name},
@@ -131,7 +133,9 @@ def test_a_setting_that_the_router_refuses_costs_one_session() -> None:
     cluster.edit(peer_asn=65001)
     cluster.run(300)
     assert cluster.have(peer_asn=65001) == ["node-0"]
-    assert cluster.nodes[2].turns.held == {"tor": "the session of node-0 did not come up with the new ones"}
+    assert cluster.nodes[2].turns.why_held == {
+        "tor": "the session of node-0 did not come up with the new ones"
+    }
     cluster.edit(connect_time=7)  # a change in place is not held up
     cluster.run(RECHECK_INTERVAL)
     assert cluster.most_down == 1
@@ -165,5 +169,5 @@ def test_a_node_that_hangs_is_passed_over() -> None:
 
 
 def test_unknown_parts_of_the_annotation_are_ignored() -> None:
-    assert parse("tor=pending x spine=later =  web=failed") == {"tor": "pending", "web": "failed"}
+    assert parse_annotation("tor=pending x spine=later =  web=failed") == {"tor": "pending", "web": "failed"}
     assert format_annotation({}) == ""

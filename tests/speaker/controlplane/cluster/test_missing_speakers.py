@@ -59,35 +59,39 @@ def nodes(**taints: list[dict[str, str]]) -> dict[str, Node]:
 
 def test_a_speaker_that_is_replaced_is_not_missing() -> None:
     missing = MissingSpeakers("a")
-    assert missing.find(nodes(), [pod("a"), pod("b"), pod("c")], 0.0) == frozenset()
-    assert missing.find(nodes(), [pod("a"), pod("b", deleted=True), pod("c")], 1.0) == frozenset()
-    assert missing.find(nodes(), [pod("a"), pod("c")], 2.0) == frozenset()
+    assert missing.find_nodes(nodes(), [pod("a"), pod("b"), pod("c")], 0.0) == frozenset()
+    assert missing.find_nodes(nodes(), [pod("a"), pod("b", deleted=True), pod("c")], 1.0) == frozenset()
+    assert missing.find_nodes(nodes(), [pod("a"), pod("c")], 2.0) == frozenset()
     assert missing.next_at == 2.0 + REPLACE_TIME
-    assert missing.find(nodes(), [pod("a"), pod("b"), pod("c")], 3.0) == frozenset()
+    assert missing.find_nodes(nodes(), [pod("a"), pod("b"), pod("c")], 3.0) == frozenset()
     assert missing.next_at == math.inf
 
 
 def test_a_pod_that_is_not_replaced_is_missing_after_a_while() -> None:
     missing = MissingSpeakers("a")
-    missing.find(nodes(), [pod("a"), pod("b")], 0.0)
-    assert missing.find(nodes(), [pod("a")], 1.0) == frozenset()
-    assert missing.find(nodes(), [pod("a")], 1.0 + REPLACE_TIME) == {"b"}, "but c never had one"
+    missing.find_nodes(nodes(), [pod("a"), pod("b")], 0.0)
+    assert missing.find_nodes(nodes(), [pod("a")], 1.0) == frozenset()
+    assert missing.find_nodes(nodes(), [pod("a")], 1.0 + REPLACE_TIME) == {"b"}, "but c never had one"
     assert missing.next_at == math.inf
-    assert missing.find(nodes(), [pod("a"), pod("b")], 99.0) == frozenset()
+    assert missing.find_nodes(nodes(), [pod("a"), pod("b")], 99.0) == frozenset()
 
 
 def test_a_taint_counts_as_soon_as_the_pod_is_deleted() -> None:
     missing, tainted = MissingSpeakers("a"), nodes(b=[BLOCK], c=[MASTER])
-    assert missing.find(tainted, [pod("a"), pod("b"), pod("c")], 0.0) == frozenset(), "it still runs"
-    assert missing.find(tainted, [pod("a"), pod("b", deleted=True), pod("c", deleted=True)], 0.0) == {"b"}
-    assert MissingSpeakers("a").find(tainted, [pod("a"), pod("c")], 0.0) == {"b"}, "also for a new speaker"
+    assert missing.find_nodes(tainted, [pod("a"), pod("b"), pod("c")], 0.0) == frozenset(), "it still runs"
+    assert missing.find_nodes(tainted, [pod("a"), pod("b", deleted=True), pod("c", deleted=True)], 0.0) == {
+        "b"
+    }
+    assert MissingSpeakers("a").find_nodes(tainted, [pod("a"), pod("c")], 0.0) == {"b"}, (
+        "also for a new speaker"
+    )
 
 
 def test_nothing_is_concluded_from_pods_that_are_no_speakers() -> None:
     """If the list lacks this speaker's own pod, the label selector may be wrong."""
     missing = MissingSpeakers("a")
-    assert missing.find(nodes(b=[BLOCK]), [pod("c")], 0.0) == frozenset()
-    assert missing.find(nodes(b=[BLOCK]), [], 99.0) == frozenset()
+    assert missing.find_nodes(nodes(b=[BLOCK]), [pod("c")], 0.0) == frozenset()
+    assert missing.find_nodes(nodes(b=[BLOCK]), [], 99.0) == frozenset()
 
 
 @pytest.mark.parametrize(
@@ -107,9 +111,9 @@ def test_the_newest_pod_shows_on_which_nodes_speakers_run(spec: dict[str, Any], 
         terms = {"nodeSelectorTerms": [{"matchExpressions": [requirement]}]}
         spec["affinity"] = {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}}
     pods = [pod("a", created="2026-02-02T00:00:00Z", **spec), pod("b", deleted=True), pod("c", deleted=True)]
-    assert MissingSpeakers("a").find(nodes(), pods, 0.0) == wanted
+    assert MissingSpeakers("a").find_nodes(nodes(), pods, 0.0) == wanted
 
 
 def test_a_toleration_without_a_key_tolerates_every_taint() -> None:
     everything = replace(pod("a", tolerations=[{"operator": "Exists"}]))
-    assert MissingSpeakers("a").find(nodes(b=[BLOCK]), [everything], 0.0) == frozenset()
+    assert MissingSpeakers("a").find_nodes(nodes(b=[BLOCK]), [everything], 0.0) == frozenset()

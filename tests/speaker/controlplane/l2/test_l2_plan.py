@@ -3,9 +3,9 @@
 The plan has a *decision* for each Service: its candidate nodes in their order, or an *objection* that says
 why it has none.  `view` builds what a control plane knows of the cluster.  `slice_of(name, endpoint("a"))`
 gives a Service a pod on node a, and `ad_object` is an L2Advertisement.  `vips` has the entries for the data
-plane with their candidates, and `grouped` the same in a compact form, with shared *groups* of nodes.  `rank`
-orders nodes by a hash with the address.  `placed_on` is the controller's choice of a node, and `with_changes`
-marks what differs from the previous view.
+plane with their candidates, and `grouped` the same in a compact form, with shared *groups* of nodes.
+`sort_by_metallb_hash` orders nodes by a hash with the address.  `placed_on` is the controller's choice of a
+node, and `with_changes` marks what differs from the previous view.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from hypothesis import strategies as st
 
 from crier.election.candidates import L2Objection, NodeExclusion, ServiceOptions
 from crier.election.cluster_state import ClusterView
-from crier.election.node_order import add_nodes, rank
+from crier.election.node_order import insert_by_metallb_hash, sort_by_metallb_hash
 from crier.election.reasons import NotAnnounceable, UsedByNode
 from crier.kube.model.node import Node
 from crier.kube.model.node_subnets import NodeSubnet
@@ -173,7 +173,7 @@ def test_every_service_has_candidates_or_an_objection(world: ClusterView, me: st
             assert set(decision.candidates) | decision.excluded.keys() == world.nodes.keys()
             assert not set(decision.candidates) & decision.excluded.keys()
         for name in world.nodes:
-            assert (decision.why_not(name) is None) is (name in decision.candidates)
+            assert (decision.why_not_candidate(name) is None) is (name in decision.candidates)
 
 
 @given(views())
@@ -234,15 +234,17 @@ def test_a_planner_that_reads_only_changes_makes_the_same_plan(worlds, data):
 
 @given(st.sets(st.text(min_size=1), min_size=2), st.ip_addresses(), st.data())
 def test_the_loss_of_a_node_that_owns_nothing_moves_no_vip(names, address, data):
-    order = rank(ip_address(str(address)), names)
+    order = sort_by_metallb_hash(ip_address(str(address)), names)
     bystander = data.draw(st.sampled_from(order[1:]))
-    without = rank(ip_address(str(address)), names - {bystander})
+    without = sort_by_metallb_hash(ip_address(str(address)), names - {bystander})
     assert without == tuple(name for name in order if name != bystander)
 
 
 @given(st.sets(st.text(min_size=1)), st.sets(st.text(min_size=1), max_size=3))
 def test_new_nodes_get_their_place_in_the_order(names: set[str], new: set[str]) -> None:
-    assert add_nodes(rank("192.0.2.1", names - new), "192.0.2.1", new) == rank("192.0.2.1", names | new)
+    assert insert_by_metallb_hash(
+        sort_by_metallb_hash("192.0.2.1", names - new), "192.0.2.1", new
+    ) == sort_by_metallb_hash("192.0.2.1", names | new)
 
 
 @given(views())
@@ -298,7 +300,7 @@ def test_the_vips_match_the_decisions(world: ClusterView) -> None:
 @given(views())
 def test_a_vip_in_a_subnet_belongs_to_the_nodes_there(world: ClusterView) -> None:
     """The test searches all subnets for each VIP."""
-    configured = world.configuration.attached.values() if world.configuration else ()
+    configured = world.configuration.ads_by_pool.values() if world.configuration else ()
     if world.metallb_election or any(ad.interfaces or ad.node_selectors for ads in configured for ad in ads):
         return  # other tests cover this
     for vip in plan(world, "a", ServiceOptions()).vips:

@@ -2,8 +2,8 @@
 
 The table has a list of *entries* for the address, and the first with a working node decides.  An entry is a
 `GroupedVip`: (address, Services, group of nodes, hashed address, preferred node, `only_on`), where `only_on`
-has the nodes with pods.  `replace` takes a Service with its old and new entries, and `finish` a function for
-its age.
+has the nodes with pods.  `replace` takes a Service with its old and new entries, and `merge_changes` a
+function for its age.
 """
 
 import pytest
@@ -30,7 +30,7 @@ def test_common_nodes_come_first_and_then_those_of_the_oldest_service(oldest_fir
         key = f"tenant-{9 - age}/web"
         created[key] = str(age)
         table.replace(key, (), (GroupedVip("192.0.2.1", (key,), 0, "192.0.2.1", "", nodes and tuple(nodes)),))
-    table.finish(created.get)
+    table.merge_changes(created.get)
     assert [each.only_on and "".join(each.only_on) for each in table.vips] == entries
 
 
@@ -39,7 +39,7 @@ def test_a_service_that_leaves_a_shared_address_is_no_longer_listed_for_it():
     table = VipTable()
     table.replace("default/dns", (), (dns,))
     table.replace("default/mail", (), (mail,))
-    table.finish(lambda _: "")
+    table.merge_changes(lambda _: "")
     table.replace("default/mail", (mail,), ())
-    table.finish(lambda _: "")
+    table.merge_changes(lambda _: "")
     assert table.vips == (dns,)

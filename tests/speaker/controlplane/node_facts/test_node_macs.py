@@ -1,7 +1,7 @@
 """A speaker recognizes a node without a speaker by its MAC address.  The other host is a real kernel.
 
-`note(mac, now)` registers a host that conflicts with a VIP, and returns whether to look it up.
-`identify(nodes, interfaces)` sends it unicast ARP or NDP requests for the InternalIPs of the nodes.
+`queue_lookup(mac, now)` registers a host that conflicts with a VIP, and returns whether to look it up.
+`run_lookups(nodes, interfaces)` sends it unicast ARP or NDP requests for the InternalIPs of the nodes.
 """
 
 import pytest
@@ -39,9 +39,9 @@ def test_a_node_is_recognized_on_any_of_its_networks(speaker, internal_ip):
 
     def identify():
         macs = NodeMacs()
-        assert macs.note(MAC, 0.0)
-        assert macs.note(PRINTER, 0.0)
-        netns.inside(speaker, lambda: trio.run(macs.identify, nodes, ["gone0", "eth0"]))
+        assert macs.queue_lookup(MAC, 0.0)
+        assert macs.queue_lookup(PRINTER, 0.0)
+        netns.inside(speaker, lambda: trio.run(macs.run_lookups, nodes, ["gone0", "eth0"]))
         return macs.nodes
 
     assert wait_until(identify) == {MAC: "gpu-1"}
@@ -49,9 +49,9 @@ def test_a_node_is_recognized_on_any_of_its_networks(speaker, internal_ip):
 
 async def test_forged_addresses_cause_few_queries():
     macs = NodeMacs()
-    assert sum(macs.note(f"02:00:00:00:01:{each:02x}", 0.0) for each in range(100)) == MAX_LOOKUPS
-    await macs.identify([], [])
-    assert (macs.note(MAC, 1.0), macs.note(MAC, LOOKUP_INTERVAL)) == (False, True)
+    assert sum(macs.queue_lookup(f"02:00:00:00:01:{each:02x}", 0.0) for each in range(100)) == MAX_LOOKUPS
+    await macs.run_lookups([], [])
+    assert (macs.queue_lookup(MAC, 1.0), macs.queue_lookup(MAC, LOOKUP_INTERVAL)) == (False, True)
 
 
 def test_the_finding_names_the_node_and_strict_arp():

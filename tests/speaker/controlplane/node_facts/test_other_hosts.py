@@ -14,7 +14,7 @@ from ipaddress import ip_address
 import pytest
 
 from crier.kube import resources
-from speaker.controlplane.node_facts.other_hosts import read_url, reports_endpoints
+from speaker.controlplane.node_facts.other_hosts import parse_api_server_url, should_publish_api_endpoints
 from speaker.ipc.messages import NodeAddresses, VipStatuses
 from tests.speaker.controlplane.dataplane_states import vip_status
 from tests.speaker.controlplane.lab import SPACE, Cluster, open_cluster, running
@@ -117,9 +117,9 @@ async def test_the_address_of_the_api_server_is_announced_only_for_a_service_wit
     ],
 )
 def test_the_url_names_the_api_server(url: str, found: set[object]) -> None:
-    assert read_url(url) == found
+    assert parse_api_server_url(url) == found
 
 
 def test_few_speakers_of_a_large_cluster_publish_the_endpoints_of_the_api() -> None:
     nodes = [f"n{number:03}" for number in range(100)]
-    assert [node for node in nodes if reports_endpoints(node, nodes)] == nodes[:5]
+    assert [node for node in nodes if should_publish_api_endpoints(node, nodes)] == nodes[:5]

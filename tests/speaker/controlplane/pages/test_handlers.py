@@ -27,7 +27,7 @@ async def test_slow_replies_of_the_lan_leave_time_for_udp_ports(virtual_clock, m
     async def wait_for_the_lan(*_: object) -> None:
         await trio.sleep(LAN_TIMEOUT)
 
-    monkeypatch.setattr(handlers, "query_lan", wait_for_the_lan)
+    monkeypatch.setattr(handlers, "request_arp_checks", wait_for_the_lan)
     monkeypatch.setattr(handlers, "try_connections", wait_for_an_error)
     async with open_cluster() as cluster, announcing(cluster) as speaker:
         await until(lambda: speaker.program.dataplane.vip_statuses)

@@ -148,7 +148,7 @@ async def test_a_speaker_that_gossip_has_forgotten_is_checked(monkeypatch: pytes
 
 
 async def test_large_packets_arrive_on_this_machine() -> None:
-    assert await path_check.find_lost_size("127.0.0.1") == 0  # 0: no size gets lost
+    assert await path_check.find_lost_packet_size("127.0.0.1") == 0  # 0: no size gets lost
     assert await path_check.replies_to_tcp("127.0.0.1", free_port())
 
 

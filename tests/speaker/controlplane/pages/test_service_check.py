@@ -1,8 +1,8 @@
 """Tests what a speaker finds out for `crier why`: kube-proxy's state, and connections to ports and pods.
 
 `try_connect` and `try_datagram` return an error, "" for success, or None if the attempt shows nothing.  A
-`Connection` is (address, port, the pod's node).  `query_lan` lets the data plane send ARP requests for VIPs,
-and `answered_at` is the time of the last result.
+`Connection` is (address, port, the pod's node).  `request_arp_checks` lets the data plane send ARP requests
+for VIPs, and `answered_at` is the time of the last result.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from speaker.controlplane.pages.service_check import (
     MAX_VIPS,
     find_targets,
     find_vips_to_query,
-    query_lan,
+    request_arp_checks,
     try_connect,
     try_datagram,
 )
@@ -194,12 +194,12 @@ async def test_a_query_of_the_lan_waits_for_the_data_plane_until_a_timeout(autoj
             state.record(VipChanges((new,)))
 
         nursery.start_soon(answer)
-        await query_lan(state, sent.append, ["192.0.2.1"])
+        await request_arp_checks(state, sent.append, ["192.0.2.1"])
         assert state.vip_statuses[0].answered_by == ("n1",)
     assert sent == [AskLan(("192.0.2.1",))]
     began = trio.current_time()
     state.record(VipStatuses(1, (old,)))
-    await query_lan(state, sent.append, ["192.0.2.1"])
+    await request_arp_checks(state, sent.append, ["192.0.2.1"])
     assert trio.current_time() - began == pytest.approx(LAN_TIMEOUT), (
         "a node that is no candidate gets no reply"
     )

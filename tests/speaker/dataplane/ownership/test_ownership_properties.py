@@ -2,7 +2,8 @@
 
 `set_reachable` tells an `Ownership` which peers gossip reaches, and `apply_state` gives it VIPs.  `tiers` has
 the sizes of the groups of equally good candidates.  A `Record` is (version, owner, responder).
-`joined_speaker(me, *candidates, others=...)` has one VIP, and `split` divides candidates into their tiers.
+`joined_speaker(me, *candidates, others=...)` has one VIP, and `split_into_tiers` divides candidates into
+their tiers.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ import copy
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crier.election.owner import split
+from crier.election.owner import split_into_tiers
 from speaker.dataplane.ownership.all_vips import RECORD_SYNC_TIME, Ownership
 from speaker.dataplane.ownership.record import NO_RECORD, Record
 from speaker.ipc.messages import DesiredState, Vip
@@ -71,7 +72,9 @@ def test_nodes_with_the_same_view_agree_on_one_owner(rankings, alive, holders, d
     for vip in wanted.vips:
         # The node in the record responds if it is alive, and otherwise the first living one of the best tier.
         recorded_owner = records.get(vip.address, NO_RECORD).node
-        best = next(tier for tier in split(vip.candidates, vip.tiers) if not alive.isdisjoint(tier))
+        best = next(
+            tier for tier in split_into_tiers(vip.candidates, vip.tiers) if not alive.isdisjoint(tier)
+        )
         first = next(name for name in best if name in alive)
         owner = recorded_owner if recorded_owner in alive else first
         assert [name for name in ownerships if ownerships[name].vip(vip.address).is_responding] == [owner]

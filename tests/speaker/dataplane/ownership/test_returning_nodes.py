@@ -18,7 +18,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crier.election.owner import find_owner, split
+from crier.election.owner import find_owner, split_into_tiers
 from speaker.ipc.availability import Availability
 from tests.speaker.dataplane.ownership.kills import seeds
 from tests.speaker.speaker_simulation import SpeakerSimulation
@@ -272,7 +272,7 @@ def test_a_node_keeps_its_vip_unless_one_of_a_better_tier_works(candidates, size
     # Two groups of equally good candidates.  `present` is the owner so far, and 0 the ID of the network.
     tiers = (size, 6 - size)
     speakers = Availability(frozenset(reachable))
-    best = next(tier for tier in split(candidates, tiers) if not reachable.isdisjoint(tier))
+    best = next(tier for tier in split_into_tiers(candidates, tiers) if not reachable.isdisjoint(tier))
     able = [node for node in best if node in reachable]
     assert find_owner(speakers, candidates, 0, tiers, present) == (present if present in able else able[0])
     assert find_owner(speakers, candidates, recorded_owner=present) == able[0], (

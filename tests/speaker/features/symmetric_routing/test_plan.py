@@ -29,7 +29,7 @@ def locate(text, *, bare=(), named=(), elsewhere=()):
     own = NodeAddresses((), tuple(InterfaceSubnet(*each) for each in SUBNETS.items()), links)
     known = [ip_network(each) for each in elsewhere]
     return list(
-        locate_gateways(config.pools.pools["p"], parse_gateways(text), config.attached["p"], own, known)
+        locate_gateways(config.pools.pools["p"], parse_gateways(text), config.ads_by_pool["p"], own, known)
     )
 
 

@@ -30,7 +30,7 @@ class FakeBgpd:
     def apply(self, block: Block) -> None:
         """Apply a command.  Raises ValueError, KeyError or AssertionError for an unknown one."""
         assert block.daemon == BGPD
-        match [path.split() for path in block.path]:
+        match [path.split() for path in block.section_commands]:
             case []:
                 for line in block.lines:
                     self._top(line)

@@ -1,9 +1,9 @@
 """Tests the FRR commands for peers and routes, and for the change from any running configuration.
 
-`render` makes the lines for peers, `build_config` adds routes, and `changes` returns the commands that lead
-there.  A *class* is a route-map that tags a group of prefixes.  `FakeBgpd` applies commands as bgpd does.
-`after_changes` predicts the running configuration.  A `Block` is (daemon, enclosing sections, lines).  A
-neighbor's `digest` is a hash of its settings, which its description stores.
+`render_peers` makes the lines for peers, `build_config` adds routes, and `diff_config` returns the commands
+that lead there.  A *class* is a route-map that tags a group of prefixes.  `FakeBgpd` applies commands as bgpd
+does.  `predict_running_config` predicts the running configuration.  A `Block` is (daemon, enclosing sections,
+lines).  A neighbor's `digest` is a hash of its settings, which its description stores.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ from crier.kube.model.node import Node
 from speaker.controlplane.bgp.frr.changes import (
     BGPD,
     Block,
-    after_changes,
     build_config,
-    changes,
+    diff_config,
     entry_numbers,
+    predict_running_config,
     render_file,
     set_lines,
 )
-from speaker.controlplane.bgp.frr.render import Neighbor, profile_lines, render, without_password
+from speaker.controlplane.bgp.frr.render import Neighbor, profile_lines, render_peers, without_password
 from speaker.controlplane.bgp.frr.running import RunningConfig, parse_bfdd, parse_bgpd
 from tests.speaker.controlplane.bgp.frr.fake import FakeBgpd, RoutesByNeighbor
 
@@ -52,7 +52,7 @@ def peer(name: str = "tor", address: str = "10.9.0.1", **more: Any) -> BgpPeer:
 
 
 def neighbor(*peers: BgpPeer) -> Neighbor:
-    return render(peers, NODE).routers[""].neighbors[0]
+    return render_peers(peers, NODE).routers[""].neighbors[0]
 
 
 FAST, SLOW = BfdProfile(name="fast"), BfdProfile(name="slow")
@@ -72,12 +72,12 @@ FAST, SLOW = BfdProfile(name="fast"), BfdProfile(name="slow")
     ],
 )
 def test_a_session_stays_if_frr_can_change_it(before, after, stays):
-    old, new = (build_config(render([peer(**fields)], NODE), {}) for fields in (before, after))
-    running = after_changes(RunningConfig(), old)
-    lines = [line for block in changes(running, new) if block.daemon == BGPD for line in block.lines]
+    old, new = (build_config(render_peers([peer(**fields)], NODE), {}) for fields in (before, after))
+    running = predict_running_config(RunningConfig(), old)
+    lines = [line for block in diff_config(running, new) if block.daemon == BGPD for line in block.lines]
     assert ("no neighbor 10.9.0.1" not in lines) == stays
     assert lines[-1].endswith(neighbor(peer(**after)).description)
-    assert changes(after_changes(running, new), new) == []
+    assert diff_config(predict_running_config(running, new), new) == []
 
 
 # The fields of a BGPPeer, and the lines of `PLAIN` that they replace.  "+" adds a line.
@@ -130,7 +130,7 @@ def test_ipv6_peers_skip_the_check_for_a_connected_network() -> None:
 
 def test_a_bfd_profile_is_rendered_and_attached_to_its_peer() -> None:
     profile = BfdProfile(name="fast", receive_interval=100, echo_mode=True, minimum_ttl=7)
-    base = render([peer(bfd=profile)], NODE)
+    base = render_peers([peer(bfd=profile)], NODE)
     assert base.profiles == {"crier-bfd-fast": profile_lines(profile)}
     assert base.routers[""].neighbors[0].lines[-2:] == (
         "neighbor 10.9.0.1 bfd",
@@ -152,7 +152,9 @@ def test_a_bfd_profile_is_rendered_and_attached_to_its_peer() -> None:
 
 
 def test_a_router_for_each_vrf() -> None:
-    base = render([peer("a"), peer("b", vrf="red", my_asn=65002), peer("c", "10.9.0.3", vrf="default")], NODE)
+    base = render_peers(
+        [peer("a"), peer("b", vrf="red", my_asn=65002), peer("c", "10.9.0.3", vrf="default")], NODE
+    )
     assert base.refused == {}
     assert [router.command for router in base.routers.values()] == [
         "router bgp 65001",
@@ -162,11 +164,13 @@ def test_a_router_for_each_vrf() -> None:
 
 
 def test_the_router_id_is_set_only_if_it_is_given_or_the_node_has_no_ipv4() -> None:
-    given = render([peer(router_id=ip_address("1.2.3.4"))], NODE)
+    given = render_peers([peer(router_id=ip_address("1.2.3.4"))], NODE)
     assert "bgp router-id 1.2.3.4" in given.routers[""].lines
-    assert not any("router-id" in line for line in render([peer()], NODE).routers[""].lines)
+    assert not any("router-id" in line for line in render_peers([peer()], NODE).routers[""].lines)
     only_six = Node(name="node-1", internal_ips=("fd09::2",))
-    assert "bgp router-id 95.28.242.19" in render([peer()], only_six).routers[""].lines  # a hash of the name
+    assert (
+        "bgp router-id 95.28.242.19" in render_peers([peer()], only_six).routers[""].lines
+    )  # a hash of the name
 
 
 @pytest.mark.parametrize(
@@ -185,7 +189,7 @@ def test_the_router_id_is_set_only_if_it_is_given_or_the_node_has_no_ipv4() -> N
 )
 def test_a_peer_that_frr_does_not_support_is_refused_with_the_reason(other: BgpPeer, why: str) -> None:
     """The unsupported peer gets no session, and the first one is not affected."""
-    base = render([other, peer("a")], NODE)
+    base = render_peers([other, peer("a")], NODE)
     assert base.refused["b"].startswith(why)
     assert [each.peer for router in base.routers.values() for each in router.neighbors] == ["a"]
     if other.password:
@@ -193,9 +197,9 @@ def test_a_peer_that_frr_does_not_support_is_refused_with_the_reason(other: BgpP
 
 
 def test_no_password_is_shown() -> None:
-    found = render([peer(password=b"geheim")], NODE)
+    found = render_peers([peer(password=b"geheim")], NODE)
     assert "geheim" not in repr(found)
-    assert "geheim" not in repr(changes(RunningConfig(), build_config(found, {})))
+    assert "geheim" not in repr(diff_config(RunningConfig(), build_config(found, {})))
     assert without_password("neighbor 10.9.0.1 password geheim") == "neighbor 10.9.0.1 password ***"
     assert "geheim" not in without_password("% [BGP] Unknown command: neighbor 10.9.0.1 password geheim x")
 
@@ -234,7 +238,7 @@ def test_each_attribute_of_a_path_becomes_a_set_line() -> None:
 def test_common_attributes_are_set_once_for_all_peers(one, other, classes, entries):
     """The class sets attributes that are the same for all peers, unless FRR itself would obey them."""
     prefix = parse_prefix("203.0.113.9")
-    base = render([peer("a"), peer("b", "10.9.0.3")], NODE)
+    base = render_peers([peer("a"), peer("b", "10.9.0.3")], NODE)
     wanted = build_config(base, {"a": {prefix: one}, "b": {prefix: other}})
     assert sum(len(lines) - 1 for lines in wanted.classes.values()) == classes  # without the tag
     assert sum(len(lines) - 1 for each in wanted.out_maps.values() for lines in each.values()) == entries
@@ -246,12 +250,12 @@ def test_entries_keep_their_numbers_and_take_free_ones() -> None:
 
 
 def test_one_more_prefix_is_one_command() -> None:
-    base = render([peer("a"), peer("b", "10.9.0.3")], NODE)
+    base = render_peers([peer("a"), peer("b", "10.9.0.3")], NODE)
     few = {parse_prefix(f"203.0.113.{number}"): Path() for number in range(9)}
     before = build_config(base, {"a": few, "b": few})
-    running = after_changes(RunningConfig(), before)
+    running = predict_running_config(RunningConfig(), before)
     more = few | {parse_prefix("198.51.100.1"): Path()}
-    blocks = changes(running, build_config(base, {"a": more, "b": more}))
+    blocks = diff_config(running, build_config(base, {"a": more, "b": more}))
     (number,) = before.classes
     assert blocks == [
         Block(
@@ -260,7 +264,7 @@ def test_one_more_prefix_is_one_command() -> None:
             (f"network 198.51.100.1/32 route-map crier-class-{number}",),
         )
     ]
-    assert changes(running, before) == []
+    assert diff_config(running, before) == []
 
 
 def test_configuration_of_other_owners_stays() -> None:
@@ -282,15 +286,17 @@ route-map theirs permit 10
 exit
 """
     running = parse_bgpd(text)
-    for wanted in (build_config(render([], NODE), {}), build_config(render([peer()], NODE), {})):
-        said = [line for block in changes(running, wanted) for line in (*block.path, *block.lines)]
+    for wanted in (build_config(render_peers([], NODE), {}), build_config(render_peers([peer()], NODE), {})):
+        said = [
+            line for block in diff_config(running, wanted) for line in (*block.section_commands, *block.lines)
+        ]
         assert not any(word in line for line in said for word in ("10.9.0.5", "theirs", "198.51", "blue"))
         assert not any(line.startswith("no router") for line in said)
 
 
 def test_a_rendered_file_is_parsed_as_the_same_configuration() -> None:
-    wanted = build_config(render([peer()], NODE), {"tor": {parse_prefix("203.0.113.9"): Path()}})
-    text = render_file(changes(RunningConfig(), wanted))
+    wanted = build_config(render_peers([peer()], NODE), {"tor": {parse_prefix("203.0.113.9"): Path()}})
+    text = render_file(diff_config(RunningConfig(), wanted))
     (number,) = wanted.classes
     assert (
         f"""router bgp 65001
@@ -303,7 +309,7 @@ exit
     )
     running = parse_bgpd(text)
     assert running.routers[""].networks == {"203.0.113.9/32": number}
-    assert changes(running, wanted) == []
+    assert diff_config(running, wanted) == []
 
 
 # ------------------------------------------------------------------------------------- the model
@@ -354,16 +360,16 @@ def test_no_router_gets_wrong_routes_during_a_change(history):
             bgpd, before = FakeBgpd(), {}
         if how != "remember":
             running = parse_bgpd(bgpd.running_config())
-        wanted = build_config(render(peers, NODE), routes)
+        wanted = build_config(render_peers(peers, NODE), routes)
         after = expected_routes(peers, routes)
-        for block in changes(running, wanted):
+        for block in diff_config(running, wanted):
             bgpd.apply(block)
             for session, announced_routes in bgpd.announced_routes().items():
                 for prefix, said in announced_routes.items():
                     allowed = [each[session].get(prefix) for each in (before, after) if session in each]
                     assert said in allowed, (session, prefix, said, allowed)
         assert bgpd.announced_routes() == after
-        running = after_changes(running, wanted)
-        assert changes(running, wanted) == []
-        assert changes(parse_bgpd(bgpd.running_config()), wanted) == []
+        running = predict_running_config(running, wanted)
+        assert diff_config(running, wanted) == []
+        assert diff_config(parse_bgpd(bgpd.running_config()), wanted) == []
         before = after

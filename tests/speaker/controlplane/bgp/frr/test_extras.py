@@ -23,18 +23,18 @@ from speaker.controlplane.bgp.frr.backend import FrrBackend, FrrPaths
 from speaker.controlplane.bgp.frr.extras import (
     Line,
     attached_route_maps,
+    group_by_section,
     parse,
     removal_lines,
     restored_lines,
-    sections,
 )
-from speaker.controlplane.bgp.frr.render import render
+from speaker.controlplane.bgp.frr.render import render_peers
 from tests.bgp_lite.rig import Bird, Frr, rig
 from tests.speaker.controlplane.bgp.frr.rig import Speaker, apply, paths, peer, session
 from tests.tools.waiting import until
 
 ROUTER, FAMILY = "router bgp 65001", "address-family ipv4 unicast"
-BASE = render(
+BASE = render_peers(
     [BgpPeer(name="tor", my_asn=65001, peer_asn=65000, address=ip_address("10.9.0.1"))],
     Node(name="iris1", internal_ips=("10.9.0.2",)),
 )
@@ -87,7 +87,7 @@ def test_lines_are_parsed_with_their_sections(text: str) -> None:
 def test_any_text_can_be_parsed(text: str) -> None:
     for line in parse(text):
         assert line.text == " ".join(line.text.split()) != ""
-    said = [text for _, texts in sections(parse(text)) for text in texts]
+    said = [text for _, texts in group_by_section(parse(text)) for text in texts]
     assert said == [line.text for line in parse(text)]
 
 

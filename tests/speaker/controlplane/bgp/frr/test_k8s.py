@@ -83,7 +83,7 @@ def test_every_field_of_peers_and_routes_reaches_the_object() -> None:
         ),
     )
     profile = BfdProfile(name="fast", receive_interval=100)
-    found = document.spec(
+    found = document.build_spec(
         [
             peer(
                 "tor",
@@ -107,7 +107,7 @@ def test_every_field_of_peers_and_routes_reaches_the_object() -> None:
 
 
 def test_the_local_as_number_of_a_peer_leaves_that_of_the_router() -> None:
-    found = document.spec([peer(local_asn=65009)], {}, "node-2", secrets=True)["bgp"]["routers"][0]
+    found = document.build_spec([peer(local_asn=65009)], {}, "node-2", secrets=True)["bgp"]["routers"][0]
     assert (found["asn"], found["neighbors"][0]["localASN"]) == (65001, 65009)
 
 
@@ -115,7 +115,7 @@ def test_a_secret_is_referred_to_if_frr_k8s_can_read_it() -> None:
     peers = [peer(password=b"geheim", password_secret="tor-password")]
 
     def neighbor(*, secrets: bool) -> dict[str, Any]:
-        found = document.spec(peers, {}, "node-2", secrets=secrets)["bgp"]["routers"][0]["neighbors"][0]
+        found = document.build_spec(peers, {}, "node-2", secrets=secrets)["bgp"]["routers"][0]["neighbors"][0]
         return {key: value for key, value in found.items() if "password" in key}
 
     assert neighbor(secrets=True) == {"passwordSecret": {"name": "tor-password"}}

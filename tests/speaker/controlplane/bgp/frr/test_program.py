@@ -114,5 +114,5 @@ async def test_only_the_native_backend_warns_of_echo_mode(cluster, monkeypatch, 
     await cluster.make(resources.BFD_PROFILES, "echo", SPACE, spec={"echoMode": True})
     await cluster.api.patch(resources.BGP_PEERS, "tor", {"spec": {"bfdProfile": "echo"}}, namespace=SPACE)
     async with running(cluster, f"--bgp-type={bgp_type}") as speaker:
-        await until(lambda: speaker.program.bgp.planned)
+        await until(lambda: speaker.program.bgp.has_configuration)
     assert (call("bfd_echo_not_supported", profile="echo") in log.warning.call_args_list) is warns
