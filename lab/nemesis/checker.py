@@ -189,6 +189,8 @@ class _Checker:
         until = request.at + FORWARDING_TIME
         if self._is_up_to_reboot(flow, request):
             return
+        if not self._health.is_healthy(request.receiver, request.at, flow.find_end_of_search(request)):
+            return
         servers = self._find_needed_nodes(flow, until)
         hops = flow.list_hops(request)
         if flow.is_outgoing:

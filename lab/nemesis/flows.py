@@ -19,6 +19,10 @@ TAKE_TTL: Final = 9
 """The TTL with which a node tells another node to serve a packet."""
 TESTED_TTL: Final = 15
 """The TTL with which a node says that it serves a datagram."""
+CONFIRM_TTL: Final = 16
+"""The TTL with which the owner asks a node for a datagram's flow, and keeps a copy until the node replies."""
+COPY_TIME: Final = 0.12
+"""Seconds after which the owner asks the next node with that copy, if no reply has come."""
 FORWARDING_TIME: Final = 0.1
 """Seconds within which healthy nodes pass a packet on and reply to it."""
 TAIL_LOSS_PROBE_TIME: Final = 0.02
@@ -57,6 +61,13 @@ class Flow:
         if any(each.is_request and each.at > request.at + TAIL_LOSS_PROBE_TIME for each in before_hops):
             return []
         return [each for each in same if each.is_hop]
+
+    def find_end_of_search(self, request: Frame) -> float:
+        """Return until when the owner has held a request.  Each silent node that it asks prolongs that."""
+        from_owner = (frame for frame in self.frames if frame.is_hop and frame.sender == request.receiver)
+        hops = [frame for frame in from_owner if frame.number == request.number]
+        is_waiting = bool(hops) and hops[-1].ttl == CONFIRM_TTL
+        return (hops[-1].at + COPY_TIME if is_waiting else request.at) + FORWARDING_TIME
 
     def list_replies(self, until: float) -> list[Frame]:
         """Return the frames from the VIP up to a time, without TCP resets."""

@@ -20,6 +20,7 @@ from lab.nemesis.history import UnexpectedExit, VipState
 from tests.lab.nemesis.story import VIP, A, B, C, Story
 
 TAKE_TTL, ASK = 9, 10  # between nodes, the TTL is a signal: "serve this" and "is this flow yours?"
+CONFIRM = 16  # like ASK, but the owner keeps a copy of the datagram for 0.12 s
 
 
 def open_flow(protocol, *, pod=A, **settings):
@@ -181,3 +182,15 @@ def test_a_failure_shows_its_seed_its_events_and_the_last_frames():
         "12.0002 node-3 > node-2 NO_LAST 100 bytes D 101",
         "12.0010 node-2 > client answer 99 bytes R ack 101",
     ]
+
+
+@pytest.mark.parametrize(
+    ("signal", "owner_fails_at", "found"),
+    [(CONFIRM, 10.3, []), (CONFIRM, 10.5, [HarmKind.LOST]), (ASK, 10.3, [HarmKind.LOST])],
+)
+def test_a_datagram_may_be_lost_with_an_owner_that_still_holds_its_copy(signal, owner_fails_at, found):
+    story = open_flow("UDP")
+    story.fail(C, 10, 11)
+    story.lose(10.1, B, (B, C, signal))
+    story.fail(B, owner_fails_at, 11)
+    assert story.judge() == found
