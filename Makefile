@@ -8,7 +8,7 @@ export PATH := $(CURDIR)/.venv/bin:$(PATH):/usr/sbin:/sbin
 # The tests start Python hundreds of times.  Without cached bytecode, each start compiles all modules again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup demo demo-svg test quick test-extended test-system test-all test-bare test-kernels test-long test-cluster lint bench image release generate hashes clean
+.PHONY: help setup demo demo-svg test quick mutants test-extended test-system test-all test-bare test-kernels test-long test-cluster lint bench image release generate hashes clean
 
 help:  ## this list
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 16
@@ -31,6 +31,10 @@ quick:  ## only the tests that mirror the changed files
 	@hack/setup.sh test
 	@tests=$$($(PY) hack/mirrored_tests.py) && $(PY) hack/tests.py test $$tests $(ARGS)
 
+mutants:  ## plant mistakes in the changed lines, and print those that the tests miss; ARGS=FOLDER mutates a folder
+	@hack/setup.sh test
+	@PYTHONHASHSEED=0 $(PY) hack/mutants.py $(ARGS)
+
 test-extended:  ## the further seeds, examples and large sizes of the tests of make test
 	@hack/setup.sh test
 	@$(PY) hack/tests.py extended $(ARGS)
@@ -48,11 +52,12 @@ test-kernels:  ## the BPF program on all of Debian's kernels, also for arm64; pa
 	@hack/setup.sh long
 	@$(PY) -m pytest -q -n0 -rP -m "system or not system" tests/e2e/kernels $(ARGS)
 
-test-long:  ## new seeds with coverage, all old releases and kernels, the newest Kubernetes, random faults for minutes, the programs of bench/
+test-long:  ## new seeds with coverage, a sample of mutants, all old releases and kernels, the newest Kubernetes, random faults for minutes, the programs of bench/
 	@hack/setup.sh long
 	@export CRIER_FIRST_SEED=$${CRIER_FIRST_SEED:-$$(date +%s)}; echo "CRIER_FIRST_SEED=$$CRIER_FIRST_SEED"; \
 	CRIER_VIRTUAL_SEEDS=10 $(PY) hack/coverage.py -q -n 2 -m "not system and not alone" --hypothesis-profile=random $(ARGS); \
-	first=$$?; $(PY) hack/tests.py long $(ARGS) && [ $$first = 0 -o $$first = 5 ]
+	first=$$?; $(MAKE) --no-print-directory mutants ARGS="--deciding --fresh --sample 200 --seed $$CRIER_FIRST_SEED --min-percent 85"; \
+	second=$$?; $(PY) hack/tests.py long $(ARGS) && [ $$first = 0 -o $$first = 5 ] && [ $$second = 0 ]
 
 test-cluster: setup  ## install, test, update and uninstall Crier on the cluster of KUBECONFIG; IMAGE=... names the image
 	@CRIER_TEST_CLUSTER=yes $(PY) -m pytest -n0 -x $(if $(ARGS),$(ARGS),tests/e2e/cluster)
@@ -88,5 +93,5 @@ hashes:  ## look up the hashes of the image's Python packages, after a change of
 	@$(PY) hack/hashes.py
 
 clean:  ## remove what setup, tests and the demo left in the tree
-	rm -rf .venv build dist *.egg-info demo-report .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
+	rm -rf .venv build dist *.egg-info demo-report .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache .mutants_cache
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +

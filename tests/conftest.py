@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 import pytest
-from hypothesis import HealthCheck, settings
+from hypothesis import HealthCheck, Phase, settings
 from hypothesis.internal.conjecture import providers
 
 from lab import cluster
@@ -41,6 +41,7 @@ collect_ignore = [] if os.environ.get("CRIER_TEST_CLUSTER") else ["e2e/cluster"]
 # No test may fail only because the machine is busy, or by chance.
 settings.register_profile("random", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.register_profile("seeded", settings.get_profile("random"), derandomize=True)
+settings.register_profile("unshrunk", settings.get_profile("seeded"), phases=[Phase.explicit, Phase.generate])
 settings.load_profile("seeded")
 
 # `crier why` would try addresses of the tests on this machine's own network.  Only hosts of a lab may test.
