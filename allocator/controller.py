@@ -60,7 +60,7 @@ from crier.kube.model.bgppeer import BgpPeerObject
 from crier.kube.model.errors import object_name_in_error
 from crier.kube.model.namespace import Namespace
 from crier.kube.model.node import Node
-from crier.kube.model.node_facts import SELECTOR, NodeFacts, combine
+from crier.kube.model.node_facts import SELECTOR, NodeFacts, combine_node_facts
 from crier.kube.model.pool import PoolObject, read_pools
 from crier.kube.model.selector import label_keys
 from crier.kube.model.service import Service
@@ -425,7 +425,7 @@ class Controller:
         self._nodes_changed = False
         nodes, states = self.nodes.objects, self.states.objects.values()
         # Speakers of earlier releases describe their node in their ConfigurationState instead of a Lease.
-        node_leases = combine(self.node_leases.objects.values(), states)
+        node_leases = combine_node_facts(self.node_leases.objects.values(), states)
         # No Service may get the address of a gateway, a BGP peer or an API server, or one that a node has or
         # has had until recently.
         other_hosts = find_other_hosts(node_leases, self.peers.objects.values())
@@ -502,12 +502,12 @@ class Controller:
         objects = sorted(self.pools.objects.values(), key=lambda pool: pool.name)
         seen = (
             errors,
-            [pool.inputs for pool in objects],
+            [pool.allocation_inputs for pool in objects],
             [feature.pool_inputs for feature in self._features],
         )
         # To save memory, the watches keep only the labels that selectors use.  If a pool selects by a new
         # label, `need` is False until the watches have read it, and the new pools must wait.
-        if seen == self._pools_seen or not self._labels.need(_selected_keys(objects)):
+        if seen == self._pools_seen or not self._labels.keep_keys(_selected_keys(objects)):
             return False
         self._pools_seen = seen
         pools, problems = self._valid_pools.read(objects)
@@ -528,7 +528,7 @@ class Controller:
         """Return the newest L2Advertisements, as far as they are valid and their labels have been read."""
         objects = sorted(self.l2_advertisements.objects.values(), key=lambda ad: ad.name)
         selected = (key for each in objects for key in label_keys(each.spec.service_selectors))
-        if objects == self._advertisements_seen or not self._labels.need(selected):
+        if objects == self._advertisements_seen or not self._labels.keep_keys(selected):
             return self._advertisements
         self._advertisements_seen = objects
         advertisements, _ = self._valid_advertisements.read(objects)  # the ConfigurationState has the errors

@@ -10,10 +10,10 @@ from dataclasses import dataclass
 from typing import Final, Literal
 
 from crier.election.moves import MoveReason
-from crier.kube.model.addresses import Address, quoted
+from crier.kube.model.addresses import Address, format_quoted_list
 from crier.kube.model.annotations import NODE_ANNOTATION
 from crier.ops.remedies import Remedy
-from crier.ops.text import printable
+from crier.ops.text import escape_and_cut
 
 NO_POOL: Final = "create an IPAddressPool, or correct the one with a mistake (docs/configuration.md)"
 """The remedy if there is no pool that can be used."""
@@ -39,7 +39,7 @@ class ServiceEvent:
 
 
 def assigned(service: str, addresses: Sequence[Address]) -> ServiceEvent:
-    return ServiceEvent(service, "Normal", "IPAllocated", f"Assigned IP {quoted(addresses)}")
+    return ServiceEvent(service, "Normal", "IPAllocated", f"Assigned IP {format_quoted_list(addresses)}")
 
 
 def assigned_additional(service: str, address: Address) -> ServiceEvent:
@@ -53,7 +53,7 @@ def additional_failed(service: str, reason: str) -> ServiceEvent:
 
 def taken_replaced(service: str, address: Address, host: str, addresses: Sequence[Address]) -> ServiceEvent:
     """Return the Event for a new address that is replaced, because `host` has replied to its ARP probe."""
-    message = f'{host} has "{address}", so the Service gets {quoted(addresses)}'
+    message = f'{host} has "{address}", so the Service gets {format_quoted_list(addresses)}'
     return ServiceEvent(service, "Normal", "AddressTaken", message)
 
 
@@ -65,7 +65,7 @@ def taken_kept(service: str, address: Address, host: str, why: str) -> ServiceEv
 
 def suspect_replaced(service: str, address: Address, what: str, addresses: Sequence[Address]) -> ServiceEvent:
     """Return the Event for a new address that is replaced, for example because it is a broadcast address."""
-    message = f'"{address}" is {what}, so the Service gets {quoted(addresses)}'
+    message = f'"{address}" is {what}, so the Service gets {format_quoted_list(addresses)}'
     return ServiceEvent(service, "Normal", "SuspectAddressReplaced", message)
 
 
@@ -106,7 +106,7 @@ def write_refused(service: str, reason: str, *, has_address: bool) -> ServiceEve
 
     For example, its annotations are so long that the controller's own do not fit.
     """
-    why = f"the API server refuses to store it: {printable(reason, 500)}"
+    why = f"the API server refuses to store it: {escape_and_cut(reason, 500)}"
     if not has_address:
         remedy = "remove what the API server objects to, for example long annotations or an admission policy"
         return allocation_failed(service, why, Remedy(remedy))
@@ -124,18 +124,22 @@ def not_enough_cluster_ips(service: str, cluster_ips: Sequence[str]) -> ServiceE
 
 
 def unknown_pool(service: str, pool: str, kept: str) -> ServiceEvent:
-    message = f'there is no pool "{printable(pool, 100)}"; the Service keeps its address from pool "{kept}"'
+    message = (
+        f'there is no pool "{escape_and_cut(pool, 100)}"; the Service keeps its address from pool "{kept}"'
+    )
     return ServiceEvent(service, "Warning", "UnknownPool", message)
 
 
 def no_ingress_family(service: str, ingress: Sequence[str], reason: str) -> ServiceEvent:
-    message = printable(f"Failed to retrieve LBIPs IPFamily for {quoted(ingress)}: {reason}")
+    message = escape_and_cut(f"Failed to retrieve LBIPs IPFamily for {format_quoted_list(ingress)}: {reason}")
     return ServiceEvent(service, "Warning", "nolbIPsIPFamily", message)
 
 
 def no_service_family(service: str, cluster_ips: Sequence[str], reason: str) -> ServiceEvent:
     first = cluster_ips[0] if cluster_ips else ""
-    message = f"Failed to retrieve ClusterIPs IPFamily for {quoted(cluster_ips)} {first}: {reason}"
+    message = (
+        f"Failed to retrieve ClusterIPs IPFamily for {format_quoted_list(cluster_ips)} {first}: {reason}"
+    )
     return ServiceEvent(service, "Warning", "noclusterIPsIPFamily", message)
 
 
@@ -163,8 +167,9 @@ def status_shared(service: str, writer: str, addresses: Sequence[str]) -> Servic
     """Return the Event for a Service whose status now has the addresses of two load balancers."""
     summary = f"{writer} replaced the addresses in this Service's status"
     message = (
-        f"{summary}.  The status now has those of both, and {quoted(addresses)} continues to work.  Only one "
-        "load balancer should manage a Service: give it a loadBalancerClass, or stop the other one"
+        f"{summary}.  The status now has those of both, and {format_quoted_list(addresses)} continues to "
+        "work.  Only one load balancer should manage a Service: give it a loadBalancerClass, or stop the "
+        "other one"
     )
     return ServiceEvent(service, "Warning", "StatusShared", message, summary=summary)
 
@@ -197,7 +202,7 @@ def move_undone(service: str, failed: str, former: str, avoidance: float) -> Ser
 def node_refused(service: str, wanted: str, reason: str, node: str) -> ServiceEvent:
     """Return the Event for the annotation `crier.dev/node` that named an impossible node."""
     message = (
-        f'annotation {NODE_ANNOTATION} named "{printable(wanted, 100)}": {reason}; it now names "{node}"'
+        f'annotation {NODE_ANNOTATION} named "{escape_and_cut(wanted, 100)}": {reason}; it now names "{node}"'
     )
     return ServiceEvent(service, "Warning", "NodeRefused", message)
 

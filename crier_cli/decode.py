@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import argparse
 
-from crier_cli.common.command import complete
+from crier_cli.common.command import stop_if_tab_completing
 from memberlist.cli import decode
 from memberlist.cli.parser import Parser
 
@@ -16,8 +16,7 @@ def main(argv: list[str]) -> int:
     parser: argparse.ArgumentParser = Parser(prog="crier")
     subparsers = parser.add_subparsers(required=True)
     decode.add_parser(subparsers)
-    # During a shell's Tab completion, this hands the parser over and does not return.
-    complete(subparsers.choices["decode"])
+    stop_if_tab_completing(subparsers.choices["decode"])
     options = parser.parse_args(["decode", *argv])
     options.program = "crier decode"
     return int(options.run(options))

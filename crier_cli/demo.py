@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import sys
 
-from crier_cli.common.command import Exit, complete
+from crier_cli.common.command import Exit, stop_if_tab_completing
 from crier_cli.common.output import Output
 
 
@@ -21,6 +21,5 @@ def main(argv: list[str]) -> int:
             raise
         Output(sys.stderr).say("crier demo: the demo is not in this image; run `make demo` in a checkout")
         return Exit.USAGE
-    # During a shell's Tab completion, this hands the parser over and does not return.
-    complete(parser())
+    stop_if_tab_completing(parser())
     return run_demo(argv)

@@ -17,7 +17,7 @@ import msgspec
 import trio
 
 from crier.diagnosis.checks.bgp_failover import describe_bgp_failover
-from crier.diagnosis.checks.nodes import without_pod_failover
+from crier.diagnosis.checks.nodes import report_pod_failover_off
 from crier.diagnosis.diagnose import diagnose
 from crier.diagnosis.finding import Finding
 from crier.diagnosis.scales import State
@@ -99,7 +99,7 @@ class Check:
     """
 
     @classmethod
-    def of(cls, finding: Finding) -> Check:
+    def from_finding(cls, finding: Finding) -> Check:
         fix = finding.remedy
         return cls(finding.check, finding.state, str(finding), str(fix), fix.command, finding.shown_grade)
 
@@ -125,7 +125,7 @@ async def show(command: Command) -> Exit:
     # the Services' addresses.
     cluster = await read_cluster_best_effort(command, ReadOptions(host=True, recheck_lan=True))
     report = await examine(command, cluster)
-    command.report("Doctor", report, print_checks)
+    command.print_result("Doctor", report, print_checks)
     if report.counts["fail"]:
         return Exit.WRONG
     return Exit.PARTIAL if has_missing_data(cluster) else Exit.OK
@@ -137,17 +137,17 @@ def print_checks(command: Command, report: Report) -> None:
     table = Table("", "CHECK", "FINDING")
     for check in sorted(report.checks, key=lambda check: ORDER.index(check.state)):
         if check.state in ("fail", "warn"):
-            remedy = Remedy.read(check.advice, check.command)
+            remedy = Remedy.from_json_fields(check.advice, check.command)
             findings.setdefault((check.state, check.text, remedy), []).append(check.name)
         else:
             is_note = check.state == "ok" and check.grade  # it has found something that needs no action
             table.add_row(tables.colour_state("note" if is_note else check.state), check.name, check.text)
     for (state, text, advice), names in findings.items():
-        command.out.finding(tables.colour_state(state), f"{', '.join(names)}: {text}", advice)
+        command.out.print_finding(tables.colour_state(state), f"{', '.join(names)}: {text}", advice)
     if findings:
         command.say()
     if table.rows:
-        command.table(table)
+        command.print_table(table)
     command.say(", ".join(f"{count} {state}" for state, count in report.counts.items() if count))
 
 
@@ -155,8 +155,8 @@ async def examine(command: Command, cluster: ClusterState) -> Report:
     """Run all checks.  `cluster` must have been read with `host=True`."""
     permissions = (replace(each, check="permissions") for each in await check_permissions(command))
     # Hints about options for a faster failover that are off.  `crier status` does not show them.
-    advice = (*without_pod_failover(cluster), *describe_bgp_failover(cluster))
-    checks = tuple(map(Check.of, (*permissions, *diagnose(cluster), *advice)))
+    advice = (*report_pod_failover_off(cluster), *describe_bgp_failover(cluster))
+    checks = tuple(map(Check.from_finding, (*permissions, *diagnose(cluster), *advice)))
     return Report(checks, count_states(checks))
 
 

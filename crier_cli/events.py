@@ -40,15 +40,16 @@ def main(argv: list[str]) -> int:
 async def show(command: Command) -> Exit:
     cluster = await read_cluster(command, OPTIONS)
     if reason := cluster.read_errors.get("events"):
-        raise CliError(Exit.FORBIDDEN if cluster.forbidden else Exit.WRONG, f"cannot read Events: {reason}")
+        raise CliError(
+            Exit.FORBIDDEN if cluster.lacks_permission else Exit.WRONG, f"cannot read Events: {reason}"
+        )
     # The argument is called `service`, but can name any object.
     about: str | None = command.options.service
-    # `command.scope` is the namespace that -n selects, or "" for all.
-    events = [event for event in cluster.events if _is_about(event, about, command.scope)]
+    events = [event for event in cluster.events if _is_about(event, about, command.service_namespace)]
     if command.options.warnings:
         events = [event for event in events if event.type == "Warning"]
     if command.options.json:
-        command.document("Events", Events(events))
+        command.print_document("Events", Events(events))
     elif events:
         render(command, events)
     else:
@@ -70,7 +71,7 @@ def render(command: Command, events: Sequence[Event]) -> None:
         kind = tables.colour_state("warning" if event.type == "Warning" else "info")
         source = event.host or event.component.removeprefix("metallb-")
         about = event.about if event.about_kind == "Service" else f"{event.about_kind} {event.about}"
-        last = tables.ago(event.last, now)
+        last = tables.format_age_of(event.last, now)
         if width is None or width >= WIDE:
             table.add_row(last, str(event.count), kind, event.reason, about, source, event.message)
             continue
@@ -78,4 +79,4 @@ def render(command: Command, events: Sequence[Event]) -> None:
         command.say(f"{last}{times}  ", kind, f"  {event.reason}  {about}  {source}")
         command.out.say(event.message, indent=4)
     if width is None or width >= WIDE:
-        command.table(table)
+        command.print_table(table)

@@ -14,7 +14,7 @@ from itertools import pairwise
 from typing import Any
 
 from crier import __version__
-from crier.ops.settings.flags import restore_dashes
+from crier.ops.settings.flags import undo_typographic_dashes
 from crier_cli.common.command import FLAGS_WITH_VALUE, Exit
 from crier_cli.common.output import CannotWrite, Output, replace_closed_streams
 from crier_cli.common.subcommands import GROUPS, SUMMARIES
@@ -70,8 +70,7 @@ def _run(arguments: list[str]) -> int:
     # A shell has started this process to complete a word.  `complete_line` prints the choices, and exits.
     if "_ARGCOMPLETE" in os.environ:
         module_of("completion").complete_line()
-    # `restore_dashes` turns the long dash of a pasted command back into `--`.
-    subcommand, rest = split_subcommand(restore_dashes(arguments))
+    subcommand, rest = split_subcommand(undo_typographic_dashes(arguments))
     if arguments[:1] == ["--version"]:
         Output(sys.stdout).say(__version__)
         return Exit.OK

@@ -19,8 +19,8 @@ from typing import Any, Final
 import yaml
 
 from bgp_lite.host.health_checks import CommandCheck
-from crier.ops.settings.flags import SettingsError, flag_names, restore_dashes
-from crier_cli.common.command import Exit, Parser, complete
+from crier.ops.settings.flags import SettingsError, flag_names, undo_typographic_dashes
+from crier_cli.common.command import Exit, Parser, stop_if_tab_completing
 from crier_cli.common.output import Output
 from crier_cli.common.subcommands import SUMMARIES
 from speaker.standalone.settings import Settings, VipSettings, explain_empty_check, find_without_effect, parse
@@ -50,10 +50,8 @@ def main(argv: list[str]) -> int:
     parser.add_argument(
         "--program", default=str(Path(sys.executable).with_name("crier-speaker")), help="program of the unit"
     )
-    # During a shell's Tab completion, this hands the parser over and does not return.
-    complete(parser)
-    # Editors turn `--` into a long dash.  `restore_dashes` undoes that, and `flag_names` calls it, too.
-    options, flags = parser.parse_known_args(restore_dashes(argv))
+    stop_if_tab_completing(parser)
+    options, flags = parser.parse_known_args(undo_typographic_dashes(argv))
     is_pod = options.kind == "api-server"
     given = flag_names(argv)
     # Refuse the flag that belongs to the other kind of manifest.

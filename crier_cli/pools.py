@@ -13,7 +13,7 @@ from typing import Final
 
 from crier.diagnosis.checks.vip.all_vips import vip_lines
 from crier.diagnosis.lines import PoolLine, pool_lines
-from crier.diagnosis.observer import pool_index, read_node_entries
+from crier.diagnosis.observer import build_pool_index, read_node_entries
 from crier.inspect.cluster import ClusterState
 from crier.inspect.reader import ReadOptions
 from crier.policy.taken_addresses import merge_unexpired_taken, taken_expires_at
@@ -100,27 +100,27 @@ async def show(command: Command) -> Exit:
     of_nodes = tuple(line for line in _list_node_addresses(cluster) if name in (None, line.pool))
     addresses = [Address(vip.address, vip.pool, vip.services) for vip in vips]
     result = Pools(list(pools), addresses, taken, dict(cluster.read_errors), of_nodes)
-    command.report("Pools", result, partial(_render, now=cluster.at))
+    command.print_result("Pools", result, partial(_render, now=cluster.read_at))
     return Exit.PARTIAL if cluster.read_errors else Exit.OK
 
 
 def _render(command: Command, result: Pools, now: float) -> None:
-    command.table(tables.pools_table(result.pools))
+    command.print_table(tables.pools_table(result.pools))
     if command.options.pool is not None:
-        rows = ((line.address, tables.listed(line.services)) for line in result.addresses)
-        command.table(Table("ADDRESS", "SERVICE", rows=rows))
+        rows = ((line.address, tables.comma_list(line.services)) for line in result.addresses)
+        command.print_table(Table("ADDRESS", "SERVICE", rows=rows))
     if result.node_addresses:
-        command.table(_node_addresses_table(result.node_addresses))
+        command.print_table(_node_addresses_table(result.node_addresses))
     if result.taken:
-        command.table(_taken_table(result.taken, now))
+        command.print_table(_taken_table(result.taken, now))
     for plural, reason in result.gaps.items():
         command.say(f"cannot read {plural}: {reason}")
 
 
 def _list_node_addresses(cluster: ClusterState) -> Iterator[NodeAddressLine]:
-    pools = pool_index(cluster)
+    pools = build_pool_index(cluster)
     for entry in sorted(read_node_entries(cluster, pools).values(), key=lambda entry: entry.node):
-        if (pool := pools.containing(entry.address)) is not None:
+        if (pool := pools.pool_containing(entry.address)) is not None:
             ports = tuple(map(str, sorted(entry.protected_ports)))
             # Ask why a new Service without ports would not get the address, which leaves the reasons that
             # hold for all Services.
@@ -138,10 +138,10 @@ def _node_addresses_table(lines: tuple[NodeAddressLine, ...]) -> Table:
 
 def _list_taken(cluster: ClusterState) -> Iterator[TakenLine]:
     # Each speaker, Crier's pod on a node, publishes the results of its ARP probes in its Lease.
-    taken = merge_unexpired_taken((lease.taken for lease in cluster.leases), cluster.at)
-    pools = pool_index(cluster)
+    taken = merge_unexpired_taken((lease.taken for lease in cluster.leases), cluster.read_at)
+    pools = build_pool_index(cluster)
     for address in sorted(taken, key=lambda address: (address.version, int(address))):
-        if (pool := pools.containing(address)) is not None:
+        if (pool := pools.pool_containing(address)) is not None:
             yield TakenLine(str(address), pool.name, taken[address].mac, taken_expires_at(taken[address]))
 
 
@@ -156,6 +156,6 @@ def _find_pool(cluster: ClusterState, name: str) -> PoolLine:
         if pool.name == name:
             return pool
     if reason := cluster.read_errors.get("ipaddresspools"):
-        raise CliError(Exit.FORBIDDEN if cluster.forbidden else Exit.WRONG, reason)
+        raise CliError(Exit.FORBIDDEN if cluster.lacks_permission else Exit.WRONG, reason)
     existing = ", ".join(sorted(cluster.pools)) or "none"
     raise CliError(Exit.NOT_FOUND, f"there is no IPAddressPool {name}; existing pools: {existing}")

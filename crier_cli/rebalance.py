@@ -21,15 +21,20 @@ import trio
 
 from crier.diagnosis.checks.vip.all_vips import vip_lines
 from crier.diagnosis.lines import node_lines
-from crier.diagnosis.spread import Relocation, uneven_vips
+from crier.diagnosis.spread import Relocation, plan_rebalancing
 from crier.inspect import move_tests
 from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import LanDocument
 from crier.kube.errors import NotFound
 from crier.kube.model.service import Service
 from crier.kube.resources import SERVICES
-from crier_cli.common.address_query import check_interface
-from crier_cli.common.cluster import FOR_ELECTION, check_speakers, fetch_from_speakers, read_cluster
+from crier_cli.common.address_query import require_raw_socket_on
+from crier_cli.common.cluster import (
+    FOR_ELECTION,
+    fetch_from_speakers,
+    read_cluster,
+    require_responding_speaker,
+)
 from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
 from crier_cli.common.election import has_metallb_election
 from crier_cli.common.output import Table
@@ -80,11 +85,11 @@ def main(argv: list[str]) -> int:
 
 
 async def run(command: Command) -> Exit:
-    check_interface(command.options.lan)  # before anything changes
+    require_raw_socket_on(command.options.lan)  # before anything changes
     cluster, moves = await _plan(command)
     result = await rebalance(command, cluster, moves, dry_run=command.options.dry_run)
     if command.options.json:
-        command.document("Rebalance", result)
+        command.print_document("Rebalance", result)
     return Exit.OK if result.complete or command.options.dry_run else Exit.WRONG
 
 
@@ -95,12 +100,12 @@ async def _plan(command: Command) -> tuple[ClusterState, tuple[Relocation, ...]]
     deadline = trio.current_time() + command.options.move_timeout
     while True:
         cluster = await read_cluster(command, FOR_ELECTION)
-        check_speakers(cluster)
+        require_responding_speaker(cluster)
         if has_metallb_election(cluster):
             text = "nothing to do: the speakers choose the node of each VIP by hash, as MetalLB does"
             raise CliError(Exit.WRONG, f"{text} (--metallb-election, or one of MetalLB's speakers)")
         vips = vip_lines(cluster)
-        moves = uneven_vips(cluster, vips, node_lines(cluster, vips))
+        moves = plan_rebalancing(cluster, vips, node_lines(cluster, vips))
         waiting = _find_unsettled_targets(cluster, moves)
         if not waiting or command.options.dry_run:
             return cluster, moves
@@ -120,7 +125,7 @@ def _find_unsettled_targets(cluster: ClusterState, moves: tuple[Relocation, ...]
     targets = {address: move.after for move in moves for address in move.group.addresses}
     return {
         targets[vip.address]
-        for document in cluster.documents.values()
+        for document in cluster.speaker_reports.values()
         for vip in document.vips
         if vip.address in targets and vip.candidates and vip.candidates[0] == targets[vip.address]
     }
@@ -141,7 +146,7 @@ async def rebalance(
         return Rebalanced(complete=True, planned=planned, moved=(), stuck=())
     if dry_run:
         rows = ((", ".join(p.addresses), ", ".join(p.services), p.before, p.after) for p in planned)
-        command.table(Table("ADDRESSES", "SERVICES", "FROM", "TO", title="Moves", rows=rows))
+        command.print_table(Table("ADDRESSES", "SERVICES", "FROM", "TO", title="Moves", rows=rows))
         return Rebalanced(complete=False, planned=planned, moved=(), stuck=())
     moved: dict[Relocation, Moved] = {}
     stuck: list[Stuck] = []
@@ -166,11 +171,10 @@ async def rebalance(
 async def _find_refusal(command: Command, cluster: ClusterState, move: Relocation) -> str:
     """Return why a planned move must not be made; "" if it may."""
     services = await _read_services(command, move)
-    # Pinned: a user, not Crier, has written the annotation `crier.dev/node`.
-    if any(service.is_pinned for service in services):
+    if any(service.is_pinned_by_user for service in services):
         return "a user has chosen its node meanwhile"
     # A Service can be tested only if it has a TCP port and no loadBalancerSourceRanges.
-    if (service := move_tests.choose_service(services)) is None:
+    if (service := move_tests.choose_testable_service(services)) is None:
         return ""
     failed = await _test_node(command, cluster, service, sender=move.before, target=move.after)
     if not failed:
@@ -210,13 +214,13 @@ async def _read_services(command: Command, move: Relocation) -> list[Service]:
 async def _is_undone(command: Command, cluster: ClusterState, move: Relocation) -> bool:
     """Return whether the controller has undone a move, after which the Service avoids the move's target."""
     services = await _read_services(command, move)
-    return any(move.after in service.list_avoided_nodes(cluster.at) for service in services)
+    return any(move.after in service.list_avoided_nodes(cluster.read_at) for service in services)
 
 
 async def _move(command: Command, cluster: ClusterState, move: Relocation) -> Moved | Stuck | None:
     """Move some addresses.  Return None if their Services were deleted since the plan was made."""
     group, timeout = move.group, command.options.move_timeout
-    if not await steps.place(command, group.services, move.after):
+    if not await steps.write_node_annotation(command, group.services, move.after):
         command.say(f"{group}: deleted meanwhile")
         return None
 
@@ -228,13 +232,13 @@ async def _move(command: Command, cluster: ClusterState, move: Relocation) -> Mo
 
     result = await steps.wait_for_check(check, timeout)
     if result.fault:
-        await steps.place(command, group.services, move.before)
+        await steps.write_node_annotation(command, group.services, move.before)
         command.say(f"{group} stays on {move.before}, because within {timeout:g} s {result.fault}")
         return Stuck(group.addresses, group.services, result.fault)
     if not result.names:
         return _report_undone(command, move)
     moved = Moved(group.addresses, group.services, move.before, move.after, round(result.seconds, 2))
-    command.say(f"{group}: {move.before} -> {move.after} {moved.how}")
+    command.say(f"{group}: {move.before} -> {move.after} {moved.confirmation_text}")
     return moved
 
 

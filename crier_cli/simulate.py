@@ -24,7 +24,7 @@ from crier.election.candidates import ServiceDecision, find_nodes_allowed_by_end
 from crier.election.moves import find_ready_nodes, should_routers_avoid_node
 from crier.inspect.cluster import ClusterState
 from crier_cli.common import tables
-from crier_cli.common.cluster import FOR_ELECTION, check_node, read_cluster
+from crier_cli.common.cluster import FOR_ELECTION, read_cluster, require_node
 from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
 from crier_cli.common.election import (
     Election,
@@ -101,12 +101,12 @@ def main(argv: list[str]) -> int:
 async def show(command: Command) -> Exit:
     cluster = await read_cluster(command, FOR_ELECTION)
     node: str = command.options.node
-    check_node(cluster, node)
+    require_node(cluster, node)
     for plural in REQUIRED:
         if plural in cluster.read_errors:
             raise CliError(Exit.FORBIDDEN, f"cannot read {plural}: {cluster.read_errors[plural]}")
     simulation = simulate(cluster, command.options.action, node)
-    command.report("Simulation", simulation, render)
+    command.print_result("Simulation", simulation, render)
     return Exit.WRONG if simulation.lost else Exit.OK
 
 
@@ -124,7 +124,7 @@ def simulate(cluster: ClusterState, action: str, node: str) -> Simulation:
     )
     shifts = tuple(_add_later_moves(shifts, after, cordoned=node if action == "cordon" else ""))
     assumptions = [f"configuration: {fault}" for fault in before.faults]
-    if not cluster.documents:
+    if not cluster.speaker_reports:
         assumptions.append("no speaker answered; speakers whose pods are ready count as reachable")
     if action == "drain":
         assumptions.append("pods stay on the node; `kubectl drain` would move them, too")
@@ -156,9 +156,9 @@ def _shift(
     if old_owner:
         outcome = _compare(old_owner, new_owner)
         # A move to a node that cannot serve the VIP, for example without a working kube-proxy, is a loss,
-        # too.  `list_obstacles` says for each possible owner why it cannot.
+        # too.
         if outcome == "moves" and _stops_serving(before, [old_owner], [new_owner], decision.network_id):
-            outcome, why = "lost", after.list_obstacles(new_decision)
+            outcome, why = "lost", after.explain_unable_candidates(new_decision)
     elif bgp_nodes:
         outcome = _compare(bgp_nodes, bgp_after)
         if outcome == "moves" and _stops_serving(before, bgp_nodes, bgp_after, None):
@@ -297,12 +297,12 @@ def render(command: Command, simulation: Simulation) -> None:
         for shift in shifts:
             table.add_row(
                 shift.service,
-                tables.listed(shift.addresses),
-                shift.before or tables.listed(shift.bgp_before),
-                shift.after or tables.listed(shift.bgp_after, "no node"),
+                tables.comma_list(shift.addresses),
+                shift.before or tables.comma_list(shift.bgp_before),
+                shift.after or tables.comma_list(shift.bgp_after, "no node"),
                 Styled(shift.outcome, {"moves": "green", "lost": "bold red"}.get(shift.outcome, "")),
                 shift.why or (shift.later and f"then on to {shift.later}"),
             )
-        command.table(table)
+        command.print_table(table)
     for text in simulation.assumptions:
         command.say(f"({text})")

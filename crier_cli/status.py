@@ -38,8 +38,7 @@ async def show(command: Command) -> Exit:
     # the VIPs.
     cluster = await read_cluster(command, ReadOptions(host=True, recheck_lan=True))
     summary = overview(cluster)
-    # Print the summary with `render`, or with `-o` as a JSON or YAML document of the kind "Status".
-    command.report("Status", summary, partial(render, everything=command.options.all))
+    command.print_result("Status", summary, partial(render, everything=command.options.all))
     if not summary.healthy:
         return Exit.WRONG
     # Partial: no problem was found, but a speaker did not respond or a resource could not be read.
@@ -64,8 +63,9 @@ def _render_problems(command: Command, summary: Overview, *, everything: bool) -
     if problems := [each for each in shown if each.severity != "info"]:
         _render_findings(command, "Problems", problems)
     else:
-        # `limit` is "", or for VIPs that only BGP announces, a warning that the routers were not tested.
-        command.say(f"No problems found. {summary.limit or '`crier why SERVICE` also tests connections.'}")
+        command.say(
+            f"No problems found. {summary.untested_warning or '`crier why SERVICE` also tests connections.'}"
+        )
         command.say()
     if hints := [each for each in shown if each.severity == "info"]:
         _render_findings(command, "Hints", hints)
@@ -76,7 +76,7 @@ def _render_problems(command: Command, summary: Overview, *, everything: bool) -
 def _render_findings(command: Command, title: str, findings: Sequence[Problem]) -> None:
     command.say(Styled(title, "bold"))
     for finding in findings:
-        command.out.finding(tables.colour_state(finding.severity), str(finding), finding.fix)
+        command.out.print_finding(tables.colour_state(finding.severity), str(finding), finding.fix)
     command.say()
 
 
@@ -88,7 +88,7 @@ def _render_nodes(command: Command, summary: Overview, *, everything: bool) -> l
         nodes = tuple(node for node in nodes if node.is_unusual)[:MAX_NODES]
         hidden.append(f"{len(summary.nodes) - len(nodes)} nodes")
     if nodes:
-        command.table(tables.nodes_table(nodes, details=everything))
+        command.print_table(tables.nodes_table(nodes, details=everything))
     return hidden
 
 
@@ -96,20 +96,20 @@ def _render_programs(command: Command, summary: Overview, *, everything: bool) -
     """Print the versions during an update, and the controllers if none leads."""
     known_versions = [line for line in summary.versions if line.version]
     if len(known_versions) > 1:
-        command.table(tables.versions_table(summary.versions))
+        command.print_table(tables.versions_table(summary.versions))
     if everything or not any(each.leading for each in summary.controllers):
-        command.table(tables.controllers_table(summary.controllers))
+        command.print_table(tables.controllers_table(summary.controllers))
 
 
 def _render_addresses(command: Command, summary: Overview, *, everything: bool) -> list[str]:
     """Print the pools, the VIPs and their last moves.  Return what was left out."""
-    command.table(tables.pools_table(summary.pools))
+    command.print_table(tables.pools_table(summary.pools))
     hidden = []
     if len(summary.vips) > MAX_VIPS and not everything:
-        command.table(tables.vip_groups_table(summary.vips))
+        command.print_table(tables.vip_groups_table(summary.vips))
         hidden.append(f"{len(summary.vips)} VIPs")
     else:
-        command.table(tables.vips_table(summary.vips))
+        command.print_table(tables.vips_table(summary.vips))
     if summary.moves:
-        command.table(tables.moves_table(summary.moves if everything else summary.moves[:MAX_MOVES]))
+        command.print_table(tables.moves_table(summary.moves if everything else summary.moves[:MAX_MOVES]))
     return hidden

@@ -31,7 +31,7 @@ from crier.kube.errors import ApiError
 from crier.kube.model.timestamps import format_time
 from crier.kube.resources import Resource
 from crier.ops.logs import SECRET_TEXT
-from crier.ops.text import printable
+from crier.ops.text import escape_and_cut
 from crier_cli.common.cluster import read_cluster_best_effort
 from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
 from crier_cli.doctor import examine
@@ -94,7 +94,7 @@ async def show(command: Command) -> Exit:
     except OSError as problem:
         raise CliError(Exit.USAGE, f"--output: {target}: {problem.strerror}") from None
     if command.options.json:
-        command.document("SupportBundle", SupportBundle(str(target), sorted(files), gaps))
+        command.print_document("SupportBundle", SupportBundle(str(target), sorted(files), gaps))
     else:
         command.say(f"{target}: {len(files)} files.  Read it before you share it.")
         for missing, reason in gaps.items():
@@ -228,7 +228,9 @@ def _encode(document: Any) -> bytes:
 
 
 def _readme(at: float, gaps: dict[str, str]) -> str:
-    missing = "".join(f"  {name}: {printable(reason)}\n" for name, reason in gaps.items()) or "  nothing\n"
+    missing = (
+        "".join(f"  {name}: {escape_and_cut(reason)}\n" for name, reason in gaps.items()) or "  nothing\n"
+    )
     return (
         f"Made by `crier support-bundle` at {format_time(at)}.\n\n"
         "Secrets and ConfigMaps were not read.  Passwords, tokens and keys in other objects were removed.\n"

@@ -22,8 +22,8 @@ from crier.election.cluster_state import group_by_service
 from crier.election.moves import should_routers_avoid_node
 from crier.inspect.cluster import ClusterState, Speaker
 from crier.kube.model.node import EXCLUDE_LABEL, MAX_DRAINED
-from crier_cli.common.address_query import check_interface
-from crier_cli.common.cluster import FOR_ELECTION, check_node, read_cluster
+from crier_cli.common.address_query import require_raw_socket_on
+from crier_cli.common.cluster import FOR_ELECTION, read_cluster, require_node
 from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
 from crier_cli.common.election import elect
 from crier_cli.drain import routes, steps
@@ -65,16 +65,16 @@ def main(argv: list[str]) -> int:
 
 async def run(command: Command) -> Exit:
     node: str = command.options.node
-    check_interface(command.options.lan)  # before anything changes
+    require_raw_socket_on(command.options.lan)  # before anything changes
     cluster = await read_cluster(command, FOR_ELECTION)
-    check_node(cluster, node)
+    require_node(cluster, node)
     error = _speaker_error(cluster, node)
     if error and not command.options.force:
         text = f"nothing was changed: {error}; --force lets the node have addresses without a check"
         raise CliError(Exit.PARTIAL, text)
     result = await undrain(command, cluster, node, verify=not error)
     if command.options.json:
-        command.document("Undrain", result)
+        command.print_document("Undrain", result)
     elif result.complete:
         moves = f"not verified: {error}" if error else f"{len(result.moved)} moved to it"
         command.say(f"{node} is no longer drained: {moves}.  `crier rebalance` spreads all addresses evenly.")
@@ -119,7 +119,7 @@ async def undrain(command: Command, cluster: ClusterState, node: str, *, verify:
         drained = vips if mark.drains_all else mark.drained & vips
         return DrainMark(drained, None if removable else mark.label)
 
-    mark = await steps.change_mark(command, node, expand_wildcard)
+    mark = await steps.update_drain_mark(command, node, expand_wildcard)
     moved: list[Moved] = []
     stuck: list[Stuck] = []
     # If the label stays, the node remains excluded, so no VIP would move and there is nothing to check.
@@ -142,7 +142,7 @@ async def undrain(command: Command, cluster: ClusterState, node: str, *, verify:
                 break
     # Clear the rest of the annotation, which without `verify` is all of it.
     if not stuck:
-        await steps.change_mark(command, node, lambda mark: replace(mark, drained=NO_ADDRESSES))
+        await steps.update_drain_mark(command, node, lambda mark: replace(mark, drained=NO_ADDRESSES))
     return Undrained(node, not stuck, tuple(moved), tuple(stuck), mark.label)
 
 
@@ -153,7 +153,7 @@ def _find_addresses_that_avoid(cluster: ClusterState, node: str) -> set[str]:
     slices, node_object = group_by_service(cluster.slices), cluster.nodes.get(node)
     return {
         address
-        for address, keys in cluster.vips.items()
+        for address, keys in cluster.services_by_vip.items()
         if node_object
         and all(
             should_routers_avoid_node(node_object, cluster.services[key], slices.get(key, ())) for key in keys
@@ -181,7 +181,7 @@ async def _restore(
     """
     owners_before = await steps.read_owners(command, speakers, group.addresses)
     routes_before = await routes.read_announcements(command, speakers, group.addresses)
-    await steps.change_mark(command, node, lambda mark: mark.without(group))
+    await steps.update_drain_mark(command, node, lambda mark: mark.without(group))
 
     async def check() -> CheckResult:
         if becomes_owner:
@@ -206,7 +206,7 @@ async def _restore(
         before, after = ", ".join(others) or "no node", ", ".join(sorted({node, *others}))
         text = f"{node} announces it to {peers} again,"
     move = Moved(group.addresses, group.services, before, after, round(result.seconds, 2), fault)
-    command.say(f"{group}: {text} {move.how}")
+    command.say(f"{group}: {text} {move.confirmation_text}")
     return move
 
 

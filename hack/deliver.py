@@ -24,7 +24,7 @@ from release import Release, run
 from rootfs import MACHINES
 
 sys.path.append(str(release.CHECKOUT))  # `make image` needs no virtual environment
-from crier.kube.model.distributions import DISTRIBUTIONS, KUBEADM, Distribution, recognize
+from crier.kube.model.distributions import DISTRIBUTIONS, KUBEADM, Distribution, recognize_distribution
 
 LOCAL_NAME: Final = "localhost/crier"
 """Name of an image that is loaded.  A node that lacks the image asks no public registry for it."""
@@ -84,7 +84,7 @@ def read_nodes() -> dict[str, Node]:
         meta, info = item["metadata"], item["status"]["nodeInfo"]
         versions = f"{info.get('kubeletVersion', '')} {info.get('osImage', '')}"
         keys = (*meta.get("labels", ()), *meta.get("annotations", ()))
-        nodes[meta["name"]] = Node(info["architecture"], recognize(versions, keys))
+        nodes[meta["name"]] = Node(info["architecture"], recognize_distribution(versions, keys))
     return nodes
 
 

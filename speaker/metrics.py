@@ -4,7 +4,8 @@ The control plane process serves them.  Most values come from the snapshots that
 it.  Metrics that MetalLB also has keep MetalLB's names and labels.  The names of all others start with
 `crier_`.
 
-A `Family` is one metric with all its samples.  `Reported` and `reading` compute theirs at each scrape.
+A `Family` is one metric with all its samples.  `Reported` and `unlabeled_metric` compute theirs at each
+scrape.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from collections import Counter as Tally
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
-from crier.ops.metrics import Counter, Family, Kind, Labels, Registry, Reported, reading
+from crier.ops.metrics import Counter, Family, Kind, Labels, Registry, Reported, unlabeled_metric
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import DataPlaneEvent, DataPlaneHealth, GossipStatus, VipStatus
 
@@ -60,12 +61,12 @@ class Metrics:
         self.update_errors = Counter(
             "metallb_k8s_client_update_errors_total", "Configuration changes that could not be used."
         )
-        is_loaded = reading(
+        is_loaded = unlabeled_metric(
             "metallb_k8s_client_config_loaded_bool",
             "1 after a configuration was valid for the first time.",
             lambda: configuration()[0],
         )
-        is_stale = reading(
+        is_stale = unlabeled_metric(
             "metallb_k8s_client_config_stale_bool",
             "1 while the newest configuration is not in use.",
             lambda: configuration()[1],
@@ -234,7 +235,7 @@ def _member_families(dataplane: DataPlaneState) -> Iterable[Family]:
     yield Reported(
         "crier_speaker_members", "Gossip members by state, this node included.", "gauge", by_state, ("state",)
     )
-    yield reading(
+    yield unlabeled_metric(
         "crier_speaker_members_reachable",
         "Gossip members that are reachable, so that they can own VIPs.",
         lambda: sum(member.reachable for member in dataplane.member_statuses),
@@ -243,7 +244,7 @@ def _member_families(dataplane: DataPlaneState) -> Iterable[Family]:
 
 def _dataplane_families(dataplane: DataPlaneState) -> Iterable[Family]:
     def health(name: str, text: str, read: Callable[[DataPlaneHealth], float]) -> Family:
-        return reading(
+        return unlabeled_metric(
             f"crier_speaker_{name}", text, lambda: read(dataplane.health) if dataplane.health else 0.0
         )
 
@@ -267,7 +268,7 @@ def _dataplane_families(dataplane: DataPlaneState) -> Iterable[Family]:
         "Events that the data plane dropped because no control plane read them.",
         lambda status: status.events_lost,
     )
-    yield reading(
+    yield unlabeled_metric(
         "crier_speaker_controlplane_starts_total",
         "Control plane processes that the data plane has started.",
         lambda: dataplane.hello.controlplane_starts,

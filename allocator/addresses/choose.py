@@ -37,10 +37,10 @@ from allocator.addresses.request import BY_DHCP, MAX_SHOWN, AddressRequest
 from allocator.addresses.table import AllocationTable
 from allocator.events import NO_POOL
 from crier.kube.model.address_ranges import is_suffix
-from crier.kube.model.addresses import Address, Family, family_of_all, quoted
+from crier.kube.model.addresses import Address, Family, family_of_all, format_quoted_list
 from crier.kube.model.pool import Pool
 from crier.ops.remedies import Remedy, edit_service, kubectl_edit_command
-from crier.ops.text import printable
+from crier.ops.text import escape_and_cut
 
 # Remedies that replace the usual one of a `RefusalReason`.
 SHARE_OR_ADD: Final = (
@@ -127,7 +127,7 @@ def explain_pool_exclusion(pool: Pool, request: AddressRequest) -> str:
     """Return why the pool's serviceAllocation excludes the Service, or "" if it does not."""
     if pool.allocation is None:
         return ""
-    return pool.allocation.objection(request.namespace, request.namespace_labels, request.labels)
+    return pool.allocation.why_not_allowed(request.namespace, request.namespace_labels, request.labels)
 
 
 def _check_pool(pool: Pool, request: AddressRequest) -> Refusal | None:
@@ -246,7 +246,7 @@ def _list_node_entries(pool: str, table: AllocationTable) -> list[Address]:
     in_pool = (
         address
         for address in table.avoided.node_entries
-        if (owner := table.pools.containing(address)) is not None and owner.name == pool
+        if (owner := table.pools.pool_containing(address)) is not None and owner.name == pool
     )
     return sorted(in_pool, key=int)
 
@@ -309,9 +309,9 @@ def check_existing_addresses(
     addresses: Sequence[Address], request: AddressRequest, table: AllocationTable
 ) -> Refusal | Pool:
     """Check the addresses that a Service has.  Return their pool, or why the Service may not keep them."""
-    pool = table.pools.locate_all(addresses)
+    pool = table.pools.pool_that_may_allocate_all(addresses)
     if pool is None:
-        text = f"{quoted(addresses)} is not allowed in config"
+        text = f"{format_quoted_list(addresses)} is not allowed in config"
         missing, hint = tuple(_missing_in_pools(addresses, table)), _advise_on_pools(addresses, table)
         return Refusal(RefusalReason.NOT_ALLOWED, text, missing, hint)
     # A mistake in the pool's serviceAllocation must not take addresses away from Services that have them.
@@ -352,7 +352,7 @@ def _check_new(
 
 def _advise_on_pools(addresses: Sequence[Address], table: AllocationTable) -> str:
     """Return the remedy for addresses that lie in pools but cannot be assigned; "" if one is in no pool."""
-    pools = [pool.name for pool in map(table.pools.containing, addresses) if pool]
+    pools = [pool.name for pool in map(table.pools.pool_containing, addresses) if pool]
     if len(pools) < len(addresses):
         return ""
     return ONE_POOL if len(set(pools)) > 1 else BUGGY_ADDRESS
@@ -360,7 +360,7 @@ def _advise_on_pools(addresses: Sequence[Address], table: AllocationTable) -> st
 
 def _missing_in_pools(addresses: Sequence[Address], table: AllocationTable) -> Iterable[tuple[str, str]]:
     """Yield the name of each pool, and why the Service cannot get all the addresses from it."""
-    owners = [(address, table.pools.containing(address)) for address in addresses]
+    owners = [(address, table.pools.pool_containing(address)) for address in addresses]
     for name in sorted(table.pools.pools):
         missing = [str(address) for address, pool in owners if pool is None or pool.name != name]
         yield name, f"does not have {', '.join(missing)}" if missing else "avoidBuggyIPs keeps it back"
@@ -371,11 +371,11 @@ def _choose_requested(request: AddressRequest, table: AllocationTable) -> Choice
     if family_of_all(request.addresses) is not request.family:
         return Refusal(
             RefusalReason.WRONG_FAMILY,
-            f"requested loadBalancer IP(s) {quoted(request.addresses)} "
+            f"requested loadBalancer IP(s) {format_quoted_list(request.addresses)} "
             f"does not match the ipFamily of the service, which is {request.family.value}",
         )
     # A requested address that is still a bare suffix belongs to a pool whose prefix is not known yet.
-    for suffix_pool in map(table.pools.find_suffix, filter(is_suffix, request.addresses)):
+    for suffix_pool in map(table.pools.pool_with_suffix_of, filter(is_suffix, request.addresses)):
         if suffix_pool is not None and suffix_pool.prefix is None:
             return refuse_exhausted(suffix_pool, Family.IPV6)
     pool = _check_new(request.addresses, request, table)
@@ -388,8 +388,8 @@ def _choose_requested(request: AddressRequest, table: AllocationTable) -> Choice
     if request.pool and request.pool != pool.name:
         return Refusal(
             RefusalReason.WRONG_POOL,
-            f"requested loadBalancer IP(s) {quoted(request.addresses)} is not compatible with "
-            f"requested address pool {printable(request.pool, MAX_SHOWN)}",
+            f"requested loadBalancer IP(s) {format_quoted_list(request.addresses)} is not compatible with "
+            f"requested address pool {escape_and_cut(request.pool, MAX_SHOWN)}",
             ((pool.name, "has what is requested"),),
         )
     return Choice(pool.name, request.addresses)
@@ -399,7 +399,7 @@ def _choose_from_named_pool(request: AddressRequest, table: AllocationTable) -> 
     pool = table.pools.pools.get(request.pool)
     if pool is None:
         others = tuple((name, "not requested") for name in sorted(table.pools.pools))
-        shown = printable(request.pool, MAX_SHOWN)
+        shown = escape_and_cut(request.pool, MAX_SHOWN)
         return Refusal(RefusalReason.UNKNOWN_POOL, f'unknown pool "{shown}"', others)
     if refusal := _check_pool(pool, request):
         return refusal

@@ -33,12 +33,12 @@ def find_lease(pool: Pool, request: AddressRequest, table: AllocationTable) -> A
     """
 
     def is_usable(address: Address) -> bool:
-        # `locate` gives another result if another pool has the address, or `avoidBuggyIPs` excludes it.
+        # The index gives another result if another pool has the address, or `avoidBuggyIPs` excludes it.
         conflict = table.explain_sharing_conflict(
             address, request.service, request.ports, request.sharing_key
         )
         return (
-            table.pools.locate(address) is pool
+            table.pools.pool_that_may_allocate(address) is pool
             and not conflict
             and not table.explain_host_or_reservation(address, request.service)
         )

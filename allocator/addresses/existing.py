@@ -166,7 +166,7 @@ class ExistingAddresses:
         For example, a single-stack Service has 192.0.2.10 of a pool, and K3s's ServiceLB has added the nodes'
         addresses.  A status that is possible as a whole stays as it is, even if it lies in no pool.
         """
-        in_pools = tuple(address for address in in_status if self._table.pools.containing(address))
+        in_pools = tuple(address for address in in_status if self._table.pools.pool_containing(address))
         for addresses in (in_status, in_pools):
             if is_one_per_family(addresses) and request.accepts_family(family_of_all(addresses)):
                 return addresses

@@ -28,7 +28,7 @@ def add_external_ips(request: AddressRequest, table: AllocationTable) -> Address
         address
         for address in dict.fromkeys(request.external)
         if not table.belongs_to_node(address)
-        and (pool := table.pools.containing(address)) is not None
+        and (pool := table.pools.pool_containing(address)) is not None
         and request.pool in ("", pool.name)
         and not explain_pool_exclusion(pool, request)
     )

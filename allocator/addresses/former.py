@@ -95,7 +95,7 @@ class FormerAddresses:
         # ALLOCATED_FROM names the pool of its addresses, and ADDRESS_POOL the pool that it requests.
         pool = service.annotations.get(ALLOCATED_FROM, "")
         # The pool only has a mistake.  The Service waits for the repair, unless it now requests another pool.
-        if pool in faulty_pools and service.annotation(ADDRESS_POOL) in ("", pool):
+        if pool in faulty_pools and service.metallb_annotation(ADDRESS_POOL) in ("", pool):
             return True
         assigned_pool = self._table.pools.pools.get(pool)
         # A pool of IPv6 suffixes, such as `::200-::250`, has no addresses while the LAN's prefix is unknown.
@@ -153,7 +153,7 @@ class FormerAddresses:
             self._table.reserve(replace(reservation, exclusive=False))
 
     def _lacks_pool(self, addresses: Collection[Address]) -> bool:
-        return any(self._table.pools.containing(address) is None for address in addresses)
+        return any(self._table.pools.pool_containing(address) is None for address in addresses)
 
     def _reserve(self, reservation: Reservation) -> None:
         self._table.reserve(reservation)

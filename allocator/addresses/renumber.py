@@ -22,14 +22,14 @@ def move_to_present_prefix(
     pool = pools.pools.get(pool_name)
     if pool is None or pool.prefix is None:
         return tuple(addresses)
-    return tuple(each if pools.containing(each) else pool.move_to_prefix(each) for each in addresses)
+    return tuple(each if pools.pool_containing(each) else pool.move_to_prefix(each) for each in addresses)
 
 
 def renumber(addresses: Iterable[Address], before: PoolIndex, after: PoolIndex) -> tuple[Address, ...]:
     """Return the successors of addresses when the pools `after` replace the pools `before`."""
     successors: list[Address] = []
     for address in addresses:
-        old_pool = before.containing(address)
+        old_pool = before.pool_containing(address)
         new_pool = after.pools.get(old_pool.name) if old_pool else None
         if old_pool is None or new_pool is None:
             successors.append(address)
@@ -45,6 +45,6 @@ def complete_suffixes(requested: Iterable[Address], pools: PoolIndex) -> tuple[A
     """Return a Service's requested addresses, with the pool's prefix before a suffix such as `::240`."""
     completed: list[Address] = []
     for address in requested:
-        pool = pools.find_suffix(address) if is_suffix(address) else None
+        pool = pools.pool_with_suffix_of(address) if is_suffix(address) else None
         completed.append(pool.move_to_prefix(address) if pool else address)
     return tuple(completed)

@@ -18,12 +18,12 @@ from crier.kube.model.addresses import (
     Address,
     Family,
     family_of_all,
+    format_quoted_list,
     parse_address,
     parse_valid_addresses,
-    quoted,
 )
-from crier.kube.model.service import MAX_SHARED_PORTS, Service, ServicePort, share_port
-from crier.ops.text import printable
+from crier.kube.model.service import MAX_SHARED_PORTS, Service, ServicePort, intern_port
+from crier.ops.text import escape_and_cut
 from crier.policy.common_mistakes import explain_useless_annotations
 
 _ONE: Final = "must be an IP address"
@@ -98,18 +98,18 @@ def requested_addresses(service: Service) -> tuple[Address, ...]:
     Raises:
         RequestError: the request is invalid.  The text is MetalLB's.
     """
-    annotation = service.annotation(names.LOAD_BALANCER_IPS)
+    annotation = service.metallb_annotation(names.LOAD_BALANCER_IPS)
     if annotation and service.load_balancer_ip:
         raise RequestError("service can not have both metallb.io/loadBalancerIPs and svc.Spec.LoadBalancerIP")
     if service.load_balancer_ip:
         try:
             return (parse_address(service.load_balancer_ip),)
         except ValueError:
-            shown = printable(service.load_balancer_ip, MAX_SHOWN)
+            shown = escape_and_cut(service.load_balancer_ip, MAX_SHOWN)
             raise RequestError(f'invalid spec.loadBalancerIP "{shown}": {_ONE}') from None
     if not annotation:
         return ()
-    invalid = f'invalid metallb.io/loadBalancerIPs: "{printable(annotation, MAX_SHOWN)}": {_ONE_OF_EACH}'
+    invalid = f'invalid metallb.io/loadBalancerIPs: "{escape_and_cut(annotation, MAX_SHOWN)}": {_ONE_OF_EACH}'
     if len(annotation) > MAX_LENGTH:
         raise RequestError(invalid)
     try:
@@ -123,7 +123,7 @@ def requested_addresses(service: Service) -> tuple[Address, ...]:
 def require_one_per_family(addresses: tuple[Address, ...]) -> None:
     """Raise RequestError if a Service names more than one address of a family."""
     if len(addresses) > 2:
-        raise RequestError(f"more than two addresses {quoted(addresses)}: {_ONE_OF_EACH}")
+        raise RequestError(f"more than two addresses {format_quoted_list(addresses)}: {_ONE_OF_EACH}")
     if len(addresses) == 2 and addresses[0].version == addresses[1].version:
         raise RequestError(f'"{addresses[0]}" "{addresses[1]}" has the same family: {_ONE_OF_EACH}')
 
@@ -138,13 +138,15 @@ def sharing_key(service: Service) -> SharingKey:
 
     The selector becomes the key's field `backend`.
     """
-    selector = service.selector if service.is_local else {}
+    selector = service.selector if service.has_local_policy else {}
     backend = ",".join(f"{name}={selector[name]}" for name in sorted(selector))
-    return SharingKey(service.annotation(names.ALLOW_SHARED_IP), backend, any_backend=service.shares_local)
+    return SharingKey(
+        service.metallb_annotation(names.ALLOW_SHARED_IP), backend, any_backend=service.shares_local
+    )
 
 
 def ports_of(service: Service) -> frozenset[ServicePort]:
-    return frozenset(share_port(port.protocol, port.port) for port in service.ports)
+    return frozenset(intern_port(port.protocol, port.port) for port in service.ports)
 
 
 def read_request(service: Service, namespace_labels: Mapping[str, str]) -> AddressRequest:
@@ -173,7 +175,7 @@ def read_request(service: Service, namespace_labels: Mapping[str, str]) -> Addre
         wants_dhcp=wants_dhcp,
         why_invalid=invalid,
         external=tuple(parse_valid_addresses(islice(service.external_ips, MAX_EXTERNAL))),
-        pool=service.annotation(names.ADDRESS_POOL),
+        pool=service.metallb_annotation(names.ADDRESS_POOL),
         ports=ports_of(service),
         listed_ports=service.ports or service.unshared_ports,
         tcp_ports=service.tcp_ports,

@@ -98,7 +98,7 @@ class HolderIndex:
 
     def add_namespace_to_key(self, address: Address, service: str, key: SharingKey) -> SharingKey:
         """Return the key, with the Service's namespace if the address's pool shares only within one."""
-        pool = self._pools.containing(address)
+        pool = self._pools.pool_containing(address)
         shares_widely = not key.shared_ip_annotation or pool is None or pool.shares_across_namespaces
         namespace = "" if shares_widely else service.partition("/")[0]
         return key if key.namespace == namespace else replace(key, namespace=namespace)
@@ -132,7 +132,7 @@ class HolderIndex:
     ) -> str:
         names = format_service_names(name for name in self._holders[address] if name != service)
         if replace(key, namespace=holder_key.namespace).matches(holder_key):
-            pool = self._pools.containing(address)
+            pool = self._pools.pool_containing(address)
             return f'pool {pool and pool.name} does not share "{address}" with another namespace: {names}'
         text = f'can\'t change sharing key for "{service}", address also in use by {names}'
         if key.shared_ip_annotation and key.shared_ip_annotation == holder_key.shared_ip_annotation:

@@ -12,7 +12,7 @@ from allocator import events
 from allocator.addresses.assignment import Assignment
 from allocator.events import ServiceEvent
 from crier.kube.model.addresses import Address, parse_valid_addresses
-from crier.kube.model.annotations import ALLOCATED_FROM, UNTRIED_ANNOTATION, deprecated
+from crier.kube.model.annotations import ALLOCATED_FROM, UNTRIED_ANNOTATION, list_with_old_prefix
 from crier.kube.model.service import Service
 
 
@@ -75,7 +75,7 @@ def plan_status_write(
     if has_addresses and has_pool and has_untried:
         return None
     # Warn of deprecated annotations only when the addresses change, and not with each write.
-    old_names = () if has_addresses else deprecated(service.annotations)
+    old_names = () if has_addresses else list_with_old_prefix(service.annotations)
     warnings = [events.deprecated_annotation(service.key, name) for name in old_names]
     return StatusWrite(
         service=service.key,

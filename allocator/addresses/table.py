@@ -30,7 +30,7 @@ from allocator.addresses.avoided import AvoidedAddresses, Risk
 from allocator.addresses.renumber import renumber
 from allocator.addresses.sharing import HolderIndex, format_service_names
 from allocator.steps import Steps, run_at_once
-from crier.kube.model.addresses import Address, Network, family_of_all, quoted
+from crier.kube.model.addresses import Address, Network, family_of_all, format_quoted_list
 from crier.kube.model.other_hosts import OtherHost
 from crier.kube.model.pool import Pool, PoolIndex
 from crier.kube.model.service import ServicePort
@@ -122,7 +122,7 @@ class AllocationTable:
 
     def is_dhcp_address(self, address: Address) -> bool:
         """Return whether a DHCP server has granted the address."""
-        pool = self._index.containing(address) if address.version == 4 else None
+        pool = self._index.pool_containing(address) if address.version == 4 else None
         return pool is not None and pool.uses_dhcp
 
     def belongs_to_node(self, address: Address) -> bool:
@@ -158,7 +158,7 @@ class AllocationTable:
         That holds for a Service with the API server's port.  Once a Service has the VIP, others may share it.
         `host.ports` are the API server's ports, and are empty for a gateway or a BGP peer.
         """
-        return host.is_behind(tcp_ports) or (bool(host.ports) and address in self._holders)
+        return host.is_api_server_on(tcp_ports) or (bool(host.ports) and address in self._holders)
 
     @property
     def taken(self) -> Mapping[Address, Taken]:
@@ -240,7 +240,7 @@ class AllocationTable:
         self, address: Address, pool: str, service: str, ports: frozenset[ServicePort], key: SharingKey
     ) -> bool:
         """Return whether the address is in the pool, and nothing keeps the Service from getting it."""
-        owner = self._index.locate(address)  # unlike `containing`, None for .0 and .255 with avoidBuggyIPs
+        owner = self._index.pool_that_may_allocate(address)  # None for .0 and .255 with avoidBuggyIPs
         if owner is None or owner.name != pool or self.explain_host_or_reservation(address, service):
             return False
         return not self.explain_sharing_conflict(address, service, ports, key)
@@ -275,9 +275,9 @@ class AllocationTable:
             family_of_all(assignment.addresses)
         except ValueError as problem:
             raise AssignmentError(str(problem)) from None
-        pool = self._index.locate_all(assignment.addresses)
+        pool = self._index.pool_that_may_allocate_all(assignment.addresses)
         if pool is None or pool.name != assignment.pool:
-            raise AssignmentError(f"{quoted(assignment.addresses)} is not allowed in config")
+            raise AssignmentError(f"{format_quoted_list(assignment.addresses)} is not allowed in config")
         service = assignment.service
         for address in assignment.addresses:
             if conflict := self.explain_sharing_conflict(
@@ -331,7 +331,7 @@ class AllocationTable:
         removed: list[Assignment] = []
         for assignment in assignments.values():
             addresses = renumber(assignment.addresses, before, self._index)
-            pool = self._index.locate_all(addresses)
+            pool = self._index.pool_that_may_allocate_all(addresses)
             try:
                 self.assign(replace(assignment, addresses=addresses, pool=pool.name if pool else ""))
             except AssignmentError:
@@ -418,7 +418,7 @@ class AllocationTable:
         for address in changed | self.avoided.external_ips.put(service, external_ips):
             self._update_range(address)
         # Only a cluster IP can leave a Service without an address.  An external IP is merely chosen last.
-        if any(map(self._index.containing, changed)):
+        if any(map(self._index.pool_containing, changed)):
             self._has_new_capacity = True
 
     def is_still_in_other_status(self, addresses: Iterable[Address], service: str) -> bool:

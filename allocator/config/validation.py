@@ -27,7 +27,7 @@ from crier.kube.model.bgpadvertisement import (
 from crier.kube.model.bgppeer import BgpPeerObject, read_bgp_peers
 from crier.kube.model.community import CommunityObject, read_communities
 from crier.kube.model.errors import quote
-from crier.kube.model.gateways import explain_invalid
+from crier.kube.model.gateways import explain_invalid_gateways
 from crier.kube.model.node import Node
 from crier.kube.model.pool import PoolIndex, PoolObject
 from crier.kube.model.states import CONFIGURATION_ERROR
@@ -186,7 +186,7 @@ def _find_likely_mistakes(objects: ConfigObjects, pools: PoolIndex) -> Iterator[
     node_in_pool: dict[str, str] = {}
     for address, node in find_node_addresses(objects.nodes, ()).items():
         # A pool entry that is exactly a node's address, such as 192.0.2.7/32, offers it on purpose.
-        if (found := pools.containing(address)) and not pools.has_single_entry(address):
+        if (found := pools.pool_containing(address)) and not pools.lists_as_single_address(address):
             node_in_pool.setdefault(found.name, f"{address} of {node}")
     for pool in objects.pools:
         explanations = [
@@ -209,7 +209,7 @@ def _find_likely_mistakes(objects: ConfigObjects, pools: PoolIndex) -> Iterator[
 def _check_gateways(pools: Iterable[PoolObject]) -> Iterator[ConfigFinding]:
     """Find the pools with an invalid annotation `crier.dev/gateways`, the routers of their subnets."""
     for pool in pools:
-        if why := explain_invalid(pool.gateways):
+        if why := explain_invalid_gateways(pool.gateways):
             yield ConfigFinding(
                 resources.IP_ADDRESS_POOLS, pool.namespace, pool.name, pool.uid, why, INVALID_GATEWAYS
             )

@@ -37,7 +37,7 @@ MAX_WRITES: Final = 2
 
 def with_node(write: StatusWrite, service: Service, node: str, *events: ServiceEvent) -> StatusWrite:
     """Add the node, its mark and these Events to a write for this Service."""
-    is_users_choice = service.is_pinned and node == service.annotations.get(NODE_ANNOTATION)
+    is_users_choice = service.is_pinned_by_user and node == service.annotations.get(NODE_ANNOTATION)
     return replace(
         write,
         node=node,
@@ -64,7 +64,7 @@ def make_node_write(service: Service, node: str, *events: ServiceEvent) -> Statu
 
 def is_node_chosen_by_crier(service: Service) -> bool:
     """Return whether the mark shows that Crier has chosen the Service's node."""
-    return _is_marked(service) and not service.is_pinned
+    return _is_marked(service) and not service.is_pinned_by_user
 
 
 def _is_marked(service: Service) -> bool:
@@ -85,8 +85,8 @@ class ChoiceMarks:
         if not service.annotations.get(NODE_ANNOTATION):
             return
         # The mark of a pinned Service is always removed, or a backup would lose the user's choice.
-        must_remove = service.is_pinned and _is_marked(service)
-        is_missing = not service.is_pinned and not _is_marked(service)
+        must_remove = service.is_pinned_by_user and _is_marked(service)
+        is_missing = not service.is_pinned_by_user and not _is_marked(service)
         if must_remove or (is_missing and self._writes[service.key] < MAX_WRITES):
             self._wrong[service.key] = None
 

@@ -19,7 +19,7 @@ from crier.election.cluster_state import Configuration
 from crier.kube.model.addresses import parse_address
 from crier.kube.model.advertisement import L2Advertisement
 from crier.kube.model.node import Node
-from crier.kube.model.node_facts import NodeFacts, combine
+from crier.kube.model.node_facts import NodeFacts, combine_node_facts
 from crier.kube.model.node_subnets import NodeSubnet
 from crier.kube.model.pool import Pool
 from crier.kube.model.service import Service
@@ -79,7 +79,7 @@ class NodeChooser:
         """
         with_speaker = {state.node for state in states if state.node}
         # What each speaker has published about its node.  Older speakers use their ConfigurationState for it.
-        facts = combine(node_leases, states)
+        facts = combine_node_facts(node_leases, states)
         subnets = find_node_subnets(nodes, facts)
         self.in_minority = {each.node for each in facts if each.in_minority} & with_speaker
         is_booting = bool(self.in_minority) or not with_speaker
@@ -111,7 +111,9 @@ class NodeChooser:
         if selection is None:
             return NodeChoice()
         # With the policy Cluster, no node is excluded for the lack of a pod.
-        anywhere = replace(service, external_traffic_policy="Cluster") if service.is_local else service
+        anywhere = (
+            replace(service, external_traffic_policy="Cluster") if service.has_local_policy else service
+        )
         decision = decide_candidates(anywhere, tuple(map(parse_address, addresses)), (), selection)
         if not decision.candidates:
             return NodeChoice()

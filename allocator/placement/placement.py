@@ -290,8 +290,7 @@ class Placement:
         statuses = list(chain.from_iterable(self._statuses.groups.get(key, ()) for key in group))
         state = self._read_vip_state(group, members, statuses)
         move = self._timing.find_due_move(group_key, state, now)
-        # `is_pinned`: a user has set the annotation.
-        if not state.placed_on or any(each.is_pinned for each in members):
+        if not state.placed_on or any(each.is_pinned_by_user for each in members):
             return
         former = failed_moves.find_node_to_return_to(statuses, state.placed_on)
         if self._may_return_to(former, state, now):
@@ -313,7 +312,7 @@ class Placement:
         # `pods.ready` names at most two nodes.  With pods on three, `placed_on` may seem to have none, and
         # the reason is wrong.  That is harmless: the speaker knows all pods, and then reports no safe target.
         node = self.chooser.nodes.get(placed_on) or Node(name=placed_on)
-        reason = find_move_reason(node, pods.ready, is_local=any(each.is_local for each in members))
+        reason = find_move_reason(node, pods.ready, is_local=any(each.has_local_policy for each in members))
         # The speaker that has the VIP reports in each ServiceL2Status to which node it can hand over without
         # resetting connections.  That counts only if this speaker is on the annotated node, and names the
         # same target for all Services of the group.
@@ -338,7 +337,7 @@ class Placement:
     def _may_move(self, service: Service, node: str) -> bool:
         addresses = self.vips.addresses_of(service.key)
         configuration = self.chooser.configuration
-        pool = configuration.pools.containing(parse_address(addresses[0])) if configuration else None
+        pool = configuration.pools.pool_containing(parse_address(addresses[0])) if configuration else None
         return pool is not None and self.chooser.may_move_to(node, service, addresses, pool.name)
 
     def take_writes(

@@ -16,7 +16,7 @@ from allocator.controller import Controller
 from allocator.events import ServiceEvent
 from crier.inspect.speaker_documents import HinderedServices, PoolUsage, ServiceAllocation
 from crier.kube.model.addresses import Network
-from crier.kube.model.pool import Counters, Pool, PoolObject, is_buggy
+from crier.kube.model.pool import Counters, Pool, PoolObject, ends_in_0_or_255
 from crier.kube.resources import IP_ADDRESS_POOLS
 
 MAX_INT64: Final = 2**63 - 1
@@ -47,7 +47,7 @@ def _count_buggy(network: Network) -> int:
     """Return how many addresses of an IPv4 network end in .0 or .255."""
     if network.prefixlen <= 24:
         return 2 * (network.num_addresses // 256)
-    return sum(map(is_buggy, {network.network_address, network.broadcast_address}))
+    return sum(map(ends_in_0_or_255, {network.network_address, network.broadcast_address}))
 
 
 def count_pool_addresses(pool: Pool, table: AllocationTable) -> Counters:

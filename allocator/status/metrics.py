@@ -12,7 +12,7 @@ from allocator.addresses.table import Usage
 from allocator.controller import Controller
 from allocator.status.document import MAX_INT64, pool_capacity
 from crier.ops import process_metrics
-from crier.ops.metrics import Family, Labels, Registry, Reported, reading
+from crier.ops.metrics import Family, Labels, Registry, Reported, unlabeled_metric
 
 _LEADER_METRICS: Final[tuple[tuple[str, str, Callable[[Controller], float]], ...]] = (
     (
@@ -77,7 +77,7 @@ def registry(
     return Registry(
         *_pool_metrics(controller),
         *(of_leader(*metric) for metric in _LEADER_METRICS),
-        reading(
+        unlabeled_metric(
             "crier_controller_leading",
             "1 in the controller that allocates addresses, 0 in the others.",
             leading,

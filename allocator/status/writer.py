@@ -30,8 +30,8 @@ from crier.kube.model.states import (
     ERROR,
     Result,
     condition_document,
-    find_condition,
-    judge,
+    make_validity_condition,
+    summarize_conditions,
 )
 from crier.kube.resources import CONFIGURATION_STATES, IP_ADDRESS_POOLS, PODS
 from crier.ops import logs
@@ -210,9 +210,12 @@ class ConfigStatusWriter:
             await self._create_state()
         state = self._controller.states.objects.get(key)
         existing = state.conditions if state is not None else ()
-        condition = find_condition(status_document.CONDITION_TYPE, "; ".join(self._controller.problems))
-        # `judge` derives the fields `result` (Valid or Invalid) and `errorSummary` from the conditions.
-        result, summary = judge([condition])
+        condition = make_validity_condition(
+            status_document.CONDITION_TYPE, "; ".join(self._controller.problems)
+        )
+        # `summarize_conditions` derives the fields `result` (Valid or Invalid) and `errorSummary` from the
+        # conditions.
+        result, summary = summarize_conditions([condition])
         has_current_condition = condition in existing
         written_result = (state.result, state.error_summary) if state is not None else None
         has_current_result = written_result == (result.value, summary)

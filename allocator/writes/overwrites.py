@@ -18,7 +18,7 @@ from typing import Final
 import msgspec
 
 from crier.kube.model.field_managers import OWN_MANAGER
-from crier.ops.text import printable
+from crier.ops.text import escape_and_cut
 
 MAX_UNDONE: Final = 3
 """Number of writes that another client may undo in a row before the controller waits."""
@@ -145,4 +145,4 @@ def name_last_writer(document: bytes) -> str:
     if not others:
         return "Another client, which the API does not name,"
     last = max(others, key=lambda entry: (entry.has_addresses, entry.time, entry.subresource == "status"))
-    return f'The client "{printable(last.manager, 100)}"'
+    return f'The client "{escape_and_cut(last.manager, 100)}"'

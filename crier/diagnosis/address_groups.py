@@ -27,14 +27,14 @@ class AddressGroup:
 def address_groups(cluster: ClusterState) -> tuple[AddressGroup, ...]:
     """Group the VIPs of the cluster.  Every VIP is in exactly one group."""
     addresses: dict[str, list[str]] = {}
-    for address, services in cluster.vips.items():
+    for address, services in cluster.services_by_vip.items():
         for service in services:
             addresses.setdefault(service, []).append(address)
     # `shared.groups` yields the sets of Services that are linked by shared addresses, also indirectly.
     shared = SharedAddresses()
     for service, service_addresses in addresses.items():
         shared.put(service, tuple(service_addresses))
-    groups = sorted(sorted(group) for group in shared.groups(cluster.vips))
+    groups = sorted(sorted(group) for group in shared.groups(cluster.services_by_vip))
     return tuple(
         AddressGroup(tuple(sorted(set(chain(*(addresses[service] for service in group))))), tuple(group))
         for group in groups

@@ -48,7 +48,9 @@ class Admission:
     def blocks_some_clients(self) -> bool:
         """True if the policies may admit some addresses outside the cluster, but not all."""
         all_policies = (*self.policies, *self.possible_policies)
-        return bool(all_policies) and not self.blocks_all_clients and not self.is_open_by(all_policies)
+        return (
+            bool(all_policies) and not self.blocks_all_clients and not self.admits_everyone_by(all_policies)
+        )
 
     @property
     def networks(self) -> tuple[str, ...]:
@@ -57,7 +59,7 @@ class Admission:
             network for policy in self.policies for network in list_admitted_networks(policy, self.ports)
         )
 
-    def is_open_by(self, policies: Sequence[NetworkPolicy]) -> bool:
+    def admits_everyone_by(self, policies: Sequence[NetworkPolicy]) -> bool:
         """Return whether these policies admit every client, in each IP family of the Service."""
         of_vips = {"IPv6" if ":" in vip else "IPv4" for vip in self.service.ingress_ips if vip}
         families = of_vips or self.service.ip_families or ("IPv4",)
@@ -102,8 +104,7 @@ class Admissions:
     def __init__(self, cluster: ClusterState) -> None:
         self._policies: dict[str, list[tuple[NetworkPolicy, Selector]]] = {}
         for policy in cluster.surroundings.policies:
-            # A policy `restricts` if it has the type Ingress.
-            if policy.restricts:
+            if policy.restricts_ingress:
                 # The last two arguments are for error messages, which are not needed here.
                 pods = parse_selector(policy.spec.pod_selector, "spec.podSelector", [])
                 self._policies.setdefault(policy.metadata.namespace or "", []).append((policy, pods))
@@ -112,7 +113,7 @@ class Admissions:
             if each.namespace in self._policies:
                 self._slices.setdefault(each.service_key, []).append(each)
 
-    def of(self, service: Service) -> Admission:
+    def for_service(self, service: Service) -> Admission:
         """Return the limits for the clients of a Service.  Pods are not read, so they are assumed to have the
         labels in the Service's selector.
         """

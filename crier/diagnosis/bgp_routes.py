@@ -73,7 +73,7 @@ class RouteReceivers:
             if speaker.document is not None
         }
 
-    def problems(self, peers: PeersByNode, address: str) -> dict[str, RouteFault]:
+    def find_route_faults(self, peers: PeersByNode, address: str) -> dict[str, RouteFault]:
         """Return the nodes whose route to this address has reached no peer, each with its first peer and the
         reason.
         """

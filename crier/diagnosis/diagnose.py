@@ -78,7 +78,11 @@ def diagnose(cluster: ClusterState | Survey) -> tuple[Finding, ...]:
 
 
 def _by_importance(finding: Finding) -> tuple[int, bool, int]:
-    return get_args(Severity).index(finding.severity), finding.is_effect, -len(finding.names("Address"))
+    return (
+        get_args(Severity).index(finding.severity),
+        finding.is_effect,
+        -len(finding.subject_names("Address")),
+    )
 
 
 def _link_effects_to_causes(findings: Sequence[Finding]) -> list[Finding]:

@@ -150,7 +150,7 @@ class Finding:
         matching = short_list(subject.name for subject in self.remedies if subject in subjects)
         return replace(self.with_remedy_for(subjects), about=matching or self.about)
 
-    def names(self, kind: Kind) -> tuple[str, ...]:
+    def subject_names(self, kind: Kind) -> tuple[str, ...]:
         """Return the names of the subjects of one kind."""
         return tuple(subject.name for subject in self.subjects if subject.kind == kind)
 

@@ -58,7 +58,9 @@ class Outage:
     """The reason that the speaker gives; "" if it gives none."""
 
 
-def moves(events: Iterable[Event], owners: Mapping[str, str] = MappingProxyType({})) -> tuple[Move, ...]:
+def reconstruct_moves(
+    events: Iterable[Event], owners: Mapping[str, str] = MappingProxyType({})
+) -> tuple[Move, ...]:
     """Return the moves, the newest first.
 
     The API server keeps Events for an hour, and of a repeated Event only the first and the last time.
@@ -150,7 +152,7 @@ class _Occurrence(NamedTuple):
     why: str
 
 
-def outages(events: Iterable[Event]) -> tuple[Outage, ...]:
+def reconstruct_outages(events: Iterable[Event]) -> tuple[Outage, ...]:
     """Return the periods in which no node served a Service, sorted by their start."""
     occurrences = sorted(
         _Occurrence(

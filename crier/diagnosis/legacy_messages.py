@@ -40,7 +40,7 @@ def read_remedy(remedy: str, command: str | None = None) -> Remedy:
     """Split a reported remedy into its words and its shell command.  Older pods report no `command`."""
     if command is None:
         command = found[1] if (found := _COMMAND.search(remedy)) else ""
-    return Remedy.read(remedy, command)
+    return Remedy.from_json_fields(remedy, command)
 
 
 def read_fix(group: HinderedServices) -> Fix | None:

@@ -182,13 +182,13 @@ def node_lines(cluster: ClusterState, vips: Iterable[VipLine]) -> tuple[NodeLine
     speakers = {speaker.node: speaker for speaker in in_order if speaker.node}
     # These speakers have reported whom they reach.  With `lacks_members`, a speaker's list is incomplete.
     with_full_member_list = {
-        node for node, each in cluster.documents.items() if each.members and not each.lacks_members
+        node for node, each in cluster.speaker_reports.items() if each.members and not each.lacks_members
     }
     reports = {name: states for name, states in cluster.member_reports.items() if states}
     vip_counts = Counter(node for vip in vips for node in vip.answering)
     # Several speakers watch each node.  The longest of their timeouts is shown.
     timeouts: dict[str, float] = {}
-    for document in cluster.documents.values():
+    for document in cluster.speaker_reports.values():
         for name, seconds in document.dataplane.failure_timeouts.items():
             timeouts[name] = max(seconds, timeouts.get(name, 0.0))
     return tuple(
@@ -276,7 +276,7 @@ def _session_line(session: SpeakerBgpSession) -> SessionLine:
 # ------------------------------------------------------------------------------------------------ pools
 
 
-def count_text(count: int) -> str:
+def format_large_count(count: int) -> str:
     """Format large numbers like 1.8e+19, the size of an IPv6 /64."""
     return f"{count:.1e}" if count >= 10**9 else str(count)
 

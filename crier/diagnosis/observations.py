@@ -101,16 +101,16 @@ class Observations:
         return self.services[0] if self.services else "SERVICE"
 
     @property
-    def serving_node(self) -> str:
+    def node_offering_own_address(self) -> str:
         """The node whose own address the VIP is on purpose; "" for a normal VIP."""
         return self.node_entry.node if self.node_entry else ""
 
     @property
-    def read_events(self) -> Remedy:
+    def advice_to_read_events(self) -> Remedy:
         return Remedy("read why in its events", format_command("crier", "events", self.service))
 
     @property
-    def test_from_lan(self) -> Remedy:
+    def advice_to_test_from_lan(self) -> Remedy:
         return Remedy(
             "test from a host on its network", format_command("crier", "why", self.service, "--lan", "eth0")
         )
@@ -144,14 +144,14 @@ class Observations:
             if report.anomaly and (report.answered_by or node not in self.cut_off)
         )
 
-    def is_proxy(self, mac: str) -> bool:
+    def is_proxy_arp_router(self, mac: str) -> bool:
         """Return True for a router that replies for the VIP only to forward its packets (proxy ARP).
 
         A router that has the VIP as its own address is no proxy, but a conflict.
         """
         return mac in self.arp_proxies and self.address not in self.routers.values()
 
-    def reply_age(self, report: SpeakerVip) -> float | None:
+    def self_check_age(self, report: SpeakerVip) -> float | None:
         """Return the seconds since a speaker's last self-check; None if there is no recent one."""
         if report.answered_at is None:
             return LEGACY_REPLY_AGE if report.answered_by else None

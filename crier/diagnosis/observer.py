@@ -1,7 +1,6 @@
 """Collects what is known about each VIP (an address of a LoadBalancer Service) into its `Observations`.
 
-`ClusterState` has the reports by speaker, Crier's pod on a node: `cluster.documents` has each one's `/status`
-(its own state), and `cluster.hosts` its `/host` (the node's interfaces and routes).  To judge 192.0.2.10, one
+`ClusterState` has the reports by speaker, Crier's pod on a node.  To judge 192.0.2.10, one
 needs what all speakers say about that address.  So this module sorts the reports by VIP, converts their times
 to this machine's clock, and drops those that prove nothing.  `checks/vip/` then judges each VIP, for `crier`
 and the status page.
@@ -21,7 +20,7 @@ from crier.diagnosis.admission import Admission, Admissions
 from crier.diagnosis.bgp_routes import RouteReceivers, merge_peers, planned_peers
 from crier.diagnosis.kube_proxy import kube_proxy_problem
 from crier.diagnosis.observations import Observations
-from crier.diagnosis.overwritten import find_overwritten
+from crier.diagnosis.overwritten import find_overwritten_services
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import Connection, HostDocument, KubeProxyStatus, SpeakerVip, WhyDocument
 from crier.kube.model.addresses import Address, parse_address
@@ -48,10 +47,10 @@ class _Observer:
     """Indexes the state of a cluster once, and then returns the `Observations` of any VIP."""
 
     def __init__(self, cluster: ClusterState) -> None:
-        self.vips = cluster.vips
+        self.vips = cluster.services_by_vip
         self._cluster = cluster
-        self._index = pool_index(cluster)
-        self._overwritten = find_overwritten(cluster, self._index)
+        self._index = build_pool_index(cluster)
+        self._overwritten = find_overwritten_services(cluster, self._index)
         """The Services whose status another load balancer overwrites."""
         self._node_addresses = find_node_addresses(cluster.nodes.values(), cluster.node_leases)
         """The node that has each address on one of its own interfaces."""
@@ -60,10 +59,10 @@ class _Observer:
         """The nodes' own addresses that a pool offers to Services on purpose, such as 192.0.2.1/32."""
         self._kube_proxies = read_kube_proxies(cluster)
         self._has_kube_proxy = cluster.has_kube_proxy
-        self._hosts = cluster.hosts
+        self._hosts = cluster.host_reports
         self._cut_off = {
             node
-            for node, document in cluster.documents.items()
+            for node, document in cluster.speaker_reports.items()
             if any(fault.reason == "cut_off" for fault in document.cannot_serve)
         }
         """The nodes whose ARP or NDP packets pass in neither direction on some LAN."""
@@ -81,22 +80,22 @@ class _Observer:
         """Return whether another load balancer has written this address into the status of the Services."""
         if not self._overwritten.keys() >= {*services}:
             return False
-        address = try_parse(text)
-        return address is None or self._index.containing(address) is None
+        address = parse_address_or_none(text)
+        return address is None or self._index.pool_containing(address) is None
 
     def observe(self, vip: str, services: Sequence[str]) -> Observations:
-        cluster, address = self._cluster, try_parse(vip)
+        cluster, address = self._cluster, parse_address_or_none(vip)
         peers = merge_peers(
             self._planned_peers[service] for service in services if service in self._planned_peers
         )
-        route_faults = self._receivers.problems(peers, vip) if peers else {}
+        route_faults = self._receivers.find_route_faults(peers, vip) if peers else {}
         pool = _find_pool(cluster, self._index, address, services)
         reports = self._reports.get(vip, {})
         return Observations(
             address=vip,
             services=tuple(services),
             pool=pool,
-            now=cluster.at,
+            now=cluster.read_at,
             reports=reports,
             # `_kube_proxies` has an entry for each speaker that has responded.
             reporting_nodes=self._kube_proxies.keys(),
@@ -123,7 +122,7 @@ class _Observer:
         if address not in self._tested_addresses:
             return {}
         admissions = Admissions(self._cluster)
-        of_services = [admissions.of(self._cluster.services[key]) for key in services]
+        of_services = [admissions.for_service(self._cluster.services[key]) for key in services]
         return {
             node: [each for each in tried if not find_skip_reason(self._cluster, of_services, node, each)]
             for node, tried in self._connections.items()
@@ -160,24 +159,26 @@ def find_skip_reason(
         may_differ = not cluster.has_kube_proxy and any(each.blocks_some_clients for each in admissions)
         return "a NetworkPolicy may block the nodes" if may_differ and connection.node != node else ""
     for each in admissions:
-        if blocker := each.find_blocking_policy(find_addresses(cluster, node), connection.address):
+        if blocker := each.find_blocking_policy(find_internal_ips(cluster, node), connection.address):
             return f"{blocker} may block the nodes"
     # The failure counts with kube-proxy, and also with a replacement whose health port shows a problem.
-    if cluster.has_kube_proxy or kube_proxy_problem(read_kube_proxies(cluster).get(node), cluster.at):
+    if cluster.has_kube_proxy or kube_proxy_problem(read_kube_proxies(cluster).get(node), cluster.read_at):
         return ""
     return "without kube-proxy, a node may serve only other hosts"
 
 
-def find_addresses(cluster: ClusterState, node: str) -> Sequence[str]:
+def find_internal_ips(cluster: ClusterState, node: str) -> Sequence[str]:
     """Return the internal IP addresses of a node; none if the node is unknown."""
     return cluster.nodes[node].internal_ips if node in cluster.nodes else ()
 
 
 def is_off_subnet(cluster: ClusterState, address: str) -> bool:
     """Return whether a node responds to ARP or NDP for a VIP that is in no subnet of any node."""
-    direct = {each.network for host in cluster.hosts.values() for each in host.routes if not each.gateway}
+    direct = {
+        each.network for host in cluster.host_reports.values() for each in host.routes if not each.gateway
+    }
     subnets = {each for each in direct if not each.endswith(("/0", "/32", "/128"))}
-    vips = {vip.address for each in cluster.documents.values() for vip in each.vips if vip.answering}
+    vips = {vip.address for each in cluster.speaker_reports.values() for vip in each.vips if vip.answering}
     return address in vips and bool(subnets) and not is_within(address, subnets | cluster.gateway_subnets)
 
 
@@ -192,14 +193,14 @@ def _reaches_speaker_in_subnet(host: HostDocument, address: str) -> bool:
 def _read_reports(cluster: ClusterState) -> dict[str, dict[str, SpeakerVip]]:
     """Return the newest report of each speaker, by address and node."""
     reports: dict[str, dict[str, SpeakerVip]] = {}
-    macs = cluster.macs
+    macs = cluster.node_macs
     for speaker in cluster.speakers:
         if speaker.document is None:
             continue
         document, why = speaker.document, speaker.why or WhyDocument(speaker.node)
         # The reports in `/why` follow newer self-checks, so they overwrite those in `/status`.
-        from_status = _correct_clock_skew(document.vips, document.time, cluster.at)
-        for report in (*from_status, *_correct_clock_skew(why.vips, why.time, cluster.at)):
+        from_status = _correct_clock_skew(document.vips, document.time, cluster.read_at)
+        for report in (*from_status, *_correct_clock_skew(why.vips, why.time, cluster.read_at)):
             # `claimed_by` is the MAC address of a foreign host that also replies for the VIP.  Speakers learn
             # the nodes' MAC addresses by gossip, so one without gossip takes another node for such a host.
             is_false_conflict = report.claimed_by in macs
@@ -214,13 +215,17 @@ def read_kube_proxies(cluster: ClusterState) -> dict[str, KubeProxyStatus]:
     `has_worked` in the result means that the node should have a kube-proxy.  If kube-proxy works on one node,
     it is expected on all.  If it works on none, a network plugin may have replaced it.
     """
-    works_somewhere = any(document.kube_proxy.state == "works" for document in cluster.documents.values())
+    works_somewhere = any(
+        document.kube_proxy.state == "works" for document in cluster.speaker_reports.values()
+    )
     # `proxy_mode` is the mode in kube-proxy's ConfigMap, or "" without one.
     has_config_map = bool(cluster.surroundings.proxy_mode)
     statuses = {}
-    for node, document in cluster.documents.items():
+    for node, document in cluster.speaker_reports.items():
         status = document.kube_proxy
-        clock_offset = cluster.at - document.time if document.time else 0.0  # older speakers report no time
+        clock_offset = (
+            cluster.read_at - document.time if document.time else 0.0
+        )  # older speakers report no time
         is_expected = works_somewhere or (has_config_map and status.has_worked)
         statuses[node] = KubeProxyStatus(status.state, status.at + clock_offset, has_worked=is_expected)
     return statuses
@@ -237,7 +242,7 @@ def _correct_clock_skew(vips: Sequence[SpeakerVip], node_time: float, now: float
     )
 
 
-def pool_index(cluster: ClusterState) -> PoolIndex:
+def build_pool_index(cluster: ClusterState) -> PoolIndex:
     """Return an index of the pools' valid addresses, including those from DHCP or the LAN's IPv6 prefix."""
     return PoolIndex(resolve_pools(cluster.dynamic_pools, read_pools(cluster.pools.values())[0]))
 
@@ -255,7 +260,7 @@ def _find_pool(
     If the newest version of a pool is invalid, the controller may still use the previous version.  Then the
     Services' annotation names the pool.
     """
-    if address is not None and (pool := index.locate(address)) is not None:
+    if address is not None and (pool := index.pool_that_may_allocate(address)) is not None:
         return pool.name
     for key in services:
         name = cluster.services[key].annotations.get(ALLOCATED_FROM, "")
@@ -265,7 +270,7 @@ def _find_pool(
     return ""
 
 
-def try_parse(text: str) -> Address | None:
+def parse_address_or_none(text: str) -> Address | None:
     """Parse an IP address.  Return None if `text` is something else, for example a host name."""
     try:
         return parse_address(text)
@@ -275,5 +280,5 @@ def try_parse(text: str) -> Address | None:
 
 def _sort_key(text: str) -> tuple[int, int, str]:
     """Return a key that sorts IPv4 before IPv6, and texts that are no address last."""
-    address = try_parse(text)
+    address = parse_address_or_none(text)
     return (address.version, int(address), text) if address else (9, 0, text)

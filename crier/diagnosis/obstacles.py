@@ -103,7 +103,7 @@ def describe_obstacle(why: str, reason: object, node: str = "") -> HinderedServi
     return HinderedServices(why, str(remedy), command=remedy.command, labeled_node=labeled_node)
 
 
-def find_obstacle(decision: ServiceDecision, *, has_bgp: bool = False) -> HinderedServices | None:
+def explain_no_candidate(decision: ServiceDecision, *, has_bgp: bool = False) -> HinderedServices | None:
     """Return why a Service has no candidate node in layer 2; None if it has one or needs none.
 
     If the cluster has BGP peers (`has_bgp`), a missing advertisement is probably a BGPAdvertisement.

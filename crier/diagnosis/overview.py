@@ -15,7 +15,7 @@ from typing import Final
 from crier.diagnosis.checks.survey import Survey
 from crier.diagnosis.diagnose import diagnose
 from crier.diagnosis.finding import Finding
-from crier.diagnosis.history import Move, Outage, moves, outages
+from crier.diagnosis.history import Move, Outage, reconstruct_moves, reconstruct_outages
 from crier.diagnosis.lines import (
     ControllerLine,
     NodeLine,
@@ -57,17 +57,19 @@ class Problem:
     """How sure the cause is: `seen` (observed), `follows` (from the configuration) or `possible`."""
 
     @classmethod
-    def of(cls, finding: Finding) -> Problem:
+    def from_finding(cls, finding: Finding) -> Problem:
         """Convert a finding.
 
         The text of a cause also says how many addresses or which Services it affects.
         """
-        addresses, remedy = finding.names("Address"), finding.remedy
+        addresses, remedy = finding.subject_names("Address"), finding.remedy
         # `explains` is set on a finding that is the cause of other findings.  It has collected their
         # addresses.
         effect = f"; it affects {len(addresses)} addresses" if finding.explains and addresses[1:] else ""
         # A finding about the controller has collected the Services that wait for an address.
-        if finding.names("Program") and (waiting_services := short_list(finding.names("Service"))):
+        if finding.subject_names("Program") and (
+            waiting_services := short_list(finding.subject_names("Service"))
+        ):
             effect = f"; no address for {waiting_services}"
         return cls(
             severity=STATUS_OF_SEVERITY[finding.severity],
@@ -86,7 +88,7 @@ class Problem:
 
     @property
     def fix(self) -> Remedy:
-        return Remedy.read(self.remedy, self.command)
+        return Remedy.from_json_fields(self.remedy, self.command)
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,9 +123,9 @@ class Overview:
         return not any(problem.severity == "error" for problem in self.problems)
 
     @property
-    def limit(self) -> str:
+    def untested_warning(self) -> str:
         """A sentence about what no check can show if only BGP announces a VIP; otherwise ""."""
-        is_routed = any(vip.is_only_routed for vip in self.vips)
+        is_routed = any(vip.is_bgp_only for vip in self.vips)
         return "Not tested: whether the routers accept the routes." if is_routed else ""
 
 
@@ -135,15 +137,15 @@ def overview(cluster: ClusterState) -> Overview:
     owners = {service: vip.owner for vip in survey.vips for service in vip.services}
     controllers = tuple(map(controller_line, cluster.controllers))
     return Overview(
-        at=format_time(cluster.at),
+        at=format_time(cluster.read_at),
         namespace=cluster.namespace,
         nodes=survey.nodes,
         pools=survey.pools,
         vips=survey.vips,
         controllers=controllers,
-        moves=moves(cluster.events, owners)[:MAX_MOVES],
-        outages=outages(cluster.events)[-MAX_MOVES:],
-        problems=tuple(Problem.of(each) for each in findings if each.severity != "skipped"),
+        moves=reconstruct_moves(cluster.events, owners)[:MAX_MOVES],
+        outages=reconstruct_outages(cluster.events)[-MAX_MOVES:],
+        problems=tuple(Problem.from_finding(each) for each in findings if each.severity != "skipped"),
         versions=count_versions(survey.nodes, controllers),
         unchecked=tuple(dict.fromkeys(each.check for each in findings if each.severity == "skipped")),
     )

@@ -24,10 +24,10 @@ correct at the moment.
 """
 
 
-def find_overwritten(cluster: ClusterState, pools: PoolIndex) -> dict[str, str]:
+def find_overwritten_services(cluster: ClusterState, pools: PoolIndex) -> dict[str, str]:
     """Return the affected Services by `namespace/name`, each with a text from the controller's Event."""
     oldest_valid, oldest_fresh = (
-        format_time(cluster.at - seconds) for seconds in (MAX_EVENT_AGE, FRESH_EVENT_AGE)
+        format_time(cluster.read_at - seconds) for seconds in (MAX_EVENT_AGE, FRESH_EVENT_AGE)
     )
     _, pool_errors = read_pools(cluster.pools.values())
     if pool_errors:  # the controller uses an earlier version of that pool, whose addresses are unknown here

@@ -57,7 +57,7 @@ def find_moves(
     """
     choices = _NodeChoices(cluster, usable)
     slices = group_by_service(cluster.slices)
-    failed_targets = find_failed_targets(cluster)
+    failed_targets = find_failed_move_targets(cluster)
     counts = Counter(owners.values())  # the VIPs of each node, after the moves in `due`
     due: list[Relocation] = []
     movable: dict[AddressGroup, tuple[str, Mobility]] = {}
@@ -71,12 +71,11 @@ def find_moves(
         members = [
             GroupMember(cluster.services[key], slices.get(key, ()), candidates) for key in group.services
         ]
-        # Pinned: a user has chosen the Service's node.
-        if any(member.service.is_pinned for member in members):
+        if any(member.service.is_pinned_by_user for member in members):
             continue
         # The due move, if any.  Its `targets` are the allowed nodes, and `rank_targets` prefers those with a
         # ready pod, and then those with the fewest VIPs.
-        move = find_move(owner, members, cluster.nodes, cluster.at)
+        move = find_move(owner, members, cluster.nodes, cluster.read_at)
         if move is not None and move.targets:
             failed = {node for key in group.services for node in failed_targets.get((key, owner), ())}
             # A target whose test has failed comes last.  `crier rebalance` tests it again.
@@ -84,7 +83,7 @@ def find_moves(
             due.append(Relocation(group, owner, target, is_due=True))
             counts.update({owner: -size, target: size})
         elif owner not in choices.leaving:
-            nodes = _find_spread_nodes(owner, members, choices.omit_leaving(candidates), cluster.at)
+            nodes = _find_spread_nodes(owner, members, choices.omit_leaving(candidates), cluster.read_at)
             # A `Mobility` is a group's number of addresses, and the nodes that may have it.
             movable[group] = owner, Mobility(size, nodes)
     return (*due, *_find_spreading_moves(movable, counts))
@@ -142,7 +141,7 @@ def _read_reports(cluster: ClusterState) -> tuple[dict[str, SpeakerVip], dict[st
     """Return for each VIP one speaker's report, and the nodes that have no working interface for it."""
     reports: dict[str, SpeakerVip] = {}
     without_interface: dict[str, set[str]] = defaultdict(set)
-    for node, document in cluster.documents.items():
+    for node, document in cluster.speaker_reports.items():
         for report in document.vips:
             reports[report.address] = report
             if not report.has_interface:
@@ -150,7 +149,7 @@ def _read_reports(cluster: ClusterState) -> tuple[dict[str, SpeakerVip], dict[st
     return reports, without_interface
 
 
-def find_failed_targets(cluster: ClusterState) -> dict[tuple[str, str], tuple[str, ...]]:
+def find_failed_move_targets(cluster: ClusterState) -> dict[tuple[str, str], tuple[str, ...]]:
     """Return the nodes through which a Service's test connections fail, by its key and its present node.
 
     The speaker on that node runs these tests before it hands the VIP over.
@@ -193,7 +192,7 @@ def _find_preferred(tiers: Tiers, usable: AbstractSet[str]) -> frozenset[str]:
     return next(filter(None, (tier.intersection(usable) for tier in tiers)), frozenset())
 
 
-def uneven_vips(
+def plan_rebalancing(
     cluster: ClusterState, vips: Iterable[VipLine], nodes: Iterable[NodeLine]
 ) -> tuple[Relocation, ...]:
     """Return the moves that spread the VIPs evenly over all nodes that work.

@@ -41,7 +41,7 @@ class Cause:
     """How sure the cause is: `seen` (observed), `follows` (from the configuration) or `possible`."""
 
     @classmethod
-    def of(cls, finding: Finding) -> Cause:
+    def from_finding(cls, finding: Finding) -> Cause:
         remedy = str(finding.remedy)
         return cls(finding.about, finding.text, remedy, finding.check, finding.background, finding.grade)
 
@@ -82,12 +82,12 @@ class VipLine:
     """Why the VIP does not work, or why its health is unknown."""
 
     @property
-    def is_only_routed(self) -> bool:
+    def is_bgp_only(self) -> bool:
         """True if BGP announces the VIP, and no node responds to ARP or NDP for it."""
         return bool(self.bgp_nodes) and not self.answering
 
     @property
-    def serving(self) -> set[str]:
+    def serving_nodes(self) -> set[str]:
         """The nodes that serve new connections."""
         in_layer2 = [node for node, share in self.shares.items() if share] or [self.owner]
         return {*in_layer2, *self.bgp_nodes} - {""}
@@ -96,8 +96,7 @@ class VipLine:
 def make_vip_line(observed: Observations, layer2: Sequence[str], vip_health: VipHealth) -> VipLine:
     """Summarise a VIP.  `layer2`: the nodes whose ServiceL2Status says that they announce its Services."""
     reports = observed.reports.values()
-    # `serving_node` is set only if the VIP is a node's own address.
-    owner = observed.serving_node or _find_owner(observed, layer2)
+    owner = observed.node_offering_own_address or _find_owner(observed, layer2)
     candidates = next((report.candidates for report in reports), ())
     interfaces = {name for report in reports if report.answering for name in report.interfaces or ()}
     return VipLine(
@@ -115,12 +114,12 @@ def make_vip_line(observed: Observations, layer2: Sequence[str], vip_health: Vip
         note=vip_health.note or observed.route_problem,
         shares=observed.reports[owner].shares if owner in observed.reports else {},
         seen=vip_health.evidence,
-        cause=Cause.of(vip_health.cause) if vip_health.cause else None,
+        cause=Cause.from_finding(vip_health.cause) if vip_health.cause else None,
     )
 
 
 def _list_protocols(observed: Observations, *, is_in_layer2: bool) -> Iterator[str]:
-    if observed.serving_node:
+    if observed.node_offering_own_address:
         yield NODE_PROTOCOL
     elif is_in_layer2:
         yield "layer2"

@@ -288,7 +288,7 @@ def find_nodes_allowed_by_endpoints(
     With externalTrafficPolicy Local, a node needs an endpoint.  If the endpoints name no node at all, they
     are not on single nodes: Cilium, for example, serves its Gateways on every node.
     """
-    if not service.is_local:
+    if not service.has_local_policy:
         return None
     names = find_serving_endpoint_nodes(slices)
     return None if names == {""} else names

@@ -102,7 +102,7 @@ class Move(NamedTuple):
 def find_move(owner: str, group: Sequence[GroupMember], nodes: Mapping[str, Node], now: float) -> Move | None:
     """Return the move that the VIPs of these Services should make from their owner; None if they should stay.
 
-    `now` is the Unix time.  A user's choice of a node is not considered: see `Service.is_pinned`.
+    `now` is the Unix time.  A user's choice of a node is not considered: see `Service.is_pinned_by_user`.
     """
     if owner not in nodes:
         return None

@@ -21,7 +21,7 @@ def find_status_addresses_in_pools(service: Service, pools: PoolIndex) -> tuple[
             address = parse_address(text)
         except ValueError:
             continue  # a host name
-        if pools.containing(address) is not None:
+        if pools.pool_containing(address) is not None:
             own.setdefault(address, text)
     return tuple(own.values())
 

@@ -111,7 +111,7 @@ def find_pool_or_obstacle(
     ips = parse_status_addresses(service)
     if ips is None:
         return NotAnnounceable.INVALID_ADDRESS
-    pool = configuration.pools.locate_all(ips)
+    pool = configuration.pools.pool_that_may_allocate_all(ips)
     if pool is None:
         return NotAnnounceable.NOT_IN_POOL
     if not node_addresses:  # saves hashing each address
@@ -136,7 +136,7 @@ def _omit_node_addresses(
 
 def find_serving_node(address: Address, user: AddressUser, pools: PoolIndex) -> str:
     """Return the node whose kubelet reports the address, if a pool names exactly that address; else ""."""
-    if isinstance(user, NodeAddress) and user.is_from_kubelet and pools.has_single_entry(address):
+    if isinstance(user, NodeAddress) and user.is_from_kubelet and pools.lists_as_single_address(address):
         return user.node
     return ""
 

@@ -30,7 +30,7 @@ from crier.kube.model.distributions import Distribution, choose_for_cluster
 from crier.kube.model.dynamic_pools import DynamicState
 from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.node import Node
-from crier.kube.model.node_facts import NodeFacts, combine
+from crier.kube.model.node_facts import NodeFacts, combine_node_facts
 from crier.kube.model.pool import PoolObject
 from crier.kube.model.service import Service
 from crier.kube.model.states import ConfigurationState, ServiceBgpStatus, ServiceL2Status
@@ -80,7 +80,7 @@ class ClusterState:
 
     namespace: str
     """Crier's namespace."""
-    at: float
+    read_at: float
     """Time at which the cluster was read (Unix time)."""
     services: Mapping[str, Service] = field(default_factory=dict)
     """The Services by `namespace/name`."""
@@ -116,23 +116,23 @@ class ClusterState:
     """The objects that could not be decoded, each with the reason."""
     surroundings: Surroundings = field(default_factory=Surroundings)
     """Objects of other programs, such as NetworkPolicies."""
-    forbidden: bool = False
+    lacks_permission: bool = False
     """True if at least one of the `read_errors` is a missing permission."""
 
     @cached_property
-    def documents(self) -> Mapping[str, SpeakerDocument]:
+    def speaker_reports(self) -> Mapping[str, SpeakerDocument]:
         """The `/status` documents of the speakers that responded, by node."""
         return {speaker.node: speaker.document for speaker in self.speakers if speaker.document}
 
     @cached_property
-    def hosts(self) -> Mapping[str, HostDocument]:
+    def host_reports(self) -> Mapping[str, HostDocument]:
         """The `/host` documents by node."""
         return {speaker.node: speaker.host for speaker in self.speakers if speaker.host}
 
     @cached_property
-    def macs(self) -> AbstractSet[str]:
+    def node_macs(self) -> AbstractSet[str]:
         """The MAC addresses of the nodes."""
-        return {each.mac for host in self.hosts.values() for each in host.interfaces if each.mac}
+        return {each.mac for host in self.host_reports.values() for each in host.interfaces if each.mac}
 
     @cached_property
     def nodes_without_speaker(self) -> Mapping[str, str]:
@@ -142,7 +142,9 @@ class ClusterState:
     @cached_property
     def routers(self) -> Mapping[str, str]:
         """The addresses of the nodes' routers, by MAC address."""
-        return {route.gateway_mac: route.gateway for host in self.hosts.values() for route in host.routes}
+        return {
+            route.gateway_mac: route.gateway for host in self.host_reports.values() for route in host.routes
+        }
 
     @cached_property
     def arp_proxies(self) -> AbstractSet[str]:
@@ -150,20 +152,20 @@ class ClusterState:
 
         Such a router forwards the packets, so its reply for a VIP is no address conflict.
         """
-        hosts = self.hosts
+        hosts = self.host_reports
         # These are the MAC addresses through which speakers have reached other nodes' gossip ports (`tcp` has
         # no error).  One that is a router's, and no node's, shows proxy ARP.
         node_macs_seen = {
             each.mac for host in hosts.values() for each in host.gossip if each.name in hosts and not each.tcp
         }
-        return (node_macs_seen & self.routers.keys()) - self.macs - {""}
+        return (node_macs_seen & self.routers.keys()) - self.node_macs - {""}
 
     @cached_property
     def gateway_subnets(self) -> AbstractSet[str]:
         """The subnets of the routers in the pools' annotation `crier.dev/gateways`, as `ROUTER/PREFIX`.
         Nodes send replies to these routers, and need no address of their own in these subnets.
         """
-        gateways = (each for document in self.documents.values() for each in document.gateways)
+        gateways = (each for document in self.speaker_reports.values() for each in document.gateways)
         return {each.gateway for each in gateways if each.interface}
 
     @cached_property
@@ -178,7 +180,7 @@ class ClusterState:
         A reply on kube-proxy's health port is no proof, because plugins that replace kube-proxy may serve
         that port, too.
         """
-        return any(host.kube_proxy for host in self.hosts.values())
+        return any(host.kube_proxy for host in self.host_reports.values())
 
     @cached_property
     def members(self) -> Sequence[tuple[str, SpeakerMember]]:
@@ -187,7 +189,9 @@ class ClusterState:
         In a large cluster, most speakers leave out the members that they reach.  To count speakers, use
         `member_reports`.
         """
-        return [(node, member) for node, document in self.documents.items() for member in document.members]
+        return [
+            (node, member) for node, document in self.speaker_reports.items() for member in document.members
+        ]
 
     @cached_property
     def member_reports(self) -> Mapping[str, Counter[SpeakerMember]]:
@@ -198,7 +202,7 @@ class ClusterState:
         it is reachable.
         """
         # With `lacks_members`, a speaker's list is incomplete, so it says nothing about omitted members.
-        documents = {node: each for node, each in self.documents.items() if not each.lacks_members}
+        documents = {node: each for node, each in self.speaker_reports.items() if not each.lacks_members}
         with_short_list = {node for node, document in documents.items() if document.reaches_others}
         reports: dict[str, Counter[SpeakerMember]] = {}
         short_lists_with = Counter[str]()  # for each member, the number of short lists that have it
@@ -218,7 +222,7 @@ class ClusterState:
 
     def speaker_flag(self, name: str) -> str:
         """Return the value of a flag of the speakers; "" if it is not set.  All have the same flags."""
-        return self.speakers[0].pod.flag(name) if self.speakers else ""
+        return self.speakers[0].pod.flag_value(name) if self.speakers else ""
 
     def with_services(self, services: Mapping[str, Service]) -> ClusterState:
         """Return the state with these Services, without the Events of deleted ones of the same names."""
@@ -230,11 +234,11 @@ class ClusterState:
         )
         return replace(self, services=services, events=tuple(events))
 
-    def serves(self, service: Service) -> bool:
+    def serves_class_of(self, service: Service) -> bool:
         """Return whether a Service has the loadBalancerClass of the speakers."""
         return (service.load_balancer_class or "") == self.speaker_flag("lb-class")
 
-    def placements(self, service: str) -> dict[str, ServicePlacement]:
+    def placements_by_speaker(self, service: str) -> dict[str, ServicePlacement]:
         """Return each speaker's list of the nodes that may announce a Service, given as `namespace/name`."""
         plans = {speaker.node: speaker.why.services for speaker in self.speakers if speaker.why}
         return {node: services[service] for node, services in plans.items() if service in services}
@@ -244,7 +248,7 @@ class ClusterState:
         """What speakers publish about their nodes, such as addresses and subnets.  Older speakers use their
         ConfigurationState for that instead of a Lease, so both are combined.
         """
-        return combine(self.leases, self.states)
+        return combine_node_facts(self.leases, self.states)
 
     @cached_property
     def down_nodes(self) -> Mapping[str, str]:
@@ -255,12 +259,12 @@ class ClusterState:
         return dict(sorted(pair for document in documents for pair in document.down_nodes.items()))
 
     @cached_property
-    def vips(self) -> Mapping[str, Sequence[str]]:
+    def services_by_vip(self) -> Mapping[str, Sequence[str]]:
         """All addresses of Services of the speakers' class, each with the Services that have it, sorted."""
         vips: dict[str, list[str]] = {}
         for key, service in sorted(self.services.items()):
             # Without a speaker pod, the class is unknown, so all Services count.
-            is_served = self.serves(service) or not self.speakers
+            is_served = self.serves_class_of(service) or not self.speakers
             if service.is_load_balancer and is_served:
                 for ip in filter(None, service.ingress_ips):
                     vips.setdefault(ip, []).append(key)

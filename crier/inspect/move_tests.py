@@ -19,13 +19,13 @@ def is_testable(service: Service) -> bool:
     return bool(service.tcp_ports) and not service.has_source_ranges
 
 
-def choose_service(group: Iterable[Service]) -> Service | None:
+def choose_testable_service(group: Iterable[Service]) -> Service | None:
     """Return the one of the Services on an address that a test should use; None if none can be tested.
 
     A Service with externalTrafficPolicy Local shows the most, because the new node needs a working pod for
     it.
     """
-    return max(filter(is_testable, group), key=lambda service: service.is_local, default=None)
+    return max(filter(is_testable, group), key=lambda service: service.has_local_policy, default=None)
 
 
 def find_failed_addresses(results: Iterable[LanConnection]) -> set[str]:

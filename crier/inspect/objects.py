@@ -220,9 +220,9 @@ class ProgramPod:
     changed: str = ""
     """Time at which the pod became ready or unready, or of its creation (RFC 3339)."""
 
-    def flag(self, name: str) -> str:
+    def flag_value(self, name: str) -> str:
         """Return the value of a flag, named without dashes; "" if it is not set."""
-        return flag_of(self.arguments, name)
+        return read_flag_value(self.arguments, name)
 
     @classmethod
     def decode(cls, data: bytes) -> ProgramPod:
@@ -271,7 +271,7 @@ def find_component(labels: Mapping[str, str], variables: Iterable[str]) -> str:
     return labels.get("app.kubernetes.io/component", "") if is_load_balancer else ""
 
 
-def flag_of(arguments: Sequence[str], name: str) -> str:
+def read_flag_value(arguments: Sequence[str], name: str) -> str:
     """Return the value of `--name value` or `--name=value`; "true" if it has none; "" if it is absent."""
     for index, text in enumerate(arguments):
         given, separator, value = text.lstrip("-").partition("=")

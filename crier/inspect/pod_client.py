@@ -121,7 +121,7 @@ class PodClient:
         path, _, optional = path.partition("#")
         headers = {OPTIONAL_QUERY: optional} if optional else {}
         timeout = min(timeout, self.timeout)
-        port = port_of(pod)
+        port = metrics_port_of(pod)
         token_header = PROXIED_TOKEN if self._via is Via.PROXY else "Authorization"
         headers[token_header] = f"Bearer {await self._get_token()}"
         get = self._through_proxy if self._via is Via.PROXY else self._directly
@@ -220,9 +220,9 @@ class PodClient:
         raise Unreachable(reason)
 
 
-def port_of(pod: ProgramPod) -> int:
+def metrics_port_of(pod: ProgramPod) -> int:
     """Return the port on which a pod serves its documents."""
-    given = pod.flag("port")
+    given = pod.flag_value("port")
     return int(given) if given.isdecimal() and 0 < int(given) < 65536 else DEFAULT_PORT
 
 

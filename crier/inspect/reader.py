@@ -130,7 +130,7 @@ class ClusterReader:
         self._read_errors: dict[str, str] = {}
         self._unknown_kinds: list[str] = []
         self._invalid_objects: dict[ObjectName, str] = {}
-        self._forbidden = False
+        self._lacks_permission = False
         self._speakers: dict[str, Speaker] = {}
         self._completer = DocumentCompleter()
         self._controllers: list[Controller] = []
@@ -171,7 +171,7 @@ class ClusterReader:
         except (NotFound, DecodeError):
             pass
         except ApiError as problem:
-            self._forbidden |= isinstance(problem, Forbidden)
+            self._lacks_permission |= isinstance(problem, Forbidden)
             self._read_errors[resources.LEASES.plural] = problem.message
         return DynamicState()
 
@@ -185,7 +185,7 @@ class ClusterReader:
         objects = self._objects
         return ClusterState(
             namespace=self._namespace,
-            at=time.time(),
+            read_at=time.time(),
             slices=objects.get("endpointslices", ()),
             nodes={node.name: node for node in objects.get("nodes", ())},
             pools={pool.name: pool for pool in objects.get("ipaddresspools", ())},
@@ -208,7 +208,7 @@ class ClusterReader:
             unread={**dict.fromkeys(left_out, NOT_NEEDED), **surroundings.unread},
             surroundings=surroundings,
             invalid_objects=dict(sorted(self._invalid_objects.items())),
-            forbidden=self._forbidden,
+            lacks_permission=self._lacks_permission,
         ).with_services({service.key: service for service in objects.get("services", ())})
 
     async def _list_events(self, source: Source, options: ReadOptions) -> None:
@@ -261,7 +261,7 @@ class ClusterReader:
             )
         except ApiError as problem:
             if not (source.optional and isinstance(problem, Forbidden)):
-                self._forbidden |= isinstance(problem, Forbidden)
+                self._lacks_permission |= isinstance(problem, Forbidden)
                 self._read_errors[kind.plural] = problem.message
         self._objects[kind.plural] = (*self._objects.get(kind.plural, ()), *objects)
 

@@ -24,7 +24,13 @@ from typing import Final, TypeVar
 from msgspec.structs import replace
 
 from crier.election.candidate_list import Candidates, Tiers
-from crier.inspect.speaker_documents import CandidateGroup, SpeakerDocument, SpeakerVip, WhyDocument, digest
+from crier.inspect.speaker_documents import (
+    CandidateGroup,
+    SpeakerDocument,
+    SpeakerVip,
+    WhyDocument,
+    checksum_candidates,
+)
 
 FULL_VIEW_SPEAKERS: Final = 10
 """Number of speakers from which the view `all` is requested."""
@@ -106,7 +112,7 @@ class DocumentCompleter:
         services = {}
         for key, placement in document.services.items():
             if placement.candidates:
-                self._candidates_by_digest[digest(placement.candidates)] = placement.candidates
+                self._candidates_by_digest[checksum_candidates(placement.candidates)] = placement.candidates
             candidates = self._candidates_by_digest.get(placement.digest, placement.candidates)
             services[key] = replace(placement, candidates=self._intern(candidates))
         return replace(document, services=services)

@@ -539,7 +539,7 @@ class ServicePlacement(msgspec.Struct, frozen=True):
     """In the view `own`, instead of `candidates` and `nodes`: a checksum of the candidates."""
 
 
-def digest(candidates: Iterable[str]) -> int:
+def checksum_candidates(candidates: Iterable[str]) -> int:
     """Return a checksum of the candidates and their order."""
     return zlib.crc32(" ".join(candidates).encode())
 

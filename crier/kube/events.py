@@ -105,7 +105,7 @@ class Aggregator:
 
         `now` is the Unix time in seconds.
         """
-        if not self._limit.take(about, now):
+        if not self._limit.try_acquire(about, now):
             return None
         message = message if len(message) <= MAX_MESSAGE else message[: MAX_MESSAGE - 3] + "..."
         same = (about, kind, reason, message)

@@ -60,7 +60,7 @@ async def serve(
     Raises BadTls if a TLS setting is invalid, and OSError if the port cannot be used.
     """
     # The stamp has the modification times of the certificate's files.  It is None if they cannot be read.
-    stamp = tls.stamp()
+    stamp = tls.read_modification_times()
     context = tls.context()
     await tls.load(context)
     guard = Reviewer(api).review  # the server calls it before each request, which it can refuse
@@ -70,7 +70,7 @@ async def serve(
         )
         while True:
             await trio.sleep(RELOAD_INTERVAL)
-            if (new_stamp := tls.stamp()) not in (stamp, None):
+            if (new_stamp := tls.read_modification_times()) not in (stamp, None):
                 try:
                     await tls.load(context)
                 except BadTls as problem:  # the old certificate stays in use
@@ -150,7 +150,7 @@ class Reviewer:
                 return cached_refusal
         # Count the token as refused until the API responds.  Otherwise concurrent requests would bypass the
         # limit.
-        if not self._refusals.take(request.client, trio.current_time()):
+        if not self._refusals.try_acquire(request.client, trio.current_time()):
             return Response.text(f"too many refused tokens; try again in {REFUSAL_INTERVAL:g} s\n", 429)
         try:
             refusal = await self._authorize(token.strip(), request.path)
@@ -158,7 +158,7 @@ class Reviewer:
             log.warning("scrape_not_reviewed", error=problem)
             return Response.text("the Kubernetes API could not be asked\n", 503)
         if refusal is None:
-            self._refusals.give_back(request.client)
+            self._refusals.refund(request.client)
         self._decisions[key] = (refusal, trio.current_time() + DECISION_LIFETIME)
         while len(self._decisions) > MAX_REMEMBERED:
             self._decisions.popitem(last=False)

@@ -33,7 +33,7 @@ class SelectedLabels:
         self._mirrors.append(mirror)
         return mirror
 
-    def need(self, keys: Iterable[str]) -> bool:
+    def keep_keys(self, keys: Iterable[str]) -> bool:
         """Keep the labels with these keys from now on. Return True if all objects have them already.
 
         Otherwise the objects are read again. Until then, do not use the new selectors: they would find none

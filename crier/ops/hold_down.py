@@ -18,7 +18,8 @@ MAX_HOLD: Final = 3600.0
 
 
 class HoldDown:
-    """The dampened state of one test.  Call `fail` or `succeed` with each result, and read `is_down`.
+    """The dampened state of one test.  Call `record_failure` or `record_success` with each result, and read
+    `is_down`.
 
     After the first failure, one success is enough, because an administrator has probably repaired the fault.
     """
@@ -31,14 +32,14 @@ class HoldDown:
         """The time of the first success since the last failure; infinity if there is none."""
         self._recovered_at = -math.inf
 
-    def fail(self, now: float) -> None:
+    def record_failure(self, now: float) -> None:
         if not self.is_down:
             has_failed_lately = now - self._recovered_at < MAX_HOLD
             self._hold = min(max(2 * self._hold, FIRST_HOLD), MAX_HOLD) if has_failed_lately else 0.0
         self.is_down = True
         self._succeeds_since = math.inf
 
-    def succeed(self, now: float) -> None:
+    def record_success(self, now: float) -> None:
         self._succeeds_since = min(self._succeeds_since, now)
         if self.is_down and now >= self._succeeds_since + self._hold:
             self.is_down = False

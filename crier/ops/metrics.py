@@ -90,7 +90,7 @@ class Reported:
         return self._read()
 
 
-def reading(name: str, text: str, read: Callable[[], float]) -> Reported:
+def unlabeled_metric(name: str, text: str, read: Callable[[], float]) -> Reported:
     """Return a metric without labels.  It is a counter if its name ends in `_total`, otherwise a gauge."""
     kind: Kind = "counter" if name.endswith("_total") else "gauge"
     return Reported(name, text, kind, lambda: [((), float(read()))])

@@ -54,7 +54,7 @@ class RateLimit:
         """How many events each key has left, and the time for which this was computed. The key used last
         comes last."""
 
-    def take(self, key: Hashable, now: float) -> bool:
+    def try_acquire(self, key: Hashable, now: float) -> bool:
         """Count an event for the key. Return False if it is not allowed now."""
         left, counted_at = self._left.pop(key, (self._burst, now))
         left = min(self._burst, left + max(0.0, now - counted_at) / self._interval)
@@ -64,8 +64,8 @@ class RateLimit:
             del self._left[next(iter(self._left))]
         return allowed
 
-    def give_back(self, key: Hashable) -> None:
-        """Allow the key one more event, to undo a call of `take`."""
+    def refund(self, key: Hashable) -> None:
+        """Allow the key one more event, to undo a call of `try_acquire`."""
         if key in self._left:
             left, counted_at = self._left[key]
             self._left[key] = (left + 1.0, counted_at)

@@ -22,7 +22,7 @@ class Remedy(NamedTuple):
         return ": ".join(filter(None, self))
 
     @classmethod
-    def read(cls, remedy: str, command: str) -> Remedy:
+    def from_json_fields(cls, remedy: str, command: str) -> Remedy:
         """Return the remedy of a JSON document, from its fields `remedy` and `command`."""
         return cls(remedy.removesuffix(command).removesuffix(": "), command)
 
@@ -47,7 +47,7 @@ def edit_service(key: str) -> str:
     return kubectl_edit_command("service", namespace or "default", name)
 
 
-def describe_slices(namespace: str, service: str) -> str:
+def describe_slices_command(namespace: str, service: str) -> str:
     """Return the command that shows the EndpointSlices of a Service."""
     return kubectl(namespace, "describe", "endpointslices", "-l", f"kubernetes.io/service-name={service}")
 
@@ -57,7 +57,7 @@ def tcpdump_remedy(words: str, node: str, *condition: str) -> Remedy:
     return Remedy(f"{words}; on {node}", format_command("tcpdump", "-eni", "any", *condition))
 
 
-def watch_arp(words: str, node: str, address: str) -> Remedy:
+def tcpdump_arp_remedy(words: str, node: str, address: str) -> Remedy:
     """Return a remedy that shows the ARP packets for an address on a node, or for IPv6 all ICMPv6."""
     condition = ("icmp6",) if ":" in address else ("arp", "host", address)
     return tcpdump_remedy(words, node, *condition)

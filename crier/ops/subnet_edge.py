@@ -6,7 +6,9 @@ from collections.abc import Iterable
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 
 
-def subnet_edge(address: IPv4Address | IPv6Address, subnets: Iterable[IPv4Network | IPv6Network]) -> str:
+def explain_reserved_address(
+    address: IPv4Address | IPv6Address, subnets: Iterable[IPv4Network | IPv6Network]
+) -> str:
     """Return a warning for a VIP that is the first or last address of a subnet of the nodes.
 
     Such a VIP does not work.  In IPv4 it is the network or the broadcast address.  In IPv6 the first address

@@ -15,7 +15,7 @@ LIMIT: Final = 500
 """Default limit for the length of a text, in characters."""
 
 
-def printable(text: str, limit: int = LIMIT) -> str:
+def escape_and_cut(text: str, limit: int = LIMIT) -> str:
     """Return the text on one line, without control characters, and at most `limit` characters long.
 
     A control character becomes its Python escape, such as `\\x1b`. Line breaks and tabs become spaces. If the
@@ -49,17 +49,17 @@ def format_ranges(numbers: Iterable[int], most: int = 10) -> str:
     return f"{shown} and {more} more" if more else shown
 
 
-def find_variable(text: str) -> str:
+def find_unsubstituted_variable(text: str) -> str:
     """Return the first `${NAME}` or `$(NAME)` in a text, which nothing has substituted; "" if none."""
     found = re.search(r"\$\{\w{1,100}(:?[-=][^{}]{0,100})?\}|\$\(\w{1,100}\)", text)
-    return printable(found[0]) if found else ""
+    return escape_and_cut(found[0]) if found else ""
 
 
-def escape(text: str) -> str:
+def escape_html(text: str) -> str:
     """Return the text in printable form and escaped for HTML."""
     import html  # it takes a third of a megabyte, which speakers do not need
 
-    return html.escape(printable(text))
+    return html.escape(escape_and_cut(text))
 
 
 def _shown(char: str) -> str:

@@ -3,8 +3,8 @@
 The controller reports the results as Events, and `crier doctor` and `crier check` print them.
 
 `DECLARED` has the valid annotations of Services, and `ON_ANY_KIND` those of all kinds.  `CRIER_EQUIVALENTS`
-maps the annotations of other load balancers to Crier's.  `find_field` returns the field of the spec that
-replaces a cloud provider's annotation.  Egress is the SNAT of a Service's pods to its address.
+maps the annotations of other load balancers to Crier's.  `find_replacing_field` returns the field of the spec
+that replaces a cloud provider's annotation.  Egress is the SNAT of a Service's pods to its address.
 """
 
 from __future__ import annotations
@@ -33,16 +33,16 @@ from crier.kube.model.annotations import (
     SHARE_LOCAL_ANNOTATION,
     Annotations,
     Name,
-    find_field,
+    find_replacing_field,
     is_for_other_load_balancer,
-    is_misspelled,
+    is_ineffective,
     read_choice,
 )
-from crier.kube.model.annotations import read as read_annotation
+from crier.kube.model.annotations import read_with_either_prefix as read_annotation
 from crier.kube.model.egress import NO_EFFECT, EgressMistake, read_egress
 from crier.kube.model.pool import Pool
 from crier.kube.model.service import Service
-from crier.ops.text import find_variable
+from crier.ops.text import find_unsubstituted_variable
 from crier.policy.node_entries import NodeEntry
 
 MAX_UNKNOWN: Final = 5
@@ -83,10 +83,10 @@ def explain_useless_annotations(service: Service) -> tuple[str, ...]:
     """
     is_set = {
         "loadBalancerSourceRanges": service.has_source_ranges,
-        "externalTrafficPolicy": service.is_local,
+        "externalTrafficPolicy": service.has_local_policy,
     }
     annotations = service.annotations
-    to_check = {key: annotations[key] for key in annotations if not is_set.get(find_field(key))}
+    to_check = {key: annotations[key] for key in annotations if not is_set.get(find_replacing_field(key))}
     return (*explain_unknown_annotations(to_check), *_explain_egress_networks(service))
 
 
@@ -135,7 +135,7 @@ def explain_useless_on_node_address(
         yield f'annotation "{key}" has no effect for this address: {reason}, and gets no SNAT'
     if len(own) < len(addresses):
         return  # the remaining annotations apply to the address of the other IP family
-    if service.is_pinned:  # a user has chosen its node
+    if service.is_pinned_by_user:  # a user has chosen its node
         yield f'annotation "{NODE_ANNOTATION}" has no effect: {reason}, and cannot move'
     if read_choice(annotations, BALANCE_ANNOTATION) == "true":
         key = BALANCE_ANNOTATION
@@ -145,11 +145,11 @@ def explain_useless_on_node_address(
 def explain_unknown_annotations(annotations: Annotations) -> tuple[str, ...]:
     """Return a warning for each annotation that is meant for a load balancer, but has no effect.
 
-    `is_misspelled` finds both kinds of them: wrong spellings of Crier's or MetalLB's annotations, and the
+    `is_ineffective` finds both kinds of them: wrong spellings of Crier's or MetalLB's annotations, and the
     correct annotations of other load balancers and of clouds.
     """
     unknown = [
-        key for key in annotations if is_misspelled(key) and not _has_crier_equivalent(key, annotations)
+        key for key in annotations if is_ineffective(key) and not _has_crier_equivalent(key, annotations)
     ]
     explanations = [_explain_unknown(key) for key in heapq.nsmallest(MAX_UNKNOWN, unknown)]
     if len(unknown) > MAX_UNKNOWN:
@@ -168,7 +168,7 @@ def _has_crier_equivalent(key: str, annotations: Annotations) -> bool:
 def _explain_unknown(key: str) -> str:
     if equivalent := CRIER_EQUIVALENTS.get(key):
         return f'annotation "{key}" is for another load balancer: write "{PREFIX}{equivalent}"'
-    if field := find_field(key):
+    if field := find_replacing_field(key):
         effect = ", so all clients may connect" if field == "loadBalancerSourceRanges" else ""
         return f'annotation "{key}" has no effect outside a cloud{effect}: write spec.{field}'
     if key in ON_ANY_KIND:
@@ -197,7 +197,7 @@ def _explain_values(annotations: Annotations) -> Iterator[str]:
     """Yield a warning for each known annotation whose value is silently ignored."""
     for prefix in (PREFIX, OLD_PREFIX):
         key = Name(prefix + ALLOW_SHARED_IP)
-        if variable := find_variable(annotations.get(key, "")):  # such as ${NAME}
+        if variable := find_unsubstituted_variable(annotations.get(key, "")):  # such as ${NAME}
             yield f'annotation "{key}" contains {variable}, which nothing has replaced by its value'
     for key in sorted(DECLARED.keys() & annotations.keys()):
         if (choices := DECLARED[key].choices) and not read_choice(annotations, key):

@@ -89,7 +89,7 @@ def find_node_entries(
         address: node
         for node in sorted(nodes, key=lambda node: node.name, reverse=True)
         for address in list_node_addresses(node)
-        if pools.has_single_entry(address)
+        if pools.lists_as_single_address(address)
     }
     if not owners:
         return {}
@@ -109,7 +109,7 @@ def keep_lost_entries(
     lost = {
         address: replace(entry, danger=danger)
         for address, entry in before.items()
-        if pools.has_single_entry(address)
+        if pools.lists_as_single_address(address)
     }
     return lost | dict(present)
 

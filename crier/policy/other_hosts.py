@@ -109,6 +109,6 @@ def without_api_server_vips(
         if ports.isdisjoint(service.tcp_ports):  # saves parsing the addresses of nearly all Services
             continue
         for address in parse_valid_addresses(service.ingress_ips):
-            if address in servers and servers[address].is_behind(service.tcp_ports):
+            if address in servers and servers[address].is_api_server_on(service.tcp_ports):
                 remaining.pop(address, None)
     return remaining

@@ -23,7 +23,7 @@ from crier.kube.model.bgppeer import NO_MED_IN_FRR_K8S, BgpPeerObject, parse_swi
 from crier.kube.model.gateways import InvalidGateways, parse_gateways
 from crier.kube.model.node import parse_drain
 from crier.kube.model.pool import Pool
-from crier.ops.text import find_variable, printable
+from crier.ops.text import escape_and_cut, find_unsubstituted_variable
 from crier.policy.common_mistakes import guess_intended_annotation
 from crier_cli.check.documents import Fields
 from crier_cli.check.without_effect import Remark, get_mapping
@@ -65,11 +65,11 @@ def find_useless_annotations(document: Fields, lb_class: str) -> Iterator[Remark
         fields = get_mapping(document, *path.split("."))
         for key in fields:
             # The controller's code warns of these keys.
-            if is_served and path == _ANNOTATIONS and names.is_misspelled(key):
+            if is_served and path == _ANNOTATIONS and names.is_ineffective(key):
                 continue
             if mistake := _check_name(kind, path, key[: names.MAX_TEXT]):
                 cause, fix = mistake
-                yield Remark(fields.lines[key], f"{path}: {printable(key, 100)} {cause}", fix)
+                yield Remark(fields.lines[key], f"{path}: {escape_and_cut(key, 100)} {cause}", fix)
     if is_served or kind != "Service":
         yield from _check_values(kind, get_mapping(document, "metadata", "annotations"))
 
@@ -123,7 +123,7 @@ def _check_values(kind: str, annotations: Fields) -> Iterator[Remark]:
     for key, (is_usable, wanted) in _VALUE_TESTS.items():
         is_read = key in texts and names.ON_ANY_KIND[key].kind == kind
         # A value with a variable such as ${NODE} is not final yet.
-        if is_read and not is_usable(texts[key]) and not find_variable(texts[key]):
+        if is_read and not is_usable(texts[key]) and not find_unsubstituted_variable(texts[key]):
             cause = f"{_ANNOTATIONS}: {key} has no effect with this value"
             yield Remark(annotations.lines[key], cause, f"write {wanted}, or remove the annotation")
     if kind == "Service" and texts.get(names.EGRESS_ANNOTATION, "").strip().lower() == "false":

@@ -32,7 +32,7 @@ from crier.kube.model.pool import Pool, PoolIndex, read_pools
 from crier.kube.model.secret import Secret
 from crier.kube.model.service import Service
 from crier.kube.model.wire import ConfigMetaWire
-from crier.ops.text import printable
+from crier.ops.text import escape_and_cut
 from crier_cli.check.annotations import (
     find_unsupported_failover,
     find_useless_annotations,
@@ -125,7 +125,7 @@ class Checker:
             return
         kind, version = str(document.get("kind") or ""), str(document.get("apiVersion") or "")
         name = get_mapping(document, "metadata").get("name") or ""
-        source = Source(file, document, printable(f"{kind} {name}".strip()))
+        source = Source(file, document, escape_and_cut(f"{kind} {name}".strip()))
         self.seen += bool(kind or version)
         if line := _find_second_object(document):
             self._manifests.incomplete_kinds.update(_CONFIGURATION_KINDS)
@@ -360,4 +360,4 @@ def _find_second_object(document: Fields) -> int:
 
 def _printable_key(key: str) -> str:
     """Return a key for a message, without what follows a colon: YAML reads `{password:secret}` as one key."""
-    return printable(re.split("[:= ]", key, maxsplit=1)[0], 100)
+    return escape_and_cut(re.split("[:= ]", key, maxsplit=1)[0], 100)

@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from crier.ops.text import printable
+from crier.ops.text import escape_and_cut
 from crier_cli.check.checker import Checker
 from crier_cli.check.documents import MAX_BYTES
 from crier_cli.check.manifests import Finding
@@ -23,9 +23,9 @@ from crier_cli.check.preflight.command import check_cluster
 from crier_cli.common.command import (
     Exit,
     Parser,
-    complete,
     print_document,
     run_subcommand,
+    stop_if_tab_completing,
     subcommand_parser,
 )
 from crier_cli.common.output import MAX_TEXT, Output
@@ -76,7 +76,7 @@ def main(argv: list[str]) -> int:
         "--lb-class", metavar="NAME", help="the controller's --lb-class; default with --cluster: MetalLB's"
     )
     # During a shell's Tab completion, this hands the parser over and does not return.
-    complete(flags)
+    stop_if_tab_completing(flags)
     options = flags.parse_intermixed_args(argv)
     # Exactly one of the two must be given.
     if options.cluster == bool(options.files):
@@ -110,7 +110,8 @@ def _check_files(flags: Parser, options: argparse.Namespace) -> int:
     else:
         for each in findings:
             parts = (f"{each.file}:{each.line}", each.severity, each.object, each.cause)
-            out.write(f"{printable(': '.join(filter(None, parts)), MAX_TEXT)}\n  -> {printable(each.fix)}\n")
+            heading = escape_and_cut(": ".join(filter(None, parts)), MAX_TEXT)
+            out.write(f"{heading}\n  -> {escape_and_cut(each.fix)}\n")
         out.say(
             f"objects checked: {checker.checked}, errors: {counts['error']}, warnings: {counts['warning']}"
         )

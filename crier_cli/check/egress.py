@@ -67,7 +67,7 @@ class Senders:
         """Yield why a workload's pods cannot send from the address of a Service that selects them."""
         selecting = self._services.find(workload.namespace, workload.labels)
         names = sorted(each.name for each in selecting)
-        sharing_keys = {each.annotation(ALLOW_SHARED_IP) for each in selecting}
+        sharing_keys = {each.metallb_annotation(ALLOW_SHARED_IP) for each in selecting}
         # Two Services with the same sharing key, such as one for TCP and one for UDP, may have the same
         # address.  Then it does not matter which of them the pods use.
         may_share = len(sharing_keys) == 1 and all(sharing_keys)

@@ -29,7 +29,7 @@ from crier.kube.model.annotations import ADDRESS_POOL, EGRESS_ANNOTATION, OF_EGR
 from crier.kube.model.egress import EgressMistake
 from crier.kube.model.pool import Pool
 from crier.kube.model.service import Service
-from crier.ops.text import find_variable
+from crier.ops.text import find_unsubstituted_variable
 from crier.policy.common_mistakes import (
     explain_useless_annotations,
     explain_useless_on_node_address,
@@ -78,7 +78,7 @@ class ServiceChecker:
         # If no pool offers what the Service requests, `choose_addresses` refuses it with a reason for every
         # pool.  That is slow with thousands of pools, and these reasons are not printed.  An empty table
         # gives the refusal without them.
-        has_address = any(map(table.pools.containing, request.addresses))
+        has_address = any(map(table.pools.pool_containing, request.addresses))
         is_offered = has_address or request.wants_dhcp or request.pool in table.pools.pools
         choice = choose_addresses(request, table if is_offered else AllocationTable())
         if isinstance(choice, Choice):
@@ -152,7 +152,7 @@ class ServiceChecker:
         """Report a wrong annotation as an error.  A wrong spec is a warning: a patch can add a selector."""
         is_annotation = mistake.field in OF_EGRESS
         key = mistake.field if is_annotation else EGRESS_ANNOTATION
-        if not find_variable(source.decoded.annotations[key]):  # that has a warning of its own
+        if not find_unsubstituted_variable(source.decoded.annotations[key]):  # that has a warning of its own
             line = find_line(source.document, f"metadata.annotations[{key}]")
             self._manifests.report(source, mistake.cause, mistake.fix, error=is_annotation, line=line)
 

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from crier.kube.model.annotations import ALLOW_SHARED_IP, SET_BY_USERS
 from crier.kube.resources import Resource
-from crier.ops.text import find_variable, printable
+from crier.ops.text import escape_and_cut, find_unsubstituted_variable
 from crier.policy.common_mistakes import OLD_CONFIG_MAP, OLD_CONFIG_MAP_FIX, is_legacy_metallb_config
 from crier_cli.check.documents import Entries, Fields
 
@@ -65,9 +65,8 @@ def find_misspelled_type(document: Fields, checked: Iterable[Resource]) -> Itera
         meant = kinds[similar]
         # Warn only if the object has no real API group, or one like the expected group.
         if "." not in group or difflib.get_close_matches(group, [meant.group], cutoff=_MIN_SIMILARITY):
-            cause = (
-                f"{printable(f'{version} {kind}'.strip())} is not checked: its kind or apiVersion is wrong"
-            )
+            shown = escape_and_cut(f"{version} {kind}".strip())
+            cause = f"{shown} is not checked: its kind or apiVersion is wrong"
             yield Remark(line, cause, f"write apiVersion: {meant.api_version} and kind: {meant.kind}")
 
 
@@ -83,7 +82,9 @@ def find_service_mistakes(document: Fields) -> Iterator[Remark]:
     for path, fields in (("", document), ("metadata.", meta), ("spec.", spec)):
         for key in fields:
             if fix := _correct_key(path, key):
-                yield Remark(fields.lines[key], f"{path}{printable(key, 100)}: there is no such field", fix)
+                yield Remark(
+                    fields.lines[key], f"{path}{escape_and_cut(key, 100)}: there is no such field", fix
+                )
 
 
 def _correct_key(path: str, key: str) -> str:
@@ -110,8 +111,8 @@ def find_variables(document: Fields) -> Iterator[Remark]:
     keys = (key for key in SET_BY_USERS & annotations.keys() if not key.endswith(ALLOW_SHARED_IP))
     values = [(key, annotations[key], annotations.lines[key]) for key in keys]
     for path, value, line in (*values, *_walk("spec", document.get("spec"), 0)):
-        if isinstance(value, str) and find_variable(value):
-            cause = f"{printable(path, 200)}: nothing has replaced the variable by its value"
+        if isinstance(value, str) and find_unsubstituted_variable(value):
+            cause = f"{escape_and_cut(path, 200)}: nothing has replaced the variable by its value"
             yield Remark(line, cause, "check the result of envsubst, or of the tool that replaces it")
 
 

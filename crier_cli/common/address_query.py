@@ -22,7 +22,7 @@ TIMEOUT: Final = 0.3
 """Seconds to wait for replies after each request."""
 
 
-def check_interface(interface: str | None) -> None:
+def require_raw_socket_on(interface: str | None) -> None:
     """Check that this process can send frames on the interface of `--lan`, if one is given.
 
     Raises CliError.
@@ -46,7 +46,7 @@ def may_send_frames(interface: str) -> bool:
 
 async def resolve_all(interface: str, addresses: Iterable[str]) -> tuple[Answer, ...]:
     """Resolve each address in turn.  Raises CliError if the interface cannot send frames."""
-    check_interface(interface)
+    require_raw_socket_on(interface)
     return tuple([await resolve(interface, address) for address in addresses])
 
 

@@ -48,7 +48,7 @@ async def read_cluster_best_effort(command: Command, options: ReadOptions) -> Cl
 async def read_cluster(command: Command, options: ReadOptions) -> ClusterState:
     """Read the state of the cluster.  Raises CliError if the user may read neither Services nor pools."""
     cluster = await read_cluster_best_effort(command, options)
-    if cluster.forbidden and not cluster.services and not cluster.pools:
+    if cluster.lacks_permission and not cluster.services and not cluster.pools:
         raise CliError(Exit.FORBIDDEN, f"no permission: {next(iter(cluster.read_errors.values()))}")
     return cluster
 
@@ -59,7 +59,7 @@ def has_missing_data(cluster: ClusterState) -> bool:
     return bool(cluster.read_errors) or not cluster.speakers or has_silent_speaker
 
 
-def check_node(cluster: ClusterState, node: str) -> None:
+def require_node(cluster: ClusterState, node: str) -> None:
     """Check that the node exists.  Raises CliError if it does not, or if the nodes cannot be read."""
     if "nodes" in cluster.read_errors:
         raise CliError(Exit.FORBIDDEN, f"cannot read nodes: {cluster.read_errors['nodes']}")
@@ -68,10 +68,9 @@ def check_node(cluster: ClusterState, node: str) -> None:
         raise CliError(Exit.NOT_FOUND, f"there is no node {node}; existing nodes: {names}")
 
 
-def check_speakers(cluster: ClusterState) -> None:
+def require_responding_speaker(cluster: ClusterState) -> None:
     """Check that a speaker responds, and so can confirm that addresses have moved.  Raises CliError."""
-    # `documents` has the `/status` of each speaker that has responded.
-    if not cluster.documents:
+    if not cluster.speaker_reports:
         error = next((speaker.error for speaker in cluster.speakers), "there is no speaker pod")
         raise CliError(Exit.PARTIAL, f"nothing was changed, because no speaker can confirm a move: {error}")
 

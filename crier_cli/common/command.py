@@ -26,7 +26,7 @@ from crier.inspect.pod_client import PodClient, Via
 from crier.kube.client import Api
 from crier.kube.errors import ApiError, Forbidden, NotFound, Unavailable
 from crier.kube.transport import NoCluster, Transport
-from crier_cli.common.names import find_crier
+from crier_cli.common.names import find_crier_namespace
 from crier_cli.common.output import CannotWrite, Output, Styled, Table, has_reader
 from crier_cli.common.subcommands import SUMMARIES
 
@@ -83,7 +83,7 @@ class Parser(argparse.ArgumentParser):
         Output(file or sys.stdout).write(self.format_help())
 
     def parse_args(self, args: Any = None, namespace: Any = None) -> Any:
-        complete(self)
+        stop_if_tab_completing(self)
         return super().parse_args(args, namespace)
 
 
@@ -96,7 +96,7 @@ class Completing(BaseException):
         self.flags = flags
 
 
-def complete(flags: argparse.ArgumentParser) -> None:
+def stop_if_tab_completing(flags: argparse.ArgumentParser) -> None:
     """Raise Completing if a shell has started this process to complete a word.
 
     A subcommand that does not use `Parser.parse_args` must call this before it does anything.
@@ -194,7 +194,7 @@ class Command:
     pods: PodClient
     out: Output
     """Text for the user.  It goes to standard output, or to standard error if a document is printed."""
-    scope: str = ""
+    service_namespace: str = ""
     """The namespace of Services that -n selects; "" for all."""
 
     @property
@@ -202,28 +202,28 @@ class Command:
         """The namespace in which Crier runs."""
         return str(self.options.namespace)
 
-    def document(self, kind: str, document: Any) -> None:
+    def print_document(self, kind: str, document: Any) -> None:
         """Print the subcommand's result as JSON or YAML."""
         print_document(kind, document, as_yaml=self.options.yaml)
 
-    def report(self, kind: str, result: T, show: Callable[[Command, T], None]) -> None:
+    def print_result(self, kind: str, result: T, show: Callable[[Command, T], None]) -> None:
         """Print the subcommand's result: as text with `show`, or as the document that -o selects."""
         if self.options.json:
-            self.document(kind, result)
+            self.print_document(kind, result)
         else:
             show(self, result)
 
     def say(self, *parts: str | Styled) -> None:
         self.out.say(*parts)
 
-    def table(self, table: Table) -> None:
-        self.out.table(table)
+    def print_table(self, table: Table) -> None:
+        self.out.print_table(table)
 
 
 def print_document(kind: str, document: object, *, as_yaml: bool) -> None:
     """Print a dataclass with `apiVersion` and `kind`, as JSON or YAML."""
     fields = msgspec.to_builtins(document, enc_hook=tuple)
-    Output(sys.stdout).document({"apiVersion": VERSION, "kind": kind, **fields}, as_yaml=as_yaml)
+    Output(sys.stdout).print_document({"apiVersion": VERSION, "kind": kind, **fields}, as_yaml=as_yaml)
 
 
 def run_subcommand(options: argparse.Namespace, prog: str, work: Callable[[Command], Awaitable[Exit]]) -> int:
@@ -257,7 +257,7 @@ async def _run(options: argparse.Namespace, work: Callable[[Command], Awaitable[
 
 
 async def _apply_namespace(api: Api, options: argparse.Namespace) -> str:
-    """Decide what -n means to a subcommand that takes a Service, and return `Command.scope`.
+    """Decide what -n means to a subcommand that takes a Service, and return `Command.service_namespace`.
 
     If Crier runs in that namespace, -n names Crier's namespace.  Otherwise it names the Service's, as with
     kubectl, and this function corrects `options`.
@@ -266,7 +266,7 @@ async def _apply_namespace(api: Api, options: argparse.Namespace) -> str:
     # Only the subcommands with an argument `service` give -n a second meaning.
     if "service" not in options or given == usual_namespace():
         return ""
-    crier_namespace = await find_crier(api, (given, usual_namespace()))
+    crier_namespace = await find_crier_namespace(api, (given, usual_namespace()))
     if not crier_namespace:
         Output(sys.stderr).say(f"Crier has no speakers in namespace {given}; set METALLB_NAMESPACE.")
     if crier_namespace in ("", given):
@@ -281,7 +281,7 @@ async def repeat(command: Command, work: Callable[[Command], Awaitable[Exit]]) -
     """Repeat `work` for --watch, also during an outage of the API server, until the output has no reader."""
     while has_reader(sys.stdout):
         if not command.options.json:
-            command.out.turn_page()
+            command.out.clear_before_next_write()
         try:
             await work(command)
         except* Unavailable as group:

@@ -19,7 +19,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
-from crier.diagnosis.spread import find_failed_targets
+from crier.diagnosis.spread import find_failed_move_targets
 from crier.election.candidates import L2Objection, ServiceDecision, ServiceOptions
 from crier.election.cluster_state import ClusterView, Configuration, group_by_service
 from crier.election.moves import GroupMember, Move, MoveReason, find_move, find_ready_nodes
@@ -86,7 +86,7 @@ class Election:
     a ready pod, because its unready pods need their replies.
     """
 
-    def repeat(self, view: ClusterView) -> Election:
+    def rerun_with(self, view: ClusterView) -> Election:
         """Run the election again for a changed cluster."""
         return replace(self, view=view, plan=_plan(view, self.options, has_egress=self.has_egress))
 
@@ -125,8 +125,9 @@ class Election:
         if (move := find_move(owner, members, self.view.nodes, self.at)) is None:
             return None
         services = (member.service for member in members)
-        # Pinned: a user, not the controller, has written the node into the annotation.
-        if any(each.is_pinned and each.annotations.get(NODE_ANNOTATION) == owner for each in services):
+        if any(
+            each.is_pinned_by_user and each.annotations.get(NODE_ANNOTATION) == owner for each in services
+        ):
             return DueMove(
                 move._replace(targets=frozenset()), f"a user has set the annotation {NODE_ANNOTATION}"
             )
@@ -150,7 +151,7 @@ class Election:
                 return "preferredNodeSelectors prefers other nodes"
             if self.view.nodes[node].leaving:
                 return "it is cordoned" if self.view.nodes[node].cordoned else "it is not ready"
-            if obstacle := self.obstacle(decision, node):
+            if obstacle := self.why_cannot_serve(decision, node):
                 return obstacle
             if node in self.failed_targets.get((decision.service, owner), ()):
                 return "test connections through it fail"
@@ -160,14 +161,14 @@ class Election:
         """Return the Services that share addresses with this one, including itself."""
         return next(self.shared.groups(decision.addresses), set()) & self.view.services.keys()
 
-    def obstacle(self, decision: ServiceDecision, node: str) -> str:
+    def why_cannot_serve(self, decision: ServiceDecision, node: str) -> str:
         """Return why the candidate `node` cannot serve a Service at the moment; "" if it can."""
         # `judge` returns an enum whose value is the reason as a text, and "" for a node that can serve.
         return self.speakers.judge(node, decision.network_id).value
 
-    def list_obstacles(self, decision: ServiceDecision) -> str:
+    def explain_unable_candidates(self, decision: ServiceDecision) -> str:
         """Return why each candidate cannot serve a Service, for those that cannot."""
-        obstacles = ((name, self.obstacle(decision, name)) for name in decision.candidates)
+        obstacles = ((name, self.why_cannot_serve(decision, name)) for name in decision.candidates)
         return "; ".join(f"{name}: {obstacle}" for name, obstacle in obstacles if obstacle)
 
     def why_no_owner(self, decision: ServiceDecision, to_drain: str = "") -> str:
@@ -178,7 +179,7 @@ class Election:
         if self.owner(decision):
             return ""
         if decision.candidates:
-            return self.list_obstacles(decision)
+            return self.explain_unable_candidates(decision)
         if decision.objection is L2Objection.NO_CANDIDATE and decision.excluded:
             return "; ".join(
                 f"{name}: {'it is the node to drain' if name == to_drain else objection.text}"
@@ -229,16 +230,20 @@ def elect(cluster: ClusterState) -> Election:
     )
     flag = cluster.speaker_flag
     options = ServiceOptions(flag("lb-class"), flag("ignore-exclude-lb") == "true")
-    has_egress = any(each.egress.enabled for each in cluster.documents.values())
+    has_egress = any(each.egress.enabled for each in cluster.speaker_reports.values())
     planned = _plan(view, options, has_egress=has_egress)
-    votes = Counter((vip.address, vip.owner) for each in cluster.documents.values() for vip in each.vips)
+    votes = Counter(
+        (vip.address, vip.owner) for each in cluster.speaker_reports.values() for vip in each.vips
+    )
     # The most frequent vote comes last, and so wins.
     owners = {address: owner for (address, owner), _ in reversed(votes.most_common()) if owner}
     shared = SharedAddresses()
     for key, planned_service in planned.services.items():
         shared.put(key, planned_service.addresses)
-    failed = find_failed_targets(cluster)
-    return Election(view, options, planned, speakers, faults, owners, shared, cluster.at, failed, has_egress)
+    failed = find_failed_move_targets(cluster)
+    return Election(
+        view, options, planned, speakers, faults, owners, shared, cluster.read_at, failed, has_egress
+    )
 
 
 def _plan(view: ClusterView, options: ServiceOptions, *, has_egress: bool) -> L2Plan:
@@ -275,7 +280,7 @@ def elect_after_failure(election: Election, node: str) -> Election:
     view = replace(election.view, slices=slices)
     reachable = (election.speakers.reachable or frozenset()) - {node}
     speakers = replace(election.speakers, reachable=reachable, away=election.speakers.away - {node})
-    return replace(election.repeat(view), speakers=speakers)
+    return replace(election.rerun_with(view), speakers=speakers)
 
 
 def elect_after_drain(election: Election, node: str) -> Election:
@@ -283,13 +288,13 @@ def elect_after_drain(election: Election, node: str) -> Election:
     before = election.view.nodes[node]
     after = replace(before, drained=frozenset({ALL_ADDRESSES}), labels={**before.labels, EXCLUDE_LABEL: ""})
     view = replace(election.view, nodes={**election.view.nodes, node: after})
-    return election.repeat(view)
+    return election.rerun_with(view)
 
 
 def elect_after_cordon(election: Election, node: str) -> Election:
     """Run the election again as if the node were cordoned.  That changes no owner, but makes moves due."""
     after = replace(election.view.nodes[node], cordoned=True, leaving=True)
-    return election.repeat(replace(election.view, nodes={**election.view.nodes, node: after}))
+    return election.rerun_with(replace(election.view, nodes={**election.view.nodes, node: after}))
 
 
 def read_availability(cluster: ClusterState) -> Availability:
@@ -340,6 +345,6 @@ def has_metallb_election(cluster: ClusterState) -> bool:
     """Return whether the speakers elect owners as MetalLB does, as at least one of them reports."""
     members = [member for _, member in cluster.members]
     # Speakers without gossip list no members, and count as using MetalLB's election.
-    return bool(cluster.documents) and (
+    return bool(cluster.speaker_reports) and (
         not members or any(member.metallb_election and member.name in cluster.nodes for member in members)
     )

@@ -40,7 +40,7 @@ async def list_names(
     return names
 
 
-async def find_crier(api: Api, likely_namespaces: Iterable[str]) -> str:
+async def find_crier_namespace(api: Api, likely_namespaces: Iterable[str]) -> str:
     """Return the namespace in which Crier runs, or "".
 
     It is the first likely namespace with speakers, or else the only namespace of the cluster that has some.

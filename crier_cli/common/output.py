@@ -1,9 +1,7 @@
 """Writes lines, tables and documents to standard output or standard error.
 
 Only this module of `crier_cli` writes to a terminal.  Most of what it prints comes from the cluster, so
-every text passes `printable`, and rich never reads a text as markup.
-
-`printable` removes control characters from a text, and limits its length.
+every text passes `escape_and_cut`, and rich never reads a text as markup.
 """
 
 from __future__ import annotations
@@ -26,7 +24,7 @@ from rich.table import Table as RichTable
 from rich.text import Text
 
 from crier.ops.remedies import Remedy
-from crier.ops.text import printable
+from crier.ops.text import escape_and_cut
 
 PLAIN_WIDTH: Final = 132
 """Width of tables, in characters, if the output is not a terminal."""
@@ -97,7 +95,7 @@ class Output:
             stream.reconfigure(errors="backslashreplace")  # for terminals without UTF-8
         self._stream = stream
         self._is_new_page = False
-        """True after `turn_page`, until the next `write` has cleared the screen."""
+        """True after `clear_before_next_write`, until the next `write` has cleared the screen."""
         is_terminal = stream.isatty()
         self._console = Console(
             file=stream if is_terminal else io.StringIO(),  # rich writes to it, although it only renders
@@ -116,16 +114,16 @@ class Output:
         line = Text.assemble(*(_text(part) for part in parts))
         self._render(Padding(line, (0, 0, 0, indent)) if indent else line, soft_wrap=not indent)
 
-    def finding(self, state: Styled, text: str, remedy: Remedy) -> None:
+    def print_finding(self, state: Styled, text: str, remedy: Remedy) -> None:
         """Write what is wrong, and below it the remedy."""
         grid = RichTable.grid(padding=(0, 1, 0, 0))
         grid.add_column(width=STATE_WIDTH, no_wrap=True)
         grid.add_column(overflow="fold")
         grid.add_row(_text(state), _text(text))
         self._render(grid)
-        self.remedy(remedy, indent=STATE_WIDTH + 1)
+        self.print_remedy(remedy, indent=STATE_WIDTH + 1)
 
-    def remedy(self, remedy: Remedy, *, indent: int = 0) -> None:
+    def print_remedy(self, remedy: Remedy, *, indent: int = 0) -> None:
         """Write a remedy.  Its command is alone on a line that is never broken, so people can paste it."""
         words, command = remedy
         if words:
@@ -134,7 +132,7 @@ class Output:
         if command:
             self.say(Styled(" " * (indent + 3) + command, "bold"))
 
-    def table(self, table: Table) -> None:
+    def print_table(self, table: Table) -> None:
         """Write a table and an empty line."""
         widths = table.fit(self._console.width)
         if widths is None and not self._stream.isatty():
@@ -162,14 +160,14 @@ class Output:
                 line = Text.assemble(line, "  " if line.plain.strip() else "", part)
             self._render(line)
 
-    def document(self, document: Mapping[str, Any], *, as_yaml: bool = False) -> None:
+    def print_document(self, document: Mapping[str, Any], *, as_yaml: bool = False) -> None:
         """Write a document as JSON on one line, or as YAML.  Both escape all control characters."""
         text = json.dumps(document)
         self.write(
             yaml.safe_dump(json.loads(text), sort_keys=False, explicit_start=True) if as_yaml else text + "\n"
         )
 
-    def turn_page(self) -> None:
+    def clear_before_next_write(self) -> None:
         """Clear the screen and print the time before the next text, for --watch.  The old text stays until
         then.
         """
@@ -220,7 +218,7 @@ def replace_closed_streams() -> None:
 
 def _text(part: str | Styled) -> Text:
     styled = part if isinstance(part, Styled) else Styled(part)
-    return Text(printable(styled.text, MAX_TEXT), style=styled.style)
+    return Text(escape_and_cut(styled.text, MAX_TEXT), style=styled.style)
 
 
 def _longest_word(text: str) -> int:

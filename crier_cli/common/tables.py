@@ -1,6 +1,6 @@
 """Builds the tables of nodes, pools, VIPs (addresses of Services) and controllers that `crier` prints.
 
-The rows come from `crier.diagnosis`.  `Output.table` fits a table to the terminal.
+The rows come from `crier.diagnosis`.  `Output.print_table` fits a table to the terminal.
 
 The controller is Crier's program that allocates the VIPs, and the speakers, one pod on each node, announce
 them.  In layer 2, a VIP's owner is the node that has it.
@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from crier.diagnosis.history import Move
-from crier.diagnosis.lines import ControllerLine, NodeLine, PoolLine, VersionLine, count_text
+from crier.diagnosis.lines import ControllerLine, NodeLine, PoolLine, VersionLine, format_large_count
 from crier.diagnosis.scales import TONES
 from crier.diagnosis.vips import VipLine
 from crier.kube.model.timestamps import parse_time
@@ -29,7 +29,7 @@ def colour_state(word: str) -> Styled:
     return Styled(word or "-", STYLES.get(TONES.get(word, ""), ""))
 
 
-def listed(items: Iterable[str], nothing: str = "-") -> str:
+def comma_list(items: Iterable[str], nothing: str = "-") -> str:
     """Join texts with commas.  Return `nothing` if there are none."""
     return ", ".join(items) or nothing
 
@@ -66,7 +66,7 @@ def pools_table(pools: Iterable[PoolLine]) -> Table:
     for pool in pools:
         automatic = "yes" if pool.auto_assign else "no"
         if not pool.families:
-            table.add_row(pool.name, "-", "-", "", "-", "-", listed(pool.addresses), automatic)
+            table.add_row(pool.name, "-", "-", "", "-", "-", comma_list(pool.addresses), automatic)
         for family in pool.families:
             table.add_row(
                 pool.name,
@@ -74,8 +74,8 @@ def pools_table(pools: Iterable[PoolLine]) -> Table:
                 f"{family.used_percent:g}%",
                 bar(family.used_percent),
                 str(family.assigned),
-                count_text(family.available),
-                listed(family.addresses) + (f" ({family.origin})" if family.origin else ""),
+                format_large_count(family.available),
+                comma_list(family.addresses) + (f" ({family.origin})" if family.origin else ""),
                 automatic,
             )
     return table
@@ -89,9 +89,9 @@ def vips_table(vips: Iterable[VipLine]) -> Table:
             notes.append(f"route sent by {short_list(vip.bgp_nodes)}; the router can refuse it")
         table.add_row(
             vip.address,
-            listed(vip.services),
+            comma_list(vip.services),
             vip.pool or "-",
-            listed(vip.protocols),
+            comma_list(vip.protocols),
             vip.owner or "-",
             colour_state(vip.health),
             "; ".join(notes),
@@ -103,7 +103,7 @@ def vip_groups_table(vips: Iterable[VipLine]) -> Table:
     """Return a short table for many VIPs, which counts them by pool, protocol and health."""
     groups: dict[tuple[str, str, str], list[VipLine]] = {}
     for vip in vips:
-        groups.setdefault((vip.pool or "-", listed(vip.protocols), vip.health), []).append(vip)
+        groups.setdefault((vip.pool or "-", comma_list(vip.protocols), vip.health), []).append(vip)
     table = Table("POOL", "PROTOCOL", "HEALTH", "VIPS", "FIRST", "LAST", title="VIPs")
     # Groups that are not healthy come first.
     for (pool, protocols, health), group in sorted(
@@ -140,7 +140,7 @@ def moves_table(moves: Iterable[Move]) -> Table:
     return Table("WHEN", "SERVICE", "TO", "FROM", "PROTOCOL", "WHY", title="Moves", rows=rows)
 
 
-def ago(at: str, now: float) -> str:
+def format_age_of(at: str, now: float) -> str:
     """Format the age of an RFC 3339 time.  Return `at` unchanged if it is not a time."""
     try:
         return format_age(max(0.0, now - parse_time(at)))

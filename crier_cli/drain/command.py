@@ -29,8 +29,8 @@ from crier.inspect.pod_client import Unreachable
 from crier.kube.errors import Forbidden
 from crier.kube.model.node import ALL_ADDRESSES, EXCLUDE_LABEL
 from crier.ops.text import short_list
-from crier_cli.common.address_query import check_interface
-from crier_cli.common.cluster import FOR_ELECTION, check_node, check_speakers, read_cluster
+from crier_cli.common.address_query import require_raw_socket_on
+from crier_cli.common.cluster import FOR_ELECTION, read_cluster, require_node, require_responding_speaker
 from crier_cli.common.command import Command, Exit, parse_seconds, run_subcommand, subcommand_parser
 from crier_cli.common.output import Output
 from crier_cli.drain import routes, steps
@@ -97,11 +97,11 @@ def main(argv: list[str]) -> int:
 
 async def run(command: Command) -> Exit:
     node: str = command.options.node
-    check_interface(command.options.lan)  # before anything changes
+    require_raw_socket_on(command.options.lan)  # before anything changes
     cluster = await read_cluster(command, FOR_ELECTION)
-    check_node(cluster, node)
+    require_node(cluster, node)
     if not command.options.force:
-        check_speakers(cluster)
+        require_responding_speaker(cluster)
     result = await _Drain(command, cluster, node).run()
     _warn_of_own_addresses(cluster, node)
     status = Exit.WRONG
@@ -109,7 +109,7 @@ async def run(command: Command) -> Exit:
         connections, status = await report_connections(command, cluster, node)
         result = replace(result, connections=connections, outgoing_connections=count_outgoing(cluster, node))
     if command.options.json:
-        command.document("Drain", result)
+        command.print_document("Drain", result)
     elif result.complete:
         command.say(f"{node} is drained: {len(result.moved)} moved.  `crier undrain {node}` ends this.")
     else:
@@ -164,7 +164,7 @@ def count_outgoing(cluster: ClusterState, node: str) -> int:
     """Count the connections that a node's pods have opened from their Service's address (egress SNAT).  Of an
     older speaker, count the source ports in use.
     """
-    document = cluster.documents.get(node)
+    document = cluster.speaker_reports.get(node)
     services = document.egress.services if document else ()
     addresses = {each.address: each for service in services for each in service.addresses}
     return sum(
@@ -186,7 +186,7 @@ class _Drain:
     async def run(self) -> Drained:
         """Move the addresses off the node, one group after the other.  Raises ApiError and CliError."""
         groups = address_groups(self._cluster)
-        owners = await steps.read_owners(self._command, self._speakers, self._cluster.vips)
+        owners = await steps.read_owners(self._command, self._speakers, self._cluster.services_by_vip)
         moved: list[Moved] = []
         stuck: list[Stuck] = []
         for group in groups:
@@ -208,7 +208,7 @@ class _Drain:
                 break  # the next move would probably fail, too
         # Finally drain all addresses, also future ones, and set the label.
         if not stuck or self._force:
-            await steps.change_mark(self._command, self._node, _drain_all)
+            await steps.update_drain_mark(self._command, self._node, _drain_all)
             stuck += await self._wait_for_withdrawal(
                 [group for group in groups if self._is_announced_by_bgp(group)]
             )
@@ -239,14 +239,16 @@ class _Drain:
                 # Write the new node into the Services.  The controller does that, too, but only after a few
                 # seconds, and an earlier `crier undrain` would move the VIPs back.
                 with suppress(Forbidden):
-                    await steps.place(self._command, group.services, new_nodes)
-                self._command.say(f"{group}: {self._node} -> {new_nodes} {move.how}")
+                    await steps.write_node_annotation(self._command, group.services, new_nodes)
+                self._command.say(f"{group}: {self._node} -> {new_nodes} {move.confirmation_text}")
             else:
-                self._command.say(f"{group}: BGP peers now prefer {new_nodes or 'other nodes'}, {move.how}")
+                self._command.say(
+                    f"{group}: BGP peers now prefer {new_nodes or 'other nodes'}, {move.confirmation_text}"
+                )
             return move
         if self._force:
             return self._report_stuck(group, f"not verified: {fault}", fault)
-        await steps.change_mark(self._command, self._node, lambda mark: mark.without(group))
+        await steps.update_drain_mark(self._command, self._node, lambda mark: mark.without(group))
         return self._report_stuck(group, f"moved back, because within {self._timeout:g} s {fault}", fault)
 
     async def _check(self, group: AddressGroup) -> CheckResult:
@@ -266,7 +268,7 @@ class _Drain:
         def add(mark: DrainMark) -> DrainMark:
             return mark if mark.drains_all else replace(mark, drained=mark.drained | {*group.addresses})
 
-        await steps.change_mark(self._command, self._node, add)
+        await steps.update_drain_mark(self._command, self._node, add)
 
     async def _wait_for_withdrawal(self, groups: Sequence[AddressGroup]) -> list[Stuck]:
         """Wait until the node has withdrawn its BGP routes, because it now has the label `EXCLUDE_LABEL`."""

@@ -59,7 +59,7 @@ class Announcements:
         ]
         return tuple(sorted(set.intersection(*announcing) - {node}))
 
-    def at(self, address: str, node: str) -> Announcement:
+    def announcement_by(self, address: str, node: str) -> Announcement:
         """Return the announcement of an address by one node; an empty one if there is none."""
         return self.nodes.get(address, {}).get(node, Announcement())
 
@@ -95,7 +95,7 @@ async def check_other_nodes_preferred(
     if error := state.errors.get(node):
         return CheckResult(others, error if error == ROUTES_UNKNOWN else f"{node}: {error}")
     for address in group.addresses:
-        if normal := state.at(address, node).normal_peers:
+        if normal := state.announcement_by(address, node).normal_peers:
             return CheckResult(
                 others, f"{_join(normal)} was not yet asked to prefer other nodes for {address}"
             )
@@ -112,7 +112,9 @@ async def check_withdrawn(
     node_speakers = [speaker for speaker in speakers if speaker.node == node]
     state = await read_announcements(command, node_speakers, addresses)
     announced = [
-        f"{address} to {_join(peers)}" for address in state.nodes if (peers := state.at(address, node).peers)
+        f"{address} to {_join(peers)}"
+        for address in state.nodes
+        if (peers := state.announcement_by(address, node).peers)
     ]
     fault = f"{node} still announces {'; '.join(announced[:3])}" if announced else ""
     return CheckResult(fault=state.errors.get(node, fault))

@@ -66,7 +66,7 @@ class Moved:
     """Why the move could not be checked; "" if it was checked."""
 
     @property
-    def how(self) -> str:
+    def confirmation_text(self) -> str:
         return f"not verified: {self.unverified}" if self.unverified else f"in {self.seconds:.1f} s"
 
 
@@ -102,7 +102,9 @@ class DrainMark:
         return replace(self, drained=self.drained - {*group.addresses})
 
 
-async def change_mark(command: Command, node: str, change: Callable[[DrainMark], DrainMark]) -> DrainMark:
+async def update_drain_mark(
+    command: Command, node: str, change: Callable[[DrainMark], DrainMark]
+) -> DrainMark:
     """Apply `change` to the annotation and the label of a Node, and return the result.
 
     If another program has changed the Node meanwhile, read it and try again.  Raises ApiError and CliError.
@@ -132,7 +134,7 @@ async def change_mark(command: Command, node: str, change: Callable[[DrainMark],
     raise CliError(Exit.WRONG, f"another program keeps changing node {node}; try again")
 
 
-async def place(command: Command, services: tuple[str, ...], node: str) -> bool:
+async def write_node_annotation(command: Command, services: tuple[str, ...], node: str) -> bool:
     """Write a node into the annotation `crier.dev/node` of Services, so that the speakers move their VIPs
     there.  Return False if all Services were deleted.  Raises ApiError.
 

@@ -76,9 +76,9 @@ async def run(command: Command) -> Exit:
         nursery.cancel_scope.cancel()
     if verifier.scope.cancelled_caught:
         return Exit.INTERRUPTED
-    checks, seconds = tuple(map(Check.of, verifier.checks)), round(trio.current_time() - began, 1)
+    checks, seconds = tuple(map(Check.from_finding, verifier.checks)), round(trio.current_time() - began, 1)
     result = Verification(checks, count_states(checks), seconds)
-    command.report("Verification", result, print_checks)
+    command.print_result("Verification", result, print_checks)
     return Exit.WRONG if result.counts["fail"] else Exit.OK
 
 

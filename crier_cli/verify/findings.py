@@ -95,7 +95,7 @@ def check_speakers(cluster: ClusterState) -> Iterator[Finding]:
     yield from (replace(each, severity="error", check=StepName.SPEAKERS) for each in problems)
     if not problems:
         yield step_finding(
-            StepName.SPEAKERS, "ok", f"all {len(survey.cluster.documents)} answer and reach each other"
+            StepName.SPEAKERS, "ok", f"all {len(survey.cluster.speaker_reports)} answer and reach each other"
         )
     yield from (each for each in balancing.run(survey) if each.is_problem)
 
@@ -255,8 +255,8 @@ def check_bgp(vip: CheckedVip, cluster: ClusterState, routes: Announcements) -> 
     """Compare the routes that BGP peers received with those that the speakers should announce."""
     key = next((key for key, service in cluster.services.items() if vip.address in service.ingress_ips), "")
     # Each speaker says to which peers it should announce the Service, or else why to none (`objection`).
-    placements = {node: plan.bgp for node, plan in cluster.placements(key).items()}
-    received = {node: routes.at(vip.address, node).peers for node in placements}
+    placements = {node: plan.bgp for node, plan in cluster.placements_by_speaker(key).items()}
+    received = {node: routes.announcement_by(vip.address, node).peers for node in placements}
     for node, placement in placements.items():
         if node not in routes.errors and (lacking := set(placement.peers) - received[node]):
             text = f"{vip}: {node} should announce it to {short_list(sorted(lacking))}, and has not"

@@ -77,7 +77,7 @@ def choose_targets(cluster: ClusterState, only: Collection[str]) -> tuple[list[T
     for each in pools:
         # Skip a pool whose `serviceAllocation` would refuse the test's namespace, the namespace's labels
         # ({}), or the Service's labels.
-        if each.allocation and (reason := each.allocation.objection(NAMESPACE_PREFIX, {}, LABELS)):
+        if each.allocation and (reason := each.allocation.why_not_allowed(NAMESPACE_PREFIX, {}, LABELS)):
             checks.append(
                 step_finding(
                     StepName.POOLS, "skipped", f"pool {each.name} {reason.replace(NAMESPACE_PREFIX, '')}"

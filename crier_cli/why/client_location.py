@@ -15,7 +15,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from ipaddress import ip_address
 
-from crier.diagnosis.observer import is_off_subnet, try_parse
+from crier.diagnosis.observer import is_off_subnet, parse_address_or_none
 from crier.inspect.cluster import ClusterState
 from crier.inspect.local_probe import ClientLocation
 from crier.inspect.speaker_documents import KernelRoute
@@ -34,7 +34,7 @@ class Machine:
     """The address or name at which it reaches the API server."""
 
     def find_route(self, address: str) -> KernelRoute | None:
-        parsed = try_parse(address)
+        parsed = parse_address_or_none(address)
         return find_route(parsed, parse_routes(self.routes)) if parsed else None
 
 
@@ -74,7 +74,7 @@ def _may_reach(machine: Machine, address: str, nodes: Sequence[str]) -> bool:
 
     A private address of the cluster would then be that of an unrelated host, which must get no test.
     """
-    api = try_parse(machine.api_host)
+    api = parse_address_or_none(machine.api_host)
     is_tunnel = api.is_loopback if api else machine.api_host == "localhost"
     if not is_tunnel or ip_address(address).is_global:
         return True
@@ -94,5 +94,5 @@ def _is_node_lan(cluster: ClusterState, machine: Machine, subnet: str) -> bool:
     The same prefix proves nothing, because many LANs use it.  The subnet must contain the API server, or the
     neighbor table must have the MAC address of a node or of a node's router.
     """
-    macs_on_lan = {*cluster.macs, *cluster.routers} - {"", "00:00:00:00:00:00"}
+    macs_on_lan = {*cluster.node_macs, *cluster.routers} - {"", "00:00:00:00:00:00"}
     return is_within(machine.api_host, [subnet]) or not macs_on_lan.isdisjoint(machine.neighbors)

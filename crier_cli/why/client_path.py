@@ -102,7 +102,7 @@ class ClientPath:
 
     def __init__(self, cluster: ClusterState, service: Service, vip: VipLine) -> None:
         self._cluster, self._service, self._vip = cluster, service, vip
-        self._admission = Admissions(cluster).of(service)
+        self._admission = Admissions(cluster).for_service(service)
         """Says which source addresses the Service's policies may block."""
         self._explainer = FailureExplainer(cluster, vip, self._admission)
         self._rows: dict[tuple[str, int], PortRow] = {}
@@ -149,7 +149,7 @@ class ClientPath:
         A UDP flow proves nothing if its reply takes an asymmetric return path: a router may have dropped it.
         """
         replies = []
-        for node in sorted(self._vip.serving & clients.keys()):
+        for node in sorted(self._vip.serving_nodes & clients.keys()):
             asymmetry = find_asymmetry(self._cluster, node, self._vip)
             # An asymmetry means that replies leave by another interface than the requests came in.  A gateway
             # in the pool's annotation `crier.dev/gateways` routes the replies back the way that the requests
@@ -191,7 +191,9 @@ class ClientPath:
             self._rows["TCP", port] = replace(self._get_row("TCP", port), other_nodes=combine(port_outcomes))
         steps = [self._describe_working(working)] if working else []
         steps += self._merge_ports(failures)
-        if results and (untested := short_list(sorted(self._vip.serving - {node for node, _ in results}))):
+        if results and (
+            untested := short_list(sorted(self._vip.serving_nodes - {node for node, _ in results}))
+        ):
             text = f"{self._vip.address}: no connection went to {untested} over the LAN"
             steps.append(step_finding(StepName.CLIENT, "skipped", text))
         return steps

@@ -131,7 +131,7 @@ class Explanation:
 
     @property
     def fix(self) -> Remedy:
-        return Remedy.read(self.remedy, self.command)
+        return Remedy.from_json_fields(self.remedy, self.command)
 
     @property
     def healthy(self) -> bool:
@@ -176,7 +176,7 @@ async def show(command: Command) -> Exit:
     # The move may also have ended the fault, so test once more.
     if explanation.has_moved:
         explanation = await _test_service(command)
-    command.report("Why", explanation, render_all if command.options.all else render)
+    command.print_result("Why", explanation, render_all if command.options.all else render)
     return explanation.exit_status
 
 
@@ -208,7 +208,7 @@ def find_service(cluster: ClusterState, name: str) -> Service:
     existing = sorted(key for key, service in cluster.services.items() if service.is_load_balancer)
     raise CliError(
         Exit.NOT_FOUND,
-        f"there is no Service {name}; of type LoadBalancer are: {tables.listed(existing[:20], 'none')}",
+        f"there is no Service {name}; of type LoadBalancer are: {tables.comma_list(existing[:20], 'none')}",
     )
 
 
@@ -299,7 +299,7 @@ def render(command: Command, explanation: Explanation) -> None:
     """Print the verdict, what to do, and the steps that matter."""
     _render_verdict(command, explanation)
     if has_differences(explanation.ports):
-        command.table(make_ports_table(explanation.ports))
+        command.print_table(make_ports_table(explanation.ports))
     steps = choose_steps(explanation)
     state_width = max((len(step.state) for step in steps), default=0)
     name_width = max((len(step.step) for step in steps), default=0)
@@ -308,10 +308,12 @@ def render(command: Command, explanation: Explanation) -> None:
         padding = " " * (state_width - len(step.state))
         command.say(tables.colour_state(step.state), f"{padding}  {step.step:{name_width}}  {text}")
         if step.step == StepName.EGRESS and step.remedy != explanation.remedy:
-            command.out.remedy(Remedy.read(step.remedy, step.command), indent=state_width + name_width + 4)
+            command.out.print_remedy(
+                Remedy.from_json_fields(step.remedy, step.command), indent=state_width + name_width + 4
+            )
     if explanation.egress:
         command.say()
-        command.table(make_senders_table(explanation.egress, MAX_SENDERS))
+        command.print_table(make_senders_table(explanation.egress, MAX_SENDERS))
     # `-o wide`, which all subcommands have, sets the same option as --all.
     wide = format_command("crier", "why", explanation.service, "-o", "wide")
     command.say(Styled(f"All steps, the nodes, and what was not tested: {wide}", "dim"))
@@ -349,20 +351,20 @@ def render_all(command: Command, explanation: Explanation) -> None:
     if explanation.untested:
         command.say(f"Not tested: {'; '.join(explanation.untested)}.")
     command.say()
-    addresses = tables.listed(explanation.addresses, "no address")
+    addresses = tables.comma_list(explanation.addresses, "no address")
     command.say(f"{explanation.service}  {addresses}  owner: {explanation.owner or 'none'}")
     rows = ((tables.colour_state(step.state), step.step, step.grade, step.text) for step in explanation.steps)
-    command.table(Table("", "STEP", "GRADE", "RESULT", rows=rows))
+    command.print_table(Table("", "STEP", "GRADE", "RESULT", rows=rows))
     if explanation.ports:
-        command.table(make_ports_table(explanation.ports))
+        command.print_table(make_ports_table(explanation.ports))
     if explanation.nodes:
-        command.table(_make_nodes_table(explanation.nodes))
+        command.print_table(_make_nodes_table(explanation.nodes))
     if explanation.egress:
-        command.table(make_senders_table(explanation.egress))
+        command.print_table(make_senders_table(explanation.egress))
     for step in explanation.steps:
         if step.step == StepName.EGRESS and step.remedy:
-            command.out.finding(
-                tables.colour_state(step.state), step.text, Remedy.read(step.remedy, step.command)
+            command.out.print_finding(
+                tables.colour_state(step.state), step.text, Remedy.from_json_fields(step.remedy, step.command)
             )
     for event in explanation.events:
         command.say(event)
@@ -370,7 +372,7 @@ def render_all(command: Command, explanation: Explanation) -> None:
 
 def _render_verdict(command: Command, explanation: Explanation) -> None:
     command.say(Styled(explanation.conclusion, "bold"))
-    command.out.remedy(explanation.fix)
+    command.out.print_remedy(explanation.fix)
     if explanation.exit_status is Exit.PARTIAL:
         command.say(f"Incomplete (exit status {Exit.PARTIAL}): {short_list(explanation.gaps)}")
 
@@ -388,7 +390,7 @@ def _make_nodes_table(nodes: Sequence[NodeRole]) -> Table:
             tables.colour_state("yes" if node.reachable else "no"),
             tables.colour_state("yes" if node.answers else "no"),
             *((f"{node.share:.0%}",) if has_balancing else ()),
-            tables.listed(node.bgp_peers),
+            tables.comma_list(node.bgp_peers),
             # `objection` says why the node is no candidate, and `obstacle` why a candidate cannot serve at
             # the moment.
             "; ".join(filter(None, (node.objection, node.obstacle, bgp))),

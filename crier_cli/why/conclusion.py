@@ -186,7 +186,7 @@ def _list_missing_proofs(results: Results) -> Iterator[tuple[Finding, bool]]:
 
 
 def _advise_client_test(results: Results, address: str) -> Remedy:
-    if any(vip.address == address and vip.is_only_routed for vip in results.path.vips):
+    if any(vip.address == address and vip.is_bgp_only for vip in results.path.vips):
         return Remedy("look for the route on the router, whose import policy can refuse it")
     again = format_command("crier", "why", results.path.service.key)
     return Remedy("test it from a machine where its clients are", again)

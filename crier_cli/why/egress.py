@@ -89,7 +89,7 @@ def find_senders(cluster: ClusterState, service: Service) -> tuple[Sender, ...]:
     """Return what the speakers report about the Service, by node.  Nodes with a problem come first."""
     senders = (
         Sender.of(node, report)
-        for node, document in cluster.documents.items()
+        for node, document in cluster.speaker_reports.items()
         for report in document.egress.services
         if report.service == service.key
     )

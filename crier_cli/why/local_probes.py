@@ -21,13 +21,13 @@ from urllib.parse import urlsplit
 
 from msgspec.structs import replace as replace_fields
 
-from crier.diagnosis.observer import is_off_subnet, try_parse
+from crier.diagnosis.observer import is_off_subnet, parse_address_or_none
 from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import MAX_PORTS, SYNS, LanConnection
 from crier.inspect.local_probe import Answer, ClientLocation, LocalProbe
 from crier.kube.model.service import Service
 from crier.net import tcp_check
-from crier_cli.common.address_query import check_interface, may_send_frames, resolve
+from crier_cli.common.address_query import may_send_frames, require_raw_socket_on, resolve
 from crier_cli.common.command import Command
 from crier_cli.why.client_location import Machine, find_location
 from speaker.controlplane.pages import lan_check, path_check
@@ -50,7 +50,7 @@ async def probe_from_this_machine(
 ) -> tuple[LocalProbe, ...]:
     """Test each address of a Service.  Raises CliError if the interface of --lan cannot send frames."""
     interface = command.options.lan
-    check_interface(interface)
+    require_raw_socket_on(interface)
     is_in_pod = "KUBERNETES_SERVICE_HOST" in os.environ
     # A pod is no client from outside: its node handles the connection without the LAN.
     if not interface and (command.options.no_client_test or is_in_pod):
@@ -63,7 +63,7 @@ async def probe_from_this_machine(
     )
     ports = [port.port for port in service.ports if port.protocol == "TCP"][:MAX_PORTS]
     tests = []
-    for address in filter(try_parse, service.ingress_ips):
+    for address in filter(parse_address_or_none, service.ingress_ips):
         source = _find_source(address)
         location = (
             ClientLocation(source, interface)
@@ -160,7 +160,7 @@ def _repeat(targets: list[T]) -> list[T]:
 
 def _name_nodes(cluster: ClusterState, resolution: Answer) -> Answer:
     """Add to the result of ARP or NDP the name of the node that has each MAC address."""
-    nodes = {each.mac: node for node, host in cluster.hosts.items() for each in host.interfaces}
+    nodes = {each.mac: node for node, host in cluster.host_reports.items() for each in host.interfaces}
     return replace(resolution, nodes=tuple(nodes.get(mac, "") for mac in resolution.macs))
 
 

@@ -54,7 +54,7 @@ def find_roles(
     """Yield the role of every node: first the candidates, in the order of the election."""
     decision = election.find_decision(service.key)
     answering = {node for vip in vips for node in vip.answering}
-    reports = cluster.placements(service.key)
+    reports = cluster.placements_by_speaker(service.key)
     bgp = _BgpRoles(cluster, service, reports)
     # With `--balance`, each speaker computes shares.  The owner's count, because it spreads the connections.
     shares = reports[owner].shares if owner in reports else {}
@@ -70,7 +70,7 @@ def find_roles(
             reachable=election.speakers.is_reachable(node),
             answers=node in answering,
             objection=decision.excluded[node].text if node in decision.excluded else "",
-            obstacle=election.obstacle(decision, node) if node in ranks else "",
+            obstacle=election.why_cannot_serve(decision, node) if node in ranks else "",
             bgp_peers=bgp_peers,
             bgp_objection=bgp_objection,
             share=shares.get(node, 0.0),

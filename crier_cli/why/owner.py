@@ -18,7 +18,7 @@ from collections.abc import Iterator
 
 from crier.diagnosis.checks.service import check_node_annotation, explain_owner_outside_subnet
 from crier.diagnosis.finding import Finding, step_finding
-from crier.diagnosis.history import moves
+from crier.diagnosis.history import reconstruct_moves
 from crier.diagnosis.step_names import StepName
 from crier.election.moves import Move, MoveReason
 from crier.inspect.cluster import ClusterState
@@ -70,7 +70,7 @@ class OwnerExplainer:
         annotated_node = self._service.annotations.get(NODE_ANNOTATION, "")
         if annotated_node != self._owner:
             return self._describe_ignored_annotation(annotated_node)
-        if self._service.is_pinned:
+        if self._service.is_pinned_by_user:
             return f"a user has chosen it in the annotation {NODE_ANNOTATION}"
         if self._election.find_ready_nodes(self._decision) == {self._owner}:
             return "all ready pods are there"
@@ -82,7 +82,7 @@ class OwnerExplainer:
         if annotated_node in decision.excluded:
             why_not = decision.excluded[annotated_node].text
         elif annotated_node in decision.candidates:
-            why_not = self._election.obstacle(decision, annotated_node)
+            why_not = self._election.why_cannot_serve(decision, annotated_node)
         if why_not:
             return f"the controller placed the addresses on {annotated_node}, but {why_not}"
         if decision.candidates[0] != annotated_node:
@@ -92,7 +92,7 @@ class OwnerExplainer:
     def _describe_last_move(self) -> str:
         """Return from where and when the addresses have moved to the owner; "" if no Event shows it."""
         key = self._service.key
-        for move in moves(self._cluster.events, {key: self._owner}):
+        for move in reconstruct_moves(self._cluster.events, {key: self._owner}):
             is_split_brain = bool(move.second)  # a second node has announced the Service, too
             if (move.service, move.node) == (key, self._owner) and not is_split_brain:
                 cause = f" ({move.why})" if move.why else ""
@@ -130,7 +130,7 @@ class OwnerExplainer:
 
     def _lacks_persistence(self, node: str) -> bool:
         """Return whether a node's speaker reports that it cannot keep connections open during a move."""
-        document = self._cluster.documents.get(node)
+        document = self._cluster.speaker_reports.get(node)
         return document is not None and (not document.keeping.enabled or bool(document.keeping.problem))
 
 

@@ -24,7 +24,7 @@ from crier.diagnosis.admission import Admissions
 from crier.diagnosis.bgp_routes import planned_peers
 from crier.diagnosis.checks.bgp_failover import describe_bgp_failover
 from crier.diagnosis.checks.egress import describe_egress_without_pod, has_egress_but_no_pod
-from crier.diagnosis.checks.return_path import Asymmetry, find_asymmetry, find_interfaces
+from crier.diagnosis.checks.return_path import Asymmetry, find_asymmetry, find_attached_interfaces
 from crier.diagnosis.checks.service import (
     check_spare_candidate,
     check_type,
@@ -36,14 +36,14 @@ from crier.diagnosis.checks.service import (
 )
 from crier.diagnosis.checks.survey import Survey
 from crier.diagnosis.checks.vip.conflicts import DUPLICATES_CHECK
-from crier.diagnosis.checks.vip.endpoints import count_pods, explain_endpoints
-from crier.diagnosis.checks.vip.node_entries import describe_entry
-from crier.diagnosis.checks.vip.refused import explain_refused, find_refused, may_concern
+from crier.diagnosis.checks.vip.endpoints import count_pods, explain_no_ready_pod
+from crier.diagnosis.checks.vip.node_entries import describe_node_entry
+from crier.diagnosis.checks.vip.refused import explain_refused, find_refused_objects, may_concern
 from crier.diagnosis.checks.vip.unannounced import explain_obstacle
 from crier.diagnosis.diagnose import diagnose
 from crier.diagnosis.finding import Finding, Subject, Symptom, make_subjects, step_finding
 from crier.diagnosis.observer import find_skip_reason
-from crier.diagnosis.obstacles import find_obstacle
+from crier.diagnosis.obstacles import explain_no_candidate
 from crier.diagnosis.step_names import StepName
 from crier.diagnosis.vips import NODE_PROTOCOL, VipLine
 from crier.election.own_addresses import find_status_addresses_in_pools
@@ -55,7 +55,7 @@ from crier.kube.model.annotations import LOAD_BALANCER_IPS
 from crier.kube.model.service import Service
 from crier.ops.text import format_ranges, short_list
 from crier_cli.common.election import elect
-from crier_cli.common.tables import listed
+from crier_cli.common.tables import comma_list
 from crier_cli.why.dynamic_pools import explain_dynamic_addresses
 from crier_cli.why.node_roles import find_roles, may_use_last_valid_config
 from crier_cli.why.owner import OwnerExplainer
@@ -82,7 +82,7 @@ class ServicePath:
             # Ignore the addresses that the other load balancer has written into the status.
             service = replace(service, ingress_ips=find_status_addresses_in_pools(service, survey.pool_index))
         self.cluster, self.service, self._election = cluster, service, election
-        self._refused = find_refused(cluster)
+        self._refused = find_refused_objects(cluster)
         """The configuration objects that Crier refuses as invalid."""
         self._decision = election.find_decision(key)
         """The election's result for the Service: its `candidates`, best first, and why each other node is
@@ -110,7 +110,7 @@ class ServicePath:
         self.roles = (
             tuple(find_roles(cluster, service, election, self.vips, self.owner)) if self.addresses else ()
         )
-        self.serving = {node for vip in self.vips for node in (*vip.answering, *vip.serving)}
+        self.serving = {node for vip in self.vips for node in (*vip.answering, *vip.serving_nodes)}
         """The nodes that get the packets."""
         self._subjects = {subject, *make_subjects("Address", *self.addresses)}
         self.findings = self._select_findings_on_path(findings)
@@ -130,10 +130,12 @@ class ServicePath:
         `tested_from` are the clients that have connected.  A client behind a router has tested the return
         path.
         """
-        hosts = self.cluster.hosts
+        hosts = self.cluster.host_reports
         for node, vip in product(sorted(self.serving & hosts.keys()), self.vips):
             asymmetry = find_asymmetry(self.cluster, node, vip)
-            if asymmetry and all(find_interfaces(hosts[node].routes, [client]) for client in tested_from):
+            if asymmetry and all(
+                find_attached_interfaces(hosts[node].routes, [client]) for client in tested_from
+            ):
                 return asymmetry
         return None
 
@@ -158,12 +160,12 @@ class ServicePath:
         nodes = {*self.serving, *self._planned_peers}
         # With `--balance`, every candidate may serve connections.  And if no node serves, each candidate's
         # fault may be the reason.
-        is_balanced = any(document.balancing.enabled for document in self.cluster.documents.values())
+        is_balanced = any(document.balancing.enabled for document in self.cluster.speaker_reports.values())
         return nodes.union(self._decision.candidates) if is_balanced or not self.serving else nodes
 
     def _find_remote_pod_nodes(self) -> set[str]:
         """Return the nodes with ready pods; none with externalTrafficPolicy Local."""
-        if self.service.is_local:
+        if self.service.has_local_policy:
             return set()
         return {
             pod.node_name for part in self._slices for pod in part.endpoints if pod.ready and pod.node_name
@@ -187,7 +189,7 @@ class ServicePath:
         if wrong_type := check_type(self.cluster, self.service):
             yield wrong_type
         else:
-            policy, ports = self.service.external_traffic_policy, listed(map(str, self.service.ports))
+            policy, ports = self.service.external_traffic_policy, comma_list(map(str, self.service.ports))
             yield step_finding(
                 StepName.SERVICE, "ok", f"type LoadBalancer, externalTrafficPolicy {policy}, ports {ports}"
             )
@@ -223,7 +225,7 @@ class ServicePath:
             or self._own_findings.get("services")
             or explain_unknown_cause(self.service, "no address")
         )
-        requested = self.service.annotation(LOAD_BALANCER_IPS) or self.service.load_balancer_ip
+        requested = self.service.metallb_annotation(LOAD_BALANCER_IPS) or self.service.load_balancer_ip
         evidence = f"it requests {requested}" if requested else ""
         return replace(cause, check=StepName.ALLOCATION, about="", evidence=evidence)
 
@@ -232,7 +234,7 @@ class ServicePath:
             return describe_egress_without_pod(self.service)
         ready = [each for part in self._slices for each in part.endpoints if each.ready or each.serving]
         if not ready:
-            fault = explain_endpoints(self.service, self._slices, self.cluster.nodes)
+            fault = explain_no_ready_pod(self.service, self._slices, self.cluster.nodes)
             return replace(fault, check=StepName.ENDPOINTS)
         nodes = short_list(sorted(each.node_name for each in ready if each.node_name), MAX_NAMES)
         where = f" on {nodes}" if nodes else ""
@@ -243,7 +245,9 @@ class ServicePath:
         for vip, vip_health in self.vips_with_health:
             if NODE_PROTOCOL not in vip.protocols:
                 continue
-            text = f"{vip.address}: {describe_entry(vip.owner)}; the node's kernel replies to ARP and NDP"
+            text = (
+                f"{vip.address}: {describe_node_entry(vip.owner)}; the node's kernel replies to ARP and NDP"
+            )
             yield step_finding(StepName.ANSWER, "ok", text)
             if vip_health.cause and vip.health != "unserved":
                 yield _as_answer_step(vip_health.cause)
@@ -260,7 +264,7 @@ class ServicePath:
                 StepName.LAYER2, "ok", f"{len(candidates)} candidates: {short_list(candidates, MAX_NAMES)}"
             )
             first = candidates[0]
-            can_serve = not election.obstacle(decision, first)
+            can_serve = not election.why_cannot_serve(decision, first)
             if can_serve and election.owner(decision) != first:
                 yield step_finding(
                     StepName.LAYER2, "ok", f"{first} returned after a failure; VIPs do not move back"
@@ -275,7 +279,7 @@ class ServicePath:
         for _, vip_health in self.vips_with_health:
             if vip_health.is_obstacle and vip_health.cause:  # the speakers' reason is more exact
                 return vip_health.cause
-        if obstacle := find_obstacle(self._decision, has_bgp=bool(self.cluster.peers)):
+        if obstacle := explain_no_candidate(self._decision, has_bgp=bool(self.cluster.peers)):
             pool = next((vip.pool for vip in self.vips if vip.pool), "")
             return explain_obstacle(
                 self.cluster, obstacle, self.service.key, pool, self._slices, self._refused
@@ -320,7 +324,7 @@ class ServicePath:
             if "layer2" not in vip.protocols:
                 continue
             where = f" on {', '.join(vip.interfaces)}" if vip.interfaces else ""
-            text = f"{vip.address}: {listed(vip.answering, 'no node')} answers{where}"
+            text = f"{vip.address}: {comma_list(vip.answering, 'no node')} answers{where}"
             if (cause := vip_health.cause) and vip.health != "unserved":
                 yield replace(_as_answer_step(cause), about="", text=f"{text}: {vip.note}")
                 continue
@@ -357,7 +361,7 @@ class ServicePath:
     def _describe_skipped(self, node: str, tests: Sequence[Connection]) -> Iterator[Finding]:
         """Yield a step if a node's connections have failed for a reason that does not affect clients."""
         if failed := [each for each in tests if each.error]:
-            admissions = [Admissions(self.cluster).of(self.service)]
+            admissions = [Admissions(self.cluster).for_service(self.service)]
             if reason := find_skip_reason(self.cluster, admissions, node, failed[0]):
                 text = f"port {_list_ports(failed)} was not tested on {node}: {reason}"
                 yield step_finding(StepName.PORT, "skipped", f"{failed[0].address}: {text}")

@@ -73,7 +73,7 @@ async def connect_as_client(
     vips = _find_vips(cluster, service)
     owners = {vip.owner for vip in vips}
     serving = sorted(
-        {node for vip in vips for node in vip.serving}, key=lambda node: (node not in owners, node)
+        {node for vip in vips for node in vip.serving_nodes}, key=lambda node: (node not in owners, node)
     )
     # Nodes that serve the Service come first, because they are certainly on its LAN.
     senders = {

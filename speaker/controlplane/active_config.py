@@ -18,7 +18,7 @@ from crier.kube.model.annotations import ALLOCATED_FROM
 from crier.kube.model.errors import object_name_in_error
 from crier.kube.model.pool import PoolObject, ResolvePools, read_pools
 from crier.kube.model.service import Service
-from crier.kube.model.states import Condition, find_condition
+from crier.kube.model.states import Condition, make_validity_condition
 from crier.kube.resources import IP_ADDRESS_POOLS
 from crier.policy.last_valid import LastValid
 from speaker.controlplane.status import configuration_state as configstate
@@ -71,7 +71,7 @@ class ActiveConfig:
         if self._inputs != (objects, resolve) or self._newest is None:
             self._inputs = (objects, resolve)
             self._newest = self._read(pools, advertisements, errors, resolve)
-        self.condition, self.why_waiting = find_condition(configstate.CONDITION, self._problems), ""
+        self.condition, self.why_waiting = make_validity_condition(configstate.CONDITION, self._problems), ""
         if self._newest is not self.in_use:
             if self.in_use is not None and (why := find_service_outside_pools(self._newest, announced)):
                 # If only the addresses from the LAN differ, the controller is renumbering the Services.
@@ -119,7 +119,7 @@ class ActiveConfig:
             # The controller notes in this annotation from which pool the addresses come.
             pool = service.annotations.get(ALLOCATED_FROM, "")
             ips = parse_status_addresses(service) if pool in self._faulty_pools else ()
-            if ips and self.in_use.pools.locate_all(ips) is None:
+            if ips and self.in_use.pools.pool_that_may_allocate_all(ips) is None:
                 return (
                     f"service {service.key} has {', '.join(map(str, ips))} from pool {pool}: {self._problems}"
                 )
@@ -130,7 +130,7 @@ def find_service_outside_pools(configuration: Configuration, announced: Iterable
     """Return an error that names a Service with an address outside of the new pools, or ""."""
     for service in sorted(announced, key=lambda service: service.key):
         ips = parse_status_addresses(service)
-        if ips and configuration.pools.locate_all(ips) is None:
+        if ips and configuration.pools.pool_that_may_allocate_all(ips) is None:
             shown = ", ".join(map(str, ips))
             return (
                 f"service {service.key!r} has not moved yet: {shown} is in no pool of the new configuration"

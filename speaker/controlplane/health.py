@@ -14,7 +14,7 @@ from typing import Final
 import trio
 
 from crier.ops.http.server import Handler, Response
-from crier.ops.text import printable
+from crier.ops.text import escape_and_cut
 from speaker.controlplane.active_config import ActiveConfig
 from speaker.controlplane.bgp.controller import BgpController
 from speaker.controlplane.cluster.watches import Watches
@@ -88,7 +88,7 @@ class Probes:
         # An invalid object never makes a running speaker unready.  But a new speaker that cannot announce its
         # VIPs must stop the rollout.
         if not self._was_ready and (unusable := self._find_unusable()):
-            awaited.append(f"a valid configuration: {printable(unusable)}")
+            awaited.append(f"a valid configuration: {escape_and_cut(unusable)}")
         # If this speaker became ready without the BGP passwords, a rollout would go on and end the sessions
         # of all nodes.  So wait for them without a limit, but for the BGP objects only until `BGP_TIMEOUT`.
         may_wait = self._watches.bgp_synced or trio.current_time() < self._started_at + BGP_TIMEOUT

@@ -122,9 +122,9 @@ class KubeProxyWatch:
         has_failed = is_leaving or self._bad_results >= self._failure_threshold
         if works:
             self._failure_threshold = RESTART_CHECKS
-            self._hold_down.succeed(trio.current_time())
+            self._hold_down.record_success(trio.current_time())
         elif has_failed or self._hold_down.is_down:
-            self._hold_down.fail(trio.current_time())
+            self._hold_down.record_failure(trio.current_time())
         if self.works is None:
             return
         state = KubeProxyState(self.works and not self._hold_down.is_down, has_failed)

@@ -122,7 +122,7 @@ def start(
                 [sys.executable, "-I", "-S", "-c", _WRAPPER, str(os.getpid()), *command],
                 stdin=subprocess.DEVNULL,
                 # `early_port`: the listening socket for the kubelet's probes, which the child serves.
-                pass_fds=[theirs.fileno(), *early_port.inherited(environ), *descriptors],
+                pass_fds=[theirs.fileno(), *early_port.inherited_fds(environ), *descriptors],
                 env={**environ, FD_VARIABLE: str(theirs.fileno())},
             )
         except BaseException:

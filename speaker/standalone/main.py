@@ -21,7 +21,7 @@ from crier.ops import gc_tuning, logs
 from crier.ops.http.server import serve_once_port_is_free
 from crier.ops.lifecycle import watch_stop_signals
 from crier.ops.settings.flags import SettingsError, exit_with_usage_error
-from crier.ops.subnet_edge import subnet_edge
+from crier.ops.subnet_edge import explain_reserved_address
 from memberlist import Config, Keyring
 from memberlist.failover_time import DEFAULT_FAILOVER_TIME
 from memberlist.keyfile import text_lines
@@ -119,7 +119,7 @@ def _check_subnets(vips: Sequence[VipSettings], interface: str) -> None:
     table = read_links().subnets()
     subnets = [ip_network(str(subnet)) for subnet, names in table.items() if interface in names]
     for vip in vips:
-        if mistake := subnet_edge(vip.address, subnets):
+        if mistake := explain_reserved_address(vip.address, subnets):
             raise SettingsError(f"--vip: {mistake}; choose another address")
         if subnets and not any(vip.address in subnet for subnet in subnets):
             where = f"{interface} is in {', '.join(map(str, subnets))}"

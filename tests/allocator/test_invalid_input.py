@@ -29,7 +29,7 @@ from crier.kube.model.annotations import (
     LOAD_BALANCER_IPS,
     OLD_PREFIX,
     PREFIX,
-    deprecated,
+    list_with_old_prefix,
 )
 from crier.kube.model.bfdprofile import BfdProfileObject, read_bfd_profiles
 from crier.kube.model.bgpadvertisement import BgpAdvertisementObject
@@ -469,9 +469,9 @@ def test_every_annotation_has_a_row() -> None:
     read = {ADDRESS_POOL: "pool", LOAD_BALANCER_IPS: "ips", ALLOW_SHARED_IP: ""}
     rows = {name for given, _ in ANNOTATIONS for name in given}
     assert rows == {name for name in read.values() if name}
-    # `deprecated` returns the annotations with MetalLB's former prefix that Crier reads.
+    # `list_with_old_prefix` returns the annotations with MetalLB's former prefix that Crier reads.
     old = {f"{OLD_PREFIX}{name}": "x" for name in read}
-    assert deprecated(old) == tuple(old), "all that are read"
+    assert list_with_old_prefix(old) == tuple(old), "all that are read"
 
 
 @pytest.mark.parametrize(("annotations", "text"), ANNOTATIONS)

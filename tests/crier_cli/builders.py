@@ -46,7 +46,7 @@ AT = 1_800_000_000.0
 
 def doctor_checks(state: ClusterState) -> list[Check]:
     """Return the checks of `crier doctor`."""
-    return [Check.of(finding) for finding in diagnose(state)]
+    return [Check.from_finding(finding) for finding in diagnose(state)]
 
 
 def pod(
@@ -128,7 +128,7 @@ def cluster(
     ]
     state = ClusterState(
         namespace=SPACE,
-        at=AT,
+        read_at=AT,
         services={
             f"default/{name}": service(
                 name, *ips, local=name in local, placed_on=(placed or {}).get(name, "")
@@ -194,7 +194,9 @@ def change_vips(state: ClusterState, change: Callable[[str, SpeakerVip], dict[st
     """Change each speaker's report about each VIP.  `change` gets the node and the report."""
 
     def report(node: str) -> tuple[SpeakerVip, ...]:
-        return tuple(msgspec.structs.replace(vip, **change(node, vip)) for vip in state.documents[node].vips)
+        return tuple(
+            msgspec.structs.replace(vip, **change(node, vip)) for vip in state.speaker_reports[node].vips
+        )
 
     return change_documents(state, vips=report)
 
@@ -220,7 +222,9 @@ def cordon(state: ClusterState, *names: str) -> ClusterState:
 def with_avoided_node(state: ClusterState, name: str, seconds: float = 600) -> ClusterState:
     """Let all Services avoid a node, as after an undone move."""
     entry = {
-        AVOIDED_NODES_ANNOTATION: format_avoided([AvoidedNode(name, until=state.at + seconds, failures=1)])
+        AVOIDED_NODES_ANNOTATION: format_avoided(
+            [AvoidedNode(name, until=state.read_at + seconds, failures=1)]
+        )
     }
     services = {
         key: replace(each, annotations={**each.annotations, **entry}) for key, each in state.services.items()

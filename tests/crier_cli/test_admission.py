@@ -56,7 +56,7 @@ def test_failed_tests_of_nodes_outside_the_source_ranges_are_skipped() -> None:
 def test_a_policy_that_admits_all_of_ipv4_does_not_open_an_ipv6_vip() -> None:
     def find(*networks):
         state = restricted_cluster(*map(admitting, networks), ingress_ips=(VIP, "fd00::1"))
-        admission = Admissions(state).of(state.services["default/web"])
+        admission = Admissions(state).for_service(state.services["default/web"])
         # The policy that blocks a client of each family from that VIP; "" if none does.
         blocking = [admission.find_blocking_policy([each], each) for each in (VIP, "fd00::1")]
         return admission.blocks_some_clients, blocking

@@ -216,7 +216,7 @@ def test_a_simulation_knows_that_the_address_stays_without_the_last_pod() -> Non
 
 def test_many_nodes_give_one_finding_and_a_short_table() -> None:
     state = with_egress()
-    document = state.documents["iris1"]
+    document = state.speaker_reports["iris1"]
     speakers = []
     for node in (f"node-{number}" for number in range(100, 300)):
         problems = [EgressProblem("host_network", (), f"pod of {node}")] if node >= "node-250" else []

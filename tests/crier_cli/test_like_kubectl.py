@@ -61,7 +61,7 @@ def test_yaml_has_what_json_has(stage: Stage) -> None:
 
 def test_yaml_escapes_control_characters() -> None:
     stream = io.StringIO()
-    Output(stream).document({"name": "\x1b[2J\u202e\x9b"}, as_yaml=True)
+    Output(stream).print_document({"name": "\x1b[2J\u202e\x9b"}, as_yaml=True)
     assert stream.getvalue().replace("\n", "").isprintable()
 
 

@@ -18,7 +18,7 @@ import pytest
 from msgspec import structs
 
 from crier.inspect.cluster import ClusterState
-from crier_cli.common.cluster import check_node
+from crier_cli.common.cluster import require_node
 from crier_cli.common.command import CliError, Exit
 from crier_cli.common.election import elect
 from crier_cli.simulate import Shift, simulate
@@ -105,7 +105,7 @@ def test_the_other_nodes_keep_announcing_bgp_routes() -> None:
 
 def test_an_unknown_node_is_refused_with_the_existing_names() -> None:
     with pytest.raises(CliError, match="iris9; existing nodes: iris1, iris2, iris3") as caught:
-        check_node(cluster(), "iris9")
+        require_node(cluster(), "iris9")
     assert caught.value.status is Exit.NOT_FOUND
 
 

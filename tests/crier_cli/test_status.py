@@ -140,7 +140,8 @@ def test_a_cause_hides_only_the_addresses_that_it_explains() -> None:
         state = cluster({"web": ("10.20.30.255",), **services})
         state = with_host(state, "iris1", routes=(KernelRoute("10.20.30.0/24", "eth0"),))
         vips = tuple(
-            msgspec.structs.replace(vip, owner=None, answering=False) for vip in state.documents["iris1"].vips
+            msgspec.structs.replace(vip, owner=None, answering=False)
+            for vip in state.speaker_reports["iris1"].vips
         )
         problems = overview(change_documents(state, vips=vips)).problems
         assert [each.check for each in problems if each.severity == "error"] == checks
@@ -154,7 +155,7 @@ def test_other_clocks_make_no_answer_old(skew: float) -> None:
         time=AT,
         kube_proxy=lambda node: KubeProxyStatus("silent" if node == "iris1" else "works", AT),
     )
-    summary = overview(replace(state, at=AT + skew))
+    summary = overview(replace(state, read_at=AT + skew))
     # The ARP replies still count, and so does the report about iris1's kube-proxy.
     assert [vip.health for vip in summary.vips] != ["unknown"] or summary.vips[0].owner == "iris1"
     errors = [problem for problem in summary.problems if problem.severity == "error"]
@@ -244,7 +245,7 @@ def test_no_address_is_broken(width: int, monkeypatch: pytest.MonkeyPatch) -> No
     table.add_row(
         LONG_IPV6, "default/web", "iris1", Styled(f"{LONG_IPV6} is also an address of iris2", "red")
     )
-    Output(stream).table(table)
+    Output(stream).print_table(table)
     text = re.sub(r"\x1b\[[0-9;]*m", "", stream.getvalue())
     assert text.count(LONG_IPV6) == 2
     assert max(map(len, text.splitlines())) <= width

@@ -17,12 +17,13 @@ REFERENCE = import_hack("json_reference")
 
 
 def find_documents() -> Iterator[tuple[str, ast.expr]]:
-    """Yield the kind and the content of each `command.document(...)` and `command.report(...)`."""
+    """Yield the kind and the content of each `command.print_document(...)` and
+    `command.print_result(...)`."""
     for file in (CHECKOUT / "crier_cli").rglob("*.py"):
         for node in ast.walk(ast.parse(file.read_text(encoding="utf-8"))):
             match node:
                 case ast.Call(
-                    ast.Attribute(ast.Name("command"), "document" | "report"),
+                    ast.Attribute(ast.Name("command"), "print_document" | "print_result"),
                     [ast.Constant(str(kind)), content, *_],
                 ):
                     yield kind, content

@@ -215,7 +215,9 @@ async def test_an_endpoint_costs_only_the_work_for_its_service(autojump_clock, m
     ]
     for owner, name in steps:
         monkeypatch.setattr(owner, name, Mock(wraps=getattr(owner, name)))
-    owned = next(key for key in speaker.announced.services if speaker.plan.services[key].service.is_local)
+    owned = next(
+        key for key in speaker.announced.services if speaker.plan.services[key].service.has_local_policy
+    )
     number = int(owned.removeprefix("default/s"))
     cluster.slices[number] = slice_of(f"s{number}", endpoint("b"))
     await speaker.handle(cluster.next_view())

@@ -34,7 +34,7 @@ from allocator.features.dynamic_pools.conflict_limit import ConflictLimit
 from crier.kube.model.addresses import Address
 from crier.kube.model.annotations import MAX_LEASES_ANNOTATION, MAX_NAMESPACE_LEASES_ANNOTATION
 from crier.kube.model.dynamic_pools import Conflict, Grant, LanReport, LeaseResult, WantedLease
-from crier.kube.model.pool import MAX_LEASES, is_buggy
+from crier.kube.model.pool import MAX_LEASES, ends_in_0_or_255
 from crier.kube.model.service import Service
 from crier.policy.dynamic_pools import find_newest_results
 
@@ -246,13 +246,20 @@ def _find_users(
 
 def _find_obstacle(grant: Grant, pool_name: str, table: AllocationTable) -> str:
     """Return why no Service may get a granted address, as the end of "ADDRESS is ..."; or ""."""
-    reason, containing = table.avoided.reason_to_avoid(grant.address), table.pools.containing(grant.address)
+    reason, containing = (
+        table.avoided.reason_to_avoid(grant.address),
+        table.pools.pool_containing(grant.address),
+    )
     if reason.risk >= Risk.SUBNET_ADDRESS:
         return reason.what
     if containing is not None and not containing.uses_dhcp:
         return f"in pool {containing.name}"
     pool = table.pools.pools.get(pool_name)
-    return "excluded by avoidBuggyIPs" if pool and pool.avoid_buggy_ips and is_buggy(grant.address) else ""
+    return (
+        "excluded by avoidBuggyIPs"
+        if pool and pool.avoid_buggy_ips and ends_in_0_or_255(grant.address)
+        else ""
+    )
 
 
 def _make_mac(cluster_id: str, client: str) -> str:

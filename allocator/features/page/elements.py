@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import TypeAlias
 
 from crier.diagnosis.scales import TONES
-from crier.ops.text import escape
+from crier.ops.text import escape_html
 
 Row: TypeAlias = tuple[str, ...]
 """The HTML of each cell."""
@@ -14,8 +14,8 @@ Row: TypeAlias = tuple[str, ...]
 
 def state_badge(word: str, title: str = "") -> str:
     """Return a state such as "ok" as a coloured label.  `title` is its tooltip."""
-    explained = f' title="{escape(title)}"' if title else ""
-    return f'<span class="tag {TONES.get(word, "plain")}"{explained}>{escape(word)}</span>'
+    explained = f' title="{escape_html(title)}"' if title else ""
+    return f'<span class="tag {TONES.get(word, "plain")}"{explained}>{escape_html(word)}</span>'
 
 
 def coloured_node(name: str, colours: Mapping[str, int]) -> str:
@@ -27,18 +27,18 @@ def coloured_node(name: str, colours: Mapping[str, int]) -> str:
         return "–"
     number = colours.get(name)
     dot = f'<span class="dot n{number}" aria-hidden="true"></span>' if number is not None else ""
-    return f"{dot}{escape(name)}"
+    return f"{dot}{escape_html(name)}"
 
 
 def section(title: str, count: str, body: str) -> str:
-    small = f" <small>{escape(count)}</small>" if count else ""
-    return f"<section><h2>{escape(title)}{small}</h2>{body}</section>"
+    small = f" <small>{escape_html(count)}</small>" if count else ""
+    return f"<section><h2>{escape_html(title)}{small}</h2>{body}</section>"
 
 
 def collapsible(name: str, summary: str, body: str, *, is_open: bool = False) -> str:
     """Return a collapsible part.  `name`: its id, which keeps it open when the page is refreshed."""
     opened = " open" if is_open else ""
-    return f'<details id="{escape(name)}"{opened}><summary>{summary}</summary>{body}</details>'
+    return f'<details id="{escape_html(name)}"{opened}><summary>{summary}</summary>{body}</details>'
 
 
 def table(
@@ -50,8 +50,10 @@ def table(
     shows each row as a paragraph.
     """
     if not rows:
-        return f'<p class="none">{escape(empty_text)}</p>'
-    columns = [(escape(head.lstrip("#")), ' class="number"' if head[:1] == "#" else "") for head in heads]
+        return f'<p class="none">{escape_html(empty_text)}</p>'
+    columns = [
+        (escape_html(head.lstrip("#")), ' class="number"' if head[:1] == "#" else "") for head in heads
+    ]
     heading_cells = "".join(f'<th scope="col"{style}>{name}</th>' for name, style in columns)
     cell_tags = [f'<td data-head="{name}"{style}>' for name, style in columns]
     row_cells = (
@@ -59,6 +61,6 @@ def table(
     )
     style = f' class="{css_class}"' if css_class else ""
     return (
-        f"<table{style}><caption>{escape(caption)}</caption><thead><tr>{heading_cells}</tr></thead>"
+        f"<table{style}><caption>{escape_html(caption)}</caption><thead><tr>{heading_cells}</tr></thead>"
         f"<tbody>{''.join(f'<tr>{line}</tr>' for line in row_cells)}</tbody></table>"
     )

@@ -20,11 +20,11 @@ from typing import Final
 
 from allocator.features.page import timeline
 from allocator.features.page.elements import Row, collapsible, coloured_node, section, state_badge, table
-from crier.diagnosis.lines import ControllerLine, FamilyLine, NodeLine, PoolLine, count_text
+from crier.diagnosis.lines import ControllerLine, FamilyLine, NodeLine, PoolLine, format_large_count
 from crier.diagnosis.overview import Overview, Problem
 from crier.diagnosis.scales import HEALTH_IN_WORDS
 from crier.diagnosis.vips import VipLine
-from crier.ops.text import escape
+from crier.ops.text import escape_html
 
 MAX_ROWS: Final = 1000
 """Largest number of VIPs in the page.  The JSON document contains all VIPs."""
@@ -79,7 +79,7 @@ def page(
     `overview`: the last known state; None if there is none.  `failure`: why there is no newer one.
     `connections`: the number of open connections that each node serves, where it is known.
     """
-    notice = f'<p class="notice" role="alert">{escape(failure)}</p>' if failure else ""
+    notice = f'<p class="notice" role="alert">{escape_html(failure)}</p>' if failure else ""
     # The values for the placeholders in `_FRAME`.  `find` is the attribute that hides the search field.
     parts = {"problems": "", "vips": "", "rest": "", "find": " hidden"}
     parts["head"] = '<h1>Crier</h1><span class="tag bad" role="status">no answer</span>'
@@ -95,7 +95,7 @@ def page(
             "find": "" if len(overview.vips) > MAX_UNGROUPED_VIPS else " hidden",
         }
     return _FRAME.format(
-        css=asset("page.css"), js=asset("page.js"), notice=notice, version=escape(version), **parts
+        css=asset("page.css"), js=asset("page.js"), notice=notice, version=escape_html(version), **parts
     )
 
 
@@ -109,7 +109,7 @@ def _sections_below_vips(
     yield "</div>"
     yield section("Controllers", "", _controllers(overview.controllers))
     if overview.unchecked:
-        names = escape(", ".join(overview.unchecked))
+        names = escape_html(", ".join(overview.unchecked))
         yield section("Not checked here", "crier doctor runs more checks", f'<p class="none">{names}</p>')
 
 
@@ -125,7 +125,8 @@ def _head(overview: Overview) -> str:
     return (
         f'<h1>Crier</h1><span class="tag {tone}" role="status">{text}</span>'
         f"<p>{len(overview.vips)} VIPs on {len(overview.nodes)} nodes, "
-        f"namespace {escape(overview.namespace)}{'. ' if overview.limit else ''}{overview.limit}</p>"
+        f"namespace {escape_html(overview.namespace)}"
+        f"{'. ' if overview.untested_warning else ''}{overview.untested_warning}</p>"
         f'<p class="when">as of <time datetime="{overview.at}">{overview.at.replace("T", " ")}</time></p>'
     )
 
@@ -136,15 +137,15 @@ def _problems(title: str, problems: Sequence[Problem]) -> str:
         return ""
     entries = []
     for index, problem in enumerate(problems[:MAX_PROBLEMS]):
-        parts = [f"<p><strong>{escape(problem.about)}</strong> {escape(problem.text)}</p>"]
+        parts = [f"<p><strong>{escape_html(problem.about)}</strong> {escape_html(problem.text)}</p>"]
         words, command = problem.fix
         if words:
-            parts.append(f'<p class="remedy">{escape(words)}{":" if command else ""}</p>')
+            parts.append(f'<p class="remedy">{escape_html(words)}{":" if command else ""}</p>')
         if command:
-            parts.append(f"<pre>{escape(command)}</pre>")
+            parts.append(f"<pre>{escape_html(command)}</pre>")
         if len(problem.addresses) > 1:
             more = len(problem.addresses) - MAX_NAMED
-            names = "".join(f"<span>{escape(name)}</span> " for name in problem.addresses[:MAX_NAMED])
+            names = "".join(f"<span>{escape_html(name)}</span> " for name in problem.addresses[:MAX_NAMED])
             names += f"and {more} more" if more > 0 else ""
             summary = f"{len(problem.addresses)} addresses"
             parts.append(
@@ -171,8 +172,8 @@ def _vips(vips: Sequence[VipLine], colours: Mapping[str, int]) -> str:
     for health, pool in sorted(groups, key=lambda group: (group[0] == "ok", group)):
         members = groups[health, pool]
         where = f"pool {pool}" if pool else "no pool"
-        summary = f"{state_badge(health)} <b>{len(members)}</b> of {escape(where)}"
-        summary += f" <small>{escape(members[0].address)} – {escape(members[-1].address)}</small>"
+        summary = f"{state_badge(health)} <b>{len(members)}</b> of {escape_html(where)}"
+        summary += f" <small>{escape_html(members[0].address)} – {escape_html(members[-1].address)}</small>"
         body = _vip_table(f"Addresses of {where} with the health {health}", members, colours)
         parts.append(collapsible(f"vips-{health}-{pool}", summary, body))
     return section("VIPs", count, "".join(parts))
@@ -181,18 +182,18 @@ def _vips(vips: Sequence[VipLine], colours: Mapping[str, int]) -> str:
 def _vip_table(caption: str, vips: Iterable[VipLine], colours: Mapping[str, int]) -> str:
     rows = []
     for vip in vips:
-        note = f" <small>{escape(vip.note)}</small>" if vip.note else ""
-        bgp = f" <small>from {escape(', '.join(vip.bgp_nodes))}</small>" if vip.bgp_nodes else ""
+        note = f" <small>{escape_html(vip.note)}</small>" if vip.note else ""
+        bgp = f" <small>from {escape_html(', '.join(vip.bgp_nodes))}</small>" if vip.bgp_nodes else ""
         # The tooltip explains the health.  For a healthy VIP with only BGP, it has the evidence instead.
-        meaning = vip.seen if vip.is_only_routed and vip.health == "ok" else HEALTH_IN_WORDS[vip.health]
+        meaning = vip.seen if vip.is_bgp_only and vip.health == "ok" else HEALTH_IN_WORDS[vip.health]
         rows.append(
             (
-                f"<code>{escape(vip.address)}</code>",
+                f"<code>{escape_html(vip.address)}</code>",
                 f"{state_badge(vip.health, meaning)}{note}",
                 f"{coloured_node(vip.owner, colours)}{_shares(vip)}",
-                escape(", ".join(vip.services)),
-                f"{escape(', '.join(vip.protocols) or '–')}{bgp}",
-                escape(vip.pool or "–"),
+                escape_html(", ".join(vip.services)),
+                f"{escape_html(', '.join(vip.protocols) or '–')}{bgp}",
+                escape_html(vip.pool or "–"),
             )
         )
     # The most important columns come first.  A phone shows these four in two lines.
@@ -206,7 +207,9 @@ def _shares(vip: VipLine) -> str:
         return ""
     shares = [f"{len(vip.shares)} nodes"]
     if len(vip.shares) <= MAX_LISTED_SHARES:
-        shares = [f"<span>{escape(name)} {share:.0%}</span>" for name, share in sorted(vip.shares.items())]
+        shares = [
+            f"<span>{escape_html(name)} {share:.0%}</span>" for name, share in sorted(vip.shares.items())
+        ]
     return f' <small class="parts">serving: {", ".join(shares)}</small>'
 
 
@@ -228,7 +231,7 @@ def _nodes(nodes: Sequence[NodeLine], colours: Mapping[str, int], connections: M
 
 
 def _node_row(line: NodeLine, colours: Mapping[str, int], connections: int | None) -> Row:
-    note = f"<br><small>{escape(line.note)}</small>" if line.note else ""
+    note = f"<br><small>{escape_html(line.note)}</small>" if line.note else ""
     # `away`: the node serves while its speaker is down.  `asked` is the number of other speakers that have
     # responded, and `reachable_for` the number of those that reach this node by gossip.
     state = "away" if line.away else line.state
@@ -250,24 +253,24 @@ def _pools(pools: Iterable[PoolLine]) -> str:
 
 
 def _pool_row(name: str, family: FamilyLine) -> Row:
-    total = count_text(family.assigned + family.available)
+    total = format_large_count(family.assigned + family.available)
     label = f"{family.assigned} of {total} {family.name} addresses of {name} in use"
-    ranges = "".join(f'<small class="parts">{escape(entry)}</small>' for entry in family.addresses)
+    ranges = "".join(f'<small class="parts">{escape_html(entry)}</small>' for entry in family.addresses)
     meter = (
         f'<meter min="0" max="100" low="80" high="95" optimum="0" value="{family.used_percent}" '
-        f'aria-label="{escape(label)}" title="{escape(label)}">{family.used_percent:g} %</meter>'
+        f'aria-label="{escape_html(label)}" title="{escape_html(label)}">{family.used_percent:g} %</meter>'
     )
-    pool = f"{escape(name)} <small>{family.name}</small>{ranges}"
-    return pool, meter, str(family.assigned), count_text(family.available)
+    pool = f"{escape_html(name)} <small>{family.name}</small>{ranges}"
+    return pool, meter, str(family.assigned), format_large_count(family.available)
 
 
 def _controllers(controllers: Iterable[ControllerLine]) -> str:
     rows = [
         (
-            escape(controller.pod),
-            escape(controller.node or "–"),
+            escape_html(controller.pod),
+            escape_html(controller.node or "–"),
             _LEADER if controller.leading else "standby",
-            escape(controller.error),
+            escape_html(controller.error),
         )
         for controller in controllers
     ]
@@ -280,11 +283,11 @@ def _timeline(overview: Overview, colours: Mapping[str, int]) -> str:
         return '<p class="none">There is no Event about a move or an outage.</p>'
     rows = [
         (
-            f"<code>{escape(move.at.replace('T', ' ').replace('Z', ''))}</code>",
-            escape(move.service),
+            f"<code>{escape_html(move.at.replace('T', ' ').replace('Z', ''))}</code>",
+            escape_html(move.service),
             coloured_node(move.before, colours),
             coloured_node(move.node, colours),
-            escape(move.why or move.protocol),
+            escape_html(move.why or move.protocol),
         )
         for move in overview.moves[:MAX_SHOWN_MOVES]
     ]

@@ -13,7 +13,7 @@ from typing import Final
 
 from crier.diagnosis.overview import Overview
 from crier.kube.model.timestamps import parse_time
-from crier.ops.text import escape
+from crier.ops.text import escape_html
 
 HOUR: Final = 3600.0
 MIN_SPAN: Final = 60.0
@@ -88,7 +88,9 @@ def _draw(rows: Mapping[str, list[Announcement]], now: float, colours: Mapping[s
         top = 6 + size.row * index
         name = service if len(service) <= size.letters else service[: size.letters - 1] + "…"
         baseline = top + (12 if size.above else 15)
-        parts.append(f'<text x="0" y="{baseline}"><title>{escape(service)}</title>{escape(name)}</text>')
+        parts.append(
+            f'<text x="0" y="{baseline}"><title>{escape_html(service)}</title>{escape_html(name)}</text>'
+        )
         shown = (each for each in announcements if each.end > begin)
         parts += [_bar(each, begin, top + size.above, x, colours) for each in shown]
     summary = f"{len(rows)} Services and the nodes that served them from {clock(begin)} to {clock(now)} UTC"
@@ -110,11 +112,11 @@ def _bar(
     colour = f"n{colours[name]}" if name in colours else "never" if announcement.node else "nobody"
     title = f"{name} from {clock(max(begin, announcement.begin))} to {clock(announcement.end)} UTC"
     bar = (
-        f'<g><title>{escape(title)}</title><rect class="{colour}" x="{left}" y="{top}" width="{width}" '
+        f'<g><title>{escape_html(title)}</title><rect class="{colour}" x="{left}" y="{top}" width="{width}" '
         f'height="{BAR}" rx="4"/>'
     )
     if width > len(name) * LETTER_WIDTH + 10:
-        bar += f'<text class="on" x="{left + 7}" y="{top + 14}">{escape(name)}</text>'
+        bar += f'<text class="on" x="{left + 7}" y="{top + 14}">{escape_html(name)}</text>'
     return f"{bar}</g>"
 
 

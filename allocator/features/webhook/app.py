@@ -75,7 +75,7 @@ class Webhook:
             )
         else:
             response = admission.review(rule, request, existing, self._namespace)
-        if not response.allowed and self._log_limit.take(None, trio.current_time()):
+        if not response.allowed and self._log_limit.try_acquire(None, trio.current_time()):
             kind, name = rule.resource.kind, request.name
             log.info("admission_refused", kind=kind, name=name, reason=response.message)
         return reviews.encode_admission(review, response)

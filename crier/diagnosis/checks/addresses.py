@@ -6,9 +6,8 @@ reply to ARP or NDP for them.  `survey.vips_with_health` has the health of each 
 these reports.
 
 `@check` takes the check's printed name, the text to print if it finds nothing (`ok`), and the inputs without
-which it is skipped (`needs`).  `cluster.documents` has each speaker's `/status` report (its own
-state), and `cluster.hosts` its `/host` report (the node's interfaces, routes and sysctls), both by
-node.  A VIP's health has at most one `cause`, a finding that says why the VIP does not work.
+which it is skipped (`needs`).  A VIP's health has at most one `cause`, a finding that says why the VIP does
+not work.
 
 A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
 it) or `possible` (only a symptom was observed).  A finding with a `symptom` counts as the effect of another
@@ -26,8 +25,8 @@ from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.checks.vip.conflicts import DUPLICATES_CHECK, advise_freeing_address, explain_other_host
 from crier.diagnosis.finding import Finding, Subject, Symptom, make_subjects, merge_findings
 from crier.diagnosis.legacy_messages import read_remedy
-from crier.diagnosis.overwritten import find_overwritten
-from crier.diagnosis.spread import uneven_vips
+from crier.diagnosis.overwritten import find_overwritten_services
+from crier.diagnosis.spread import plan_rebalancing
 from crier.diagnosis.vips import VipLine
 from crier.election.candidates import find_nodes_allowed_by_endpoints
 from crier.election.cluster_state import group_by_service
@@ -86,15 +85,15 @@ def _subjects(vips: Sequence[VipLine]) -> tuple[Subject, ...]:
 @check(DUPLICATES_CHECK, ok="no address is used twice", needs=["services"])
 def duplicates(survey: Survey) -> Iterator[Finding]:
     """Report VIPs that a node, another host, or a Service without the same sharing key uses, too."""
-    cluster, vips = survey.cluster, survey.cluster.vips
+    cluster, vips = survey.cluster, survey.cluster.services_by_vip
     yield from (finding for finding in _group_vips_by_cause(survey) if finding.check == DUPLICATES_CHECK)
     yield from merge_findings("Address", _find_conflicting_hosts(survey))
     for address, node_address in find_node_addresses(cluster.nodes.values(), cluster.node_leases).items():
         # A pool may offer a node's own address to Services.  For that, the kubelet must report the address
         # (`is_from_kubelet`), and an entry of the pool must be exactly that address.
-        if node_address.is_from_kubelet and survey.pool_index.has_single_entry(address):
+        if node_address.is_from_kubelet and survey.pool_index.lists_as_single_address(address):
             continue
-        if (pool := survey.pool_index.containing(address)) is not None and str(address) not in vips:
+        if (pool := survey.pool_index.pool_containing(address)) is not None and str(address) not in vips:
             text = f"{address} of pool {pool.name} is also an address of {node_address}"
             yield Finding(
                 "error",
@@ -103,14 +102,14 @@ def duplicates(survey: Survey) -> Iterator[Finding]:
                 grade="seen",
             )
     for vip, keys in sorted(vips.items()):
-        sharing_keys = {cluster.services[key].annotation(ALLOW_SHARED_IP) for key in keys}
+        sharing_keys = {cluster.services[key].metallb_annotation(ALLOW_SHARED_IP) for key in keys}
         # Services may share an address only if all have the same, non-empty sharing key.
         if len(keys) > 1 and (len(sharing_keys) > 1 or "" in sharing_keys):
             words = f"give both the same annotation {PREFIX}{ALLOW_SHARED_IP}, or this one another address"
             text = f"{short_list(keys)} have the address {vip} but do not share it"
             remedy = Remedy(words, edit_service(keys[-1]))
             yield Finding("error", text, remedy, make_subjects("Service", *keys), grade="follows")
-    if not cluster.documents:
+    if not cluster.speaker_reports:
         yield Finding("skipped", "no speaker reported other hosts on the LAN")
 
 
@@ -120,11 +119,11 @@ def _find_conflicting_hosts(survey: Survey) -> Iterator[tuple[str, Finding]]:
     The health names only one cause, and changes only after a speaker has got a wrong reply twice.  So a host
     can reply without appearing there.
     """
-    if not survey.cluster.hosts:
+    if not survey.cluster.host_reports:
         return
     # Speakers learn by gossip which MAC address belongs to which node.  A speaker without gossip reports
     # another node's reply as a bare MAC address, so the nodes' own MAC addresses are skipped below.
-    nodes, routers = survey.cluster.macs, survey.cluster.routers
+    nodes, routers = survey.cluster.node_macs, survey.cluster.routers
     without_speaker = survey.cluster.nodes_without_speaker
     for vip, vip_health in survey.vips_with_health:
         # `answered_by` has the names of nodes and, with colons, the MAC addresses of other hosts.
@@ -148,7 +147,7 @@ def cluster_networks(survey: Survey) -> Iterator[Finding]:
                 overlaps.setdefault(pool.name, []).append(f"the pod range {network} of {node}")
     for key, service in sorted(cluster.services.items()):
         for address in parse_valid_addresses(service.cluster_ips):
-            if (containing_pool := pools.containing(address)) is not None:
+            if (containing_pool := pools.pool_containing(address)) is not None:
                 overlaps.setdefault(containing_pool.name, []).append(f"the cluster IP {address} of {key}")
     for name, overlapped in sorted(overlaps.items()):
         words = "give the pool addresses outside the cluster's ranges for pods and Services"
@@ -163,7 +162,7 @@ def waiting(survey: Survey) -> Iterator[Finding]:
     keys = sorted(
         key
         for key, service in cluster.services.items()
-        if cluster.serves(service) and service.is_load_balancer and not any(service.ingress_ips)
+        if cluster.serves_class_of(service) and service.is_load_balancer and not any(service.ingress_ips)
     )
     return merge_findings("Service", ((key, refusals.get(key, unexplained)) for key in keys))
 
@@ -230,7 +229,7 @@ def _find_shared_vips_without_local_pod(survey: Survey) -> Iterator[Finding]:
             # With the policy Local, these are the nodes with the Service's pods; None means that any node
             # will do.
             nodes = find_nodes_allowed_by_endpoints(survey.cluster.services[key], slices.get(key, ()))
-            if nodes and (without := short_list(sorted(vip.serving.difference(nodes)))):
+            if nodes and (without := short_list(sorted(vip.serving_nodes.difference(nodes)))):
                 text = f"{key} has the policy Local, but no pod on {without}, which gets {vip.address}"
                 other_way = "use a pool without BGP" if vip.bgp_nodes else "add the component balance"
                 words = f"run pods of {short_list(vip.services)} on the same nodes, or {other_way}"
@@ -247,7 +246,7 @@ def other_load_balancers(survey: Survey) -> Iterator[Finding]:
         "stop the other load balancer (K3s: --disable servicelb), or create the Service again with a "
         "loadBalancerClass that only one of them serves"
     )
-    overwritten = sorted(find_overwritten(survey.cluster, survey.pool_index).items())
+    overwritten = sorted(find_overwritten_services(survey.cluster, survey.pool_index).items())
     # The other load balancer may replace Crier's address in the status, or remove it.
     explains = Symptom.VIP_UNREACHABLE | Symptom.NO_ADDRESS
     return merge_findings(
@@ -263,9 +262,8 @@ def uneven(survey: Survey) -> Iterator[Finding]:
         # Crier puts a VIP on the node that has all its pods, even if the spread becomes uneven.  Without the
         # EndpointSlices, such an intended placement would be reported as a fault.
         return
-    # These are the moves that `crier rebalance` would make.  One with `is_due` follows pods or leaves a
-    # cordoned node, and is no sign of an uneven spread.
-    moves = uneven_vips(survey.cluster, survey.vips, survey.nodes)
+    moves = plan_rebalancing(survey.cluster, survey.vips, survey.nodes)
+    # A move with `is_due` follows pods or leaves a cordoned node, and is no sign of an uneven spread.
     spreading_moves = sum(not move.is_due for move in moves)
     if survey.vips and spreading_moves * VIPS_PER_REPORTED_MOVE >= len(survey.vips):
         counts = short_list((f"{node.name} has {node.vips}" for node in survey.nodes if node.responding), 10)

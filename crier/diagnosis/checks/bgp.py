@@ -72,7 +72,7 @@ def _find_failed(survey: Survey) -> Iterator[Finding]:
     ]
     # Faults with a known remedy come first.
     for finding in _merge_faults(survey, sorted(failed, key=lambda fault: not fault.error.remedy)):
-        severity: Severity = "warning" if reachable_peers >= {*finding.names("BGPPeer")} else "error"
+        severity: Severity = "warning" if reachable_peers >= {*finding.subject_names("BGPPeer")} else "error"
         yield replace(finding, severity=severity, symptom=Symptom.NODE_SILENT, explains=Symptom.NO_ROUTE)
 
 

@@ -53,7 +53,7 @@ def describe_bgp_failover(
 def _list_established(
     cluster: ClusterState, peers_of_node: Mapping[str, Collection[str]] | None
 ) -> Iterator[tuple[str, SpeakerBgpSession]]:
-    for node, document in cluster.documents.items():
+    for node, document in cluster.speaker_reports.items():
         for session in document.bgp:
             is_wanted = peers_of_node is None or session.peer in peers_of_node.get(node, ())
             if is_wanted and session.state == ESTABLISHED:

@@ -19,8 +19,8 @@ from typing import Final
 
 from crier.diagnosis.admission import Admission, Admissions, name_policies
 from crier.diagnosis.checks.survey import Survey, check
-from crier.diagnosis.checks.vip.refused import explain_refused, find_refused
-from crier.diagnosis.checks.vip.unannounced import add_command
+from crier.diagnosis.checks.vip.refused import explain_refused, find_refused_objects
+from crier.diagnosis.checks.vip.unannounced import remedy_for_fix
 from crier.diagnosis.checks.webhooks import find_unserved_webhooks
 from crier.diagnosis.finding import Finding, Symptom, make_subjects, merge_findings
 from crier.diagnosis.observer import read_node_entries
@@ -62,7 +62,7 @@ def objects(survey: Survey) -> Iterator[Finding]:
         if plural not in cluster.unknown_kinds:
             remedy = (
                 Remedy("check your permissions", format_command("crier", "doctor"))
-                if cluster.forbidden
+                if cluster.lacks_permission
                 else Remedy()
             )
             yield Finding("warning", f"could not be read: {why}", remedy, grade="seen", about=plural)
@@ -79,7 +79,7 @@ def objects(survey: Survey) -> Iterator[Finding]:
 )
 def mistakes(survey: Survey) -> Iterator[Finding]:
     """Report configuration objects that Crier has decoded, but refuses as invalid."""
-    return (explain_refused(each, survey.cluster.namespace) for each in find_refused(survey.cluster))
+    return (explain_refused(each, survey.cluster.namespace) for each in find_refused_objects(survey.cluster))
 
 
 @check("pools", needs=["ipaddresspools"])
@@ -137,9 +137,7 @@ def advertisements(survey: Survey) -> Iterator[Finding]:
         if name in of_nodes:
             continue
         if not any(ad.selects_pool(pool) for ad in layer2) and not cluster.bgp_advertisements:
-            # Propose a BGPAdvertisement if there are BGP peers, else an L2Advertisement.  "": for no Service
-            # in particular.
-            remedy = add_command(Fix.ROUTE if cluster.peers else Fix.ADVERTISE, "", name, cluster.namespace)
+            remedy = remedy_for_fix(Fix.ROUTE if cluster.peers else Fix.ADVERTISE, name, cluster.namespace)
             text = f"no advertisement selects pool {name}, so its addresses are not reachable"
             # If the pool has a VIP, the check `answers` reports the same fault as an error.
             yield Finding("hint", text, remedy, grade="follows", is_effect=name in pools_in_use)
@@ -164,7 +162,9 @@ def webhooks(survey: Survey) -> Iterator[Finding]:
     """Report admission webhooks for pools, advertisements and peers that no pod serves."""
     cluster = survey.cluster
     # These controllers can be endpoints of a webhook's Service, but do not listen on its port.
-    idle_pods = {each.pod.ip for each in cluster.controllers if each.pod.flag("webhook-mode") == "disabled"}
+    idle_pods = {
+        each.pod.ip for each in cluster.controllers if each.pod.flag_value("webhook-mode") == "disabled"
+    }
     unserved = find_unserved_webhooks(
         cluster.surroundings.webhooks, cluster.services, cluster.slices, idle_pods
     )
@@ -192,12 +192,12 @@ def external_ips(survey: Survey) -> Iterator[Finding]:
     """Report addresses in spec.externalIPs that are neither a Service's address from Crier nor a node's."""
     cluster = survey.cluster
     known_addresses = {
-        *cluster.vips,
+        *cluster.services_by_vip,
         *map(str, find_node_addresses(cluster.nodes.values(), cluster.node_leases)),
     }
     for key, service in sorted(cluster.services.items()):
         unknown = [address for address in service.external_ips if address not in known_addresses]
-        if unknown and service.is_load_balancer and cluster.serves(service):
+        if unknown and service.is_load_balancer and cluster.serves_class_of(service):
             text = f"Crier does not announce {short_list(unknown)} of its spec.externalIPs"
             request = PREFIX + LOAD_BALANCER_IPS
             words = f"if nothing else routes it here, add it to a pool, and request it with {request}"
@@ -208,7 +208,7 @@ def external_ips(survey: Survey) -> Iterator[Finding]:
 def _find_useless_annotations(survey: Survey) -> Iterator[tuple[str, Finding]]:
     entries = read_node_entries(survey.cluster, survey.pool_index)
     for key, service in sorted(survey.cluster.services.items()):
-        if not service.is_load_balancer or not survey.cluster.serves(service):
+        if not service.is_load_balancer or not survey.cluster.serves_class_of(service):
             continue
         # A Service that has a node's own address cannot use annotations for egress, placement or balancing.
         on_node = explain_useless_on_node_address(
@@ -248,9 +248,9 @@ def _judge_policies(survey: Survey, admissions: Admissions, key: str) -> Finding
     The caller appends "to" and the names of the Services to the text.
     """
     # `admission.policies` are those that certainly select the Service's pods, and `networks` the IP ranges
-    # that they admit.  `is_open_by` says whether they admit every address.
-    admission = admissions.of(survey.cluster.services[key])
-    if not admission.policies or admission.is_open_by(admission.policies):
+    # that they admit.
+    admission = admissions.for_service(survey.cluster.services[key])
+    if not admission.policies or admission.admits_everyone_by(admission.policies):
         return None
     policies = f"NetworkPolicy {name_policies(admission.policies)}"
     command = kubectl_edit_command(
@@ -267,7 +267,7 @@ def _judge_policies(survey: Survey, admissions: Admissions, key: str) -> Finding
     # With the policy Local, pods see the client's address, so the policy works as written.  With Cluster,
     # they usually see an address of the node or of the pod range instead (SNAT), and the policy must admit
     # that address.
-    if admission.service.is_local:
+    if admission.service.has_local_policy:
         return Finding("note", text, grade="follows")
     admits_nodes, admits_pod_range = _find_admitted_sources(survey, admissions, admission)
     if admits_nodes and admits_pod_range:

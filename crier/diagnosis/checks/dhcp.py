@@ -14,7 +14,7 @@ from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.finding import Finding, make_subjects
 from crier.kube.model.dynamic_pools import decode_report
 from crier.ops.remedies import Remedy
-from crier.ops.text import printable, short_list
+from crier.ops.text import escape_and_cut, short_list
 from crier.policy.dynamic_pools import find_newest_results
 
 
@@ -28,13 +28,13 @@ def renewals(survey: Survey) -> Iterator[Finding]:
     failed: dict[str, list[str]] = {}
     for lease in cluster.dynamic_pools.leases:
         result = results.get(lease.revision)
-        if lease.grant and result and result.problem and str(lease.grant.address) in cluster.vips:
+        if lease.grant and result and result.problem and str(lease.grant.address) in cluster.services_by_vip:
             failed.setdefault(result.problem, []).append(str(lease.grant.address))
     for problem, addresses in failed.items():
-        services = [key for address in addresses for key in cluster.vips[address]]
+        services = [key for address in addresses for key in cluster.services_by_vip[address]]
         yield Finding(
             "warning",
-            f"the DHCP lease is not renewed: {printable(problem)}",
+            f"the DHCP lease is not renewed: {escape_and_cut(problem)}",
             Remedy("check the DHCP server, before it gives the address to another host"),
             make_subjects("Address", *addresses) + make_subjects("Service", *services),
             grade="seen",

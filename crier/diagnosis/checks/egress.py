@@ -4,8 +4,8 @@ Say a pod on node-2 connects to a server, and node-1 announces the VIP.  The spe
 SNATs the packets to the VIP.  The replies arrive at node-1, which passes them on to node-2.  Each function
 with `@check` turns the speakers' reports about this into findings of `crier doctor`.
 
-`cluster.documents` has the reports by node, and `survey.vips` the VIPs.  The reports list problems, and what
-conntrack shows for each VIP: `unreplied` are the servers whose last flow got no reply, `replying` the
+`cluster.speaker_reports` has the reports by node, and `survey.vips` the VIPs.  The reports list problems, and
+what conntrack shows for each VIP: `unreplied` are the servers whose last flow got no reply, `replying` the
 networks from which replies have arrived, and `reply_age` is None without any recent reply.
 
 Faults of egress do not harm the Service's clients, so the findings explain no other symptom.
@@ -24,7 +24,7 @@ from typing import Final
 
 from crier.diagnosis.checks.return_path import find_gateway
 from crier.diagnosis.checks.survey import Survey, check
-from crier.diagnosis.checks.vip.endpoints import explain_endpoints
+from crier.diagnosis.checks.vip.endpoints import explain_no_ready_pod
 from crier.diagnosis.finding import Finding, merge_findings
 from crier.diagnosis.scales import Grade, Severity
 from crier.diagnosis.step_names import StepName
@@ -38,7 +38,7 @@ from crier.kube.model.egress import ADD_COMPONENT, NO_COMPONENT, NO_EFFECT, Egre
 from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.service import Service
 from crier.ops.remedies import Remedy, edit_service, format_command, kubectl, tcpdump_remedy
-from crier.ops.text import printable, short_list
+from crier.ops.text import escape_and_cut, short_list
 from crier.policy.network_policy import is_within
 
 EXCLUDED_POD_PROBLEMS: Final = frozenset({"host_network", "two_services"})
@@ -89,7 +89,7 @@ def egress(survey: Survey) -> Iterator[Finding]:
         *_find_unreplied_nodes(survey),
     ]
     yield from merge_findings("Service", faults)
-    if egress_services and survey.cluster.documents and not faults:
+    if egress_services and survey.cluster.speaker_reports and not faults:
         with_replies = {report.service for report in _list_reports(survey) if _has_replies(report)}
         if working := short_list(key for key in egress_services if key in with_replies):
             yield Finding("ok", f"replies reach the pods of {working}")
@@ -124,7 +124,7 @@ def unready(survey: Survey) -> Iterator[Finding]:
     """
     cluster = survey.cluster
     has_slices = "endpointslices" not in {*cluster.read_errors, *cluster.unread}
-    if not has_slices or not any(each.egress.enabled for each in cluster.documents.values()):
+    if not has_slices or not any(each.egress.enabled for each in cluster.speaker_reports.values()):
         return
     slices, faults = group_by_service(cluster.slices), []
     # `is_obstacle`: no node may announce the VIP, which the check `answers` reports.
@@ -140,7 +140,7 @@ def unready(survey: Survey) -> Iterator[Finding]:
             if has_egress_but_no_pod(cluster, service, own_slices):
                 faults.append((key, describe_egress_without_pod(service)))
             elif requests_egress(cluster, service) and not any(serving_endpoints(own_slices)):
-                faults.append((key, explain_endpoints(service, own_slices, cluster.nodes)))
+                faults.append((key, explain_no_ready_pod(service, own_slices, cluster.nodes)))
     yield from merge_findings("Service", faults)
 
 
@@ -150,7 +150,7 @@ def has_egress_but_no_pod(cluster: ClusterState, service: Service, slices: Itera
         return False
     try:
         return requests_egress(cluster, service) and any(
-            each.egress.enabled for each in cluster.documents.values()
+            each.egress.enabled for each in cluster.speaker_reports.values()
         )
     except EgressMistake:
         return False
@@ -172,7 +172,9 @@ def requests_egress(cluster: ClusterState, service: Service) -> bool:
 
     Raises EgressMistake for an invalid request.
     """
-    return (not service.is_load_balancer or cluster.serves(service)) and read_egress(service) is not None
+    return (not service.is_load_balancer or cluster.serves_class_of(service)) and read_egress(
+        service
+    ) is not None
 
 
 def find_pod_nodes(cluster: ClusterState) -> dict[str, set[str]]:
@@ -188,11 +190,15 @@ def _find_nodes_without_egress(survey: Survey, egress_services: list[str]) -> It
 
     Older speakers lack the flag.
     """
-    if not egress_services or not survey.cluster.documents:
+    if not egress_services or not survey.cluster.speaker_reports:
         return
-    enabled_nodes = {node for node, document in survey.cluster.documents.items() if document.egress.enabled}
+    enabled_nodes = {
+        node for node, document in survey.cluster.speaker_reports.items() if document.egress.enabled
+    }
     # These speakers have not responded, so it is unknown whether they have the flag.
-    not_responding = {speaker.node for speaker in survey.cluster.speakers} - survey.cluster.documents.keys()
+    not_responding = {
+        speaker.node for speaker in survey.cluster.speakers
+    } - survey.cluster.speaker_reports.keys()
     if not enabled_nodes and not not_responding:
         fault = Finding("error", f"{NO_EFFECT}: {NO_COMPONENT}", Remedy(ADD_COMPONENT), grade="seen")
         yield from ((key, fault) for key in egress_services)
@@ -213,7 +219,7 @@ def _find_unknown_pods(survey: Survey, egress_services: list[str]) -> Iterator[t
     pod_nodes = find_pod_nodes(survey.cluster) if egress_services else {}
     reported_services = {
         node: {each.service for each in document.egress.services}
-        for node, document in survey.cluster.documents.items()
+        for node, document in survey.cluster.speaker_reports.items()
         if document.egress.enabled
     }
     causes = "it lacks the permission to list and watch all pods", "it or the pods have just started"
@@ -232,7 +238,7 @@ def _find_unknown_pods(survey: Survey, egress_services: list[str]) -> Iterator[t
 def _find_unreplied_nodes(survey: Survey) -> Iterator[tuple[str, Finding]]:
     """Find nodes whose pods get no replies, although other nodes show that a dead server is not the cause."""
     reports: dict[tuple[str, str], dict[str, EgressAddress]] = defaultdict(dict)
-    for node, document in sorted(survey.cluster.documents.items()):
+    for node, document in sorted(survey.cluster.speaker_reports.items()):
         for service in document.egress.services:
             for each in service.addresses:
                 reports[service.service, each.address][node] = each
@@ -285,7 +291,7 @@ def _find_unreachable_gateway(survey: Survey, vip: VipLine, node: str) -> str:
 
     The pool's annotation `crier.dev/gateways` names that router.
     """
-    documents = survey.cluster.documents
+    documents = survey.cluster.speaker_reports
     if find_gateway(documents[node].gateways, vip):
         return ""
     gateways = (find_gateway(document.gateways, vip) for document in documents.values())
@@ -297,7 +303,7 @@ def _find_reported_problems(survey: Survey) -> Iterator[tuple[str, Finding]]:
     it.
     """
     reports: dict[tuple[str, str], dict[str, EgressProblem]] = defaultdict(dict)
-    for node, document in sorted(survey.cluster.documents.items()):
+    for node, document in sorted(survey.cluster.speaker_reports.items()):
         for each in document.egress.services:
             for problem in each.problems:
                 reports[each.service, problem.kind].setdefault(node, problem)
@@ -316,7 +322,7 @@ def _explain_problem(survey: Survey, key: str, by_node: Mapping[str, EgressProbl
     grade, remedy = _find_remedy(survey, key, node, problem)
     return Finding(
         _find_severity(survey, key, problem.kind, by_node),
-        f"on {same}: {printable(problem.text)}",
+        f"on {same}: {escape_and_cut(problem.text)}",
         remedy,
         grade=grade,
         evidence=f"a similar problem is on {similar}" if similar else "",
@@ -327,8 +333,8 @@ def _list_reports(survey: Survey, nodes: Iterable[str] = ()) -> Iterator[EgressS
     """Yield what the speakers on these nodes, by default on all, report about each egress Service."""
     return (
         each
-        for node in nodes or survey.cluster.documents
-        for each in survey.cluster.documents[node].egress.services
+        for node in nodes or survey.cluster.speaker_reports
+        for each in survey.cluster.speaker_reports[node].egress.services
     )
 
 
@@ -343,7 +349,7 @@ def _find_severity(survey: Survey, key: str, kind: str, nodes: Iterable[str]) ->
         # `pods` are SNATed now, and `waiting` pods will be.
         has_pods_with_snat = any(each.pods or each.waiting for each in reports)
         return "warning" if has_pods_with_snat else "error"
-    if kind in _REPLY_PATH_PROBLEMS and all(vip.is_only_routed for vip in survey.vips if key in vip.services):
+    if kind in _REPLY_PATH_PROBLEMS and all(vip.is_bgp_only for vip in survey.vips if key in vip.services):
         # With BGP, the routers choose the node that receives a reply, and no speaker knows their choice.
         # They may never use the faulty node, so the problem is an error only if replies are really missing.
         return "error" if _loses_replies(survey, key, nodes) else "warning"

@@ -4,7 +4,7 @@ The speakers, Crier's pods on the nodes, detect failures by pings: a few speaker
 node, and another node takes over its addresses if the replies stop.  Each function with `@check` is one check
 of `crier doctor`, and yields a `Finding` with its severity, text, remedy and nodes.
 
-`cluster.documents` has each speaker's `/status` report, by node.  Its `dataplane` part describes the
+In a speaker's report, the `dataplane` part describes the
 process that sends the pings, and `keeping` is the state of connection persistence, which keeps connections
 open when an address moves.  The grade `seen` says that a finding's cause was observed.
 """
@@ -30,7 +30,7 @@ def short_time_is_not_used(survey: Survey) -> Iterator[Finding]:
     A short time causes more false failovers.  So the speakers use it only if all nodes have connection
     persistence, which makes such a failover harmless.
     """
-    documents = survey.cluster.documents
+    documents = survey.cluster.speaker_reports
     slowed = {
         node: document.dataplane
         for node, document in documents.items()
@@ -71,7 +71,7 @@ def pauses_delay_the_failover(survey: Survey) -> Iterator[Finding]:
     """
     delays: dict[str, float] = {}
     watchers: set[str] = set()
-    for watcher, document in survey.cluster.documents.items():
+    for watcher, document in survey.cluster.speaker_reports.items():
         # These are the seconds that the watcher adds to the timeout of each node that has paused.
         for node, seconds in document.dataplane.times_for_pauses.items():
             delays[node] = max(seconds, delays.get(node, 0.0))

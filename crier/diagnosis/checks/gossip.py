@@ -6,10 +6,10 @@ speakers.  Only the tests in both directions together show whether a port is clo
 packets get lost.
 
 Each function with `@check` is one check, with its printed name and its text for success (`ok`).  It is
-skipped without the input that it `needs`: "speakers" are the speakers' own states (`cluster.documents`), and
-"hosts" their nodes' interfaces (`cluster.hosts`) and port tests (`survey.gossip_tests`).  In a test,
-`node_answers` says whether the target node replies on any TCP port; it is None if the testing speaker is too
-old to check that.
+skipped without the input that it `needs`: "speakers" are the speakers' own states
+(`cluster.speaker_reports`), and "hosts" their nodes' interfaces (`cluster.host_reports`) and port tests
+(`survey.gossip_tests`).  In a test, `node_answers` says whether the target node replies on any TCP port; it
+is None if the testing speaker is too old to check that.
 
 A `Finding` has a severity, a text, a remedy, and the nodes that it concerns; `about` is only its printed
 heading.  Its `grade` is `seen` if the cause was observed, and else `possible`.  Findings are linked later, so
@@ -52,7 +52,7 @@ def members(survey: Survey) -> Iterator[Finding]:
     """Report what the speakers say themselves: why their gossip does not run, and which peers they miss."""
     remedy = Remedy("the speaker's log has the details; --ml-bindaddr and --ml-bindport set its address")
     without_gossip, running = [], set()
-    for node, document in survey.cluster.documents.items():
+    for node, document in survey.cluster.speaker_reports.items():
         why, uptime = document.dataplane.gossip_problem, document.dataplane.uptime
         # An uptime of 0 means that the speaker does not report one.
         is_opening_port, is_joining = 0 < uptime < BIND_GRACE_PERIOD, 0 < uptime < JOIN_GRACE_PERIOD
@@ -71,7 +71,9 @@ def _find_unreached(survey: Survey, running: Collection[str]) -> dict[str, set[s
     under the node that is in more such pairs.
     """
     missing = {
-        (node, peer) for node in running for peer in survey.cluster.documents[node].find_unreached(running)
+        (node, peer)
+        for node in running
+        for peer in survey.cluster.speaker_reports[node].find_unreached(running)
     }
     counts = Counter(node for pair in missing for node in pair)
     unreached: dict[str, set[str]] = {}
@@ -130,7 +132,9 @@ def _select_tests(survey: Survey) -> PortTests:
     """Return the tests between speakers whose gossip should work.  Other checks explain the remaining
     speakers.
     """
-    running = {node for node, each in survey.cluster.documents.items() if not each.dataplane.gossip_problem}
+    running = {
+        node for node, each in survey.cluster.speaker_reports.items() if not each.dataplane.gossip_problem
+    }
     running -= {speaker.node for speaker in survey.cluster.speakers if speaker.pod.terminating}
     # Tests to and from nodes that share a MAC address fail at random.
     running -= find_nodes_with_same_mac(survey)
@@ -283,7 +287,7 @@ def _find_port_cause(
     """
     # The target's entry in its own list of gossip members shows the address and port that it really uses.
     target_member = next(
-        (each for each in survey.cluster.documents[port.name].members if each.name == port.name), None
+        (each for each in survey.cluster.speaker_reports[port.name].members if each.name == port.name), None
     )
     if target_member and target_member.port != port.port:
         where = short_list(targets) if len(targets) <= len(sources) else "all nodes"
@@ -337,8 +341,8 @@ def _explain_mtu(survey: Survey, senders: list[str], receivers: list[str], port:
         f"packets of {size} bytes from {short_list(senders)} do not reach {short_list(receivers)}, "
         "smaller ones do"
     )
-    for node in filter(survey.cluster.hosts.get, receivers):
-        host = survey.cluster.hosts[node]
+    for node in filter(survey.cluster.host_reports.get, receivers):
+        host = survey.cluster.host_reports[node]
         for each in host.interfaces:
             # tunnels and the interfaces of pods have a smaller MTU on purpose
             if each.up and 0 < each.mtu < size and leads_to_speakers(host, each.name):

@@ -2,9 +2,8 @@
 
 Each function with `@check` is one check of `crier doctor`, and yields a finding for each fault.  `@check`
 takes the check's printed name, the text to print if it finds nothing (`ok`), and the inputs without which it
-is skipped (`needs`).  Each speaker (Crier's pod on a node) reports its node's settings in `/host`, and its
-own state in `/status`; `cluster.hosts` and `cluster.documents` have them by node.  A VIP is an address of a
-Service.
+is skipped (`needs`).  Each speaker (Crier's pod on a node) reports its node's settings;
+`cluster.host_reports` has them by node.  A VIP is an address of a Service.
 
 A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
 it) or `possible` (only a symptom was observed).  `explains` names the symptoms, found by other checks, that
@@ -70,7 +69,9 @@ def unreported(survey: Survey) -> Iterator[Finding]:
 def strict_arp(survey: Survey) -> Iterator[Finding]:
     """Report kube-proxy in IPVS mode without strictARP: every node then replies to ARP for every VIP."""
     modes = {
-        node: mode for node, host in survey.cluster.hosts.items() if (mode := _find_proxy_mode(survey, host))
+        node: mode
+        for node, host in survey.cluster.host_reports.items()
+        if (mode := _find_proxy_mode(survey, host))
     }
     not_strict = find_without_strict_arp(survey)
     subjects, explains = make_subjects("Node", *not_strict), Symptom.SECOND_RESPONDER
@@ -103,7 +104,7 @@ def find_without_strict_arp(survey: Survey) -> list[str]:
     """
     return sorted(
         node
-        for node, host in survey.cluster.hosts.items()
+        for node, host in survey.cluster.host_reports.items()
         if _find_proxy_mode(survey, host) == "ipvs" and not _has_strict_arp(host)
     )
 
@@ -128,7 +129,7 @@ def rp_filter(survey: Survey) -> Iterator[Finding]:
     """Report strict reverse path filtering on nodes with several networks, if it may have dropped packets."""
     dropping: dict[str, str] = {}
     without_counter: dict[str, str] = {}
-    for node, host in survey.cluster.hosts.items():
+    for node, host in survey.cluster.host_reports.items():
         if names := _find_strict_interfaces(host):
             if host.rp_filter_drops is None:  # the speaker is too old to report the kernel's counter
                 without_counter[node] = f"{node} ({', '.join(names)})"
@@ -156,7 +157,7 @@ def _explain_drops(cluster: ClusterState, dropping: Mapping[str, str]) -> Findin
     # reset, so on a node that uses such a gateway, the drops may date from before that.
     with_gateway = {
         node
-        for node, document in cluster.documents.items()
+        for node, document in cluster.speaker_reports.items()
         if any(gateway.state == "active" for gateway in document.gateways)
     }
     may_be_old_drops = dropping.keys() <= with_gateway
@@ -171,7 +172,7 @@ def _explain_drops(cluster: ClusterState, dropping: Mapping[str, str]) -> Findin
         Remedy(words, format_command("sysctl", "net.ipv4.conf.all.rp_filter=2")),
         make_subjects("Node", *dropping),
         grade="seen",
-        evidence=f"{sum(cluster.hosts[node].rp_filter_drops or 0 for node in dropping)} so far",
+        evidence=f"{sum(cluster.host_reports[node].rp_filter_drops or 0 for node in dropping)} so far",
         explains=Symptom.NONE if may_be_old_drops else Symptom.CLIENTS_FAIL,
     )
 
@@ -218,7 +219,7 @@ def interfaces(survey: Survey) -> Iterator[Finding]:
         kubectl_edit_command("configmap", survey.cluster.namespace, "metallb-excludel2"),
     )
     faults = []
-    for node, host in survey.cluster.hosts.items():
+    for node, host in survey.cluster.host_reports.items():
         if why := host.exclude_l2_problem:
             faults.append(
                 (node, Finding("error", f"the speaker cannot start again: {why}", remedy, grade="seen"))

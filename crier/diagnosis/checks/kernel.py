@@ -1,9 +1,9 @@
 """Checks the nodes' kernels: real-time priority, IP forwarding, and the limits that a large cluster needs.
 
-Each speaker (Crier's pod on a node) reports the values, which `cluster.hosts` has by node.  The speakers
-detect each other's failures by gossip over UDP, and sometimes send a message to all nodes at once.  Each
-function with `@check` is one check of `crier doctor`, and yields a finding for each fault.  `ok` is its text
-for success, and `needs=["hosts"]` skips it if no speaker has reported.  `merge_findings` joins the equal
+Each speaker (Crier's pod on a node) reports the values, which `cluster.host_reports` has by node.  The
+speakers detect each other's failures by gossip over UDP, and sometimes send a message to all nodes at once.
+Each function with `@check` is one check of `crier doctor`, and yields a finding for each fault.  `ok` is its
+text for success, and `needs=["hosts"]` skips it if no speaker has reported.  `merge_findings` joins the equal
 findings of several nodes.
 
 A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
@@ -44,7 +44,7 @@ def realtime(survey: Survey) -> Iterator[Finding]:
     )
     hint = Finding("hint", "the speaker has no real-time priority", remedy, grade="seen")
     return merge_findings(
-        "Node", ((node, hint) for node, host in survey.cluster.hosts.items() if host.realtime_refused)
+        "Node", ((node, hint) for node, host in survey.cluster.host_reports.items() if host.realtime_refused)
     )
 
 
@@ -64,7 +64,7 @@ def forwarding(survey: Survey) -> Iterator[Finding]:
             )
             off = (
                 node
-                for node, host in survey.cluster.hosts.items()
+                for node, host in survey.cluster.host_reports.items()
                 if _is_forwarding_off(host, name, is_ipv6=is_ipv6)
             )
             yield from merge_findings("Node", ((node, fault) for node in off))
@@ -85,7 +85,7 @@ def limits(survey: Survey) -> Iterator[Finding]:
     node_count = len(survey.cluster.speakers)
     faults = (
         (node, fault)
-        for node, host in survey.cluster.hosts.items()
+        for node, host in survey.cluster.host_reports.items()
         for fault in (*_check_neighbor_tables(host, node_count), *_check_receive_buffer(host, node_count))
     )
     return merge_findings("Node", faults)

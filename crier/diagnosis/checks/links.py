@@ -5,8 +5,7 @@ many got lost, and which MAC address its kernel has for each of these nodes; `su
 results, by the testing and the tested node.  Each function with `@check` is one check, and yields a finding
 for each fault.  `ok` is its text for success, and `needs=["hosts"]` skips it if no speaker has reported.
 
-`cluster.documents` has each speaker's `/status` report (its own state), and `cluster.hosts` its
-`/host` report (the node's interfaces, routes and sysctls), both by node.  In these reports, a `PortCheck` is
+The speakers' reports are keyed by node.  In them, a `PortCheck` is
 the test of one other speaker; its `name` is the tested node.  A VIP is an address of a Service.
 
 A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
@@ -145,7 +144,7 @@ def _find_shared_macs(survey: Survey) -> Iterator[tuple[str, dict[str, str]]]:
         # Several nodes also resolve to one MAC address if a router does proxy ARP for them.  That shows if
         # one of these nodes reports its interfaces without this MAC address.  Then the neighbor tables are
         # ignored.
-        if all(node in reported_by for node in resolved_to_mac if node in survey.cluster.hosts):
+        if all(node in reported_by for node in resolved_to_mac if node in survey.cluster.host_reports):
             nodes = dict.fromkeys(resolved_to_mac, "") | nodes
         if len(nodes) > 1:
             yield mac, dict(sorted(nodes.items()))
@@ -154,7 +153,7 @@ def _find_shared_macs(survey: Survey) -> Iterator[tuple[str, dict[str, str]]]:
 def _find_mac_owners(survey: Survey) -> dict[str, dict[str, str]]:
     """Return for each MAC address the nodes that report it, with the interface."""
     owners: dict[str, dict[str, str]] = {}
-    for node, host in survey.cluster.hosts.items():
+    for node, host in survey.cluster.host_reports.items():
         for each in host.interfaces:
             # Skip interfaces without a MAC address, or with one of all zeros, such as the loopback.
             if each.up and each.mac.strip("0:"):
@@ -170,7 +169,7 @@ def _find_nodes_by_resolved_mac(survey: Survey) -> dict[str, set[str]]:
     for port in survey.gossip_tests.values():
         # Two names with one IP address are one machine that was renamed.  Its speaker has the new name.
         if port.mac and (
-            port.name in survey.cluster.documents or (port.mac, port.address) not in node_by_addresses
+            port.name in survey.cluster.speaker_reports or (port.mac, port.address) not in node_by_addresses
         ):
             node_by_addresses[port.mac, port.address] = port.name
     resolved_nodes: dict[str, set[str]] = {}
@@ -181,7 +180,7 @@ def _find_nodes_by_resolved_mac(survey: Survey) -> dict[str, set[str]]:
 
 def _is_on_lan(survey: Survey, node: str, interface: str) -> bool:
     """Return whether an interface of a node leads to other speakers, or is in the subnet of a VIP."""
-    host = survey.cluster.hosts[node]
+    host = survey.cluster.host_reports[node]
     # Only a layer 2 VIP has candidates, the nodes that may announce it by ARP or NDP.
     vips = (vip.address for vip in survey.vips if vip.candidates)
     return leads_to_speakers(host, interface) or _leads_to(host, interface, vips)

@@ -6,8 +6,7 @@ doctor`, and yields a finding for each fault.  `ok` is its text for success, and
 without which it is skipped.
 
 `cluster.nodes` has the Node objects of the API, by name.  `survey.nodes` has the rows of the table of
-nodes in `crier status`, which add what the speakers report.  `cluster.documents` has the `/status`
-report of each speaker that has responded to `crier`, by node.
+nodes in `crier status`, which add what the speakers report.
 
 A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
 it) or `possible` (only a symptom was observed).  A finding with a `symptom` counts as the effect of another
@@ -21,7 +20,7 @@ from dataclasses import replace
 from typing import Final
 
 from crier.diagnosis.checks.survey import Survey, check
-from crier.diagnosis.checks.vip.endpoints import find_pressures
+from crier.diagnosis.checks.vip.endpoints import report_node_pressures
 from crier.diagnosis.finding import Finding, Symptom, make_subjects
 from crier.inspect.cluster import ClusterState
 from crier.ops.remedies import DOCTOR_COMMAND, Remedy, format_command
@@ -34,7 +33,9 @@ MIN_POD_FAILOVER_SPEAKERS: Final = 3
 @check("pressure", ok="every node has free disk space and memory", needs=["nodes"])
 def pressure(survey: Survey) -> Iterator[Finding]:
     """Report nodes that lack disk space, memory or process IDs."""
-    return (fault for _, node in sorted(survey.cluster.nodes.items()) for fault in find_pressures(node))
+    return (
+        fault for _, node in sorted(survey.cluster.nodes.items()) for fault in report_node_pressures(node)
+    )
 
 
 @check("node-names", needs=["nodes"])
@@ -113,12 +114,12 @@ def down(survey: Survey) -> Iterator[Finding]:
         )
         # The speakers consider the node dead, but its own speaker has responded to `crier`.  So the node
         # runs, and only the network between the nodes has failed.
-        if name in survey.cluster.documents:
+        if name in survey.cluster.speaker_reports:
             finding = replace(finding, remedy=Remedy("test the network to the other nodes", DOCTOR_COMMAND))
         yield finding
 
 
-def without_pod_failover(cluster: ClusterState) -> Iterator[Finding]:
+def report_pod_failover_off(cluster: ClusterState) -> Iterator[Finding]:
     """Say that `--pod-failover` is off or inactive.
 
     This function has no `@check`, because `crier status` runs all checks, and should not remind users each

@@ -50,7 +50,7 @@ def _find_undone_moves(survey: Survey) -> Iterator[tuple[tuple[str, str], Findin
         (key, node)
         for key, service in cluster.services.items()
         for node in service.avoided_nodes
-        if cluster.at < node.until and node.name in cluster.nodes and key in owners
+        if cluster.read_at < node.until and node.name in cluster.nodes and key in owners
     ]
     # Each Service avoids a node until another time.  Only the latest is named, so that their findings merge.
     latest = {node.name: node.until for _, node in sorted(avoided, key=lambda pair: pair[1].until)}

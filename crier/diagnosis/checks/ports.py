@@ -18,8 +18,8 @@ from crier.diagnosis.vips import VipLine
 from crier.election.cluster_state import group_by_service
 from crier.kube.model.endpoints import Endpoint, EndpointSlice
 from crier.kube.model.service import Service, ServicePort
-from crier.ops.remedies import Remedy, describe_slices, edit_service
-from crier.ops.text import format_ranges, printable, short_list
+from crier.ops.remedies import Remedy, describe_slices_command, edit_service
+from crier.ops.text import escape_and_cut, format_ranges, short_list
 
 
 @check("ports", needs=["services", "endpointslices"])
@@ -47,7 +47,7 @@ def _check_vip(service: Service, vip: VipLine, slices: Sequence[EndpointSlice]) 
         return _explain_missing_family(service, vip.address)
     if missing := _find_missing(service, family_slices):
         return _explain_missing(service, missing, "")
-    return _check_local_pods(service, vip, family_slices) if service.is_local else None
+    return _check_local_pods(service, vip, family_slices) if service.has_local_policy else None
 
 
 def _check_local_pods(service: Service, vip: VipLine, slices: Sequence[EndpointSlice]) -> Finding | None:
@@ -56,7 +56,7 @@ def _check_local_pods(service: Service, vip: VipLine, slices: Sequence[EndpointS
     Such a node uses only its own pods.  During a rollout, they can lack a port that the pods elsewhere have.
     """
     slices_by_node: dict[str, list[EndpointSlice]] = {}
-    serving_nodes = vip.serving
+    serving_nodes = vip.serving_nodes
     for part in slices:
         for node in _find_endpoint_nodes(part, vip.address) & serving_nodes:
             slices_by_node.setdefault(node, []).append(part)
@@ -95,13 +95,13 @@ def _find_missing(service: Service, slices: Sequence[EndpointSlice]) -> list[Ser
 def _explain_missing(service: Service, ports: Sequence[ServicePort], where: str) -> Finding:
     """Return the finding for ports without an endpoint.  `where` names the node, if it is about one."""
     text = f"port {format_ranges(port.port for port in ports)} has no endpoint{where}"
-    targets = short_list(printable(port.target, 63) for port in ports if isinstance(port.target, str))
+    targets = short_list(escape_and_cut(port.target, 63) for port in ports if isinstance(port.target, str))
     if targets and service.selector:
         words = "correct its targetPort, or give the pods' containerPort this name and protocol"
         text += f": no ready pod{where} has a port with the name of its targetPort, {targets}"
         return _make_error(text, Remedy(words, edit_service(service.key)))
-    names = short_list(f'"{printable(port.name, 63)}" ({port.protocol})' for port in ports)
-    command = describe_slices(service.namespace, service.name)
+    names = short_list(f'"{escape_and_cut(port.name, 63)}" ({port.protocol})' for port in ports)
+    command = describe_slices_command(service.namespace, service.name)
     remedy = Remedy("give the ports of its EndpointSlices the names and protocols of the Service's", command)
     return _make_error(f"{text}: its EndpointSlices lack the port {names}", remedy)
 

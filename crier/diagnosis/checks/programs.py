@@ -7,7 +7,7 @@ the other speakers' ARP or NDP requests.  It keeps its addresses then, as in a r
 Each function with `@check` is one check of `crier doctor`, and yields a finding for each fault.  `ok` is its
 text for success, and `needs` names the API objects without which it is skipped.
 
-`cluster.documents` has each speaker's `/status` report, by node.  `survey.nodes` has a summary of each
+`survey.nodes` has a summary of each
 node, in which `responding` says that its speaker has responded to `crier`.  A VIP is an address of a Service.
 
 A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
@@ -33,7 +33,7 @@ from crier.diagnosis.observer import read_kube_proxies
 from crier.diagnosis.scales import Severity
 from crier.election.cluster_state import group_by_service
 from crier.inspect.objects import ProgramPod
-from crier.inspect.pod_client import port_of
+from crier.inspect.pod_client import metrics_port_of
 from crier.inspect.speaker_documents import PortCheck
 from crier.kube.model.timestamps import format_time
 from crier.ops.remedies import Remedy, format_command, kubectl
@@ -90,14 +90,14 @@ def _explain_no_leader(survey: Survey) -> Finding:
         return Finding("error", "no controller is the leader", next_step, grade="possible", causes=causes)
     # If no speaker responds either, the API server probably cannot reach the pods, and the controller may
     # work.
-    severity: Severity = "error" if survey.cluster.documents else "warning"
+    severity: Severity = "error" if survey.cluster.speaker_reports else "warning"
     text = f"the controller did not answer: {first.error}"
     causes = _describe_closed_port(first.pod), no_api, "it hangs"
     return Finding(severity, text, next_step, grade="possible", causes=causes)
 
 
 def _describe_closed_port(pod: ProgramPod) -> str:
-    return f"a network policy or firewall blocks the API server's access to port {port_of(pod)}"
+    return f"a network policy or firewall blocks the API server's access to port {metrics_port_of(pod)}"
 
 
 @check("speakers", ok="all speakers are ready and answer", needs=["pods"])
@@ -110,7 +110,7 @@ def speakers(survey: Survey) -> Iterator[Finding]:
     # The pods of a node that is away may still work, so its Services are not affected.
     away = {node.name for node in survey.nodes if node.away}
     for fault in merge_findings("Node", _find_faulty_speakers(survey)):
-        dead = {*fault.names("Node")} - away if fault.symptom & Symptom.NODE_DOWN else ()
+        dead = {*fault.subject_names("Node")} - away if fault.symptom & Symptom.NODE_DOWN else ()
         services = _find_affected_services(survey, dead) if dead else ()
         yield replace(fault, subjects=(*fault.subjects, *make_subjects("Service", *services)))
 
@@ -123,7 +123,7 @@ def _find_affected_services(survey: Survey, dead: Container[str]) -> Iterator[st
         lost = [pod for pod in pods if pod.node_name in dead]
         # With the policy Cluster, the other nodes keep sending connections to a pod until it is marked
         # unready.
-        is_in_use = not survey.cluster.services[key].is_local and any(pod.ready for pod in lost)
+        is_in_use = not survey.cluster.services[key].has_local_policy and any(pod.ready for pod in lost)
         if lost and (is_in_use or len(lost) == len(pods)):
             yield key
 
@@ -153,7 +153,7 @@ def _find_faulty_speakers(survey: Survey) -> Iterator[tuple[str, Finding]]:
 
 def _is_starting(survey: Survey, pod: ProgramPod) -> bool:
     """Return whether a pod starts or ends, as in an update.  `pod.changed` is when its readiness changed."""
-    grace_period_start = format_time(survey.cluster.at - STARTUP_GRACE_PERIOD)
+    grace_period_start = format_time(survey.cluster.read_at - STARTUP_GRACE_PERIOD)
     return pod.terminating or (
         not pod.ready and pod.changed >= grace_period_start and pod.restarts <= MAX_RESTARTS
     )
@@ -226,7 +226,7 @@ def _explain_pod(survey: Survey, node: NodeLine, pod: ProgramPod) -> Finding | N
         return Finding("note", "its speaker is away; the node serves its addresses", grade="seen")
     if node.responding:
         return None
-    if is_starting and survey.cluster.documents:
+    if is_starting and survey.cluster.speaker_reports:
         return Finding(
             "note", "its speaker is starting or terminating", grade="seen", symptom=Symptom.NODE_SILENT
         )
@@ -243,7 +243,7 @@ def _explain_pod(survey: Survey, node: NodeLine, pod: ProgramPod) -> Finding | N
 @check("versions")
 def versions(survey: Survey) -> Iterator[Finding]:
     """Report a rolling update that has got stuck with different versions."""
-    documents = survey.cluster.documents.values()
+    documents = survey.cluster.speaker_reports.values()
     running = sorted({document.version for document in documents})
     if len(running) > 1 and min(document.controlplane.uptime for document in documents) > UPDATE_GRACE_PERIOD:
         remedy = Remedy("find the old pods", kubectl(survey.cluster.namespace, "get", "pods", "-o", "wide"))
@@ -253,7 +253,7 @@ def versions(survey: Survey) -> Iterator[Finding]:
 @check("lateness")
 def lateness(survey: Survey) -> Iterator[Finding]:
     """Report speakers whose event loop has stalled since their start."""
-    late = {node: each.dataplane.loop_late_max for node, each in survey.cluster.documents.items()}
+    late = {node: each.dataplane.loop_late_max for node, each in survey.cluster.speaker_reports.items()}
     text = f"the speaker was once delayed by up to {max(late.values(), default=0) * 1000:.0f} ms"
     next_step = Remedy(
         "see how long programs wait for a CPU; on each of them", format_command("cat", "/proc/pressure/cpu")
@@ -270,12 +270,12 @@ def kube_proxies(survey: Survey) -> Iterator[Finding]:
     """Report nodes whose kube-proxy does not work, by its health port, which each speaker polls."""
     has_kube_proxy = survey.cluster.has_kube_proxy
     # `state` is the result of the last poll, and its time.  `problem` is a text such as "does not answer", or
-    # "" if kube-proxy works or the poll was over a minute before `cluster.at`, when the cluster was read.
+    # "" if kube-proxy works or the poll was over a minute ago.
     # `kube_proxy_fault` makes it a finding, with the restart command of the Kubernetes distribution.  Without
     # `has_kube_proxy`, a network plugin may serve the port, so the finding is only a warning.
     faults = (
         (node, kube_proxy_fault(node, problem, survey.cluster.distribution, has_kube_proxy=has_kube_proxy))
         for node, state in sorted(read_kube_proxies(survey.cluster).items())
-        if (problem := kube_proxy_problem(state, survey.cluster.at))
+        if (problem := kube_proxy_problem(state, survey.cluster.read_at))
     )
     return merge_findings("Node", faults)

@@ -5,8 +5,8 @@ pool annotation `crier.dev/gateways` (symmetric routing) sends them to a gateway
 Each speaker, Crier's pod on a node, reports its routes and the state of these gateways.  The function with
 `@check` is a check of `crier doctor`; `crier why` also calls `find_asymmetry`.
 
-`cluster.hosts` has each node's routes and the mode of its kube-proxy ("" without one), and
-`cluster.documents` the state of its gateways, which is `active` if the node uses the gateway.  A VIP's
+`cluster.host_reports` has each node's routes and the mode of its kube-proxy ("" without one), and
+`cluster.speaker_reports` the state of its gateways, which is `active` if the node uses the gateway.  A VIP's
 `owner` is the node that has it in layer 2, `answering` are the nodes that reply to ARP or NDP for it, and
 `bgp_nodes` those that announce it by BGP.
 
@@ -26,7 +26,7 @@ from crier.diagnosis.finding import Finding, Subject, Symptom, make_subjects, me
 from crier.diagnosis.vips import VipLine
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import GatewayStatus, HostDocument, KernelRoute
-from crier.kube.model.gateways import GATEWAYS_ANNOTATION, explain_invalid
+from crier.kube.model.gateways import GATEWAYS_ANNOTATION, explain_invalid_gateways
 from crier.ops.remedies import Remedy, kubectl_edit_command
 from crier.policy.network_policy import is_within
 
@@ -73,7 +73,7 @@ def find_asymmetry(cluster: ClusterState, node: str, vip: VipLine) -> Asymmetry 
 
     An active gateway makes it symmetric, unless an eBPF plugin replaces kube-proxy and bypasses the rules.
     """
-    host, document = cluster.hosts.get(node), cluster.documents.get(node)
+    host, document = cluster.host_reports.get(node), cluster.speaker_reports.get(node)
     if host is None or document is None:
         return None
     gateway = find_gateway(document.gateways, vip)
@@ -92,10 +92,8 @@ def _find_request_interfaces(cluster: ClusterState, node: str, vip: VipLine) -> 
     """Return the interfaces on which the requests for a VIP arrive at a node."""
     # If only BGP announces the VIP, the requests come from the BGP peers.  Otherwise they come from the VIP's
     # subnet.
-    senders = (
-        [peer.spec.peer_address or "" for peer in cluster.peers] if vip.is_only_routed else [vip.address]
-    )
-    if interfaces := find_interfaces(cluster.hosts[node].routes, senders):
+    senders = [peer.spec.peer_address or "" for peer in cluster.peers] if vip.is_bgp_only else [vip.address]
+    if interfaces := find_attached_interfaces(cluster.host_reports[node].routes, senders):
         return interfaces
     # An interface without an address has no route, but the speaker may respond to ARP on it.
     return set(vip.interfaces) if node in vip.answering else set()
@@ -108,7 +106,7 @@ def find_gateway(gateways: Iterable[GatewayStatus], vip: VipLine) -> GatewayStat
     return min(fitting, key=lambda each: each.state == "active", default=None)
 
 
-def find_interfaces(routes: Iterable[KernelRoute], hosts: Collection[str]) -> set[str]:
+def find_attached_interfaces(routes: Iterable[KernelRoute], hosts: Collection[str]) -> set[str]:
     """Return the interfaces to which one of these hosts is directly connected."""
     direct = (route for route in routes if not route.gateway)
     return {route.interface for route in direct if any(is_within(host, [route.network]) for host in hosts)}
@@ -118,7 +116,7 @@ def find_interfaces(routes: Iterable[KernelRoute], hosts: Collection[str]) -> se
 def return_path(survey: Survey) -> Iterator[Finding]:
     """Report invalid gateway annotations, gateways that nodes cannot use, and asymmetric return paths."""
     for name, pool in survey.cluster.pools.items():
-        if why := explain_invalid(pool.gateways):
+        if why := explain_invalid_gateways(pool.gateways):
             remedy = Remedy(
                 "correct the annotation",
                 kubectl_edit_command("ipaddresspool", survey.cluster.namespace, name),
@@ -146,7 +144,7 @@ def _group_addresses(survey: Survey) -> dict[tuple[str, bool], list[VipLine]]:
 
 def _find_unusable_gateways(survey: Survey) -> Iterator[tuple[str, Finding]]:
     scopes = {key: frozenset(vip.address for vip in vips) for key, vips in _group_addresses(survey).items()}
-    for node, document in survey.cluster.documents.items():
+    for node, document in survey.cluster.speaker_reports.items():
         for each in document.gateways:
             if each.problem:
                 remedy = Remedy(
@@ -171,7 +169,7 @@ def _find_asymmetries(survey: Survey) -> Iterator[tuple[str, Finding]]:
         vip_by_node = {vip.owner or vip.bgp_nodes[0]: vip for vip in vips if vip.owner or vip.bgp_nodes}
         for node, vip in sorted(vip_by_node.items()):
             asymmetry = find_asymmetry(survey.cluster, node, vip)
-            if asymmetry and (finding := _report_asymmetry(asymmetry, survey.cluster.hosts[node])):
+            if asymmetry and (finding := _report_asymmetry(asymmetry, survey.cluster.host_reports[node])):
                 yield node, replace(finding, scope=scope)
 
 

@@ -4,9 +4,9 @@ For example, a pool has 198.51.100.0/28, but the nodes are in 192.0.2.0/24 and h
 then replies to ARP for 198.51.100.1, but cannot send a packet back to a client in that subnet.
 
 Each function with `@check` is one check of `crier doctor`, and yields a finding for each fault.  `ok` is its
-text for success, and `needs=["hosts"]` skips it if no speaker has reported.  `cluster.hosts` has each node's
-main routing table, which its speaker (Crier's pod there) reports.  In layer 2, a VIP's candidates are the
-nodes that may announce it, and its owner is the one that does.
+text for success, and `needs=["hosts"]` skips it if no speaker has reported.  `cluster.host_reports` has each
+node's main routing table, which its speaker (Crier's pod there) reports.  In layer 2, a VIP's candidates are
+the nodes that may announce it, and its owner is the one that does.
 
 A finding's `grade` says how sure its cause is: `follows` (the configuration proves it) or `possible` (it is a
 guess).  `explains` names the symptoms, found by other checks, that the fault causes.
@@ -20,15 +20,15 @@ from ipaddress import ip_network
 
 from crier.diagnosis.checks.hosts import CONTAINER_INTERFACE, find_without_strict_arp
 from crier.diagnosis.checks.survey import Survey, check
-from crier.diagnosis.checks.vip.unannounced import add_command
+from crier.diagnosis.checks.vip.unannounced import remedy_for_fix
 from crier.diagnosis.finding import Finding, Symptom, make_subjects
-from crier.diagnosis.observer import try_parse
+from crier.diagnosis.observer import parse_address_or_none
 from crier.diagnosis.obstacles import USE_NODE_SUBNET, Fix
 from crier.diagnosis.vips import VipLine
 from crier.inspect.speaker_documents import HostDocument, KernelRoute
 from crier.kube.model.addresses import Network
 from crier.ops.remedies import Remedy, edit_service, format_command, kubectl_edit_command
-from crier.ops.subnet_edge import subnet_edge
+from crier.ops.subnet_edge import explain_reserved_address
 from crier.ops.text import short_list
 from crier.policy.network_policy import is_within
 
@@ -39,7 +39,7 @@ def _read_routes(survey: Survey) -> dict[Network, dict[str, KernelRoute]]:
     Routes to a single address are left out, because kube-proxy and dummy interfaces create one to the VIP.
     """
     texts: dict[str, dict[str, KernelRoute]] = {}
-    for node, host in survey.cluster.hosts.items():
+    for node, host in survey.cluster.host_reports.items():
         for route in host.routes:
             texts.setdefault(route.network, {}).setdefault(node, route)
     networks = {}
@@ -72,7 +72,7 @@ def _find_nodes_without_route(
     """Return the nodes that would need a route to the subnet of these VIPs, and have none."""
     return [
         node
-        for node, host in survey.cluster.hosts.items()
+        for node, host in survey.cluster.host_reports.items()
         if host.routes and node not in with_route  # a node that reports no routes at all is unknown
         if not _has_host_route(survey, host, vips[0]) and not _cannot_serve(survey, node, vips)
     ]
@@ -96,7 +96,7 @@ def _cannot_serve(survey: Survey, node: str, vips: Sequence[VipLine]) -> bool:
     Such a node gets no traffic for them, so it needs no route.  A speaker reports one fault for each network,
     and names only one of the affected VIPs in it.
     """
-    document = survey.cluster.documents.get(node)
+    document = survey.cluster.speaker_reports.get(node)
     if document is None or not document.cannot_serve:
         return False
     vips_in_faults = {fault.address for fault in document.cannot_serve}
@@ -122,7 +122,7 @@ def _group_by_routes(
     lengths = sorted({network.prefixlen for network in routes})
     groups: dict[tuple[Network, ...], list[VipLine]] = {}
     for vip in vips:
-        if address := try_parse(vip.address):
+        if address := parse_address_or_none(vip.address):
             supernets = (ip_network((address, n), strict=False) for n in lengths if n < address.max_prefixlen)
             matching = tuple(network for network in supernets if network in routes)
             groups.setdefault(matching, []).append(vip)
@@ -186,8 +186,7 @@ def routed_on_the_lan(survey: Survey) -> Iterator[Finding]:
                 "warning",
                 f"only BGP announces {short_list(addresses)}, but hosts in {subnets[0]} ask for it with "
                 f"{'NDP' if ':' in subnets[0] else 'ARP'}, and no node answers",
-                # The command creates an L2Advertisement for the pool.  "": for no Service in particular.
-                add_command(Fix.ADVERTISE, "", vips[0].pool, survey.cluster.namespace),
+                remedy_for_fix(Fix.ADVERTISE, vips[0].pool, survey.cluster.namespace),
                 make_subjects("Address", *addresses),
                 grade="follows",
                 explains=Symptom.CLIENTS_FAIL | Symptom.NO_ARP_REPLY,
@@ -197,13 +196,12 @@ def routed_on_the_lan(survey: Survey) -> Iterator[Finding]:
 @check("subnets", ok="no VIP has a special meaning in its subnet", needs=["hosts"])
 def subnet_edges(survey: Survey) -> Iterator[Finding]:
     """Find VIPs and pool addresses that are the network, broadcast or anycast address of a node's subnet."""
-    vips = survey.cluster.vips
+    vips = survey.cluster.services_by_vip
     for subnet, routes in _read_routes(survey).items():
         if not any(map(_is_lan, routes.values())):
             continue
         for edge in (subnet.network_address, subnet.broadcast_address):
-            # This is the warning text, or "" if the address is usable.
-            mistake = subnet_edge(edge, [subnet])
+            mistake = explain_reserved_address(edge, [subnet])
             if mistake and (services := vips.get(str(edge))):
                 remedy = Remedy("request another address", edit_service(services[0]))
                 subjects = make_subjects("Address", str(edge))
@@ -217,7 +215,7 @@ def subnet_edges(survey: Survey) -> Iterator[Finding]:
                     explains=Symptom.VIP_UNREACHABLE,
                 )
             # No Service has the address yet, but a pool could allocate it.
-            elif mistake and (pool := survey.pool_index.locate(edge)):
+            elif mistake and (pool := survey.pool_index.pool_that_may_allocate(edge)):
                 remedy = Remedy(
                     f"remove {edge} from it",
                     kubectl_edit_command("ipaddresspool", survey.cluster.namespace, pool.name),

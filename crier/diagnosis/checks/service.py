@@ -22,7 +22,7 @@ from crier.inspect.cluster import ClusterState, Speaker
 from crier.kube.model.annotations import NODE_ANNOTATION
 from crier.kube.model.service import Service
 from crier.ops.remedies import Remedy, edit_service, format_command, kubectl, kubectl_edit_command
-from crier.ops.text import printable, short_list
+from crier.ops.text import escape_and_cut, short_list
 
 
 def check_type(cluster: ClusterState, service: Service) -> Finding | None:
@@ -31,7 +31,7 @@ def check_type(cluster: ClusterState, service: Service) -> Finding | None:
         remedy = Remedy("set its spec.type to LoadBalancer", edit_service(service.key))
         text = f"its type is {service.type}, not LoadBalancer"
         return step_finding(StepName.SERVICE, "error", text, remedy, grade="follows")
-    if cluster.serves(service):
+    if cluster.serves_class_of(service):
         return None
     served_class = cluster.speaker_flag("lb-class")
     text = f"its loadBalancerClass is {service.load_balancer_class or 'not set'}"
@@ -71,7 +71,7 @@ def check_node_annotation(cluster: ClusterState, service: Service) -> Iterator[F
     """Report that the annotation `crier.dev/node`, which suggests the owner, names no node of the cluster."""
     node = service.annotations.get(NODE_ANNOTATION, "")
     if node and node not in cluster.nodes:
-        text = f"annotation {NODE_ANNOTATION}: there is no node {printable(node, 100)}"
+        text = f"annotation {NODE_ANNOTATION}: there is no node {escape_and_cut(node, 100)}"
         yield step_finding(StepName.NODE, "warning", text, grade="follows")
 
 

@@ -4,10 +4,9 @@ Each speaker (Crier's pod on a node) tests whether its node sends and receives A
 node that fails the test gets addresses there only as a last resort.  Each function with `@check` is one check
 of `crier doctor`, and yields a finding for each fault.  It is skipped without the input that it `needs`.
 
-`cluster.documents` has each speaker's `/status` report, by node; its `cannot_serve` lists the failed tests.
-A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
-it) or `possible` (only a symptom was observed).  `explains` names the symptoms, found by other checks, that
-the fault causes.
+In a speaker's report, `cannot_serve` lists the failed tests.  A finding's `grade` says how sure its cause is:
+`seen` (it was observed), `follows` (the configuration proves it) or `possible` (only a symptom was observed).
+`explains` names the symptoms, found by other checks, that the fault causes.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ def cannot_serve(survey: Survey) -> Iterator[Finding]:
     """Report the nodes that have failed their speaker's own test."""
     findings = (
         (node, finding)
-        for node, document in sorted(survey.cluster.documents.items())
+        for node, document in sorted(survey.cluster.speaker_reports.items())
         for fault in document.cannot_serve
         if (finding := _explain(fault, survey.cluster.namespace)) is not None
     )
@@ -95,8 +94,8 @@ def other_hosts(survey: Survey) -> Iterator[Finding]:
     # speakers publish their nodes' addresses and gateways.
     node_addresses = find_node_addresses(cluster.nodes.values(), cluster.node_leases)
     for address, host in find_other_hosts(cluster.node_leases, cluster.peers).items():
-        pool = survey.pool_index.containing(address)
-        if pool is None or address in node_addresses or str(address) in cluster.vips:
+        pool = survey.pool_index.pool_containing(address)
+        if pool is None or address in node_addresses or str(address) in cluster.services_by_vip:
             continue
         text = f"pool {pool.name} contains {address}, the address of {host}.  No Service gets it"
         words = "give the pool only free addresses, because Crier does not know the other hosts of the LAN"

@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from crier.diagnosis.checks.vip.all_vips import judge_vips
 from crier.diagnosis.finding import Finding
 from crier.diagnosis.lines import node_lines, pool_lines
-from crier.diagnosis.observer import pool_index
+from crier.diagnosis.observer import build_pool_index
 from crier.inspect.cluster import ClusterState
 
 
@@ -25,12 +25,12 @@ class Survey:
         existing = {*cluster.nodes, *(speaker.node for speaker in cluster.speakers)}
         self.gossip_tests = {
             (node, port.name): port
-            for node, host in cluster.hosts.items()
+            for node, host in cluster.host_reports.items()
             for port in host.gossip
             if port.name in existing  # gossip remembers a deleted node, whose address may be in use again
         }
         """Each speaker's test of another speaker's gossip port, by the testing node and the tested node."""
-        self.pool_index = pool_index(cluster)
+        self.pool_index = build_pool_index(cluster)
         """Finds the IPAddressPool that contains an address."""
         self.vips_with_health = tuple(judge_vips(cluster))
         """For each VIP, its row in `crier status`, and its health: whether clients reach it, or why not."""
@@ -47,9 +47,9 @@ class Survey:
         """Return why an input of a check is missing; "" if it was read.  `check` lists the inputs."""
         if why := self.cluster.unread.get(need) or self.cluster.read_errors.get(need):
             return f"{need} were not read: {why}"
-        if need == "hosts" and not self.cluster.hosts:
+        if need == "hosts" and not self.cluster.host_reports:
             return "no speaker reported the settings of its node"
-        return "no speaker answered" if need == "speakers" and not self.cluster.documents else ""
+        return "no speaker answered" if need == "speakers" and not self.cluster.speaker_reports else ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,7 +16,7 @@ from crier.election.cluster_state import group_by_service
 from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.service import Service
 from crier.kube.model.webhooks import Webhook
-from crier.ops.remedies import Remedy, describe_slices, format_command
+from crier.ops.remedies import Remedy, describe_slices_command, format_command
 
 _EFFECT: Final = "refuses changes of pools, advertisements or peers"
 
@@ -48,7 +48,7 @@ def find_unserved_webhooks(
         elif not endpoints:
             yield webhook, _explain(webhook, "has no pod that serves it", _advise_removal(webhook))
         elif not any(each.ready for each in endpoints):
-            command = describe_slices(service.namespace, service.name)
+            command = describe_slices_command(service.namespace, service.name)
             yield webhook, _explain(webhook, "has no ready pod", Remedy("repair its pods", command))
 
 

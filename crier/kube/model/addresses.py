@@ -64,11 +64,13 @@ def family_of_all(addresses: Sequence[Address]) -> Family:
         case [one, other] if one is not other:
             return Family.DUAL
         case [_, _]:
-            raise ValueError(f"IPFamilyForAddresses: same address family {quoted(addresses)}")
+            raise ValueError(f"IPFamilyForAddresses: same address family {format_quoted_list(addresses)}")
         case _:
-            raise ValueError(f"IPFamilyForAddresses: invalid ips length {len(addresses)} {quoted(addresses)}")
+            raise ValueError(
+                f"IPFamilyForAddresses: invalid ips length {len(addresses)} {format_quoted_list(addresses)}"
+            )
 
 
-def quoted(items: Iterable[object]) -> str:
+def format_quoted_list(items: Iterable[object]) -> str:
     """Return a list as text in MetalLB's format: `["192.168.10.0" "fc00::"]`."""
     return "[" + " ".join(f'"{item}"' for item in items) + "]"

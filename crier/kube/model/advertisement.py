@@ -17,13 +17,13 @@ from typing import Any, Final
 
 import msgspec
 
-from crier.kube.model.errors import quote, read_each
+from crier.kube.model.errors import parse_each_object, quote
 from crier.kube.model.pool import Pool
 from crier.kube.model.selector import (
     Selector,
     SelectorWire,
     any_matches,
-    duplicates,
+    list_duplicates,
     parse_selector,
     parse_selectors,
 )
@@ -116,7 +116,7 @@ def parse_selection(spec: AdvertisementSpecWire, path: str, problems: list[str])
     pools = spec.ip_address_pools or ()
     problems.extend(
         f"{path}.ipAddressPools: duplicate definition of ipAddressPools {quote(name)}"
-        for name in duplicates(pools)
+        for name in list_duplicates(pools)
     )
     pool_selectors = parse_selectors(
         spec.ip_address_pool_selectors, f"{path}.ipAddressPoolSelectors", problems
@@ -133,7 +133,7 @@ def read_l2_advertisements(
     objects: Iterable[L2AdvertisementObject],
 ) -> tuple[tuple[L2Advertisement, ...], tuple[str, ...]]:
     """Return the valid L2Advertisements, sorted by name, and the errors of the others."""
-    return read_each(objects, _parse)
+    return parse_each_object(objects, _parse)
 
 
 def _parse(source: L2AdvertisementObject, problems: list[str]) -> L2Advertisement:

@@ -1,8 +1,8 @@
 """Declares all annotations that Crier understands, its own and MetalLB's, and recognizes wrong ones.
 
 Users can write 256 KiB of annotations to each Service, and each of Crier's pods has a copy of all Services.
-So `pick` keeps only the declared annotations when a Service is decoded.  `is_misspelled` finds those that are
-meant for a load balancer but have no effect, so that users get a warning.
+So `keep_declared` keeps only the declared annotations when a Service is decoded.  `is_ineffective` finds
+those that are meant for a load balancer but have no effect, so that users get a warning.
 
 Crier's controller allocates the Services' addresses.  MetalLB's three annotations exist under two prefixes,
 `PREFIX` and `OLD_PREFIX`.  A sharing key is the value of `allow-shared-ip`: Services with the same key may
@@ -167,25 +167,25 @@ MAX_TEXT: Final = 512
 """Longest text that is kept whole, in characters. A valid value has at most 253, except a sharing key."""
 
 
-def pick(annotations: Mapping[str, str] | None) -> dict[Name, str]:
+def keep_declared(annotations: Mapping[str, str] | None) -> dict[Name, str]:
     """Return the annotations that Crier reads."""
     if not annotations:
         return {}
-    return {name: shorten(annotations[name]) for name in DECLARED if name in annotations}
+    return {name: shorten_with_hash(annotations[name]) for name in DECLARED if name in annotations}
 
 
-def pick_with_mistakes(annotations: Mapping[str, str] | None) -> dict[Name, str]:
-    """Do the same as `pick`, but also return a few annotations without effect; see `is_misspelled`.
+def keep_declared_and_ineffective(annotations: Mapping[str, str] | None) -> dict[Name, str]:
+    """Do the same as `keep_declared`, but also return a few annotations without effect; see `is_ineffective`.
 
     Only the names of these are kept; their values become "".
     """
-    ineffective = heapq.nsmallest(MAX_INEFFECTIVE, filter(is_misspelled, annotations or ()))
-    return pick(annotations) | dict.fromkeys(map(Name, ineffective), "")
+    ineffective = heapq.nsmallest(MAX_INEFFECTIVE, filter(is_ineffective, annotations or ()))
+    return keep_declared(annotations) | dict.fromkeys(map(Name, ineffective), "")
 
 
-def is_misspelled(name: str) -> bool:
+def is_ineffective(name: str) -> bool:
     """Return True if an annotation is meant for Crier or another load balancer, but has no effect."""
-    if is_for_other_load_balancer(name) or find_field(name):
+    if is_for_other_load_balancer(name) or find_replacing_field(name):
         return True
     return name not in DECLARED and is_for_us(name)
 
@@ -199,14 +199,14 @@ def is_for_other_load_balancer(name: str) -> bool:
     return _OF_OTHER_LOAD_BALANCER.match(name) is not None and not is_for_us(name)
 
 
-def find_field(name: str) -> str:
+def find_replacing_field(name: str) -> str:
     """Return the field of the spec that replaces an annotation for a cloud's load balancer, or ""."""
     if not name.startswith("service."):
         return ""
     return next((field for field, ending in _FOR_FIELDS.items() if ending.search(name)), "")
 
 
-def shorten(text: str) -> str:
+def shorten_with_hash(text: str) -> str:
     """Return the text, or its start and its hash if it is long.  So different texts still differ."""
     if len(text) <= MAX_TEXT:
         return text
@@ -214,7 +214,7 @@ def shorten(text: str) -> str:
     return f"{text[:64]}... ({len(text)} characters, SHA-256 {digest})"
 
 
-def read(annotations: Annotations, name: str) -> str:
+def read_with_either_prefix(annotations: Annotations, name: str) -> str:
     """Return the value of an annotation, or "" if it is not set. `name` has no prefix.
 
     If the annotation is set with both prefixes, return the value with the current prefix.
@@ -229,6 +229,6 @@ def read_choice(annotations: Annotations, name: Name) -> str:
     return value if value in DECLARED[name].choices else ""
 
 
-def deprecated(annotations: Annotations) -> tuple[str, ...]:
+def list_with_old_prefix(annotations: Annotations) -> tuple[str, ...]:
     """Return the names of all annotations that are set with the old prefix."""
     return tuple(OLD_PREFIX + name for name in _METALLB_NAMES if OLD_PREFIX + name in annotations)

@@ -16,10 +16,10 @@ from typing import Final
 import msgspec
 
 from crier.kube.model.advertisement import Advertisement, AdvertisementSpecWire, parse_selection
-from crier.kube.model.community import CommunityValue, parse_value
-from crier.kube.model.errors import by_age, quote, read_each
+from crier.kube.model.community import CommunityValue, parse_community_value
+from crier.kube.model.errors import oldest_spec_first, parse_each_object, quote
 from crier.kube.model.pool import Pool
-from crier.kube.model.selector import duplicates
+from crier.kube.model.selector import list_duplicates
 from crier.kube.model.wire import SpecObject
 
 MAX_PREPEND: Final = 10
@@ -71,7 +71,9 @@ class BgpAdvertisement(Advertisement):
         return self.length_v4 if version == 4 else self.length_v6
 
 
-def conflicting(one: BgpAdvertisement, other: BgpAdvertisement, versions: frozenset[int]) -> bool:
+def give_conflicting_attributes(
+    one: BgpAdvertisement, other: BgpAdvertisement, versions: frozenset[int]
+) -> bool:
     """Return True if a peer could get the same prefix with two values of `localPref` or `asPathPrepend`.
 
     `versions` has the IP versions of the addresses that both advertisements announce. The caller must check
@@ -88,7 +90,7 @@ def read_bgp_advertisements(
     objects: Iterable[BgpAdvertisementObject], aliases: Mapping[str, CommunityValue]
 ) -> tuple[tuple[BgpAdvertisement, ...], tuple[str, ...]]:
     """Return the valid BGPAdvertisements, sorted by name, and the errors of the others."""
-    return read_each(objects, lambda source, problems: _parse(source, aliases, problems))
+    return parse_each_object(objects, lambda source, problems: _parse(source, aliases, problems))
 
 
 def attach_bgp_advertisements(
@@ -109,7 +111,7 @@ def attach_bgp_advertisements(
             by_pool.setdefault(name, []).append(ad)
     for pool in pools:
         used: list[BgpAdvertisement] = []
-        for ad in sorted((*by_pool.get(pool.name, ()), *by_pool.get(None, ())), key=by_age):
+        for ad in sorted((*by_pool.get(pool.name, ()), *by_pool.get(None, ())), key=oldest_spec_first):
             if ad.selects_pool(pool):
                 fitting = _fit_lengths(ad, pool, problems)
                 if not _contradicts(fitting, used, pool, nodes, problems):
@@ -129,7 +131,7 @@ def _parse(
     ):
         problems.extend(
             f"{path}.{name}: duplicate definition of {title} {quote(value)}"
-            for value in duplicates(values or ())
+            for value in list_duplicates(values or ())
         )
     v4 = _length("aggregationLength", spec.aggregation_length, 1, 32, path, problems)
     # As in MetalLB, 0 is valid. It fits no pool with IPv6 addresses, except ::/0.
@@ -183,7 +185,7 @@ def _communities(
             unknown.append(text)
         else:
             try:
-                values.add(parse_value(text))
+                values.add(parse_community_value(text))
             except ValueError as problem:
                 problems.append(f"{path}[{index}]: {problem}")
     if len(values) > MAX_COMMUNITIES:
@@ -228,7 +230,7 @@ def _contradicts(
         return False
     versions = frozenset(pool.versions)
     for older in others:
-        if older.service_selectors or not conflicting(ad, older, versions):
+        if older.service_selectors or not give_conflicting_attributes(ad, older, versions):
             continue
         if not any(ad.selects_node(labels) and older.selects_node(labels) for labels in nodes.values()):
             continue

@@ -21,7 +21,7 @@ import msgspec
 from crier.kube.model.addresses import Address, parse_address
 from crier.kube.model.annotations import GOSSIP_FAILOVER_ANNOTATION
 from crier.kube.model.bfdprofile import BfdProfile
-from crier.kube.model.errors import quote, read_each
+from crier.kube.model.errors import parse_each_object, quote
 from crier.kube.model.secret import Secret
 from crier.kube.model.selector import Selector, SelectorWire, any_matches, parse_selectors
 from crier.kube.model.wire import SpecObject
@@ -166,7 +166,9 @@ def read_bgp_peers(
     `profiles` has the BFDProfiles by name, and `secrets` the Secrets by `namespace/name`.  `secrets` is None
     if the caller does not read Secrets.
     """
-    return read_each(objects, lambda source, problems: _Parser(source, problems).parse(profiles, secrets))
+    return parse_each_object(
+        objects, lambda source, problems: _Parser(source, problems).parse(profiles, secrets)
+    )
 
 
 def _without_line_break(password: bytes) -> bytes:

@@ -12,7 +12,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from crier.kube.model.errors import by_age, quote
+from crier.kube.model.errors import oldest_spec_first, quote
 from crier.kube.model.wire import SpecObject
 
 LargeCommunity: TypeAlias = tuple[int, int, int]
@@ -39,7 +39,7 @@ class CommunityObject(SpecObject[_SpecWire], spec=_SpecWire):
     __slots__ = ()
 
 
-def parse_value(text: str) -> CommunityValue:
+def parse_community_value(text: str) -> CommunityValue:
     """Parse a community: `A:B` with 16 bits each, or `large:A:B:C` with 32 bits each.
 
     Raises ValueError for any other text.
@@ -73,7 +73,7 @@ def read_communities(
     """
     aliases: dict[str, CommunityValue] = {}
     problems: list[str] = []
-    for source in sorted(objects, key=by_age):
+    for source in sorted(objects, key=oldest_spec_first):
         for index, entry in enumerate(source.spec.communities or ()):
             path = f"{source.name}: spec.communities[{index}]"
             if not entry.name:
@@ -83,7 +83,7 @@ def read_communities(
                 problems.append(f"{path}.name: duplicate definition of community {quote(entry.name)}")
                 continue
             try:
-                aliases[entry.name] = parse_value(entry.value)
+                aliases[entry.name] = parse_community_value(entry.value)
             except ValueError as problem:
                 problems.append(f"{path}.value: {problem}")
     return aliases, tuple(problems)

@@ -95,7 +95,7 @@ DISTRIBUTIONS: Final = (
 )
 
 
-def recognize(versions: str, keys: Iterable[str]) -> Distribution:
+def recognize_distribution(versions: str, keys: Iterable[str]) -> Distribution:
     """Return the distribution of a node.
 
     Args:

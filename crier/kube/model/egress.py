@@ -30,7 +30,7 @@ ADD_COMPONENT: Final = "add the component egress, or set the chart's speaker.egr
 NO_EFFECT: Final = "its pods do not send from its address"
 _SEPARATORS: Final = re.compile(r"[,\s]+")
 _SHORTENED: Final = re.compile(r"\.\.\. \(\d+ characters, SHA-256 \w+\)$")
-"""The end of a text that `annotations.shorten` has cut."""
+"""The end of a text that `annotations.shorten_with_hash` has cut."""
 
 
 class EgressMistake(ValueError):

@@ -50,7 +50,7 @@ Source = TypeVar("Source", bound=Named)
 T = TypeVar("T")
 
 
-def by_age(source: Named) -> tuple[str, str]:
+def oldest_spec_first(source: Named) -> tuple[str, str]:
     """Return the sort key that decides conflicts: the object that has been unchanged for longest comes first,
     and wins.
     """
@@ -59,7 +59,7 @@ def by_age(source: Named) -> tuple[str, str]:
     return source.since or "~", source.name
 
 
-def read_each(
+def parse_each_object(
     objects: Iterable[Source], parse: Callable[[Source, list[str]], T]
 ) -> tuple[tuple[T, ...], tuple[str, ...]]:
     """Parse objects that do not depend on each other.

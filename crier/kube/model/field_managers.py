@@ -49,7 +49,7 @@ class _EntryWire(msgspec.Struct, frozen=True):
 _DECODER: Final = msgspec.json.Decoder(list[_EntryWire])
 
 
-def is_pinned(annotations: Mapping[str, str], managed_fields: msgspec.Raw) -> bool:
+def is_pinned_by_user(annotations: Mapping[str, str], managed_fields: msgspec.Raw) -> bool:
     """Return whether a user has chosen the Service's node.  In doubt, the choice is a user's."""
     if not (node := annotations.get(NODE_ANNOTATION)):
         return False

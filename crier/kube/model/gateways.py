@@ -38,7 +38,7 @@ def parse_gateways(text: str) -> tuple[Gateway, ...]:
     return gateways
 
 
-def explain_invalid(text: str) -> str:
+def explain_invalid_gateways(text: str) -> str:
     """Return the field and the mistake in a value of the annotation; "" if it is valid."""
     try:
         parse_gateways(text)

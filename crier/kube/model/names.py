@@ -40,7 +40,7 @@ def name_annotation(node: str) -> dict[str, str]:
     return {NODE_ANNOTATION: node} if len(node) > MAX_LABEL else {}
 
 
-def find_node(text: str, annotations: Mapping[str, str] | None, fit: Callable[[str], str]) -> str:
+def find_whole_node_name(text: str, annotations: Mapping[str, str] | None, fit: Callable[[str], str]) -> str:
     """Return the whole name of the node from an object's annotations, if `fit` shortens it to `text`; else
     "".
 

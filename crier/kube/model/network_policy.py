@@ -52,7 +52,7 @@ class NetworkPolicy(msgspec.Struct, frozen=True):
     spec: _SpecWire = _SpecWire()
 
     @property
-    def restricts(self) -> bool:
+    def restricts_ingress(self) -> bool:
         """True if the selected pods accept only connections that a rule allows."""
         return "Ingress" in (self.spec.policy_types or ("Ingress",))
 

@@ -17,7 +17,7 @@ import msgspec
 
 from crier.kube.model import annotations as known_annotations
 from crier.kube.model.addresses import parse_address
-from crier.kube.model.distributions import KUBEADM, Distribution, recognize
+from crier.kube.model.distributions import KUBEADM, Distribution, recognize_distribution
 from crier.kube.model.scheduling import Taint
 from crier.kube.model.wire import NO_LABELS, MetaWire, ObjectDecoder
 
@@ -117,7 +117,7 @@ class Node:
     restores_exclude_label: bool = False
     """True if its distribution has set `EXCLUDE_LABEL`, and sets it again if a user removes it."""
 
-    def drains(self, address: str) -> bool:
+    def is_drained_of(self, address: str) -> bool:
         """Return True if the node must hand over this VIP. `address` is the text of `str(ip_address())`."""
         return address in self.drained or ALL_ADDRESSES in self.drained
 
@@ -135,7 +135,7 @@ class Node:
         is_cordoned = bool(spec.unschedulable) or meta.deletion_timestamp is not None
         annotations, info = meta.annotations or {}, status.node_info or _InfoWire()
         drained, fault = parse_drain(annotations.get(DRAIN_ANNOTATION, ""))
-        distribution = recognize(
+        distribution = recognize_distribution(
             f"{info.kubelet_version} {info.os_image}", (*(meta.labels or ()), *annotations)
         )
         kubelet = status.daemon_endpoints.kubelet_endpoint if status.daemon_endpoints else None

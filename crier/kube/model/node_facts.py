@@ -6,7 +6,7 @@ pod, so the facts stay known while a speaker is updated.  `node_report.py` uses 
 
 Older speakers write four facts to their ConfigurationState object instead: the node's addresses, its subnets,
 the state of its BGP sessions, and `in_minority` (the speaker does not reach most other speakers).
-`NodeFacts` inherits these from `PublishedFacts`, and `combine` reads both kinds of objects.
+`NodeFacts` inherits these from `PublishedFacts`, and `combine_node_facts` reads both kinds of objects.
 
 Egress is the SNAT of pods to their Service's address, and a dynamic pool gets its addresses from the LAN.
 """
@@ -116,7 +116,9 @@ class NodeFacts(PublishedFacts, Namespaced):
         )
 
 
-def combine(leases: Iterable[NodeFacts], states: Iterable[ConfigurationState]) -> tuple[NodeFacts, ...]:
+def combine_node_facts(
+    leases: Iterable[NodeFacts], states: Iterable[ConfigurationState]
+) -> tuple[NodeFacts, ...]:
     """Return the newest facts about each node, from the Leases and from older speakers' ConfigurationStates.
 
     If a ConfigurationState has the annotations, they count: either its speaker is an old one and has not

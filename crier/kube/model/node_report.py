@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from crier.kube.model import wire
 from crier.kube.model.errors import DecodeError
-from crier.kube.model.names import find_node, name_annotation, speaker_object_name
+from crier.kube.model.names import find_whole_node_name, name_annotation, speaker_object_name
 from crier.kube.model.timestamps import format_micro_time, parse_time
 from crier.kube.model.wire import MetaWire, Namespaced
 from crier.kube.resources import LEASES
@@ -45,7 +45,9 @@ def read_lease(data: bytes) -> MetaWire:
 def read_node(meta: MetaWire) -> str:
     """Return the name of the node to which a speaker's Lease belongs."""
     # A very long node name is shortened in the Lease's name, and an annotation has the whole name.
-    return find_node(meta.name, meta.annotations, speaker_object_name) or meta.name.removeprefix(PREFIX)
+    return find_whole_node_name(meta.name, meta.annotations, speaker_object_name) or meta.name.removeprefix(
+        PREFIX
+    )
 
 
 def lease_document(

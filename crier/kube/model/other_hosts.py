@@ -41,7 +41,7 @@ class OtherHost(Struct, frozen=True):
             return f"the BGPPeer {self.peer}"
         return "the API server" if self.role is Role.API_SERVER else "a gateway of the nodes"
 
-    def is_behind(self, tcp_ports: Iterable[int]) -> bool:
+    def is_api_server_on(self, tcp_ports: Iterable[int]) -> bool:
         """Return whether this is an API server that listens on one of these ports, so that a Service with
         them may be its load balancer.
         """

@@ -35,9 +35,9 @@ from crier.kube.model.annotations import (
     MAX_NAMESPACE_LEASES_ANNOTATION,
     SHARE_ACROSS_NAMESPACES,
 )
-from crier.kube.model.errors import by_age, quote
+from crier.kube.model.errors import oldest_spec_first, quote
 from crier.kube.model.gateways import GATEWAYS_ANNOTATION
-from crier.kube.model.selector import Selector, SelectorWire, any_matches, duplicates, parse_selectors
+from crier.kube.model.selector import Selector, SelectorWire, any_matches, list_duplicates, parse_selectors
 from crier.kube.model.wire import NO_LABELS, ConfigMetaWire, Namespaced, ObjectDecoder
 
 MAX_NETWORKS: Final = 65536
@@ -109,7 +109,7 @@ class PoolObject(Namespaced):
         return self.has_suffixes or self.uses_dhcp
 
     @property
-    def inputs(self) -> tuple[object, ...]:
+    def allocation_inputs(self) -> tuple[object, ...]:
         """The fields that users write and the allocation reads.  A change of the status leaves them equal."""
         annotations = self.share_across_namespaces, self.max_leases, self.max_namespace_leases
         return self.name, self.labels, annotations, self.spec
@@ -149,7 +149,7 @@ class Allocation:
     invalid: bool = False
     """True if there are errors. Then Services keep their addresses, and none gets a new one."""
 
-    def objection(
+    def why_not_allowed(
         self, namespace: str, namespace_labels: Mapping[str, str], service_labels: Mapping[str, str]
     ) -> str:
         """Return the reason why a Service may not use the pool, or "" if it may."""
@@ -222,7 +222,7 @@ ResolvePools: TypeAlias = Callable[[Iterable[Pool]], tuple[Pool, ...]]
 """A function that adds the addresses from the LAN to the dynamic ones among the pools."""
 
 
-def is_buggy(address: Address) -> bool:
+def ends_in_0_or_255(address: Address) -> bool:
     """Return True for an IPv4 address that ends in .0 or .255. Some old devices refuse such addresses."""
     return isinstance(address, IPv4Address) and int(address) & 0xFF in (0x00, 0xFF)
 
@@ -249,11 +249,11 @@ class PoolIndex:
             self._ends[version].append(end)
             self._pools[version].append(self.pools[name])
 
-    def containing(self, address: Address) -> Pool | None:
+    def pool_containing(self, address: Address) -> Pool | None:
         """Return the pool that contains the address, or None.
 
         Some addresses in a pool must not be allocated, for example with `avoid_buggy_ips`. This method also
-        finds their pool, and `locate` does not.
+        finds their pool, and `pool_that_may_allocate` does not.
         """
         version, number = address.version, int(address)
         at = bisect.bisect_right(self._starts[version], number) - 1
@@ -266,13 +266,13 @@ class PoolIndex:
         """The IPv6 prefixes that pools follow."""
         return {pool.prefix for pool in self.pools.values() if pool.prefix is not None}
 
-    def find_suffix(self, address: Address) -> Pool | None:
+    def pool_with_suffix_of(self, address: Address) -> Pool | None:
         """Return the pool whose suffixes contain the last 64 bits of the address, or None."""
         return next((pool for pool in self.pools.values() if pool.has_suffix_of(address)), None)
 
-    def has_single_entry(self, address: Address) -> bool:
+    def lists_as_single_address(self, address: Address) -> bool:
         """Return whether an entry of a pool's `spec.addresses` is exactly this address, as `192.0.2.7/32`."""
-        pool = self.locate(address)
+        pool = self.pool_that_may_allocate(address)
         return pool is not None and (ip_network(address),) in pool.items
 
     def overlaps(self, network: Network) -> bool:
@@ -281,14 +281,14 @@ class PoolIndex:
         at = bisect.bisect_right(self._starts[version], int(network.broadcast_address)) - 1
         return at >= 0 and self._ends[version][at] >= first
 
-    def locate(self, address: Address) -> Pool | None:
+    def pool_that_may_allocate(self, address: Address) -> Pool | None:
         """Return the pool from which the controller may allocate this address, or None."""
-        pool = self.containing(address)
-        return None if pool is None or (pool.avoid_buggy_ips and is_buggy(address)) else pool
+        pool = self.pool_containing(address)
+        return None if pool is None or (pool.avoid_buggy_ips and ends_in_0_or_255(address)) else pool
 
-    def locate_all(self, addresses: Sequence[Address]) -> Pool | None:
+    def pool_that_may_allocate_all(self, addresses: Sequence[Address]) -> Pool | None:
         """Return the pool from which the controller may allocate all these addresses, or None."""
-        pools = [self.locate(address) for address in addresses]
+        pools = [self.pool_that_may_allocate(address) for address in addresses]
         if not pools or any(pool is None or pool is not pools[0] for pool in pools):
             return None
         return pools[0]
@@ -303,7 +303,7 @@ def read_pools(objects: Iterable[PoolObject]) -> tuple[tuple[Pool, ...], tuple[s
     problems: list[str] = []
     pools: dict[str, Pool] = {}
     claimed = ClaimedAddresses()
-    for source in sorted(objects, key=by_age):
+    for source in sorted(objects, key=oldest_spec_first):
         if source.name in pools:
             problems.append(f"{source.name}: metadata.name: duplicate definition of pool {source.name!r}")
             continue
@@ -395,7 +395,7 @@ def _parse_allocation(name: str, spec: _AllocationWire | None, problems: list[st
     namespaces = spec.namespaces or ()
     found = [
         f"{path}.namespaces: duplicate definition in namespaces field: {quote(namespace)}"
-        for namespace in duplicates(namespaces)
+        for namespace in list_duplicates(namespaces)
     ]
     allocation = Allocation(
         priority=spec.priority or 0,

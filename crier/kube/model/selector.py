@@ -97,7 +97,7 @@ def any_matches(selectors: Sequence[Selector], labels: Mapping[str, str]) -> boo
     return not selectors or any(selector.matches(labels) for selector in selectors)
 
 
-def duplicates(items: Iterable[str]) -> list[str]:
+def list_duplicates(items: Iterable[str]) -> list[str]:
     """Return the items that occur more than once, sorted."""
     return sorted(item for item, times in Counter(items).items() if times > 1)
 
@@ -145,7 +145,7 @@ def _parse_expression(expression: ExpressionWire, path: str, problems: list[str]
     for index, value in enumerate(values):
         _check_value(value, f"{path}.values[{index}]", problems)
     if len(set(values)) != len(values):
-        twice = ", ".join(duplicates(values))
+        twice = ", ".join(list_duplicates(values))
         problems.append(
             f"{path}.values: duplicate definition of match expression value in label selector: {twice}"
         )

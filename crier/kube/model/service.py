@@ -25,7 +25,7 @@ from crier.kube.model import wire
 from crier.kube.model.addresses import Address, parse_valid_addresses
 from crier.kube.model.avoided_nodes import AvoidedNode, parse_avoided
 from crier.kube.model.errors import DecodeError
-from crier.kube.model.field_managers import is_pinned
+from crier.kube.model.field_managers import is_pinned_by_user
 from crier.kube.model.wire import NO_LABELS, Namespaced, select_labels
 
 _NULL: Final = msgspec.Raw(b"null")
@@ -160,7 +160,7 @@ class Service(Namespaced):
     annotations: known_annotations.Annotations = field(default=NO_LABELS)
     ingress_ips: tuple[str, ...] = ()
     """The addresses in status.loadBalancer.ingress. An entry with a host name instead of an address is ""."""
-    is_pinned: bool = False
+    is_pinned_by_user: bool = False
     """True if a user, and not Crier, has set the annotation `crier.dev/node`."""
     resource_version: str = ""
     created: str = ""
@@ -173,7 +173,7 @@ class Service(Namespaced):
         return self.type == "LoadBalancer"
 
     @property
-    def is_local(self) -> bool:
+    def has_local_policy(self) -> bool:
         """True with externalTrafficPolicy Local: only nodes with an endpoint may announce the Service."""
         return self.external_traffic_policy == "Local"
 
@@ -210,9 +210,9 @@ class Service(Namespaced):
         """Return the nodes to which Crier does not move the Service at this Unix time."""
         return tuple(each.name for each in self.avoided_nodes if now < each.until)
 
-    def annotation(self, name: str) -> str:
+    def metallb_annotation(self, name: str) -> str:
         """Return the value of one of MetalLB's annotations, or "" if it is not set. `name` has no prefix."""
-        return known_annotations.read(self.annotations, name)
+        return known_annotations.read_with_either_prefix(self.annotations, name)
 
     @classmethod
     def decode(cls, data: bytes) -> Service:
@@ -236,7 +236,7 @@ class Service(Namespaced):
             ),
             tcp_ports=_list_tcp_ports(spec),
             labels=wire.decode(_LABELS, meta.labels) or NO_LABELS,
-            annotations=known_annotations.pick_with_mistakes(meta.annotations) or NO_LABELS,
+            annotations=known_annotations.keep_declared_and_ineffective(meta.annotations) or NO_LABELS,
         )
 
     @classmethod
@@ -264,7 +264,7 @@ class Service(Namespaced):
             source_ranges=_limit_ranges(spec) if with_ports else (),
             tcp_ports=_list_tcp_ports(spec),
             labels=_select(meta, labels),
-            annotations=known_annotations.pick(meta.annotations) or NO_LABELS,
+            annotations=known_annotations.keep_declared(meta.annotations) or NO_LABELS,
         )
 
     @classmethod
@@ -276,16 +276,18 @@ class Service(Namespaced):
         """
         meta, spec, status = _decode(data)
         service = _decode_bounded_fields(meta, spec, status)
-        annotations = known_annotations.pick_with_mistakes(meta.annotations)
+        annotations = known_annotations.keep_declared_and_ineffective(meta.annotations)
         external_ips = (spec.external_ips or ())[:_MAX_EXTERNAL_IPS]
         if not service.is_load_balancer:
             return replace(service, external_ips=external_ips, annotations=annotations or NO_LABELS)
         # One port more than the limit is kept, to show that the limit is exceeded.
         ports = _list_interned_ports(spec)[: MAX_SHARED_PORTS + 1]
-        may_share = bool(known_annotations.read(annotations, known_annotations.ALLOW_SHARED_IP))
+        may_share = bool(
+            known_annotations.read_with_either_prefix(annotations, known_annotations.ALLOW_SHARED_IP)
+        )
         return replace(
             service,
-            load_balancer_ip=known_annotations.shorten(spec.load_balancer_ip or ""),
+            load_balancer_ip=known_annotations.shorten_with_hash(spec.load_balancer_ip or ""),
             external_ips=external_ips,
             selector=_limit_selector(spec.selector or NO_LABELS),
             # Ports can conflict only between Services that share an address.
@@ -331,7 +333,7 @@ def _decode_bounded_fields(meta: _MetaWire, spec: _SpecWire, status: _StatusWire
         # decoded.
         has_source_ranges=b'"' in memoryview(spec.load_balancer_source_ranges)[:64].tobytes(),
         ingress_ips=tuple(entry.ip or "" for entry in ingress),
-        is_pinned=is_pinned(meta.annotations or {}, meta.managed_fields),
+        is_pinned_by_user=is_pinned_by_user(meta.annotations or {}, meta.managed_fields),
         resource_version=meta.resource_version,
         created=meta.creation_timestamp,
     )
@@ -349,7 +351,7 @@ def _limit_ranges(spec: _SpecWire) -> tuple[str, ...]:
 def _list_interned_ports(spec: _SpecWire) -> tuple[ServicePort, ...]:
     """Return the Service's ports with only protocol and number, interned to save memory."""
     return tuple(
-        share_port(port.protocol or "TCP", port.port) for port in wire.decode(_PORTS, spec.ports) or ()
+        intern_port(port.protocol or "TCP", port.port) for port in wire.decode(_PORTS, spec.ports) or ()
     )
 
 
@@ -359,7 +361,7 @@ def _list_tcp_ports(spec: _SpecWire) -> tuple[int, ...]:
 
 
 @lru_cache(maxsize=65536)
-def share_port(protocol: str, port: int) -> ServicePort:
+def intern_port(protocol: str, port: int) -> ServicePort:
     """Return the same object for the same port, because Services can have thousands of them."""
     return ServicePort(protocol, port)
 
@@ -372,4 +374,8 @@ def _limit_selector(selector: Mapping[str, str]) -> Mapping[str, str]:
     """
     if len(selector) <= _MAX_SELECTOR:
         return selector
-    return {"": known_annotations.shorten(",".join(f"{key}={selector[key]}" for key in sorted(selector)))}
+    return {
+        "": known_annotations.shorten_with_hash(
+            ",".join(f"{key}={selector[key]}" for key in sorted(selector))
+        )
+    }

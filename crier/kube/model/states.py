@@ -20,7 +20,7 @@ from typing import Any, Final
 
 import msgspec
 
-from crier.kube.model.names import find_node, shorten_to_label_value
+from crier.kube.model.names import find_whole_node_name, shorten_to_label_value
 from crier.kube.model.timestamps import format_time
 from crier.kube.model.wire import MetaWire, Namespaced, ObjectDecoder, OwnerWire, Skipped
 
@@ -127,7 +127,7 @@ class Condition(msgspec.Struct, frozen=True, gc=False):
     message: str = ""
 
 
-def find_condition(kind: str, problems: str) -> Condition:
+def make_validity_condition(kind: str, problems: str) -> Condition:
     """Return the condition of this type which says whether the newest configuration is valid."""
     if not problems:
         return Condition(kind, "True", RECONCILED)
@@ -167,7 +167,7 @@ class ConfigurationState(PublishedFacts, Namespaced):
     @property
     def problems(self) -> str:
         """All errors in the configuration.  `error_summary` may have only the first one."""
-        _result, messages = judge(self.conditions)
+        _result, messages = summarize_conditions(self.conditions)
         return messages or self.error_summary
 
     @classmethod
@@ -187,7 +187,7 @@ class ConfigurationState(PublishedFacts, Namespaced):
         )
 
 
-def judge(conditions: Sequence[Condition]) -> tuple[Result, str]:
+def summarize_conditions(conditions: Sequence[Condition]) -> tuple[Result, str]:
     """Return the result and the error summary of a ConfigurationState with these conditions."""
     if not conditions:
         return Result.UNKNOWN, ""
@@ -306,7 +306,7 @@ class ServiceBgpStatus(ServiceStatus):
 def _read_node(meta: MetaWire, label: str) -> str:
     """Return the node that a label names.  A long name is shortened there, and whole in an annotation."""
     value = (meta.labels or {}).get(label, "")
-    return find_node(value, meta.annotations, shorten_to_label_value) or value
+    return find_whole_node_name(value, meta.annotations, shorten_to_label_value) or value
 
 
 def _split(text: str) -> tuple[str, ...]:

@@ -18,7 +18,7 @@ BACKLOG: Final = 1024
 
 
 def listen(host: str, port: int) -> None:
-    """Open the port for a later call of `take`.  If that fails, the HTTP server tries it again."""
+    """Open the port for a later call of `take_socket`.  If that fails, the HTTP server tries it again."""
     try:
         sock = bind(host, port)
     except OSError:
@@ -26,7 +26,7 @@ def listen(host: str, port: int) -> None:
     os.environ[VARIABLE] = str(sock.detach())
 
 
-def take(port: int) -> socket.socket | None:
+def take_socket(port: int) -> socket.socket | None:
     """Return the socket of `listen` if it has this port.  Each process gets it only once."""
     text = os.environ.get(VARIABLE, "")
     if not text.isdecimal():
@@ -43,7 +43,7 @@ def take(port: int) -> socket.socket | None:
     return sock
 
 
-def inherited(environ: Mapping[str, str]) -> tuple[int, ...]:
+def inherited_fds(environ: Mapping[str, str]) -> tuple[int, ...]:
     """Return the file descriptors that a child process with this environment needs."""
     text = environ.get(VARIABLE, "")
     return (int(text),) if text.isdecimal() else ()

@@ -299,7 +299,7 @@ class Server:
 
     async def _serve_connection(self, raw: trio.SocketStream) -> None:
         client = _client(raw)
-        if not self._limit.take(client, trio.current_time()):
+        if not self._limit.try_acquire(client, trio.current_time()):
             await trio.aclose_forcefully(raw)
             return
         stream: trio.abc.Stream = raw
@@ -451,7 +451,7 @@ class _Connection:
 
 async def _listen(host: str, port: int) -> list[trio.SocketListener]:
     # The program may have opened this port at its very start, so that health probes wait instead of failing.
-    sock = early_port.take(port)
+    sock = early_port.take_socket(port)
     if sock is None and host:
         return list(await trio.open_tcp_listeners(port, host=host, backlog=early_port.BACKLOG))
     return [trio.SocketListener(trio.socket.from_stdlib_socket(sock or early_port.bind("", port)))]

@@ -85,7 +85,7 @@ class Tls:
             source = f"--metrics-cert-dir: {self.directory}" if self.directory else "self-signed certificate"
             raise BadTls(f"{source}: {problem}") from None
 
-    def stamp(self) -> object:
+    def read_modification_times(self) -> object:
         """Return a value that is different after the certificate's files have changed.
 
         That is their modification times, "" for a self-signed certificate, and None if they cannot be read.

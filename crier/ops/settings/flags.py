@@ -265,7 +265,7 @@ def parse(
     """
     flags = declared(settings)
     given, rest = _parser(program, settings.__doc__ or "", flags.values()).parse_known_args(
-        restore_dashes(argv)
+        undo_typographic_dashes(argv)
     )
     if rest:
         reason = "unknown flag" if rest[0].startswith("-") else "the program takes flags only"
@@ -277,7 +277,7 @@ def parse(
     return settings(**values)
 
 
-def restore_dashes(argv: Iterable[str]) -> list[str]:
+def undo_typographic_dashes(argv: Iterable[str]) -> list[str]:
     """Return the arguments with `--` for the long dash that many editors and chats make of it."""
     return [re.sub("^[\u2010-\u2015\u2212]+(?=[a-z])", "--", argument) for argument in argv]
 
@@ -286,7 +286,7 @@ def flag_names(argv: Iterable[str]) -> set[str]:
     """Return the names of the flags in a command line, without dashes."""
     return {
         argument.lstrip("-").partition("=")[0]
-        for argument in restore_dashes(argv)
+        for argument in undo_typographic_dashes(argv)
         if argument.startswith("-")
     }
 

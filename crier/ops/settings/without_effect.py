@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from crier.ops import logs
 from crier.ops.settings.flags import NEVER, Flag, declared
-from crier.ops.text import find_variable, printable
+from crier.ops.text import escape_and_cut, find_unsubstituted_variable
 
 log = logs.get(__name__)
 
@@ -36,11 +36,11 @@ def find_mistakes(settings: Any, environ: Mapping[str, str]) -> Iterator[str]:
     for flag, value in values.items():
         if (unmet := _find_unmet_need(flag, values)) and value != flag.parse(flag.default):
             yield f"{flag.title} has no effect {'in Crier' if unmet == NEVER else f'without {unmet}'}"
-        if variable := find_variable(str(value)):
+        if variable := find_unsubstituted_variable(str(value)):
             yield f"{flag.title} contains {variable}, which nothing has replaced by its value"
     for name in sorted(environ.keys() - {flag.env for flag in values}):
         if meant := _find_meant(name, [*values]):
-            yield f"the variable {printable(name)} has no effect: write {meant}"
+            yield f"the variable {escape_and_cut(name)} has no effect: write {meant}"
 
 
 def _find_unmet_need(flag: Flag, values: Mapping[Flag, object]) -> str:

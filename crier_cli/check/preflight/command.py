@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import Final
 
-from crier.ops.text import printable, short_list
+from crier.ops.text import escape_and_cut, short_list
 from crier_cli.check.preflight.announcements import Announcement
 from crier_cli.check.preflight.managers import Tool
 from crier_cli.check.preflight.result import Preflight, compute_preflight
@@ -44,7 +44,7 @@ async def check_cluster(command: Command) -> Exit:
             Exit.NOT_FOUND, f"MetalLB is not in {command.namespace}: name its namespace with -n{hint}"
         )
     result = compute_preflight(snapshot, command.options.lb_class)
-    command.report("Preflight", result, _show)
+    command.print_result("Preflight", result, _show)
     if result.changes or result.has_errors:
         return Exit.WRONG
     return Exit.PARTIAL if result.unread else Exit.OK
@@ -54,7 +54,7 @@ def _show(command: Command, result: Preflight) -> None:
     _show_changes(command, result)
     for finding in result.findings:
         command.say(f"{finding.severity}: {finding.object}: {finding.cause}")
-        command.out.write(f"  -> {printable(finding.fix)}\n")
+        command.out.write(f"  -> {escape_and_cut(finding.fix)}\n")
     command.out.write("\n")
     _show_announcements(command, result)
     _show_deletions(command, result)
@@ -99,7 +99,7 @@ def _show_announcements(command: Command, result: Preflight) -> None:
             "the same" if each.before == each.after else _describe(each.after),
         )
     if shown:
-        command.table(table)
+        command.print_table(table)
     if len(shown) < len(rows):
         command.say(f"-o wide shows the other {len(rows) - len(shown)} Services.")
 
@@ -122,9 +122,8 @@ def _show_deletions(command: Command, result: Preflight) -> None:
     for origin, owner in owners.items():
         if titles := [each.title for each in result.deletions if each.origin == origin]:
             most = len(titles) if _is_wide(command) else 8
-            command.out.write(
-                f"Would delete these objects {owner}: {printable(short_list(titles, most), _MAX_LINE)}.\n"
-            )
+            shown = escape_and_cut(short_list(titles, most), _MAX_LINE)
+            command.out.write(f"Would delete these objects {owner}: {shown}.\n")
 
 
 def _show_steps(command: Command, result: Preflight) -> None:
@@ -136,4 +135,4 @@ def _show_steps(command: Command, result: Preflight) -> None:
         tool = "another manager" if installation.tool is Tool.OTHER else installation.tool
         command.say(f"{name} was installed with {tool}. To migrate, run `make image`, and then:")
     # Without indentation, because a here-document must end at the start of a line.
-    command.out.write("".join(f"\n{printable(step, _MAX_LINE)}" for step in installation.steps) + "\n")
+    command.out.write("".join(f"\n{escape_and_cut(step, _MAX_LINE)}" for step in installation.steps) + "\n")

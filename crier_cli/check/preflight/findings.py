@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Final, Literal
 
 from allocator.config.validation import validate
-from crier.inspect.objects import flag_of
+from crier.inspect.objects import read_flag_value
 from crier.kube.model.distributions import GUIDE, choose_for_cluster
 from crier.kube.model.pool import PoolIndex, read_pools
 from crier.kube.model.service import Service
@@ -129,7 +129,7 @@ def _check_speaker(speaker: Workload, snapshot: Snapshot) -> Iterator[ClusterFin
             f"if you wrote the gossip Secret yourself, MetalLB 0.13 cannot gossip with Crier, {split_brain}"
         )
         yield ClusterFinding("warning", title, cause, "see docs/migrating.md#before")
-    if version < (0, 16, 0) and flag_of(speaker.arguments, "port") == "7472":
+    if version < (0, 16, 0) and read_flag_value(speaker.arguments, "port") == "7472":
         cause = "the metrics move from HTTP on port 7472 to HTTPS with authentication on port 9120"
         yield ClusterFinding("warning", title, cause, "if you scrape them, see docs/monitoring.md")
     if speaker.bgp_type == "frr" and snapshot.related.has_bgp_extras:
@@ -144,7 +144,7 @@ def _has_gossip(speaker: Workload) -> bool:
     """Return whether the speakers have both settings that turn memberlist on, as variables or flags."""
     return all(
         # A variable whose value only the kubelet knows is None, and counts as set.
-        speaker.variables.get(variable, "") != "" or flag_of(speaker.arguments, flag)
+        speaker.variables.get(variable, "") != "" or read_flag_value(speaker.arguments, flag)
         for variable, flag in (("METALLB_ML_BIND_ADDR", "ml-bindaddr"), ("METALLB_ML_LABELS", "ml-labels"))
     )
 

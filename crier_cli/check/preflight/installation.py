@@ -21,7 +21,7 @@ from typing import Any, Final
 from crier.diagnosis.checks.webhooks import delete_command
 from crier.inspect.surroundings import WEBHOOKS
 from crier.ops.remedies import format_command, kubectl
-from crier.ops.text import printable
+from crier.ops.text import escape_and_cut
 from crier_cli.check.preflight.carry_over import make_merge_patch, make_patches, make_values, render
 from crier_cli.check.preflight.deletions import PROTECTIONS
 from crier_cli.check.preflight.differences import Fate, list_changes
@@ -279,7 +279,7 @@ class _Steps:
 
 
 def _comment(text: str) -> str:
-    return f"# {printable(text)}"
+    return f"# {escape_and_cut(text)}"
 
 
 def _write_file(name: str, document: object) -> Iterator[str]:

@@ -167,7 +167,7 @@ class MetallbSpeakers:
         }
         # With the policy Cluster, one endpoint lets all nodes announce.  With Local, only the endpoints'
         # nodes may.
-        return frozenset(self._node_labels if names and not service.is_local else names)
+        return frozenset(self._node_labels if names and not service.has_local_policy else names)
 
     def _select_nodes(self, source: Advertisement | BgpPeer) -> frozenset[str]:
         if id(source) not in self._selected:

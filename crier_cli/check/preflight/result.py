@@ -18,7 +18,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from crier.election.candidates import ServiceOptions, serving_endpoints
-from crier.inspect.objects import flag_of
+from crier.inspect.objects import read_flag_value
 from crier.inspect.surroundings import WEBHOOKS
 from crier.kube.model.service import Service
 from crier.ops.text import short_list
@@ -77,7 +77,9 @@ class Preflight:
 def compute_preflight(snapshot: Snapshot, lb_class: str | None) -> Preflight:
     """Return the preflight's result.  `lb_class`: the class that Crier will serve; None for MetalLB's."""
     if lb_class is None:
-        lb_class = flag_of(snapshot.main_workload.arguments, "lb-class") if snapshot.main_workload else ""
+        lb_class = (
+            read_flag_value(snapshot.main_workload.arguments, "lb-class") if snapshot.main_workload else ""
+        )
     metallb = MetallbSetup.read(snapshot, lb_class)
     migration = plan_migration(snapshot, metallb, lb_class)
     comparison = _Comparison(snapshot, metallb, forecast_addresses(snapshot, lb_class), lb_class)

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
-from crier.inspect.objects import flag_of
+from crier.inspect.objects import read_flag_value
 from crier.kube.model.node import Node
 from crier.kube.model.scheduling import Affinity, Scheduling, Toleration
 from crier.policy.scheduling import can_run_on
@@ -61,7 +61,9 @@ def make_flag(name: str, *words: str) -> Setting:
 
 def read_flag(settings: Iterable[Setting], name: str) -> str:
     """Return the value of a flag such as `--lb-class`: "true" for a switch, and "" if the flag is absent."""
-    values = [flag_of(each.value, name.lstrip("-")) for each in settings if each.name == f"args[{name}]"]
+    values = [
+        read_flag_value(each.value, name.lstrip("-")) for each in settings if each.name == f"args[{name}]"
+    ]
     return values[-1] if values else ""
 
 

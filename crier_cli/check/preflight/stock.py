@@ -14,7 +14,7 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final
 
-from crier.inspect.objects import flag_of
+from crier.inspect.objects import read_flag_value
 from crier_cli.check.preflight.settings import Setting
 
 CONTROL_PLANE_TOLERATIONS: Final = [
@@ -131,7 +131,7 @@ def is_stock(setting: Setting, component: str) -> bool:
         return True
     match setting.field:
         case "args":
-            return flag_of(value, setting.key.lstrip("-")) in _FLAGS.get(setting.key, ())
+            return read_flag_value(value, setting.key.lstrip("-")) in _FLAGS.get(setting.key, ())
         case "ports":
             return value.get("containerPort") in _PORTS
         case "livenessProbe" | "readinessProbe":

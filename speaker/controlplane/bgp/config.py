@@ -29,7 +29,7 @@ from crier.kube.model.bgpadvertisement import (
 )
 from crier.kube.model.bgppeer import BgpPeer, BgpPeerObject, read_bgp_peers
 from crier.kube.model.community import CommunityObject, read_communities
-from crier.kube.model.errors import by_age, object_name_in_error
+from crier.kube.model.errors import object_name_in_error, oldest_spec_first
 from crier.kube.model.node import Node
 from crier.kube.model.pool import Pool
 from crier.kube.model.secret import Secret
@@ -196,7 +196,7 @@ def _duplicate_sessions(peers: Iterable[BgpPeer]) -> list[tuple[BgpPeer, BgpPeer
     """Return each peer that would have the same session as an earlier peer, together with that peer."""
     oldest_by_session: dict[object, BgpPeer] = {}
     duplicates: list[tuple[BgpPeer, BgpPeer]] = []
-    for peer in sorted(peers, key=by_age):
+    for peer in sorted(peers, key=oldest_spec_first):
         session_key = (peer.address, peer.interface, peer.port, peer.vrf, peer.source)
         first = oldest_by_session.setdefault(session_key, peer)
         if first is not peer:

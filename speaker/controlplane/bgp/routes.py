@@ -33,7 +33,7 @@ from crier.kube.model.addresses import Address
 from crier.kube.model.bgpadvertisement import MAX_PREPEND, BgpAdvertisement
 from crier.kube.model.bgppeer import BgpPeer
 from crier.kube.model.endpoints import EndpointSlice
-from crier.kube.model.errors import by_age
+from crier.kube.model.errors import oldest_spec_first
 from crier.kube.model.node import Node
 from crier.kube.model.service import Service
 from crier.policy.other_hosts import AddressUser
@@ -314,7 +314,7 @@ class RoutePlanner:
         ips, ads = result
         only_on = find_nodes_allowed_by_endpoints(service, view.slices.get(key, ()))
         if self._substitutes.nodes and view.configuration:
-            pool = view.configuration.pools.locate_all(ips)
+            pool = view.configuration.pools.pool_that_may_allocate_all(ips)
             if pool is not None and self._substitutes.any_announces(service, ips, pool, only_on):
                 return RouteDecision(key, NotRouted.CANNOT_SERVE), ()
         return self._route(service, view, ips, ads, is_local=only_on is not None)
@@ -523,7 +523,7 @@ def _find_advertisements(
     if (reason := _find_why_not_served(service, ips, view, node, options)) is not None:
         return reason
     # `unknown`: the advertisement names communities that no Community object defines.
-    usable = tuple(sorted((ad for ad in ads if not ad.unknown), key=by_age))
+    usable = tuple(sorted((ad for ad in ads if not ad.unknown), key=oldest_spec_first))
     return (ips, usable) if usable else NotRouted.WAITING
 
 
@@ -595,7 +595,7 @@ def _find_routing_properties(node: Node) -> object:
 
 
 def _drains(node: Node, ips: Iterable[Address]) -> bool:
-    return bool(node.drained) and any(node.drains(str(ip)) for ip in ips)
+    return bool(node.drained) and any(node.is_drained_of(str(ip)) for ip in ips)
 
 
 def _merged(one: Path | None, other: Path) -> Path:

@@ -33,7 +33,7 @@ from crier.kube.model.configmap import ConfigMap
 from crier.kube.model.endpoints import EndpointNodes, EndpointSlice
 from crier.kube.model.names import shorten_to_label_value, speaker_object_name
 from crier.kube.model.node import Node
-from crier.kube.model.node_facts import SELECTOR, NodeFacts, combine
+from crier.kube.model.node_facts import SELECTOR, NodeFacts, combine_node_facts
 from crier.kube.model.node_subnets import NodeSubnet
 from crier.kube.model.pod import Pod
 from crier.kube.model.pool import PoolObject
@@ -212,7 +212,7 @@ class Watches:
 
     def list_node_facts(self) -> tuple[NodeFacts, ...]:
         """Return what the speakers have published about their nodes."""
-        return combine(self.node_leases.objects.values(), self.config_states.objects.values())
+        return combine_node_facts(self.node_leases.objects.values(), self.config_states.objects.values())
 
     def _update_node_facts(self) -> None:
         """Request a new plan if a speaker has published something else about its node."""
@@ -281,7 +281,11 @@ class Watches:
             claimed = find_other_hosts(facts) | find_node_addresses((), facts)
             confirmed = hosts | find_confirmed_addresses(nodes.values(), facts)
             self.claimed_addresses, self._node_addresses = (
-                {address: user for address, user in users.items() if configuration.pools.containing(address)}
+                {
+                    address: user
+                    for address, user in users.items()
+                    if configuration.pools.pool_containing(address)
+                }
                 for users in (claimed, confirmed)
             )
 
@@ -302,7 +306,7 @@ class Watches:
             *(each.spec for each in self.advertisements.objects.values()),
             *(each.spec for each in self.bgp_advertisements.objects.values()),
         ]
-        return self._labels.need(key for spec in specs for key in label_keys(spec.service_selectors))
+        return self._labels.keep_keys(key for spec in specs for key in label_keys(spec.service_selectors))
 
     def configuration_errors(self) -> dict[str, str]:
         """Return the IPAddressPools and L2Advertisements that could not be decoded, and why."""

@@ -25,7 +25,7 @@ def list_gateways(node: NodeAddresses, pools: PoolIndex) -> list[Address]:
 
     Some network plugins add a route for each node, so the whole list would change often.
     """
-    in_pools = (each for each in map(parse_address, node.gateways) if pools.containing(each) is not None)
+    in_pools = (each for each in map(parse_address, node.gateways) if pools.pool_containing(each) is not None)
     return list(dict.fromkeys((*map(parse_address, node.default_gateways), *in_pools)))
 
 

@@ -31,7 +31,7 @@ from msgspec.structs import asdict, replace
 
 from bgp_lite.prefix import Prefix
 from bgp_lite.wire.attributes import GRACEFUL_SHUTDOWN, Path
-from crier.diagnosis.obstacles import find_obstacle
+from crier.diagnosis.obstacles import explain_no_candidate
 from crier.election.candidate_list import Tiers
 from crier.inspect.speaker_documents import (
     BgpPlacement,
@@ -47,7 +47,7 @@ from crier.inspect.speaker_documents import (
     SpeakerRoute,
     SpeakerVip,
     WhyDocument,
-    digest,
+    checksum_candidates,
 )
 from crier.ops.clock import unix_time
 from speaker.controlplane.bgp.reasons import find_unrouted
@@ -217,7 +217,7 @@ class Snapshot:
                 # once.
                 rules = (planned.objection, *((vip.group, vip.only_on, vip.not_on) for vip in planned.vips))
                 if rules not in cause_by_rules:
-                    cause_by_rules[rules] = find_obstacle(plan.decisions[key], has_bgp=has_bgp)
+                    cause_by_rules[rules] = explain_no_candidate(plan.decisions[key], has_bgp=has_bgp)
                 if (cause := cause_by_rules[rules]) is not None:
                     services_by_cause.setdefault(cause, []).append(key)
         return tuple(replace(cause, services=tuple(keys)) for cause, keys in services_by_cause.items())
@@ -301,7 +301,7 @@ class Snapshot:
             bgp=BgpPlacement(routed.peers if routed else (), objection.text if objection else None),
             shares={} if is_own and self._node not in owners else find_shares(self._find_weights(key)),
             # A hash replaces the list, so that `crier` can still compare the speakers' candidates.
-            digest=digest(decision.candidates) if is_own else 0,
+            digest=checksum_candidates(decision.candidates) if is_own else 0,
         )
 
 

@@ -107,7 +107,7 @@ def find_targets(service: Service, slices: Iterable[EndpointSlice], node: str) -
         return []
     pods: dict[str, Connection] = {}
     for pod in _find_pods(service, slices, ports[0]):
-        if pod.node == node or not service.is_local:
+        if pod.node == node or not service.has_local_policy:
             pods.setdefault(pod.node, pod)
     addresses = [
         Connection(ip, port.port, protocol=port.protocol)

@@ -27,8 +27,8 @@ from crier.kube.model.states import (
     Condition,
     ConfigurationState,
     PublishedFacts,
-    find_condition,
-    judge,
+    make_validity_condition,
+    summarize_conditions,
 )
 from speaker.controlplane.status.service_statuses import PodReference
 from speaker.ipc.messages import NodeAddresses
@@ -41,10 +41,10 @@ RESULT_FIELD_MANAGER: Final = "configurationStateReconciler"
 
 def with_problems(condition: Condition, problems: str) -> Condition:
     """Return a condition that also contains these problems of the configuration, if there are any."""
-    # `find_condition` makes a condition from an error text, and puts `ERROR` in front of it.
+    # `make_validity_condition` makes a condition from an error text, and puts `ERROR` in front of it.
     earlier_problems = condition.message.removeprefix(ERROR)
     return (
-        find_condition(CONDITION, "; ".join(filter(None, (earlier_problems, problems))))
+        make_validity_condition(CONDITION, "; ".join(filter(None, (earlier_problems, problems))))
         if problems
         else condition
     )
@@ -69,9 +69,9 @@ def is_current(state: ConfigurationState, condition: Condition, metallb_summary:
 
     `metallb_summary`: the result of `metallb_error_summary`.
 
-    `judge` derives the result (valid or invalid) and the error summary from the conditions.
+    `summarize_conditions` derives the result (valid or invalid) and the error summary from the conditions.
     """
-    result, summary = judge([condition])
+    result, summary = summarize_conditions([condition])
     judged = (result.value, metallb_summary or summary)
     return condition in state.conditions and (state.result, state.error_summary) == judged
 
@@ -92,7 +92,7 @@ def make_annotations(
     interfaces: dict[Address, str] = {}
     for entry in node.addresses:
         address = parse_address(entry.address)
-        if pools.containing(address) is not None:
+        if pools.pool_containing(address) is not None:
             interfaces[address] = entry.interface
     # `LOST` replaces the interface of a subnet in which none works now.
     subnets = [NodeSubnet(ip_network(entry.subnet), entry.interface or LOST) for entry in node.subnets]
@@ -140,5 +140,5 @@ def new_object(node: str, pod: PodReference | None, wanted: Annotations | None) 
 
 def result_patch(condition: Condition, metallb_summary: str = "") -> dict[str, Any]:
     """Return a merge patch that sets the result and the error summary.  See `is_current`."""
-    result, summary = judge([condition])
+    result, summary = summarize_conditions([condition])
     return {"status": {"result": result.value, "errorSummary": metallb_summary or summary or None}}

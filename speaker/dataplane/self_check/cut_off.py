@@ -182,7 +182,7 @@ class CutOffTest:
             elif is_allowed and _is_proven(suspicion, now):
                 del self._suspicions[network_id]
                 self._retests[network_id] = _Retest(now)
-                self._hold_downs.setdefault(network_id, HoldDown()).fail(now)
+                self._hold_downs.setdefault(network_id, HoldDown()).record_failure(now)
                 changes.append(Change(network_id, suspicion.address, is_cut_off=True))
         return changes
 
@@ -192,9 +192,9 @@ class CutOffTest:
         if now < test.at + RETRY_INTERVAL:
             return None
         if replying_vip := self._find_replying_vip(test.addresses, test.at):
-            hold_down.succeed(now)
+            hold_down.record_success(now)
         else:
-            hold_down.fail(now)
+            hold_down.record_failure(now)
         vip_by_owner = self._ownership.pick_vip_per_owner(network_id)
         # The fault ends when the retests have succeeded for long enough.  It also ends when the LAN has no
         # VIP left to query, because no retest could ever succeed.

@@ -18,7 +18,7 @@ from crier.inspect.speaker_documents import (
     EgressStatus,
 )
 from crier.kube.model.addresses import Address
-from crier.ops.metrics import Family, Reported, reading
+from crier.ops.metrics import Family, Reported, unlabeled_metric
 from speaker.features.egress.evidence import ReplyVerdict
 from speaker.features.egress.pods import NodePods, SelectedPods
 from speaker.features.egress.reply_problems import MAX_SUBJECTS
@@ -111,7 +111,7 @@ def list_metrics(read: Callable[[], Facts]) -> Iterator[Family]:
         lambda: [((str(address),), count) for address, count in read().exhaustion_drops.items()],
         ("address",),
     )
-    yield reading(
+    yield unlabeled_metric(
         "crier_egress_pods",
         "Pods of this node that send from the address of their Service.",
         lambda: sum(len(each.pods) for each in describe(read()).services),

@@ -87,7 +87,7 @@ def _find_addresses(
     # endpoint or node) leaves the addresses Crier's.  With any other, they may belong to another host.
     is_ours = planned.objection is None or isinstance(planned.objection, L2Objection)
     addresses = tuple(map(parse_address, planned.addresses)) if is_ours else ()
-    for pool in filter(None, map(pools.containing, addresses)):
+    for pool in filter(None, map(pools.pool_containing, addresses)):
         if allowed_pools and pool.name not in allowed_pools:
             return (), pool.name
     return addresses, ""

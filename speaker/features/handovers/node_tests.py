@@ -46,11 +46,13 @@ class NodeTest(NamedTuple):
 def choose_test(plan: L2Plan, services: Sequence[PlannedService], node: str) -> NodeTest:
     """Return the test of a node for Services that share an address."""
     # A Service is testable if it has a TCP port and no source ranges.  The policy Local is preferred.
-    if service := move_tests.choose_service(each.service for each in services if each.vips):
+    if service := move_tests.choose_testable_service(each.service for each in services if each.vips):
         planned = plan.services[service.key]
         # A terminating pod may have closed its port already.  Then a reset shows that the way works.
         needs_accept = bool(find_ready_nodes(planned.slices))
-        return NodeTest(_list_targets(planned, node), needs_accept, has_same_pods=not service.is_local)
+        return NodeTest(
+            _list_targets(planned, node), needs_accept, has_same_pods=not service.has_local_policy
+        )
     # None is testable.  Other Services with the same eligible nodes (`group`), and so on the same LAN, show
     # at least that the node may send from the pool's addresses.
     lan = services[0].vips[0].group
@@ -58,7 +60,7 @@ def choose_test(plan: L2Plan, services: Sequence[PlannedService], node: str) -> 
         each
         for each in plan.services.values()
         if each.vips and each.vips[0].group == lan
-        if move_tests.is_testable(each.service) and not each.service.is_local
+        if move_tests.is_testable(each.service) and not each.service.has_local_policy
     )
     targets = [_list_targets(each, node)[0] for each in islice(others, MAX_SUBSTITUTES)]
     return NodeTest(targets, needs_accept=False)

@@ -63,9 +63,9 @@ class NodeChange(NamedTuple):
 
 def read_move(change: ServiceChange) -> NodeChange | None:
     """Return the nodes if Crier has moved the Service.  A user's choice is never undone, so it is no move."""
-    # The Service before and after a change.  `placed_on` is its node; `is_pinned`: a user has chosen it.
+    # The Service before and after a change.  `placed_on` is its node.
     _, before, after = change
-    if before is None or after is None or after.service.is_pinned:
+    if before is None or after is None or after.service.is_pinned_by_user:
         return None
     move = NodeChange(before.placed_on, after.placed_on)
     return move if move.old_node and move.new_node and move.old_node != move.new_node else None

@@ -199,7 +199,9 @@ class SafeHandovers:
             served = [each for each in members if each.vips and each.service.key in announced]
             if served and (move := self._find_move(group, now)):
                 vips = tuple(dict.fromkeys(address for each in members for address in each.addresses))
-                yield _WaitingGroup(served, vips, move, any(each.service.is_pinned for each in members))
+                yield _WaitingGroup(
+                    served, vips, move, any(each.service.is_pinned_by_user for each in members)
+                )
 
     def _add_tests(
         self,

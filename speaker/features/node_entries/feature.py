@@ -68,7 +68,7 @@ class NodeEntries(Feature):
         node = self._cluster.nodes.objects.get(self._node)
         # With all of them, the ports are already known when a pool offers a second address.
         addresses = list_node_addresses(node) if node else []
-        return addresses if any(map(pools.has_single_entry, addresses)) else []
+        return addresses if any(map(pools.lists_as_single_address, addresses)) else []
 
     def handle_node_leases(self) -> None:
         if self._writer.read_published() not in (None, self._writer.report):

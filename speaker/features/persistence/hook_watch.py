@@ -101,7 +101,7 @@ class HookWatch:
                 nursery.start_soon(self._follow_filters)
             while True:
                 await self._check()
-                if not check_limit.take(None, trio.current_time()):
+                if not check_limit.try_acquire(None, trio.current_time()):
                     await trio.sleep(CHECK_PAUSE)
                 is_urgent = self._attachments.uses_tcx or self.results.find_problem()
                 await self._due.wait(trio.current_time() + (CHECK_INTERVAL if is_urgent else TEST_INTERVAL))

@@ -74,7 +74,7 @@ def _find_problems(group: list[PlannedService], node: NodeState) -> Iterator[tup
     """Yield the key and the problem of each Service with the policy Local that this node cannot serve."""
     is_routed = any(each.service.key in node.in_bgp for each in group)
     is_owner = any(each.service.key in node.in_layer2 for each in group)
-    for each in (each for each in group if each.service.is_local):
+    for each in (each for each in group if each.service.has_local_policy):
         if is_routed:
             yield (
                 each.service.key,

@@ -178,7 +178,7 @@ class SharePlanner:
         return {
             ServiceOnNode(key, node): port
             for key, each in self._services.items()
-            if each.planned.service.is_local and (port := each.planned.service.health_check_node_port)
+            if each.planned.service.has_local_policy and (port := each.planned.service.health_check_node_port)
             for vip_class in {vip_class for _, vip_class in each.ports}
             for node in self._eligible[vip_class]
         }
@@ -191,7 +191,7 @@ class SharePlanner:
         endpoints = [endpoint for each in planned.slices for endpoint in each.endpoints]
         counts = count_endpoints(endpoints)
         # `prefers_same_node`: trafficDistribution is PreferSameNode, so a node uses its own pods.
-        if not service.is_local and not service.prefers_same_node:
+        if not service.has_local_policy and not service.prefers_same_node:
             # With the policy Cluster, each node forwards to any pod, so the nodes get equal weights (no
             # counts).  But if all pods are on one node, that node gets everything: another would only add a
             # hop.
@@ -201,7 +201,9 @@ class SharePlanner:
         supported = [port for port in service.ports if port.protocol in PROTOCOLS]
         ports: list[tuple[Port, _VipClass]] = []
         for vip in planned.vips:
-            vip_class = _VipClass(vip.group, vip.only_on, vip.not_on, numbers, ready, service.is_local)
+            vip_class = _VipClass(
+                vip.group, vip.only_on, vip.not_on, numbers, ready, service.has_local_policy
+            )
             ports += ((Port(vip.address, each.protocol, each.port), vip_class) for each in supported)
         return _ServicePorts(planned, tuple(ports))
 

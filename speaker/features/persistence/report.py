@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from crier.inspect.speaker_documents import BalancingStatus, KeepingStatus
-from crier.ops.metrics import Family, Reported, reading
+from crier.ops.metrics import Family, Reported, unlabeled_metric
 from crier.ops.text import short_list
 from speaker.features.persistence.kernel.layout import Counters
 from speaker.features.persistence.kernel.node_ids import node_id
@@ -92,27 +92,27 @@ class Report:
         return self._find_partial_failure() if self._manager.paths.find_unreached_nodes() else ("", ())
 
     def metrics(self) -> Iterator[Family]:
-        yield reading(
+        yield unlabeled_metric(
             "crier_keep_enabled",
             "1 unless --keep-connections is off.",
             lambda: self._settings.keep_connections,
         )
-        yield reading(
+        yield unlabeled_metric(
             "crier_keep_working",
             "1 if a test frame has gone through the BPF program that keeps connections.",
             lambda: self._manager.works,
         )
-        yield reading(
+        yield unlabeled_metric(
             "crier_keep_questions_total",
             "Packets that this node has sent to another one in search of their connection.",
             lambda: self._read_counters().questions,
         )
-        yield reading(
+        yield unlabeled_metric(
             "crier_keep_searches_refused_total",
             "Searches for a connection that ended because there were too many.",
             lambda: self._read_counters().not_asked,
         )
-        yield reading(
+        yield unlabeled_metric(
             "crier_keep_spares_used_total",
             "Datagrams whose search went on with their spare, because a node that was asked did not answer.",
             lambda: self._read_counters().rescued,

@@ -153,7 +153,7 @@ def _list_ranges(vip: str, ranges: Iterable[str]) -> Iterator[bytes]:
 
 def _find_gone_protocols(planned: PlannedService, me: str) -> AbstractSet[str]:
     """Return the protocols whose flows this node cannot serve any more, because it lacks the pod."""
-    if not planned.service.is_local:
+    if not planned.service.has_local_policy:
         return frozenset()
     here = [endpoint for each in planned.slices for endpoint in each.endpoints if endpoint.node_name == me]
     if not here:

@@ -44,8 +44,7 @@ def test_annotations_that_cannot_apply_to_the_address_get_an_event() -> None:
         "crier.dev/node": "other",
     }
     cluster.put(
-        # `is_pinned`: a user has written the node's annotation, not the controller.
-        replace(service("web", annotations=annotations), selector={"a": "b"}, is_pinned=True)
+        replace(service("web", annotations=annotations), selector={"a": "b"}, is_pinned_by_user=True)
     ).settle()
     # Each warning quotes its annotation's name first.
     assert {

@@ -165,7 +165,7 @@ def test_a_service_keeps_its_address_while_a_pool_offers_it(pools: list[object],
     cluster.wait(POOL_REMOVAL_GRACE_PERIOD)
     assert (cluster.ips("a") == ("192.0.2.0",)) is kept
     if kept:
-        owner = cluster.allocator.table.pools.locate_all(cluster.statuses()["default/a"])
+        owner = cluster.allocator.table.pools.pool_that_may_allocate_all(cluster.statuses()["default/a"])
         assert owner is not None
         assert cluster.services["default/a"].annotations[ALLOCATED_FROM] == owner.name
     else:

@@ -5,7 +5,7 @@ Service may lose an address without a reason, no address may be in two conflicti
 must be able to plan after each step.  In a `SimulatedCluster`, `reconcile` plans writes, which are
 `under_way` until `finish_write` applies or loses them; `settle` does both until nothing changes.  `put`,
 `change` and `delete` edit its Services, and `audit` is called for each planned write.  The allocator's
-`table` has each Service's addresses; `locate_all` returns the one pool that has all given addresses.
+`table` has each Service's addresses.
 `ANNOTATION` lists addresses that a Service has lost with its pool, and may get back.
 """
 
@@ -103,15 +103,17 @@ def reason_to_move(cluster: SimulatedCluster, svc: Service) -> bool:
         return True
     if svc.ip_family_policy == "RequireDualStack" and len(wanted) < 2:
         return True
-    owning_pool = index.locate_all(held)
+    owning_pool = index.pool_that_may_allocate_all(held)
     if owning_pool is None:
         return True
     namespace = cluster.namespaces.get(svc.namespace, {})
     # The pool's serviceAllocation excludes the Service.
-    if owning_pool.allocation and owning_pool.allocation.objection(svc.namespace, namespace, svc.labels):
+    if owning_pool.allocation and owning_pool.allocation.why_not_allowed(
+        svc.namespace, namespace, svc.labels
+    ):
         return True
     # The Service requests another pool or other addresses, also by spec.externalIPs.
-    asked = svc.annotation("address-pool")
+    asked = svc.metallb_annotation("address-pool")
     named = add_external_ips(read_request(svc, namespace), cluster.allocator.table).addresses
     return (asked in index.pools and asked != owning_pool.name) or (bool(named) and {*named} != {*held})
 
@@ -327,7 +329,7 @@ class History(RuleBasedStateMachine):
         }
         assert {name: claim.addresses for name, claim in table.assignments.items()} == statuses
         for name, addresses in statuses.items():
-            found = index.locate_all(addresses)
+            found = index.pool_that_may_allocate_all(addresses)
             assert found is not None, f"{name} holds {addresses}, of no pool"
             assert table.assignments[name].pool == found.name
             assert cluster.services[name].annotations["metallb.io/ip-allocated-from-pool"] == found.name
@@ -336,7 +338,7 @@ class History(RuleBasedStateMachine):
                 address
                 for addresses in statuses.values()
                 for address in addresses
-                if index.locate(address) is found
+                if index.pool_that_may_allocate(address) is found
             }
             usage = table.usage(found.name)
             assert usage.ipv4 == sum(address.version == 4 for address in used)

@@ -1,10 +1,10 @@
 """Tests that Crier's choice of a node is not taken for a user's after a backup and restore.
 
 The controller writes the node into `crier.dev/node`, and copies it into a second annotation, the *mark*.
-`is_pinned` means that a user has chosen the node.  `World` runs the placement without speakers: `allocate`
-creates a Service, and `run_pass` lets the controller decide and write.  A restore changes the field manager,
-by which Crier otherwise recognizes its own annotation.  `put` stores a changed Service, and `set_pods` says
-on which node its pod is.
+`is_pinned_by_user` means that a user has chosen the node.  `World` runs the placement without speakers:
+`allocate` creates a Service, and `run_pass` lets the controller decide and write.  A restore changes the
+field manager, by which Crier otherwise recognizes its own annotation.  `put` stores a changed Service, and
+`set_pods` says on which node its pod is.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ def without_mark(service):
 
 def test_only_the_choice_of_crier_is_marked(world: World) -> None:
     assert mark(world) == "node-1"
-    world.put(replace(world.services["default/web"], is_pinned=True))
+    world.put(replace(world.services["default/web"], is_pinned_by_user=True))
     assert (mark(world), world.node_of("web")) == ("", "node-1")
 
 

@@ -180,7 +180,9 @@ def test_the_hold_down_ends_when_the_pods_have_stayed_on_one_node(world: World) 
 
 
 def test_the_annotation_of_a_user_wins(world: World) -> None:
-    world.put(replace(world.services["default/web"], is_pinned=True))  # a user has written the annotation
+    world.put(
+        replace(world.services["default/web"], is_pinned_by_user=True)
+    )  # a user has written the annotation
     reschedule(world, node_2="ready")
     world.wait(10_000.0)
     assert world.node_of("web") == "node-1"

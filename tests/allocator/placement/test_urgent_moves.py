@@ -5,9 +5,10 @@ a Service and returns its node, the annotation `crier.dev/node`; `node_of` reads
 and `run_pass` let the controller decide and write, at most `limit` Services and none of `blocked`.
 `report_owner` writes the speakers' ServiceL2Statuses.  Its `safe_to` is the node to which a handover would
 reset no connection.  `set_pods` replaces a Service's pods.  `unanswered` lists clients without a reply, and
-`answered_before_by` the node that served them before the move.  `is_pinned` marks a user's choice.  Normally
-a VIP follows its pods after `SINGLE_POD_DELAY`, or `REPLICAS_DELAY` if there are several.  After a move among
-replicas, the *hold-down* raises this to `HOLD_DOWN_DELAY`.  `local` is externalTrafficPolicy Local.
+`answered_before_by` the node that served them before the move.  `is_pinned_by_user` marks a user's choice.
+Normally a VIP follows its pods after `SINGLE_POD_DELAY`, or `REPLICAS_DELAY` if there are several.  After a
+move among replicas, the *hold-down* raises this to `HOLD_DOWN_DELAY`.  `local` is externalTrafficPolicy
+Local.
 """
 
 from __future__ import annotations
@@ -87,7 +88,7 @@ def test_a_vip_does_not_leave_for_another_cordoned_node_or_against_a_user_s_choi
     world.set_pods("web", node_2="ready", node_3="ready")
     cordon(world, *NODES)
     assert report(world, "node-1", safe_to="node-2") == "node-1"
-    world.put(replace(world.services["default/web"], is_pinned=True))
+    world.put(replace(world.services["default/web"], is_pinned_by_user=True))
     cordon(world, "node-1")
     assert world.node_of("web") == "node-1"
 
@@ -161,8 +162,8 @@ def test_a_vip_does_not_bounce_between_two_nodes_that_both_seem_to_fail() -> Non
 def test_a_vip_returns_even_to_a_cordoned_node_but_not_against_a_user_s_choice() -> None:
     world = make_world()
     cordon(world, "node-2")
-    world.put(replace(world.services["default/web"], is_pinned=True))
+    world.put(replace(world.services["default/web"], is_pinned_by_user=True))
     assert report(world, "node-1", unanswered=UNANSWERED, answered_before_by="node-2") == "node-1"
-    world.put(replace(world.services["default/web"], is_pinned=False))
+    world.put(replace(world.services["default/web"], is_pinned_by_user=False))
     world.run_pass()
     assert world.node_of("web") == "node-2"

@@ -73,8 +73,12 @@ class World:
         optional = {CHOSEN_NODE_ANNOTATION: write.chosen_node, AVOIDED_NODES_ANNOTATION: write.avoided_nodes}
         written = {ALLOCATED_FROM: write.pool, NODE_ANNOTATION: write.node}
         written |= {name: value for name, value in optional.items() if value}
-        is_pinned = before.is_pinned and write.node == before.annotations[NODE_ANNOTATION]
-        self.put(replace(before, ingress_ips=write.addresses, annotations=written, is_pinned=is_pinned))
+        is_pinned_by_user = before.is_pinned_by_user and write.node == before.annotations[NODE_ANNOTATION]
+        self.put(
+            replace(
+                before, ingress_ips=write.addresses, annotations=written, is_pinned_by_user=is_pinned_by_user
+            )
+        )
         self.events += [event.reason for event in write.events]
 
     def put(self, changed: Service) -> None:

@@ -27,6 +27,6 @@ def test_affinity_with_several_routes_depends_on_the_router(
     web = replace(state.services["default/web"], session_affinity=kind)
     survey = Survey(replace(state, services={web.key: web}))
     survey.vips = tuple(replace(vip, bgp_nodes=nodes) for vip in survey.vips)
-    assert [(each.severity, each.names("Service")) for each in affinity.run(survey)] == [
+    assert [(each.severity, each.subject_names("Service")) for each in affinity.run(survey)] == [
         ("hint", (web.key,))
     ] * hints

@@ -202,7 +202,7 @@ def with_own_member(state: ClusterState, name: str, **fields: Any) -> ClusterSta
     """Change what the speaker on a node says about its own gossip."""
 
     def members(here: str) -> tuple[SpeakerMember, ...]:
-        usual = state.documents[here].members
+        usual = state.speaker_reports[here].members
         return tuple(
             msgspec.structs.replace(each, **fields) if each.name == here == name else each for each in usual
         )
@@ -241,7 +241,10 @@ def test_there_is_no_advice_about_a_deleted_node() -> None:
     gone = PortCheck("gone", "192.0.2.9", 7946, node_answers=True, **SILENT)
     state = with_host(cluster(), "iris1", gossip=(gone,))
     dead = SpeakerMember("gone", "192.0.2.9", 7946, "dead")
-    assert overview(change_documents(state, members=(*state.documents["iris1"].members, dead))).problems == ()
+    assert (
+        overview(change_documents(state, members=(*state.speaker_reports["iris1"].members, dead))).problems
+        == ()
+    )
 
 
 def test_a_node_that_is_down_and_a_speaker_that_does_not_run() -> None:
@@ -305,7 +308,7 @@ def with_pod(state: ClusterState, name: str, **fields: Any) -> ClusterState:
 def test_a_speaker_that_is_being_updated_is_no_problem() -> None:
     """A pod may be unready for 120 s after a change, unless it has restarted more than 3 times."""
     state = cluster()
-    just_now, long_ago = format_time(state.at - 5), format_time(state.at - 500)
+    just_now, long_ago = format_time(state.read_at - 5), format_time(state.read_at - 500)
     for fields, expected in (
         ({"changed": just_now}, "ok"),
         ({"changed": long_ago, "terminating": True}, "ok"),
@@ -423,7 +426,7 @@ def test_another_load_balancer_that_replaces_the_addresses() -> None:
     for service, age, expected in (
         (web, 5, True), (web, 60, False), (foreign, 60, True), (foreign, 6000, False),
     ):  # fmt: skip
-        seen = event("default/web", "StatusOverwritten", text, format_time(state.at - age))
+        seen = event("default/web", "StatusOverwritten", text, format_time(state.read_at - age))
         found = [
             each
             for each in doctor_checks(replace(state, events=(seen,), services={service.key: service}))
@@ -441,7 +444,11 @@ def test_the_controller_passes_the_summary_of_its_event() -> None:
     # The controller's Event for 3 undone writes and a pause of 10 s.  Its `facts` count, not its message.
     state, written = cluster(), status_overwritten("default/web", 3, "kube-vip", 10)
     seen = event(
-        written.service, written.reason, "other words", format_time(state.at), facts={WHY: written.summary}
+        written.service,
+        written.reason,
+        "other words",
+        format_time(state.read_at),
+        facts={WHY: written.summary},
     )
     assert (
         "kube-vip undid 3 writes"
@@ -452,7 +459,9 @@ def test_the_controller_passes_the_summary_of_its_event() -> None:
 def test_a_mistake_in_a_pool_is_no_other_load_balancer() -> None:
     """The Service's address is in no valid pool, but that does not make it foreign."""
     state = cluster(pools={"default": pool_object("default", "10.20.30.9-10.20.30.1")})
-    old = event("default/web", "StatusOverwritten", "kube-vip undid 3 writes", format_time(state.at - 60))
+    old = event(
+        "default/web", "StatusOverwritten", "kube-vip undid 3 writes", format_time(state.read_at - 60)
+    )
     assert "other-load-balancer" not in worst_states(doctor_checks(replace(state, events=(old,))))
 
 
@@ -530,5 +539,5 @@ def test_findings_are_joined_only_if_nothing_but_the_remedy_differs() -> None:
     fault = Finding("error", "drops packets", Remedy("look at a"), evidence="3 so far")
     found = {"a": fault, "b": replace(fault, remedy=Remedy("look at b")), "c": replace(fault, evidence="")}
     both, other = merge_findings("Node", found.items())
-    assert (both.names("Node"), both.remedy) == (("a", "b"), fault.remedy)
-    assert (other.names("Node"), other.evidence) == (("c",), "")
+    assert (both.subject_names("Node"), both.remedy) == (("a", "b"), fault.remedy)
+    assert (other.subject_names("Node"), other.evidence) == (("c",), "")

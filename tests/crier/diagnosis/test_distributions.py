@@ -14,7 +14,7 @@ import msgspec
 import pytest
 
 from crier.diagnosis.checks.vip.unannounced import explain_obstacle
-from crier.diagnosis.obstacles import find_obstacle
+from crier.diagnosis.obstacles import explain_no_candidate
 from crier.election.candidates import L2Objection, NodeExclusion, ServiceDecision
 from crier.inspect.cluster import Controller, Speaker
 from crier.inspect.objects import ProgramPod
@@ -42,7 +42,7 @@ def advise_on_excluded_nodes(state, **changed_fields):
     """Return the remedy if all nodes have that label.  `changed_fields` alter the speaker's report."""
     excluded = dict.fromkeys(state.nodes, NodeExclusion.EXCLUDED)
     decision = ServiceDecision("default/web", objection=L2Objection.NO_CANDIDATE, excluded=excluded)
-    report = msgspec.structs.replace(find_obstacle(decision), **changed_fields)
+    report = msgspec.structs.replace(explain_no_candidate(decision), **changed_fields)
     # For this Service and pool, without EndpointSlices.
     return explain_obstacle(state, report, "default/web", "default", None).remedy
 

@@ -1,9 +1,9 @@
 """Tests how the moves and outages of a Service are derived from its Events.
 
-`assigned_event(service, node, time)` says that a node has started to announce it.  `moves(events, owners)`
-returns `Move(time, service, node, protocol, previous_node, why, second_owner)`, the newest first.  `owners`
-has each Service's present node.  An `Outage` is (service, begin, end, why).  `assigned` and `not_announced`
-are the speaker's own Events, whose `facts` repeat the message as fields.
+`assigned_event(service, node, time)` says that a node has started to announce it.  `reconstruct_moves(events,
+owners)` returns `Move(time, service, node, protocol, previous_node, why, second_owner)`, the newest first.
+`owners` has each Service's present node.  An `Outage` is (service, begin, end, why).  `assigned` and
+`not_announced` are the speaker's own Events, whose `facts` repeat the message as fields.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crier.diagnosis.history import Move, Outage, moves, outages
+from crier.diagnosis.history import Move, Outage, reconstruct_moves, reconstruct_outages
 from speaker.controlplane.status.events import assigned, not_announced
 from tests.crier_cli.builders import assigned_event, event
 from tests.speaker.controlplane.builders import service
@@ -20,7 +20,9 @@ FIRST, THEN, LAST = (f"2026-01-01T00:00:0{second}Z" for second in (1, 5, 9))
 
 
 def test_a_move_names_the_previous_node() -> None:
-    assert moves([assigned_event("default/web", "a", FIRST), assigned_event("default/web", "b", THEN)]) == (
+    assert reconstruct_moves(
+        [assigned_event("default/web", "a", FIRST), assigned_event("default/web", "b", THEN)]
+    ) == (
         Move(THEN, "default/web", "b", "layer2", "a"),
         Move(FIRST, "default/web", "a", "layer2", ""),
     )
@@ -29,13 +31,15 @@ def test_a_move_names_the_previous_node() -> None:
 @given(st.text(min_size=1, max_size=40), st.text(max_size=40))
 def test_the_facts_of_an_event_are_read_as_a_speaker_writes_them(node: str, why: str) -> None:
     written = assigned(service("web"), node, why=why)
-    (move,) = moves([event("default/web", written.reason, "changed text", FIRST, facts=written.facts)])
+    (move,) = reconstruct_moves(
+        [event("default/web", written.reason, "changed text", FIRST, facts=written.facts)]
+    )
     assert (move.node, move.protocol, move.why) == (node, "layer2", why)
 
 
 def test_metallbs_speakers_write_only_a_text() -> None:
     message = assigned(service("web"), "a", why="no answer from b: it is down").message
-    (move,) = moves([event("default/web", "nodeAssigned", message, FIRST)])
+    (move,) = reconstruct_moves([event("default/web", "nodeAssigned", message, FIRST)])
     assert (move.node, move.protocol, move.why) == ("a", "layer2", "no answer from b: it is down")
 
 
@@ -47,24 +51,24 @@ def test_an_outage_lasts_until_a_node_answers_again() -> None:
         # No ARP replies arrive for its address. addressAnsweredWell ends that.
         event("default/db", "addressUnanswered", "", FIRST),
     ]
-    assert outages(events) == (
+    assert reconstruct_outages(events) == (
         Outage("default/db", FIRST, "", ""),
         Outage("default/web", THEN, "", "no endpoint is ready"),
     )
     back = [assigned_event("default/web", "b", LAST), event("default/db", "addressAnsweredWell", "", LAST)]
-    assert [outage.end for outage in outages([*events, *back])] == [LAST, LAST]
+    assert [outage.end for outage in reconstruct_outages([*events, *back])] == [LAST, LAST]
 
 
 def test_a_repeated_event_is_two_moves() -> None:
     # a's Event came twice
     events = [assigned_event("default/web", "a", LAST, first=FIRST), assigned_event("default/web", "b", THEN)]
-    assert [move.node for move in moves(events)] == ["a", "b", "a"]
+    assert [move.node for move in reconstruct_moves(events)] == ["a", "b", "a"]
 
 
 def test_the_owners_event_is_the_last_of_the_last_second() -> None:
     events = [assigned_event("default/web", "a", THEN), assigned_event("default/web", "b", THEN)]
     for owner in "ab":
-        assert moves(events, {"default/web": owner})[0].node == owner
+        assert reconstruct_moves(events, {"default/web": owner})[0].node == owner
 
 
 def test_events_of_an_earlier_second_are_ordered_by_resource_version() -> None:
@@ -73,24 +77,24 @@ def test_events_of_an_earlier_second_are_ordered_by_resource_version() -> None:
         assigned_event("default/web", "b", FIRST, revision=2),
         assigned_event("default/web", "a", LAST, revision=3),
     ]
-    assert [move.node for move in moves(events, {"default/web": "a"})] == ["a", "b", "a"]
+    assert [move.node for move in reconstruct_moves(events, {"default/web": "a"})] == ["a", "b", "a"]
 
 
 @given(st.text(), st.text(max_size=40))
 def test_any_message_is_at_most_one_move(message: str, at: str) -> None:
-    assert len(moves([event("default/web", "nodeAssigned", message, at)])) <= 1
+    assert len(reconstruct_moves([event("default/web", "nodeAssigned", message, at)])) <= 1
 
 
 def test_a_node_that_was_cut_off_is_only_a_second_owner() -> None:
     """The owner has no newer Event, so it has never stopped.  Its own Event can have expired."""
     events = [assigned_event("default/web", "a", FIRST), assigned_event("default/web", "b", THEN)]
     for known in (events, events[1:]):
-        last = moves(known, {"default/web": "a"})[0]
+        last = reconstruct_moves(known, {"default/web": "a"})[0]
         assert last == Move(THEN, "default/web", "a", "layer2", "a", "b was a second owner", "b")
-    assert moves(events, {"default/web": "c"})[0].node == "b", "the Event of c is on its way"
+    assert reconstruct_moves(events, {"default/web": "c"})[0].node == "b", "the Event of c is on its way"
 
 
 def test_all_nodes_that_started_after_the_owner_are_second_owners() -> None:
     events = [assigned_event("default/web", *each) for each in (("a", FIRST), ("b", THEN), ("c", LAST))]
-    found = moves(events, {"default/web": "a"})
+    found = reconstruct_moves(events, {"default/web": "a"})
     assert [(move.node, move.second) for move in found] == [("a", "c"), ("a", "b"), ("a", "")]

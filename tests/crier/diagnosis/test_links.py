@@ -41,7 +41,7 @@ def test_loss_is_blamed_on_a_node_only_if_the_others_have_none() -> None:
     ):
         (finding,) = problems(with_packet_loss(cluster(), *nodes))
         assert finding.text == f"20% of the packets between {between} get lost"
-        assert finding.names("Node") == subjects
+        assert finding.subject_names("Node") == subjects
 
 
 def test_a_single_lost_packet_is_no_problem() -> None:
@@ -101,7 +101,7 @@ def test_no_vips_should_move_to_clones() -> None:
 def test_a_neighbour_names_clones_that_do_not_answer() -> None:
     ports = tuple(PortCheck(f"iris{n}", f"192.0.2.{n}", 7946, mac=MAC) for n in (2, 3))
     (finding,) = problems(with_host(cluster(silent=NODES[1:]), "iris1", gossip=ports), "mac-addresses")
-    assert finding.names("Node") == ("iris2", "iris3")
+    assert finding.subject_names("Node") == ("iris2", "iris3")
     # iris2 reports another MAC address itself, so the shared one is that of a router with proxy ARP.
     proxied = with_host(
         cluster(silent=["iris3"]), "iris2", interfaces=(SpeakerInterface("eth0", up=True, mac=OTHER_MAC),)
@@ -148,4 +148,4 @@ def test_a_firewall_that_drops_both_directions_is_not_blamed_on_the_other_nodes(
         state = with_host(state, asker, gossip=tuple(ports))
     found = [each for each in diagnose(state) if each.is_problem]
     # one finding each for TCP and UDP
-    assert [each.names("Node") for each in found] == [("iris1",), ("iris1",)]
+    assert [each.subject_names("Node") for each in found] == [("iris1",), ("iris1",)]

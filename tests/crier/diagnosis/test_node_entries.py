@@ -97,7 +97,10 @@ def test_annotations_that_cannot_apply_to_it_get_a_warning_and_no_guess():
     def list_warnings(state):
         annotations = {"crier.dev/egress": "true", "crier.dev/node": "iris1", "crier.dev/balance": "true"}
         web = replace(
-            state.services["default/web"], annotations=annotations, selector={"a": "b"}, is_pinned=True
+            state.services["default/web"],
+            annotations=annotations,
+            selector={"a": "b"},
+            is_pinned_by_user=True,
         )
         state = change_documents(replace(state, services={web.key: web}), egress=EgressStatus(enabled=True))
         steps = explain(state, web).steps

@@ -1,8 +1,8 @@
 """Tests the remedy for a Service that no node may announce.
 
-A speaker turns its decision into an obstacle (`find_obstacle`), and `crier` adds what it knows about the
-cluster (`explain_obstacle`).  A decision has an `objection` to the Service, and for each `excluded` node the
-reason.  `slice_of` builds an EndpointSlice.
+A speaker turns its decision into an obstacle (`explain_no_candidate`), and `crier` adds what it knows about
+the cluster (`explain_obstacle`).  A decision has an `objection` to the Service, and for each `excluded` node
+the reason.  `slice_of` builds an EndpointSlice.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Any
 
 from crier.diagnosis.checks.vip.unannounced import explain_obstacle
 from crier.diagnosis.finding import Finding
-from crier.diagnosis.obstacles import find_obstacle
+from crier.diagnosis.obstacles import explain_no_candidate
 from crier.election.candidates import L2Objection, NodeExclusion, ServiceDecision, WithoutSpeaker
 from crier.inspect.cluster import ClusterState
 from crier.kube.model.endpoints import Endpoint, EndpointSlice
@@ -30,7 +30,7 @@ def test_the_remedy_is_for_the_node_with_the_pods() -> None:
         ({"a": local, "b": local}, "externalTrafficPolicy"),
     ):
         decision = ServiceDecision("default/web", objection=L2Objection.NO_CANDIDATE, excluded=nodes)
-        cause = find_obstacle(decision)
+        cause = explain_no_candidate(decision)
         assert cause
         assert words in cause.remedy
 
@@ -40,10 +40,10 @@ def explain_objection(
 ) -> Finding:
     """Return the finding for `web` of the pool `lan`.  `condition` has fields of the only node, n."""
     web = replace(service("web", "192.0.2.1"), selector={"app": "web", "tier": "front"})
-    cause = find_obstacle(ServiceDecision(web.key, objection=objection), has_bgp=has_bgp)
+    cause = explain_no_candidate(ServiceDecision(web.key, objection=objection), has_bgp=has_bgp)
     assert cause
     state = ClusterState(
-        namespace="lb", at=0, services={web.key: web}, nodes={"n": replace(node("n"), **condition)}
+        namespace="lb", read_at=0, services={web.key: web}, nodes={"n": replace(node("n"), **condition)}
     )
     return explain_obstacle(state, cause, web.key, "lan", slices)
 

@@ -32,7 +32,7 @@ def test_a_node_that_cannot_serve_is_named_once(reason: str, severity: str, word
     faults = tuple(CannotServe(reason, "", address, ("eth0",)) for address in ("10.20.30.1", "fd00::1"))
     state = change_documents(cluster(), cannot_serve=lambda node: faults if node == "iris2" else ())
     (finding,) = (each for each in diagnose(state) if each.check == "serving")
-    assert (finding.severity, finding.names("Node")) == (severity, ("iris2",))
+    assert (finding.severity, finding.subject_names("Node")) == (severity, ("iris2",))
     assert words in finding.text
 
 

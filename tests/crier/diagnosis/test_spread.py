@@ -1,9 +1,9 @@
 """Tests which VIPs `crier rebalance` moves.
 
 The cluster has the nodes iris1 to iris3 and the Services s0 to s5, with pods on all nodes.  `placed` sets
-each Service's node, `local` its only pod under the policy Local, and `is_pinned` says that a user has chosen
-the node.  In `with_avoided_node`, the Services avoid a node for some `seconds`, because a move there has
-failed.  `drains` moves all VIPs off a node.  `overview` is what `crier status` shows.
+each Service's node, `local` its only pod under the policy Local, and `is_pinned_by_user` says that a user has
+chosen the node.  In `with_avoided_node`, the Services avoid a node for some `seconds`, because a move there
+has failed.  `drains` moves all VIPs off a node.  `overview` is what `crier status` shows.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from crier.diagnosis.checks.vip.all_vips import vip_lines
 from crier.diagnosis.even_counts import Mobility, spread_evenly
 from crier.diagnosis.lines import node_lines
 from crier.diagnosis.overview import overview
-from crier.diagnosis.spread import uneven_vips
+from crier.diagnosis.spread import plan_rebalancing
 from crier.inspect.cluster import ClusterState
 from tests.crier_cli.builders import NODES, change_vips, cluster, cordon, with_avoided_node
 from tests.speaker.controlplane.builders import endpoint, slice_of
@@ -33,7 +33,7 @@ def moves(**arguments: object) -> dict[str, tuple[str, str]]:
     """Return the moves in a cluster of three nodes, by Service."""
     state = cluster(VIPS, **arguments)  # type: ignore[arg-type]
     vips = vip_lines(state)
-    relocations = uneven_vips(state, vips, node_lines(state, vips))
+    relocations = plan_rebalancing(state, vips, node_lines(state, vips))
     return {move.group.services[0]: (move.before, move.after) for move in relocations}
 
 
@@ -63,11 +63,13 @@ def test_the_overview_names_the_command_only_if_the_vips_are_uneven() -> None:
     assert overview(cluster(VIPS, placed=even)).problems == ()
 
 
-def with_pods_on(node: str, placed: Mapping[str, str], *, is_pinned: bool = False) -> ClusterState:
+def with_pods_on(node: str, placed: Mapping[str, str], *, is_pinned_by_user: bool = False) -> ClusterState:
     """Return a cluster in which s0 to s3 have the policy Cluster, and their only pod on one node."""
     state = cluster(VIPS, placed=placed)
     slices = [slice_of(name, endpoint(node)) for name in list(VIPS)[:4]] + list(state.slices[4:])
-    services = {key: replace(each, is_pinned=is_pinned) for key, each in state.services.items()}
+    services = {
+        key: replace(each, is_pinned_by_user=is_pinned_by_user) for key, each in state.services.items()
+    }
     return replace(state, slices=tuple(slices), services=services)
 
 
@@ -75,7 +77,8 @@ def targets(state: ClusterState) -> dict[str, str]:
     """Return the node to which each Service would move, by its short name."""
     vips = vip_lines(state)
     return {
-        move.group.services[0][-2:]: move.after for move in uneven_vips(state, vips, node_lines(state, vips))
+        move.group.services[0][-2:]: move.after
+        for move in plan_rebalancing(state, vips, node_lines(state, vips))
     }
 
 
@@ -90,7 +93,7 @@ def test_vips_go_to_their_pods_unless_a_user_has_placed_them() -> None:
     state = with_pods_on("iris1", placed)
     assert targets(state) == {"s2": "iris1", "s3": "iris1"}
     assert overview(state).problems == (), "the controller moves them"
-    assert targets(with_pods_on("iris1", placed, is_pinned=True)) == {}
+    assert targets(with_pods_on("iris1", placed, is_pinned_by_user=True)) == {}
 
 
 nodes = st.sampled_from("abcd")
@@ -144,4 +147,4 @@ def test_nothing_moves_to_an_avoided_node_until_its_time_is_over() -> None:
 
 
 def test_a_vip_that_a_user_has_placed_is_not_spread() -> None:
-    assert targets(with_pods_on("iris1", dict.fromkeys(VIPS, "iris1"), is_pinned=True)) == {}
+    assert targets(with_pods_on("iris1", dict.fromkeys(VIPS, "iris1"), is_pinned_by_user=True)) == {}

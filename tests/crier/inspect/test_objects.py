@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crier.inspect.objects import Event, ProgramPod, flag_of
+from crier.inspect.objects import Event, ProgramPod, read_flag_value
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.states import ServiceBgpStatus
 
@@ -40,7 +40,7 @@ def test_any_object_decodes_or_raises_decode_error(thing: object) -> None:
     ],
 )  # fmt: skip
 def test_a_flag_of_a_command_line(arguments: list[str], value: str) -> None:
-    assert flag_of(arguments, "port") == value
+    assert read_flag_value(arguments, "port") == value
 
 
 @pytest.mark.parametrize(

@@ -107,7 +107,9 @@ class Speakers:
         stub: Any = self
         reader = ClusterReader(stub, "n", stub)
         await reader._read_speakers([pod(name) for name in self.names], ReadOptions(**options))
-        return replace(self.state, at=unix_time(), speakers=tuple(sorted(reader._speakers.values(), key=str)))
+        return replace(
+            self.state, read_at=unix_time(), speakers=tuple(sorted(reader._speakers.values(), key=str))
+        )
 
 
 def summarize(state: ClusterState) -> object:
@@ -162,8 +164,8 @@ async def test_each_speaker_reports_its_plan_for_the_services_that_were_asked_fo
     speakers = Speakers(15)
     state = await speakers.read(why=True, why_only="s5")
     expected = speakers.plan.decisions["default/s5"].candidates
-    assert [each.candidates for each in state.placements("default/s5").values()] == 15 * [expected]
-    assert not state.placements("default/s6")
+    assert [each.candidates for each in state.placements_by_speaker("default/s5").values()] == 15 * [expected]
+    assert not state.placements_by_speaker("default/s6")
 
 
 def test_the_election_does_not_change_the_shared_reports() -> None:

@@ -138,18 +138,18 @@ async def test_labels_are_read_when_a_selector_needs_them() -> None:
     async with open_watched(mirror=labels.mirror(Namespace.decode_selected, keep_changes=True)) as watched:
         await watched.create("a", team="blue", zone="x")
         await watched.until_has("a")
-        assert labels.need([])
+        assert labels.keep_keys([])
         assert dict(watched.mirror.objects["a"].labels) == {}
         watched.mirror.take_changes()
-        assert not labels.need(["team"]), "the objects must be read first"
-        await until(lambda: labels.need(["team"]))
+        assert not labels.keep_keys(["team"]), "the objects must be read first"
+        await until(lambda: labels.keep_keys(["team"]))
         assert dict(watched.mirror.objects["a"].labels) == {"team": "blue"}
         assert watched.mirror.take_changes() == {"a"}
         await watched.create("b", team="red", zone="x")
         await watched.until_has("b")
         assert dict(watched.mirror.objects["b"].labels) == {"team": "red"}
-        assert not labels.need(["color"])
-        await until(lambda: labels.need(["color"]))
+        assert not labels.keep_keys(["color"])
+        await until(lambda: labels.keep_keys(["color"]))
 
 
 @on_virtual_clock

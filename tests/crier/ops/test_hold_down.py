@@ -13,10 +13,10 @@ def test_each_further_failure_doubles_the_wait_until_a_quiet_hour() -> None:
     hold_down, now, waits = HoldDown(), 0.0, []
     for pause in (0, 10, 10, 10, MAX_HOLD):
         now += pause
-        hold_down.fail(failed_at := now)
-        hold_down.succeed(now)
+        hold_down.record_failure(failed_at := now)
+        hold_down.record_success(now)
         while hold_down.is_down:
             now += 1
-            hold_down.succeed(now)
+            hold_down.record_success(now)
         waits.append(now - failed_at)
     assert waits == [0, FIRST_HOLD, 2 * FIRST_HOLD, 4 * FIRST_HOLD, 0]

@@ -1,7 +1,7 @@
 """Tests the metrics in Prometheus's text format.  A metric's arguments are name, help and label names.
 
 `Reported(name, help, type, function, label_names)` gets its series from the function, as (label values,
-value).  `reading` is the same for one value without labels.
+value).  `unlabeled_metric` is the same for one value without labels.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crier.ops.metrics import Counter, Registry, Reported, reading
+from crier.ops.metrics import Counter, Registry, Reported, unlabeled_metric
 
 
 def test_text_format() -> None:
@@ -44,7 +44,9 @@ def test_only_a_metric_without_labels_starts_with_a_series() -> None:
 
 def test_the_name_of_a_metric_without_labels_says_whether_it_is_a_counter() -> None:
     lines = (
-        Registry(reading("a", "h", lambda: True), reading("b_total", "h", lambda: 2)).render().splitlines()
+        Registry(unlabeled_metric("a", "h", lambda: True), unlabeled_metric("b_total", "h", lambda: 2))
+        .render()
+        .splitlines()
     )
     assert lines[1:3] + lines[4:] == [b"# TYPE a gauge", b"a 1", b"# TYPE b_total counter", b"b_total 2"]
 

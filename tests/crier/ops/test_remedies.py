@@ -1,7 +1,7 @@
 """Tests the commands that people paste.
 
-A `Remedy` is advice in words, followed by a command that `format_command` has quoted.  `Remedy.read` splits
-such a text again.
+A `Remedy` is advice in words, followed by a command that `format_command` has quoted.
+`Remedy.from_json_fields` splits such a text again.
 """
 
 from __future__ import annotations
@@ -21,4 +21,4 @@ def test_a_name_stays_one_argument() -> None:
     command = format_command("printf", "%s", name)
     assert subprocess.getoutput(command) == name
     remedy = Remedy(f"print {name}", command)
-    assert Remedy.read(str(remedy), command) == remedy
+    assert Remedy.from_json_fields(str(remedy), command) == remedy

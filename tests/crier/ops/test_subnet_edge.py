@@ -6,7 +6,7 @@ from ipaddress import ip_address, ip_network
 
 import pytest
 
-from crier.ops.subnet_edge import subnet_edge
+from crier.ops.subnet_edge import explain_reserved_address
 
 
 @pytest.mark.parametrize(
@@ -23,6 +23,6 @@ from crier.ops.subnet_edge import subnet_edge
 )
 def test_subnet_edge(address: str, kind: str) -> None:
     subnets = [ip_network(text) for text in ("192.0.2.0/24", "198.51.100.0/31", "2001:db8::/64")]
-    explanation = subnet_edge(ip_address(address), subnets)
+    explanation = explain_reserved_address(ip_address(address), subnets)
     assert kind in explanation
     assert bool(explanation) is bool(kind)

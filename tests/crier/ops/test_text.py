@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crier.ops.text import escape, printable
+from crier.ops.text import escape_and_cut, escape_html
 
 
 @pytest.mark.parametrize(
@@ -21,21 +21,21 @@ from crier.ops.text import escape, printable
     ],
 )
 def test_control_characters_are_shown_not_sent(text: str, shown: str) -> None:
-    assert printable(text) == shown
+    assert escape_and_cut(text) == shown
 
 
 def test_a_long_text_is_cut_and_says_so() -> None:
-    assert printable("x" * 20, 10) == "x" * 7 + "..."
-    assert printable("x" * 10, 10) == "x" * 10
+    assert escape_and_cut("x" * 20, 10) == "x" * 7 + "..."
+    assert escape_and_cut("x" * 10, 10) == "x" * 10
 
 
 @given(st.text(st.characters(exclude_categories=[])), st.integers(0, 50))
 def test_any_text_becomes_one_bounded_line(text: str, limit: int) -> None:
-    shown = printable(text, limit)
+    shown = escape_and_cut(text, limit)
     assert shown.isprintable()
     assert len(shown) <= limit
-    assert printable(shown, limit) == shown
+    assert escape_and_cut(shown, limit) == shown
 
 
 def test_text_in_a_page_is_printable_and_has_no_markup() -> None:
-    assert escape("<b>\u202e&") == "&lt;b&gt;\\u202e&amp;"
+    assert escape_html("<b>\u202e&") == "&lt;b&gt;\\u202e&amp;"

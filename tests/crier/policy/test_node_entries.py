@@ -15,7 +15,7 @@ from ipaddress import ip_address
 
 import pytest
 
-from crier.kube.model.distributions import recognize
+from crier.kube.model.distributions import recognize_distribution
 from crier.kube.model.node import Node
 from crier.kube.model.node_facts import NodeFacts
 from crier.kube.model.pool import PoolIndex, read_pools
@@ -76,7 +76,7 @@ def test_the_listening_ports_replace_the_well_known_ones():
 
 @pytest.mark.parametrize("leases", [None, reporting("tcp=,udp=")])
 def test_the_management_ports_of_a_distribution_need_no_listener(leases):
-    node = replace(NODE, distribution=recognize("Talos (v1.13.2)", ()))
+    node = replace(NODE, distribution=recognize_distribution("Talos (v1.13.2)", ()))
     assert obstacle(ServicePort("TCP", 50000), nodes=[node], leases=leases).endswith("TCP/50000 for Talos")
 
 

@@ -19,7 +19,7 @@ import yaml
 
 from crier.inspect.surroundings import WEBHOOKS, Surroundings
 from crier.kube.model.annotations import ALLOCATED_FROM
-from crier.kube.model.distributions import recognize
+from crier.kube.model.distributions import recognize_distribution
 from crier.kube.model.node import EXCLUDE_LABEL
 from crier.kube.model.pod import Pod
 from crier.kube.model.scheduling import Taint
@@ -544,8 +544,8 @@ def test_unread_webhooks_make_the_result_incomplete():
 @pytest.mark.parametrize(
     ("distribution", "words"),
     [
-        (recognize("", ["microk8s.io/cluster"]), "microk8s disable metallb"),
-        (recognize("+k0s", ()), "Helm extension"),
+        (recognize_distribution("", ["microk8s.io/cluster"]), "microk8s disable metallb"),
+        (recognize_distribution("+k0s", ()), "Helm extension"),
     ],
 )
 def test_an_addon_that_can_remove_crier_is_named(distribution, words):

@@ -35,7 +35,7 @@ def test_markup_and_control_characters_are_shown_as_text() -> None:
     table = Table("WHAT", title="Problems")
     table.add_row(HOSTILE)
     table.add_row(Styled(HOSTILE, "red"))
-    out.table(table)
+    out.print_table(table)
     out.say(HOSTILE, Styled(HOSTILE, "red"))
     out.say(HOSTILE, indent=4)
     written = stream.getvalue()
@@ -44,7 +44,7 @@ def test_markup_and_control_characters_are_shown_as_text() -> None:
 
 
 def test_only_output_writes_to_a_terminal() -> None:
-    """Text from a `print`, or from a rich object in another module, would not go through `printable`."""
+    """Text from a `print`, or from a rich object in another module, would not go through `escape_and_cut`."""
     for path in Path(main_module.__file__).parent.rglob("*.py"):
         if path.name == "output.py":
             continue

@@ -69,10 +69,10 @@ async def test_a_route_may_be_an_aggregate(prefix: str) -> None:
     route = SpeakerRoute(prefix, peers=("x", "y"), graceful_shutdown=("y",))
     command, speakers = stub_speakers({"a": [announcing("a", route)], "b": [announcing("b")]})
     state = await routes.read_announcements(command, speakers, (WEB, WEB6))
-    assert state.at(WEB, "a").peers == frozenset({"x", "y"})
-    assert state.at(WEB, "a").normal_peers == frozenset({"x"})
+    assert state.announcement_by(WEB, "a").peers == frozenset({"x", "y"})
+    assert state.announcement_by(WEB, "a").normal_peers == frozenset({"x"})
     assert state.list_other_nodes(GROUP, "b") == ("a",)
-    assert not state.at(WEB6, "a").peers
+    assert not state.announcement_by(WEB6, "a").peers
     assert state.list_other_nodes(GROUP, "a") == ()
 
 

@@ -142,7 +142,7 @@ def test_the_router_of_a_private_vlan_is_no_conflict(answers_for_nodes: bool) ->
     routes = KernelRoute("10.20.30.0/24", "eth0"), KernelRoute("0.0.0.0/0", "eth0", "10.20.30.254", router)
     other_node = PortCheck("iris2", mac=router if answers_for_nodes else "")
     state = with_host(HEALTHY, "iris1", routes=routes, gossip=(other_node,))
-    claimed = tuple(change(vip, claimed_by=router) for vip in state.documents["iris1"].vips)
+    claimed = tuple(change(vip, claimed_by=router) for vip in state.speaker_reports["iris1"].vips)
     state = with_why(state, "iris1", vips=claimed)
     result = explain(state, WEB, {}, from_here(3, answer=Answer(VIP, (router,), nodes=("",))))
     assert result.conclusion.startswith(

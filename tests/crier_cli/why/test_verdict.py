@@ -164,7 +164,9 @@ def test_the_return_path_of_another_service_does_not_appear() -> None:
 def test_a_node_that_answers_arp_only_on_another_lan_is_named() -> None:
     state = with_dead_node("iris3", placed={"web": "iris1"})
     # `away`: the other speakers still get ARP replies from iris3, although its speaker is gone.
-    members = tuple(change(each, away=each.name == "iris3") for each in state.documents["iris1"].members)
+    members = tuple(
+        change(each, away=each.name == "iris3") for each in state.speaker_reports["iris1"].members
+    )
     why_document = WhyDocument(
         "iris1", connections=(Connection("10.1.0.1", 80, node="iris3", error="no answer"),)
     )

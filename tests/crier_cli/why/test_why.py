@@ -195,7 +195,7 @@ def test_the_reason_names_the_node_of_the_pods() -> None:
     assert "on iris2, and the addresses follow as soon as" in node_reason(**elsewhere)
     assert "on iris2, but its annotation crier.dev/drain" in node_reason(**elsewhere, drains={"iris2": "*"})
     state = cluster(**elsewhere)
-    pinned = replace(state.services["default/web"], is_pinned=True)
+    pinned = replace(state.services["default/web"], is_pinned_by_user=True)
     steps = explain(replace(state, services={pinned.key: pinned}), pinned).steps
     assert "all ready pods are on iris2, but a user has set the annotation crier.dev/node" in str(steps)
 

@@ -244,6 +244,8 @@ def list_answerable(speaker, node):
         first.setdefault(vip.address, vip)  # of several entries for a shared address, the first one counts
     for key, planned in speaker.program.planner.plan.services.items():
         entries = [each for each in vips if key in each.services]
-        has_endpoint = not planned.service.is_local or any(node in each.candidates for each in entries)
+        has_endpoint = not planned.service.has_local_policy or any(
+            node in each.candidates for each in entries
+        )
         if entries and has_endpoint and all(node in first[each.address].candidates for each in entries):
             yield key

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from crier.kube.model.community import parse_value
+from crier.kube.model.community import parse_community_value
 from lab.errors import LabError
 from lab.kube import Kube
 from lab.kube.install import SYSTEM, install_crds
@@ -277,7 +277,7 @@ def test_objects_that_metallb_refuses_are_refused(
 @pytest.mark.parametrize(("text", "reason"), COMMUNITY_FAULTS)
 def test_the_crd_and_the_programs_use_the_same_words(text: str, reason: str) -> None:
     with pytest.raises(ValueError, match=re.escape(reason)):
-        parse_value(text)
+        parse_community_value(text)
 
 
 @pytest.mark.parametrize(

@@ -12,13 +12,13 @@ from functools import partial
 from ipaddress import IPv6Network
 
 from crier.kube.model.dynamic_pools import DynamicState
-from crier.kube.model.states import CONFIGURATION_ERROR, RECONCILED, UNKNOWN_ERROR, find_condition
+from crier.kube.model.states import CONFIGURATION_ERROR, RECONCILED, UNKNOWN_ERROR, make_validity_condition
 from crier.policy.dynamic_pools import resolve_pools
 from speaker.controlplane.active_config import ActiveConfig
 from speaker.controlplane.status.configuration_state import CONDITION
 from tests.speaker.controlplane.builders import ad_object, pool_object, service
 
-VALID = find_condition(CONDITION, "")
+VALID = make_validity_condition(CONDITION, "")
 GOOD = [pool_object("p", "10.20.30.0/24")]
 OTHER = [pool_object("p", "10.20.31.0/24")]
 BAD = [pool_object("p", "10.20.30.0/24"), pool_object("q", "10.20.30.128/25")]  # they overlap

@@ -8,7 +8,7 @@ the name in `check`; `step_finding` makes a simple one.
 `location.doubt` is the reason why a failure from this machine proves nothing, such as a router in between; it
 is "" on the nodes' LAN.  Most findings have the grade `possible`: the test shows only a `symptom`, for which
 `crier why` then looks for a cause among the cluster's checks.  Speakers are Crier's pods on the nodes, and
-`cluster.hosts` has the interfaces that they report.
+`cluster.host_reports` has the interfaces that they report.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from crier.diagnosis.step_names import StepName
 from crier.diagnosis.vips import VipLine
 from crier.inspect.cluster import ClusterState
 from crier.inspect.local_probe import Answer, ClientLocation, LocalProbe
-from crier.ops.remedies import DOCTOR_COMMAND, Remedy, format_command, watch_arp
+from crier.ops.remedies import DOCTOR_COMMAND, Remedy, format_command, tcpdump_arp_remedy
 from crier.ops.text import short_list
 
 THIS_MACHINE: Final = "this machine"
@@ -61,11 +61,15 @@ def _had_old_mac(cluster: ClusterState, vip: VipLine, local: LocalProbe) -> bool
         return local.known_mac not in local.answer.macs
     # No host has replied to ARP or NDP, so the entry cannot be compared.  It may be right, if an access point
     # does proxy ARP for the owner.  So count it as stale only if connections from the nodes' LAN fail, too.
-    return vip.owner in cluster.hosts and bool(local.closed_ports) and not local.location.doubt
+    return vip.owner in cluster.host_reports and bool(local.closed_ports) and not local.location.doubt
 
 
 def _find_nodes_with_mac(cluster: ClusterState, mac: str) -> list[str]:
-    return [node for node, host in cluster.hosts.items() if any(each.mac == mac for each in host.interfaces)]
+    return [
+        node
+        for node, host in cluster.host_reports.items()
+        if any(each.mac == mac for each in host.interfaces)
+    ]
 
 
 def judge_replies(cluster: ClusterState, vip: VipLine, answer: Answer, location: ClientLocation) -> Finding:
@@ -88,8 +92,8 @@ def judge_replies(cluster: ClusterState, vip: VipLine, answer: Answer, location:
     if nodes:
         return _explain_several_replies(address, "nodes", nodes)
     # On the nodes' LAN, several unknown MAC addresses may be nodes whose speakers have not responded to
-    # `crier`.  But if only BGP announces the VIP (`is_only_routed`), they are routers.
-    if len(foreign_macs) > 1 and not location.doubt and not vip.is_only_routed:
+    # `crier`.  But if only BGP announces the VIP, they are routers.
+    if len(foreign_macs) > 1 and not location.doubt and not vip.is_bgp_only:
         return _explain_several_replies(address, "hosts", foreign_macs)
     if foreign_macs:
         return _judge_foreign_reply(cluster, vip, foreign_macs, location)
@@ -122,7 +126,7 @@ def _judge_foreign_reply(
     """Return the step if only MAC addresses of no known node reply."""
     text = f"{vip.address}: {short_list(macs)} answers {THIS_MACHINE}"
     # With BGP alone, the host is a router.  Or it is an owner whose speaker has not reported its interfaces.
-    if vip.is_only_routed or (vip.owner and vip.owner not in cluster.hosts):
+    if vip.is_bgp_only or (vip.owner and vip.owner not in cluster.host_reports):
         return step_finding(StepName.LAN, "ok", text)
     causes = "another host has the address", "a router or access point does proxy ARP"
     return Finding(
@@ -155,4 +159,4 @@ def _explain_no_reply(vip: VipLine, location: ClientLocation) -> Finding:
 
 
 def _watch_requests(vip: VipLine) -> Remedy:
-    return watch_arp("see whether its requests arrive", vip.owner or "a node", vip.address)
+    return tcpdump_arp_remedy("see whether its requests arrive", vip.owner or "a node", vip.address)

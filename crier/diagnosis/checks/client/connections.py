@@ -12,8 +12,7 @@ such a failure, and `client` for a real fault.  The findings have the grade `pos
 `PORT_FAILS` means that the node does not accept a connection, and `CLIENTS_FAIL` that the fault can also lie
 on the way to the node.
 
-A `LanConnection` counts the SYNs that were `sent` to one port, `accepted` and `refused`.  `vip.serving` are
-the nodes that get the VIP's packets.
+A `LanConnection` counts the SYNs that were `sent` to one port, `accepted` and `refused`.
 """
 
 from __future__ import annotations
@@ -24,9 +23,9 @@ from typing import Final
 
 from crier.diagnosis.admission import Admission
 from crier.diagnosis.checks.client.arp import THIS_MACHINE
-from crier.diagnosis.checks.return_path import find_interfaces
+from crier.diagnosis.checks.return_path import find_attached_interfaces
 from crier.diagnosis.finding import Finding, Symptom, make_subjects, step_finding
-from crier.diagnosis.observer import find_addresses
+from crier.diagnosis.observer import find_internal_ips
 from crier.diagnosis.step_names import StepName
 from crier.diagnosis.vips import VipLine
 from crier.inspect.cluster import ClusterState
@@ -64,7 +63,7 @@ class FailureExplainer:
         if self._vip.health in ("conflict", "several"):
             return step_finding(StepName.CLIENT, "skipped", "the SYNs may have gone to another host")
         policies = {
-            sender: self._admission.find_blocking_policy(find_addresses(self._cluster, sender), address)
+            sender: self._admission.find_blocking_policy(find_internal_ips(self._cluster, sender), address)
             for sender in results
         }
         conclusive = {sender: each for sender, each in results.items() if not policies[sender]}
@@ -82,7 +81,12 @@ class FailureExplainer:
             )
         # This machine reaches the only serving node from the LAN, so only the other nodes are blocked, and no
         # client.
-        if local and port in local.open_ports and not local.location.doubt and self._vip.serving == {node}:
+        if (
+            local
+            and port in local.open_ports
+            and not local.location.doubt
+            and self._vip.serving_nodes == {node}
+        ):
             text += f", but it answers {THIS_MACHINE}, which is a client"
             return step_finding(StepName.CLIENT, "skipped", text)
         barrier = "a firewall or policy that admits clients, but no nodes"
@@ -102,7 +106,7 @@ class FailureExplainer:
         if result.port in local.stalled_ports:
             return self._explain_stall(result, location)
         text = f"it {_describe_failure([result])} from {THIS_MACHINE}"
-        fault = self._make_port_failure(result.port, sorted(self._vip.serving), [result], text)
+        fault = self._make_port_failure(result.port, sorted(self._vip.serving_nodes), [result], text)
         fault = replace(fault, symptom=Symptom.CLIENTS_FAIL | fault.symptom)
         if result.accepted:  # some connections pass, so neither a policy nor a missing route is the cause
             return _add_kernel_evidence(fault, result, local)
@@ -121,15 +125,15 @@ class FailureExplainer:
 
     def _explain_stall(self, result: LanConnection, location: ClientLocation) -> Finding:
         """Return the finding for connections that get no reply after their handshake."""
-        serving = sorted(self._vip.serving)
+        serving = sorted(self._vip.serving_nodes)
         count = f"{result.sent - result.accepted} of {result.sent} connections"
         text = f"it answers the handshake of {THIS_MACHINE}, but no packet after it ({count})"
         fault = replace(self._make_port_failure(result.port, serving, [result], text), symptom=Symptom.NONE)
-        hosts = self._cluster.hosts
+        hosts = self._cluster.host_reports
         nodes_in_subnet = [
             node
             for node in serving
-            if node in hosts and find_interfaces(hosts[node].routes, [location.source])
+            if node in hosts and find_attached_interfaces(hosts[node].routes, [location.source])
         ]
         # The requests pass a router.  If a serving node is in this machine's subnet, its replies do not.
         if not (location.gateway and nodes_in_subnet):
@@ -143,10 +147,10 @@ class FailureExplainer:
 
     def _find_without_route(self, client: str) -> list[str]:
         """Return the nodes that serve the address, but have no route to a client in their main table."""
-        tables = {node: host.routes for node, host in self._cluster.hosts.items() if host.routes}
+        tables = {node: host.routes for node, host in self._cluster.host_reports.items() if host.routes}
         return [
             node
-            for node in sorted(self._vip.serving & tables.keys())
+            for node in sorted(self._vip.serving_nodes & tables.keys())
             if client and not is_within(client, [route.network for route in tables[node]])
         ]
 

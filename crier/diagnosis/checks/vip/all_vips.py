@@ -11,8 +11,8 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
 from crier.diagnosis.checks.vip.health import judge_health
-from crier.diagnosis.checks.vip.node_entries import judge_entry
-from crier.diagnosis.checks.vip.refused import find_refused
+from crier.diagnosis.checks.vip.node_entries import judge_node_entry
+from crier.diagnosis.checks.vip.refused import find_refused_objects
 from crier.diagnosis.checks.vip.unannounced import explain_obstacle, read_obstacles
 from crier.diagnosis.observer import observe_vips
 from crier.diagnosis.vip_health import VipHealth
@@ -34,7 +34,7 @@ def judge_vips(cluster: ClusterState) -> Iterator[tuple[VipLine, VipHealth]]:
     # An obstacle is the speakers' reason why no node may announce a Service.  Its real cause can be a pool,
     # advertisement or peer that Crier refuses as invalid (`refused`).
     obstacles = read_obstacles(cluster)
-    refused = find_refused(cluster) if obstacles else []
+    refused = find_refused_objects(cluster) if obstacles else []
     for reported in observe_vips(cluster):
         observed, services = reported, reported.services
         if key := next((key for key in services if key in obstacles), None):
@@ -42,7 +42,7 @@ def judge_vips(cluster: ClusterState) -> Iterator[tuple[VipLine, VipHealth]]:
             obstacle = explain_obstacle(cluster, obstacles[key], key, observed.pool, own_slices, refused)
             observed = replace(observed, obstacle=obstacle)
         if entry := observed.node_entry:  # the VIP is a node's own address, which no speaker announces
-            observed = replace(observed, node_entry_health=judge_entry(cluster, entry, services, slices))
+            observed = replace(observed, node_entry_health=judge_node_entry(cluster, entry, services, slices))
         vip_health = judge_health(observed)
         layer2_nodes = {node for key in services for node in announcing.get(key, ())}
         yield make_vip_line(observed, sorted(layer2_nodes), vip_health), vip_health

@@ -34,7 +34,7 @@ def find_conflict(observed: Observations) -> VipHealth | None:
     for node, report in observed.reports.items():
         # `claimed_by` is the MAC address of the other host.  A router that does local proxy ARP, as in a
         # private VLAN, forwards the packets, and so is no conflict.
-        if report.claimed_by and not observed.is_proxy(report.claimed_by):
+        if report.claimed_by and not observed.is_proxy_arp_router(report.claimed_by):
             cause = explain_other_host(
                 report.claimed_by,
                 observed.address,

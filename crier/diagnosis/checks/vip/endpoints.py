@@ -18,7 +18,7 @@ from crier.diagnosis.finding import Finding, make_subjects
 from crier.kube.model.endpoints import Endpoint, EndpointSlice
 from crier.kube.model.node import Node
 from crier.kube.model.service import Service
-from crier.ops.remedies import Remedy, describe_slices, edit_service, format_command, kubectl
+from crier.ops.remedies import Remedy, describe_slices_command, edit_service, format_command, kubectl
 
 
 def count_pods(endpoints: Iterable[Endpoint]) -> int:
@@ -30,7 +30,7 @@ def count_pods(endpoints: Iterable[Endpoint]) -> int:
     return max(ipv6_count, len(distinct) - ipv6_count)
 
 
-def explain_endpoints(
+def explain_no_ready_pod(
     service: Service, slices: Iterable[EndpointSlice], nodes: Mapping[str, Node]
 ) -> Finding:
     """Return why a Service has no ready endpoint.  `nodes` has all nodes by name."""
@@ -41,7 +41,7 @@ def explain_endpoints(
     count = count_pods(endpoints)
     text = "its pod is not ready" if count == 1 else f"none of its {count} pods is ready"
     for name in sorted(nodes.keys() & {each.node_name for each in endpoints}):
-        if fault := next(find_pressures(nodes[name]), None):
+        if fault := next(report_node_pressures(nodes[name]), None):
             return replace(fault, text=f"{text}, because {fault.text}")
         if not nodes[name].ready:
             next_step = Remedy(
@@ -50,7 +50,7 @@ def explain_endpoints(
             return Finding("error", f"{text}, because {name} is not ready", next_step, grade="seen")
     command = kubectl(service.namespace, "describe", "pods", "-l", selector)
     if not selector:
-        command = describe_slices(service.namespace, service.name)
+        command = describe_slices_command(service.namespace, service.name)
     return Finding("error", text, Remedy("find out why they are not ready", command), grade="seen")
 
 
@@ -61,7 +61,7 @@ def _explain_no_pod(service: Service, selector: str, nodes: Iterable[Node]) -> F
         return Finding("error", "it has no selector and no endpoint", remedy, grade="follows")
     text = f"its selector {selector} matches no running pod"
     # an evicted pod is no endpoint any more
-    if pressure := next(chain.from_iterable(map(find_pressures, nodes)), None):
+    if pressure := next(chain.from_iterable(map(report_node_pressures, nodes)), None):
         command = kubectl(service.namespace, "get", "pods", "-l", selector, "-o", "wide")
         causes = "a wrong selector", f"an eviction, because {pressure.text}"
         return Finding("error", text, Remedy("list its pods", command), grade="possible", causes=causes)
@@ -69,7 +69,7 @@ def _explain_no_pod(service: Service, selector: str, nodes: Iterable[Node]) -> F
     return Finding("error", text, remedy, grade="seen")
 
 
-def find_pressures(node: Node) -> Iterator[Finding]:
+def report_node_pressures(node: Node) -> Iterator[Finding]:
     """Yield a finding for each pressure condition of a node (disk, memory, PIDs), under which pods are
     evicted.
     """

@@ -35,7 +35,13 @@ from crier.diagnosis.finding import Finding, Symptom, make_subjects
 from crier.diagnosis.observations import Observations
 from crier.diagnosis.vip_health import VipHealth, symptom_finding, unhealthy
 from crier.inspect.speaker_documents import HostDocument, SpeakerVip
-from crier.ops.remedies import DOCTOR_COMMAND, Remedy, format_command, kubectl_edit_command, watch_arp
+from crier.ops.remedies import (
+    DOCTOR_COMMAND,
+    Remedy,
+    format_command,
+    kubectl_edit_command,
+    tcpdump_arp_remedy,
+)
 from crier.ops.text import format_age, short_list
 
 
@@ -75,7 +81,11 @@ def _judge_owner(observed: Observations, responder: str) -> VipHealth:
         return _judge_replies(observed, responder, away_owner or responder)
     owner_names = " or ".join(sorted(owners)) or "unknown"
     cause = symptom_finding(
-        "it should take over and has not", observed.read_events, Symptom.SPLIT_BRAIN, responder, *owners
+        "it should take over and has not",
+        observed.advice_to_read_events,
+        Symptom.SPLIT_BRAIN,
+        responder,
+        *owners,
     )
     return unhealthy(
         "moving", replace(cause, about=owner_names), f"{responder} answers, but the owner is {owner_names}"
@@ -103,7 +113,7 @@ def _judge_replies(observed: Observations, responder: str, owner: str) -> VipHea
     replying_hosts = {host for report in observed.reports.values() for host in report.answered_by}
     unexpected_hosts = replying_hosts - expected
     # In a private VLAN, the router replies to all ARP requests, so self-checks prove nothing.
-    if unexpected_hosts and all(map(observed.is_proxy, unexpected_hosts)):
+    if unexpected_hosts and all(map(observed.is_proxy_arp_router, unexpected_hosts)):
         why = "a router does local proxy ARP (a private VLAN?)"
         return VipHealth("ok", note, evidence=f"{responder} answers; the nodes cannot test that: {why}")
     ages = _find_confirmations(observed, expected)
@@ -129,7 +139,7 @@ def _judge_without_confirmation(observed: Observations, responder: str, owner: s
     """Judge a VIP for which no other node has got a reply lately.  It is `ok` if no node could get one."""
     if responder not in observed.reporting_nodes:
         text = f"its owner is {owner}, whose speaker did not respond"
-        return unhealthy("unknown", symptom_finding(text, observed.test_from_lan))
+        return unhealthy("unknown", symptom_finding(text, observed.advice_to_test_from_lan))
     note = _describe_responder(observed, responder, owner)
     # `is_isolated`: this speaker gets no ARP reply from any node on that LAN, so the silence proves nothing.
     if isolated := sorted(node for node, report in observed.reports.items() if report.is_isolated):
@@ -142,7 +152,7 @@ def _judge_without_confirmation(observed: Observations, responder: str, owner: s
     if not any(node in observed.reports[responder].candidates for node in possible_testers):
         return VipHealth("ok", note, evidence=f"{responder} answers; no other node can probe it on the LAN")
     text = f"{responder} should answer, but no other node has seen a recent reply"
-    return unhealthy("unknown", symptom_finding(text, observed.test_from_lan))
+    return unhealthy("unknown", symptom_finding(text, observed.advice_to_test_from_lan))
 
 
 def _find_confirmations(observed: Observations, expected: AbstractSet[str]) -> dict[str, float]:
@@ -152,7 +162,7 @@ def _find_confirmations(observed: Observations, expected: AbstractSet[str]) -> d
         for node, report in observed.reports.items()
         if node not in expected
         and _has_only_reply_from(expected, report)
-        and (age := observed.reply_age(report)) is not None
+        and (age := observed.self_check_age(report)) is not None
     }
 
 
@@ -180,7 +190,7 @@ def _explain_anomaly(
     if not confirming:
         return unhealthy("unanswered", _explain_no_reply(observed, owner, testers), note)
     note += f", but {short_list(confirming)} {'does' if len(confirming) == 1 else 'do'}"
-    next_step = watch_arp(
+    next_step = tcpdump_arp_remedy(
         f"see whether the requests of {short_list(testers)} arrive", owner, observed.address
     )
     cause = symptom_finding(note, next_step, Symptom.NO_ARP_REPLY, owner, *testers)
@@ -222,7 +232,7 @@ def _explain_no_reply(observed: Observations, owner: str, testers: Sequence[str]
     return Finding(
         "error",
         "its ARP or NDP replies reach no other node",
-        watch_arp("see whether requests arrive and replies leave", owner, observed.address),
+        tcpdump_arp_remedy("see whether requests arrive and replies leave", owner, observed.address),
         grade="possible",
         about=owner,
         tested_from=tuple(testers),
@@ -265,7 +275,9 @@ def _judge_silent_owner(observed: Observations, owner: str) -> VipHealth:
     if owner not in observed.reporting_nodes:
         return _judge_replies(observed, owner, owner)
     text = f"{owner} should answer and does not"
-    return unhealthy("unanswered", symptom_finding(text, observed.read_events, Symptom.SPLIT_BRAIN, owner))
+    return unhealthy(
+        "unanswered", symptom_finding(text, observed.advice_to_read_events, Symptom.SPLIT_BRAIN, owner)
+    )
 
 
 def _has_interface(host: HostDocument, patterns: Sequence[str]) -> bool:

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from crier.diagnosis.checks.vip.endpoints import explain_endpoints
+from crier.diagnosis.checks.vip.endpoints import explain_no_ready_pod
 from crier.diagnosis.finding import Finding, Symptom, make_subjects
 from crier.diagnosis.vip_health import VipHealth, symptom_finding, unhealthy
 from crier.election.candidates import find_nodes_allowed_by_endpoints, serving_endpoints
@@ -25,12 +25,12 @@ from crier.ops.remedies import Remedy, edit_service, format_command, kubectl_edi
 from crier.policy.node_entries import NodeEntry
 
 
-def describe_entry(node: str) -> str:
+def describe_node_entry(node: str) -> str:
     """Return what a user must know about a Service on a node's address."""
     return f"the own address of {node}, so there is no failover"
 
 
-def judge_entry(
+def judge_node_entry(
     cluster: ClusterState,
     entry: NodeEntry,
     services: Iterable[str],
@@ -48,9 +48,8 @@ def judge_entry(
     inspect_node = Remedy(
         "check its power, network and speaker", format_command("kubectl", "describe", "node", node)
     )
-    # `documents` has the reports of the speakers that have responded, which proves that their nodes run.
-    has_speaker = node in cluster.documents
-    if not has_speaker and not cluster.nodes[node].ready:
+    speaker_has_responded = node in cluster.speaker_reports
+    if not speaker_has_responded and not cluster.nodes[node].ready:
         text = f"{node} is not ready, and no other node can take over its own address"
         return unhealthy("unanswered", symptom_finding(text, inspect_node, Symptom.NO_ARP_REPLY, node))
     # Without the EndpointSlices, nothing is known about the pods.
@@ -58,13 +57,15 @@ def judge_entry(
         for key in services:
             if fault := _find_missing_pod(cluster, cluster.services[key], slices.get(key, ()), node):
                 return VipHealth("unserved", fault.text, fault, is_obstacle=True)
-    if not has_speaker:
+    if not speaker_has_responded:
         text = f"it is the own address of {node}, whose speaker did not respond"
         return unhealthy("unknown", symptom_finding(text, inspect_node, Symptom.NONE, node))
     # For example, the speaker has not reported yet which ports the node itself needs.
     if entry.missing_evidence:
         return unhealthy("unknown", symptom_finding(entry.describe(entry.missing_evidence), inspect_node))
-    return VipHealth("ok", describe_entry(node), evidence=f"{node} runs, and its kubelet reports the address")
+    return VipHealth(
+        "ok", describe_node_entry(node), evidence=f"{node} runs, and its kubelet reports the address"
+    )
 
 
 def _find_missing_pod(
@@ -72,7 +73,7 @@ def _find_missing_pod(
 ) -> Finding | None:
     """Return why the node has no pod to which it can forward the Service's connections; else None."""
     if not any(serving_endpoints(slices)):
-        return explain_endpoints(service, slices, cluster.nodes)
+        return explain_no_ready_pod(service, slices, cluster.nodes)
     # None means that every node can forward, as with externalTrafficPolicy Cluster.
     nodes_with_pods = find_nodes_allowed_by_endpoints(service, slices)
     if nodes_with_pods is None or node in nodes_with_pods:

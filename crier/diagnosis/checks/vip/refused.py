@@ -40,7 +40,7 @@ _MISSING_KINDS: Final[Mapping[Fix | None, tuple[str, ...]]] = {
 _UNTIL_CORRECTED: Final = "until then, Crier uses its last valid version, if it has had one"
 
 
-def find_refused(cluster: ClusterState) -> list[Mistake]:
+def find_refused_objects(cluster: ClusterState) -> list[Mistake]:
     """Return one mistake for each object that could be decoded, but is invalid."""
     undecoded = {(each.kind, each.name) for each in cluster.invalid_objects}
     texts_by_object: dict[tuple[str, str, str], list[str]] = {}
@@ -59,7 +59,9 @@ def _find_mistakes(cluster: ClusterState) -> list[Mistake]:
     mistakes = [Mistake(text, POOL, object_name_in_error(text)) for text in pool_errors]
     mistakes += [Mistake(text, LAYER2, object_name_in_error(text)) for text in layer2_errors]
     # `mistakes` is None if a speaker is too old to report them in its `/status`.
-    reported = {node: each.mistakes for node, each in cluster.documents.items() if each.mistakes is not None}
+    reported = {
+        node: each.mistakes for node, each in cluster.speaker_reports.items() if each.mistakes is not None
+    }
     mistakes += chain.from_iterable(reported.values())
     if any(each.document for each in cluster.controllers):
         # Skip the controller's ConfigurationState below.  Its node is "", and its mistakes are those in
@@ -108,7 +110,7 @@ def find_refused_cause(
 ) -> Finding | None:
     """Return the finding for a refused object that explains why a speaker advises `fix`, or None.
 
-    `refused` is the result of `find_refused`, and `pool` the pool of the affected Service.
+    `refused` is the result of `find_refused_objects`, and `pool` the pool of the affected Service.
     """
     undecoded = [
         Mistake(f"{each.name}: {why}", each.kind, each.name) for each, why in cluster.invalid_objects.items()

@@ -38,10 +38,9 @@ def judge_serving_nodes(observed: Observations, vip_health: VipHealth) -> VipHea
     unchanged.
     """
     # A speaker may respond to ARP or NDP in place of a node whose speaker is down (`stand_in_for`); that node
-    # gets the packets.  So do the nodes that announce the VIP by BGP, and `serving_node`, whose own address
-    # the VIP is ("" if there is none).
+    # gets the packets.  So do the nodes that announce the VIP by BGP, or offer it as their own address.
     owners = {observed.reports[node].stand_in_for or node for node in observed.responders}
-    for node in sorted({*owners, *observed.announced_by, observed.serving_node} - {""}):
+    for node in sorted({*owners, *observed.announced_by, observed.node_offering_own_address} - {""}):
         if fault := _find_node_fault(observed, node):
             return fault
     return vip_health

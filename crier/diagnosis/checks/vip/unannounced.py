@@ -19,7 +19,7 @@ from typing import Final
 
 import msgspec
 
-from crier.diagnosis.checks.vip.endpoints import explain_endpoints
+from crier.diagnosis.checks.vip.endpoints import explain_no_ready_pod
 from crier.diagnosis.checks.vip.refused import find_refused_cause
 from crier.diagnosis.finding import Finding, Symptom
 from crier.diagnosis.legacy_messages import read_fix, read_labeled_node, read_remedy
@@ -51,7 +51,7 @@ def read_obstacles(cluster: ClusterState) -> dict[str, HinderedServices]:
     in `unannounced`, and those for BGP in `unrouted`.  The reason is shown only if no node announces the
     Service by either protocol.
     """
-    documents = cluster.documents
+    documents = cluster.speaker_reports
     # All speakers compute the same candidates for layer 2, so one speaker's list is enough.  For BGP, each
     # node has its own reasons (`unrouted`).
     groups = next(filter(None, (each.unannounced for each in documents.values())), ())
@@ -114,9 +114,11 @@ def explain_obstacle(
     # proves nothing.
     is_without_selector = not slices and "annotations" not in cluster.unread
     if fix is Fix.START_PODS and slices is not None and (service.selector or is_without_selector):
-        return explain_endpoints(service, slices, cluster.nodes)
+        return explain_no_ready_pod(service, slices, cluster.nodes)
     remedy = (
-        add_command(fix, key, pool, cluster.namespace) if fix else read_remedy(group.remedy, group.command)
+        remedy_for_fix(fix, pool, cluster.namespace, service=key)
+        if fix
+        else read_remedy(group.remedy, group.command)
     )
     return Finding(
         "error",
@@ -135,7 +137,7 @@ def _describe_misplaced(cluster: ClusterState, fix: Fix | None) -> str:
     return f"Crier ignores {names}" if names else ""
 
 
-def add_command(fix: Fix, service: str, pool: str, namespace: str) -> Remedy:
+def remedy_for_fix(fix: Fix, pool: str, namespace: str, *, service: str = "") -> Remedy:
     """Return a fix's words (its value) with the shell command for a Service.  `pool` is its pool, or ""."""
     if fix in (Fix.ADVERTISE, Fix.ROUTE):
         return Remedy(

@@ -323,7 +323,7 @@ async def test_the_page_waits_as_long_as_speakers_answer(
         for _ in range(20):
             await trio.sleep(1.0)
             page._pods.on_progress()  # a speaker has answered, which restarts the timeout
-        return ClusterState(namespace="metallb-system", at=0.0)
+        return ClusterState(namespace="metallb-system", read_at=0.0)
 
     async def at_once(work: Any) -> Any:
         return work()
@@ -374,4 +374,4 @@ async def test_the_events_of_others_cost_little(monkeypatch: pytest.MonkeyPatch)
         assert max(len(event.message) for event in found.events) <= 2048
         assert {event.component for event in found.events} == {"metallb-speaker"}
         assert "events" in found.read_errors or len(found.events) == 20
-        assert found.vips == {"10.20.30.1": ["default/web"]}
+        assert found.services_by_vip == {"10.20.30.1": ["default/web"]}

@@ -21,7 +21,12 @@ from hypothesis import strategies as st
 from crier.kube.model.bfdprofile import BfdProfile, BfdProfileObject, read_bfd_profiles
 from crier.kube.model.bgpadvertisement import BgpAdvertisement, BgpAdvertisementObject
 from crier.kube.model.bgppeer import BASIC_AUTH, BgpPeer, BgpPeerObject, read_bgp_peers
-from crier.kube.model.community import CommunityObject, CommunityValue, parse_value, read_communities
+from crier.kube.model.community import (
+    CommunityObject,
+    CommunityValue,
+    parse_community_value,
+    read_communities,
+)
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.pool import Pool, PoolObject, read_pools
 from crier.kube.model.secret import Secret
@@ -302,8 +307,8 @@ def test_an_alias_is_defined_only_once() -> None:
 
 @given(st.integers(0, 0xFFFF), st.integers(0, 0xFFFF), st.integers(0, 0xFFFFFFFF))
 def test_community_values(a: int, b: int, c: int) -> None:
-    assert parse_value(f"{a}:{b}") == a * 65536 + b
-    assert parse_value(f"large:{a}:{b}:{c}") == (a, b, c)
+    assert parse_community_value(f"{a}:{b}") == a * 65536 + b
+    assert parse_community_value(f"large:{a}:{b}:{c}") == (a, b, c)
 
 
 @pytest.mark.parametrize(

@@ -2,8 +2,8 @@
 
 A `read_...` function returns the valid objects and the errors; `strict` raises ConfigError for these.
 `Allocation` is a pool's serviceAllocation, and `objection` says why it excludes a Service.
-`PoolIndex.locate` returns the pool that has an address.  `since` is the time of an object's last change of
-spec.
+`PoolIndex.pool_that_may_allocate` returns the pool that has an address.  `since` is the time of an object's
+last change of spec.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from crier.kube.model.address_ranges import parse_networks
-from crier.kube.model.addresses import Family, family_of_all, parse_address, quoted
+from crier.kube.model.addresses import Family, family_of_all, format_quoted_list, parse_address
 from crier.kube.model.advertisement import L2Advertisement, L2AdvertisementObject, read_l2_advertisements
 from crier.kube.model.pool import Allocation, Pool, PoolIndex, PoolObject, read_pools
 from crier.kube.model.selector import (
@@ -145,7 +145,7 @@ def test_address_families() -> None:
     for bad in ([], [four, four], [four, six, six]):
         with pytest.raises(ValueError, match=r"^IPFamilyForAddresses: "):
             family_of_all(bad)
-    assert quoted([four, six]) == '["192.0.2.1" "2001:db8::1"]'
+    assert format_quoted_list([four, six]) == '["192.0.2.1" "2001:db8::1"]'
 
 
 # --------------------------------------------------------------------------------------------- pools
@@ -217,7 +217,7 @@ def test_pool_overlaps_and_pool_index(spans: list[tuple[int, int]], probe: int) 
     index = PoolIndex(strict(read_pools(objects)))
     address = ip_address(f"192.0.2.{probe}")
     expected = [name for name, pool in index.pools.items() if any(address in each for each in pool.networks)]
-    owning_pool = index.locate(address)
+    owning_pool = index.pool_that_may_allocate(address)
     assert ([owning_pool.name] if owning_pool else []) == expected
 
 
@@ -246,7 +246,7 @@ def test_services_that_may_use_a_pool() -> None:
         (Allocation(namespaces=only, service_selectors=(web,)), "n", {}, {"app": "web"}, True),
     ]
     for allocation, namespace, namespace_labels, labels, expected in table:
-        assert (allocation.objection(namespace, namespace_labels, labels) == "") is expected, allocation
+        assert (allocation.why_not_allowed(namespace, namespace_labels, labels) == "") is expected, allocation
 
 
 @settings(max_examples=200, deadline=None)
@@ -268,7 +268,7 @@ def test_an_address_belongs_to_the_pool_that_has_it_for_the_longest_time(
             for number, (start, more, month) in enumerate(spans)
             if start <= host <= start + more
         ]
-        owning_pool = index.locate(ip_address(f"192.0.2.{host}"))
+        owning_pool = index.pool_that_may_allocate(ip_address(f"192.0.2.{host}"))
         assert (owning_pool and owning_pool.name) == (f"p{min(holders)[1]}" if holders else None)
     claimed = [host for start, more, _ in spans for host in range(start, start + more + 1)]
     assert bool(problems) is (len(claimed) != len(set(claimed)))
@@ -288,7 +288,7 @@ def test_valid_parts_of_a_pool_are_used() -> None:
         ("c", ["198.51.100.0/28"]),
     ]
     assert pools[1].allocation is not None
-    assert pools[1].allocation.objection("n", {}, {}) == "has errors in its serviceAllocation"
+    assert pools[1].allocation.why_not_allowed("n", {}, {}) == "has errors in its serviceAllocation"
     assert [problem.partition(": ")[0] for problem in problems] == ["a", "b", "c"]
 
 

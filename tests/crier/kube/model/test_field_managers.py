@@ -1,4 +1,4 @@
-"""Tests whether `crier.dev/node` is a user's choice of a node (`is_pinned`), or Crier's.
+"""Tests whether `crier.dev/node` is a user's choice of a node (`is_pinned_by_user`), or Crier's.
 
 The managedFields name its writer.  A restore from a backup loses that, so Crier also writes a copy, `CHOSEN`.
 """
@@ -21,7 +21,7 @@ def owning(manager: str, annotation: str = "crier.dev/node") -> dict:
 
 
 @pytest.mark.parametrize(
-    ("managed_fields", "is_pinned"),
+    ("managed_fields", "is_pinned_by_user"),
     [
         ([owning("crier"), owning("kubectl", "example.org/other"), {"manager": "helm"}], False),
         ([owning("kubectl-annotate")], True),
@@ -30,18 +30,20 @@ def owning(manager: str, annotation: str = "crier.dev/node") -> dict:
         ([{"fieldsV1": {"f:metadata": 7}}], True),
     ],
 )
-def test_the_annotation_is_a_user_s_unless_only_crier_has_written_it(managed_fields, is_pinned) -> None:
+def test_the_annotation_is_a_user_s_unless_only_crier_has_written_it(
+    managed_fields, is_pinned_by_user
+) -> None:
     metadata = {"name": "web", "namespace": "default", "managedFields": managed_fields}
-    assert not Service.decode(json.dumps({"metadata": metadata}).encode()).is_pinned
+    assert not Service.decode(json.dumps({"metadata": metadata}).encode()).is_pinned_by_user
     metadata["annotations"] = {"crier.dev/node": "a"}
-    assert Service.decode(json.dumps({"metadata": metadata}).encode()).is_pinned is is_pinned
+    assert Service.decode(json.dumps({"metadata": metadata}).encode()).is_pinned_by_user is is_pinned_by_user
 
 
 CHOSEN = "placement.crier.dev/chosen-node"
 
 
 @pytest.mark.parametrize(
-    ("chosen", "managed_fields", "is_pinned"),
+    ("chosen", "managed_fields", "is_pinned_by_user"),
     [
         pytest.param("a", [owning("velero"), owning("velero", CHOSEN)], False, id="restored"),
         pytest.param("a", None, False, id="restored without managedFields"),
@@ -50,7 +52,9 @@ CHOSEN = "placement.crier.dev/chosen-node"
         pytest.param("b", [owning("crier"), owning("crier", CHOSEN)], False, id="by an earlier release"),
     ],
 )
-def test_a_copy_of_both_annotations_is_still_the_choice_of_crier(chosen, managed_fields, is_pinned) -> None:
+def test_a_copy_of_both_annotations_is_still_the_choice_of_crier(
+    chosen, managed_fields, is_pinned_by_user
+) -> None:
     annotations = {"crier.dev/node": "a", CHOSEN: chosen}
     metadata = {"name": "web", "namespace": "x", "annotations": annotations, "managedFields": managed_fields}
-    assert Service.decode(json.dumps({"metadata": metadata}).encode()).is_pinned is is_pinned
+    assert Service.decode(json.dumps({"metadata": metadata}).encode()).is_pinned_by_user is is_pinned_by_user

@@ -26,7 +26,13 @@ from crier.kube.model.pod import Pod
 from crier.kube.model.pool import PoolObject
 from crier.kube.model.secret import Secret
 from crier.kube.model.service import MAX_SHARED_PORTS, Service, ServicePort
-from crier.kube.model.states import Condition, ConfigurationState, Result, ServiceL2Status, judge
+from crier.kube.model.states import (
+    Condition,
+    ConfigurationState,
+    Result,
+    ServiceL2Status,
+    summarize_conditions,
+)
 from crier.kube.pages import decode_page
 from crier.policy.common_mistakes import explain_unknown_annotations
 
@@ -158,9 +164,9 @@ def test_all_fields_of_a_service() -> None:
         resource_version="7",
         created="2026-01-01T00:00:00Z",
     )
-    assert (service.key, service.is_local, service.is_load_balancer) == ("shop/web", True, True)
-    assert service.annotation("address-pool") == "old"
-    assert service.annotation("loadBalancerIPs") == ""
+    assert (service.key, service.has_local_policy, service.is_load_balancer) == ("shop/web", True, True)
+    assert service.metallb_annotation("address-pool") == "old"
+    assert service.metallb_annotation("loadBalancerIPs") == ""
 
 
 def test_programs_keep_little_of_what_users_write() -> None:
@@ -191,7 +197,7 @@ def test_programs_keep_little_of_what_users_write() -> None:
     for found in (controller, speaker):
         assert dict(found.labels) == {"l7": "v"}
         assert len(repr(found)) < 200_000
-        assert (found.key, found.is_local, found.uid) == ("shop/web", True, "u")
+        assert (found.key, found.has_local_policy, found.uid) == ("shop/web", True, "u")
     assert len(repr(speaker)) < 3000
     assert (
         len(explain_unknown_annotations(controller.annotations)) == 5
@@ -212,7 +218,7 @@ def test_the_current_annotation_prefix_overrides_the_old_one() -> None:
         name="s",
         annotations={"metallb.io/address-pool": "", "metallb.universe.tf/address-pool": "old"},
     )
-    assert service.annotation("address-pool") == ""
+    assert service.metallb_annotation("address-pool") == ""
 
 
 def test_a_service_without_cluster_ips() -> None:
@@ -305,7 +311,7 @@ def test_the_repr_of_a_secret_hides_its_data() -> None:
 )
 def test_result_of_conditions(conditions: list[Condition], expected: tuple[Result, str]) -> None:
     """Only a condition with the reason ConfigurationError makes a ConfigurationState invalid."""
-    assert judge(conditions) == expected
+    assert summarize_conditions(conditions) == expected
 
 
 def test_a_pool_with_an_incomplete_status() -> None:

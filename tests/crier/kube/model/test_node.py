@@ -37,7 +37,7 @@ def test_the_annotation_names_addresses_or_all(annotation: str, drained: set[str
 
 def test_an_invalid_entry_is_reported_and_the_others_count() -> None:
     node = decoded("10.0.0.1,nonsense,10.0.0.0/8")
-    assert node.drains("10.0.0.1")
+    assert node.is_drained_of("10.0.0.1")
     assert node.drain_fault == ("annotation crier.dev/drain: 'nonsense' is not an address, nor are 1 more")
 
 

@@ -276,7 +276,7 @@ def test_only_healthy_nodes_are_candidates(world: ClusterView) -> None:
             ]
             assert serving
             named = {each.node_name for each in serving}
-            assert not its.is_local or name in named or named == {""}
+            assert not its.has_local_policy or name in named or named == {""}
 
 
 @given(views())

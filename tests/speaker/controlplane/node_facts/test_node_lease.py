@@ -15,7 +15,7 @@ import msgspec
 import pytest
 
 from crier.kube.model.node import Node
-from crier.kube.model.node_facts import NodeFacts, combine, facts_document
+from crier.kube.model.node_facts import NodeFacts, combine_node_facts, facts_document
 from crier.kube.model.states import ConfigurationState
 from crier.policy.node_addresses import NodeAddress, find_confirmed_addresses
 from speaker.controlplane.node_facts.writer import FORMER_ADDRESS_LIFETIME, find_confirmed, find_former
@@ -104,7 +104,7 @@ def test_the_annotations_of_an_older_speaker_count_while_it_runs() -> None:
     """Older speakers publish the facts in their ConfigurationState."""
     new = NodeFacts(node="a", node_addresses=f"{VIP}=eth0", node_subnets="", former={OTHER: NOW})
     meta = {"namespace": "metallb-system", "name": "speaker-a", "node": "a"}
-    assert combine([new], [ConfigurationState(**meta)]) == (new,)
-    (found,) = combine([new], [ConfigurationState(**meta, node_subnets="192.0.2.0/24=eth0")])
+    assert combine_node_facts([new], [ConfigurationState(**meta)]) == (new,)
+    (found,) = combine_node_facts([new], [ConfigurationState(**meta, node_subnets="192.0.2.0/24=eth0")])
     assert (found.node_addresses, found.node_subnets) == ("", "192.0.2.0/24=eth0")
     assert (found.former, found.from_annotations) == ({OTHER: NOW}, True)

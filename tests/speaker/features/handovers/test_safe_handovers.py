@@ -107,7 +107,7 @@ def test_a_handover_to_the_pods_is_offered_only_after_a_test(a: NodeA) -> None:
     [
         lambda a: a.put_service(ready="a"),
         lambda a: a.put_service(ready="bc"),
-        lambda a: a.put_service(ready="b", is_pinned=True),
+        lambda a: a.put_service(ready="b", is_pinned_by_user=True),
         lambda a: setattr(a, "reachable", "ac"),
         lambda a: a.change(nodes={**a.view.nodes, "b": node("b", drain="*")}),
         lambda a: a.change(metallb_election=True),
@@ -179,7 +179,7 @@ def test_an_eviction_repeats_only_the_tests_that_have_failed(a: NodeA) -> None:
 
 
 def test_even_a_pinned_vip_has_the_node_of_its_pods_as_its_successor(a: NodeA) -> None:
-    a.put_service(ready="c", is_pinned=True)
+    a.put_service(ready="c", is_pinned_by_user=True)
     a.cordon()
     assert a.review().successors == {VIP: "c"}
 

@@ -11,7 +11,7 @@ from ipaddress import ip_network
 
 import pytest
 
-from crier.kube.model.gateways import explain_invalid, parse_gateways
+from crier.kube.model.gateways import explain_invalid_gateways, parse_gateways
 from crier.net.policy_routing import Rule
 from speaker.features.symmetric_routing.foreign_marks import find_conflicting_numbers
 from speaker.features.symmetric_routing.marks import Marks
@@ -63,7 +63,7 @@ def test_a_gateway_is_on_the_interface_of_its_subnet_or_the_only_other_one(text,
     ids=range(6),
 )
 def test_a_malformed_annotation_is_explained(text, words):
-    assert words in explain_invalid(text)
+    assert words in explain_invalid_gateways(text)
 
 
 def test_only_a_gateway_that_replies_is_used():
