@@ -94,9 +94,7 @@ async def run(command: Command) -> Exit:
 
 
 async def _plan(command: Command) -> tuple[ClusterState, tuple[Relocation, ...]]:
-    """Read the cluster, and find the moves, once the last failover has settled.  Raises ApiError and
-    CliError.
-    """
+    """Find the moves, once the last failover has settled.  Raises ApiError and CliError."""
     deadline = trio.current_time() + command.options.move_timeout
     while True:
         cluster = await read_cluster(command, FOR_ELECTION)

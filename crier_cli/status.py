@@ -41,7 +41,6 @@ async def show(command: Command) -> Exit:
     command.print_result("Status", summary, partial(render, everything=command.options.all))
     if not summary.healthy:
         return Exit.WRONG
-    # Partial: no problem was found, but a speaker did not respond or a resource could not be read.
     return Exit.PARTIAL if has_missing_data(cluster) else Exit.OK
 
 

@@ -62,9 +62,7 @@ def describe_session_problem(problem: str, error: Explanation, *addresses: str) 
 
 
 class RouteReceivers:
-    """Says whether a node has sent the route for an address to a peer, from the BGP sessions of all
-    speakers.
-    """
+    """Says from the BGP sessions of all speakers whether a node has sent a route to a peer."""
 
     def __init__(self, speakers: Iterable[Speaker]) -> None:
         self._sessions: dict[str, dict[str, SpeakerBgpSession]] = {
@@ -74,9 +72,7 @@ class RouteReceivers:
         }
 
     def find_route_faults(self, peers: PeersByNode, address: str) -> dict[str, RouteFault]:
-        """Return the nodes whose route to this address has reached no peer, each with its first peer and the
-        reason.
-        """
+        """Return the nodes whose route to this address has reached no peer, with the first peer's fault."""
         problems: dict[str, RouteFault] = {}
         for node, names in peers.items():
             faults = [RouteFault(name, self.problem(node, name, address)) for name in names]

@@ -109,9 +109,7 @@ def _link_effects_to_causes(findings: Sequence[Finding]) -> list[Finding]:
 
 
 def _index_causes(findings: Sequence[Finding]) -> dict[Subject, list[int]]:
-    """Return for each subject the indexes of the findings that can explain a symptom there, proven causes
-    first.
-    """
+    """Return for each subject the indexes of the findings that can be a cause there, proven ones first."""
     causes_by_subject: dict[Subject, list[int]] = {}
     for index, finding in sorted(enumerate(findings), key=lambda pair: pair[1].grade == "possible"):
         if finding.explains and not finding.is_effect:

@@ -83,9 +83,7 @@ def _find_move_chain(load: Mapping[str, int], groups_on: _GroupsByNode, sizes: S
 
 def _search_from(source: str, size: int, load: Mapping[str, int], groups_on: _GroupsByNode) -> list[_Hop]:
     """Return the shortest chain from `source` to a node that is empty enough, by breadth-first search."""
-    chains: dict[str, list[_Hop]] = {
-        source: []
-    }  # for each node that was reached, the moves to it, last first
+    chains: dict[str, list[_Hop]] = {source: []}  # the moves to each reached node, last first
     queue = [source]
     for node in queue:
         for mobility, groups in groups_on.get(node, {}).items():

@@ -113,9 +113,7 @@ def _add_predecessors(starts: Iterable[Move]) -> list[Move]:
 
 
 def _mark_second_owners(history: Sequence[Move], owners: Mapping[str, str]) -> list[Move]:
-    """Return the history, the newest first, with each start after the current owner's marked as a split
-    brain.
-    """
+    """Return the history, newest first, with each start after the owner's marked as a split brain."""
     indexes_by_service: dict[str, list[int]] = {}
     for index, move in enumerate(history):
         if move.protocol == "layer2" and owners.get(move.service):

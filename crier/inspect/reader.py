@@ -378,9 +378,7 @@ class ClusterReader:
                 )
 
     async def _retest_ports(self, pod: ProgramPod, host: HostDocument, away: set[str]) -> HostDocument:
-        """Let a speaker repeat its failed tests of other speakers' gossip ports, because a busy node replies
-        late.
-        """
+        """Let a speaker repeat its failed tests of gossip ports, because a busy node replies late."""
         failed = {port.name for port in host.gossip if port.is_faulty} - away
         with suppress(Unreachable):
             new_tests = (await self._pods.fetch(pod, "/host", HostDocument)).gossip if failed else ()

@@ -56,9 +56,7 @@ class DocumentCompleter:
         self._candidates_by_digest: dict[int, tuple[str, ...]] = {}
 
     def complete(self, document: SpeakerDocument) -> SpeakerDocument:
-        """Return a `/status` document in which each VIP has its candidates, and its shares if it is
-        balanced.
-        """
+        """Return a `/status` document in which each VIP has its candidates and, if balanced, its shares."""
         groups = [self._intern(group) for group in document.groups]
         vips = []
         for short in (*document.vips, *self._expand(document)):
@@ -118,15 +116,11 @@ class DocumentCompleter:
         return replace(document, services=services)
 
     def _intern(self, value: T) -> T:
-        """Return the first value that was equal to this one, so that equal lists of nodes share
-        their memory.
-        """
+        """Return the first value that equalled this one, so that equal lists of nodes share their memory."""
         return self._interned.setdefault(value, value)  # type: ignore[return-value]
 
     def _compute_shares(self, candidates: Sequence[str], without: tuple[str, ...]) -> dict[str, float]:
-        """Return an equal share of a balanced VIP's connections for each candidate that is not in
-        `without`.
-        """
+        """Return an equal share of the connections for each candidate that is not in `without`."""
         tiers = candidates.tiers if isinstance(candidates, Candidates) else (frozenset(candidates),)
         if (tiers, without) not in self._shares:
             nodes = sorted({*chain(*tiers)}.difference(without))

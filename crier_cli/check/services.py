@@ -134,9 +134,7 @@ class ServiceChecker:
                 self._manifests.report(source, cause, "move it to metadata.annotations", error=is_error)
 
     def _check_egress(self) -> None:
-        """Report mistakes with `crier.dev/egress`, which makes a Service's pods connect out from
-        its address.
-        """
+        """Report mistakes with `crier.dev/egress`, which SNATs a Service's pods to its address."""
         # Collects the Services with egress, to find selected pods with hostNetwork, or with two such
         # Services.
         senders = Senders()

@@ -103,9 +103,7 @@ def _correct_key(path: str, key: str) -> str:
 
 
 def find_variables(document: Fields) -> Iterator[Remark]:
-    """Find variables such as ${POOL} in the fields that Crier reads.  No value is printed: it may be a
-    password.
-    """
+    """Find variables such as ${POOL} in the fields that Crier reads.  Print no value: it may be secret."""
     annotations = get_mapping(document, "metadata", "annotations")
     # the controller has a warning of its own for a sharing key
     keys = (key for key in SET_BY_USERS & annotations.keys() if not key.endswith(ALLOW_SHARED_IP))

@@ -80,9 +80,7 @@ def _resolve(interface: str, address: IPv4Address | IPv6Address) -> set[str]:
 
 
 def _build_request(mac: str, source: str, address: IPv4Address | IPv6Address) -> Any:
-    """Return the frame of a request.  It sets every address, because scapy would resolve a missing one
-    itself.
-    """
+    """Return the frame of a request, with every address set: scapy would resolve a missing one."""
     from scapy.layers.inet6 import ICMPv6ND_NS, ICMPv6NDOptSrcLLAddr, IPv6
     from scapy.layers.l2 import ARP, Ether
 

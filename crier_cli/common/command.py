@@ -88,9 +88,7 @@ class Parser(argparse.ArgumentParser):
 
 
 class Completing(BaseException):
-    """Stops a subcommand as soon as it has built its parser, and passes the parser to the shell
-    completion.
-    """
+    """Stops a subcommand once it has built its parser, and passes the parser to the Tab completion."""
 
     def __init__(self, flags: argparse.ArgumentParser) -> None:
         self.flags = flags
@@ -143,9 +141,7 @@ def add_basic_flags(flags: Parser) -> None:
 
 
 def subcommand_parser(subcommand: str, *, epilog: str = "", watch: bool = False) -> Parser:
-    """Return a parser with the flags that all subcommands share.  `watch` adds --watch, for those that only
-    read.
-    """
+    """Return a parser with the flags that all subcommands share.  `watch` adds --watch."""
     flags = Parser(
         prog=f"crier {subcommand}",
         description=SUMMARIES.get(subcommand),

@@ -168,9 +168,7 @@ class Output:
         )
 
     def clear_before_next_write(self) -> None:
-        """Clear the screen and print the time before the next text, for --watch.  The old text stays until
-        then.
-        """
+        """Let the next text begin with a cleared screen and the time, for --watch."""
         self._is_new_page = True
 
     def write(self, text: str) -> None:

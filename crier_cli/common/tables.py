@@ -42,9 +42,7 @@ def bar(percent: float) -> Styled:
 
 
 def nodes_table(nodes: Iterable[NodeLine], *, details: bool = False) -> Table:
-    """Return the table of nodes.  `details` adds each node's failure timeout, and columns about Crier's pod
-    there.
-    """
+    """Return the table of nodes.  `details` adds the failure timeout, and columns about the speaker."""
     more = ("TIMEOUT", "SPEAKER", "VERSION", "DELAY") if details else ()
     table = Table("NODE", "GOSSIP", "REACHED BY", "VIPS", *more, "NOTE", title="Nodes")
     for node in nodes:

@@ -87,9 +87,7 @@ async def read_announcements(
 async def check_other_nodes_preferred(
     command: Command, speakers: Iterable[Speaker], group: AddressGroup, node: str
 ) -> CheckResult:
-    """Check that another node announces the group, and that `node` has sent GRACEFUL_SHUTDOWN to all its
-    peers.
-    """
+    """Check that another node announces the group, and `node` has sent all peers GRACEFUL_SHUTDOWN."""
     state = await read_announcements(command, speakers, group.addresses)
     others = ", ".join(state.list_other_nodes(group, node))
     if error := state.errors.get(node):

@@ -226,9 +226,7 @@ class VipOwners:
     """The nodes whose speakers did not return their status, each with the reason."""
 
     def only_owner(self, group: AddressGroup) -> str:
-        """Return the one node that owns and responds for all VIPs of the group; "" if there is no
-        such node.
-        """
+        """Return the one node that owns and responds for all VIPs of the group; "" if there is none."""
         states = {(self.responders.get(address, ()), self.owners.get(address)) for address in group.addresses}
         if len(states) > 1:  # the addresses are not on the same node yet
             return ""

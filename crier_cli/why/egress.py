@@ -139,9 +139,7 @@ def _describe_destinations(request: EgressRequest) -> str:
 
 
 def _describe_evidence(senders: Sequence[Sender], destinations: str) -> Iterator[Finding]:
-    """Yield for each address one step about the nodes that have seen replies, and one about those that have
-    not.
-    """
+    """Yield for each address one step about the nodes that have seen replies, and one about the rest."""
     groups: dict[tuple[str, bool], dict[Sender, SourcePorts]] = defaultdict(dict)
     for sender in senders:
         for each in sender.addresses:

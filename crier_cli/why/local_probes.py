@@ -91,9 +91,7 @@ def _find_source(address: str) -> str:
 async def _test(
     cluster: ClusterState, location: ClientLocation, address: str, ports: list[int]
 ) -> LocalProbe:
-    """Test the ports of one address: with raw frames if that is possible, and otherwise through the
-    kernel.
-    """
+    """Test the ports of one address: with raw frames if possible, and otherwise through the kernel."""
     if location.obstacle:
         return LocalProbe(address, location)
     targets = [LanConnection("", address, port) for port in ports]

@@ -56,9 +56,7 @@ def sessions(survey: Survey) -> Iterator[Finding]:
 
 
 def _find_failed(survey: Survey) -> Iterator[Finding]:
-    """Yield the failed sessions.  The severity is only a warning if another node's session with the peer
-    works.
-    """
+    """Yield the failed sessions, as mere warnings if another node's session with the peer works."""
     # `session_problem` is "" if a session is established and has sent all routes.  Older speakers report an
     # error only as one text, which `read_session_error` splits into problem and remedy.
     all_sessions = list(_find_sessions(survey))

@@ -228,9 +228,7 @@ def _find_useless_annotations(survey: Survey) -> Iterator[tuple[str, Finding]]:
     needs=["networkpolicies"],
 )
 def network_policies(survey: Survey) -> Iterator[Finding]:
-    """Report NetworkPolicies that block all or some clients.  Services with the same finding are listed
-    together.
-    """
+    """Report NetworkPolicies that block all or some clients, with all affected Services."""
     admissions = Admissions(survey.cluster)
     groups: dict[Finding, list[str]] = {}
     for key, service in sorted(survey.cluster.services.items()):
@@ -275,9 +273,7 @@ def _judge_policies(survey: Survey, admissions: Admissions, key: str) -> Finding
     port = ("port", str(admission.ports[0].port)) if admission.ports else ("tcp",)
     next_step = tcpdump_remedy("see which source address reaches a pod", "the node of a pod", *port)
     evidence = f"with externalTrafficPolicy Cluster, a node usually {_SNAT_EXPLANATION}"
-    if (
-        admits_nodes or admits_pod_range
-    ):  # enough, unless SNAT uses the address that the policy does not admit
+    if admits_nodes or admits_pod_range:  # enough, unless SNAT uses the other kind of address
         return Finding(
             "note", text, next_step, grade="possible", evidence=evidence, explains=_POLICY_SYMPTOMS
         )

@@ -299,9 +299,7 @@ def _find_unreachable_gateway(survey: Survey, vip: VipLine, node: str) -> str:
 
 
 def _find_reported_problems(survey: Survey) -> Iterator[tuple[str, Finding]]:
-    """Yield one finding for each Service and kind of problem that speakers report, however many nodes have
-    it.
-    """
+    """Yield one finding for each Service and kind of problem, however many nodes report it."""
     reports: dict[tuple[str, str], dict[str, EgressProblem]] = defaultdict(dict)
     for node, document in sorted(survey.cluster.speaker_reports.items()):
         for each in document.egress.services:
@@ -313,9 +311,7 @@ def _find_reported_problems(survey: Survey) -> Iterator[tuple[str, Finding]]:
 
 
 def _explain_problem(survey: Survey, key: str, by_node: Mapping[str, EgressProblem]) -> Finding:
-    """Return the finding for a problem, with the first node's text.  The texts of other nodes can name other
-    pods.
-    """
+    """Return the finding for a problem, with the first node's text.  Other nodes may name other pods."""
     node, problem = next(iter(by_node.items()))
     same = short_list(name for name, each in by_node.items() if each.text == problem.text)
     similar = short_list(name for name, each in by_node.items() if each.text != problem.text)
@@ -401,6 +397,5 @@ def _find_remedy(survey: Survey, key: str, node: str, problem: EgressProblem) ->
     if kind == "no_ports":
         words = "look for API errors, because a speaker claims its ports in its Lease"
         return "possible", Remedy(words, kubectl(survey.cluster.namespace, "logs", survey.speaker_pod(node)))
-    return "possible", Remedy(
-        "read the Service's Events", format_command("crier", "events", key)
-    )  # an unknown kind
+    # The kind is unknown.
+    return "possible", Remedy("read the Service's Events", format_command("crier", "events", key))

@@ -84,9 +84,7 @@ def _find_unreached(survey: Survey, running: Collection[str]) -> dict[str, set[s
 
 
 def _explain_unreached(survey: Survey, node: str, peers: list[str]) -> Finding:
-    """Return the finding for a speaker that does not reach some peers, with what their port tests
-    rule out.
-    """
+    """Return the finding for a speaker that misses some peers, with what their port tests rule out."""
     pairs = (pair for peer in peers for pair in ((node, peer), (peer, node)))
     tests = [survey.gossip_tests[pair] for pair in pairs if pair in survey.gossip_tests]
     finding = Finding(
@@ -129,9 +127,7 @@ def ports(survey: Survey) -> Iterator[Finding]:
 
 
 def _select_tests(survey: Survey) -> PortTests:
-    """Return the tests between speakers whose gossip should work.  Other checks explain the remaining
-    speakers.
-    """
+    """Return the tests between speakers whose gossip should work.  Other checks explain the rest."""
     running = {
         node for node, each in survey.cluster.speaker_reports.items() if not each.dataplane.gossip_problem
     }
@@ -282,9 +278,7 @@ def _explain_port(
 def _find_port_cause(
     survey: Survey, protocols: str, sources: list[str], targets: list[str], port: PortCheck
 ) -> tuple[Grade, str, Remedy]:
-    """Return the grade, evidence and remedy for a failed test, from what its target says about its own
-    gossip.
-    """
+    """Return the grade, evidence and remedy for a failed test, from its target's own report."""
     # The target's entry in its own list of gossip members shows the address and port that it really uses.
     target_member = next(
         (each for each in survey.cluster.speaker_reports[port.name].members if each.name == port.name), None

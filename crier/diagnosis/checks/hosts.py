@@ -99,9 +99,7 @@ def strict_arp(survey: Survey) -> Iterator[Finding]:
 
 
 def find_without_strict_arp(survey: Survey) -> list[str]:
-    """Return the nodes whose kernel replies to ARP for every VIP, because IPVS mode puts all on an
-    interface.
-    """
+    """Return the nodes whose kernel replies to ARP for every VIP, because IPVS mode makes them local."""
     return sorted(
         node
         for node, host in survey.cluster.host_reports.items()

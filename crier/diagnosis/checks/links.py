@@ -34,9 +34,7 @@ MIN_LOST_PINGS: Final = 2
 
 @check("loss", ok="no packet loss between the nodes", needs=["hosts"])
 def loss(survey: Survey) -> Iterator[Finding]:
-    """Report packet loss.  Blame one node if all its links lose packets; otherwise name the nodes of the
-    lossy links.
-    """
+    """Report packet loss.  Blame a single node if all its links lose packets."""
     worst_tests = _find_worst_tests(survey)
     links_by_node: dict[str, set[Link]] = {}
     for link in worst_tests:
@@ -162,9 +160,7 @@ def _find_mac_owners(survey: Survey) -> dict[str, dict[str, str]]:
 
 
 def _find_nodes_by_resolved_mac(survey: Survey) -> dict[str, set[str]]:
-    """Return for each MAC address the nodes whose IP addresses resolve to it in other nodes'
-    neighbor tables.
-    """
+    """Return for each MAC address the nodes that have it in the neighbor tables of other nodes."""
     node_by_addresses: dict[tuple[str, str], str] = {}
     for port in survey.gossip_tests.values():
         # Two names with one IP address are one machine that was renamed.  Its speaker has the new name.

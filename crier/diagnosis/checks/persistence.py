@@ -92,9 +92,7 @@ def persistence(survey: Survey) -> Iterator[Finding]:
 
 @check("balancing")
 def balancing(survey: Survey) -> Iterator[Finding]:
-    """Report nodes that take no part in `--balance`, which spreads an address's connections over
-    all nodes.
-    """
+    """Report nodes that take no part in `--balance`, which spreads connections over all nodes."""
     return _check_feature(
         {node: document.balancing for node, document in survey.cluster.speaker_reports.items()},
         "warning",

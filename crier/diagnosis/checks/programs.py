@@ -162,9 +162,7 @@ def _is_starting(survey: Survey, pod: ProgramPod) -> bool:
 def _explain_new_address(
     survey: Survey, node: NodeLine, pod: ProgramPod, ports: Sequence[PortCheck]
 ) -> Finding | None:
-    """Return the finding for a silent speaker whose pod has another IP address than its peers try;
-    else None.
-    """
+    """Return the finding for a silent speaker whose peers try another IP address than its pod has."""
     old = next((port.address for port in ports if port.address != pod.ip), "")
     if node.responding or _is_starting(survey, pod) or not old or not pod.ip:
         return None

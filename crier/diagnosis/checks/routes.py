@@ -166,9 +166,7 @@ def _explain_no_route(nodes: Sequence[str], addresses: Sequence[str]) -> Finding
 
 @check("routed-subnet", needs=["hosts"])
 def routed_on_the_lan(survey: Survey) -> Iterator[Finding]:
-    """Report VIPs that only BGP announces, although they are in a subnet of the nodes, where hosts
-    use ARP.
-    """
+    """Report VIPs that only BGP announces, although hosts in the nodes' subnet ask for them by ARP."""
     # With IPVS and without strictARP, the nodes' kernels reply to ARP for every VIP, so the hosts do get a
     # reply.
     if find_without_strict_arp(survey):

@@ -45,7 +45,5 @@ class Announcement(Struct, frozen=True):
 
 
 def pick_facts(annotations: Mapping[str, str] | None) -> dict[str, str]:
-    """Return the declared annotations of an Event, cut to their limits.  Any user can create Events of any
-    size.
-    """
+    """Return the declared annotations of an Event, cut to their limits, because any user can write it."""
     return {name: value[:most] for name, most in LENGTHS.items() if (value := (annotations or {}).get(name))}

@@ -35,9 +35,7 @@ _ENTRY: Final = re.compile(r"([0-9a-f:.]{1,45})=([0-9]{1,15})/(1?[0-9a-f]{1,64})
 
 
 class Claim(NamedTuple):
-    """One node's port blocks for one address.  Even an empty claim says that the node has pods that need
-    ports.
-    """
+    """One node's port blocks for one address.  An empty claim says that its pods need ports."""
 
     serial: int = 0
     """Each request raises it above all other nodes' serials.  If two nodes hold a block, the higher wins."""

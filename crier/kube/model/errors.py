@@ -51,9 +51,7 @@ T = TypeVar("T")
 
 
 def oldest_spec_first(source: Named) -> tuple[str, str]:
-    """Return the sort key that decides conflicts: the object that has been unchanged for longest comes first,
-    and wins.
-    """
+    """Return the sort key that decides conflicts: the object with the oldest spec is first, and wins."""
     # `since` is an RFC 3339 time.  "~" sorts after all of them, so an object without a time counts as the
     # newest.
     return source.since or "~", source.name

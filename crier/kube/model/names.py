@@ -17,9 +17,7 @@ MAX_NAME: Final = 253
 
 
 def shorten_to_label_value(node: str) -> str:
-    """Return the label value for a node.  A shortened value has a `_`, so it never equals another node's
-    name.
-    """
+    """Return the label value for a node.  A shortened one has a `_`, so it is no other node's name."""
     # 46 characters, the `_` and the 16 digits of the hash make `MAX_LABEL`.
     return node if len(node) <= MAX_LABEL else f"{node[:46]}_{_hash(node)}"
 

@@ -42,9 +42,7 @@ class OtherHost(Struct, frozen=True):
         return "the API server" if self.role is Role.API_SERVER else "a gateway of the nodes"
 
     def is_api_server_on(self, tcp_ports: Iterable[int]) -> bool:
-        """Return whether this is an API server that listens on one of these ports, so that a Service with
-        them may be its load balancer.
-        """
+        """Return whether this is an API server on one of these ports, and so may be behind their Service."""
         return not self.ports.isdisjoint(tcp_ports)
 
 

@@ -186,9 +186,7 @@ class Service(Namespaced):
 
     @property
     def shares_local(self) -> bool:
-        """True if the Service may share its address although policies or selectors differ
-        (`crier.dev/share-local`).
-        """
+        """True if `crier.dev/share-local` lets it share its address although policies or selectors differ."""
         return (
             known_annotations.read_choice(self.annotations, known_annotations.SHARE_LOCAL_ANNOTATION)
             == "true"

@@ -24,9 +24,7 @@ DUPLICATES_CHECK: Final = "duplicates"
 
 
 def find_conflict(observed: Observations) -> VipHealth | None:
-    """Return the health if a node has the VIP as its own address, or another host has claimed it;
-    else None.
-    """
+    """Return the health if a node or another host also uses the VIP; else None."""
     if observed.node_with_address:
         text = f"it is also an address of {observed.node_with_address}"
         remedy = advise_freeing_address(observed.address, observed.node_with_address, observed.namespace)

@@ -22,9 +22,7 @@ from crier.ops.remedies import Remedy, describe_slices_command, edit_service, fo
 
 
 def count_pods(endpoints: Iterable[Endpoint]) -> int:
-    """Return the number of pods behind these endpoints.  A dual-stack pod is an endpoint in two
-    EndpointSlices.
-    """
+    """Return the number of pods behind these endpoints.  A dual-stack pod has two endpoints."""
     distinct = {endpoint.addresses for endpoint in endpoints}
     ipv6_count = sum(":" in "".join(addresses) for addresses in distinct)
     return max(ipv6_count, len(distinct) - ipv6_count)
@@ -70,9 +68,7 @@ def _explain_no_pod(service: Service, selector: str, nodes: Iterable[Node]) -> F
 
 
 def report_node_pressures(node: Node) -> Iterator[Finding]:
-    """Yield a finding for each pressure condition of a node (disk, memory, PIDs), under which pods are
-    evicted.
-    """
+    """Yield a finding for each resource (disk, memory, PIDs) for lack of which a node evicts pods."""
     name, prune = node.name, format_command("crictl", "rmi", "--prune")
     for kind in node.pressures:
         what, remedy = {

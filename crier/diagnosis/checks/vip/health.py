@@ -141,7 +141,7 @@ def _judge_without_confirmation(observed: Observations, responder: str, owner: s
         text = f"its owner is {owner}, whose speaker did not respond"
         return unhealthy("unknown", symptom_finding(text, observed.advice_to_test_from_lan))
     note = _describe_responder(observed, responder, owner)
-    # `is_isolated`: this speaker gets no ARP reply from any node on that LAN, so the silence proves nothing.
+    # A speaker is isolated if no node on that LAN replies to it, so its failed self-check proves nothing.
     if isolated := sorted(node for node, report in observed.reports.items() if report.is_isolated):
         why = f"on its LAN, no other node answers {short_list(isolated)} (isolated ports?)"
         return VipHealth("ok", note, evidence=f"{responder} answers; the nodes cannot test that: {why}")

@@ -34,9 +34,7 @@ CONNECTION_REFUSED: Final = os.strerror(errno.ECONNREFUSED)
 
 
 def judge_serving_nodes(observed: Observations, vip_health: VipHealth) -> VipHealth:
-    """Return the health for the first faulty node that gets the VIP's packets, or else `vip_health`
-    unchanged.
-    """
+    """Return the health for the first faulty node that gets the VIP's packets, or else `vip_health`."""
     # A speaker may respond to ARP or NDP in place of a node whose speaker is down (`stand_in_for`); that node
     # gets the packets.  So do the nodes that announce the VIP by BGP, or offer it as their own address.
     owners = {observed.reports[node].stand_in_for or node for node in observed.responders}
@@ -91,9 +89,7 @@ def _blame_proxy(observed: Observations, node: str, problem: str, effect: str) -
 def _explain_port(
     observed: Observations, node: str, failed: Sequence[Connection], pods: Sequence[Connection]
 ) -> Finding:
-    """Return the finding for a node that cannot connect to the VIP, although kube-proxy and pods show no
-    fault.
-    """
+    """Return the finding for a node that cannot connect to the VIP, without a known cause."""
     port = str(failed[0].port)
     condition = "host", observed.address, "or", "port", str(pods[0].port) if pods else port
     return Finding(
