@@ -185,17 +185,14 @@ def _shift_by_cordon(
     """
     owner, view, key = before.owner(decision), after.view, decision.service
     slices = view.slices.get(key, ())
-    # `is_local`: externalTrafficPolicy Local allows only nodes with endpoints.  None would allow all nodes.
-    ready_nodes, is_local = (
-        find_ready_nodes(slices),
-        find_nodes_allowed_by_endpoints(view.services[key], slices) is not None,
-    )
+    ready_nodes = find_ready_nodes(slices)
+    needs_local_pod = find_nodes_allowed_by_endpoints(view.services[key], slices) is not None
     # A substitute is a node that announces the Service, too, can serve it, and is neither cordoned nor
     # unready.
     has_substitute = any(
         name in view.nodes and not view.nodes[name].leaving and after.speakers.judge(name).verdict
         for name in bgp_nodes
-        if not is_local or name in ready_nodes
+        if not needs_local_pod or name in ready_nodes
     )
     # `should_routers_avoid_node` is False if the Service needs this node anyway, as when all its ready pods
     # are there.

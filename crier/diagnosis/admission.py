@@ -105,8 +105,7 @@ class Admissions:
         self._policies: dict[str, list[tuple[NetworkPolicy, Selector]]] = {}
         for policy in cluster.surroundings.policies:
             if policy.restricts_ingress:
-                # The last two arguments are for error messages, which are not needed here.
-                pods = parse_selector(policy.spec.pod_selector, "spec.podSelector", [])
+                pods = parse_selector(policy.spec.pod_selector, path="spec.podSelector", problems=[])
                 self._policies.setdefault(policy.metadata.namespace or "", []).append((policy, pods))
         self._slices: dict[str, list[EndpointSlice]] = {}
         for each in cluster.slices:

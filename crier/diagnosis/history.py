@@ -85,10 +85,8 @@ def _read_starts(events: Iterable[Event], owners: Mapping[str, str]) -> list[Mov
         for at in {event.first, event.last} - {""}:
             # The resource version dates only the Event's last occurrence.
             revision = event.revision if at == event.last else 0
-            # `_add_predecessors` fills in `before`, which is "" here.
-            starts.append(
-                (revision, Move(at, event.about, announced.node, announced.protocol, "", announced.why))
-            )
+            move = Move(at, event.about, announced.node, announced.protocol, before="", why=announced.why)
+            starts.append((revision, move))
 
     def order(start: tuple[int, Move]) -> tuple[object, ...]:
         revision, move = start

@@ -244,7 +244,7 @@ def _correct_clock_skew(vips: Sequence[SpeakerVip], node_time: float, now: float
 
 def build_pool_index(cluster: ClusterState) -> PoolIndex:
     """Return an index of the pools' valid addresses, including those from DHCP or the LAN's IPv6 prefix."""
-    return PoolIndex(resolve_pools(cluster.dynamic_pools, read_pools(cluster.pools.values())[0]))
+    return PoolIndex(resolve_pools(cluster.dynamic_pools, read_pools(cluster.pools.values()).valid))
 
 
 def read_node_entries(cluster: ClusterState, pools: PoolIndex) -> dict[Address, NodeEntry]:
@@ -264,8 +264,7 @@ def _find_pool(
         return pool.name
     for key in services:
         name = cluster.services[key].annotations.get(ALLOCATED_FROM, "")
-        # The second result of `read_pools` has the pool's errors.
-        if name in cluster.pools and read_pools([cluster.pools[name]])[1]:
+        if name in cluster.pools and read_pools([cluster.pools[name]]).errors:
             return name
     return ""
 

@@ -29,7 +29,7 @@ def find_overwritten_services(cluster: ClusterState, pools: PoolIndex) -> dict[s
     oldest_valid, oldest_fresh = (
         format_time(cluster.read_at - seconds) for seconds in (MAX_EVENT_AGE, FRESH_EVENT_AGE)
     )
-    _, pool_errors = read_pools(cluster.pools.values())
+    pool_errors = read_pools(cluster.pools.values()).errors
     if pool_errors:  # the controller uses an earlier version of that pool, whose addresses are unknown here
         oldest_valid = oldest_fresh
     overwritten: dict[str, str] = {}

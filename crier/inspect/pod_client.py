@@ -93,8 +93,7 @@ class PodClient:
         self._pending: dict[object, tuple[str, float]] = {}
         """The name of the pod and the start time of each request in flight."""
         self._pool = urllib3.PoolManager(
-            # The number of pods to which connections are kept.
-            4 * MAX_AT_ONCE,
+            num_pools=4 * MAX_AT_ONCE,
             cert_reqs="CERT_NONE",
             assert_hostname=False,
             ssl_context=_make_unverified_context(),

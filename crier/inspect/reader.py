@@ -415,8 +415,7 @@ class ClusterReader:
 
 def _decode_service_summary(data: bytes) -> Service:
     """Decode a Service without most of its annotations and labels, which saves memory."""
-    # The empty set names the labels to keep.
-    return Service.decode_for_speaker(data, frozenset())
+    return Service.decode_for_speaker(data, labels=frozenset())
 
 
 def clock_skew(sent_at: float, node_time: float, received_at: float) -> float:

@@ -82,9 +82,7 @@ class ServiceChecker:
         is_offered = has_address or request.wants_dhcp or request.pool in table.pools.pools
         choice = choose_addresses(request, table if is_offered else AllocationTable())
         if isinstance(choice, Choice):
-            sharing_key = (
-                request.sharing_key
-            )  # Services with matching keys and different ports share an address
+            sharing_key = request.sharing_key
             table.assign(
                 Assignment(request.service, choice.pool, choice.addresses, request.ports, sharing_key)
             )

@@ -63,11 +63,8 @@ def drop_disproved(
             continue
         kept, disproved = [], defaultdict[str, list[int]](list)
         for own_test in speaker.why.connections:
-            if (
-                own_test.error
-                and own_test.protocol == "TCP"
-                and (speaker.node, own_test.address, own_test.port) in accepting
-            ):
+            accepts_other_hosts = (speaker.node, own_test.address, own_test.port) in accepting
+            if own_test.error and own_test.protocol == "TCP" and accepts_other_hosts:
                 disproved[own_test.address].append(own_test.port)
             else:
                 kept.append(own_test)

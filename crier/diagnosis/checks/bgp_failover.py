@@ -34,9 +34,7 @@ def describe_bgp_failover(
     if len({node for node, _ in sessions}) < 2:
         return  # no other node could take the traffic
     annotated = {peer.name for peer in cluster.peers if peer.gossip_failover}
-    # Validate the BGPPeers for their hold times, which need no BFDProfiles ({}) or Secrets (None).  The
-    # second result has the errors.
-    peers = {peer.name: peer for peer in read_bgp_peers(cluster.peers, {}, None)[0]}
+    peers = {peer.name: peer for peer in read_bgp_peers(cluster.peers, profiles={}, secrets=None).valid}
     findings: dict[str, Finding] = {}
     # A peer's first hint stays, and a later `ok` replaces an earlier one.  Sessions with failover by gossip
     # come first, so that the longer time of a session with only BFD is the one that remains.

@@ -130,8 +130,7 @@ def _find_pools_of_node_addresses(survey: Survey) -> set[str]:
 def advertisements(survey: Survey) -> Iterator[Finding]:
     """Report pools that no L2Advertisement selects, if the cluster has no BGPAdvertisement."""
     cluster, pools_in_use = survey.cluster, {vip.pool for vip in survey.vips}
-    # The first result has the valid advertisements, the second their errors.
-    layer2 = read_l2_advertisements(cluster.l2_advertisements)[0]
+    layer2 = read_l2_advertisements(cluster.l2_advertisements).valid
     of_nodes = _find_pools_of_node_addresses(survey)
     for name, pool in sorted(survey.pool_index.pools.items()):
         if name in of_nodes:

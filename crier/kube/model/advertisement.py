@@ -17,7 +17,7 @@ from typing import Any, Final
 
 import msgspec
 
-from crier.kube.model.errors import parse_each_object, quote
+from crier.kube.model.errors import Parsed, parse_each_object, quote
 from crier.kube.model.pool import Pool
 from crier.kube.model.selector import (
     Selector,
@@ -129,9 +129,7 @@ def parse_selection(spec: AdvertisementSpecWire, path: str, problems: list[str])
     }
 
 
-def read_l2_advertisements(
-    objects: Iterable[L2AdvertisementObject],
-) -> tuple[tuple[L2Advertisement, ...], tuple[str, ...]]:
+def read_l2_advertisements(objects: Iterable[L2AdvertisementObject]) -> Parsed[L2Advertisement]:
     """Return the valid L2Advertisements, sorted by name, and the errors of the others."""
     return parse_each_object(objects, _parse)
 

@@ -17,7 +17,7 @@ import msgspec
 
 from crier.kube.model.advertisement import Advertisement, AdvertisementSpecWire, parse_selection
 from crier.kube.model.community import CommunityValue, parse_community_value
-from crier.kube.model.errors import oldest_spec_first, parse_each_object, quote
+from crier.kube.model.errors import Parsed, oldest_spec_first, parse_each_object, quote
 from crier.kube.model.pool import Pool
 from crier.kube.model.selector import list_duplicates
 from crier.kube.model.wire import SpecObject
@@ -88,7 +88,7 @@ def give_conflicting_attributes(
 
 def read_bgp_advertisements(
     objects: Iterable[BgpAdvertisementObject], aliases: Mapping[str, CommunityValue]
-) -> tuple[tuple[BgpAdvertisement, ...], tuple[str, ...]]:
+) -> Parsed[BgpAdvertisement]:
     """Return the valid BGPAdvertisements, sorted by name, and the errors of the others."""
     return parse_each_object(objects, lambda source, problems: _parse(source, aliases, problems))
 

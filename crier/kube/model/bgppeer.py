@@ -21,7 +21,7 @@ import msgspec
 from crier.kube.model.addresses import Address, parse_address
 from crier.kube.model.annotations import GOSSIP_FAILOVER_ANNOTATION
 from crier.kube.model.bfdprofile import BfdProfile
-from crier.kube.model.errors import parse_each_object, quote
+from crier.kube.model.errors import Parsed, parse_each_object, quote
 from crier.kube.model.secret import Secret
 from crier.kube.model.selector import Selector, SelectorWire, any_matches, parse_selectors
 from crier.kube.model.wire import SpecObject
@@ -160,7 +160,7 @@ def read_bgp_peers(
     objects: Iterable[BgpPeerObject],
     profiles: Mapping[str, BfdProfile],
     secrets: Mapping[str, Secret] | None,
-) -> tuple[tuple[BgpPeer, ...], tuple[str, ...]]:
+) -> Parsed[BgpPeer]:
     """Return the valid BGPPeers, sorted by name, and the errors of the invalid ones.
 
     `profiles` has the BFDProfiles by name, and `secrets` the Secrets by `namespace/name`.  `secrets` is None

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import unicodedata
 from collections.abc import Callable, Iterable
-from typing import Final, Protocol, TypeVar
+from typing import Final, Generic, NamedTuple, Protocol, TypeVar
 
 MAX_SHOWN: Final = 100
 """Limit for the length of a value in an error text, in characters."""
@@ -50,6 +50,13 @@ Source = TypeVar("Source", bound=Named)
 T = TypeVar("T")
 
 
+class Parsed(NamedTuple, Generic[T]):
+    """The valid objects of one kind, sorted by name, and the errors in the others."""
+
+    valid: tuple[T, ...]
+    errors: tuple[str, ...]
+
+
 def oldest_spec_first(source: Named) -> tuple[str, str]:
     """Return the sort key that decides conflicts: the object with the oldest spec is first, and wins."""
     # `since` is an RFC 3339 time.  "~" sorts after all of them, so an object without a time counts as the
@@ -57,13 +64,8 @@ def oldest_spec_first(source: Named) -> tuple[str, str]:
     return source.since or "~", source.name
 
 
-def parse_each_object(
-    objects: Iterable[Source], parse: Callable[[Source, list[str]], T]
-) -> tuple[tuple[T, ...], tuple[str, ...]]:
-    """Parse objects that do not depend on each other.
-
-    `parse` appends errors to its second argument.  Return the valid objects, sorted by name, and all errors.
-    """
+def parse_each_object(objects: Iterable[Source], parse: Callable[[Source, list[str]], T]) -> Parsed[T]:
+    """Parse objects that do not depend on each other.  `parse` appends errors to its second argument."""
     valid: list[T] = []
     problems: list[str] = []
     for source in sorted(objects, key=lambda source: source.name):
@@ -73,4 +75,4 @@ def parse_each_object(
             problems += found
         else:
             valid.append(parsed)
-    return tuple(valid), tuple(problems)
+    return Parsed(tuple(valid), tuple(problems))

@@ -35,7 +35,7 @@ from crier.kube.model.annotations import (
     MAX_NAMESPACE_LEASES_ANNOTATION,
     SHARE_ACROSS_NAMESPACES,
 )
-from crier.kube.model.errors import oldest_spec_first, quote
+from crier.kube.model.errors import Parsed, oldest_spec_first, quote
 from crier.kube.model.gateways import GATEWAYS_ANNOTATION
 from crier.kube.model.selector import Selector, SelectorWire, any_matches, list_duplicates, parse_selectors
 from crier.kube.model.wire import NO_LABELS, ConfigMetaWire, Namespaced, ObjectDecoder
@@ -294,7 +294,7 @@ class PoolIndex:
         return pools[0]
 
 
-def read_pools(objects: Iterable[PoolObject]) -> tuple[tuple[Pool, ...], tuple[str, ...]]:
+def read_pools(objects: Iterable[PoolObject]) -> Parsed[Pool]:
     """Return what can be used of the IPAddressPools, sorted by name, and all errors.
 
     An invalid entry of `spec.addresses` is left out, and so is a pool without valid entries. If several pools
@@ -312,7 +312,7 @@ def read_pools(objects: Iterable[PoolObject]) -> tuple[tuple[Pool, ...], tuple[s
         pool = replace(pool, networks=networks, suffixes=_claim(claimed, pool.name, pool.suffixes, problems))
         if pool.networks or pool.is_dynamic:
             pools[pool.name] = pool
-    return tuple(pools[name] for name in sorted(pools)), tuple(problems)
+    return Parsed(tuple(pools[name] for name in sorted(pools)), tuple(problems))
 
 
 def _claim(

@@ -23,6 +23,7 @@ import msgspec
 from crier.kube.model import annotations as known_annotations
 from crier.kube.model import wire
 from crier.kube.model.addresses import Address, parse_valid_addresses
+from crier.kube.model.annotations import read_choice
 from crier.kube.model.avoided_nodes import AvoidedNode, parse_avoided
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.field_managers import is_pinned_by_user
@@ -180,17 +181,12 @@ class Service(Namespaced):
     @property
     def refuses_balance(self) -> bool:
         """True if the Service opts out of `--balance`, which spreads its connections over all nodes."""
-        return (
-            known_annotations.read_choice(self.annotations, known_annotations.BALANCE_ANNOTATION) == "false"
-        )
+        return read_choice(self.annotations, known_annotations.BALANCE_ANNOTATION) == "false"
 
     @property
     def shares_local(self) -> bool:
         """True if `crier.dev/share-local` lets it share its address although policies or selectors differ."""
-        return (
-            known_annotations.read_choice(self.annotations, known_annotations.SHARE_LOCAL_ANNOTATION)
-            == "true"
-        )
+        return read_choice(self.annotations, known_annotations.SHARE_LOCAL_ANNOTATION) == "true"
 
     @property
     def untried_addresses(self) -> tuple[Address, ...]:
