@@ -46,7 +46,7 @@ from speaker.features.persistence.contents import VipInputs, list_vips
 from speaker.features.persistence.kernel import loader
 from speaker.features.persistence.kernel.attachments import Attachments
 from speaker.features.persistence.kernel.flows import FlowTables
-from speaker.features.persistence.kernel.keys import number
+from speaker.features.persistence.kernel.keys import index_key
 from speaker.features.persistence.kernel.layout import Link, Mode, VipFlag
 from speaker.features.persistence.kernel.memory import Sizes
 from speaker.features.persistence.kernel.program import PersistenceProgram, make_settings
@@ -71,8 +71,8 @@ _SINK: Final = (
 
 def load_program(interface: int) -> PersistenceProgram:
     program = PersistenceProgram(loader.load(NO_DIRECTORY / "pins", Sizes()))
-    program.renew(make_settings("node", 5, spreads=False)._replace(mode=Mode.ACTIVE), 3600)
-    program.write({"links": {number(interface): Link(interface, MAC).pack()}})
+    program.renew_lease(make_settings("node", 5, spreads=False)._replace(mode=Mode.ACTIVE), 3600)
+    program.write({"links": {index_key(interface): Link(interface, MAC).pack()}})
     return program
 
 
@@ -133,7 +133,7 @@ def measure_flows(count: int) -> None:
     begin = time.process_time()
     stored = tables.sweep()
     swept = time.process_time()
-    counted = tables.count().total()
+    counted = tables.count_connections_by_vip().total()
     memory = read_memory([*descriptors, *(each.fd for each in tables.list_connection_tables()[1:])])
     print(
         f"of {count} connections, {stored} are stored and {counted} counted; the maps take {memory:.0f} MB; "

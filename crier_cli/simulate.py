@@ -162,7 +162,7 @@ def _shift(
     elif bgp_nodes:
         outcome = _compare(bgp_nodes, bgp_after)
         if outcome == "moves" and _stops_serving(before, bgp_nodes, bgp_after, None):
-            reasons = (f"{name}: {after.speakers.judge(name).value}" for name in bgp_after)
+            reasons = (f"{name}: {after.speakers.check_serving(name).value}" for name in bgp_after)
             outcome, why = "lost", "; ".join(reasons)
     return Shift(
         service=decision.service,
@@ -190,7 +190,7 @@ def _shift_by_cordon(
     # A substitute is a node that announces the Service, too, can serve it, and is neither cordoned nor
     # unready.
     has_substitute = any(
-        name in view.nodes and not view.nodes[name].leaving and after.speakers.judge(name).verdict
+        name in view.nodes and not view.nodes[name].leaving and after.speakers.check_serving(name).can_serve
         for name in bgp_nodes
         if not needs_local_pod or name in ready_nodes
     )
@@ -273,7 +273,7 @@ def _stops_serving(
     `network_id` is None for BGP, where the node's LAN interfaces do not matter.
     """
     # The `verdict` is True if a node can serve, False if it cannot, and None if that is not known yet.
-    get_state = election.speakers.judge
+    get_state = election.speakers.check_serving
     may_work = any(get_state(name, network_id).verdict is not False for name in before)
     return may_work and not any(get_state(name, network_id).verdict for name in after)
 

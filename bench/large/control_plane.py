@@ -208,7 +208,7 @@ class _Blocks(trio.abc.Instrument):
 def _run_control_plane(directory: Path) -> None:
     """Run the control plane.  Each node answers its tests, unless a file has the name of its MAC address."""
     loader.load_for_children(settings.parse_or_exit())
-    tests = Map(loader.inherit(os.environ).maps["tests"])
+    tests = Map(loader.read_inherited_descriptors(os.environ).maps["tests"])
 
     def answer(_: ProbeSocket, probe: Probe, *__: object, ends: bool = False) -> None:
         if not ends and not (directory / probe.mac.hex()).exists():

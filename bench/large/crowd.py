@@ -43,7 +43,7 @@ from memberlist.wire.messages import (
 from memberlist.wire.packet import MAX_PACKET, Wire
 from speaker.dataplane.ownership import messages as handover_messages
 from speaker.dataplane.ownership.messages import MAX_RECORDS_PER_DATAGRAM, Records
-from speaker.dataplane.ownership.record import Record, group, ungroup
+from speaker.dataplane.ownership.record import Record, group_records, ungroup_records
 from speaker.dataplane.peers import metadata as member_metadata
 from speaker.dataplane.peers.metadata import ABILITIES, MemberMetadata
 
@@ -83,7 +83,7 @@ class Crowd:
         }
         self._real: set[Address] = set()
         everything = {vip: record for records in self._records.values() for vip, record in records.items()}
-        self._state = handover_messages.encode(Records("", group(everything)))
+        self._state = handover_messages.encode(Records("", group_records(everything)))
 
     async def run(self) -> None:
         listening = socket.create_server(self._udp.getsockname())
@@ -118,7 +118,7 @@ class Crowd:
 
     def _defend(self, told: Records, sender: Address) -> None:
         """Outbid a speaker that has taken VIPs while it was cut off, as their real owners would."""
-        for vip, record in ungroup(told.groups, time.time()):
+        for vip, record in ungroup_records(told.groups, time.time()):
             if name := self._owners.get(vip):
                 own, receivers = self._records[name][vip], {sender}
                 if record > own:
@@ -128,7 +128,7 @@ class Crowd:
                     self._tell(name, {vip: own}, to)
 
     def _tell(self, name: str, records: Mapping[bytes, Record], to: Address) -> None:
-        self._send(User(handover_messages.encode(Records(name, group(records)))), to)
+        self._send(User(handover_messages.encode(Records(name, group_records(records)))), to)
 
     def _send(self, message: PacketMessage, to: Address) -> None:
         self._udp.sendto(

@@ -39,7 +39,7 @@ from crier_cli.common.election import elect
 from lab.host.process import read_cpu_seconds
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.controlplane.pages.build import Snapshot
-from speaker.features.persistence.kernel.shares import weigh
+from speaker.features.persistence.kernel.shares import make_weights
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import PROTOCOL, Hello, Members, MemberStatus, VipStatus, VipStatuses
 
@@ -85,10 +85,10 @@ class _Speaker:
     def __init__(self, number: int, members: Members, plan: L2Plan) -> None:
         names = [member.name for member in members.members]
         self._name, self._near = names[number], [names[(number + step) % len(names)] for step in range(-3, 4)]
-        weights, self._random = weigh(dict.fromkeys(names, 1)), random.Random(number)
+        weights, self._random = make_weights(dict.fromkeys(names, 1)), random.Random(number)
         dataplane = DataPlaneState(Hello(PROTOCOL, self._name, 1, True, 1), members)
         statuses = (self._report(vip.address, vip.placed_on) for vip in plan.grouped.vips)
-        dataplane.record(VipStatuses(1, tuple(statuses)))
+        dataplane.store_report(VipStatuses(1, tuple(statuses)))
         snapshot, head = Snapshot(dataplane, plan, lambda _: weights), SpeakerDocument(self._name, "1")
         views = ("own", "all") if number < FULL_VIEW_SPEAKERS else ("own",)
         self._documents = {view: b"".join(snapshot.status(head, view)) for view in views}

@@ -23,24 +23,21 @@ from typing import Protocol
 
 class _Judgement(Protocol):
     @property
-    def verdict(self) -> bool | None:
+    def can_serve(self) -> bool | None:
         """True if the node can serve, False if it cannot, and None if that is not known yet."""
 
 
 class Nodes(Protocol):
-    """The state of the nodes in the network `network_id`.  See `speaker.ipc.availability.Availability`.
+    """The state of the nodes in the network `network_id`.  See `speaker.ipc.availability.Availability`."""
 
-    `works`: the node can get the packets, even if its speaker is down.  `can_respond`: its speaker runs, and
-    has a working interface.  `judge`: the result of its health checks, of kube-proxy and of the LAN.
-    """
-
-    def works(self, node: str, network_id: int) -> bool:
+    def can_get_packets(self, node: str, network_id: int) -> bool:
         """Return whether the node can get the packets for a VIP, even if its speaker is restarting."""
 
     def can_respond(self, node: str, network_id: int) -> bool:
         """Return whether the node's speaker runs, and can reply to ARP and NDP on this LAN."""
 
-    def judge(self, node: str, network_id: int) -> _Judgement: ...
+    def check_serving(self, node: str, network_id: int) -> _Judgement:
+        """Return the result of the node's health checks, of kube-proxy and of the LAN."""
 
 
 def find_owner(
@@ -60,14 +57,14 @@ def find_owner(
     it cannot serve the VIP, or a node of a better tier can.
     `prefer_first`: True if the first candidate shall replace an owner of the same tier.
     """
-    owner = recorded_owner if recorded_owner and nodes.works(recorded_owner, network_id) else None
+    owner = recorded_owner if recorded_owner and nodes.can_get_packets(recorded_owner, network_id) else None
     # A node whose speaker is restarting still gets packets, but cannot send gratuitous ARP.  So it cannot
     # take a VIP over.  Without a record, however, it may already be the owner, and stays eligible.
-    is_eligible = nodes.works if recorded_owner is None else nodes.can_respond
+    is_eligible = nodes.can_get_packets if recorded_owner is None else nodes.can_respond
     if not tiers:  # MetalLB's speakers have no health checks, and all speakers must elect the same node
         return next((name for name in candidates if name == owner or is_eligible(name, network_id)), None)
     for tier in split_into_tiers(candidates, tiers):
-        if owner and owner in tier and nodes.judge(owner, network_id).verdict is not False:
+        if owner and owner in tier and nodes.check_serving(owner, network_id).can_serve is not False:
             # The owner stays, also while its health is unknown.  Only the very first candidate may replace
             # it, and only with `prefer_first`.
             preferred = tier[:1] if prefer_first and tier[0] == candidates[0] else ()
@@ -85,7 +82,7 @@ def _find_healthy(
 ) -> str | None:
     """Return the first eligible node that has passed its health checks."""
     for name in names:
-        if is_eligible(name, network_id) and nodes.judge(name, network_id).verdict:
+        if is_eligible(name, network_id) and nodes.check_serving(name, network_id).can_serve:
             return name
     return None
 
@@ -99,7 +96,7 @@ def find_responding_candidate(nodes: Nodes, candidates: Iterable[str], network_i
     first: dict[bool | None, str] = {}
     for name in candidates:
         if nodes.can_respond(name, network_id):
-            verdict = nodes.judge(name, network_id).verdict
+            verdict = nodes.check_serving(name, network_id).can_serve
             if verdict:
                 return name
             first.setdefault(verdict, name)

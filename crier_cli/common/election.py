@@ -163,8 +163,9 @@ class Election:
 
     def why_cannot_serve(self, decision: ServiceDecision, node: str) -> str:
         """Return why the candidate `node` cannot serve a Service at the moment; "" if it can."""
-        # `judge` returns an enum whose value is the reason as a text, and "" for a node that can serve.
-        return self.speakers.judge(node, decision.network_id).value
+        # `check_serving` returns an enum whose value is the reason as a text, and "" for a node that can
+        # serve.
+        return self.speakers.check_serving(node, decision.network_id).value
 
     def explain_unable_candidates(self, decision: ServiceDecision) -> str:
         """Return why each candidate cannot serve a Service, for those that cannot."""
@@ -259,7 +260,7 @@ def _mark_nodes_without_speaker(cluster: ClusterState, speakers: Availability) -
     # No speaker pod was found at all, which says nothing about single nodes.
     if not with_pod:
         return cluster.nodes
-    working = with_pod | speakers.working
+    working = with_pod | speakers.working_nodes
     return {
         name: node if name in working else replace(node, without_speaker=True)
         for name, node in cluster.nodes.items()

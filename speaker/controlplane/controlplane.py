@@ -288,8 +288,8 @@ class ControlPlane:
         had_metallb_election = self.planner.has_metallb_election
         # `side`: whether this speaker reaches a majority of the speakers, half, a minority, few or none.
         partition_side = self.dataplane.connectivity.side
-        self.dataplane.record(message)
-        if self.dataplane.joined:
+        self.dataplane.store_report(message)
+        if self.dataplane.may_respond:
             self._has_joined.set()
         if (now := self.dataplane.connectivity).side is not partition_side:
             log.info("connectivity_changed", side=now.side.value, reached=now.reached, known=now.known)

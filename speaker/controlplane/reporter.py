@@ -140,7 +140,7 @@ class Reporter:
         # speakers are reachable.  `speakers`, the API's list, is only needed without gossip.
         has_gossip = self._dataplane.availability.reachable is not None
         speakers = frozenset() if has_gossip else self._watches.speaker_nodes()
-        return self._dataplane.reports_node(node, speakers)
+        return self._dataplane.should_report_node(node, speakers)
 
     async def _follow_announced_services(self) -> None:
         """Report each Service that this node begins or ceases to announce in layer 2.  Never returns."""
@@ -193,7 +193,7 @@ class Reporter:
     def _report_self_check(self, event: DataPlaneEvent) -> None:
         """Report which hosts have replied to this speaker's ARP request for a VIP."""
         # Many speakers see the result.  Only the owner and its successor write the Event.
-        for vip in filter(self._dataplane.reports_vip, self._planner.plan.find_vips(event.subject)):
+        for vip in filter(self._dataplane.should_report_vip, self._planner.plan.find_vips(event.subject)):
             for service in self._watches.find_services(vip.services):
                 self._record_event(
                     events.vip_checked(service, event.what, event.subject, self._node, event.why)

@@ -165,7 +165,7 @@ class Sessions:
         self._changed()
 
 
-def check(peers: tuple[BfdPeer, ...]) -> None:
+def validate_peers(peers: tuple[BfdPeer, ...]) -> None:
     """Raise MessageError if a session of the desired state is invalid."""
     if len(peers) > MAX_PEERS:
         raise MessageError(f"bfd: {len(peers)} sessions, at most {MAX_PEERS} are kept")

@@ -113,7 +113,7 @@ class DataPlane:
             on_node_replied=self._on_node_replied,
         )
         self.bfd = bfd.Sessions(
-            changed=lambda: self.reports.outbox.mark("bfd"),
+            changed=lambda: self.reports.outbox.request_snapshot("bfd"),
             happened=self._report,
             rng=random.SystemRandom(),
         )
@@ -142,7 +142,7 @@ class DataPlane:
             joined=self._on_joined,
             on_event=self._on_gossip_event,
             hooks=self,
-            failed=lambda: self.reports.outbox.mark("members"),
+            failed=lambda: self.reports.outbox.request_snapshot("members"),
         )
 
     # ------------------------------------------------------------------------ from the control plane
@@ -151,7 +151,7 @@ class DataPlane:
         """Handle a message of the control plane.  Raises MessageError if it is invalid."""
         match message:
             case LazyDesiredState():
-                bfd.check(message.bfd)
+                bfd.validate_peers(message.bfd)
                 state = await _decode(partial(self._decoder.decode, message))
                 self.bfd.set_peers(message.bfd)
                 await self._apply_desired_state(state)
@@ -162,7 +162,7 @@ class DataPlane:
                 self.gossip.set_seeds(addresses)
             # A user wants to see who replies for these VIPs.  A *self-check* is an ARP request for one.
             case AskLan(addresses):
-                self.core.self_checks.request(addresses, trio.current_time())
+                self.core.self_checks.check_on_request(addresses, trio.current_time())
                 self._wakeup.set()
             case KubeProxyState():
                 self._perform(self.core.set_kube_proxy(message, trio.current_time()))
@@ -177,17 +177,14 @@ class DataPlane:
                 self._perform(self.core.set_bpf_program(message, trio.current_time()))
 
     async def _apply_desired_state(self, state: DecodedState) -> None:
-        # `lans`: the subnets that contain VIPs.  `texts` has the packed VIPs as its keys.
-        self.l2.lans = state.lans
-        self.l2.set_vips(state.texts)
-        # `decided` counts the decisions about VIPs.
-        decisions_before = self.ownership.decided
+        self.l2.vip_subnets = state.vip_subnets
+        self.l2.set_vips(state.vip_text_by_bytes)
+        decisions_before = self.ownership.decision_count
         await self._perform_in_batches(self.core.apply_desired_state(state, trio.current_time))
-        if self.ownership.decided - decisions_before >= _FREEZE_THRESHOLD:
+        if self.ownership.decision_count - decisions_before >= _FREEZE_THRESHOLD:
             gc.freeze()  # a collection of 10,000 VIPs would stop the event loop for 50 ms
         if self.gossip is not None:
-            # Gossip starts only after the first desired state.  Further calls have no effect.
-            self.gossip.open()
+            self.gossip.allow_joining()
 
     def set_ranks(self, ranks: Mapping[int, int]) -> None:
         """Publish this node's rank among the candidates of each VIP.  Used only without Kubernetes."""
@@ -238,7 +235,7 @@ class DataPlane:
 
     def _on_vip_used(self, address: bytes, mac: bytes, use: Use) -> None:
         """Handle an ARP or NDP frame in which another host or speaker uses a VIP."""
-        if (vip := self.core.desired.texts.get(address)) is not None:
+        if (vip := self.core.desired.vip_text_by_bytes.get(address)) is not None:
             now = trio.current_time()
             sender = self._macs.identify(mac, now)
             log.debug("vip_used", address=vip, mac=sender.mac, speaker=sender.speaker, use=use.name)
@@ -306,7 +303,7 @@ class DataPlane:
                 self._run_command(effect)
             case Snapshot():
                 # The snapshot is built later, when the control plane can read it.
-                self.reports.outbox.mark(effect.value)
+                self.reports.outbox.request_snapshot(effect.value)
             case MarkNodesLost(names):
                 for feature in self._features:
                     feature.handle_nodes_lost(names)
@@ -331,7 +328,7 @@ class DataPlane:
     def _run_command(self, command: Command) -> None:
         match command:
             case Command.FLUSH_GRATUITOUS:
-                self.l2.flush()
+                self.l2.flush_gratuitous()
             case Command.REPLY_TO_PENDING:
                 self.l2.reply_to_pending()
             case Command.READ_FRAME_COUNTER:

@@ -141,7 +141,7 @@ class DataPlaneCore:
         self._next_generation = 0
         """The generation of the desired state that is being applied."""
         self._reported_decisions = 0
-        """`Ownership.decided`, the count of its decisions, when a snapshot of the VIPs was last requested."""
+        """`Ownership.decision_count` when a snapshot of the VIPs was last requested."""
         self._reported_joined = not self._has_gossip
         """True once the control plane has been told that this speaker may respond."""
         self._update_failover_time()
@@ -157,7 +157,7 @@ class DataPlaneCore:
             self.peers.away_nodes.next_deadline(),
             self.own.interfaces.carrier.next_deadline(),
             self.ownership.next_deadline(),
-            self.self_checks.round_at,
+            self.self_checks.next_round_at,
         )
 
     def tick(self, now: float) -> Effects:
@@ -169,7 +169,7 @@ class DataPlaneCore:
             yield Command.READ_LINKS
         if now >= self.ownership.next_deadline():
             yield from self._emit(self.ownership.tick(now), now)
-        if now >= self.self_checks.round_at:
+        if now >= self.self_checks.next_round_at:
             yield from self._run_self_checks(now)
 
     def _ping_nodes(self, now: float) -> Effects:
@@ -210,9 +210,9 @@ class DataPlaneCore:
         keeps its traffic: peers stand in, and respond with this node's MAC address.  In that case this
         speaker does not leave gossip, so that its peers treat it as after a crash.
         """
-        # `vips_can_stay`: stand-ins are enabled, and all running speakers support them.
         node_stays = (
-            self.peers.away_nodes.vips_can_stay and self._settings.node_name not in self.peers.leaving
+            self.peers.away_nodes.are_stand_ins_possible
+            and self._settings.node_name not in self.peers.leaving
         )
         self.own.stopping, self.leaves_gossip = node_stays, not node_stays
         yield from self._publish_metadata(now)
@@ -223,7 +223,7 @@ class DataPlaneCore:
     def apply_desired_state(self, state: DecodedState, clock: Callable[[], float]) -> Effects:
         """Apply a new desired state.  Yields checkpoints."""
         old_blocks, blocks = self.desired.blocks, state.blocks
-        self.desired, self.peer_protocol.texts = state, state.texts
+        self.desired, self.peer_protocol.vip_text_by_bytes = state, state.vip_text_by_bytes
         if blocks != old_blocks:
             yield SetPacketFilter(blocks, self._pinged_nodes)
         # The metadata lists the networks of VIPs on which this node has no working interface.  While the VIPs
@@ -234,8 +234,7 @@ class DataPlaneCore:
         yield from self._apply_vips(state, clock)
         self.own.network_ids = [state.network_ids]
         yield from self._publish_metadata(clock())
-        # `claimed`: the VIPs that another node reports as its own addresses.
-        self.self_checks.check_claimed(state.claimed, clock())
+        self.self_checks.check_vips_that_nodes_list_as_own(state.claimed, clock())
         if self._has_gossip and self.peers.leaving != state.leaving:
             self.peers.leaving = state.leaving
             yield from self._refresh_peers(clock())
@@ -251,7 +250,7 @@ class DataPlaneCore:
         changes: dict[str, tuple[Vip, ...]] = {}
         for number, address in enumerate(addresses, 1):
             wanted = state.entries.get(address, ())
-            if self.ownership.entries(address) != wanted:
+            if self.ownership.desired_entries(address) != wanted:
                 changes[address] = wanted
             if number % BATCH_SIZE == 0:
                 yield from self._emit(self.ownership.apply_changes(changes, clock(), more=True), clock())
@@ -259,8 +258,7 @@ class DataPlaneCore:
                 yield Command.CHECKPOINT
         self._next_generation = state.generation
         yield from self._emit(self.ownership.apply_changes(changes, clock()), clock())
-        # `changing`: some of these changes still wait for their batch.
-        while self.ownership.changing:
+        while self.ownership.has_pending_changes:
             yield Command.CHECKPOINT
             yield from self._emit(self.ownership.tick(clock()), clock())
 
@@ -287,8 +285,8 @@ class DataPlaneCore:
 
     def set_minimum_members(self, minimum: int, now: float) -> Effects:
         """Respond for no VIP while fewer members are reachable, including this speaker."""
-        if self.peers.minimum != minimum:
-            self.peers.minimum = minimum
+        if self.peers.quorum != minimum:
+            self.peers.quorum = minimum
             yield from self._refresh_peers(now)
 
     # ----------------------------------------------------------------------------------- from gossip
@@ -302,7 +300,7 @@ class DataPlaneCore:
         timeout = LARGE_JOIN_TIMEOUT if self._has_many_nodes else JOIN_TIMEOUT
         self.ownership.handle_gossip_start(now, timeout)
         for name in (self._settings.node_name, *self.peers.view.members):
-            self.peers.notice(name)
+            self.peers.mark_member_changed(name)
         yield from self._apply_member_changes(now)
 
     def handle_joined(self, now: float, *, has_list: bool = True) -> Effects:
@@ -356,10 +354,10 @@ class DataPlaneCore:
 
     def handle_node_reply(self, target: Target, interface: str) -> None:
         self.peers.away_nodes.handle_arp_reply(target, interface)
-        self.self_checks.monitor.node_answered(target, interface)
+        self.self_checks.monitor.handle_control_reply(target, interface)
 
     def handle_self_check_sent(self, query: Query, now: float) -> None:
-        self.self_checks.monitor.sent(query, now)
+        self.self_checks.monitor.note_query_sent(query, now)
 
     def handle_frame_count(self, frames: int, now: float) -> None:
         """Handle the number of frames that this node has received from the LANs with VIPs."""
@@ -392,8 +390,8 @@ class DataPlaneCore:
         if not self._has_gossip:
             return
         metadata = msgspec.structs.replace(
-            self.own.describe(now),
-            failover_ms=self.failover.published,
+            self.own.build_metadata(now),
+            failover_ms=self.failover.setting_for_gossip,
             # The speaker obeys the controller's choice of a node for each VIP.
             follows_placement=not self._settings.metallb_election,
             # The LANs on which this node's ARP replies get lost, and those on which it gets none either.
@@ -403,7 +401,7 @@ class DataPlaneCore:
         if metadata != self.own.metadata:
             self.own.metadata = metadata
             yield PublishMetadata(member_metadata.encode(metadata))
-            self.peers.set_own(metadata)
+            self.peers.set_own_metadata(metadata)
             yield from self._apply_member_changes(now)
 
     def _refresh_peers(self, now: float) -> Effects:
@@ -418,7 +416,7 @@ class DataPlaneCore:
     def _emit(self, effects: Sequence[OwnershipEffect], now: float) -> Effects:
         """Yield the effects of a decision and all that follows from it, the most urgent first."""
         if self.peers.view is not self._followed_view:
-            yield MarkNodesLost(self._followed_view.working - self.peers.view.working)
+            yield MarkNodesLost(self._followed_view.working_nodes - self.peers.view.working_nodes)
             yield Snapshot.MEMBERS  # before the VIPs, whose entries in the BPF maps refer to the members
         yield from self._report_decisions()
         if effects:
@@ -448,9 +446,9 @@ class DataPlaneCore:
     def _report_decisions(self) -> Effects:
         """Request snapshots if `Ownership` has decided something, or may respond for the first time."""
         # The new generation is reported only when all of its VIPs are applied.
-        generation = self.own.generation if self.ownership.changing else self._next_generation
-        if (generation, self.ownership.decided) != (self.own.generation, self._reported_decisions):
-            self.own.generation, self._reported_decisions = generation, self.ownership.decided
+        generation = self.own.generation if self.ownership.has_pending_changes else self._next_generation
+        if (generation, self.ownership.decision_count) != (self.own.generation, self._reported_decisions):
+            self.own.generation, self._reported_decisions = generation, self.ownership.decision_count
             yield Snapshot.VIPS
         if self.ownership.may_respond and not self._reported_joined:  # also if it has reached no other member
             self._reported_joined = True
@@ -469,7 +467,7 @@ class DataPlaneCore:
 
     def _update_pinged_nodes(self) -> Effects:
         """Let the packet filter pass the replies of all nodes that get ARP pings."""
-        pinged = self.peers.away_nodes.addresses | self.self_checks.control_addresses
+        pinged = self.peers.away_nodes.pinged_addresses | self.self_checks.control_addresses
         if pinged != self._pinged_nodes:
             self._pinged_nodes = pinged
             yield SetPacketFilter(self.desired.blocks, pinged)

@@ -80,7 +80,7 @@ class DecodedState:
     entries: dict[str, tuple[Vip, ...]] = field(default_factory=dict)
     """The `Vip` entries of the desired state, by address.  An address has several if Services share it but
     differ in candidates."""
-    texts: dict[bytes, str] = field(default_factory=dict)
+    vip_text_by_bytes: dict[bytes, str] = field(default_factory=dict)
     """The text of each address, by its bytes."""
     kinds: dict[_VipKind, tuple[int, Vip]] = field(default_factory=dict)
     """For each kind of VIP, the number of entries and an example."""
@@ -97,8 +97,10 @@ class DecodedState:
 
     def add(self, vip: Vip, address: bytes, node: str) -> None:
         """Add an entry with candidates.  `node`: the name of this node.  Raises MessageError."""
-        if self.texts.setdefault(address, vip.address) != vip.address:
-            raise MessageError(f"vips: {vip.address!r} and {self.texts[address]!r} are the same address")
+        if self.vip_text_by_bytes.setdefault(address, vip.address) != vip.address:
+            raise MessageError(
+                f"vips: {vip.address!r} and {self.vip_text_by_bytes[address]!r} are the same address"
+            )
         self.entries[vip.address] = (*self.entries.get(vip.address, ()), vip)
         kind = _VipKind.of(vip, address, node)
         count, example = self.kinds.get(kind, (0, vip))
@@ -107,7 +109,7 @@ class DecodedState:
     def remove(self, address: str, node: str) -> None:
         """Remove all entries of an address, if it has any."""
         for vip in self.entries.pop(address, ()):
-            self.texts.pop(packed := ip_to_bytes(address), None)
+            self.vip_text_by_bytes.pop(packed := ip_to_bytes(address), None)
             count, example = self.kinds[kind := _VipKind.of(vip, packed, node)]
             if count > 1:
                 self.kinds[kind] = count - 1, example
@@ -132,7 +134,7 @@ class DecodedState:
         return examples
 
     @property
-    def lans(self) -> set[Subnet]:
+    def vip_subnets(self) -> set[Subnet]:
         """The subnets of the LANs with VIPs.  See `Vip.subnets`."""
         return {lan for subnets in {kind.subnets for kind in self.kinds} for lan in parse_subnets(subnets)}
 
@@ -197,7 +199,7 @@ class DesiredStateDecoder:
             raise MessageError("a changed VIP is missing in the list of addresses")
         state.generation, state.changed = message.generation, message.addresses
         state.leaving, state.claimed = previous.leaving, previous.claimed
-        state.entries, state.texts = previous.entries.copy(), previous.texts.copy()
+        state.entries, state.vip_text_by_bytes = previous.entries.copy(), previous.vip_text_by_bytes.copy()
         state.kinds, state.node_count = previous.kinds.copy(), previous.node_count
         for address in message.addresses:
             state.remove(address, self._node)

@@ -115,7 +115,7 @@ async def _run_gossip(gossip: Gossip, keyring: Keyring | None, file: Path | None
             if not keyring:
                 await key_rotation.wait_for_key(keyring, file)
             if keyring:
-                nursery.start_soon(key_rotation.follow, keyring, file)
+                nursery.start_soon(key_rotation.follow_key_file, keyring, file)
         if not keyring:
             log.warning("gossip_not_encrypted", why="no --ml-secret-key-path, or an empty key")
         nursery.start_soon(gossip.run)
@@ -141,7 +141,7 @@ async def _leave(dataplane: DataPlane, controlplane: Supervisor) -> None:
 
 
 def _configure_gossip(settings: Settings) -> Config | None:
-    config = gossip_config.make(settings) if settings.membership else None
+    config = gossip_config.make_config(settings) if settings.membership else None
     if config is None:
         log.warning(
             "gossip_disabled", why="--ml-bindaddr or --ml-labels is empty: every candidate counts as alive"

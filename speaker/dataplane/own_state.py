@@ -47,7 +47,7 @@ class OwnState:
         self.metadata = MemberMetadata()
         """The metadata that was published last."""
 
-    def describe(self, now: float) -> MemberMetadata:
+    def build_metadata(self, now: float) -> MemberMetadata:
         """Return the metadata for this state, without settings and results of self-checks."""
         subnets = self.interfaces.subnets
         by_network = [by_version for state in self.network_ids for by_version in state.values()]
@@ -55,7 +55,9 @@ class OwnState:
         # One example stands for all VIPs of a network.  `failed`: its interfaces do not work.  `missing`:
         # this node has none of the interfaces that its L2Advertisements name.
         failed = {vip.network_id for vip in examples if self.interfaces.has_failed(vip, now)}
-        missing = {vip.network_id for vip in examples if subnets.lacks(vip.interfaces)} - failed
+        missing = {
+            vip.network_id for vip in examples if subnets.lacks_all_named_interfaces(vip.interfaces)
+        } - failed
         ipv4 = {name: ip_to_bytes(text) for text, name in self.addresses.items() if ":" not in text}
         # While this speaker is down, a peer responds with the node's first MAC address in each subnet.
         preferred = {names[0] for names in subnets.interfaces.values()}

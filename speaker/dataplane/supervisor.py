@@ -180,7 +180,7 @@ class Supervisor:
 
     async def _send_messages(self, stream: trio.abc.SendStream) -> str:
         # The outbox queues the data plane's reports.  A new control plane needs all state again.
-        self._outbox.mark_all()
+        self._outbox.request_all_snapshots()
         message: EncodedDataPlaneMessage = self._hello(self.starts)
         began = trio.current_time()
         while True:

@@ -1,7 +1,7 @@
 """Decides whether a node can serve a VIP: does its speaker run, its interface work, its kube-proxy forward?
 
-Each speaker tests its own node, and publishes the results by gossip.  `Availability.judge` turns them into
-one value for each node and network.  The election, balancing, BGP and the command `crier` all read that
+Each speaker tests its own node, and publishes the results by gossip.  `Availability.check_serving` turns them
+into one value for each node and network.  The election, balancing, BGP and the command `crier` all read that
 value.
 
 A *network ID* (`Vip.network_id`) is a hash of a set of interfaces and subnets, such as one VLAN.  A node that
@@ -42,7 +42,7 @@ class Serving(Enum):
     NO_KUBE_PROXY = "its kube-proxy does not work, but that of another node does"
 
     @property
-    def verdict(self) -> bool | None:
+    def can_serve(self) -> bool | None:
         """True if the node can serve, False if it cannot, and None if that is not known yet."""
         return None if self is Serving.UNCONFIRMED else self is Serving.YES
 
@@ -72,13 +72,13 @@ class Availability:
     """Pairs of a node and a network ID whose L2Advertisements name only interfaces that it never had."""
 
     @property
-    def working(self) -> AbstractSet[str]:
+    def working_nodes(self) -> AbstractSet[str]:
         """The nodes that gossip knows to work, with or without their speaker."""
         return (self.reachable or frozenset()) | self.away
 
     # ------------------------------------------------------------------------------ can a node serve?
 
-    def judge(self, node: str, network_id: int | None = None) -> Serving:
+    def check_serving(self, node: str, network_id: int | None = None) -> Serving:
         """Return whether a node can serve the VIPs of a network.
 
         `network_id` None: the packets come by a route or from another node, so the LAN does not matter.
@@ -124,7 +124,7 @@ class Availability:
         """Return whether the node's speaker runs, and an interface of the node works for this network."""
         return self.is_reachable(node) and node != self.stopping and self.has_interface(node, network_id)
 
-    def works(self, node: str, network_id: int) -> bool:
+    def can_get_packets(self, node: str, network_id: int) -> bool:
         """Return whether a node can get the packets for a VIP, with or without its speaker."""
         if node in self.away:
             return self.has_interface(node, network_id)
@@ -155,12 +155,12 @@ class Availability:
             away=select(lambda member: member.away),
             without_kube_proxy=select(lambda member: member.lacks_kube_proxy),
             kube_proxy_failed=select(lambda member: member.kube_proxy_failed),
-            unheard=pair_up((member.name, member.unheard) for member in available),
-            cut_off=pair_up((member.name, member.cut_off) for member in available),
-            missing=pair_up((member.name, member.missing) for member in available),
+            unheard=to_node_network_pairs((member.name, member.unheard) for member in available),
+            cut_off=to_node_network_pairs((member.name, member.cut_off) for member in available),
+            missing=to_node_network_pairs((member.name, member.missing) for member in available),
         )
 
 
-def pair_up(networks: Iterable[tuple[str, Iterable[int]]]) -> frozenset[tuple[str, int]]:
+def to_node_network_pairs(networks: Iterable[tuple[str, Iterable[int]]]) -> frozenset[tuple[str, int]]:
     """Return each node with each of its network IDs."""
     return frozenset((node, network_id) for node, network_ids in networks for network_id in network_ids)

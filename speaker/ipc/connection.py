@@ -22,7 +22,7 @@ from speaker.ipc.messages import (
     MessageError,
     PingMember,
 )
-from speaker.ipc.state_changes import shorten
+from speaker.ipc.state_changes import shorten_to_changes
 
 log = logs.get(__name__)
 
@@ -112,6 +112,6 @@ class DataPlaneConnection:
         """Encode the next message.  Of a long desired state, encode only what the data plane lacks."""
         if not isinstance(message, DesiredState):
             return messages.encode(message)
-        frame = messages.encode(shorten(self._sent_state, message))
+        frame = messages.encode(shorten_to_changes(self._sent_state, message))
         self._sent_state = message
         return frame

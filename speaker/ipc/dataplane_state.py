@@ -51,9 +51,9 @@ class DataPlaneState:
         # count as reachable.
         self.availability = Availability(frozenset() if self.hello.membership else None)
         if self.members is not None:
-            self.record(self.members)
+            self.store_report(self.members)
 
-    def record(
+    def store_report(
         self, message: Members | NodeAddresses | VipStatuses | VipChanges | BfdStatuses | DataPlaneHealth
     ) -> None:
         """Store a report in place of the last one of its kind."""
@@ -85,14 +85,14 @@ class DataPlaneState:
         self.vips = VipStatuses(generation, replace_entries(known, changed, changes.removed))
 
     @property
-    def joined(self) -> bool:
+    def may_respond(self) -> bool:
         """True if the data plane may respond for VIPs: it has reached a peer, or has waited long enough."""
         return not self.hello.membership or (self.members is not None and self.members.joined)
 
     @property
     def knows_members(self) -> bool:
         """True if the data plane knows all gossip members.  It may still wait before it responds for VIPs."""
-        return self.joined or (self.members is not None and self.members.complete)
+        return self.may_respond or (self.members is not None and self.members.complete)
 
     def can_serve(self) -> bool | None:
         """Return whether this node can serve packets that reach it; None if that is not known yet.
@@ -102,9 +102,9 @@ class DataPlaneState:
         """
         if not self.knows_members:
             return None
-        serving = self.availability.judge(self.hello.node)
+        serving = self.availability.check_serving(self.hello.node)
         # A speaker that stops is not reachable, but its node goes on serving.
-        return None if serving is Serving.NO_SPEAKER else serving.verdict
+        return None if serving is Serving.NO_SPEAKER else serving.can_serve
 
     def has_metallb_election(self, nodes: Container[str]) -> bool:
         """Return whether all speakers must elect owners by MetalLB's hash, because some speaker knows no
@@ -137,9 +137,9 @@ class DataPlaneState:
         The API knows speakers that `connectivity` leaves out: speakers that have not started yet, and
         speakers that gossip has forgotten in a long partition.
         """
-        if not self.hello.membership or not self.joined or not speakers:
+        if not self.hello.membership or not self.may_respond or not speakers:
             return False
-        working = self.availability.working | {self.hello.node}
+        working = self.availability.working_nodes | {self.hello.node}
         return Connectivity.count(speakers, working).side is not Side.MAJORITY
 
     @property
@@ -147,7 +147,7 @@ class DataPlaneState:
         return self.members.members if self.members is not None else ()
 
     @property
-    def own_bid(self) -> MedBid:
+    def own_med_bid(self) -> MedBid:
         """The MED that this speaker has published by gossip.  It outlives a control plane."""
         return next((each.bid for each in self.member_statuses if each.name == self.hello.node), MedBid())
 
@@ -163,7 +163,7 @@ class DataPlaneState:
     def vip_statuses(self) -> tuple[VipStatus, ...]:
         return self.vips.vips if self.vips is not None else ()
 
-    def reports_vip(self, vip: Vip) -> bool:
+    def should_report_vip(self, vip: Vip) -> bool:
         """Return True if this speaker should report a problem with a VIP.
 
         All speakers see the problem, but only two report it: the owner of the VIP, and the candidate that
@@ -174,7 +174,7 @@ class DataPlaneState:
         # `find_owner` elects among the remaining nodes that may own the VIP.
         return self.hello.node in owners | {find_owner(self.availability, others, vip.network_id)}
 
-    def reports_node(self, node: str, speakers: AbstractSet[str] = frozenset()) -> bool:
+    def should_report_node(self, node: str, speakers: AbstractSet[str] = frozenset()) -> bool:
         """Return True if this speaker should report a problem with a node.
 
         All speakers see the problem, but only one reports it: the speaker of that node, or, if that speaker

@@ -13,7 +13,9 @@ from speaker.ipc.messages import DesiredState, DesiredStateChanges
 from speaker.ipc.sorted_vips import find_changed_addresses, find_entries, is_worth_sending_changes
 
 
-def shorten(before: DesiredState | None, after: DesiredState) -> DesiredState | DesiredStateChanges:
+def shorten_to_changes(
+    before: DesiredState | None, after: DesiredState
+) -> DesiredState | DesiredStateChanges:
     """Return the message that takes a data plane from the state `before` to the state `after`."""
     # `after.vips` are VIPs with their own lists of candidates, which a message of changes cannot carry.
     if before is None or after.vips or _without_vips(before) != _without_vips(after):

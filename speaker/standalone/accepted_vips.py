@@ -103,11 +103,11 @@ class AcceptedVips:
             return  # it has come back in the meantime
         self._released.pop(address, None)
         try:
-            kernel.drop(address)
+            kernel.remove_from_loopback(address)
         except OSError as problem:
             log.warning("vip_not_removed", address=str(address), error=problem)
 
-    def stop(self) -> None:
+    def begin_draining(self) -> None:
         """Give running requests more time from now on, because the speaker stops and the service does not."""
         self._stopping = True
 
@@ -125,7 +125,7 @@ class AcceptedVips:
         They get lost if the interface is deleted and created again, or if a program sets all sysctls.
         """
         with suppress(OSError):  # there is no such interface at the moment
-            if kernel.silence_arp(self._interface):
+            if kernel.enable_strict_arp(self._interface):
                 log.info("arp_sysctls_set_again", interface=self._interface)
 
     def _forward(self, address: Address, old_owner: Address) -> None:
@@ -143,6 +143,6 @@ class AcceptedVips:
     def _add_or_extend(address: Address) -> None:
         """Add the address to `lo`, or extend its lifetime."""
         try:
-            kernel.accept(address)
+            kernel.add_to_loopback(address)
         except OSError as problem:
             log.error("vip_not_accepted", address=str(address), error=problem)

@@ -11,7 +11,6 @@ peers' addresses for gossip.  The messages are those between the two processes o
 
 With `needs_majority` (`--quorum`), a machine owns VIPs only while it reaches a majority of the peers.  That
 applies once it has seen a majority (`had_majority`), so that the first machine of a new cluster works alone.
-`Election.minimum` is the number of machines that it must reach, and `may_own` says whether it does.
 """
 
 from __future__ import annotations
@@ -52,7 +51,7 @@ from speaker.ipc.messages import (
 from speaker.metrics import Metrics
 from speaker.settings import ConflictPolicy
 from speaker.standalone.accepted_vips import AcceptedVips
-from speaker.standalone.election import Election, Machine, name_machine
+from speaker.standalone.election import Election, Machine, machine_name
 from speaker.standalone.kernel import Address
 from speaker.standalone.settings import Settings, VipSettings
 from speaker.standalone.status import Majority, StandaloneDocument, StandaloneVip
@@ -92,9 +91,9 @@ class Standalone:
         """
         self._settings, self._vips, self._me, self._interface = settings, vips, me, interface
         self._stop = stop
-        self.has_moved = False
+        self.has_changed_interface = False
         """True if this machine's address has moved to another interface."""
-        self._node = name_machine(me)
+        self._node = machine_name(me)
         self.accepted = AcceptedVips(interface)
         self.dataplane = DataPlane(
             DataPlaneSettings(
@@ -114,7 +113,7 @@ class Standalone:
         hello = Hello(messages.PROTOCOL, self._node, generation=0, membership=True, controlplane_starts=0)
         self._state = DataPlaneState(hello)
         """The newest reports of the data plane."""
-        peers = frozenset(map(name_machine, settings.peers))
+        peers = frozenset(map(machine_name, settings.peers))
         addresses = [vip.address for vip in vips]
         self._election = Election(self._node, peers, addresses, needs_majority=settings.needs_majority)
         self._majority_file = settings.state_dir / MAJORITY_FILE
@@ -175,9 +174,9 @@ class Standalone:
                 # The entries are encoded for a socket, so decode them.  `HEADER` is the length prefix.
                 decoded = messages.decode(messages.encode(message)[messages.HEADER :])
                 assert isinstance(decoded, messages.VipStatuses)
-                self._state.record(decoded)
+                self._state.store_report(decoded)
             elif not isinstance(message, Hello | messages.MemberPinged):
-                self._state.record(message)
+                self._state.store_report(message)
             if isinstance(message, Members):
                 self._wakeup.set()
             if isinstance(message, NodeAddresses) and not self._settings.interface:
@@ -206,9 +205,9 @@ class Standalone:
         """Stop if this machine's address has moved, for example to a bridge that a CNI plugin has created."""
         interfaces = {address.address: address.interface for address in report.addresses}
         interface = interfaces.get(str(self._me), self._interface)
-        if interface != self._interface and not self.has_moved:
+        if interface != self._interface and not self.has_changed_interface:
             log.warning("interface_changed", before=self._interface, now=interface)
-            self.has_moved = True
+            self.has_changed_interface = True
             self._stop()
 
     def _on_checked(self, address: Address, reason: str) -> None:
@@ -236,9 +235,9 @@ class Standalone:
         if election.had_majority and not had_majority and self._settings.needs_majority:
             self._remember_majority()
         self._report_obstacle()
-        self.dataplane.set_minimum_members(election.minimum)
+        self.dataplane.set_minimum_members(election.needed_peers)
         self.dataplane.set_ranks(election.ranks)
-        vips = election.candidates(machines, (self._interface,))
+        vips = election.list_vips_with_candidates(machines, (self._interface,))
         if vips != self._sent_vips:
             self._sent_vips = vips
             self._generation += 1
@@ -249,7 +248,9 @@ class Standalone:
         assert self.dataplane.gossip is not None
         for node in self.dataplane.gossip.nodes():
             if node.name != self._node:
-                yield Machine(node.name, dict(member_metadata.read(node.meta).ranks), node.reachable)
+                yield Machine(
+                    node.name, dict(member_metadata.decode_or_default(node.meta).ranks), node.reachable
+                )
 
     def _remember_majority(self) -> None:
         try:
@@ -261,11 +262,11 @@ class Standalone:
     def _report_obstacle(self) -> None:
         """Log why this machine can own no VIP, whatever its checks say."""
         election, text, remedy = self._election, "", ""
-        if self.dataplane.l2.carrier.lost(frozenset({self._interface}), trio.current_time()):
+        if self.dataplane.l2.carrier.have_all_failed(frozenset({self._interface}), trio.current_time()):
             text = f"interface {self._interface} has no carrier, is down or is part of a bridge"
-        elif not election.may_own:
+        elif not election.has_quorum:
             count = len(self._settings.peers)
-            text = f"{election.reachable} of {count} peers reachable, {election.minimum} needed"
+            text = f"{election.reachable} of {count} peers reachable, {election.needed_peers} needed"
             remedy = f"for a new cluster with this machine alone, remove {self._majority_file} and restart"
         if text != self._logged_obstacle:
             if text:
@@ -301,7 +302,7 @@ class Standalone:
             joined=self.dataplane.ownership.may_respond,
             majority=Majority(
                 reachable=self._election.reachable,
-                needed=self._election.minimum,
+                needed=self._election.needed_peers,
                 peers=len(self._settings.peers),
             ),
             members=[msgspec.structs.asdict(member) for member in self._state.member_statuses],

@@ -42,11 +42,11 @@ class Machine:
 
     name: str
     ranks: Mapping[int, int] = field(default_factory=dict)
-    """Its rank for each VIP, by `number_vip`."""
+    """Its rank for each VIP, by `vip_id`."""
     reachable: bool = True
 
 
-def name_machine(address: Address) -> str:
+def machine_name(address: Address) -> str:
     """Return the gossip name of a peer: its address, with dashes in place of IPv6's colons.
 
     Reports list who replied for a VIP by speaker name or MAC address, and tell the two apart by the colon.
@@ -54,7 +54,7 @@ def name_machine(address: Address) -> str:
     return str(address).replace(":", "-")
 
 
-def number_vip(address: Address) -> int:
+def vip_id(address: Address) -> int:
     """Return the number of a VIP in gossip metadata.  It is the same on all machines."""
     return zlib.crc32(address.packed)
 
@@ -95,13 +95,13 @@ class Election:
         return find_majority(len(self._peers))
 
     @property
-    def minimum(self) -> int:
+    def needed_peers(self) -> int:
         """Number of reachable peers that this machine needs to own a VIP."""
         return self.majority if self._needs_majority and self.had_majority else 1
 
     @property
-    def may_own(self) -> bool:
-        return self.reachable >= self.minimum
+    def has_quorum(self) -> bool:
+        return self.reachable >= self.needed_peers
 
     def update(self, passing: AbstractSet[Address], machines: Iterable[Machine]) -> None:
         """Decide about this machine's ranks.
@@ -112,10 +112,10 @@ class Election:
         self.reachable = 1 + sum(other.reachable and other.name in self._peers for other in others)
         self.had_majority = self.had_majority or self.reachable >= max(2, self.majority)
         for address in self._vips:
-            number = number_vip(address)
+            number = vip_id(address)
             ranks = [other.ranks[number] for other in others if number in other.ranks]
             is_candidate = self.ranks.get(number, FAILING) < FAILING
-            if not self.may_own:
+            if not self.has_quorum:
                 # With its old rank, it would take the VIP back from the majority when it returns.
                 self.ranks.pop(number, None)
             elif address in passing and not is_candidate:
@@ -123,14 +123,16 @@ class Election:
             elif address not in passing and is_candidate:
                 self.ranks[number] = _rank_before_failing(ranks)
 
-    def candidates(self, machines: Iterable[Machine], interfaces: tuple[str, ...]) -> tuple[Vip, ...]:
+    def list_vips_with_candidates(
+        self, machines: Iterable[Machine], interfaces: tuple[str, ...]
+    ) -> tuple[Vip, ...]:
         """Return the VIPs that have candidates.  `interfaces`: the interfaces that announce them here."""
         ranks = {other.name: other.ranks for other in machines if other.reachable} | {self._me: self.ranks}
         vips: list[Vip] = []
         for address in self._vips:
-            number = number_vip(address)
+            number = vip_id(address)
             order = sorted((ranks[name][number], name) for name in ranks if number in ranks[name])
-            if order and self.may_own:
+            if order and self.has_quorum:
                 # If any machine is healthy, only the healthy ones are listed.  Otherwise the failing ones
                 # are.
                 has_healthy = order[0][0] < FAILING

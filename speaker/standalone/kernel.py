@@ -5,8 +5,8 @@ interface.  The address has a lifetime of a few seconds, which the speaker exten
 kernel removes it if the speaker is killed, is stopped or hangs.
 
 The kernel must neither reply to ARP requests for the address nor use it in requests of its own, because it
-would go on after the speaker has failed.  So `silence_arp` sets two sysctls of the interface, as kube-proxy
-does with `strictARP`.  IPv6 needs no such setting.
+would go on after the speaker has failed.  So `enable_strict_arp` sets two sysctls of the interface, as
+kube-proxy does with `strictARP`.  IPv6 needs no such setting.
 
 This code runs in the data plane's process, which must not import pyroute2 (docs/dependencies.md).
 """
@@ -57,7 +57,7 @@ _ALL_BUT_LISTENING: Final = 0xFFF & ~(1 << 10)
 """A mask with one bit for each TCP state.  TCP_LISTEN is 10."""
 
 
-def accept(address: Address) -> None:
+def add_to_loopback(address: Address) -> None:
     """Accept packets for this address for the next `LIFETIME` seconds.  Raises OSError if that fails."""
     # struct ifa_cacheinfo.  The preferred lifetime of 0 makes the address deprecated, so that it is never the
     # source address of a new connection.
@@ -66,7 +66,7 @@ def accept(address: Address) -> None:
     _request(_NEWADDR, _CREATE | _REPLACE, _on_loopback(address) + more)
 
 
-def drop(address: Address) -> None:
+def remove_from_loopback(address: Address) -> None:
     """Accept no more packets for this address.  Raises OSError if that fails."""
     try:
         _request(_DELADDR, 0, _on_loopback(address))
@@ -75,7 +75,7 @@ def drop(address: Address) -> None:
             raise
 
 
-def silence_arp(interface: str) -> bool:
+def enable_strict_arp(interface: str) -> bool:
     """Let the kernel use only the interface's own addresses in ARP messages.
 
     Return False if this is set already.  Raises OSError if it cannot be set.
@@ -111,7 +111,7 @@ def close_connections(address: Address) -> int:
             query = _DIAG_REQUEST.pack(family, socket.IPPROTO_TCP, 0, _ALL_BUT_LISTENING, bytes(48))
             connections = netlink.dump(sock, _DIAG_BY_FAMILY, query, is_wanted)  # a server may have very many
             if connections:
-                accept(address)  # the kernel sends the resets from it
+                add_to_loopback(address)  # the kernel sends the resets from it
             for message in connections:
                 identity = _DIAG_SOCKET.unpack_from(message.body)[2]
                 query = _DIAG_REQUEST.pack(family, socket.IPPROTO_TCP, 0, 0, identity)

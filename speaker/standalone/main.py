@@ -33,7 +33,7 @@ from speaker.dataplane.peers import gossip_config, key_rotation
 from speaker.settings import PROGRAM
 from speaker.standalone import kernel, key
 from speaker.standalone.control import Standalone
-from speaker.standalone.election import name_machine
+from speaker.standalone.election import machine_name
 from speaker.standalone.kernel import Address
 from speaker.standalone.settings import Settings, VipSettings, find_without_effect, parse
 
@@ -65,11 +65,11 @@ async def serve(settings: Settings, vips: Sequence[VipSettings], keyring: Keyrin
                 why="--failover-time: without Kubernetes, a move by mistake would end all open connections",
                 in_use=DEFAULT_FAILOVER_TIME,
             )
-        # Set `arp_ignore` and `arp_announce`, so that the kernel does not reply for the VIPs on `lo`.
-        changed = kernel.silence_arp(interface)
+        # The kernel must not reply to ARP for the VIPs on `lo`.
+        changed = kernel.enable_strict_arp(interface)
         # `watch` enables gossip's fast failure detector, and `ping_hosts` its pings of the members' hosts.
         config = Config.lan(
-            name=name_machine(me),
+            name=machine_name(me),
             bind=(str(me), settings.gossip_port),
             keyring=keyring,
             watch=True,
@@ -84,7 +84,7 @@ async def serve(settings: Settings, vips: Sequence[VipSettings], keyring: Keyrin
         program.start_soon(_gossip, standalone.dataplane, gossiping)
         program.start_soon(standalone.run)
         if settings.key_file is not None:
-            program.start_soon(key_rotation.follow, keyring, settings.key_file, key.derive)
+            program.start_soon(key_rotation.follow_key_file, keyring, settings.key_file, key.derive)
         program.start_soon(
             serve_once_port_is_free, standalone.handlers(), str(settings.status_address), settings.status_port
         )
@@ -93,7 +93,7 @@ async def serve(settings: Settings, vips: Sequence[VipSettings], keyring: Keyrin
         program.start_soon(gc_tuning.collect_regularly, COLLECT_INTERVAL)
         log.info(
             "started",
-            node=name_machine(me),
+            node=machine_name(me),
             vips=[str(vip.address) for vip in vips],
             interface=interface,
             arp_sysctls="changed" if changed else "as they were",
@@ -101,14 +101,14 @@ async def serve(settings: Settings, vips: Sequence[VipSettings], keyring: Keyrin
         await asked_to_stop.wait()
         # Unless this speaker starts again at once, another machine takes over.  So give running requests time
         # to finish before the VIPs are removed.
-        if not standalone.has_moved:
-            standalone.accepted.stop()
+        if not standalone.has_changed_interface:
+            standalone.accepted.begin_draining()
         await standalone.dataplane.leave()
         gossiping.cancel()  # otherwise the other machines would find this machine again
         await standalone.accepted.remove_all()
         log.info("stopped")
         program.cancel_scope.cancel()
-    return standalone.has_moved
+    return standalone.has_changed_interface
 
 
 def _check_subnets(vips: Sequence[VipSettings], interface: str) -> None:
@@ -139,7 +139,7 @@ def _read_key(settings: Settings) -> bytes:
     if settings.key_file is None:
         return b""
     try:
-        secret = gossip_config.read(settings.key_file)
+        secret = gossip_config.read_small_file(settings.key_file)
     except OSError as problem:
         raise SettingsError(f"--key-file: {settings.key_file}: {problem.strerror}") from None
     if not text_lines(secret):
@@ -184,7 +184,7 @@ def main(arguments: Sequence[str]) -> None:
         # Test both capabilities early: a packet socket needs NET_RAW, and removing an address NET_ADMIN.
         socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0).close()
         for vip in vips:
-            kernel.drop(vip.address)
+            kernel.remove_from_loopback(vip.address)
     except OSError as problem:
         sys.stderr.write(f"{PROGRAM}: {problem.strerror}; add the capabilities NET_ADMIN and NET_RAW\n")
         raise SystemExit(1) from None

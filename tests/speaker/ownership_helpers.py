@@ -89,7 +89,7 @@ def receive_record_from(ownership: Ownership, speaker: str, now: float, address:
 
 
 def record_of(ownership: Ownership, address: str = VIP) -> Record | None:
-    vip = ownership.vip(address)
+    vip = ownership.vip_state(address)
     return vip.record if vip is not None else None
 
 
@@ -112,6 +112,6 @@ def events(effects: Iterable[Effect]) -> list[tuple[str, str]]:
 
 
 def phase_of(ownership: Ownership, address: str = VIP) -> type:
-    vip = ownership.vip(address)
+    vip = ownership.vip_state(address)
     assert vip is not None
     return type(vip.phase)

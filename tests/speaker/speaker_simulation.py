@@ -426,12 +426,12 @@ class SpeakerSimulation(Simulation):
     # -------------------------------------------------------------------------------- the core's effects
 
     def _act(self, speaker: Speaker, effects: Iterable[Effect]) -> None:
-        decided = speaker.ownership.decided
+        decided = speaker.ownership.decision_count
         for effect in effects:
             self._perform_effect(speaker, effect)
         if speaker.host is None:
             return
-        if speaker.ownership.decided != decided:
+        if speaker.ownership.decision_count != decided:
             self._look()
         self._end_if_stopped(speaker)
         self._arm(speaker)

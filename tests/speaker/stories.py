@@ -353,7 +353,7 @@ class Story(SpeakerSimulation):
             self._came.setdefault((address, node), self.now)
         for name in side.intersection(self.responders(address)):
             record = self.speakers[name].ownership.record(address)
-            first = self.speakers[name].ownership.entries(address)[:1]
+            first = self.speakers[name].ownership.desired_entries(address)[:1]
             if record.version == 1 and first and first[0].candidates[0] != record.node:
                 self._without_record.add((address, record.node))
 
@@ -419,7 +419,8 @@ class Story(SpeakerSimulation):
             for name, speaker in running.items()
             if name in candidates
         ) and all(
-            {name for entry in speaker.ownership.entries(address) for name in entry.candidates} == candidates
+            {name for entry in speaker.ownership.desired_entries(address) for name in entry.candidates}
+            == candidates
             for speaker in running.values()
         )
 

@@ -3,7 +3,7 @@
 Speaker a takes these steps from an EndpointSlice to the kernel, and each can work incrementally:
 
 1. `L2Planner` lists the candidates of each VIP, which are the nodes that may own it.
-2. The desired state carries them to the data plane; `shorten` reduces it to the changes.
+2. The desired state carries them to the data plane; `shorten_to_changes` reduces it to the changes.
 3. The data plane decodes it, and reports each VIP's owner.
 4. `AnnouncedServices` derives the Services of this node from the report.
 5. `WantedContents` and `Balancer` compute the BPF maps that keep and spread connections.
@@ -50,7 +50,7 @@ from speaker.ipc.messages import (
     VipChanges,
 )
 from speaker.ipc.sorted_vips import find_changed_addresses, find_entries, replace_entries
-from speaker.ipc.state_changes import shorten
+from speaker.ipc.state_changes import shorten_to_changes
 from tests.speaker.controlplane.builders import (
     ad_object,
     configuration,
@@ -116,9 +116,9 @@ class Speaker:
     def __init__(self):
         self.planner = L2Planner("a", ServiceOptions())
         self.dataplane = DataPlane(DataPlaneSettings("a"), None, Excluded(()))
-        self.dataplane.l2.layer2.interfaces = lambda _: ("eth0",)
+        self.dataplane.l2.layer2.list_responding_interfaces = lambda _: ("eth0",)
         self.reported = DataPlaneState(hello_of("a", membership=False))
-        self.reported.record(NodeAddresses((InterfaceAddress("10.20.30.250", "eth0"),)))
+        self.reported.store_report(NodeAddresses((InterfaceAddress("10.20.30.250", "eth0"),)))
         self.announced = AnnouncedServices("a")
         self.maps = self.new_maps()
         self.balancer = self.new_balancer()
@@ -126,7 +126,9 @@ class Speaker:
         self.message_types = []
 
     def new_balancer(self):
-        return Balancer(self.reported, Mock(find_serving=lambda: frozenset(NODES)), lambda: None)
+        return Balancer(
+            self.reported, Mock(find_nodes_taking_new_flows=lambda: frozenset(NODES)), lambda: None
+        )
 
     def new_maps(self):
         return WantedContents(Paths("a", 1, random.Random(0)), self.reported, replies_to_pings=True)
@@ -135,10 +137,10 @@ class Speaker:
         self.plan = self.planner.plan(cluster_view)
         if self.sent is None or self.plan.grouped != self.sent.grouped:
             state = DesiredState(self.sent.generation + 1 if self.sent else 1, (), grouped=self.plan.grouped)
-            down, self.sent = shorten(self.sent, state), state
+            down, self.sent = shorten_to_changes(self.sent, state), state
             await self.dataplane.handle(transmit(down, messages.decode_from_controlplane))
             up = transmit(await self.dataplane.reports._vips(), messages.decode)
-            self.reported.record(up)
+            self.reported.store_report(up)
             self.message_types.append((type(down), type(up)))
         self.announced.update(self.plan, self.sent.generation, self.reported)
         await fill(self.maps, self.plan)
@@ -158,7 +160,7 @@ async def fill(maps, l2_plan):
 
 def describe(state):
     examples = {network: set(by_length) for network, by_length in state.network_ids.items()}
-    return state.entries, state.texts, state.blocks, state.lans, examples
+    return state.entries, state.vip_text_by_bytes, state.blocks, state.vip_subnets, examples
 
 
 async def check_against_a_fresh_start(speaker, cluster_view):
@@ -206,7 +208,7 @@ async def test_an_endpoint_costs_only_the_work_for_its_service(autojump_clock, m
     # These functions run once for each Service or VIP that a step handles.  There are 150 Services.
     steps = [
         (speaker.planner, "_plan_service"),
-        (speaker.dataplane.ownership, "entries"),
+        (speaker.dataplane.ownership, "desired_entries"),
         (speaker.dataplane.reports._vip_report, "_status"),
         (announced_services, "_read_state"),
         (speaker.maps._service_reader, "_add_service"),

@@ -70,7 +70,7 @@ class Scenario(SpeakerSimulation):
         return speaker
 
     def _describe(self, speaker: Speaker, effects: Sequence[Effect]) -> None:
-        vip = speaker.ownership.vip(self.state.vips[0].address)
+        vip = speaker.ownership.vip_state(self.state.vips[0].address)
         written = vip.record if vip is not None and vip.written_at == self.now else None
         lines = [f"{speaker.host.name} {line}" for line in describe(effects, written)]
         self.lines += [line for line in lines if line not in self.lines]  # it repeats queries

@@ -60,7 +60,7 @@ class Alternatives:
 
         `options`: the speaker's flags, which say whether nodes labeled as excluded from load balancers count.
         """
-        working = [nodes[name] for name in sorted(nodes.keys() & others.working)]
+        working = [nodes[name] for name in sorted(nodes.keys() & others.working_nodes)]
         staying = (node for node in working if node.name in others.serving and not node.leaving)
         # `drained` has the Service addresses that `crier drain` moves off a node.  `Substitutes` omits a node
         # that has any.  But such a node still announces routes, so clear the field.
@@ -126,7 +126,9 @@ class OtherNodesWatch:
 
     def _find(self) -> OtherNodes:
         nodes = self._dataplane.availability
-        working = nodes.working - {self._dataplane.hello.node}
-        # `verdict` is True if the node's kube-proxy works, or no node has one; None while it is starting.
-        serving = {name for name in working if nodes.is_reachable(name) and nodes.judge(name).verdict}
+        working = nodes.working_nodes - {self._dataplane.hello.node}
+        # `can_serve` is True if the node's kube-proxy works, or no node has one; None while it is starting.
+        serving = {
+            name for name in working if nodes.is_reachable(name) and nodes.check_serving(name).can_serve
+        }
         return OtherNodes(working, serving, self._find_persistent_peers())

@@ -221,9 +221,9 @@ class BgpController:
             self._serving_nodes = frozenset()
         else:
             nodes = self._dataplane.availability
-            # `verdict` is True only if the node's kube-proxy is not in doubt.
+            # `can_serve` is True only if the node's kube-proxy is not in doubt.
             self._serving_nodes = frozenset(
-                name for name in nodes.reachable or () if nodes.judge(name).verdict
+                name for name in nodes.reachable or () if nodes.check_serving(name).can_serve
             )
         return self._serving_nodes != before
 

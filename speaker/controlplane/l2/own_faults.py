@@ -4,8 +4,9 @@ A fault concerns the whole node, such as a broken kube-proxy, or one *network*: 
 interfaces and subnets, identified by a hash, the `network_id`.  A *group* is a set of nodes that may own the
 same VIPs.
 
-The speakers find these faults elsewhere, and `Availability` has the results.  Its method `judge` returns a
-node's fault as a member of the enum `Serving`, whose name is the fault's code and whose value is its text.
+The speakers find these faults elsewhere, and `Availability` has the results.  Its method `check_serving`
+returns a node's fault as a member of the enum `Serving`, whose name is the fault's code and whose value is
+its text.
 """
 
 from __future__ import annotations
@@ -35,16 +36,16 @@ def list_own_faults(dataplane: DataPlaneState, grouped: GroupedVips) -> tuple[Ca
         return ()
     # By network ID; None is the whole node.
     faults: dict[int | None, CannotServe] = {}
-    # `can_serve` is `judge` without a network, except that it returns None while the result is uncertain:
-    # when the speaker starts or stops, or kube-proxy restarts.  Report only a certain fault.
+    # `can_serve` is `check_serving` without a network, except that it returns None while the result is
+    # uncertain: when the speaker starts or stops, or kube-proxy restarts.  Report only a certain fault.
     if dataplane.can_serve() is False:
-        serving = availability.judge(node)
+        serving = availability.check_serving(node)
         faults[None] = CannotServe(serving.name.lower(), serving.value)
     # The first VIP of each group serves as the example in the message.
     first_vip_by_group = {vip.group: vip.address for vip in reversed(grouped.vips)}
     for index, address in first_vip_by_group.items():
         group = grouped.groups[index]
-        serving = availability.judge(node, group.network_id)
+        serving = availability.check_serving(node, group.network_id)
         # `tiers` has the nodes that may own the group's VIPs, in sets of equal preference.
         if serving in _NETWORK_FAULTS and any(node in tier for tier in group.tiers):
             interfaces = _list_interfaces(dataplane, group)

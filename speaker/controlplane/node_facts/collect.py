@@ -81,7 +81,7 @@ class FactCollector:
         the annotation.  `is_needed` is True if the caller already knows of such a program.
         """
         facts = self.collect()
-        if facts is None or not self._dataplane.joined:
+        if facts is None or not self._dataplane.may_respond:
             return None
         # Gossip shows which speakers are older.  Without gossip, an older speaker is one that has no Lease.
         if self._dataplane.hello.membership:
@@ -101,5 +101,5 @@ class FactCollector:
             if not isinstance(user, NodeAddress) or user.node != self._node
         )
         # Only two speakers verify each VIP: its owner, and the node that would take it over.
-        reports = self._dataplane.reports_vip
+        reports = self._dataplane.should_report_vip
         return tuple(sorted(address for address in claimed if any(map(reports, plan.find_vips(address)))))

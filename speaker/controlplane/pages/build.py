@@ -125,7 +125,7 @@ class Snapshot:
             routes: the plan for BGP.
         """
         decisions = routes.decisions if routes else {}
-        head = replace(head, joined=self._dataplane.joined, time=unix_time(), view=view)
+        head = replace(head, joined=self._dataplane.may_respond, time=unix_time(), view=view)
         head = replace(head, cannot_serve=list_own_faults(self._dataplane, self._plan.grouped))
         vips: Iterable[GroupedVip] = self._plan.grouped.vips
         if view == "own":
@@ -228,7 +228,7 @@ class Snapshot:
         unable = frozenset(
             node
             for node in availability.list_impaired()
-            if not availability.judge(node, group.network_id).verdict
+            if not availability.check_serving(node, group.network_id).can_serve
         )
         return CandidateGroup(group.tiers, unable)
 

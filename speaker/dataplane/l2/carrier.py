@@ -69,7 +69,7 @@ class CarrierMonitor:
             if not any((key[0], size) in self._works_since for size in (IPV4, IPV6)):
                 del self._reaches[key[0]]
 
-    def works(self, name: str, now: float, size: int = IPV4) -> bool:
+    def is_usable(self, name: str, now: float, size: int = IPV4) -> bool:
         """Return whether an interface works, and has worked for `SETTLE_TIME` if it had failed.
 
         `size`: length of the IP addresses.
@@ -77,7 +77,7 @@ class CarrierMonitor:
         since = self._works_since.get((name, size))
         return since is not None and now >= since + SETTLE_TIME
 
-    def lost(self, interfaces: Interfaces, now: float, size: int = IPV4) -> bool:
+    def have_all_failed(self, interfaces: Interfaces, now: float, size: int = IPV4) -> bool:
         """Return whether this node had some of these interfaces and none of them works now.
 
         `interfaces` None means all, but not those of pods, and tunnels only if nothing else exists.
@@ -89,7 +89,7 @@ class CarrierMonitor:
         if interfaces is None:
             cables = [name for name in selected if self._reaches[name] == Reach.LAN]
             selected = cables or [name for name in selected if self._reaches[name] == Reach.TUNNEL]
-        return bool(selected) and not any(self.works(name, now, size) for name in selected)
+        return bool(selected) and not any(self.is_usable(name, now, size) for name in selected)
 
     def next_deadline(self) -> float:
         """Return the time at which the next interface has worked long enough, or infinity.

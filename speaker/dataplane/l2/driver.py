@@ -1,7 +1,7 @@
 """Reads frames from the interfaces, and sends ARP and NDP replies and gratuitous ARP.
 
 For an ARP request, `_handle_frames` reads the frame and sends the reply that `respond.respond_arp` builds.
-After a takeover, `schedule_gratuitous` queues the gratuitous ARP, and `flush` sends it.
+After a takeover, `schedule_gratuitous` queues the gratuitous ARP, and `flush_gratuitous` sends it.
 
 `Layer2` has the state and builds the frames; this driver owns the sockets.  "Gratuitous ARP" includes the
 unsolicited neighbor advertisement of IPv6.  An *ARP ping* is a unicast request for another node's own
@@ -107,9 +107,9 @@ class Layer2Driver:
         self.lan_links: tuple[Link, ...] = ()
         """The interfaces that lead to a LAN, sorted by index."""
         self.gateways: frozenset[Gateway] = frozenset()
-        self.lans: AbstractSet[Subnet] = frozenset()
+        self.vip_subnets: AbstractSet[Subnet] = frozenset()
         """The subnets with VIPs.  One in which this node loses its interface enters `subnets.lost`."""
-        self.counted: set[bytes] = set()
+        self.vips_with_new_counts: set[bytes] = set()
         """VIPs whose frame counters have changed since the set was last cleared."""
         self._on_used, self._on_node_replied = on_used, on_node_replied
         self._on_link_event, self._on_links_changed = on_link_event, on_links_changed
@@ -171,7 +171,7 @@ class Layer2Driver:
 
     def count_frames(self) -> int:
         """Return the number of frames that this node has received from the LANs with VIPs."""
-        names = {name for lan in self.lans for name in self.subnets.interfaces.get(lan, ())}
+        names = {name for lan in self.vip_subnets for name in self.subnets.interfaces.get(lan, ())}
         return count_received(names or {link.name for link in self.lan_links})
 
     def stop_gratuitous(self, address: bytes) -> None:
@@ -196,7 +196,7 @@ class Layer2Driver:
         address as its sender, if the node has one in the subnet.
         """
         is_sent = False
-        for send in self.layer2.resolve(address, interfaces):
+        for send in self.layer2.build_requests(address, interfaces):
             # If no normal request is possible, send the prepared ARP probe or neighbor solicitation.
             if (len(address) == IPV4 and self._request(address, send.link)) or self._send_once([send]):
                 is_sent = True
@@ -211,7 +211,7 @@ class Layer2Driver:
 
     def resolve_node(self, address: bytes, mac: bytes, interfaces: Interfaces = None) -> None:
         """Send an ARP ping to another node.  `on_node_replied` reports the reply."""
-        self._send_once(self.layer2.resolve(address, interfaces, mac))
+        self._send_once(self.layer2.build_requests(address, interfaces, mac))
 
     def refresh_neighbour(self, address: bytes, macs: Iterable[bytes]) -> None:
         """Let this kernel learn the MAC address of a returning node at once.
@@ -239,12 +239,14 @@ class Layer2Driver:
                     sent = self._send(sockets, frame) or sent
         return sent
 
-    def flush(self) -> int:
+    def flush_gratuitous(self) -> int:
         """Send the gratuitous ARP that is due, for at most `MAX_SENDS` VIPs.  Return the number of attempts.
 
         Frames that do not fit into a socket's buffer wait for the next call.
         """
-        self._unsent.extend(self.layer2.due(trio.current_time(), MAX_SENDS - len(self._unsent)))
+        self._unsent.extend(
+            self.layer2.pop_due_gratuitous(trio.current_time(), MAX_SENDS - len(self._unsent))
+        )
         count = len(self._unsent)
         with contextlib.suppress(Full):
             while self._unsent:
@@ -262,7 +264,7 @@ class Layer2Driver:
                 sockets.send(frame)
                 if counters is not None:
                     counters.gratuitous_sent += 1
-                    self.counted.add(gratuitous.address)
+                    self.vips_with_new_counts.add(gratuitous.address)
         except OSError as problem:  # netlink reports the cause
             log.info("announcement_not_sent", interface=sockets.link.name, error=problem)
 
@@ -300,7 +302,7 @@ class Layer2Driver:
             self._on_addresses(addresses)  # first: the speaker must not respond for them on a new interface
         routes, self.gateways = read_routes()
         # The interfaces that can announce VIPs: up, not excluded, and no port of a bridge or bond.
-        links = self._table.qualified(routes)
+        links = self._table.list_usable_links(routes)
         self.lan_links = tuple(link for link in links if link.on_lan)
         self._apply(self.layer2.set_links(links, now))
         self.carrier.update(links, now)
@@ -318,8 +320,8 @@ class Layer2Driver:
         """
         interfaces = self._table.subnets(routes)
         in_subnets = {name for names in interfaces.values() for name in names}
-        ipv4 = {name for name in in_subnets if self.carrier.works(name, now, IPV4)}
-        ipv6 = {name for name in in_subnets if self.carrier.works(name, now, IPV6)}
+        ipv4 = {name for name in in_subnets if self.carrier.is_usable(name, now, IPV4)}
+        ipv6 = {name for name in in_subnets if self.carrier.is_usable(name, now, IPV6)}
         for subnet, names in interfaces.items():
             if len(names) > 1:
                 working, routed = ipv4 if subnet.size == IPV4 else ipv6, self._find_route(subnet)
@@ -328,7 +330,7 @@ class Layer2Driver:
         # A subnet with VIPs stays lost, with its former interfaces, until an interface is in it again.
         lost = {subnet: names for subnet, names in self.subnets.lost.items() if subnet not in interfaces}
         newly_lost = find_lost(self.subnets.interfaces, interfaces)
-        lost |= {subnet: names for subnet, names in newly_lost.items() if subnet in self.lans}
+        lost |= {subnet: names for subnet, names in newly_lost.items() if subnet in self.vip_subnets}
         return Subnets(
             interfaces,
             working=frozenset(ipv4 | ipv6),
@@ -353,7 +355,7 @@ class Layer2Driver:
             deadline = trio.current_time() + _FULL_PAUSE if self._unsent else self.layer2.next_deadline()
             await self._gratuitous_due.wait(deadline)
             began = trio.current_time()
-            self.flush()
+            self.flush_gratuitous()
             await sleep_as_long_as_worked(began)
 
     async def _reopen_failed(self) -> None:
@@ -407,7 +409,7 @@ class Layer2Driver:
             if isinstance(response, Reply):
                 counter = counters[response.address]
                 counter.requests_received += 1
-                self.counted.add(response.address)
+                self.vips_with_new_counts.add(response.address)
                 if self._send(sockets, response.frame):
                     counter.responses_sent += 1
             # Another host or speaker uses a VIP.  Its frame may also be a request that needs a reply.

@@ -27,8 +27,7 @@ class LinkState(msgspec.Struct, frozen=True):
 
         If several nodes report a subnet with the VIP (`in_subnet`), the first of `vip.subnets` (the subnets
         of its LAN) that is also in `self.subnets` (this node's) decides: the preferred interface there must
-        work.  Otherwise, any interface that the L2Advertisements allow will do: `carrier.lost` is True if
-        this node had some of them, and none works `now`.
+        work.  Otherwise, any interface that the L2Advertisements allow will do.
 
         An interface works if it has a carrier, and for IPv6 also a link-local address.  After a failure, it
         must have had them for a second.
@@ -38,9 +37,9 @@ class LinkState(msgspec.Struct, frozen=True):
             None if vip.interfaces is None else frozenset(vip.interfaces),
         )
         if vip.in_subnet:
-            return not self.subnets.works(address, names, parse_subnets(vip.subnets))
+            return not self.subnets.has_working_interface(address, names, parse_subnets(vip.subnets))
         # A node reports a failure to its peers for all VIPs with the same `network_id`, a hash of their
         # interfaces and subnets.  VIPs that may use any interface have the ID 0, in both IP versions.  A
         # fault of IPv6 alone must not move the IPv4 VIPs, so the state of IPv4 decides for that ID.
         # The last argument gives the IP version as the length of an address: `IPV4` is 4 bytes.
-        return self.carrier.lost(names, now, len(address) if vip.network_id else IPV4)
+        return self.carrier.have_all_failed(names, now, len(address) if vip.network_id else IPV4)

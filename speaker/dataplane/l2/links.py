@@ -240,7 +240,7 @@ class LinkTable:
         if self._dumped is not None:
             self._dumped.add((index, address))
 
-    def qualified(self, routes: Mapping[int, AbstractSet[Subnet]] = NO_ROUTES) -> tuple[Link, ...]:
+    def list_usable_links(self, routes: Mapping[int, AbstractSet[Subnet]] = NO_ROUTES) -> tuple[Link, ...]:
         """Return the interfaces on which VIPs are announced, sorted by index.  `routes`: see `subnets`."""
         topology = self._find_topology(routes)
         links = (self._qualify(self._links[index], topology) for index in sorted(self._not_excluded))

@@ -219,7 +219,9 @@ class Layer2:
                 sends.append(Transmission(interface.link, address, (ndp.probe(mac, address),)))
         return effects, sends
 
-    def resolve(self, address: bytes, interfaces: Interfaces, receiver: bytes = b"") -> list[Transmission]:
+    def build_requests(
+        self, address: bytes, interfaces: Interfaces, receiver: bytes = b""
+    ) -> list[Transmission]:
         """Build an ARP request that shows which hosts have an address, and changes no neighbor table.
 
         `receiver`: the MAC address for a unicast request.  If empty, all hosts get the request.
@@ -246,7 +248,7 @@ class Layer2:
     def next_deadline(self) -> float:
         return self._schedule.next_deadline()
 
-    def due(self, now: float, limit: int) -> list[Transmission]:
+    def pop_due_gratuitous(self, now: float, limit: int) -> list[Transmission]:
         """Return at most `limit` transmissions of gratuitous ARP that are due, new VIPs first."""
         sends: list[Transmission] = []
         for address, index in self._schedule.due(now, limit):
@@ -271,7 +273,7 @@ class Layer2:
         """Return the multicast groups that the interface needs."""
         return self._interfaces[index].groups.keys()
 
-    def interfaces(self, address: bytes) -> tuple[str, ...]:
+    def list_responding_interfaces(self, address: bytes) -> tuple[str, ...]:
         """Return the names of the interfaces that respond for an address, sorted."""
         interfaces = self._interfaces.values()
         return tuple(

@@ -43,7 +43,7 @@ class Subnets:
     lost: Mapping[Subnet, tuple[str, ...]] = field(default_factory=dict)
     """The subnets of LANs with VIPs that this node has lost, with the interfaces that it had there."""
 
-    def pairs(self) -> frozenset[tuple[Subnet, str]]:
+    def list_subnet_interface_pairs(self) -> frozenset[tuple[Subnet, str]]:
         """Return each subnet with each of its interfaces, for the report to other nodes.
 
         A subnet that is lost, or in which no interface works, also appears with the name "".
@@ -86,7 +86,7 @@ class Subnets:
         closest = min(similar, key=lambda other: abs(other.prefix - subnet.prefix), default=None)
         return self.interfaces[closest] if closest is not None else ()
 
-    def select(
+    def select_interfaces(
         self, address: bytes, interfaces: Interfaces, *, in_subnet: bool, lan: Sequence[Subnet] = ()
     ) -> Interfaces:
         """Return the interfaces that respond for a VIP; None means all.
@@ -115,15 +115,17 @@ class Subnets:
                 return names
         return ()
 
-    def lacks(self, named: Iterable[str] | None) -> bool:
+    def lacks_all_named_interfaces(self, named: Iterable[str] | None) -> bool:
         """Return whether L2Advertisements name interfaces, and this node has none of them."""
         if named is None:
             return False
         interfaces = frozenset(named)
         return not any(is_selected(name, interfaces) for name in self.links)
 
-    def works(self, address: bytes, interfaces: Interfaces, lan: Sequence[Subnet] = ()) -> bool:
-        """Return whether an interface in the VIP's subnet works.  `interfaces`, `lan`: see `select`.
+    def has_working_interface(
+        self, address: bytes, interfaces: Interfaces, lan: Sequence[Subnet] = ()
+    ) -> bool:
+        """Return whether an interface in the VIP's subnet works.  Arguments: see `select_interfaces`.
 
         The first of the VIP's subnets in which this node has an interface decides, by its preferred
         interface.  For example, the VIP is in 192.0.2.0/24 and in 192.0.0.0/16, and eth0 has lost its address

@@ -102,7 +102,7 @@ class Ownership:
         """The VIPs that wait for a decision, each with the reason."""
         self._changes: WorkQueue[tuple[Vip, ...]] = WorkQueue()
         """The VIPs whose new entries are not applied yet; () removes a VIP."""
-        self.unreported: set[str] = set()
+        self.unreported_vips: set[str] = set()
         """The VIPs whose state may have changed.  The report to the control plane empties this set."""
 
     # ------------------------------------------------------------------------------------------ inputs
@@ -136,7 +136,7 @@ class Ownership:
         `more`: True if further changes of the same desired state follow.
         """
         for address, entries in changes.items():
-            if self.entries(address) != entries:
+            if self.desired_entries(address) != entries:
                 self._changes.put(address, entries)
             # The VIPs of the first desired state are probably in use already, so they do not count as new
             # addresses, which get ARP probes.
@@ -213,7 +213,7 @@ class Ownership:
         if record.speaker == self.me and sender is not None:
             # The record names this speaker, so the sender relies on it.  But it cannot respond for a VIP that
             # it does not know.  Send a record without a responder, so that another speaker steps in.
-            self._unknown_vip_records.put(address, record.release(), now)
+            self._unknown_vip_records.put(address, record.next_without_owner(), now)
             return [SendRecord(address, sender)]
         self._unknown_vip_records.put(address, record, now)
         return []
@@ -239,7 +239,9 @@ class Ownership:
         # address, so repeat the gratuitous ARP.
         # `Owned` is the *phase* of the VIP's state machine in which this node owns the VIP and responds.
         interfaces = vip.phase.interfaces if isinstance(vip.phase, Owned) else None
-        if record.speaker in (sender, self.me) and self._election.has_returned(sender, now, interfaces):
+        if record.speaker in (sender, self.me) and self._election.was_missing_recently(
+            sender, now, interfaces
+        ):
             self._context.schedule_gratuitous(vip, now)
         # The sender may still respond, because it has missed the newer record.
         is_outdated = record < (vip.record or NO_RECORD)
@@ -343,9 +345,9 @@ class Ownership:
         # `provisional` gives recent takeovers back if no frames arrive.  `lan_activity` decides which of two
         # lone owners keeps a VIP after a partition.
         if now >= election.provisional.due_at:
-            election.provisional.count(frames, now, has_majority=election.had_majority(now))
+            election.provisional.handle_frame_count(frames, now, has_majority=election.had_majority(now))
         if now >= election.lan_activity.due_at:
-            election.lan_activity.count(frames, now)
+            election.lan_activity.handle_frame_count(frames, now)
 
     def prefer_successors(self, nodes: Mapping[str, str]) -> None:
         """Set the node to which `leave` hands each of these VIPs over, if that node can take it."""
@@ -370,17 +372,17 @@ class Ownership:
             )
             return self._join(now, why)
         effects = self._decide_batch(now)
-        for address, reason in self._context.timers.due(now, BATCH_SIZE):
+        for address, reason in self._context.timers.pop_due(now, BATCH_SIZE):
             self._handle(self._vips[address], reason, now, effects)
         self._context.retransmitter.tick(now, effects, BATCH_SIZE)
         if not effects:  # repeated gratuitous ARP is less urgent than all of the above
-            again = self._context.repeat_gratuitous.due(now, BATCH_SIZE)
+            again = self._context.gratuitous_timers.pop_due(now, BATCH_SIZE)
             effects += [RepeatGratuitous(address, None) for address in again if self.owns(address)]
         return effects
 
     def next_deadline(self) -> float:
         """Return the time at which to call `tick`: `NEVER` if there is nothing to do."""
-        if self.busy:
+        if self.has_queued_work:
             return AT_ONCE
         first = self._context.next_deadline()
         return first if self.may_respond else min(first, self._may_respond_at)
@@ -413,7 +415,7 @@ class Ownership:
 
         If it left gossip now, the first candidate would take the VIP, and not the preferred node.
         """
-        vips = map(self.vip, self._election.preferred_successors)
+        vips = map(self.vip_state, self._election.preferred_successors)
         return any(vip is not None and vip.is_responding for vip in vips)
 
     def record(self, address: str) -> Record:
@@ -426,17 +428,17 @@ class Ownership:
         return ((vip.address, vip.record) for vip in self._vips.values() if vip.record is not None)
 
     @property
-    def decided(self) -> int:
+    def decision_count(self) -> int:
         """Number of decisions until now.  If it has grown, the state of a VIP may have changed."""
-        return self._context.decided
+        return self._context.decision_count
 
     @property
-    def changing(self) -> bool:
+    def has_pending_changes(self) -> bool:
         """True while a part of the desired state is not applied."""
         return bool(self._changes)
 
     @property
-    def busy(self) -> bool:
+    def has_queued_work(self) -> bool:
         """True while `tick` must decide about further VIPs."""
         return bool(self._undecided or self._changes)
 
@@ -444,7 +446,7 @@ class Ownership:
         """Return all VIPs, including those that are about to be removed."""
         return self._vips.keys() | self._changes.keys() if self._changes else self._vips.keys()
 
-    def entries(self, address: str) -> tuple[Vip, ...]:
+    def desired_entries(self, address: str) -> tuple[Vip, ...]:
         """Return the entries (`Vip`) of an address in the newest desired state."""
         waiting = self._changes.get(address)
         if waiting is not None:
@@ -496,7 +498,7 @@ class Ownership:
         """
         return self._context.select_interfaces(entries)
 
-    def vip(self, address: str) -> VipState | None:
+    def vip_state(self, address: str) -> VipState | None:
         """Return the state of a VIP.  The caller must not change it."""
         return self._vips.get(address)
 
@@ -541,12 +543,12 @@ class Ownership:
         return self._vips.get(address)
 
     def _advance(self, vip: VipState, cause: Cause, now: float, effects: list[Effect]) -> None:
-        self.unreported.add(vip.address)
+        self.unreported_vips.add(vip.address)
         machine.advance(self._context, vip, cause, now, effects)
 
     def _handle(self, vip: VipState, event: Input, now: float, effects: list[Effect]) -> None:
         """React to a frame, message or timer, and decide again if the reaction returns a reason to."""
-        self.unreported.add(vip.address)
+        self.unreported_vips.add(vip.address)
         if (cause := Inputs(self._context, now, effects).handle(vip, event)) is not None:
             self._advance(vip, cause, now, effects)
 
@@ -569,11 +571,11 @@ class Ownership:
         self._advance(vip, Cause("the eligible nodes changed", trigger), now, effects)
 
     def _remove(self, vip: VipState, now: float, effects: list[Effect]) -> None:
-        self.unreported.add(vip.address)
+        self.unreported_vips.add(vip.address)
         machine.remove(self._context, vip, now, effects)
         self._undecided.pop(vip.address)
         del self._vips[vip.address]
         if vip.record is not None:
             # If the VIP returns, a record that starts at 1 would lose against the records that peers still
             # have.
-            self._unknown_vip_records.put(vip.address, vip.record.release(), now)
+            self._unknown_vip_records.put(vip.address, vip.record.next_without_owner(), now)

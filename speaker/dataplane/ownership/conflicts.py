@@ -52,7 +52,7 @@ class NewAddresses:
         return self.interval > 0
 
 
-def find_delay(probing: int) -> float:
+def find_first_probe_delay(probing: int) -> float:
     """Return the seconds until the first probe for an address, while `probing` other addresses are being
     probed.
     """

@@ -45,22 +45,26 @@ class Context:
         self.timers: Timers[Timer] = Timers(get_args(Timer))
         # Repeats the messages with new records, because datagrams can be lost.
         self.retransmitter = RecordRetransmitter()
-        self.repeat_gratuitous = TimerQueue()
+        self.gratuitous_timers = TimerQueue()
         """For each VIP that had a split brain, the time of the next gratuitous ARP."""
         self.responding: dict[str, None] = {}
         """The VIPs for which this speaker responds, as an ordered set."""
         self.without_responder: dict[str, None] = {}
         """The VIPs for which no running speaker responds.  Each change of the members can affect them."""
-        self.decided = 0
+        self.decision_count = 0
         """Number of decisions until now.  If it has grown, the state of a VIP may have changed."""
 
     def next_deadline(self) -> float:
-        return min(self.timers.next(), self.retransmitter.due.next(), self.repeat_gratuitous.next())
+        return min(
+            self.timers.next_deadline(),
+            self.retransmitter.timers.next_deadline(),
+            self.gratuitous_timers.next_deadline(),
+        )
 
     def schedule_gratuitous(self, vip: VipState, now: float) -> None:
         """Schedule gratuitous ARP for a VIP of this node, because it may have had a second owner."""
-        if isinstance(vip.phase, Owned) and vip.address not in self.repeat_gratuitous:
-            self.repeat_gratuitous.set(vip.address, now + RETURN_DELAY)
+        if isinstance(vip.phase, Owned) and vip.address not in self.gratuitous_timers:
+            self.gratuitous_timers.set(vip.address, now + RETURN_DELAY)
 
     def is_untried(self, vip: VipState) -> bool:
         """Return whether the VIP's Services get another address if an ARP probe finds a host with this
@@ -69,7 +73,7 @@ class Context:
         # `untried`: the controller has just chosen the address.  Without a record, no speaker has used it.
         return vip.record is None and self.probe_interval > 0 and all(entry.untried for entry in vip.entries)
 
-    def may_start(self, vip: VipState) -> bool:
+    def may_start_responding(self, vip: VipState) -> bool:
         """Return whether this speaker is allowed and able to respond for the VIP, if it is elected.
 
         If the node has the address itself, its kernel responds instead.
@@ -83,7 +87,7 @@ class Context:
             and vip.address not in self.node_addresses
         )
 
-    def select_own(self, vip: VipState) -> Interfaces:
+    def select_own_interfaces(self, vip: VipState) -> Interfaces:
         """Return the interfaces on which this speaker responds for the VIP."""
         own = [one for one in vip.entries if self.election.me in one.candidates]
         return self.select_interfaces(own or vip.entries)
@@ -101,4 +105,6 @@ class Context:
             subnets_on_lan = subnets_on_lan or entry.subnets
         # If an L2Advertisement names no interfaces, the subnets decide.
         lan = parse_subnets(subnets_on_lan)
-        return self.subnets.select(ip_to_bytes(entries[0].address), names, in_subnet=in_subnet, lan=lan)
+        return self.subnets.select_interfaces(
+            ip_to_bytes(entries[0].address), names, in_subnet=in_subnet, lan=lan
+        )

@@ -317,15 +317,15 @@ def collect_facts(context: Context, vip: VipState, now: float) -> Facts:
     election, record = context.election, vip.record or NO_RECORD
     # `vip.entry` has the VIP's candidates, and `network_id` identifies its LAN.
     me, peers, network_id = election.me, election.peers, vip.entry.network_id
-    owner_works = peers.works(record.node, network_id)
+    owner_works = peers.can_get_packets(record.node, network_id)
     has_other_responder = record.speaker not in ("", me)  # "" means that there is no responder
     # A starting speaker has no list of members yet, so it must not replace an owner that only seems dead.
     may_elect = context.may_respond or owner_works
     facts = Facts(
         me=me,
         has_joined=context.may_respond,
-        stays_out_until=election.stays_out_until(vip.entry) if may_elect else NEVER,
-        may_start=context.may_start(vip),
+        stays_out_until=election.takeover_blocked_until(vip.entry) if may_elect else NEVER,
+        may_start=context.may_start_responding(vip),
         can_send=vip.address not in context.node_addresses and election.has_interface(vip.entries),
         is_stopping=election.is_stopping,
         node_stays=election.node_stays and election.has_gossip,
@@ -345,7 +345,11 @@ def collect_facts(context: Context, vip: VipState, now: float) -> Facts:
         if vip.is_responding or (facts.may_start and not facts.responder_runs):
             _add_partition(facts, context, vip, now)
     # A speaker that has just started waits for records, if another candidate runs that could send one.
-    if facts.may_start and now < context.awaits_records_until and any(election.list_speakers(vip.entry, me)):
+    if (
+        facts.may_start
+        and now < context.awaits_records_until
+        and any(election.list_able_to_respond(vip.entry, me))
+    ):
         facts.awaits_records_until = context.awaits_records_until
     return facts
 
@@ -356,7 +360,9 @@ def _add_election(facts: Facts, context: Context, vip: VipState, desired_node: s
     facts.desired_node = desired_node
     if desired_node is not None and desired_node in election.peers.away:
         facts.desired_node_is_away = True
-        facts.desired_node_is_on_lan = election.reaches(desired_node, vip.entry, context.select_own(vip))
+        facts.desired_node_is_on_lan = election.reaches_on_lan(
+            desired_node, vip.entry, context.select_own_interfaces(vip)
+        )
     desired_node_runs = desired_node is not None and election.can_respond(desired_node, vip.entry)
     facts.first_speaker = desired_node if desired_node_runs else election.find_speaker(vip.entry)
     if election.has_gossip:
@@ -369,7 +375,7 @@ def _add_election(facts: Facts, context: Context, vip: VipState, desired_node: s
 
 def _count_turn(election: OwnerElection, vip: VipState, first: str | None) -> int:
     """Return how many speakers get their turn before this speaker: `first`, and all better candidates."""
-    running = tuple(islice(election.list_speakers(vip.entry, without=first), WITNESSES))
+    running = tuple(islice(election.list_able_to_respond(vip.entry, without=first), WITNESSES))
     # To test each of 1,000 candidates would be slow.  So a speaker that is not among the first few running
     # ones counts all candidates before it, also the failed ones.
     queue = running if election.me in running else vip.entry.candidates
@@ -386,7 +392,9 @@ def _add_partition(facts: Facts, context: Context, vip: VipState, now: float) ->
     reaches_no_peer = len(election.peers.reachable or ()) == 1  # `reachable` includes this speaker
     if rival is None and not was_alone and not reaches_no_peer:
         return
-    interfaces = vip.phase.interfaces if isinstance(vip.phase, Responding) else context.select_own(vip)
+    interfaces = (
+        vip.phase.interfaces if isinstance(vip.phase, Responding) else context.select_own_interfaces(vip)
+    )
     # The keys of `abilities` are all known speakers.  `sides.known` counts both sides of the partition.
     sides = election.history.count_side(election.peers.abilities, rival, interfaces, now)
     facts.side = sides.side

@@ -19,9 +19,9 @@ the speakers elect as MetalLB does, without tiers.  Then node-1 gets the VIP bac
 A VIP's `network_id` identifies its LAN.  An argument `interfaces` has this node's interfaces on that LAN;
 None means all.  The view of the peers has three tests for a node on a LAN:
 
-    has_interface   the node has not reported that its interfaces on this LAN have failed
-    can_respond     `has_interface`, and its speaker is reachable and not stopping: it can reply for a VIP
-    works           `can_respond`, or `has_interface` and away: the node can get a VIP's packets
+    has_interface    the node has not reported that its interfaces on this LAN have failed
+    can_respond      `has_interface`, and its speaker is reachable and not stopping: it can reply for a VIP
+    can_get_packets  `can_respond`, or `has_interface` and away
 """
 
 from __future__ import annotations
@@ -175,7 +175,7 @@ class OwnerElection:
     def _store_view(self, peers: PeerView) -> None:
         """Store the view.  A stopping speaker marks itself in it, so that it elects as its peers will."""
         if self.is_stopping:
-            # `stopping` makes `can_respond` False for this node.  As an away node, it still `works`.
+            # `stopping` makes `can_respond` False for this node.  As an away node, it still gets packets.
             away = peers.away | {self.me} if self.node_stays else peers.away
             peers = replace(peers, stopping=self.me, away=away)
         self.peers = peers
@@ -196,7 +196,7 @@ class OwnerElection:
         """Return whether a speaker advertises a feature flag by gossip.  Older versions lack some flags."""
         return ability in self.peers.abilities.get(speaker, Ability(0))
 
-    def has_returned(self, node: str, now: float, interfaces: Interfaces = None) -> bool:
+    def was_missing_recently(self, node: str, now: float, interfaces: Interfaces = None) -> bool:
         """Return whether a node was missing on these interfaces until a moment ago, or still is."""
         return self.history.find_gap(node, interfaces).is_recent(now)
 
@@ -204,9 +204,9 @@ class OwnerElection:
         """Return whether a speaker runs, and an interface of its node works for the VIP."""
         return self.peers.can_respond(speaker, vip.network_id)
 
-    def reaches(self, node: str, vip: Vip, interfaces: Interfaces) -> bool:
+    def reaches_on_lan(self, node: str, vip: Vip, interfaces: Interfaces) -> bool:
         """Return whether a node's speaker can respond for the VIP, or its kernel replies on `interfaces`."""
-        if not self.peers.works(node, vip.network_id):
+        if not self.peers.can_get_packets(node, vip.network_id):
             return False
         return node not in self.peers.away or is_on_lan(self.peers.away_macs.get(node, ()), interfaces)
 
@@ -223,11 +223,11 @@ class OwnerElection:
         """Return whether an interface of this node works for one of these entries."""
         return any(self.peers.has_interface(self.me, entry.network_id) for entry in entries)
 
-    def list_speakers(self, vip: Vip, without: str | None = None) -> Iterator[str]:
+    def list_able_to_respond(self, vip: Vip, without: str | None = None) -> Iterator[str]:
         """Yield the candidates whose speaker can respond for the VIP."""
         return (name for name in vip.candidates if name != without and self.can_respond(name, vip))
 
-    def stays_out_until(self, vip: Vip) -> float:
+    def takeover_blocked_until(self, vip: Vip) -> float:
         """Return the time before which this speaker must not take a VIP over.  Normally it is in the past.
 
         A node that is cut off from 1,000 others sees them all fail.  If it took their VIPs, each would have
@@ -244,15 +244,15 @@ class OwnerElection:
 
     def is_witness(self, vip: Vip) -> bool:
         """Return whether this speaker is one of the `WITNESSES` of a VIP.  In a small cluster, all are."""
-        if self.stays_out_until(vip) == NEVER:
+        if self.takeover_blocked_until(vip) == NEVER:
             return False
         is_small = len(self.peers.reachable or ()) <= WITNESSES
-        return is_small or self.me in islice(self.list_speakers(vip), WITNESSES)
+        return is_small or self.me in islice(self.list_able_to_respond(vip), WITNESSES)
 
     def find_speaker(self, vip: Vip, without: str | None = None) -> str | None:
         """Return the candidate whose speaker should respond for the VIP; None if none can."""
         if not vip.tiers:  # without tiers, the election is MetalLB's, which ignores the nodes' health checks
-            return next(self.list_speakers(vip, without), None)
+            return next(self.list_able_to_respond(vip, without), None)
         others = (name for name in vip.candidates if name != without)
         # The first that can respond, preferring nodes that pass their tests of kube-proxy and of the LAN.
         return find_responding_candidate(self.peers, others, vip.network_id)
@@ -272,7 +272,7 @@ class OwnerElection:
         only provisional.
         """
         vip = state.entry
-        owner = state.record.node if state.record is not None else None
+        owner = state.store_report.node if state.store_report is not None else None
         has_new_first_candidate = vip.candidates[0] != state.first_candidate_at_takeover
         is_provisional = owner == self.me and state.address in self.provisional
         prefer_first = has_new_first_candidate or is_provisional

@@ -162,7 +162,7 @@ class Inputs:
             return Cause("the other host may have gone", Trigger.NEW_ADDRESS)
         if not vip.phase.left:
             return Cause("no other host has it", Trigger.PROBES_ENDED)
-        self._actions.probe(vip, vip.phase)
+        self._actions.send_probe(vip, vip.phase)
         return None
 
     # ------------------------------------------------------------------------------------------ queries
@@ -179,7 +179,11 @@ class Inputs:
                 self._actions.send_record(vip, query.speaker)
             return
         # `InUse`: the ARP probes have found another host with the address.
-        if query.wants_to_start or isinstance(vip.phase, InUse) or not self._context.may_start(vip):
+        if (
+            query.wants_to_start
+            or isinstance(vip.phase, InUse)
+            or not self._context.may_start_responding(vip)
+        ):
             return
         # Accept only if this speaker elects itself, too.  If both knew different candidates, the VIP would
         # move back and forth.  But a node that is cordoned or shuts down may choose any successor that is
@@ -209,8 +213,7 @@ class Inputs:
             return Cause(f"no reply from {silent}" if silent else "no other speaker has it")
         elif isinstance(phase, HandingOver):
             who = f"{phase.successor} did not confirm" if phase.successor else "no other speaker confirmed"
-            # `leave_to` writes the record on the successor's behalf, and makes this speaker stop.
-            return self._legacy.leave_to(vip, phase.successor, f"{who} that it answers")
+            return self._legacy.yield_to_peer(vip, phase.successor, f"{who} that it answers")
         elif isinstance(phase, Responding):
             phase.queries = None
         return None

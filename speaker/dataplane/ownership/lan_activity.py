@@ -4,8 +4,8 @@ After a partition, a VIP has two owners, and usually the one whose side had more
 cluster of node-1 and node-2, each was alone.  The counter of received frames decides then: if node-1's switch
 port was blocked, its counter stood still until the partition ended, while that of node-2 grew.
 
-The data plane calls `start` when it loses its last peer, and then `count` at each `due_at`.  The *rival* is
-the other owner.
+The data plane calls `start` when it loses its last peer, and then `handle_frame_count` at each `due_at`.  The
+*rival* is the other owner.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class LanActivity:
 
     def __init__(self) -> None:
         self.due_at = NEVER
-        """The time at which to call `count`."""
+        """The time at which to call `handle_frame_count`."""
         self.proven_at = NEVER
         """If the rival returns after this time, the LAN has reached this node during the partition."""
         self._since = 0.0
@@ -39,7 +39,7 @@ class LanActivity:
         """Read the frame counter from now on, until it changes."""
         self.due_at, self.proven_at, self._since, self._frames = now, NEVER, now, None
 
-    def count(self, frames: int, now: float) -> None:
+    def handle_frame_count(self, frames: int, now: float) -> None:
         """Handle a reading of the number of frames that this node has received from the LAN."""
         has_grown = self._frames is not None and frames != self._frames
         self._frames, silence = frames, now - self._since

@@ -75,7 +75,7 @@ class LegacyReplies:
         """Handle an ownership reply.  Return the cause for a new decision, if one is needed."""
         speaker = reply.speaker
         if isinstance(vip.phase, HandingOver):
-            return self.leave_to(vip, speaker, f"{speaker} answers") if reply.responds else None
+            return self.yield_to_peer(vip, speaker, f"{speaker} answers") if reply.responds else None
         if isinstance(queries, FinalQueries) and not queries.sent:
             return None  # the reply belongs to an earlier query
         queries.speakers -= {speaker}
@@ -93,7 +93,7 @@ class LegacyReplies:
     def _resolve_split_brain(self, vip: VipState, phase: Responding, speaker: str) -> Cause | None:
         """Keep the owner that comes first by name, unless the legacy speaker does not yield."""
         if speaker < self._election.me or isinstance(phase.queries, FinalQueries):
-            return self.leave_to(vip, speaker, f"{speaker} answers, too")
+            return self.yield_to_peer(vip, speaker, f"{speaker} answers, too")
         # The legacy speaker should yield.  But it never yields to a node from which it has taken VIPs over,
         # and the split brain would last.  So query it once more later, and stop if it still responds.
         query_at = self._now + YIELD_TIMEOUT
@@ -101,10 +101,10 @@ class LegacyReplies:
         self._timers.set(vip.address, query_at, NextQuery())
         return None
 
-    def leave_to(self, vip: VipState, speaker: str | None, why: str) -> Cause:
+    def yield_to_peer(self, vip: VipState, speaker: str | None, why: str) -> Cause:
         """Write the record on behalf of the peer that responds now.  Return the cause that stops this
         speaker.
         """
         if speaker and not self._election.is_stopping:
-            self._actions.write(vip, speaker, speaker)
+            self._actions.write_next_record(vip, speaker, speaker)
         return Cause(why, Trigger.LET_GO)

@@ -46,7 +46,7 @@ def adapt_facts(election: OwnerElection, vip: VipState, facts: Facts, now: float
         facts.node_stays = False  # a legacy speaker stands in only after a query
     # This speaker has just started, and waits for its peers' records.
     if now < facts.awaits_records_until:
-        others = election.list_speakers(vip.entry, without=facts.me)
+        others = election.list_able_to_respond(vip.entry, without=facts.me)
         if all(is_legacy(election, name) for name in others):
             facts.awaits_records_until = LONG_AGO  # no record will come
     return facts
@@ -76,7 +76,7 @@ def adapt_decision(
 
 def _list_unqueried(election: OwnerElection, vip: VipState) -> frozenset[str]:
     """Return the running legacy speakers that have not yet said whether they respond for the VIP."""
-    running = election.list_speakers(vip.entry, without=election.me)
+    running = election.list_able_to_respond(vip.entry, without=election.me)
     legacy = frozenset(
         name for name in running if is_legacy(election, name) and not ignores_queries(election, name)
     )
@@ -84,9 +84,9 @@ def _list_unqueried(election: OwnerElection, vip: VipState) -> frozenset[str]:
     return legacy & vip.phase.queries.speakers if isinstance(vip.phase, Waiting) else legacy
 
 
-def find_timeout(election: OwnerElection, successor: str, now: float) -> float:
+def find_handover_timeout(election: OwnerElection, successor: str, now: float) -> float:
     """Return the seconds after which a handover ends if the successor ignores queries.  Otherwise both would
     respond.
     """
     # A speaker that has just started is reachable before it responds for VIPs.
-    return RETURN_TIMEOUT if election.has_returned(successor, now) else HANDOVER_TIMEOUT
+    return RETURN_TIMEOUT if election.was_missing_recently(successor, now) else HANDOVER_TIMEOUT

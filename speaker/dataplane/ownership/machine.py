@@ -24,7 +24,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from speaker.dataplane.ownership import legacy_speakers
-from speaker.dataplane.ownership.conflicts import PROBES, RETRY_INTERVAL, find_delay
+from speaker.dataplane.ownership.conflicts import PROBES, RETRY_INTERVAL, find_first_probe_delay
 from speaker.dataplane.ownership.context import Context
 from speaker.dataplane.ownership.decision import Decision, Facts, Result, collect_facts, decide
 from speaker.dataplane.ownership.effects import (
@@ -70,7 +70,7 @@ takes the VIP from its failed owner, and hands it over to a better candidate.
 
 def advance(context: Context, vip: VipState, cause: Cause, now: float, effects: list[Effect]) -> None:
     """Decide about a VIP, change its phase, and append the resulting effects to `effects`."""
-    context.decided += 1
+    context.decision_count += 1
     election, actions = context.election, Actions(context, now, effects)
     was_owned, returned = isinstance(vip.phase, Owned), cause.returned
     # Services that share the address may differ in their candidate nodes; choose whose candidates count.
@@ -92,7 +92,7 @@ def advance(context: Context, vip: VipState, cause: Cause, now: float, effects: 
         # The next step keeps the text for the log, but must not handle the event's trigger again.
         cause = Cause(cause.why)
     # Send the record regularly to the peer that must act next, if there is one.
-    context.retransmitter.wait_for(vip.address, _find_awaited(context, vip, facts), now)
+    context.retransmitter.set_peer_to_remind(vip.address, _find_awaited(context, vip, facts), now)
     is_followed = facts.responder_runs and isinstance(vip.phase, Idle)
     _include(context.responding, vip.address, vip.is_responding)
     _include(context.without_responder, vip.address, not (vip.is_responding or is_followed))
@@ -106,7 +106,7 @@ def advance(context: Context, vip: VipState, cause: Cause, now: float, effects: 
 
 def remove(context: Context, vip: VipState, now: float, effects: list[Effect]) -> None:
     """Stop responding for a VIP that is no longer in the desired state."""
-    context.decided += 1
+    context.decision_count += 1
     context.retransmitter.stop(vip.address)
     context.responding.pop(vip.address, None)
     context.without_responder.pop(vip.address, None)
@@ -201,7 +201,7 @@ class Actions:
         if kind is HandingOver:
             assert isinstance(before, Responding)
             return HandingOver(interfaces=before.interfaces, why=before.why, node=vip.stand_in_for)
-        interfaces = self._context.select_own(vip)
+        interfaces = self._context.select_own_interfaces(vip)
         if kind is Probing:
             return Probing(interfaces, PROBES)
         if kind is InUse:
@@ -240,7 +240,7 @@ class Actions:
         """Choose the VIP's interfaces again, and respond on the new choice if it differs."""
         vip, phase = step.vip, step.vip.phase
         assert isinstance(phase, (Probing, Responding))
-        before, phase.interfaces = phase.interfaces, self._context.select_own(vip)
+        before, phase.interfaces = phase.interfaces, self._context.select_own_interfaces(vip)
         if vip.is_responding and phase.interfaces != before:
             self._effects.append(StartResponding(vip.address, phase.interfaces, vip.stand_in_for))
 
@@ -248,12 +248,12 @@ class Actions:
         """Send the first ARP probe, or delay it if many new addresses are being probed."""
         vip = step.vip
         assert isinstance(vip.phase, Probing)
-        if delay := find_delay(self._timers.count(NextProbe)):
+        if delay := find_first_probe_delay(self._timers.count(NextProbe)):
             self._timers.set(vip.address, self._now + delay, NextProbe())
         else:
-            self.probe(vip, vip.phase)
+            self.send_probe(vip, vip.phase)
 
-    def probe(self, vip: VipState, phase: Probing) -> None:
+    def send_probe(self, vip: VipState, phase: Probing) -> None:
         phase.left -= 1
         self._timers.set(vip.address, self._now + self._context.probe_interval, NextProbe())
         self._effects.append(SendProbe(vip.address, phase.interfaces))
@@ -289,7 +289,9 @@ class Actions:
         ignores_queries = successor is not None and legacy_speakers.ignores_queries(self._election, successor)
         if successor is not None and ignores_queries:
             # MetalLB's speaker never confirms, so only a timeout or its ARP reply ends the handover.
-            timeout = min(timeout, legacy_speakers.find_timeout(self._election, successor, self._now))
+            timeout = min(
+                timeout, legacy_speakers.find_handover_timeout(self._election, successor, self._now)
+            )
         elif successor is not None and not legacy_speakers.is_legacy(self._election, successor):
             self.send_record(vip, successor)  # the successor must write a higher record
         phase.successor, phase.queries = successor, PendingQueries(step.decision.queried, self._now + timeout)
@@ -315,7 +317,9 @@ class Actions:
         """Remember the node from which this node takes the VIP in a failover."""
         vip, node = step.vip, step.facts.record.node
         assert isinstance(vip.phase, Responding)
-        if node not in ("", self._me) and not self._election.reaches(node, vip.entry, vip.phase.interfaces):
+        if node not in ("", self._me) and not self._election.reaches_on_lan(
+            node, vip.entry, vip.phase.interfaces
+        ):
             vip.taken_from = node
             self._election.note_takeover(vip.address, node, vip.phase.interfaces, self._now)
 
@@ -333,7 +337,9 @@ class Actions:
 
     def write_record(self, step: Step) -> None:
         """Write a record with this speaker as the responder."""
-        self.write(step.vip, step.vip.stand_in_for or self._me, self._me, was_alone=_is_lone_owner(step))
+        self.write_next_record(
+            step.vip, step.vip.stand_in_for or self._me, self._me, was_alone=_is_lone_owner(step)
+        )
 
     def reassert_record(self, step: Step) -> None:
         """Outbid the record of a second responder, the *rival*, and win its clients back."""
@@ -355,12 +361,12 @@ class Actions:
         """
         if step.vip.address not in self._context.node_addresses:
             node = step.facts.record.node
-            self.write(step.vip, node if node != self._me else "", "")
+            self.write_next_record(step.vip, node if node != self._me else "", "")
 
     def assign_owner(self, step: Step) -> None:
         """Write the record on behalf of the speaker that the decision names as owner."""
         assert step.decision.owner is not None
-        self.write(step.vip, step.decision.owner, step.decision.owner)
+        self.write_next_record(step.vip, step.decision.owner, step.decision.owner)
 
     def broadcast_record(self, step: Step) -> None:
         """Send the record to all peers, as the loser of a split brain.  The winner then repeats its
@@ -368,7 +374,7 @@ class Actions:
         """
         self._context.retransmitter.broadcast(step.vip.address, self._now, self._effects)
 
-    def write(self, vip: VipState, node: str, speaker: str, *, was_alone: bool = False) -> None:
+    def write_next_record(self, vip: VipState, node: str, speaker: str, *, was_alone: bool = False) -> None:
         """Replace the record by the next version, and broadcast it."""
         is_first = vip.record is None
         vip.set_record(Record((vip.record or NO_RECORD).version + 1, node, speaker, was_alone))

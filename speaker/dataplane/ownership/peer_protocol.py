@@ -31,7 +31,7 @@ from speaker.dataplane.ownership.effects import (
     SendRecord,
     StartResponding,
 )
-from speaker.dataplane.ownership.record import Record, group, ungroup
+from speaker.dataplane.ownership.record import Record, group_records, ungroup_records
 from speaker.dataplane.peers.away_nodes import MAX_AWAY_REPORTS, Target
 from speaker.dataplane.peers.metadata import AwayNode
 from speaker.dataplane.peers.view import Peers
@@ -55,7 +55,7 @@ class PeerProtocol:
 
     def __init__(self, ownership: Ownership, peers: Peers, rng: random.Random) -> None:
         self._me, self._ownership, self._peers, self._rng = ownership.me, ownership, peers, rng
-        self.texts: Mapping[bytes, str] = {}
+        self.vip_text_by_bytes: Mapping[bytes, str] = {}
         """The text of each VIP, by its packed address.  The caller replaces it when the VIPs change."""
         self._queries: dict[int, _SentQuery] = {}
         """The queries that wait for a reply, by their number, the oldest first."""
@@ -87,8 +87,7 @@ class PeerProtocol:
             case Conflict() | Lagged():
                 return []
             case _:
-                # A member has joined, left, failed or changed.  Only mark it for `apply_member_changes`.
-                self._peers.notice(event.node.name)
+                self._peers.mark_member_changed(event.node.name)
                 return []
 
     def apply_member_changes(self, now: float) -> list[Effect]:
@@ -105,8 +104,8 @@ class PeerProtocol:
                 # The away nodes come first.  Otherwise their VIPs would seem to have no owner that works.
                 # That costs a new view of the peers, so it happens only if the message names some.
                 effects = self._handle_away_nodes(message, now) if message.away else []
-                # `ungroup` yields each address and record.  It needs the time to reject absurd versions.
-                return effects + self._handle_records(ungroup(groups, unix_time), sender or None, now)
+                # The Unix time limits the versions, so that absurd ones are rejected.
+                return effects + self._handle_records(ungroup_records(groups, unix_time), sender or None, now)
             case messages.OwnershipQuery(number, sender, addresses, wants_to_start):
                 vips = self._to_texts(addresses)
                 confirmed, effects = self._ownership.handle_query(
@@ -152,12 +151,15 @@ class PeerProtocol:
     def _handle_records(
         self, records: Iterable[tuple[bytes, Record]], sender: str | None, now: float
     ) -> list[Effect]:
-        named = ((self.texts.get(address) or str(ip_address(address)), each) for address, each in records)
+        named = (
+            (self.vip_text_by_bytes.get(address) or str(ip_address(address)), each)
+            for address, each in records
+        )
         return self._ownership.handle_records(named, now, sender)
 
     def _to_texts(self, addresses: Iterable[bytes]) -> list[str]:
         """Return the VIPs as texts, without those that this speaker does not know."""
-        return [self.texts[address] for address in addresses if address in self.texts]
+        return [self.vip_text_by_bytes[address] for address in addresses if address in self.vip_text_by_bytes]
 
     # ------------------------------------------------------------------------------------- push/pull
 
@@ -166,9 +168,11 @@ class PeerProtocol:
         started.
         """
         records: dict[bytes, Record] = {}
-        if join or len(self.texts) <= MAX_PUSH_PULL_VIPS:
+        if join or len(self.vip_text_by_bytes) <= MAX_PUSH_PULL_VIPS:
             records = {ip_to_bytes(address): record for address, record in self._ownership.records()}
-        return messages.encode(messages.Records("", group(records), self._list_away(self._peers.view.away)))
+        return messages.encode(
+            messages.Records("", group_records(records), self._list_away(self._peers.view.away))
+        )
 
     def merge_state(
         self, state: bytes, clock: Callable[[], float], unix_time: float
@@ -177,13 +181,13 @@ class PeerProtocol:
         message = messages.decode(state, messages.MAX_SIZE)
         if isinstance(message, messages.Records):
             yield self._handle_away_nodes(message, clock())
-            records = ungroup(message.groups, unix_time)
+            records = ungroup_records(message.groups, unix_time)
             while part := tuple(islice(records, BATCH_SIZE)):
                 yield self._handle_records(part, None, clock())
 
     def _list_away(self, names: Iterable[str]) -> tuple[AwayNode, ...]:
         """Return these away nodes for a message, each with one address at which it replies to ARP."""
-        targets = self._peers.away_nodes.targets
+        targets = self._peers.away_nodes.list_replying_targets
         away = (AwayNode(name, *target) for name in sorted(names) for target in targets(name)[:1])
         return tuple(islice(away, MAX_AWAY_REPORTS))
 
@@ -210,8 +214,7 @@ class PeerProtocol:
                     encoded_messages.append(effect)
                 # The third field is the away node whose MAC address the replies contain, or None.
                 case StartResponding(_, _, away) if away:
-                    # This speaker does proxy ARP for the away node, so it pings that node at the full rate.
-                    self._peers.away_nodes.stand_in(away, now)
+                    self._peers.away_nodes.ping_at_full_rate(away, now)
                     yield effect
                 case _:
                     yield effect
@@ -229,7 +232,7 @@ class PeerProtocol:
         left = iter(records.items())
         while part := dict(islice(left, messages.MAX_RECORDS_PER_DATAGRAM)):
             away = self._list_away({record.node for record in part.values()} & self._peers.view.away)
-            yield _send(speakers, messages.Records(self._me, group(part), away))
+            yield _send(speakers, messages.Records(self._me, group_records(part), away))
 
     def _build_query(
         self, speaker: str, addresses: tuple[bytes, ...], now: float, *, wants_to_start: bool
@@ -248,7 +251,10 @@ class PeerProtocol:
             return []
         self._peers.mark_failed(owner)
         return [
-            _send(sorted(self._peers.away_nodes.present - {self._me}), messages.AwayNodeUnreachable(owner))
+            _send(
+                sorted(self._peers.away_nodes.running_speakers - {self._me}),
+                messages.AwayNodeUnreachable(owner),
+            )
         ]
 
 

@@ -6,7 +6,7 @@ before the gratuitous ARP.  But afterwards it reads its counter of received fram
 so no client has used node-2, and the takeover is *provisional*: the VIP goes back when node-1 is reachable
 again.  Had node-1 really died, frames would have arrived, and the VIP would stay on node-2 for good.
 
-The data plane calls `add` for each takeover, and then `count` at each `due_at`.
+The data plane calls `add` for each takeover, and then `handle_frame_count` at each `due_at`.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class ProvisionalTakeovers:
 
     def __init__(self) -> None:
         self.due_at = float("inf")
-        """The time at which to call `count`."""
+        """The time at which to call `handle_frame_count`."""
         self._addresses: set[str] = set()
         self._since = 0.0
         """The time of the takeover that has started the state "silent"."""
@@ -65,7 +65,7 @@ class ProvisionalTakeovers:
         if self._frames is None or self._has_received:
             self.due_at, self._since, self._frames, self._has_received = now, now, None, False
 
-    def count(self, frames: int, now: float, *, has_majority: bool) -> None:
+    def handle_frame_count(self, frames: int, now: float, *, has_majority: bool) -> None:
         """Handle a reading of the number of frames that this node has received from the LAN.
 
         `has_majority`: True if this speaker reached more than half of the speakers when it lost the owner.

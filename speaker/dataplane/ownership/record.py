@@ -42,7 +42,7 @@ class Record(msgspec.Struct, frozen=True, order=True, gc=False):
     usually loses against another owner.  Earlier releases drop this mark.
     """
 
-    def release(self) -> Record:
+    def next_without_owner(self) -> Record:
         """Return the next record, which says that no node has the VIP."""
         return Record(self.version + 1, "", "")
 
@@ -61,7 +61,7 @@ class RecordGroup(msgspec.Struct, frozen=True, array_like=True, omit_defaults=Tr
     was_alone: bool = False
 
 
-def group(records: Mapping[bytes, Record]) -> tuple[RecordGroup, ...]:
+def group_records(records: Mapping[bytes, Record]) -> tuple[RecordGroup, ...]:
     """Convert records, given by packed address, to their wire format."""
     groups: dict[tuple[str, str, bool], list[tuple[bytes, int]]] = {}
     for address, record in records.items():
@@ -73,7 +73,7 @@ def group(records: Mapping[bytes, Record]) -> tuple[RecordGroup, ...]:
     )
 
 
-def ungroup(groups: Iterable[RecordGroup], unix_time: float) -> Iterator[tuple[bytes, Record]]:
+def ungroup_records(groups: Iterable[RecordGroup], unix_time: float) -> Iterator[tuple[bytes, Record]]:
     """Yield the packed address and the record of each VIP.  Skip invalid addresses and versions that are too
     high.
     """

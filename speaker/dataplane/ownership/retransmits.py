@@ -22,7 +22,7 @@ class RecordRetransmitter:
     """Schedules the repeated broadcasts of new records, and the reminders to peers that must act."""
 
     def __init__(self) -> None:
-        self.due = TimerQueue()
+        self.timers = TimerQueue()
         """For each VIP, the time of the next message."""
         self._remaining_delays: dict[str, tuple[float, ...]] = {}
         """For each VIP with a broadcast still to come, the delays of the broadcasts after that one.  So ()
@@ -35,9 +35,9 @@ class RecordRetransmitter:
         """Send the record of a VIP to all peers, three times."""
         effects.append(SendRecord(address))
         self._remaining_delays[address] = RETRANSMIT_DELAYS[1:]
-        self.due.set(address, now + RETRANSMIT_DELAYS[0])
+        self.timers.set(address, now + RETRANSMIT_DELAYS[0])
 
-    def wait_for(self, address: str, speaker: str | None, now: float) -> None:
+    def set_peer_to_remind(self, address: str, speaker: str | None, now: float) -> None:
         """Send the record regularly to a peer that must respond or hand over; None ends the reminders.
 
         The peer may know another record, or may have forgotten that it had the VIP.
@@ -51,7 +51,7 @@ class RecordRetransmitter:
 
     def tick(self, now: float, effects: list[Effect], limit: int) -> None:
         """Send the messages that are due, for at most `limit` VIPs."""
-        for address in self.due.due(now, limit):
+        for address in self.timers.pop_due(now, limit):
             delays = self._remaining_delays.pop(address, None)
             is_broadcast = delays is not None
             effects.append(
@@ -59,7 +59,7 @@ class RecordRetransmitter:
             )
             if delays:
                 self._remaining_delays[address] = delays[1:]
-                self.due.set(address, now + delays[0])
+                self.timers.set(address, now + delays[0])
             else:  # that was the last broadcast, or a reminder
                 self._schedule_reminder(address, now)
 
@@ -67,11 +67,11 @@ class RecordRetransmitter:
         """Send nothing more about a VIP."""
         self._remaining_delays.pop(address, None)
         self._awaited.pop(address, None)
-        self.due.drop(address)
+        self.timers.drop(address)
 
     def _schedule_reminder(self, address: str, now: float) -> None:
         """Schedule the next reminder, or stop the VIP's timer if no peer is awaited."""
         if address in self._awaited:
-            self.due.set(address, now + REMIND_INTERVAL)
+            self.timers.set(address, now + REMIND_INTERVAL)
         else:
-            self.due.drop(address)
+            self.timers.drop(address)

@@ -1,7 +1,7 @@
 """The timers and work queues of the failover logic.  Their keys are VIPs, of which there may be 10,000.
 
 So the caller takes a limited amount of work at a time, and other tasks can run in between.  Nothing here
-reads a clock or calls back: the caller asks for the `next` time, and then for what is `due`.
+reads a clock or calls back: the caller waits for `next_deadline`, and then calls `pop_due`.
 """
 
 from __future__ import annotations
@@ -28,7 +28,8 @@ class TimerQueue:
     def __init__(self) -> None:
         self._times: dict[str, float] = {}
         self._heap: list[tuple[float, str]] = []
-        """Also has outdated entries, whose time differs from that in `_times`.  `next` drops them."""
+        """Also has outdated entries, whose time differs from that in `_times`.  `next_deadline` drops
+        them."""
 
     def __contains__(self, key: str) -> bool:
         return key in self._times
@@ -44,15 +45,15 @@ class TimerQueue:
     def drop(self, key: str) -> None:
         self._times.pop(key, None)
 
-    def next(self) -> float:
+    def next_deadline(self) -> float:
         """Return the earliest time, or `NEVER` if the queue is empty."""
         while self._heap and self._times.get(self._heap[0][1]) != self._heap[0][0]:
             heapq.heappop(self._heap)
         return self._heap[0][0] if self._heap else NEVER
 
-    def due(self, now: float, limit: int) -> Iterator[str]:
+    def pop_due(self, now: float, limit: int) -> Iterator[str]:
         """Remove and yield at most `limit` keys whose time has come."""
-        while limit > 0 and self.next() <= now:
+        while limit > 0 and self.next_deadline() <= now:
             limit -= 1
             key = heapq.heappop(self._heap)[1]
             del self._times[key]
@@ -60,7 +61,7 @@ class TimerQueue:
 
 
 class Timers(Generic[Value]):
-    """Keeps timers that each carry a value, the *reason*, which `due` returns when the timer expires.
+    """Keeps timers that each carry a value, the *reason*, which `pop_due` returns at the timer's end.
 
     A key, such as a VIP, has at most one timer for each class of reason.  `kinds` lists these classes.
     """
@@ -88,14 +89,14 @@ class Timers(Generic[Value]):
         for kind in self._reasons.pop(key, ()):
             self._queues[kind].drop(key)
 
-    def next(self) -> float:
+    def next_deadline(self) -> float:
         """Return the earliest time, or `NEVER` if no timer runs."""
-        return min(map(TimerQueue.next, self._queues.values())) if self._reasons else NEVER
+        return min(map(TimerQueue.next_deadline, self._queues.values())) if self._reasons else NEVER
 
-    def due(self, now: float, limit: int) -> Iterator[tuple[str, Value]]:
+    def pop_due(self, now: float, limit: int) -> Iterator[tuple[str, Value]]:
         """Remove and yield the timers whose time has come, at most `limit` of each class."""
         for kind, queue in self._queues.items():
-            for key in queue.due(now, limit):
+            for key in queue.pop_due(now, limit):
                 reason = self._reasons[key].pop(kind)
                 if not self._reasons[key]:
                     del self._reasons[key]

@@ -109,7 +109,7 @@ class Peer:
 
     @classmethod
     def of(cls, node: Node) -> Peer:
-        metadata = member_metadata.read(node.meta)
+        metadata = member_metadata.decode_or_default(node.meta)
         # Two parallel lists.  An interface's address can be empty, and overlong metadata omits them all.
         interfaces = zip(metadata.addresses, metadata.macs, strict=False)
         return cls(
@@ -234,7 +234,7 @@ class AwayNodes:
         self._me, self._stand_in_time = me, stand_in_time
         self.times = ArpPingTimes()
         """May be replaced at any moment.  The new times apply from each node's next ping."""
-        self.vips_can_stay = False
+        self.are_stand_ins_possible = False
         """True if away nodes can keep their VIPs, which all speakers must support.  Otherwise VIPs move as
         soon as a speaker is unreachable.
         """
@@ -252,7 +252,7 @@ class AwayNodes:
     # -- results -------------------------------------------------------------------------------------------
 
     @property
-    def present(self) -> frozenset[str]:
+    def running_speakers(self) -> frozenset[str]:
         """The speakers that count as running.
 
         A speaker that gossip has just lost still counts, until the first ARP pings have shown whether its
@@ -264,7 +264,7 @@ class AwayNodes:
         )
 
     @property
-    def nodes(self) -> Mapping[str, Mapping[str, bytes]]:
+    def macs_by_away_node(self) -> Mapping[str, Mapping[str, bytes]]:
         """The away nodes, each with the local interfaces on which it replies, and its MAC address there."""
         return {
             name: state.pinger.macs
@@ -273,12 +273,12 @@ class AwayNodes:
         }
 
     @property
-    def addresses(self) -> frozenset[bytes]:
+    def pinged_addresses(self) -> frozenset[bytes]:
         """The IP addresses of other nodes that get ARP pings now."""
         pingers = (state.pinger for state in self._pinged.values())
         return frozenset(target.address for pinger in pingers for target in pinger.targets)
 
-    def targets(self, name: str) -> tuple[Target, ...]:
+    def list_replying_targets(self, name: str) -> tuple[Target, ...]:
         """Return the addresses at which an away node replies to ARP pings."""
         if (state := self._pinged.get(name)) is None:
             return ()
@@ -299,9 +299,9 @@ class AwayNodes:
         self._count_speakers(peers)
         # One speaker that takes VIPs over while its peers stand in would cause a split brain.
         all_stand_in = all(peer.stands_in for peer in self._checked_in_each_update.values() if peer.reachable)
-        self.vips_can_stay = self._stand_in_time > 0 and all_stand_in
+        self.are_stand_ins_possible = self._stand_in_time > 0 and all_stand_in
         self._reports = {name: report for name, report in self._reports.items() if now < report.until}
-        if self.vips_can_stay:
+        if self.are_stand_ins_possible:
             self._adopt_reports(now)
         for name in sorted({*peers, *self._checked_in_each_update, *self._pinged}):
             node = self._nodes[name]
@@ -324,7 +324,7 @@ class AwayNodes:
         watch the node, so they do not know that it is silent.
         """
         node = self._nodes.get(name)
-        if node is None or not isinstance(node.state, _Running) or not self.vips_can_stay:
+        if node is None or not isinstance(node.state, _Running) or not self.are_stand_ins_possible:
             return False
         self._suspect(node, now)
         return True
@@ -354,7 +354,7 @@ class AwayNodes:
         # If a node leaves the cluster, its speaker never returns, but its kernel may reply to ARP for a long
         # time.  So such a node must lose its VIPs at once.
         has_left = node.peer is not None and node.peer.has_left
-        return self.vips_can_stay and node.name not in leaving and not has_left
+        return self.are_stand_ins_possible and node.name not in leaving and not has_left
 
     # -- news from other speakers --------------------------------------------------------------------------
 
@@ -393,7 +393,7 @@ class AwayNodes:
 
     # -- ARP pings -----------------------------------------------------------------------------------------
 
-    def stand_in(self, name: str, now: float) -> None:
+    def ping_at_full_rate(self, name: str, now: float) -> None:
         """Ping a node at the full rate, because this speaker stands in for it."""
         if (state := self._pinged.get(name)) is not None and not state.pinger.has_stand_in:
             state.pinger.has_stand_in = True

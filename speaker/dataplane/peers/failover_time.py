@@ -36,7 +36,7 @@ class FailoverTimes:
         self._has_vips = has_vips
 
     @property
-    def published(self) -> int:
+    def setting_for_gossip(self) -> int:
         """The setting for the gossip metadata, in milliseconds; 0 stands for the default."""
         return 0 if self.setting == DEFAULT_FAILOVER_TIME else round(1000 * self.setting)
 
@@ -81,5 +81,5 @@ class FailoverTimes:
 def _read_setting(member: Node) -> float:
     """Return the `--failover-time` of a member.  Earlier releases and MetalLB publish none."""
     # 0 in the metadata means the default.
-    seconds = member_metadata.read(member.meta).failover_ms / 1000 or DEFAULT_FAILOVER_TIME
+    seconds = member_metadata.decode_or_default(member.meta).failover_ms / 1000 or DEFAULT_FAILOVER_TIME
     return min(max(seconds, MIN_FAILOVER_TIME), MAX_FAILOVER_TIME)

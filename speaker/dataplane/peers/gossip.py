@@ -160,7 +160,7 @@ class Gossip:
 
     # --------------------------------------------------------------------------------------- requests
 
-    def open(self) -> None:
+    def allow_joining(self) -> None:
         """Let `run` join the cluster.  Further calls have no effect."""
         self._may_open.set()
 
@@ -234,7 +234,7 @@ class Gossip:
     # ------------------------------------------------------------------------------------------ tasks
 
     async def run(self) -> None:
-        """Wait for `open`, then be a member until cancelled.  Retry while another program has the port."""
+        """Wait for `allow_joining`, then be a member until cancelled.  Retry while the port is in use."""
         await self._may_open.wait()
         began = trio.current_time()
         while True:

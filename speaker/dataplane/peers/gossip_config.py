@@ -50,7 +50,7 @@ _SWITCHES: Final[Mapping[str, str]] = {
 """The same for MetalLB's boolean settings."""
 
 
-def make(settings: Settings) -> Config:
+def make_config(settings: Settings) -> Config:
     """Return the configuration of gossip, which must be enabled.
 
     Raises SettingsError if a value is invalid.  The text names the setting or the file.
@@ -82,7 +82,7 @@ def _keyring(settings: Settings) -> Keyring | None:
     if file is None:
         return None
     try:
-        secret = read(file)
+        secret = read_small_file(file)
     except FileNotFoundError as problem:
         # The volume is mounted, but the controller has not created the Secret yet.
         if file.parent.is_dir():
@@ -114,7 +114,7 @@ def _read_timings(file: Path) -> dict[str, object] | None:
     no effect.
     """
     try:
-        text = read(file)
+        text = read_small_file(file)
     except FileNotFoundError:
         return None
     except OSError as problem:
@@ -152,7 +152,7 @@ def _is_enabled(file: Path, key: str, value: object) -> bool:
     return not value if key.startswith("Disable") else value
 
 
-def read(file: Path) -> bytes:
+def read_small_file(file: Path) -> bytes:
     """Read at most `MAX_FILE` bytes of a file.  Raises OSError if it cannot be read."""
     with file.open("rb") as opened:
         return opened.read(MAX_FILE)

@@ -100,7 +100,7 @@ async def wait_for_key(keyring: Keyring, file: Path) -> None:
     reported = False
     while True:
         try:
-            secret = gossip_config.read(file)
+            secret = gossip_config.read_small_file(file)
         except FileNotFoundError:
             if not reported:
                 log.warning("gossip_key_awaited", file=str(file), why="the controller creates its Secret")
@@ -112,7 +112,9 @@ async def wait_for_key(keyring: Keyring, file: Path) -> None:
             return
 
 
-async def follow(keyring: Keyring, file: Path, derive: Callable[[bytes], bytes] = metallb_key) -> None:
+async def follow_key_file(
+    keyring: Keyring, file: Path, derive: Callable[[bytes], bytes] = metallb_key
+) -> None:
     """Apply changes of the key file until cancelled.  An empty or unreadable file changes nothing.
 
     `derive` turns the file's content into the key.
@@ -138,7 +140,7 @@ async def follow(keyring: Keyring, file: Path, derive: Callable[[bytes], bytes] 
 def _read(file: Path) -> tuple[bytes, str]:
     """Read the key file.  Return its content and "", or b"" and the error."""
     try:
-        secret = gossip_config.read(file)
+        secret = gossip_config.read_small_file(file)
     except OSError as problem:
         return b"", problem.strerror or str(problem)
     return (secret, "") if secret.strip() else (b"", "it is empty")

@@ -183,7 +183,7 @@ def is_crier(data: bytes | None) -> bool:
 
 def find_abilities(data: bytes | None) -> Ability:
     """Return the abilities of the speaker that sent this metadata.  Other programs have none."""
-    return Ability(read(data).abilities if is_crier(data) else 0)
+    return Ability(decode_or_default(data).abilities if is_crier(data) else 0)
 
 
 def decode(data: bytes | None) -> MemberMetadata:
@@ -202,7 +202,7 @@ def decode(data: bytes | None) -> MemberMetadata:
 
 
 @functools.lru_cache(maxsize=1024)
-def read(data: bytes | None) -> MemberMetadata:
+def decode_or_default(data: bytes | None) -> MemberMetadata:
     """Decode a member's metadata.  If it is invalid, log that and return metadata without interfaces.
 
     Invalid metadata can come from a later version of Crier.  So `follows_placement` is True in the result.

@@ -23,7 +23,7 @@ from speaker.dataplane.peers import metadata as member_metadata
 from speaker.dataplane.peers.away_nodes import AwayNodes, Peer, Target
 from speaker.dataplane.peers.mac_table import MemberMacs
 from speaker.dataplane.peers.metadata import Ability, MemberMetadata
-from speaker.ipc.availability import ALL_BUT, Availability, pair_up
+from speaker.ipc.availability import ALL_BUT, Availability, to_node_network_pairs
 from speaker.ipc.connectivity import Connectivity
 
 Value = TypeVar("Value")
@@ -78,7 +78,7 @@ class Peers:
         """True if `refresh` must be called soon."""
         self.leaving: AbstractSet[str] = frozenset()
         """Nodes that leave the cluster.  They lose their VIPs as soon as their speaker is down."""
-        self.minimum = 0
+        self.quorum = 0
         """The quorum: this speaker responds for no VIP while it reaches fewer nodes, including its own."""
         self.is_disabled = False
         """True if this speaker must respond for no VIP, because its node has lost its gossip address."""
@@ -111,12 +111,12 @@ class Peers:
         These are the away nodes to which that has happened.  They lose their VIPs.
         """
 
-    def notice(self, name: str) -> None:
+    def mark_member_changed(self, name: str) -> None:
         """Note that gossip has news about a member."""
         self._changed.add(name)
         self.is_outdated = True
 
-    def set_own(self, metadata: MemberMetadata) -> None:
+    def set_own_metadata(self, metadata: MemberMetadata) -> None:
         """Store the metadata of this speaker, which gossip gets later."""
         self._store(self._me, metadata, Ability(metadata.abilities))
         self.is_outdated = True
@@ -133,10 +133,10 @@ class Peers:
 
     def tick(self, now: float) -> list[Target]:
         """Return the targets of the ARP pings that are due."""
-        # `away_nodes.present` are the speakers that count as running, and `away_nodes.nodes` the away nodes.
         pings = self.away_nodes.tick(now)
         self.is_outdated |= (
-            self.away_nodes.present != self.view.reachable or self.away_nodes.nodes != self._replying_macs
+            self.away_nodes.running_speakers != self.view.reachable
+            or self.away_nodes.macs_by_away_node != self._replying_macs
         )
         return pings
 
@@ -175,7 +175,7 @@ class Peers:
             self._store(name, MemberMetadata(), None)
             self.away_nodes.forget(name)
             return None
-        metadata, has_left = member_metadata.read(node.meta), node.state is State.LEFT
+        metadata, has_left = member_metadata.decode_or_default(node.meta), node.state is State.LEFT
         abilities = Ability(metadata.abilities) if member_metadata.is_crier(node.meta) else None
         self._store(name, metadata, abilities)
         if has_left:  # it needs no records, unlike a speaker that hangs or is cut off
@@ -203,8 +203,8 @@ class Peers:
 
     def _update_outdated_shares(self) -> bool:
         """Mark the away nodes' shares as outdated if a node has just failed.  Return True if any is new."""
-        away, before = self.away_nodes.nodes.keys(), self._with_outdated_shares
-        failed = self.view.working - self.away_nodes.present - away
+        away, before = self.away_nodes.macs_by_away_node.keys(), self._with_outdated_shares
+        failed = self.view.working_nodes - self.away_nodes.running_speakers - away
         self._with_outdated_shares = frozenset(away if failed else away & before)
         return not self._with_outdated_shares <= before
 
@@ -213,7 +213,7 @@ class Peers:
 
         Nodes whose speaker is away count, or the restart of a speaker could make a broken node seem to work.
         """
-        running, away = self.away_nodes.present, self.away_nodes.nodes
+        running, away = self.away_nodes.running_speakers, self.away_nodes.macs_by_away_node
         with_kube_proxy = self._speakers_by_ability[Ability.HAS_KUBE_PROXY]
         if running.isdisjoint(with_kube_proxy) and with_kube_proxy.isdisjoint(away):
             return frozenset()
@@ -236,11 +236,11 @@ class Peers:
         return {interface: each.mac for each in targets if (interface := self.find_interface(each.address))}
 
     def _make_view(self) -> PeerView:
-        running, self._replying_macs = self.away_nodes.present, self.away_nodes.nodes
+        running, self._replying_macs = self.away_nodes.running_speakers, self.away_nodes.macs_by_away_node
         away = {name: {**self._assume_macs(name), **macs} for name, macs in self._replying_macs.items()}
         unable = dict(self._unable)
         connectivity = Connectivity.count(self._abilities.keys() | {self._me}, running.union(away))
-        if connectivity.reached < self.minimum or self.is_disabled:
+        if connectivity.reached < self.quorum or self.is_disabled:
             # The majority takes this node's VIPs over.  If this speaker kept responding, that would be a
             # split brain.  `ALL_BUT` alone in the set means that no interface works in any network.
             unable[self._me] = frozenset({ALL_BUT})
@@ -258,9 +258,9 @@ class Peers:
             frozenset(away),
             without_kube_proxy=without_kube_proxy,
             kube_proxy_failed=without_kube_proxy & self._speakers_by_ability[Ability.KUBE_PROXY_FAILED],
-            unheard=pair_up(self._unheard.items()),
-            cut_off=pair_up(self._cut_off.items()),
-            missing=pair_up(self._missing.items()),
+            unheard=to_node_network_pairs(self._unheard.items()),
+            cut_off=to_node_network_pairs(self._cut_off.items()),
+            missing=to_node_network_pairs(self._missing.items()),
             away_macs=away,
             abilities=dict(self._abilities),
             record_keepers=self._speakers_by_ability[Ability.KEEPS_RECORDS] - {self._me},

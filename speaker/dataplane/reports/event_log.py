@@ -39,8 +39,7 @@ class EventLog:
     def report(self, what: str, subject: str, why: str, mac: str = "") -> None:
         """Queue an event: its name, the VIP, member or interface that it is about, and the reason."""
         if len(self._waiting) == MAX_WAITING:
-            # The full queue drops its oldest event.  A metric reports the count.
-            self._outbox.lost += 1
+            self._outbox.lost_event_count += 1
         self._waiting.append(DataPlaneEvent(time.time(), what, subject, why, mac))
         self._wakeup.set()
 

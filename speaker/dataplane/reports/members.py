@@ -41,7 +41,7 @@ class MemberReport:
         for name, node in peers.members.items():
             described = old_cache.get(name)
             if described is None or described.node is not node or name == self._me:
-                metadata = own if name == self._me else member_metadata.read(node.meta)
+                metadata = own if name == self._me else member_metadata.decode_or_default(node.meta)
                 described = _Described(node, _describe(node, metadata), metadata.macs)
             self._cache[name] = described
         statuses = {name: described.status for name, described in self._cache.items()}

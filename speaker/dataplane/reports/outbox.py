@@ -30,23 +30,23 @@ class Outbox:
         """The names of the snapshots to send, as an ordered set."""
         self._events: deque[DataPlaneEvent | MemberPinged] = deque(maxlen=MAX_EVENTS)
         self._wakeup = Wakeup()
-        self.lost = 0
+        self.lost_event_count = 0
         """Number of events that were dropped because there were too many."""
 
-    def mark(self, name: str) -> None:
+    def request_snapshot(self, name: str) -> None:
         """Request that this snapshot is sent, because it has changed."""
         assert name in self._snapshots
         self._due[name] = None
         self._wakeup.set()
 
-    def mark_all(self) -> None:
+    def request_all_snapshots(self) -> None:
         """Request that all snapshots are sent, because a new control plane has started."""
         self._due = dict.fromkeys(self._snapshots)
         self._wakeup.set()
 
     def add_event(self, event: DataPlaneEvent | MemberPinged) -> None:
         if len(self._events) == MAX_EVENTS:
-            self.lost += 1
+            self.lost_event_count += 1
         self._events.append(event)
         self._wakeup.set()
 

@@ -97,7 +97,7 @@ class VipReport:
         for number, address in enumerate(sorted(self._ownership.addresses())):
             if number % _BATCH_SIZE == 0:
                 await trio.lowlevel.checkpoint()
-            vip = self._ownership.vip(address)
+            vip = self._ownership.vip_state(address)
             if vip is None:
                 continue  # removed during the checkpoint, or not decided yet
             status = self._status(vip)
@@ -114,7 +114,7 @@ class VipReport:
         With a `generation`, the report also lists the addresses that are no VIPs any more.  None: only
         counters or query results have changed, so the report adds and removes no VIP.
         """
-        vips = {address: self._ownership.vip(address) for address in sorted(addresses)}
+        vips = {address: self._ownership.vip_state(address) for address in sorted(addresses)}
         statuses = tuple(self._status(vip) for vip in vips.values() if vip is not None)
         if generation is None:
             return VipChanges(statuses)
@@ -124,13 +124,14 @@ class VipReport:
 
     def _status(self, vip: VipState) -> VipStatus:
         address = ip_to_bytes(vip.address)
-        interfaces = self._layer2.interfaces(address) if vip.is_responding else ()
+        interfaces = self._layer2.list_responding_interfaces(address) if vip.is_responding else ()
         counters = self._layer2.counters.get(address)
         monitor: VipMonitor | None = self._monitor
         if self._monitor.blames_former_owner(vip.address, vip.owner):
             monitor = None  # omit a fault from before the VIP moved, or users would blame the new owner
-        # Who replied to the last self-check, and the name of the fault or "".
-        answered_by, anomaly = monitor.state(vip.address) if monitor is not None else ((), "")
+        answered_by, anomaly = (
+            monitor.last_repliers_and_fault(vip.address) if monitor is not None else ((), "")
+        )
         answered_at = monitor.evaluated_at(vip.address) if monitor is not None else None
         return VipStatus(
             address=vip.address,
@@ -166,14 +167,13 @@ class VipReport:
         """Return the MAC address of another host that has used the VIP recently; "" if there is none."""
         if trio.current_time() - vip.claimed_at >= CLAIM_LIFETIME or self._macs.is_speaker(vip.claimed_by):
             return ""
-        # A later self-check got replies, but none from that host.
-        if self._monitor.refutes(vip.address, vip.claimed_by, vip.claimed_at):
+        if self._monitor.got_replies_only_from_others(vip.address, vip.claimed_by, vip.claimed_at):
             return ""
         return vip.claimed_by
 
 
 class StatusReports:
-    """Creates all messages to the control plane.  `outbox.mark` requests a new snapshot."""
+    """Creates all messages to the control plane.  `outbox.request_snapshot` requests a new snapshot."""
 
     def __init__(
         self,
@@ -189,7 +189,7 @@ class StatusReports:
         self._own, self._ownership, self._l2, self._gossip, self._bfd = own, ownership, l2, gossip, bfd
         self._node = ownership.me
         self._member_report = MemberReport(ownership.me)
-        self._newly_checked_vips = monitor.changed
+        self._newly_checked_vips = monitor.newly_checked_vips
         """The VIPs with a new self-check result.  The monitor fills this set, and the reports empty it."""
         self._started_at = trio.current_time()
         self._vip_report = VipReport(ownership, l2.layer2, monitor, macs)
@@ -216,18 +216,18 @@ class StatusReports:
         """Report health every two seconds, and counters and query results less often.  Never returns."""
         for number in itertools.count(1):
             await trio.sleep(HEALTH_INTERVAL)
-            self.outbox.mark("health")
+            self.outbox.request_snapshot("health")
             if self._bfd:
-                self.outbox.mark("bfd")
+                self.outbox.request_snapshot("bfd")
             if number % VIPS_EVERY == 0:
                 self.report_all_vips()
-            elif number % COUNTERS_EVERY == 0 and (self._l2.counted or self._newly_checked_vips):
-                self.outbox.mark("vip_changes")
+            elif number % COUNTERS_EVERY == 0 and (self._l2.vips_with_new_counts or self._newly_checked_vips):
+                self.outbox.request_snapshot("vip_changes")
 
     def report_all_vips(self) -> None:
         """Report every VIP again, because something has changed that no decision about a VIP shows."""
         self._needs_all_vips = True
-        self.outbox.mark("vips")
+        self.outbox.request_snapshot("vips")
 
     def update_links(self) -> None:
         """Report the interfaces, their subnets and the gateways if they have changed."""
@@ -240,14 +240,14 @@ class StatusReports:
             )
             for link in self._l2.lan_links[:MAX_LINKS]
         )
-        subnets = self._l2.subnets.pairs()
+        subnets = self._l2.subnets.list_subnet_interface_pairs()
         if subnets != self.subnets or links != self.links:
             self.subnets, self.links = subnets, links
             self._needs_all_vips = True
-            self.outbox.mark("addresses")
+            self.outbox.request_snapshot("addresses")
         if self._gateways != self._l2.gateways:
             self._gateways = self._l2.gateways
-            self.outbox.mark("addresses")
+            self.outbox.request_snapshot("addresses")
 
     def hello(self, starts: int) -> Hello:
         """Return the first message to a new control plane.  `starts`: number of control planes until now."""
@@ -285,7 +285,7 @@ class StatusReports:
     async def _vips(self) -> VipChanges | EncodedVipStatuses:
         """Return the VIPs about which `Ownership` has decided since the last report, or all VIPs."""
         # This is the set itself, so `clear` marks its VIPs as reported.
-        decided = self._ownership.unreported
+        decided = self._ownership.unreported_vips
         total = len(self._ownership.addresses())
         if self._needs_all_vips or not is_worth_sending_changes(len(decided), total):
             return await self._all_vips()
@@ -295,18 +295,19 @@ class StatusReports:
 
     async def _all_vips(self) -> EncodedVipStatuses:
         self._needs_all_vips = False
-        self._ownership.unreported.clear()
-        self._l2.counted.clear()
+        self._ownership.unreported_vips.clear()
+        self._l2.vips_with_new_counts.clear()
         self._newly_checked_vips.clear()
         return await self._vip_report.make(self._own.generation)
 
     async def _vip_changes(self) -> VipChanges | EncodedVipStatuses:
         """Return the VIPs whose counters or query results have changed, or all VIPs if these are many."""
-        # `counted`: the packed VIPs whose frame counters have changed since the last report.
-        if len(self._l2.counted) + len(self._newly_checked_vips) > _BATCH_SIZE:
+        if len(self._l2.vips_with_new_counts) + len(self._newly_checked_vips) > _BATCH_SIZE:
             return await self._all_vips()
-        changed = self._newly_checked_vips | {str(ip_address(address)) for address in self._l2.counted}
-        self._l2.counted.clear()
+        changed = self._newly_checked_vips | {
+            str(ip_address(address)) for address in self._l2.vips_with_new_counts
+        }
+        self._l2.vips_with_new_counts.clear()
         self._newly_checked_vips.clear()
         return self._vip_report.make_changes(changed)
 
@@ -316,7 +317,7 @@ class StatusReports:
             loop_late_max=self.latency.take_worst(),
             loop_late_p99=self.latency.p99(),
             health=self._gossip.health if self._gossip is not None else 0,
-            events_lost=self.outbox.lost,
+            events_lost=self.outbox.lost_event_count,
             gossip=_gossip_status(self._gossip.statistics()) if self._gossip is not None else None,
             failover_time=self._own.failover_time,
         )

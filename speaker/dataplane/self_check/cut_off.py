@@ -108,7 +108,7 @@ class CutOffTest:
 
         `speakers`: the running speakers.
         """
-        vip = self._ownership.vip(address)
+        vip = self._ownership.vip_state(address)
         # Without `tiers`, the speakers elect owners by MetalLB's hash alone, and giving up would move no VIP.
         # Without `in_subnet`, the nodes do not share the VIP's subnet, so a missing reply proves nothing.
         if vip is None or not (vip.entry.tiers and vip.entry.in_subnet):
@@ -208,7 +208,7 @@ class CutOffTest:
     def _find_replying_vip(self, addresses: Iterable[str], since: float) -> str:
         """Return one of these VIPs for which another node has replied since this time, or ""."""
         for address in addresses:
-            vip = self._ownership.vip(address)
+            vip = self._ownership.vip_state(address)
             is_elsewhere = vip is not None and vip.owner != self._ownership.me
             if is_elsewhere and self._monitor.got_reply(address, since):
                 return address

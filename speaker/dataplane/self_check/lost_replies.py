@@ -65,7 +65,7 @@ class LostRepliesTest:
 
         `speakers`: the running speakers.
         """
-        vip = self._ownership.vip(address)
+        vip = self._ownership.vip_state(address)
         # Without `tiers`, the speakers elect owners by MetalLB's hash alone, and giving up would move no VIP.
         # Without `in_subnet`, the nodes do not share the VIP's subnet, so a missing reply proves nothing.
         if vip is None or not (vip.entry.tiers and vip.entry.in_subnet):

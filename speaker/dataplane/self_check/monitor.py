@@ -1,7 +1,8 @@
 """Checks which hosts really respond for each VIP.  Does no I/O.
 
-Every few seconds, in a *round*, the data plane calls `evaluate` for the last queries, `choose` for the next
-ones, and `sent` for each that it sends.  In between, it passes the replies to `handle_reply`.
+Every few seconds, in a *round*, the data plane calls `evaluate` for the last queries, `choose_vips_to_query`
+for the next ones, and `note_query_sent` for each that it sends.  In between, it passes the replies to
+`handle_reply`.
 
 A *query* is an ARP probe or a neighbor solicitation for a VIP, which changes no host's neighbor table.  Each
 VIP is queried about once per interval, less often in a large cluster, and only by its *witnesses*: the first
@@ -134,9 +135,9 @@ class VipMonitor:
         self._histories: dict[str, _History] = {}
         self._needs_control: set[str] = set()
         """VIPs whose next query gets a control, although the last one has not failed."""
-        self.changed: set[str] = set()
+        self.newly_checked_vips: set[str] = set()
         """VIPs that were queried since the set was last cleared."""
-        self.unanswered: list[Query] = []
+        self.unanswered_queries: list[Query] = []
         """The queries of the last `evaluate` that have found or confirmed the fault `UNANSWERED`."""
         self.replied_by_speaker: list[Query] = []
         """The queries of the last `evaluate` that got a reply with the MAC address of another speaker."""
@@ -146,7 +147,7 @@ class VipMonitor:
         seconds = SHORT_ROUND_INTERVAL if self._open_queries or self._recheck_at else self._round_interval
         return seconds * self._rng.uniform(0.8, 1.2)
 
-    def choose(
+    def choose_vips_to_query(
         self,
         addresses: AbstractSet[str],
         now: float,
@@ -203,7 +204,7 @@ class VipMonitor:
             history is not None and history.latest is CheckResult.UNANSWERED
         )
 
-    def sent(self, query: Query, now: float) -> None:
+    def note_query_sent(self, query: Query, now: float) -> None:
         """Note that the query was sent."""
         self._open_queries[query.address] = _OpenQuery(query, now + REPLY_TIMEOUT)
 
@@ -213,7 +214,7 @@ class VipMonitor:
         if query is not None and sender not in query.replies and len(query.replies) < MAX_REPLIES:
             query.replies.append(sender)
 
-    def node_answered(self, target: Target, interface: str) -> None:
+    def handle_control_reply(self, target: Target, interface: str) -> None:
         """Note that the kernel of another node has replied to a control, on this interface."""
         for open_query in self._open_queries.values():
             if target in open_query.query.control and is_selected(interface, open_query.query.interfaces):
@@ -223,7 +224,7 @@ class VipMonitor:
     def evaluate(self, now: float, owner_of: Callable[[str], str | None]) -> list[Finding]:
         """Evaluate the queries for which the time to reply has ended."""
         findings: list[Finding] = []
-        self.unanswered = []
+        self.unanswered_queries = []
         self.replied_by_speaker = []
         for address, open_query in [*self._open_queries.items()]:
             if open_query.until <= now:
@@ -234,7 +235,7 @@ class VipMonitor:
                     self._histories.pop(address, None)
         return findings
 
-    def state(self, address: str) -> tuple[tuple[str, ...], str]:
+    def last_repliers_and_fault(self, address: str) -> tuple[tuple[str, ...], str]:
         """Return the hosts that replied to the last query, and the reported fault or "".
 
         The hosts are sorted.  A speaker appears by its name, and another host by its MAC address.
@@ -269,7 +270,7 @@ class VipMonitor:
         history = self._histories.get(address)
         return history is not None and history.control_works is False and not history.answered_by
 
-    def refutes(self, address: str, mac: str, since: float) -> bool:
+    def got_replies_only_from_others(self, address: str, mac: str, since: float) -> bool:
         """Return True if a query after `since` got a reply, but not from the MAC address `mac`."""
         history = self._histories.get(address)
         # A query is evaluated at least `REPLY_TIMEOUT` after it was sent.
@@ -292,7 +293,7 @@ class VipMonitor:
         history.answered_by, history.evaluated_at = answered_by, now
         history.owner = owner
         history.control_works = open_query.control_works if query.control else None
-        self.changed.add(address)
+        self.newly_checked_vips.add(address)
         if any(sender.speaker for sender in replies):
             self.replied_by_speaker.append(query)
         if result is history.latest:
@@ -301,7 +302,7 @@ class VipMonitor:
             history.latest, history.count = result, 1
         is_confirmed = result is CheckResult.OK or history.count >= CONFIRMATIONS
         if is_confirmed and result is CheckResult.UNANSWERED:
-            self.unanswered.append(query)
+            self.unanswered_queries.append(query)
         if not is_confirmed:
             self._recheck_at[address] = now + RECHECK_AFTER
         elif result is not history.reported and not self.is_isolated(address):

@@ -58,7 +58,7 @@ class OwnNodeTests:
         effects: list[Effect] = []
         running = self._running_speakers
         # For each VIP that got no reply twice: tell its owner, and ask some peers whether they get replies.
-        for query in self._monitor.unanswered:
+        for query in self._monitor.unanswered_queries:
             if query.owner in running:
                 effects += self._send_replies_missing({query.owner}, query.address)
             peers_to_ask = self._cut_off_test.handle_missing_reply(query.address, running, now)

@@ -1,9 +1,9 @@
 """Schedules the self-checks, in which a speaker tests which hosts really respond for VIPs.  Does no I/O.
 
-A *query* is an ARP request or neighbor solicitation for a VIP.  Every few seconds, at `round_at`, the data
-plane runs a *round*: it evaluates the replies to the last queries, and sends the next ones.  Each VIP has its
-regular query, and gets an early one if it has moved, if a peer misses its replies, or if a user asks.  Only
-its *witnesses* query it: the first ten running speakers that could own it.
+A *query* is an ARP request or neighbor solicitation for a VIP.  Every few seconds, at `next_round_at`, the
+data plane runs a *round*: it evaluates the replies to the last queries, and sends the next ones.  Each VIP
+has its regular query, and gets an early one if it has moved, if a peer misses its replies, or if a user asks.
+Only its *witnesses* query it: the first ten running speakers that could own it.
 
 A node is *away* if it works while its speaker is down.  It keeps its VIPs then, and a peer, its *stand-in*,
 replies to ARP with the node's MAC address.  If the queries show that this fails, the node loses its VIPs.
@@ -32,7 +32,7 @@ from speaker.dataplane.self_check.own_node import OwnNodeTests
 MAX_VIPS_FOR_MOVE_CHECKS: Final = 1000
 """With more VIPs than this, a new or moved VIP gets no early query."""
 REQUEST_TIMEOUT: Final = 10.0
-"""Seconds for which `request` waits for a result."""
+"""Seconds for which `check_on_request` waits for a result."""
 
 
 class SelfChecks:
@@ -53,15 +53,15 @@ class SelfChecks:
         self._is_enabled = interval > 0
         self.monitor = VipMonitor(ownership.me, interval or NEVER, rng)
         self.own_node = OwnNodeTests(ownership, self.monitor)
-        self.round_at = now + self.monitor.time_to_next_round() if self._is_enabled else NEVER
+        self.next_round_at = now + self.monitor.time_to_next_round() if self._is_enabled else NEVER
         self.control_addresses: frozenset[bytes] = frozenset()
         """Other nodes' own addresses, for which this round sends ARP requests as a control experiment.  If
         these get no reply either, the switch isolates the nodes, and the VIP is not at fault.
         """
         self._requested: dict[str, float] = {}
-        """The VIPs of `request` without a result, and the time of each request."""
+        """The VIPs of `check_on_request` without a result, and the time of each request."""
         self._claimed: frozenset[str] = frozenset()
-        """The addresses of the last call of `check_claimed`."""
+        """The addresses of the last call of `check_vips_that_nodes_list_as_own`."""
         self._owners: dict[str, str | None] = {}
         """The owner of each VIP at the last round."""
 
@@ -100,13 +100,15 @@ class SelfChecks:
         if not self._ownership.may_respond:
             return []
         speakers = len(self._ownership.peers.reachable or ()) or 1
-        chosen = self.monitor.choose(self._ownership.addresses(), now, speakers, self._ownership.is_witness)
+        chosen = self.monitor.choose_vips_to_query(
+            self._ownership.addresses(), now, speakers, self._ownership.is_witness
+        )
         queries = [query for address in chosen if (query := self._make_query(address, subnets))]
         self.control_addresses = frozenset(target.address for query in queries for target in query.control)
         return queries
 
     def schedule_round(self, now: float) -> None:
-        self.round_at = now + self.monitor.time_to_next_round()
+        self.next_round_at = now + self.monitor.time_to_next_round()
 
     # ------------------------------------------------------------------------- reasons to check a VIP soon
 
@@ -115,12 +117,12 @@ class SelfChecks:
         if not self._is_enabled:
             return []
         effects = self.own_node.handle_peer_got_no_reply(address, speaker, now)
-        self.request([address], now)
+        self.check_on_request([address], now)
         return effects
 
     def check_vip_of_away_node(self, owner: str, now: float) -> None:
         """Query a VIP of a node that has just become away.  A switch may drop the replies of its stand-in."""
-        vips = filter(None, map(self._ownership.vip, self._ownership.addresses()))
+        vips = filter(None, map(self._ownership.vip_state, self._ownership.addresses()))
         if (vip := next((vip for vip in vips if vip.owner == owner), None)) is not None:
             self._check_as_witness(vip.address, now)
 
@@ -131,9 +133,9 @@ class SelfChecks:
     def _check_soon(self, address: str, now: float) -> None:
         """Query a VIP in the next round, and bring that round forward."""
         self.monitor.check_soon(address, now)
-        self.round_at = min(self.round_at, now + self.monitor.time_to_next_round())
+        self.next_round_at = min(self.next_round_at, now + self.monitor.time_to_next_round())
 
-    def check_claimed(self, addresses: Iterable[str], now: float) -> None:
+    def check_vips_that_nodes_list_as_own(self, addresses: Iterable[str], now: float) -> None:
         """Query soon the VIPs that another node newly lists as its own addresses, to see who replies."""
         before, self._claimed = self._claimed, frozenset(addresses)
         for address in sorted(self._claimed - before):
@@ -144,7 +146,7 @@ class SelfChecks:
         addresses = self._ownership.addresses()
         if len(addresses) > MAX_VIPS_FOR_MOVE_CHECKS:
             return
-        vips = {address: self._ownership.vip(address) for address in addresses}
+        vips = {address: self._ownership.vip_state(address) for address in addresses}
         owners = {address: vip.owner for address, vip in vips.items() if vip is not None}
         moved = [address for address, owner in owners.items() if owner and self._owners.get(address) != owner]
         self._owners = owners
@@ -155,10 +157,10 @@ class SelfChecks:
                 # The time is the earliest for the query.  By then, the old owner has stopped replying.
                 self.monitor.check_soon(address, now + RECHECK_AFTER)
 
-    def request(self, addresses: Iterable[str], now: float) -> None:
+    def check_on_request(self, addresses: Iterable[str], now: float) -> None:
         """Check soon which hosts respond for these VIPs, because a user or a peer wants to know."""
         for address in itertools.islice(addresses, MAX_QUERIES):
-            if self._is_enabled and self._ownership.vip(address) is not None:
+            if self._is_enabled and self._ownership.vip_state(address) is not None:
                 self._requested[address] = now
                 self._check_soon(address, now)
 
@@ -171,7 +173,7 @@ class SelfChecks:
             return None
         # Each entry lists *candidates*, the nodes that may own the VIP.  There are several entries if
         # Services with different candidates share the address.
-        entries = self._ownership.entries(address)
+        entries = self._ownership.desired_entries(address)
         candidates = next((entry.candidates for entry in entries if owner in entry.candidates), ())
         own_entries = [entry for entry in entries if self._ownership.me in entry.candidates]
         interfaces = self._ownership.select_interfaces(own_entries or entries)
@@ -188,7 +190,7 @@ class SelfChecks:
         Return None while this node takes the VIP over or hands it over, and while it responds in place of the
         owner's speaker.
         """
-        vip = self._ownership.vip(address)
+        vip = self._ownership.vip_state(address)
         if vip is None or vip.stand_in_for:
             return None
         is_elected = vip.owner == self._ownership.me

@@ -76,7 +76,7 @@ class Bidder:
         self.bid = earlier
         self.med: int | None = None
         """The MED of the routes; None for none."""
-        self.waits_for: tuple[str, ...] = ()
+        self.blocking_nodes: tuple[str, ...] = ()
         """The nodes because of which failover by gossip is not in effect."""
         self.lowest = earlier.med or FIRST_MED
         """The lowest MED so far.  It is kept while the routes have none."""
@@ -152,7 +152,7 @@ class Bidder:
     def _decide(self, peers: int, *, has_half: bool) -> None:
         """Apply the rules 4 and 5."""
         if not peers:
-            self.med, self.bid, self.waits_for = None, MedBid(), ()
+            self.med, self.bid, self.blocking_nodes = None, MedBid(), ()
             return
         self._assume_med_of_unknown_speakers(peers)
         unready = [name for name, bid in self._running.items() if bid.peers != peers]
@@ -162,8 +162,8 @@ class Bidder:
             for name, each in self._lost.items()
             if each.until is not None and not _sends_med(each.bid, peers)
         }
-        self.waits_for = tuple(sorted((*unready, *stale)))
-        is_in_effect = not self.waits_for
+        self.blocking_nodes = tuple(sorted((*unready, *stale)))
+        is_in_effect = not self.blocking_nodes
         # A speaker that starts on the small side of a partition must not win all traffic by sending no MED.
         has_started_cut_off = not has_half and not unready and not any(stale.values())
         is_ready = not stale or has_started_cut_off

@@ -46,7 +46,7 @@ class BgpFailover(Feature):
         self._participants = Participants()
         self._bidder: Bidder | None = None
         """None until the other speakers are known."""
-        self._publisher = Publisher(self._me, context.dataplane.own_bid)
+        self._publisher = Publisher(self._me, context.dataplane.own_med_bid)
         self._has_plan = False
         self._unsupported = ""
         """Why this speaker cannot take part; "" if it can."""
@@ -92,8 +92,8 @@ class BgpFailover(Feature):
 
     def add_status(self, document: SpeakerDocument) -> SpeakerDocument:
         problem = self._unsupported
-        if self._bidder is not None and self._bidder.waits_for:
-            problem = f"the routes of {short_list(self._bidder.waits_for)} may have no MED"
+        if self._bidder is not None and self._bidder.blocking_nodes:
+            problem = f"the routes of {short_list(self._bidder.blocking_nodes)} may have no MED"
         sessions = (
             replace(each, med=self._meds.get(each.peer, 0), failover_problem=problem)
             if each.peer in self._participants.names
@@ -107,30 +107,31 @@ class BgpFailover(Feature):
             return
         context, participants, now = self._context, self._participants, trio.current_time()
         dataplane, nodes = context.dataplane, context.cluster.nodes.objects
-        takes_part = not self._unsupported and participants.includes(nodes.get(self._me))
-        peers = participants.digest if takes_part else 0
+        takes_part = not self._unsupported and participants.selects_node(nodes.get(self._me))
+        peers = participants.peer_names_hash if takes_part else 0
         if self._bidder is None:
             if not dataplane.knows_members:
                 # The first metadata must say that this speaker is ready, or the others would drop their MED.
                 if dataplane.members is not None and self._publisher.published.peers != peers:
-                    self._publisher.update(MedBid(peers, dataplane.own_bid.med or FIRST_MED), {}, now)
+                    self._publisher.publish_if_due(
+                        MedBid(peers, dataplane.own_med_bid.med or FIRST_MED), {}, now
+                    )
                     context.send(PublishBid(self._publisher.published))
                 return
-            self._bidder = Bidder(dataplane.own_bid)
+            self._bidder = Bidder(dataplane.own_med_bid)
             context.replan()
         speakers = participants.list_speakers(
             dataplane.member_statuses, context.cluster.speaker_nodes(), nodes
         )
         speakers.pop(self._me, None)
-        # `stale_time`: the seconds for which routers keep a dead node's routes.
-        self._bidder.update(peers, speakers, participants.stale_time, now)
+        self._bidder.update(peers, speakers, participants.stale_route_time, now)
         med = self._bidder.med
         meds = {} if med is None else dict.fromkeys(participants.names, med)
         if meds != self._meds:
             self._meds = meds
             context.bgp.set_meds(meds)
-            log.info("bgp_med_changed", med=med, waits_for=short_list(self._bidder.waits_for) or None)
-        if self._publisher.update(self._bidder.bid, speakers, now):
+            log.info("bgp_med_changed", med=med, waits_for=short_list(self._bidder.blocking_nodes) or None)
+        if self._publisher.publish_if_due(self._bidder.bid, speakers, now):
             context.send(PublishBid(self._publisher.published))
         self._deadline_changed.set()
 

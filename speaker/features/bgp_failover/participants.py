@@ -23,13 +23,13 @@ class Participants:
     def __init__(self, peers: Iterable[BgpPeerObject] = ()) -> None:
         self.peers = tuple(peers)
         self.names = frozenset(peer.name for peer in self.peers)
-        self.digest = (zlib.crc32(" ".join(sorted(self.names)).encode()) or 1) if self.names else 0
+        self.peer_names_hash = (zlib.crc32(" ".join(sorted(self.names)).encode()) or 1) if self.names else 0
         """A hash of the names, by which speakers check that they mean the same BGPPeers; 0 for none."""
         # Parse without BFDProfiles ({}) and Secrets (None): only node selectors and timers matter here.
         valid, _ = read_bgp_peers(self.peers, {}, None)
         # An invalid BGPPeer stays in use in its last valid version, which may select any node.
         self._valid = valid if len(valid) == len(self.peers) else None
-        self.stale_time = max(
+        self.stale_route_time = max(
             ((peer.hold_time or math.inf) + RESTART_TIME * peer.graceful_restart for peer in valid),
             default=DEFAULT_HOLD_TIME + RESTART_TIME,
         )
@@ -37,7 +37,7 @@ class Participants:
         self._selected: dict[str, tuple[Mapping[str, str], bool]] = {}
         """A cache: for each node, its labels, and whether a BGPPeer selects it."""
 
-    def includes(self, node: Node | None) -> bool:
+    def selects_node(self, node: Node | None) -> bool:
         """Return whether one of the BGPPeers selects a node."""
         if node is None:
             return False
@@ -59,7 +59,7 @@ class Participants:
         speakers |= {
             each.name: Speaker(_find_state(each), each.bid if each.address else None) for each in members
         }
-        return {name: speaker for name, speaker in speakers.items() if self.includes(nodes.get(name))}
+        return {name: speaker for name, speaker in speakers.items() if self.selects_node(nodes.get(name))}
 
 
 def _find_state(member: MemberStatus) -> State:

@@ -32,11 +32,11 @@ class Publisher:
         self._me = me
         self.published = published
         self.due_at = math.inf
-        """The time at which to call `update` again."""
+        """The time at which to call `publish_if_due` again."""
         self._waiting_since: dict[Literal["readiness", "med"], float] = {}
         """Since when each of the two parts of the bid has waited to be published."""
 
-    def update(self, bid: MedBid, speakers: Mapping[str, Speaker], now: float) -> bool:
+    def publish_if_due(self, bid: MedBid, speakers: Mapping[str, Speaker], now: float) -> bool:
         """Return True if `published` has changed, and must be sent."""
         if bid == self.published:
             self._waiting_since, self.due_at = {}, math.inf

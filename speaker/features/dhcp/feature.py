@@ -44,7 +44,7 @@ class Dhcp(Feature):
         """The interface of each pool whose client this speaker is."""
         self._results: dict[int, LeaseResult] = {}
         """The reported results, by their lease's revision: a number that the controller never uses twice."""
-        dynamic_pools.follow(self._update)
+        dynamic_pools.add_listener(self._update)
 
     async def start(self, nursery: trio.Nursery) -> None:
         self._nursery = nursery

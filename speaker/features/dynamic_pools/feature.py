@@ -64,7 +64,7 @@ class DynamicPools(Feature):
         """The controller's newest decision."""
         return self._watch.state
 
-    def follow(self, listener: Callable[[], None]) -> None:
+    def add_listener(self, listener: Callable[[], None]) -> None:
         """Call `listener` whenever `pools` or the controller's decision may have changed."""
         self._listeners.append(listener)
 

@@ -55,7 +55,7 @@ def find_doubtful_networks(
         each
         for each in dict.fromkeys(found)
         # Leave out the cluster's own networks, and those in `crier.dev/egress-except`.
-        if not boundary.contains(each.network)
+        if not boundary.is_inside_cluster(each.network)
         and not any(_contains(other, each.network) for other in source.request.exceptions)
     )
 

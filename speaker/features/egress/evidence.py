@@ -239,7 +239,7 @@ class ReplyEvidence:
         servers = _list_servers(each for history in self._histories.values() for each in history.failures)
         return any(server in network for network in networks for server in servers)
 
-    def judge(
+    def evaluate_replies(
         self,
         vip: Address,
         subnets: Iterable[Network],

@@ -143,7 +143,7 @@ class Egress(Feature):
         self._kernel_error = ""
         """Why the kernel has refused the last write of the table; "" if it has not."""
         self._renewed_at = -math.inf
-        symmetric_routing.follow_paths(self._set_return_paths)
+        symmetric_routing.add_path_listener(self._set_return_paths)
 
     # ---------------------------------------------------------------------------------------------- the hooks
 
@@ -230,8 +230,8 @@ class Egress(Feature):
             self._manager.set_steering(self._planner.plan_steering(self._sources, self._find_dead()))
 
     def _find_dead(self) -> set[str]:
-        working = self._dataplane.availability.working if self._dataplane.knows_members else None
-        return self._planner.find_dead(self._nodes, working)
+        working = self._dataplane.availability.working_nodes if self._dataplane.knows_members else None
+        return self._planner.find_dead_nodes(self._nodes, working)
 
     def _find_restarting(self, now: float) -> AbstractSet[str]:
         """Return the nodes that cannot learn of a new claim.  Before gossip has joined, that is any node."""
@@ -269,7 +269,7 @@ class Egress(Feature):
     async def _write_table(self) -> None:
         """Write the table, or remove it if no pod needs SNAT.  Record the result in `_written`."""
         planner, wanted = self._planner, self._plan_snat()
-        plan = WrittenPlan(wanted, planner.list_held()) if planner.knows_pods else None
+        plan = WrittenPlan(wanted, planner.list_held_blocks()) if planner.knows_pods else None
         if plan != self._written:
             self._written = None
         try:
@@ -328,7 +328,7 @@ class Egress(Feature):
 
     async def _sweep(self, worker: _TimedThread) -> None:
         """Delete the UDP entries of conntrack whose SNAT is outdated."""
-        if deleted := await worker.run(partial(self._stale_flows.sweep, lambda: self._written)):
+        if deleted := await worker.run(partial(self._stale_flows.delete_stale, lambda: self._written)):
             log.info("egress_stale_flows_deleted", count=deleted)
 
     async def _count_flows(self, worker: _TimedThread) -> None:

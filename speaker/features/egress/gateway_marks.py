@@ -33,7 +33,7 @@ HOOK: Final = Hook("filter", NF_INET_PRE_ROUTING, priority=-90)
 """After DNAT, and before the chain `steer` of symmetric routing."""
 
 
-def find_path(address: Address | None, paths: Sequence[ReturnPath]) -> ReturnPath | None:
+def find_gateway_path(address: Address | None, paths: Sequence[ReturnPath]) -> ReturnPath | None:
     """Return the gateway's route for a VIP, preferably one whose subnet contains the VIP; or None."""
     if address is None:
         return None
@@ -52,7 +52,8 @@ def add_gateway_marks(table: Table, wanted: SnatPlan, paths: Sequence[ReturnPath
     # A flow with DNAT is for a Service, and gets neither SNAT nor a mark.
     chains["new-flow"] = (nft.ct_status_dnat() + nft.ACCEPT,)
     path_by_vip = {
-        address: find_path(address, paths) for address in {each.address for each in wanted.pod_snats.values()}
+        address: find_gateway_path(address, paths)
+        for address in {each.address for each in wanted.pod_snats.values()}
     }
     for version, family in FAMILIES.items():
         pods = set()

@@ -116,9 +116,8 @@ class EgressMonitor:
         `doubts`: for each Service, the networks that may have no route back to its VIP.
         """
         self._exhausted = exhausted
-        # A doubt is `disproved` once a TCP handshake with its network has completed.
         await self._update_verdicts(
-            boundary, {each for found in doubts.values() for each in found} - self._problems.disproved
+            boundary, {each for found in doubts.values() for each in found} - self._problems.disproved_doubts
         )
         pods = self._planner.pods
         state = self._read_state(kernel_error, doubts) if pods.of_services else NodeState(self._node)
@@ -145,7 +144,9 @@ class EgressMonitor:
         )
         subnets = {subnet for subnet, _ in boundary.subnets}
         self._verdicts = {
-            vip: self._evidence.judge(vip, subnets, [each for each in doubts if each.address == vip], alive)
+            vip: self._evidence.evaluate_replies(
+                vip, subnets, [each for each in doubts if each.address == vip], alive
+            )
             for vip in planner.claimers
         }
 
@@ -158,7 +159,9 @@ class EgressMonitor:
             {each.address: each.owner for each in self._dataplane.vip_statuses if each.owner},
             # The nodes that cannot forward replies here, because no test frame returns from them.  That is
             # all nodes if the local BPF program does not work.
-            set(manager.paths.find_unreached_nodes()) if manager.works else {each.name for each in running},
+            set(manager.paths.find_unreached_nodes())
+            if manager.is_program_working
+            else {each.name for each in running},
             # The nodes that forward no replies: they lack the BPF program (`keeps`), or `--egress`.
             {each.name for each in running if not each.keeps or each.name not in planner.claims.nodes},
             kernel_error,

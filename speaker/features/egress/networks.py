@@ -25,7 +25,7 @@ from speaker.features.egress.doubtful_networks import (
     find_doubtful_networks,
     list_destinations,
 )
-from speaker.features.egress.gateway_marks import find_path
+from speaker.features.egress.gateway_marks import find_gateway_path
 from speaker.features.egress.pods import NodePods, SelectedPods
 from speaker.features.egress.rules import ClusterBoundary
 from speaker.features.egress.snat_plan import find_boundary
@@ -79,11 +79,11 @@ def describe_lan_addresses(own: NodeAddresses) -> str:
 def find_doubts(
     pods: NodePods, boundary: ClusterBoundary, paths: Sequence[ReturnPath] = ()
 ) -> dict[str, tuple[DoubtfulNetwork, ...]]:
-    """Return the doubtful networks of each Service with SNATed (`chosen`) pods.  Call it in a thread."""
+    """Return the doubtful networks of each Service with SNATed pods.  Call it in a thread."""
     return {
         key: find_doubtful_networks(selected.source, boundary, _find_exits(selected, boundary, paths))
         for key, selected in pods.of_services.items()
-        if selected.chosen
+        if selected.with_snat
     }
 
 
@@ -92,10 +92,10 @@ def _find_exits(
 ) -> dict[Network, str]:
     """Return the interface by which the pods reach each destination network through an outside router."""
     exits = {}
-    # One pod for each IP version is the source of the route look-ups.  `chosen`: the pods that get SNAT.
-    pods = {address.version: address for pod in selected.chosen for address in pod.addresses}
+    # One pod for each IP version is the source of the route look-ups.
+    pods = {address.version: address for pod in selected.with_snat for address in pod.addresses}
     for address in selected.source.addresses:
-        if find_path(address, paths):  # the pool's gateway replaces the default route
+        if find_gateway_path(address, paths):  # the pool's gateway replaces the default route
             pods.pop(address.version, None)
     for version, pod in pods.items():
         for network in list_destinations(selected.source.request, version):

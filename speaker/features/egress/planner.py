@@ -9,7 +9,7 @@ The pods of a Service with `crier.dev/egress` send from the Service's VIP.  The 
 All nodes SNAT to the same VIP, and the replies arrive at one of them.  That is why each node needs its own
 ports.  A claim has blocks that the node *holds*, and blocks that it has only *requested* so far.  It gets a
 requested block unless another node's Lease lists it first.  A `PortBlockClaimer` does that for one VIP, and
-`for_new_flows` has the held blocks that SNAT may use.
+`blocks_for_new_flows` has the held blocks that SNAT may use.
 """
 
 from __future__ import annotations
@@ -59,8 +59,7 @@ class EgressPlanner:
     def set_pods(self, pods: Iterable[LocalPod]) -> None:
         """Apply all pods of this node.  Call it after a change of `sources`, too."""
         before, self.pods = self.pods, choose_services(self.sources, pods)
-        # `expected`: the pods that need SNAT, but have no known IP address yet.
-        self._pod_generation += bool(self.pods.expected - before.expected)
+        self._pod_generation += bool(self.pods.awaiting_ip_address - before.awaiting_ip_address)
         # At the first call, continue with the claims that the previous speaker has left in the Lease.
         if not self.knows_pods:
             published = self.claims.of_node(self._node)
@@ -69,7 +68,7 @@ class EgressPlanner:
             }
         self.knows_pods = True
 
-    def find_dead(self, nodes: Mapping[str, Node], working: AbstractSet[str] | None) -> set[str]:
+    def find_dead_nodes(self, nodes: Mapping[str, Node], working: AbstractSet[str] | None) -> set[str]:
         """Return the nodes that both the API and gossip have lost.  One of the two alone may be wrong.
 
         `working`: the nodes that gossip knows to work; None while this speaker does not know the members.
@@ -87,7 +86,7 @@ class EgressPlanner:
         `dead`: the nodes whose claims are void.  `restarting`: the nodes that cannot learn of a new claim
         now.
         """
-        wanted = dict.fromkeys(self.pods.list_wanted())
+        wanted = dict.fromkeys(self.pods.list_snat_vips())
         for address in wanted:
             if address not in self.claimers and len(self.claimers) < MAX_ADDRESSES:
                 self.claimers[address] = PortBlockClaimer(self._node, Claim(), self._rng)
@@ -95,7 +94,7 @@ class EgressPlanner:
         for address, claimer in tuple(self.claimers.items()):
             published = self.claims.of_address(address)
             claimer.update(published, dead, now, has_pods=address in wanted, restarting=restarting)
-            if claimer.for_new_flows:
+            if claimer.blocks_for_new_flows:
                 self._add_ports(address, claimer)
             elif address not in wanted and not claimer.claim.held and not claimer.claim.requested:
                 del self.claimers[address]
@@ -104,7 +103,7 @@ class EgressPlanner:
 
     def _add_ports(self, address: Address, claimer: PortBlockClaimer) -> None:
         # Leave out the ports on which the VIP's Services listen.  `reserve`: blocks only for bursts.
-        ports = list_source_ports(claimer.for_new_flows, self.sources.ports[address], claimer.reserve)
+        ports = list_source_ports(claimer.blocks_for_new_flows, self.sources.ports[address], claimer.reserve)
         if ports.assignable:
             self.ports[address] = ports
 
@@ -131,7 +130,7 @@ class EgressPlanner:
         # SNAT preserves source ports only while this node is the only one that uses the VIP.
         return min((each.total for each in self.ports.values() if not each.preserved), default=None)
 
-    def list_held(self) -> dict[Address, Blocks]:
+    def list_held_blocks(self) -> dict[Address, Blocks]:
         return {address: each.claim.held for address, each in self.claimers.items()}
 
     def describe_claims(self) -> str:
@@ -141,12 +140,17 @@ class EgressPlanner:
     @property
     def needs_table(self) -> bool:
         """True if any pod of this node gets SNAT."""
-        return any(each.chosen for each in self.pods.of_services.values())
+        return any(each.with_snat for each in self.pods.of_services.values())
 
     def plan_snat(self, boundary: ClusterBoundary) -> SnatPlan:
         pods = self.pods
         return SnatPlan(
-            self.pod_snats, pods.by_address, self.ports, boundary, bool(pods.expected), self._pod_generation
+            self.pod_snats,
+            pods.by_address,
+            self.ports,
+            boundary,
+            bool(pods.awaiting_ip_address),
+            self._pod_generation,
         )
 
     def plan_steering(self, sources: Sources, dead: AbstractSet[str]) -> Steering:

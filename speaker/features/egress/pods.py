@@ -22,7 +22,7 @@ class SelectedPods:
     """The pods of this node that one Service selects."""
 
     source: Source
-    chosen: list[LocalPod] = field(default_factory=list)
+    with_snat: list[LocalPod] = field(default_factory=list)
     """The pods that are SNATed to the Service's VIPs."""
     refused: list[LocalPod] = field(default_factory=list)
     """The pods that cannot be: they have hostNetwork, or `--egress-pools` excludes the Service's pool."""
@@ -38,12 +38,12 @@ class NodePods:
     """By `namespace/name`; only the Services that select a pod here."""
     by_address: dict[Address, Source | None] = field(default_factory=dict)
     """The IP addresses of all pods, each with the pod's Service if it has one."""
-    expected: set[str] = field(default_factory=set)
-    """The UIDs of the chosen pods whose IP addresses are not known yet."""
+    awaiting_ip_address: set[str] = field(default_factory=set)
+    """The UIDs of the pods with SNAT whose IP addresses are not known yet."""
 
-    def list_wanted(self) -> list[Address]:
+    def list_snat_vips(self) -> list[Address]:
         """Return the VIPs for which this node needs source ports."""
-        used = (each.source for each in self.of_services.values() if each.chosen)
+        used = (each.source for each in self.of_services.values() if each.with_snat)
         return list(islice(dict.fromkeys(a for source in used for a in source.addresses), MAX_ADDRESSES))
 
 
@@ -70,10 +70,10 @@ def _add_pod(found: NodePods, pod: LocalPod, selecting: list[Source]) -> None:
             selected.refused.append(pod)
         elif chosen is None:
             chosen = source
-            selected.chosen.append(pod)
+            selected.with_snat.append(pod)
         elif source.addresses != chosen.addresses:
             selected.older_services.add(chosen.service.key)
     if not pod.host_network:
         found.by_address |= dict.fromkeys(pod.addresses, chosen)
     if chosen is not None and not pod.addresses:
-        found.expected.add(pod.uid)
+        found.awaiting_ip_address.add(pod.uid)

@@ -95,10 +95,10 @@ class PortBlockClaimer:
         """Start from `claim`, which the previous speaker on this node has left in the Lease."""
         self._node, self._rng = node, rng
         self.claim = claim
-        self.for_new_flows: Blocks = 0 if claim.held & CATCH_ALL else claim.held & UNPRIVILEGED
+        self.blocks_for_new_flows: Blocks = 0 if claim.held & CATCH_ALL else claim.held & UNPRIVILEGED
         """Either some of the held blocks, or `CATCH_ALL`."""
         self.reserve: Blocks = 0
-        """The part of `for_new_flows` that only bursts use."""
+        """The part of `blocks_for_new_flows` that only bursts use."""
         self.used_ports = 0
         """The number of source ports in which the last scan has found flows."""
         self._flows_before: int | None = None
@@ -119,8 +119,8 @@ class PortBlockClaimer:
     # ------------------------------------------------------------------------------------------------ flows
 
     def begin_scan(self) -> None:
-        """Mark the start of a conntrack scan.  The nftables rules must already match `for_new_flows`."""
-        self._used_since_scan = self.for_new_flows
+        """Mark the start of a conntrack scan.  The rules must already match `blocks_for_new_flows`."""
+        self._used_since_scan = self.blocks_for_new_flows
 
     def end_scan(self, ports: AbstractSet[int], most_to_one_destination: int = 0) -> None:
         """Update the demand from the ports in use.  Only flows to one destination compete for ports."""
@@ -137,7 +137,7 @@ class PortBlockClaimer:
     @property
     def needs_scan(self) -> bool:
         """True if a block was retired since the last scan began.  Only a scan can show that it is idle."""
-        return bool(self._used_since_scan & ~self.for_new_flows)
+        return bool(self._used_since_scan & ~self.blocks_for_new_flows)
 
     # --------------------------------------------------------------------------------------------- decisions
 
@@ -197,14 +197,14 @@ class PortBlockClaimer:
         """
         serial, held, requested = self.claim
         if requested and own is not None and (own.serial, own.requested) == (serial, requested):
-            if self.for_new_flows & UNPRIVILEGED:  # otherwise, new ports are better than none
+            if self.blocks_for_new_flows & UNPRIVILEGED:  # otherwise, new ports are better than none
                 self._unpropagated.add(requested, now)
             granted = requested & ~peers.taken
             held, requested = held | granted, 0
         self.claim = Claim(serial, held & ~peers.newer, requested)
 
     def _use(self, blocks: Blocks, reserve: Blocks = 0) -> None:
-        self.for_new_flows, self.reserve = blocks, reserve
+        self.blocks_for_new_flows, self.reserve = blocks, reserve
         self._used_since_scan |= blocks
         self._may_have_flows |= blocks
 
@@ -212,7 +212,7 @@ class PortBlockClaimer:
         """Choose the ports as the only node with pods.  Return the blocks to request."""
         # Claim the blocks of dead nodes explicitly, or their replies would still be forwarded there.
         missing = (CATCH_ALL | peers.of_dead_nodes) & ~self.claim.held
-        in_use = self.for_new_flows & self.claim.held
+        in_use = self.blocks_for_new_flows & self.claim.held
         # Stay with the present blocks until this node holds `CATCH_ALL`, and the other nodes know that.
         must_wait = missing or (in_use and self._unpropagated.blocks & CATCH_ALL)
         self._use(in_use if must_wait else CATCH_ALL)
@@ -221,7 +221,7 @@ class PortBlockClaimer:
     def _plan_shared(self, peers: _PeerClaims, count: int, now: float) -> Blocks:
         """Choose `count` blocks while other nodes have pods too.  Return the blocks to request."""
         held = self.claim.held & UNPRIVILEGED
-        in_use = self.for_new_flows & held
+        in_use = self.blocks_for_new_flows & held
         chosen = _take(in_use, count)
         chosen |= _take(held & ~chosen, count - chosen.bit_count())
         self._may_have_flows |= chosen

@@ -63,20 +63,16 @@ class NodeState(NamedTuple):
 
 
 def find_problems(selected: SelectedPods, state: NodeState) -> Iterator[EgressProblem]:
-    """Yield the problems of one Service on this node.
-
-    `selected` has the Service (`source`), the pods that get SNAT (`chosen`), and those that cannot
-    (`refused`).
-    """
+    """Yield the problems of one Service on this node.  `selected.source` is the Service."""
     # `make_problem` takes the problem's kind, the names or addresses that it concerns, and its text.
     yield from _find_refusals(selected)
-    if not selected.chosen:
+    if not selected.with_snat:
         return
     if state.kernel_error:
         yield make_problem(
             "no_rules", (), f"the kernel refuses the nftables table: {state.kernel_error}. {_AS_BEFORE}"
         )
-    if bypassing := [pod.name for pod in selected.chosen if not state.bypassing.isdisjoint(pod.addresses)]:
+    if bypassing := [pod.name for pod in selected.with_snat if not state.bypassing.isdisjoint(pod.addresses)]:
         text = f"the network plugin takes the packets of {short_list(bypassing)} past netfilter. {_AS_BEFORE}"
         yield make_problem("bypassed", bypassing, text)
     result = f"New flows wait for {WAIT_TIME} s, and then leave as without the annotation"
@@ -162,12 +158,12 @@ class LastingProblems:
         self.of_services: dict[str, tuple[EgressProblem, ...]] = {}
         self._since: dict[tuple[str, str], float] = {}
         """When each problem was first found, by Service and kind."""
-        self.disproved: set[DoubtfulNetwork] = set()
+        self.disproved_doubts: set[DoubtfulNetwork] = set()
 
     def update(self, pods: NodePods, state: NodeState, now: float) -> list[tuple[str, EgressProblem]]:
         """Return the new problems, each with its Service."""
         self._update_disproved(state)
-        state = state._replace(disproved=self.disproved)
+        state = state._replace(disproved=self.disproved_doubts)
         found = [
             (key, each)
             for key, selected in pods.of_services.items()
@@ -193,17 +189,21 @@ class LastingProblems:
     def _update_disproved(self, state: NodeState) -> None:
         """Drop the suspicion against each network with which a TCP handshake has completed."""
         doubts = {each for of_service in state.doubts.values() for each in of_service}
-        self.disproved &= doubts
+        self.disproved_doubts &= doubts
         for vip, verdict in state.verdicts.items():
             of_vip = [each for each in doubts if each.address == vip]
-            self.disproved.update(
+            self.disproved_doubts.update(
                 filter(None, (find_doubt(each, of_vip) for each in verdict.with_handshakes))
             )
 
 
 def is_snated(pod_snat: PodSnat | None, boundary: ClusterBoundary, destination: Address) -> bool:
     """Return whether a pod's new flow to this destination should be SNATed."""
-    return pod_snat is not None and pod_snat.selects(destination) and boundary.is_outside(destination)
+    return (
+        pod_snat is not None
+        and pod_snat.selects_destination(destination)
+        and boundary.is_outside(destination)
+    )
 
 
 def find_bypassing(

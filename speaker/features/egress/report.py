@@ -1,7 +1,7 @@
 """Builds the part of the speaker's `/status` about egress SNAT, and its metrics.
 
 Egress SNAT gives the pods of a Service the Service's VIP as source, with source ports that their node has
-claimed.  A Service's *chosen* pods are those on this node that get this SNAT.
+claimed.
 """
 
 from __future__ import annotations
@@ -49,14 +49,14 @@ def describe(facts: Facts) -> EgressStatus:
 
 
 def _describe_service(key: str, selected: SelectedPods, facts: Facts) -> EgressService:
-    addresses = selected.source.addresses if selected.chosen else ()
+    addresses = selected.source.addresses if selected.with_snat else ()
     has_ports = bool(addresses) and all(each in facts.ports for each in addresses)
-    sending = {pod.name for pod in selected.chosen if pod.addresses and has_ports}
+    sending = {pod.name for pod in selected.with_snat if pod.addresses and has_ports}
     # The two lists of pods: those that send from the VIP, and those that wait for an IP address or for ports.
     return EgressService(
         key,
         tuple(sorted(sending)),
-        tuple(sorted({pod.name for pod in selected.chosen} - sending)),
+        tuple(sorted({pod.name for pod in selected.with_snat} - sending)),
         tuple(_describe_address(each, facts) for each in addresses),
         facts.problems.get(key, ()),
     )

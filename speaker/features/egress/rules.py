@@ -97,7 +97,7 @@ class PodSnat(NamedTuple):
     exceptions: tuple[Network, ...] = ()
     """The networks of `crier.dev/egress-except`."""
 
-    def selects(self, destination: Address) -> bool:
+    def selects_destination(self, destination: Address) -> bool:
         """Return whether the Service's annotations ask for SNAT to a destination."""
         is_named = not self.destinations or any(destination in each for each in self.destinations)
         return is_named and not any(destination in each for each in self.exceptions)
@@ -121,7 +121,7 @@ class ClusterBoundary(NamedTuple):
         # `bounds` has the starts and ends of the intervals in turn, so an odd position is inside an interval.
         return destination not in self.next_hops and bisect(bounds, int(destination)) % 2 == 0
 
-    def contains(self, network: Network) -> bool:
+    def is_inside_cluster(self, network: Network) -> bool:
         """Return whether all of a network is `inside`."""
         bounds = list_bounds(self.inside, network.version)
         first, last = (bisect(bounds, int(network[index])) for index in (0, -1))

@@ -65,7 +65,7 @@ def find_mismatch(
     if pod_snat is None or pod_snat.address is None or flow.is_to_service:
         return None
     # SNAT applies if the Service's annotations select the server, and the packet leaves the cluster.
-    gets_snat = pod_snat.selects(server) and boundary.is_outside(server)
+    gets_snat = pod_snat.selects_destination(server) and boundary.is_outside(server)
     if gets_snat:
         if (next_hop := route(server, pod)) is None:
             return None
@@ -89,7 +89,7 @@ class StaleFlows:
         self._tries: Counter[int] = Counter()
         """The deletions of each flow since it last had the right source, by the hash of its tuple."""
 
-    def sweep(self, read_plan: Callable[[], WrittenPlan | None]) -> int:
+    def delete_stale(self, read_plan: Callable[[], WrittenPlan | None]) -> int:
         """Return the number of deleted entries.  Call it in a thread.  Raises OSError.
 
         The plan may change during a sweep.  `read_plan` returns None while the table is being written.

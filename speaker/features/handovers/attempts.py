@@ -81,7 +81,7 @@ class AttemptSampler:
         return flows
 
 
-def look_up(flows: Collection[FlowTuple]) -> list[Attempt]:
+def look_up_outcomes(flows: Collection[FlowTuple]) -> list[Attempt]:
     """Return the outcome of each flow; none if conntrack cannot be read.  Blocks the thread."""
     find_hop, attempts = cache(find_next_hop), []
     try:

@@ -26,8 +26,8 @@ from crier.ops.pacing import Wakeup
 from speaker.controlplane.feature import Context
 from speaker.controlplane.l2.plan import L2Plan, PlannedService, ServiceChange
 from speaker.features.handovers import attempts, node_tests, statuses
-from speaker.features.handovers.probation import PROBATION_TIME, Attempt, Probation, read_move
-from speaker.features.handovers.safe_handovers import can_take_over, find_preferred
+from speaker.features.handovers.probation import PROBATION_TIME, Attempt, Probation, read_move_by_controller
+from speaker.features.handovers.safe_handovers import can_take_over, find_preferred_nodes
 from speaker.ipc.sorted_vips import find_entries
 
 POLL_INTERVAL: Final = 0.1
@@ -57,7 +57,7 @@ class ClientWatch:
     def handle_plan(self, plan: L2Plan, changes: Iterable[ServiceChange]) -> None:
         self._plan, node = plan, self._context.settings.node_name
         for change in changes:
-            move, after = read_move(change), change.after
+            move, after = read_move_by_controller(change), change.after
             # After a failover, the controller records the new node too.  But the old one is unreachable and
             # cannot take the VIP back, so that move gets no probation.
             if (
@@ -82,7 +82,11 @@ class ClientWatch:
                 self._update_watched()
                 if flows := self._take_flows():
                     await trio.sleep(REPLY_TIMEOUT)
-                    self._note(await trio.to_thread.run_sync(attempts.look_up, flows, abandon_on_cancel=True))
+                    self._note(
+                        await trio.to_thread.run_sync(
+                            attempts.look_up_outcomes, flows, abandon_on_cancel=True
+                        )
+                    )
                     await self._test_former_owners()
                 if flows or self._has_reports:
                     await self._report()
@@ -143,7 +147,7 @@ class ClientWatch:
         plan, planned = self._plan, self._plan.services.get(key)
         if planned is None or not find_ready_nodes(planned.slices):
             return False
-        if former_owner not in (find_preferred(plan, planned) or ()):
+        if former_owner not in (find_preferred_nodes(plan, planned) or ()):
             return False
         if not can_take_over(plan, planned, former_owner, self._context.dataplane.availability):
             return False
@@ -151,7 +155,7 @@ class ClientWatch:
 
     async def _report(self) -> None:
         """Make the annotations of this node's ServiceL2Statuses equal to the results of the probations."""
-        reports = {key: found for key, each in self._probations.items() if (found := each.unanswered)}
+        reports = {key: found for key, each in self._probations.items() if (found := each.unanswered_clients)}
         if not reports and not self._has_reports:
             return
         own = statuses.list_own(self._context)

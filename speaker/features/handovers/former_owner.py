@@ -23,7 +23,7 @@ from crier.ops.pacing import Wakeup
 from speaker.controlplane.feature import Context
 from speaker.controlplane.l2.plan import ServiceChange
 from speaker.features.handovers import statuses
-from speaker.features.handovers.probation import PROBATION_TIME, describe_client, read_move
+from speaker.features.handovers.probation import PROBATION_TIME, describe_client, read_move_by_controller
 from speaker.features.handovers.vip_flows import PROTOCOL_NAMES, is_answered, read_entries
 
 POLL_INTERVAL: Final = 0.2
@@ -52,8 +52,7 @@ class FormerOwner:
 
     def handle_changes(self, changes: Iterable[ServiceChange]) -> None:
         for change in changes:
-            # The old and the new node if the controller has moved the Service; None if a user has.
-            move = read_move(change)
+            move = read_move_by_controller(change)
             if (
                 move is not None
                 and move.old_node == self._context.settings.node_name

@@ -34,7 +34,7 @@ class IdleVips:
         """Forget the previous scan, because the next one will not follow soon."""
         self._closed = {}
 
-    def scan(self, vips: Collection[str]) -> set[str]:
+    def find_idle(self, vips: Collection[str]) -> set[str]:
         """Return those of the VIPs that are idle; none if conntrack cannot be read.  Blocks the thread."""
         previous, closed = self._closed, {vip: set[int]() for vip in vips}
         try:

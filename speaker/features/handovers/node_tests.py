@@ -35,7 +35,7 @@ class NodeTest(NamedTuple):
     has_same_pods: bool = False
     """True if this node forwards to the same pods as the tested one, as with the policy Cluster."""
 
-    def judge(self, results: Iterable[LanConnection]) -> bool:
+    def has_passed(self, results: Iterable[LanConnection]) -> bool:
         """Return whether the test has passed.  It has if no SYN could be sent, which shows no fault."""
         if self.needs_accept:
             return not move_tests.find_failed_addresses(results)
@@ -73,13 +73,13 @@ def _list_targets(planned: PlannedService, node: str) -> list[LanConnection]:
 
 async def run_test(context: Context, test: NodeTest) -> bool:
     """Send the SYNs of a test, and return whether it has passed."""
-    return test.judge(await context.send_test_syns(test.targets, SYN_TIMEOUT))
+    return test.has_passed(await context.send_test_syns(test.targets, SYN_TIMEOUT))
 
 
-async def is_no_worse(context: Context, test: NodeTest) -> bool:
+async def passes_or_refuses_like_this_node(context: Context, test: NodeTest) -> bool:
     """Return whether the node passes the test, or refuses connections that this node refuses, too."""
     results = await context.send_test_syns(test.targets, SYN_TIMEOUT)
-    if test.judge(results):
+    if test.has_passed(results):
         return True
     if not test.has_same_pods or not all(each.refused for each in results):
         return False

@@ -61,7 +61,7 @@ class NodeChange(NamedTuple):
     new_node: str
 
 
-def read_move(change: ServiceChange) -> NodeChange | None:
+def read_move_by_controller(change: ServiceChange) -> NodeChange | None:
     """Return the nodes if Crier has moved the Service.  A user's choice is never undone, so it is no move."""
     # The Service before and after a change.  `placed_on` is its node.
     _, before, after = change
@@ -104,7 +104,7 @@ class Probation:
         self._failed.clear()
 
     @property
-    def unanswered(self) -> tuple[str, ...]:
+    def unanswered_clients(self) -> tuple[str, ...]:
         """The clients to report."""
         failed = self._failed if self._is_way_back_open else ()
         return tuple(sorted({describe_client(kind.protocol, kind.port, client) for kind, client in failed}))

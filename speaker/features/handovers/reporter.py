@@ -84,14 +84,16 @@ class HandoverReporter:
         self.wake()
 
     def wake(self) -> None:
-        if self._handovers.waiting:
+        if self._handovers.services_to_move:
             self._short_intervals_left = MAX_SHORT_INTERVALS
             self._wakeup.set()
 
     async def run(self) -> None:
         """Test and report until cancelled.  The first round removes an earlier speaker's reports."""
         while True:
-            next_round_at = trio.current_time() + ROUND_TIME_PER_SERVICE * len(self._handovers.waiting)
+            next_round_at = trio.current_time() + ROUND_TIME_PER_SERVICE * len(
+                self._handovers.services_to_move
+            )
             review = self._review()
             if review.to_test:
                 await self._test(review.to_test[:BATCH_SIZE])
@@ -102,7 +104,7 @@ class HandoverReporter:
 
     def _find_pause(self, *, is_done: bool) -> float:
         """Return the seconds until the next round.  `is_done`: all ServiceL2Statuses are correct."""
-        if is_done and not self._handovers.waiting:
+        if is_done and not self._handovers.services_to_move:
             return math.inf
         pause = min(REVIEW_INTERVAL, self._handovers.next_test_at - unix_time())
         if (until_scan := self._next_scan_at - trio.current_time()) > 0:
@@ -113,9 +115,9 @@ class HandoverReporter:
         return pause
 
     def _review(self) -> Review:
-        """Choose each waiting VIP's target, and learn which are `tested`, `failed` or still `to_test`."""
+        """Choose each waiting VIP's target, and learn which are `passed`, `failed` or still `to_test`."""
         context = self._context
-        peers = self._find_persistent_peers() if self._handovers.waiting else frozenset()
+        peers = self._find_persistent_peers() if self._handovers.services_to_move else frozenset()
         review = self._handovers.review(
             context.announced_in_layer2, context.dataplane.availability, peers, unix_time()
         )
@@ -131,8 +133,7 @@ class HandoverReporter:
             services = [each for each in map(plan.services.get, handover.services) if each and each.vips]
             if services:
                 chosen = node_tests.choose_test(plan, services, handover.target)
-                # It passes if the target accepts the SYNs, or if this node's connections are refused too.
-                has_passed = await node_tests.is_no_worse(self._context, chosen)
+                has_passed = await node_tests.passes_or_refuses_like_this_node(self._context, chosen)
                 self._handovers.note_test(handover, unix_time(), has_passed=has_passed)
 
         async with trio.open_nursery() as nursery:
@@ -141,10 +142,10 @@ class HandoverReporter:
 
     async def _make_reports(self, review: Review) -> dict[str, HandoverReport]:
         """Return the report for each Service whose handover is safe, or whose targets fail their tests."""
-        peers = self._find_persistent_peers() if review.tested else frozenset()
-        await self._scan_if_due([each for each in review.tested if each.target not in peers])
+        peers = self._find_persistent_peers() if review.passed else frozenset()
+        await self._scan_if_due([each for each in review.passed if each.target not in peers])
         reports: dict[str, HandoverReport] = {}
-        for handover in review.tested:
+        for handover in review.passed:
             if handover.target in peers:
                 reports |= dict.fromkeys(handover.services, HandoverReport(handover.target))
             elif idle_at := self._idle_times.get(handover):
@@ -161,16 +162,16 @@ class HandoverReporter:
         self._idle_times = {each: self._idle_times[each] for each in handovers if each in self._idle_times}
         if not handovers:
             self._idle_vips.forget()
-            self._handovers.report_idle((), unix_time())
+            self._handovers.update_idle_times((), unix_time())
         elif started_at >= self._next_scan_at:
             vips = {address for each in handovers for address in each.addresses}
-            idle = await trio.to_thread.run_sync(self._idle_vips.scan, vips, abandon_on_cancel=True)
+            idle = await trio.to_thread.run_sync(self._idle_vips.find_idle, vips, abandon_on_cancel=True)
             # A network plugin that replaces kube-proxy may bypass conntrack, and then every VIP looks idle.
             # So trust conntrack only if it has shown a DNAT for a VIP, or if kube-proxy responds.
             if idle and not self._idle_vips.has_seen_dnat and not await kube_proxy_mode():
                 idle = set()
             found = (each for each in handovers if idle.issuperset(each.addresses))
-            self._idle_times = self._handovers.report_idle(found, unix_time())
+            self._idle_times = self._handovers.update_idle_times(found, unix_time())
             pause = max(REVIEW_INTERVAL, SCAN_PAUSE_FACTOR * (trio.current_time() - started_at))
             self._next_scan_at = started_at + pause
 

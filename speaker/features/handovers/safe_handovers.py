@@ -7,7 +7,8 @@ sent to its MAC address.  And the move must reset no connection:
 
 - The target's BPF program would forward the open connections back to this node (connection persistence).
 - Or the VIPs are *idle*: they have no connections.  That can change at any moment, so the controller acts
-  only on a new report.  `report_idle` renews the report's time, less often as the idle period gets longer.
+  only on a new report.  `update_idle_times` renews the report's time, less often as the idle period gets
+  longer.
 
 Services that share an address form a *group*, and move together.
 """
@@ -55,7 +56,7 @@ class Handover(NamedTuple):
 class Review(NamedTuple):
     """The state of all handovers that should happen."""
 
-    tested: list[Handover]
+    passed: list[Handover]
     """For each group, the best target that has passed its test."""
     to_test: list[Handover]
     """The targets whose test is due, the longest overdue first."""
@@ -94,12 +95,12 @@ def can_take_over(plan: L2Plan, planned: PlannedService, node: str, availability
     """Return whether a node could take a Service's VIPs now, by what gossip says about it."""
     # VIPs with the same L2Advertisements share a network ID, which identifies their LAN.
     network_id = plan.grouped.groups[planned.vips[0].group].network_id
-    # `can_respond`: its speaker runs, and has a working interface.  The `verdict` is True only if, in
-    # addition, its kube-proxy works and its ARP replies reach the LAN.
-    return availability.can_respond(node, network_id) and bool(availability.judge(node, network_id).verdict)
+    return availability.can_respond(node, network_id) and bool(
+        availability.check_serving(node, network_id).can_serve
+    )
 
 
-def find_preferred(plan: L2Plan, planned: PlannedService) -> frozenset[str] | None:
+def find_preferred_nodes(plan: L2Plan, planned: PlannedService) -> frozenset[str] | None:
     """Return the most preferred of the nodes that may own a Service's VIPs; None without any."""
     return next(iter(plan.find_candidates(planned.vips[0]).tiers), None) if planned.vips else None
 
@@ -109,7 +110,7 @@ class SafeHandovers:
 
     def __init__(self, node: str) -> None:
         self.plan = L2Plan()
-        self.waiting: set[str] = set()
+        self.services_to_move: set[str] = set()
         """The Services that should leave this node."""
         self._node = node
         self._nodes: Mapping[str, Node] = {}
@@ -126,7 +127,7 @@ class SafeHandovers:
         touched: set[str] = set()
         for key, _, after in changes:
             touched.update(self._shared.addresses(key))
-            self.waiting.discard(key)
+            self.services_to_move.discard(key)
             # `placed_on` is the controller's choice.  It is empty while the speakers elect the owner as
             # MetalLB does, and then they would ignore a move.
             if after is not None and after.placed_on == self._node:
@@ -141,14 +142,14 @@ class SafeHandovers:
         for group in self._shared.groups(touched):
             # `now` only ends the time for which a Service avoids a target.  Targets do not matter here.
             if self._find_move(group, now=inf) is None:
-                self.waiting -= group
+                self.services_to_move -= group
             else:
-                self.waiting |= group
+                self.services_to_move |= group
 
     def _find_move(self, group: Iterable[str], now: float) -> Move | None:
         planned = (self.plan.services[key] for key in group)
         members = [
-            GroupMember(each.service, each.slices, find_preferred(self.plan, each)) for each in planned
+            GroupMember(each.service, each.slices, find_preferred_nodes(self.plan, each)) for each in planned
         ]
         return find_move(self._node, members, self._nodes, now)
 
@@ -166,7 +167,9 @@ class SafeHandovers:
         """
         review = Review([], [], [], {})
         earlier, self._results = self._results, {}
-        vip_counts = Counter(vip.placed_on for vip in self.plan.grouped.vips) if self.waiting else Counter()
+        vip_counts = (
+            Counter(vip.placed_on for vip in self.plan.grouped.vips) if self.services_to_move else Counter()
+        )
         for group in self._list_waiting(announced, now):
             options = [
                 Handover(group.services, group.addresses, target)
@@ -193,7 +196,9 @@ class SafeHandovers:
 
     def _list_waiting(self, announced: Container[str], now: float) -> Iterator[_WaitingGroup]:
         """Yield the groups that should leave this node, and of which it announces a Service."""
-        addresses = (address for key in sorted(self.waiting) for address in self._shared.addresses(key))
+        addresses = (
+            address for key in sorted(self.services_to_move) for address in self._shared.addresses(key)
+        )
         for group in self._shared.groups(addresses):
             members = [self.plan.services[key] for key in sorted(group)]
             served = [each for each in members if each.vips and each.service.key in announced]
@@ -223,7 +228,7 @@ class SafeHandovers:
             if result.failures >= FAILURES_TO_REPORT:
                 review.failed.append(handover)
             elif result.failures == 0 and result.next_at > -inf:
-                review.tested.append(handover)
+                review.passed.append(handover)
             if not self._is_skipped(handover):
                 return
 
@@ -244,7 +249,7 @@ class SafeHandovers:
         """The Unix time at which the next test is due."""
         return min((result.next_at for result in self._results.values()), default=inf)
 
-    def report_idle(self, idle: Iterable[Handover], now: float) -> dict[Handover, str]:
+    def update_idle_times(self, idle: Iterable[Handover], now: float) -> dict[Handover, str]:
         """Return the time to report for each of these handovers, whose VIPs are idle."""
         earlier, self._idle = self._idle, {}
         for handover in idle:

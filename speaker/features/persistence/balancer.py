@@ -91,7 +91,7 @@ class Balancer:
 
     def _read_share_inputs(self, *, serves: bool) -> _ShareInputs:
         this_node = frozenset([self._dataplane.hello.node] if serves else [])
-        serving = this_node | self._paths.find_serving()
+        serving = this_node | self._paths.find_nodes_taking_new_flows()
         return _ShareInputs(self._services_version, serving, self._new_endpoints.waiting)
 
     def _compute_shares(self, l2_plan: L2Plan, inputs: _ShareInputs) -> None:

@@ -30,7 +30,7 @@ async def sweep_regularly(program: PersistenceProgram, tables: FlowTables) -> No
         try:
             # `sweep` returns the number of connections that remain.
             connections = await trio.to_thread.run_sync(tables.sweep)
-            if await trio.to_thread.run_sync(tables.connections.make_room, connections):
+            if await trio.to_thread.run_sync(tables.connections.grow_if_half_full, connections):
                 log.info("connection_table_grown", connections=connections, limit=tables.full_size)
         except OSError as problem:
             log.warning("flows_not_cleaned", error=problem)

@@ -31,7 +31,7 @@ from speaker.features.persistence.kernel.keys import (
     Contents,
     Entries,
     address_key,
-    number,
+    index_key,
     port_key,
     to_16_bytes,
 )
@@ -78,7 +78,7 @@ def list_hooks(links: Iterable[LanLink]) -> dict[int, LanLink]:
 
 def list_links(links: Iterable[LanLink]) -> Entries:
     return {
-        number(hook): layout.Link(link.index, link.mac).pack() for hook, link in list_hooks(links).items()
+        index_key(hook): layout.Link(link.index, link.mac).pack() for hook, link in list_hooks(links).items()
     }
 
 
@@ -227,21 +227,20 @@ class WantedContents:
         `--balance`, whose flows other nodes than the owner have too.
         """
         members, owners = self._dataplane.member_statuses, self._owners
-        # The peers that have just lost a VIP to another peer.  `owners.former` is by VIP.
-        former_owners = owners.update(self._dataplane.vip_statuses)
+        peers_that_lost_vips = owners.update(self._dataplane.vip_statuses)
         is_large = len(members) > SMALL_CLUSTER_SIZE
-        if is_large and former_owners:
-            self._paths.prefer(former_owners, now)  # a search begins at the nodes that have just lost a VIP
+        if is_large and peers_that_lost_vips:
+            self._paths.search_first(peers_that_lost_vips, now)
         # Only a VIP whose UDP packets all come to this node can become settled (`VipInputs.settled`).
-        if exclusive := owners.owned & self._service_facts.udp_vips:
+        if exclusive := owners.own_vips & self._service_facts.udp_vips:
             exclusive = exclusive.difference(bgp_vips, multi_node_vips)
         # `away`: the node works, but its speaker is down.
         working = {each.name for each in members if each.reachable or each.away}
         inputs = VipInputs(
             self._service_facts.vips,
-            owners.former if is_large else {},
+            owners.former_owner_ids if is_large else {},
             self._settled.update(exclusive, working, now),
-            owners.owned | bgp_vips if bgp_vips else owners.owned,
+            owners.own_vips | bgp_vips if bgp_vips else owners.own_vips,
             scope,
         )
         if inputs != self._vip_inputs:
@@ -255,7 +254,7 @@ class WantedContents:
         if wanted is not self._shares and wanted != self._shares:
             self.maps |= await trio.to_thread.run_sync(self._tables.list_entries, wanted)
             # Nodes whose share has shrunk keep their open flows, so a search begins there.
-            self._paths.prefer(self._tables.nodes_losing_rows, now)
+            self._paths.search_first(self._tables.nodes_losing_rows, now)
         self._shares = wanted
         inputs = PortInputs(self._service_facts.ports, wanted, self._tables.of_ports, steering.ports)
         if inputs != self._port_inputs:

@@ -47,7 +47,7 @@ class BpfProgramHolder(DataPlaneFeature):
         self._lost: Map | None = None
         """The BPF map of nodes that have just failed; None without a program."""
         with suppress(loader.NotLoaded, OSError):
-            self._lost = Map(loader.inherit(os.environ).maps["lost"])
+            self._lost = Map(loader.read_inherited_descriptors(os.environ).maps["lost"])
 
     def list_descriptors(self) -> Sequence[int]:
         return self._descriptors

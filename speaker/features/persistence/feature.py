@@ -88,9 +88,9 @@ class ConnectionPersistence(Feature):
     def find_persistent_peers(self) -> frozenset[str]:
         """Return the nodes that would forward the open connections of a VIP back to this node."""
         program = self.manager.program
-        works = self._context.settings.keep_connections and self.manager.works
+        works = self._context.settings.keep_connections and self.manager.is_program_working
         # If the table of flows was full lately, this node may not recognize all of its connections.
-        if not works or program is None or program.was_full():
+        if not works or program is None or program.was_flow_table_full():
             return frozenset()
         # The nodes that run the program, and have returned a test frame to this node.
         return self.manager.paths.find_reached_nodes()
@@ -108,8 +108,8 @@ class ConnectionPersistence(Feature):
                 context.settings.node_name,
                 context.announced_in_layer2,
                 context.bgp.announced,
-                self.manager.works,
+                self.manager.is_program_working,
                 balancer.find_weights if balancer else None,
             )
-            for service, why in sharing.review(self._plan, node):
+            for service, why in sharing.find_new_problems(self._plan, node):
                 context.record_event(events.sharing_fails(service, why))

@@ -31,7 +31,7 @@ class HookResults(Struct, frozen=True):
     results: tuple[Result, ...] = ()
 
     @property
-    def works(self) -> bool:
+    def has_seen_test_frame(self) -> bool:
         """True if a frame has gone through the program at some interface."""
         return any(each.is_reached for each in self.results)
 

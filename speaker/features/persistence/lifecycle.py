@@ -51,7 +51,7 @@ class Lifecycle:
         self.is_ready = True
         """False while this node must take no VIPs and announce no routes."""
         self._published: ConnectionRules | None = None
-        """The last state that `review` has returned for the data plane."""
+        """The last state that `take_due_effects` has returned for the data plane."""
         self._plan_at = math.inf
         """When the first plan came; infinity before."""
         self._tests_began_at = math.inf
@@ -95,11 +95,11 @@ class Lifecycle:
     def note_plan(self, now: float) -> None:
         self._plan_at = min(self._plan_at, now)
 
-    def note_tests(self, now: float) -> None:
+    def note_path_tests_began(self, now: float) -> None:
         """Note that the program can test paths: it is attached, and the members are known."""
         self._tests_began_at = min(self._tests_began_at, now)
 
-    def note_needed(self, count: int, now: float) -> None:
+    def note_packets_that_needed_it(self, count: int, now: float) -> None:
         """Apply the program's counter of packets that would not have reached their flow without it."""
         if count != self._needed_count:
             self._needed_count = count
@@ -143,7 +143,9 @@ class Lifecycle:
     def must_be_removed(self, now: float) -> bool:
         return not self._is_wanted and now >= self._needed_at + IDLE_TIMEOUT
 
-    def review(self, now: float, *, is_tested: bool, has_failed: bool) -> list[BecomeReady | ConnectionRules]:
+    def take_due_effects(
+        self, now: float, *, is_tested: bool, has_failed: bool
+    ) -> list[BecomeReady | ConnectionRules]:
         """Return the effects that are due.  A `ConnectionRules` is a message for the data plane.
 
         `is_tested`: a test frame has gone through the program.

@@ -46,7 +46,7 @@ class LocalSharing:
         self._reviews: Counter[tuple[str, str]] = Counter()
         """For each Service and problem text, the number of reviews in a row that have found it."""
 
-    def review(self, plan: L2Plan, node: NodeState) -> list[tuple[Service, str]]:
+    def find_new_problems(self, plan: L2Plan, node: NodeState) -> list[tuple[Service, str]]:
         """Return the problems that are new and have lasted."""
         # The old and the new version of each changed Service; one is None if it was added or deleted.
         changed = (each for _, *versions in plan.list_changes(self._plan) for each in versions if each)

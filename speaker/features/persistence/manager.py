@@ -105,7 +105,7 @@ class ProgramManager:
 
     def _open_program(self) -> None:
         try:
-            self.program = PersistenceProgram(loader.inherit(os.environ))
+            self.program = PersistenceProgram(loader.read_inherited_descriptors(os.environ))
         except loader.NotLoaded as problem:
             self._fail(str(problem))
             return
@@ -176,16 +176,18 @@ class ProgramManager:
         return self._lifecycle.is_ready
 
     @property
-    def works(self) -> bool:
+    def is_program_working(self) -> bool:
         """True if the program has taken over, and a test frame has gone through it."""
-        return self._lifecycle.is_forwarding and self.hook_results.works
+        return self._lifecycle.is_forwarding and self.hook_results.has_seen_test_frame
 
     def _publish_state(self) -> None:
         """Let the data plane, and through it the other speakers, know what the program does."""
         results = self.hook_results
         has_failed = self.error is not None or results.has_failed
         now = trio.current_time()
-        for effect in self._lifecycle.review(now, is_tested=results.works, has_failed=has_failed):
+        for effect in self._lifecycle.take_due_effects(
+            now, is_tested=results.has_seen_test_frame, has_failed=has_failed
+        ):
             if isinstance(effect, BecomeReady):
                 self._on_ready()
             else:
@@ -193,10 +195,10 @@ class ProgramManager:
 
     async def count_connections(self) -> dict[str, int] | None:
         """Return the number of open connections that this node serves, by VIP; None if it is unknown."""
-        if self.tables is None or not self.works:
+        if self.tables is None or not self.is_program_working:
             return None
         try:
-            found = await trio.to_thread.run_sync(self.tables.count)
+            found = await trio.to_thread.run_sync(self.tables.count_connections_by_vip)
         except OSError:
             return None
         return {address_text(vip): number for vip, number in found.items()}
@@ -243,10 +245,10 @@ class ProgramManager:
         nursery.start_soon(hooks.run)
         # `SpareHolder` resends a UDP datagram if it gets lost while the nodes forward it to each other.
         nursery.start_soon(SpareHolder(lambda: list_hooks(writer.links)).run)
-        await self._wait_until(lambda: hooks.results.works and writer.knows_members)
+        await self._wait_until(lambda: hooks.results.has_seen_test_frame and writer.knows_members)
 
         nursery.start_soon(writer.path_tests.run, program)
-        lifecycle.note_tests(trio.current_time())
+        lifecycle.note_path_tests_began(trio.current_time())
         # The predecessor's tables still count against the memory limit, so adopt only the flows that fit.
         has_all = await self._adopt_flows(tables, memory.count_flows_beside_predecessor(memory.read_limit()))
         await self._wait_until(partial(self._may_take_over, program))
@@ -274,7 +276,7 @@ class ProgramManager:
         """Add at most `max_flows` flows from conntrack.  Return False if conntrack has more."""
         try:
             await trio.to_thread.run_sync(tables.open)
-            return await trio.to_thread.run_sync(tables.adopt, max_flows)
+            return await trio.to_thread.run_sync(tables.adopt_from_conntrack, max_flows)
         except OSError as problem:
             log.warning("flows_not_adopted", error=problem)
             return True
@@ -283,7 +285,7 @@ class ProgramManager:
         """Return whether the maps list the peers, and all have a path or the wait for that is over."""
         return self._lifecycle.may_take_over(
             trio.current_time(),
-            reaches_all=self._writer.reaches_all,
+            reaches_all=self._writer.has_paths_to_all_peers,
             # The map `orders` lists the peers in the order in which the program searches them for a flow.
             has_nodes=self._writer.has_written(program, "orders"),
         )
@@ -323,9 +325,9 @@ class ProgramManager:
         lifecycle.note_can_serve(self._dataplane.can_serve())
         if lifecycle.may_renew(is_attached=self._hooks is not None and self._hooks.is_attached):
             # `stand_in_time`: the seconds for which a node keeps its VIPs without its speaker.
-            program.renew(self._list_settings(), self._settings.stand_in_time + LEASE_MARGIN)
+            program.renew_lease(self._list_settings(), self._settings.stand_in_time + LEASE_MARGIN)
         # With persistence turned off, the program is removed once this counter of packets stands still.
-        lifecycle.note_needed(program.read_counters().needed, trio.current_time())
+        lifecycle.note_packets_that_needed_it(program.read_counters().needed, trio.current_time())
         self._publish_state()
         self._changed.set()
 
@@ -334,5 +336,5 @@ class ProgramManager:
         return make_settings(node, chosen.connection_wait, spreads=chosen.balance)._replace(
             mode=self._lifecycle.mode,
             takes_new=self._lifecycle.takes_new,
-            open_time=conntrack.read_open_time(),
+            open_time=conntrack.read_established_timeout(),
         )

@@ -85,5 +85,5 @@ class PathTests:
         # `handle_replies` returns the SYNs that were accepted.  End each half-open connection with a reset.
         for test in self._paths.handle_replies(replies, trio.current_time(), confirming):
             probes.send(test, self._dataplane.own_addresses, ends=True)
-        program.forget_tests(self._expected - self._paths.awaited)
-        self._expected &= self._paths.awaited
+        program.forget_tests(self._expected - self._paths.awaited_test_numbers)
+        self._expected &= self._paths.awaited_test_numbers

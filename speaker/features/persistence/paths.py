@@ -37,7 +37,7 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct, field
 
-from speaker.features.persistence.kernel.keys import Contents, number
+from speaker.features.persistence.kernel.keys import Contents, index_key
 from speaker.features.persistence.kernel.layout import Bound, Order, Peer, PeerKey
 from speaker.features.persistence.kernel.node_ids import node_id
 from speaker.features.persistence.kernel.shares import Port
@@ -87,7 +87,7 @@ _VIRTUAL_ROUTERS: Final = (bytes.fromhex("00005e0001"), bytes.fromhex("00005e000
 
 
 class Probe(NamedTuple):
-    """A test frame to send.  Its reply has the same `number`."""
+    """A test frame to send.  Its reply has the same `index_key`."""
 
     number: int
     link: LanLink
@@ -210,7 +210,7 @@ class Paths:
         self._links = {link.index: link for link in links}
         self._update_paths()
 
-    def use_only(self, interfaces: AbstractSet[str] | None) -> None:
+    def limit_to_interfaces(self, interfaces: AbstractSet[str] | None) -> None:
         """Test only the interfaces with these names, because no other gets packets for VIPs.  None: all."""
         if interfaces != self._used_interfaces:
             self._used_interfaces = interfaces
@@ -282,7 +282,7 @@ class Paths:
             self._ports = wanted
             self.version += 1
 
-    def prefer(self, nodes: Iterable[bytes], now: float) -> None:
+    def search_first(self, nodes: Iterable[bytes], now: float) -> None:
         """Search these nodes first: they have just lost a VIP or new flows, but keep the open ones."""
         if found := dict.fromkeys(nodes, now):
             self._preferred_at = {
@@ -338,7 +338,7 @@ class Paths:
     # ----------------------------------------------------------------------------------------------- timers
 
     @property
-    def awaited(self) -> AbstractSet[int]:
+    def awaited_test_numbers(self) -> AbstractSet[int]:
         """The numbers of the tests whose replies may still come."""
         return self._sent.keys()
 
@@ -458,17 +458,17 @@ class Paths:
             if each.keeps and _is_working(each) and node not in reached
         )
 
-    def find_serving(self) -> frozenset[str]:
+    def find_nodes_taking_new_flows(self) -> frozenset[str]:
         """Return the peers that may get new flows.  A silent peer stays among them until it is dead."""
         return frozenset(
             self._members[node].name for (_, node), path in self._paths.items() if self._serves(node, path)
         )
 
-    def find_refusing(self) -> list[str]:
+    def find_nodes_refusing_syns(self) -> list[str]:
         """Return the peers that get no new flows because they accept no test SYN."""
         missed = (node for (_, node), path in self._paths.items() if path.syn.unanswered > MAX_MISSES + 1)
         names = {self._members[node].name for node in missed if node in self._members and node in self._ports}
-        return sorted(names - self.find_serving())
+        return sorted(names - self.find_nodes_taking_new_flows())
 
     def _serves(self, node: bytes, path: _Path) -> bool:
         member = self._members.get(node)
@@ -479,7 +479,7 @@ class Paths:
             and (path.serves or node not in self._ports)
         )
 
-    def count(self) -> tuple[int, int]:
+    def count_up_and_silent(self) -> tuple[int, int]:
         """Return the numbers of paths that are up, and of silent ones."""
         up_paths = sum(path.is_up for path in self._paths.values())
         return up_paths, sum(bool(path.mac) for path in self._paths.values()) - up_paths
@@ -514,7 +514,7 @@ class Paths:
             "members": members,
             "listening": listening,
             "peers": peers,
-            "orders": {number(index): self._describe_order(index).pack() for index in self._links},
+            "orders": {index_key(index): self._describe_order(index).pack() for index in self._links},
             "traffic": counted,
         }
 

@@ -28,7 +28,7 @@ from crier.kube.model.endpoints import Endpoint
 from crier.kube.model.node import Node
 from speaker.controlplane.l2.plan import L2Plan, PlannedService
 from speaker.features.persistence.kernel.keys import PROTOCOLS
-from speaker.features.persistence.kernel.shares import Port, Share, Shares, Weights, weigh
+from speaker.features.persistence.kernel.shares import Port, Share, Shares, Weights, make_weights
 from speaker.ipc.messages import GroupedVips
 
 MAX_TEST_PORTS: Final = 8
@@ -240,4 +240,4 @@ def _divide(nodes: frozenset[str], endpoints: Mapping[str, int], new: AbstractSe
     weights = {node: count for node, count in endpoints.items() if node in nodes}
     # Without counts, or if no node with endpoints serves, all serving nodes get the same weight.
     weights = weights or dict.fromkeys(nodes, 1)
-    return weigh({node: weight for node, weight in weights.items() if node not in new} or weights)
+    return make_weights({node: weight for node, weight in weights.items() if node not in new} or weights)

@@ -67,7 +67,7 @@ class Report:
             return problem
         if not self._dataplane.links:
             return "no interface leads to a LAN"
-        return "" if manager.works else "the BPF program has not been tested yet"
+        return "" if manager.is_program_working else "the BPF program has not been tested yet"
 
     def _find_partial_failure(self) -> tuple[str, tuple[str, ...]]:
         """Return why the program misses some connections, and the nodes to which it has no path."""
@@ -77,7 +77,7 @@ class Report:
                 f"no test frame returns from {short_list(unreached)}: another LAN, or a switch drops it",
                 unreached,
             )
-        if manager.program is not None and manager.program.was_full():
+        if manager.program is not None and manager.program.was_flow_table_full():
             return "the kernel's table of connections is full", ()
         return "", ()
 
@@ -85,8 +85,8 @@ class Report:
         """Return why some nodes get no new flows, and their names."""
         if self._dataplane.can_serve() is False:
             # The value is the reason, in words, why this node cannot serve.
-            return self._dataplane.availability.judge(self._dataplane.hello.node).value, ()
-        if refusing := tuple(self._manager.paths.find_refusing()):
+            return self._dataplane.availability.check_serving(self._dataplane.hello.node).value, ()
+        if refusing := tuple(self._manager.paths.find_nodes_refusing_syns()):
             return f"a connection that it passes on to {short_list(refusing)} gets no answer", refusing
         # A node without a path gets no share either.
         return self._find_partial_failure() if self._manager.paths.find_unreached_nodes() else ("", ())
@@ -100,7 +100,7 @@ class Report:
         yield unlabeled_metric(
             "crier_keep_working",
             "1 if a test frame has gone through the BPF program that keeps connections.",
-            lambda: self._manager.works,
+            lambda: self._manager.is_program_working,
         )
         yield unlabeled_metric(
             "crier_keep_questions_total",
@@ -135,7 +135,7 @@ class Report:
             "crier_keep_paths",
             "Paths from this node's interfaces to other nodes that it asks for connections.",
             "gauge",
-            lambda: zip([("answers",), ("silent",)], self._manager.paths.count(), strict=True),
+            lambda: zip([("answers",), ("silent",)], self._manager.paths.count_up_and_silent(), strict=True),
             ("state",),
         )
         for name, what in (("connections", "Connections to"), ("packets", "Packets for")):

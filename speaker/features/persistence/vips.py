@@ -168,9 +168,9 @@ class Owners:
     def __init__(self, me: str) -> None:
         self._me = me
         self._statuses: tuple[VipStatus, ...] = ()
-        self.owned: frozenset[str] = frozenset()
+        self.own_vips: frozenset[str] = frozenset()
         """The VIPs of this node."""
-        self.former: dict[str, bytes] = {}
+        self.former_owner_ids: dict[str, bytes] = {}
         """For each VIP, the ID of the last other node that has owned it, which may still own it.  If this
         node takes the VIP over, the open connections are there, so a search begins there."""
 
@@ -181,15 +181,17 @@ class Owners:
         self._statuses = statuses
         owners = {each.address: each.owner for address in changed for each in find_entries(statuses, address)}
         owned = {address for address, owner in owners.items() if owner == self._me}
-        if owned != self.owned & changed:
-            self.owned = (self.owned - changed) | owned
+        if owned != self.own_vips & changed:
+            self.own_vips = (self.own_vips - changed) | owned
         # A VIP that still exists keeps its entry, unless its new owner is another node.
-        outdated = {address: self.former[address] for address in changed if address in self.former}
+        outdated = {
+            address: self.former_owner_ids[address] for address in changed if address in self.former_owner_ids
+        }
         current = {address: node for address, node in outdated.items() if address in owners}
         current |= {
             address: node_id(owner) for address, owner in owners.items() if owner and owner != self._me
         }
-        self.former = _replace_items(self.former, outdated, current)
+        self.former_owner_ids = _replace_items(self.former_owner_ids, outdated, current)
         return {node for address, node in outdated.items() if current.get(address, node) != node}
 
 

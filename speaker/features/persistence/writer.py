@@ -116,7 +116,7 @@ class MapWriter:
         # also keep the interfaces that the previous speaker used.
         if chosen is not None and self._scope.is_waiting_for_bgp:
             chosen |= self._list_earlier_interfaces()
-        self.paths.use_only(chosen)
+        self.paths.limit_to_interfaces(chosen)
 
     def _list_earlier_interfaces(self) -> set[str]:
         """Return the interfaces on which the state file has paths."""
@@ -127,7 +127,7 @@ class MapWriter:
         """Continue with the paths in the state file, and with their interfaces until the scope is known."""
         known = self._state_file.state.paths
         if known and self._scope is None:
-            self.paths.use_only(self._list_earlier_interfaces() or None)
+            self.paths.limit_to_interfaces(self._list_earlier_interfaces() or None)
         self.paths.restore(known)
 
     def update_links(self) -> None:
@@ -151,7 +151,7 @@ class MapWriter:
         return self._members is not None
 
     @property
-    def reaches_all(self) -> bool:
+    def has_paths_to_all_peers(self) -> bool:
         """True if the wanted entries name a path to each other node, and the set of interfaces is final."""
         if self._scope is not None and self._scope.is_waiting_for_bgp:
             return False
@@ -159,7 +159,7 @@ class MapWriter:
 
     def has_written(self, program: PersistenceProgram, name: str) -> bool:
         """Return whether the map with this name has the wanted entries."""
-        return name in self._wanted.maps and program.has({name: self._wanted.maps[name]})
+        return name in self._wanted.maps and program.has_written({name: self._wanted.maps[name]})
 
     # ------------------------------------------------------------------------------------------------ writes
 
@@ -222,7 +222,7 @@ class MapWriter:
         self._wanted.update_links()
         if self.knows_members:
             self._wanted.update_nodes()
-        if not program.has(self._wanted.maps):
+        if not program.has_written(self._wanted.maps):
             await trio.to_thread.run_sync(program.write, dict(self._wanted.maps))
             self._update_state_file(hooks)
         return hooks

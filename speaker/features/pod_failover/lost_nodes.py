@@ -36,7 +36,7 @@ MAX_CONCURRENT_PROBES: Final = 16
 
 
 @lru_cache(maxsize=1)
-def choose_nodes(me: str, speakers: frozenset[str]) -> frozenset[str] | None:
+def choose_nodes_to_report(me: str, speakers: frozenset[str]) -> frozenset[str] | None:
     """Return the nodes that this speaker reports; None in a small cluster, where it reports all.
 
     To save writes, each node has only `REPORTERS` reporters.  This speaker's nodes follow it in a ring that
@@ -107,7 +107,7 @@ class LostNodes:
     def __init__(self, me: str) -> None:
         self._me = me
         self._nodes: dict[str, _Node] = {}
-        self.down: dict[str, float] = {}
+        self.down_since: dict[str, float] = {}
         """Unix time at which this speaker found a node to be down.
 
         An entry stays until gossip reaches the node's speaker again.  Gossip forgets dead members earlier.
@@ -122,7 +122,7 @@ class LostNodes:
     ) -> None:
         """Apply the newest gossip members.
 
-        `existing`: names of the nodes in Kubernetes.  `chosen`: the result of `choose_nodes`.
+        `existing`: names of the nodes in Kubernetes.  `chosen`: the result of `choose_nodes_to_report`.
         """
         others = {member.name: member for member in members if member.name != self._me}
         current = {name: member for name, member in others.items() if chosen is None or name in chosen}
@@ -130,9 +130,9 @@ class LostNodes:
             del self._nodes[name]
         for name, member in current.items():
             self._update_node(name, member, now)
-        self.down = {
+        self.down_since = {
             name: at
-            for name, at in self.down.items()
+            for name, at in self.down_since.items()
             if name in existing and not (name in others and others[name].reachable)
         }
 
@@ -147,7 +147,7 @@ class LostNodes:
             node.lost_at = now
             node.due_at = now if node.needs_probe else math.inf
 
-    def due(self, now: float) -> list[Probe]:
+    def take_due_probes(self, now: float) -> list[Probe]:
         """Return the probes to start now."""
         free = MAX_CONCURRENT_PROBES - sum(node.is_being_probed for node in self._nodes.values())
         waiting = [
@@ -196,4 +196,4 @@ class LostNodes:
             # No further probe: the speaker is reachable and its port has replied, or the node is silent.
             node.due_at = math.inf
             if not node.reachable and had_replied and result is ConnectResult.TIMEOUT:
-                self.down[probe.node] = time
+                self.down_since[probe.node] = time

@@ -3,7 +3,7 @@
 The controller then takes the pods of such a node out of all Services
 (`allocator/features/pod_failover/driver.py`).  A probe is a TCP connection to the node's gossip port;
 a live kernel accepts or refuses it even without a speaker.  `LostNodes` schedules the probes, and lists a
-node as `down` if its port has replied before and is now silent.
+node as down if its port has replied before and is now silent.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from crier.ops.clock import unix_time
 from crier.ops.pacing import Wakeup
 from speaker.api_writer import Writer
 from speaker.controlplane.feature import Context
-from speaker.features.pod_failover.lost_nodes import ConnectResult, LostNodes, Probe, choose_nodes
+from speaker.features.pod_failover.lost_nodes import ConnectResult, LostNodes, Probe, choose_nodes_to_report
 
 ATTEMPTS: Final = 8
 """Number of connections for one probe.  If a fifth of all packets is lost, one attempt in three fails."""
@@ -91,9 +91,9 @@ class NodeReportWriter(Writer):
             while True:
                 await self._members_changed.wait(self._lost.next_deadline())
                 now = trio.current_time()
-                self._chosen = choose_nodes(self._node, self._list_speakers())
+                self._chosen = choose_nodes_to_report(self._node, self._list_speakers())
                 self._lost.update(self._dataplane.member_statuses, self._nodes.objects, now, self._chosen)
-                for probe in self._lost.due(now):
+                for probe in self._lost.take_due_probes(now):
                     nursery.start_soon(self._probe, probe)
                 self.wake()
 
@@ -106,7 +106,7 @@ class NodeReportWriter(Writer):
         """Write the report if it has changed.  Return the time of the next check: only after `wake`."""
         if not self._is_read:
             # A previous process may have reported nodes that gossip has forgotten since.
-            self._lost.down = {**await self._read(), **self._lost.down}
+            self._lost.down_since = {**await self._read(), **self._lost.down_since}
             self._is_read = True
             self.update()
         node = self._nodes.objects.get(self._node)
@@ -115,7 +115,7 @@ class NodeReportWriter(Writer):
         # The first Lease is written before any failure.  So the controller notices at once if a speaker may
         # not write, or runs without --pod-failover.
         # `is_chosen` tells the controller that only some speakers report each node, as in a large cluster.
-        down, is_chosen = dict(self._lost.down), self._chosen is not None
+        down, is_chosen = dict(self._lost.down_since), self._chosen is not None
         if (node.uid, down, is_chosen) != self._written:
             log.info("down_nodes_reported", nodes=sorted(down))
             lease = report_document(self._node, node.uid, down, unix_time(), is_chosen=is_chosen)

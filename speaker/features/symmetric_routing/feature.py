@@ -49,7 +49,7 @@ class SymmetricRouting(Feature):
         """The value of `crier.dev/gateways` on each of these pools."""
         self.statuses: tuple[GatewayStatus, ...] = ()
 
-    def follow_paths(self, listener: Callable[[Sequence[ReturnPath]], None]) -> None:
+    def add_path_listener(self, listener: Callable[[Sequence[ReturnPath]], None]) -> None:
         """Call `listener` with the return paths in the kernel, after each round of the worker."""
         self._path_listeners.append(listener)
 

@@ -56,7 +56,7 @@ class Marks(NamedTuple):
         """The largest number of gateways of each IP version."""
         return self.mask // self.encode(1)
 
-    def list_bits(self, number: int) -> int:
+    def bits_of_gateway(self, number: int) -> int:
         """Return the bits that the marks of one gateway can have."""
         return self.encode(number, 0b11)
 

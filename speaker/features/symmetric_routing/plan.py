@@ -140,7 +140,7 @@ class ReturnPathPlanner:
         """When each uplink's gateway has last replied, by `Uplink.key`."""
         self._unusable_since: dict[tuple[str, Gateway], float] = {}
 
-    def avoid(self, taken: Mapping[int, str]) -> None:
+    def avoid_numbers(self, taken: Mapping[int, str]) -> None:
         """Stop using the numbers whose marks other programs use.  `taken` has the reason for each."""
         self._taken = taken
         self.numbers = {key: number for key, number in self.numbers.items() if number not in taken}
@@ -181,7 +181,9 @@ class ReturnPathPlanner:
             self.numbers[uplink.key] = number
         return number
 
-    def describe(self, wanted: Collection[PoolGateway], error: str, now: float) -> tuple[GatewayStatus, ...]:
+    def list_statuses(
+        self, wanted: Collection[PoolGateway], error: str, now: float
+    ) -> tuple[GatewayStatus, ...]:
         """Return the status of each gateway.  `error`: why the kernel has refused the last plan, or ""."""
         before, self._unusable_since = self._unusable_since, {}
         found = []

@@ -188,7 +188,7 @@ class _PathRules:
         to_other_node = nft.fib_oifname(source=False) + self._is_interface
 
         def set_own_bits(mark: int) -> bytes:
-            return nft.meta_mark_set(self._marks.list_bits(number), mark) + nft.ACCEPT
+            return nft.meta_mark_set(self._marks.bits_of_gateway(number), mark) + nft.ACCEPT
 
         return (
             nft.ct_direction(reply=True) + nft.goto(f"reply-{self.name}"),

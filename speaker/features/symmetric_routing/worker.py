@@ -78,8 +78,7 @@ class Worker:
         wanted, error = list(self._locate(view, own)), ""
         try:
             replying = await _find_replying({each.uplink for each in wanted if each.uplink})
-            # Give no gateway a number whose fwmark another program uses.
-            self._planner.avoid(await trio.to_thread.run_sync(self._kernel.read_foreign_marks))
+            self._planner.avoid_numbers(await trio.to_thread.run_sync(self._kernel.read_foreign_marks))
             # The uplinks whose gateway has replied in the last seconds, each with its number.
             paths = self._planner.plan(wanted, replying, trio.current_time())
             addresses = [ip_address(each.address) for each in own.addresses]
@@ -87,7 +86,7 @@ class Worker:
             self.paths = paths
         except OSError as problem:
             error = f"{problem.filename}: {problem.strerror}" if problem.filename else str(problem.strerror)
-        return self._planner.describe(wanted, error, trio.current_time())
+        return self._planner.list_statuses(wanted, error, trio.current_time())
 
     def _locate(self, view: ClusterView, own: NodeAddresses) -> Iterator[PoolGateway]:
         """Yield each pool's gateways with their interfaces on this node."""

@@ -30,7 +30,7 @@ from crier.ops.clock import unix_time
 from crier_cli.common.election import elect, read_availability
 from speaker.controlplane.bgp.routes import Routes
 from speaker.controlplane.pages.build import Snapshot
-from speaker.features.persistence.kernel.shares import weigh
+from speaker.features.persistence.kernel.shares import make_weights
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import PROTOCOL, Hello, Members, MemberStatus, VipStatus, VipStatuses
 from tests.crier_cli.builders import cluster, pod
@@ -67,7 +67,7 @@ class Speakers:
         members = (
             MemberStatus(name, "192.0.2.1", 7946, "alive", reachable=ok) for name, ok in reached.items()
         )
-        dataplane.record(Members(tuple(members), joined=True))
+        dataplane.store_report(Members(tuple(members), joined=True))
         statuses = (
             VipStatus(
                 vip.address, owner=vip.placed_on, answering=vip.placed_on == me, interfaces=(),
@@ -77,10 +77,10 @@ class Speakers:
             )
             for vip in self.plan.grouped.vips
         )  # fmt: skip
-        dataplane.record(VipStatuses(1, tuple(statuses)))
-        weights = weigh(dict.fromkeys(self.names[1:], 1))  # each node's share of balanced connections
+        dataplane.store_report(VipStatuses(1, tuple(statuses)))
+        weights = make_weights(dict.fromkeys(self.names[1:], 1))  # each node's share of balanced connections
         return Snapshot(
-            dataplane, self.plan, lambda key: weigh({"n01": 2}) if key == "default/s0" else weights
+            dataplane, self.plan, lambda key: make_weights({"n01": 2}) if key == "default/s0" else weights
         )
 
     async def fetch(self, asked: ProgramPod, path: str, form: Any) -> Any:

@@ -52,7 +52,7 @@ def test_a_damaged_document_is_decoded_or_raises_bad_response() -> None:
 
 def test_the_whole_documents_list_the_nodes_for_each_vip() -> None:
     dataplane = DataPlaneState(HELLO)
-    dataplane.record(
+    dataplane.store_report(
         Members((MemberStatus("iris2", "192.0.2.2", 7946, "alive", reachable=True),), joined=True)
     )
     snapshot = Snapshot(dataplane, elect(cluster()).plan)
@@ -71,12 +71,12 @@ def test_a_member_has_yields_while_other_nodes_own_all_vips_placed_on_it() -> No
     """Older versions of `crier` find the owners with this field."""
     state = cluster(placed={"web": "iris2"})
     dataplane = DataPlaneState(HELLO)
-    dataplane.record(
+    dataplane.store_report(
         Members(tuple(MemberStatus(name, "", 0, "alive", reachable=True) for name in NODES), joined=True)
     )
     for owner, yielding in (("iris3", ["iris2"]), ("iris2", [])):
         # Only the owner matters; the other fields are empty.
-        dataplane.record(VipStatuses(1, (VipStatus(VIP, owner, False, (), False, 0, 0, 0),)))
+        dataplane.store_report(VipStatuses(1, (VipStatus(VIP, owner, False, (), False, 0, 0, 0),)))
         pieces = Snapshot(dataplane, elect(state).plan).status(SpeakerDocument("iris1"))
         status = speaker_documents.decode(b"".join(pieces), SpeakerDocument)
         assert [member.name for member in status.members if member.yields] == yielding

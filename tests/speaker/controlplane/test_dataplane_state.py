@@ -1,8 +1,8 @@
 """Tests what the control plane concludes from the reports of the data plane.
 
 `dataplane_state(me, *vips, dead=...)` has the reports on one of the nodes a, b and c.  `checked_vip(owner,
-*hosts)` is a VIP for which these hosts have replied to ARP.  All speakers see a problem, so `reports_vip` and
-`reports_node` choose which of them write an Event.
+*hosts)` is a VIP for which these hosts have replied to ARP.  All speakers see a problem, so
+`should_report_vip` and `should_report_node` choose which of them write an Event.
 """
 
 from __future__ import annotations
@@ -20,13 +20,15 @@ VIP = Vip(ADDRESS, ("ns/web",), ("a", "b", "c"))
     ("me", "dead", "tells"), [("a", "", True), ("b", "", True), ("c", "", False), ("c", "b", True)]
 )
 def test_the_owner_and_the_next_candidate_report(me: str, dead: str, tells: bool) -> None:
-    assert dataplane_state(me, checked_vip("a"), dead=dead).reports_vip(VIP) is tells
+    assert dataplane_state(me, checked_vip("a"), dead=dead).should_report_vip(VIP) is tells
 
 
 def test_changes_replace_the_state_of_single_vips() -> None:
     other, removed = "192.0.2.2", "192.0.2.3"
     reported = dataplane_state("a", checked_vip("a"), checked_vip("b", address=other))
-    reported.record(VipChanges((checked_vip("b", "b", address=other), checked_vip("b", address=removed))))
+    reported.store_report(
+        VipChanges((checked_vip("b", "b", address=other), checked_vip("b", address=removed)))
+    )
     assert reported.vip_statuses == (checked_vip("a"), checked_vip("b", "b", address=other))
 
 
@@ -34,13 +36,15 @@ def test_changes_replace_the_state_of_single_vips() -> None:
     ("me", "dead", "reports"), [("a", "", False), ("b", "", True), ("a", "b", True), ("c", "b", False)]
 )
 def test_a_nodes_own_speaker_reports_about_it_or_the_first_reachable_one(me, dead, reports):
-    assert dataplane_state(me, dead=dead).reports_node("b") is reports
+    assert dataplane_state(me, dead=dead).should_report_node("b") is reports
 
 
 @pytest.mark.parametrize(("about", "reporter"), [("b", "b"), ("", "a"), ("without-speaker", "a")])
 def test_without_gossip_one_of_the_speakers_in_the_api_reports(about: str, reporter: str) -> None:
     states = (DataPlaneState(hello_of(me, generation=1, membership=False)) for me in "abc")
-    assert [each.hello.node for each in states if each.reports_node(about, frozenset("abc"))] == [reporter]
+    assert [each.hello.node for each in states if each.should_report_node(about, frozenset("abc"))] == [
+        reporter
+    ]
 
 
 def test_a_speaker_knows_whether_it_reaches_most_others() -> None:

@@ -83,7 +83,7 @@ def test_gossip_has_metrics_once_it_runs() -> None:
     packets = {"received": 9, "dropped": 2, "sent": 8, "unsent": 0}
     # The fields: whether each watched member is suspected, isolated, queued, probes, failed probes, delays.
     gossip = GossipStatus({"a": False, "b": True}, False, 3, 70, 1, 0, packets)
-    reports.record(DataPlaneHealth(1.0, 0.0, 0.0, 0, 0, gossip))
+    reports.store_report(DataPlaneHealth(1.0, 0.0, 0.0, 0, 0, gossip))
     printed = metrics.registry.render().decode().splitlines()
     assert {line for line in printed if line.startswith("crier_speaker_watch_up")} == {
         'crier_speaker_watch_up{member="a"} 1',

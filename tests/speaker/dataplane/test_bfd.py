@@ -40,7 +40,7 @@ from speaker.ipc.messages import BfdPeer, MessageError
 )
 def test_invalid_sessions_are_refused_with_the_reason(peers: list[BfdPeer], why: str) -> None:
     with pytest.raises(MessageError, match=why):
-        bfd.check(tuple(peers))
+        bfd.validate_peers(tuple(peers))
 
 
 @given(
@@ -63,7 +63,7 @@ def test_invalid_sessions_are_refused_with_the_reason(peers: list[BfdPeer], why:
 )
 def test_any_session_is_valid_or_raises_message_error(peers: list[BfdPeer]) -> None:
     try:
-        bfd.check(tuple(peers))
+        bfd.validate_peers(tuple(peers))
     except MessageError:
         return
     assert all(10 <= peer.receive <= 60000 for peer in peers)

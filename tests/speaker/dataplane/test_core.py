@@ -138,7 +138,7 @@ def test_the_self_checks_move_all_vips_from_a_node_that_the_lan_does_not_hear(fa
     lan.set_fault(lan.owner, fault)
     lan.run(30.0)
     # 0 is the ID of the VIPs' network
-    assert lan.speakers[lan.second].peers.view.judge(lan.owner, 0) is fault
+    assert lan.speakers[lan.second].peers.view.check_serving(lan.owner, 0) is fault
     assert lan.speakers[lan.owner].answering == {}
 
 
@@ -158,7 +158,10 @@ def test_a_vip_that_is_new_or_has_moved_does_not_wait_for_its_regular_self_check
     for owner in (lan.owner, lan.second):
         lan.run(12.0)
         # The owner has replied, and there is no fault.
-        assert lan.speakers[lan.third].core.self_checks.monitor.state(lan.vip) == ((owner,), "")
+        assert lan.speakers[lan.third].core.self_checks.monitor.last_repliers_and_fault(lan.vip) == (
+            (owner,),
+            "",
+        )
         lan.power_off(owner)
 
 
@@ -169,7 +172,7 @@ def test_a_user_who_asks_gets_a_new_result_unless_self_checks_are_off(interval: 
     lan.run(20.0)
     speaker, began = lan.speakers[lan.second], lan.now
     for _ in range(10):
-        speaker.core.self_checks.request([lan.vip, "192.0.2.99"], lan.now)
+        speaker.core.self_checks.check_on_request([lan.vip, "192.0.2.99"], lan.now)
         lan._arm(speaker)
         lan.run(0.2)
     has_result = (speaker.core.self_checks.monitor.evaluated_at(lan.vip) or 0) > began

@@ -51,7 +51,7 @@ class FakeGossip:
     async def leave(self) -> None:
         self.has_left = True
 
-    def open(self) -> None:
+    def allow_joining(self) -> None:
         pass
 
     def send(self, names, payload) -> None:

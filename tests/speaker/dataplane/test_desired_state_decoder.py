@@ -68,7 +68,7 @@ def test_the_decoded_state_has_all_entries_addresses_and_network_ids() -> None:
     more = one_vip(address="192.0.2.2").vips
     state = decode_state(DesiredState(1, (*both, *sixth, *more)))
     assert state.entries == {"192.0.2.1": both, "2001:db8::1": sixth, "192.0.2.2": more}
-    assert set(state.texts.values()) == state.entries.keys()
+    assert set(state.vip_text_by_bytes.values()) == state.entries.keys()
     # For each network ID and address length in bytes, one example of this node's entries.
     assert state.network_ids == {0: {4: both[0]}, 9: {16: sixth[0]}}, "of 7 we are no candidate"
 

@@ -3,7 +3,7 @@
 `judge(node, 0)` returns it for the network with the ID 0.  `find_owner` takes the view, the candidates, that
 ID, the sizes of the groups of equally good candidates, and the present owner.  `UNHEARD`: the node's ARP
 replies get lost.  `CUT_OFF`: it also gets none.  `UNCONFIRMED`: its kube-proxy starts; this state alone has
-the `verdict` None instead of True or False.  `prefer_first` asks for a move to the first candidate.
+the `can_serve` None instead of True or False.  `prefer_first` asks for a move to the first candidate.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ TEST_RESULTS: Final[dict[Serving, dict[str, Any]]] = {
     Serving.CUT_OFF: {**_HEALTHY, "unheard": (0,), "cut_off": (0,)},
 }
 """The metadata of a speaker whose node has each fault."""
-FAULTS = [serving for serving in TEST_RESULTS if serving.verdict is False]
+FAULTS = [serving for serving in TEST_RESULTS if serving.can_serve is False]
 
 
 def views_of_both_planes(**nodes: Serving) -> tuple[PeerView, DataPlaneState]:
@@ -49,9 +49,9 @@ def views_of_both_planes(**nodes: Serving) -> tuple[PeerView, DataPlaneState]:
         for name, each in results.items()
     }
     peers = Peers("a", members.get, 300.0)  # 300: seconds for which a node keeps its VIPs without a speaker
-    peers.set_own(results["a"])
+    peers.set_own_metadata(results["a"])
     for name in members:
-        peers.notice(name)
+        peers.mark_member_changed(name)
     statuses, _ = MemberReport("a").make(peers.refresh(0.0), results["a"])
     return peers.view, DataPlaneState(hello_of("a"), Members(statuses, joined=True))
 
@@ -60,7 +60,7 @@ def views_of_both_planes(**nodes: Serving) -> tuple[PeerView, DataPlaneState]:
 def test_both_processes_find_the_same_reason(serving: Serving) -> None:
     view, state = views_of_both_planes(a=serving, b=serving, c=Serving.YES)
     for node in "ab":
-        assert view.judge(node, 0) is state.availability.judge(node, 0) is serving
+        assert view.check_serving(node, 0) is state.availability.check_serving(node, 0) is serving
     assert state.availability.list_impaired() == (set() if serving is Serving.YES else {"a", "b"})
 
 

@@ -168,7 +168,7 @@ class Processes:
             ownership.handle_frame_count(int(now * TICKS), now)
         for effect in effects:
             sent.update(self._perform(ownership, process, effect))
-        vip = ownership.vip(VIP)
+        vip = ownership.vip_state(VIP)
         has_written = vip.record != before.record and vip.record != getattr(event, "record", None)
         lines = tuple(describe(effects, vip.record if has_written else None))
         has_ended = process.is_stopping and not ownership.is_responding
@@ -240,14 +240,17 @@ class Processes:
     def _keep(self, ownership: Ownership, process: Process) -> Process:
         key = (_freeze(ownership), tuple(process.seen.values()), process.responds_with)
         if (known := self._known.setdefault(key, process)) is process:
-            vip, deadline = ownership.vip(VIP), min(ownership.next_deadline(), ownership.frame_count_due_at)
+            vip, deadline = (
+                ownership.vip_state(VIP),
+                min(ownership.next_deadline(), ownership.frame_count_due_at),
+            )
             process.has_joined, process.record, process.owner = ownership.may_respond, vip.record, vip.owner
             process.deadline = math.ceil(deadline * TICKS) / TICKS if math.isfinite(deadline) else deadline
             process.pickled = pickle.dumps(ownership)
         return known
 
 
-IGNORED = frozenset({"decided", "unreported", "why", "_heap"})
+IGNORED = frozenset({"decision_count", "unreported_vips", "why", "_heap"})
 """Attributes that change no decision: those for reports, texts for the log, and an index of the timers."""
 PLAIN = frozenset({str, float, int, bool, bytes, type(None), Record, frozenset, type})
 

@@ -1,7 +1,7 @@
 """The candidates for VIPs without Kubernetes, and their order.
 
 A machine is a candidate while its health check is `passing`, and gossips a *rank* for the VIP, by
-`number_vip`.  The lowest rank owns it, and a machine that begins to pass takes the highest.  If all checks
+`vip_id`.  The lowest rank owns it, and a machine that begins to pass takes the highest.  If all checks
 fail, the machine that failed last keeps the VIP.  A majority is needed only once the machine has had one.
 """
 
@@ -12,7 +12,7 @@ from ipaddress import ip_address
 
 import pytest
 
-from speaker.standalone.election import Election, Machine, number_vip
+from speaker.standalone.election import Election, Machine, vip_id
 
 VIP, OTHER_VIP = ip_address("192.0.2.10"), ip_address("2001:db8::10")
 NAMES = ("a", "b", "c")
@@ -49,7 +49,7 @@ class Cluster:
     def owner(self, me: str) -> str | None:
         """Return the owner that this machine finds among the machines that it reaches."""
         reachable = {me} | {machine.name for machine in self.machines(me) if machine.reachable}
-        for vip in self.elections[me].candidates(self.machines(me), ("eth0",)):
+        for vip in self.elections[me].list_vips_with_candidates(self.machines(me), ("eth0",)):
             return next((name for name in vip.candidates if name in reachable), None)
         return None
 
@@ -68,7 +68,11 @@ def test_a_machine_that_returns_does_not_take_the_vip_back() -> None:
     cluster.passing["a"] = True
     cluster.update()
     assert cluster.owners() == {"b"}
-    assert cluster.elections["b"].candidates(cluster.machines("b"), ())[0].candidates == ("b", "c", "a")
+    assert cluster.elections["b"].list_vips_with_candidates(cluster.machines("b"), ())[0].candidates == (
+        "b",
+        "c",
+        "a",
+    )
 
 
 def test_the_first_machine_gets_the_vip_alone_and_later_ones_join() -> None:
@@ -149,9 +153,9 @@ def test_a_machine_whose_check_never_succeeded_is_no_candidate() -> None:
 
 def test_each_vip_has_its_own_order() -> None:
     election = Election("a", frozenset("ab"), [VIP, OTHER_VIP], needs_majority=False)
-    other = Machine("b", {number_vip(VIP): 1})
+    other = Machine("b", {vip_id(VIP): 1})
     election.update({VIP, OTHER_VIP}, [other])
-    orders = {vip.address: vip.candidates for vip in election.candidates([other], ("eth0",))}
+    orders = {vip.address: vip.candidates for vip in election.list_vips_with_candidates([other], ("eth0",))}
     assert orders == {str(VIP): ("b", "a"), str(OTHER_VIP): ("a",)}
 
 
@@ -170,7 +174,7 @@ def test_after_any_history_one_machine_has_the_vip(seed: int) -> None:
     cluster.passing = dict.fromkeys("abcde", True)
     for _ in range(3):
         cluster.update()
-    majority = [name for name in "abcde" if cluster.elections[name].may_own]
+    majority = [name for name in "abcde" if cluster.elections[name].has_quorum]
     assert len(majority) >= 3
     assert len(cluster.owners()) == 1
     assert len({cluster.owner(name) for name in majority}) == 1

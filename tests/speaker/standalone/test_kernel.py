@@ -1,7 +1,7 @@
 """VIPs in the kernel of a machine without Kubernetes.
 
 The owner of a VIP `accept`s it as an address of `lo` with a short lifetime, and `drop`s it again.
-`silence_arp` sets arp_ignore=1 and arp_announce=2, so that only the speaker replies to ARP, and returns
+`enable_strict_arp` sets arp_ignore=1 and arp_announce=2, so that only the speaker replies to ARP, and returns
 whether it has changed them.  `lan` makes network namespaces on a bridge, in which the scripts run.
 """
 
@@ -28,13 +28,13 @@ from ipaddress import ip_address
 from speaker.dataplane.l2.link_watch import read_addresses
 from speaker.standalone import kernel
 
-assert kernel.silence_arp("eth0")
-assert not kernel.silence_arp("eth0"), "it is set already"
+assert kernel.enable_strict_arp("eth0")
+assert not kernel.enable_strict_arp("eth0"), "it is set already"
 vips = [ip_address(text) for text in sys.argv[1:]]
 for vip in vips:
-    kernel.drop(vip)
-    kernel.accept(vip)
-    kernel.accept(vip)
+    kernel.remove_from_loopback(vip)
+    kernel.add_to_loopback(vip)
+    kernel.add_to_loopback(vip)
     assert read_addresses()[str(vip)] == "lo", "the DaemonSet finds it, and gives it to no Service"
 server = socket.create_server(("::", 80), family=socket.AF_INET6, dualstack_ipv6=True)
 print("ready", flush=True)
@@ -42,7 +42,7 @@ connections = [server.accept() for _ in vips]
 sys.stdin.readline()
 assert [kernel.close_connections(vip) for vip in vips] == [1, 1]
 for vip in vips:
-    kernel.drop(vip)
+    kernel.remove_from_loopback(vip)
 """
 
 CLIENT = """
@@ -108,7 +108,7 @@ async def run(*commands):
     with trio.move_on_after(2):
         await AcceptedVips("eth0").run()
 
-kernel.silence_arp("eth0")
+kernel.enable_strict_arp("eth0")
 Path("/proc/sys/net/ipv4/conf/eth0/arp_ignore").write_text("0")  # another program sets all sysctls
 trio.run(run, clock=MockClock(autojump_threshold=0))
 assert settings() == [1, 2], settings()

@@ -26,7 +26,7 @@ from speaker.standalone import kernel, old_connections
 
 name, *vips = sys.argv[1:]
 for vip in vips:
-    kernel.accept(ip_address(vip))
+    kernel.add_to_loopback(ip_address(vip))
 
 def serve(connection):
     while data := connection.recv(100):
@@ -46,7 +46,7 @@ for line in sys.stdin:  # the addresses of the old owner; or an empty line
     addresses, owners = [*map(ip_address, vips)], [*map(ip_address, line.split())]
     forwarding = [old_connections.forward("eth0", vip, owner) for vip, owner in zip(addresses, owners)]
     for vip in vips:
-        kernel.accept(ip_address(vip))
+        kernel.add_to_loopback(ip_address(vip))
     print("ready", flush=True)
 """
 

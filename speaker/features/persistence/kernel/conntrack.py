@@ -36,7 +36,7 @@ class Tracked(NamedTuple):
     seconds_left: int
 
 
-def read_open_time() -> int:
+def read_established_timeout() -> int:
     """Return the seconds for which an idle TCP connection is tracked.  kube-proxy sets a day."""
     with suppress(OSError, ValueError):
         return max(1, int(_ESTABLISHED_TIMEOUT_FILE.read_bytes()))

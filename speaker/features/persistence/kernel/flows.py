@@ -24,7 +24,7 @@ from typing import Final
 
 from crier.net.ebpf.calls import Map
 from speaker.features.persistence.kernel import conntrack, pins
-from speaker.features.persistence.kernel.keys import PROTOCOLS, number
+from speaker.features.persistence.kernel.keys import PROTOCOLS, index_key
 from speaker.features.persistence.kernel.layout import (
     FLOW,
     FLOW_KEY,
@@ -65,7 +65,7 @@ class GrowingTable:
     def __init__(self, maps: Mapping[str, Map], name: str, pin_dir: Path, second_size: int) -> None:
         self.first, self._overflow, self._pin_dir = maps[name], maps["overflow"], pin_dir
         slot, self._name = _SECOND_TABLES[name]
-        self._slot = number(slot)
+        self._slot = index_key(slot)
         # An earlier release may have pinned a map `overflow` with only one slot.  Its `streams` is large, and
         # gets no second table.
         self._second_size = second_size if slot < self._overflow.max_entries else 0
@@ -81,7 +81,7 @@ class GrowingTable:
                 return
             os.close(fd)
         # Without its pin, the second table cannot be opened and cleaned, and would fill up.  So drop it.
-        # `FlowTables.adopt` finds its flows again in conntrack.
+        # `FlowTables.adopt_from_conntrack` finds its flows again in conntrack.
         self._overflow.delete(self._slot)
 
     def close(self) -> None:
@@ -107,10 +107,10 @@ class GrowingTable:
         if self.can_grow:
             second = Map.create_hash(self._name, FLOW_KEY.size, FLOW.size, self._second_size)
             pins.pin(self._pin_dir, self._name, second.fd)
-            self._overflow.put(self._slot, number(second.fd))
+            self._overflow.put(self._slot, index_key(second.fd))
             self._second = second
 
-    def make_room(self, flows: int) -> bool:
+    def grow_if_half_full(self, flows: int) -> bool:
         """Grow if `flows` entries fill half of the first table.  Return whether it has grown."""
         must_grow = self.can_grow and flows >= self.first.max_entries // 2
         if must_grow:
@@ -170,10 +170,10 @@ class FlowTables:
     def sweep(self) -> int:
         """Delete the flows that have expired, and make room for UDP.  Return the number of connections."""
         _sweep(self._maps["clients"])
-        self.streams.make_room(self.streams.sweep())
+        self.streams.grow_if_half_full(self.streams.sweep())
         return self.connections.sweep()
 
-    def adopt(self, max_flows: int | None = None) -> bool:
+    def adopt_from_conntrack(self, max_flows: int | None = None) -> bool:
         """Add the flows to VIPs that conntrack knows.  They may be older than the program.
 
         Return False if it has stopped because it has added `max_flows` flows.
@@ -187,11 +187,11 @@ class FlowTables:
             seen[table] += 1
             with suppress(OSError):  # the table is full; `crier_keep_set_full_total` will show that
                 if table.find(key.pack()) is None:
-                    table.make_room(seen[table])
+                    table.grow_if_half_full(seen[table])
                     added += table.parts[-1].add(key.pack(), flow)
         return True
 
-    def count(self) -> Counter[bytes]:
+    def count_connections_by_vip(self) -> Counter[bytes]:
         """Return the number of open connections that this node serves, by VIP."""
         by_port = Counter[tuple[bytes, bytes, int]]()
         has_adopted = False

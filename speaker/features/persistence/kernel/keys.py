@@ -19,7 +19,7 @@ IPV4_PREFIX: Final = bytes(10) + b"\xff\xff"
 """The maps have an IPv4 address as ::ffff:a.b.c.d."""
 
 
-def number(value: int) -> bytes:
+def index_key(value: int) -> bytes:
     """Return the index of an interface, or of an entry in an array, as a key."""
     return value.to_bytes(4, "little")
 

@@ -140,7 +140,7 @@ def load_for_children(settings: Settings) -> None:
             os.environ[VARIABLE] = json.dumps(loaded)
 
 
-def inherit(environ: Mapping[str, str]) -> Descriptors:
+def read_inherited_descriptors(environ: Mapping[str, str]) -> Descriptors:
     """Return the result of `load_for_children`.  Raises NotLoaded."""
     result = json.loads(environ.get(VARIABLE, json.dumps(NOT_TRIED)))
     if isinstance(result, str):
@@ -151,6 +151,6 @@ def inherit(environ: Mapping[str, str]) -> Descriptors:
 def list_inherited(environ: Mapping[str, str]) -> list[int]:
     """Return the file descriptors that a child process with this environment needs."""
     try:
-        return inherit(environ).list_all()
+        return read_inherited_descriptors(environ).list_all()
     except NotLoaded:
         return []

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 from crier.net.ebpf.calls import Map, Program
 from speaker.features.persistence.kernel import hints, layout
-from speaker.features.persistence.kernel.keys import Entries, number
+from speaker.features.persistence.kernel.keys import Entries, index_key
 from speaker.features.persistence.kernel.layout import (
     Answer,
     Arrival,
@@ -33,8 +33,8 @@ from speaker.features.persistence.kernel.node_ids import node_id
 SECOND: Final = 1_000_000_000
 """The program counts in nanoseconds."""
 SPEAKER_TIMEOUT: Final = 3
-"""Seconds after the last `renew` at which the program assumes that the speaker is down, and begins to test
-the other nodes by itself.
+"""Seconds after the last `renew_lease` at which the program assumes that the speaker is down, and begins to
+test the other nodes by itself.
 """
 WRITE_ORDER: Final = (
     *("members", "listening", "peers", "orders", "traffic", "links"),
@@ -43,7 +43,7 @@ WRITE_ORDER: Final = (
 """The maps that the speaker fills.  An entry refers only to maps that come earlier."""
 _WITH_HINTS: Final = frozenset({"vips", "ports", "senders", "untranslated"})
 """The maps from which the map `hints` is built, a prefilter that saves the program most look-ups."""
-_ONLY_KEY: Final = number(0)
+_ONLY_KEY: Final = index_key(0)
 """The key in a map with one entry."""
 
 
@@ -106,7 +106,7 @@ class PersistenceProgram:
     def write_settings(self, settings: layout.Settings) -> None:
         self.maps["settings"].put(_ONLY_KEY, settings.pack())
 
-    def renew(self, settings: layout.Settings, lease: int) -> None:
+    def renew_lease(self, settings: layout.Settings, lease: int) -> None:
         """Say that the speaker runs, and let the program work for `lease` seconds from now."""
         now = time.monotonic_ns()
         self.write_settings(settings._replace(speaker_until=now + SPEAKER_TIMEOUT * SECOND))
@@ -115,7 +115,7 @@ class PersistenceProgram:
     def end_lease(self) -> None:
         self.maps["lease"].put(_ONLY_KEY, bytes(8))
 
-    def has(self, contents: Mapping[str, Entries]) -> bool:
+    def has_written(self, contents: Mapping[str, Entries]) -> bool:
         """Return whether `write` has written these entries last."""
         return contents.items() <= self._written.items()
 
@@ -192,7 +192,7 @@ class PersistenceProgram:
         """Let a frame arrive on an interface, as if it came from the LAN."""
         # The injector reads the interface from the field `cb` of `struct __sk_buff`, which is at byte 48.
         before_cb = bytes(48)
-        self._injector.run(frame, context=before_cb + number(interface))
+        self._injector.run(frame, context=before_cb + index_key(interface))
 
     # ------------------------------------------------------------------------------------------------- reads
 
@@ -231,6 +231,6 @@ class PersistenceProgram:
         value = self.maps["unclaimed"].get(flow.pack())
         return None if value is None else Arrival.unpack(value)
 
-    def was_full(self) -> bool:
+    def was_flow_table_full(self) -> bool:
         """Return whether a connection has found no room in the last seconds."""
         return Limits.unpack(self._read_only_entry("limits")).full_until > time.monotonic_ns()

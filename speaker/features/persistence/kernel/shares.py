@@ -102,7 +102,7 @@ class Tables:
         return {"shares": dict(islice(blocks, MAX_BLOCKS)), "sharing": _list_sharing(shares)}
 
     def _compute(self, table: Table, weights: Weights) -> None:
-        rows = divide(weights, table.rows)
+        rows = assign_rows(weights, table.rows)
         first = [node_id(name) for name, _ in rows]
         second = [node_id(name) if name else NO_NODE for _, name in rows]
         blocks = {}
@@ -140,12 +140,12 @@ def choose_sizes(tables: Mapping[bytes, Sized]) -> dict[bytes, int]:
     return sizes
 
 
-def weigh(nodes: Mapping[str, int]) -> Weights:
+def make_weights(nodes: Mapping[str, int]) -> Weights:
     """Return the weights of these nodes in their canonical form, without those of weight 0."""
     return Weights(sorted((name, weight) for name, weight in nodes.items() if weight > 0))
 
 
-def divide(weights: Weights, size: int) -> list[tuple[str, str]]:
+def assign_rows(weights: Weights, size: int) -> list[tuple[str, str]]:
     """Return for each row the node that gets its flows, and the second choice; "" if there is none."""
     if len(weights) < 2:
         return [(weights[0][0], "")] * size if weights else []

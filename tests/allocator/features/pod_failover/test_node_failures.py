@@ -23,7 +23,7 @@ from allocator.features.pod_failover.node_failures import (
     Evidence,
     decide,
 )
-from speaker.features.pod_failover.lost_nodes import ConnectResult, LostNodes, Probe, choose_nodes
+from speaker.features.pod_failover.lost_nodes import ConnectResult, LostNodes, Probe, choose_nodes_to_report
 from speaker.ipc.messages import MemberStatus
 
 NOW: Final = 1e9
@@ -57,8 +57,10 @@ def test_a_majority_of_all_speakers_must_report_the_node() -> None:
 def cut_off(count: int, side: set[str], *, are_older_speakers: bool = False) -> Evidence:
     """Return the reports of the speakers on one side of a partition about the nodes on the other."""
     names = frozenset(f"n{number}" for number in range(count))
-    # `choose_nodes` returns the nodes that a speaker reports.  Older speakers report all.
-    watched = {name: names if are_older_speakers else choose_nodes(name, names) or names for name in side}
+    # `choose_nodes_to_report` returns the nodes that a speaker reports.  Older speakers report all.
+    watched = {
+        name: names if are_older_speakers else choose_nodes_to_report(name, names) or names for name in side
+    }
     return Evidence(
         reports={name: dict.fromkeys(nodes - side, NOW) for name, nodes in watched.items()},
         chosen=frozenset() if are_older_speakers else side,
@@ -219,10 +221,10 @@ class Cluster:
             for other in self.names
         ]
         node.core.update(members, self.names, self.now)
-        for question in node.core.due(self.now):  # the TCP probes to send
+        for question in node.core.take_due_probes(self.now):  # the TCP probes to send
             node.core.handle_result(question, self.answer(name, question), self.now, self.now)
         if node.has_api:
-            node.lease = dict(node.core.down)
+            node.lease = dict(node.core.down_since)
 
     def is_reachable(self, name: str, other: str) -> bool:
         peer = self.nodes[other]
@@ -246,7 +248,7 @@ class Cluster:
                 node.speaker, node.gossips = ConnectResult.ACCEPTED, False
             case 2:  # a new speaker, which reads its old report
                 node.core = LostNodes(name)
-                node.core.down = dict(node.lease)
+                node.core.down_since = dict(node.lease)
                 node.speaker, node.gossips = ConnectResult.ACCEPTED, True
             case 3:
                 self.cut = frozenset({name, other})

@@ -43,10 +43,10 @@ class Node:
         self.announced = AnnouncedServices(ME)
         self.dataplane = DataPlaneState(hello_of(ME))
         members = [MemberStatus(name, "192.0.2.1", 7946, "alive", reachable=True) for name in (ME, OTHER)]
-        self.dataplane.record(Members(tuple(members), joined=True))
+        self.dataplane.store_report(Members(tuple(members), joined=True))
 
     def report_vips(self, generation: int, *states: VipStatus) -> None:
-        self.dataplane.record(VipStatuses(generation, states))
+        self.dataplane.store_report(VipStatuses(generation, states))
 
     def update(self, l2_plan: L2Plan, generation: int) -> list[Change]:
         return self.announced.update(l2_plan, generation, self.dataplane)

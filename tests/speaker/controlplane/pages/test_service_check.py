@@ -191,14 +191,14 @@ async def test_a_query_of_the_lan_waits_for_the_data_plane_until_a_timeout(autoj
         async def answer() -> None:
             await trio.sleep(1)
             new = msgspec.structs.replace(old, answered_by=("n1",), answered_at=now + 60)
-            state.record(VipChanges((new,)))
+            state.store_report(VipChanges((new,)))
 
         nursery.start_soon(answer)
         await request_arp_checks(state, sent.append, ["192.0.2.1"])
         assert state.vip_statuses[0].answered_by == ("n1",)
     assert sent == [AskLan(("192.0.2.1",))]
     began = trio.current_time()
-    state.record(VipStatuses(1, (old,)))
+    state.store_report(VipStatuses(1, (old,)))
     await request_arp_checks(state, sent.append, ["192.0.2.1"])
     assert trio.current_time() - began == pytest.approx(LAN_TIMEOUT), (
         "a node that is no candidate gets no reply"

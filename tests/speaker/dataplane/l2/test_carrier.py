@@ -30,9 +30,9 @@ UNPLUGGED = replace(ETH0, carrier=False)
 
 def test_an_interface_that_never_existed_does_not_count_as_lost() -> None:
     carrier = CarrierMonitor()
-    assert not carrier.lost(None, 0.0)
+    assert not carrier.have_all_failed(None, 0.0)
     carrier.update([ETH0], 0.0)
-    assert not carrier.lost(frozenset({"eth9"}), 0.0)
+    assert not carrier.have_all_failed(frozenset({"eth9"}), 0.0)
 
 
 def test_an_interface_is_lost_without_carrier_when_down_and_when_removed() -> None:
@@ -40,17 +40,17 @@ def test_an_interface_is_lost_without_carrier_when_down_and_when_removed() -> No
         carrier = CarrierMonitor()
         carrier.update([ETH0, ETH1], 0.0)
         carrier.update(links, 5.0)
-        assert carrier.lost(frozenset({"eth0"}), 5.0)
-        assert not carrier.lost(None, 5.0), "there is another"
-        assert not carrier.lost(frozenset({"eth0", "eth1"}), 5.0)
-        assert carrier.lost(frozenset({"*0"}), 5.0)
-        assert not carrier.lost(frozenset({"eth*"}), 5.0)
+        assert carrier.have_all_failed(frozenset({"eth0"}), 5.0)
+        assert not carrier.have_all_failed(None, 5.0), "there is another"
+        assert not carrier.have_all_failed(frozenset({"eth0", "eth1"}), 5.0)
+        assert carrier.have_all_failed(frozenset({"*0"}), 5.0)
+        assert not carrier.have_all_failed(frozenset({"eth*"}), 5.0)
 
 
 def test_an_interface_without_carrier_from_the_start_is_lost() -> None:
     carrier = CarrierMonitor()
     carrier.update([UNPLUGGED], 0.0)
-    assert carrier.lost(None, 0.0)
+    assert carrier.have_all_failed(None, 0.0)
 
 
 def test_an_interface_that_returns_counts_only_after_it_has_worked_for_a_while() -> None:
@@ -58,12 +58,12 @@ def test_an_interface_that_returns_counts_only_after_it_has_worked_for_a_while()
     carrier.update([ETH0], 0.0)
     carrier.update([UNPLUGGED], 1.0)
     carrier.update([ETH0], 2.0)
-    assert carrier.lost(None, 2.5)
+    assert carrier.have_all_failed(None, 2.5)
     carrier.update([UNPLUGGED], 2.6)
     carrier.update([ETH0], 2.8)
     assert carrier.next_deadline() == 2.8 + SETTLE_TIME
-    assert carrier.lost(None, 3.5)
-    assert not carrier.lost(None, 2.8 + SETTLE_TIME)
+    assert carrier.have_all_failed(None, 3.5)
+    assert not carrier.have_all_failed(None, 2.8 + SETTLE_TIME)
     carrier.update([ETH0], 2.8 + SETTLE_TIME)
     assert carrier.next_deadline() == float("inf")
 
@@ -74,7 +74,7 @@ def test_the_number_of_remembered_interfaces_is_bounded() -> None:
         carrier.update([ETH0, replace(ETH1, name=f"pod{number}")], float(number))
     assert len(carrier._works_since) <= MAX_KNOWN
     carrier.update([], 1e6)
-    assert carrier.lost(frozenset({"eth0"}), 1e6), "what stayed is not forgotten for what went"
+    assert carrier.have_all_failed(frozenset({"eth0"}), 1e6), "what stayed is not forgotten for what went"
 
 
 @given(
@@ -86,46 +86,46 @@ def test_the_deadline_is_the_time_at_which_the_result_changes(steps):
     for wait, links in steps:
         now += wait
         carrier.update(links, now)
-        before = carrier.lost(None, now)
+        before = carrier.have_all_failed(None, now)
         at = carrier.next_deadline()
         if at < float("inf"):
-            assert carrier.lost(None, (now + at) / 2) == before or (now + at) / 2 == at
-            assert before or not carrier.lost(None, at)
+            assert carrier.have_all_failed(None, (now + at) / 2) == before or (now + at) / 2 == at
+            assert before or not carrier.have_all_failed(None, at)
         else:
-            assert carrier.lost(None, now + 1e6) == before
+            assert carrier.have_all_failed(None, now + 1e6) == before
 
 
 def test_without_a_link_local_address_an_interface_is_lost_for_ipv6_only() -> None:
     carrier = CarrierMonitor()
     carrier.update([replace(ETH0, ndp=False)], 0.0)
-    assert not carrier.lost(None, 0.0)
-    assert carrier.lost(None, 0.0, IPV6)
+    assert not carrier.have_all_failed(None, 0.0)
+    assert carrier.have_all_failed(None, 0.0, IPV6)
     carrier.update([ETH0], 5.0)
     assert carrier.next_deadline() == 5.0 + SETTLE_TIME
-    assert not carrier.lost(None, 5.0 + SETTLE_TIME, IPV6)
+    assert not carrier.have_all_failed(None, 5.0 + SETTLE_TIME, IPV6)
 
 
 def test_a_bridge_of_containers_replaces_no_interface() -> None:
     carrier, bridge = CarrierMonitor(), replace(ETH1, name="br-1", reach=Reach.PODS)
     carrier.update([ETH0, bridge], 0.0)
     carrier.update([UNPLUGGED, bridge], 1.0)
-    assert carrier.lost(None, 1.0)
-    assert not carrier.lost(frozenset({"br-1"}), 1.0), "unless an L2Advertisement names it"
+    assert carrier.have_all_failed(None, 1.0)
+    assert not carrier.have_all_failed(frozenset({"br-1"}), 1.0), "unless an L2Advertisement names it"
 
 
 def test_a_tunnel_replaces_no_cable() -> None:
     carrier, tunnel = CarrierMonitor(), replace(ETH1, name="vxlan7", reach=Reach.TUNNEL)
     carrier.update([UNPLUGGED, tunnel], 0.0)
-    assert carrier.lost(None, 0.0)
-    assert not carrier.lost(frozenset({"vxlan7"}), 0.0), "unless an L2Advertisement names it"
+    assert carrier.have_all_failed(None, 0.0)
+    assert not carrier.have_all_failed(frozenset({"vxlan7"}), 0.0), "unless an L2Advertisement names it"
 
 
 def test_a_tunnel_counts_on_a_node_that_has_nothing_else() -> None:
     carrier, tunnel = CarrierMonitor(), replace(ETH1, name="tap0", reach=Reach.TUNNEL)
     carrier.update([tunnel], 0.0)
-    assert not carrier.lost(None, 0.0)
+    assert not carrier.have_all_failed(None, 0.0)
     carrier.update([], 1.0)
-    assert carrier.lost(None, 1.0)
+    assert carrier.have_all_failed(None, 1.0)
 
 
 async def test_ipv6_returns_also_if_it_settles_while_the_speaker_handles_ipv4(autojump_clock, monkeypatch):
@@ -155,7 +155,7 @@ async def test_ipv6_returns_also_if_it_settles_while_the_speaker_handles_ipv4(au
         await trio.sleep(0.001)
         report(link_local)
         monkeypatch.setattr("speaker.dataplane.l2.driver.read_routes", read_routes_slowly)
-        assert not plane.l2.subnets.works(vip, None)
+        assert not plane.l2.subnets.has_working_interface(vip, None)
         await trio.sleep(2 * SETTLE_TIME)
-        assert plane.l2.subnets.works(vip, None)
+        assert plane.l2.subnets.has_working_interface(vip, None)
         nursery.cancel_scope.cancel()

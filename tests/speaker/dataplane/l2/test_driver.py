@@ -33,7 +33,7 @@ from speaker.dataplane.l2.link_watch import LinkFollower, read_messages
 from speaker.dataplane.l2.links import Excluded, Link, LinkTable
 from speaker.dataplane.l2.sockets import AddressFilter, Full
 from speaker.dataplane.ownership.messages import Records, encode
-from speaker.dataplane.ownership.record import Record, group
+from speaker.dataplane.ownership.record import Record, group_records
 from speaker.dataplane.settings import DataPlaneSettings
 from tests.speaker.dataplane.on_lan import arrived
 from tests.speaker.lan import lan
@@ -125,7 +125,7 @@ async def test_a_query_that_waits_gets_its_reply_before_the_vip_goes_to_another_
         )
         # Gossip says with a higher version, 9, that b owns the VIP and responds.
         plane._on_gossip_event(
-            UserMessage(encode(Records("b", group({ip_to_bytes(VIP): Record(9, "b", "b")}))))
+            UserMessage(encode(Records("b", group_records({ip_to_bytes(VIP): Record(9, "b", "b")}))))
         )
     assert not plane.ownership.is_responding
     assert [Ether(frame).dst for _, frame in fake_sockets.sent].count(client) == 1
@@ -140,7 +140,7 @@ async def test_announcements_wait_while_an_interface_is_full(fake_sockets, autoj
                 driver.start_responding(ip_to_bytes(f"192.0.2.{number}"), None)
                 driver.schedule_gratuitous(ip_to_bytes(f"192.0.2.{number}"), None)
             for _ in range(5):
-                assert driver.flush() == MAX_SENDS, "what waits is bounded"
+                assert driver.flush_gratuitous() == MAX_SENDS, "what waits is bounded"
             assert fake_sockets.sent == []
             del fake_sockets.errors["eth0"]
             await trio.sleep(0.03)
@@ -156,7 +156,7 @@ async def test_a_failing_interface_does_not_delay_the_others(fake_sockets, autoj
             fake_sockets.errors["eth0"] = OSError(errno.ENETDOWN, "down")
             driver.start_responding(V4, None)
             driver.schedule_gratuitous(V4, None)
-            driver.flush()
+            driver.flush_gratuitous()
             assert [name for name, _ in fake_sockets.sent] == ["eth1", "eth1"]
             await trio.sleep(1.0)
             del fake_sockets.errors["eth0"]

@@ -1,7 +1,7 @@
 """Tests on which interfaces `Layer2` replies for a VIP, sends gratuitous ARP and joins multicast groups.
 
 The last argument is the time, and None means all interfaces or all rounds.  A `Link` is (index, name, MAC
-address).  `due` lists two frames for IPv4, a request and a reply, and one for IPv6.
+address).  `pop_due_gratuitous` lists two frames for IPv4, a request and a reply, and one for IPv6.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ GROUP = ndp.solicited_node(V6)
 
 def due(core: Layer2, now: float) -> list[tuple[str, bytes, int]]:
     """Return interface, address and number of frames of all due announcements."""
-    return [(send.link.name, send.address, len(send.frames)) for send in core.due(now, 1000)]
+    return [(send.link.name, send.address, len(send.frames)) for send in core.pop_due_gratuitous(now, 1000)]
 
 
 def take_over(core: Layer2, address: bytes, now: float, interfaces: Interfaces = None) -> None:
@@ -53,7 +53,7 @@ def test_a_new_address_is_announced_on_every_link_and_joined() -> None:
     core.schedule_gratuitous(V4, None, 0.0)
     core.schedule_gratuitous(V6, None, 0.0)
     assert due(core, 0.0) == [("eth0", V4, 2), ("eth1", V4, 2), ("eth0", V6, 1), ("eth1", V6, 1)]
-    assert core.interfaces(V4) == ("eth0", "eth1")
+    assert core.list_responding_interfaces(V4) == ("eth0", "eth1")
 
 
 def test_a_vip_of_another_node_gets_replies_with_its_mac_address_and_no_gratuitous_arp() -> None:
@@ -64,7 +64,7 @@ def test_a_vip_of_another_node_gets_replies_with_its_mac_address_and_no_gratuito
         # Proxy ARP: the owner has this MAC address on the LAN of eth0.
         core.start_responding(address, None, 0.0, {"eth0": owner})
         core.schedule_gratuitous(address, None, 0.0)
-        assert core.interfaces(address) == ("eth0",), "the owner is not on the other network"
+        assert core.list_responding_interfaces(address) == ("eth0",), "the owner is not on the other network"
     assert due(core, 10.0) == []
     reply = core.tables(ETH0.index).arp[V4]
     # The frame's source, and the sender in the ARP message.
@@ -94,7 +94,7 @@ def test_an_interface_that_appears_is_used_and_announced_on_at_once() -> None:
     core = Layer2()
     take_over(core, V4, 0.0)
     take_over(core, V6, 0.0)
-    assert core.interfaces(V4) == ()
+    assert core.list_responding_interfaces(V4) == ()
     assert core.set_links([ETH0], 5.0) == [OpenLink(ETH0), JoinGroup(2, GROUP)]
     assert due(core, 5.0) == [("eth0", V4, 2), ("eth0", V6, 1)]
     assert core.set_links([ETH0, ETH1], 5.01) == [OpenLink(ETH1), JoinGroup(3, GROUP)]
@@ -107,10 +107,10 @@ def test_a_new_mac_address_is_announced_and_used_in_replies() -> None:
     core = Layer2()
     core.set_links([ETH0], 0.0)
     take_over(core, V4, 0.0)
-    core.due(0.0, 10)
+    core.pop_due_gratuitous(0.0, 10)
     changed = replace(ETH0, mac=b"\2\0\0\0\0\7")
     assert core.set_links([changed], 0.5) == [OpenLink(changed)]
-    (send,) = core.due(0.5, 10)
+    (send,) = core.pop_due_gratuitous(0.5, 10)
     assert send.frames[0][6:12] == changed.mac
     asked = arp_request(V4)
     outcome = respond_arp(asked, core.tables(2))
@@ -129,7 +129,7 @@ def test_announcements_wait_for_the_carrier() -> None:
     core.set_links([replace(ETH0, carrier=False)], 0.0)
     core.start_responding(V4, None, 0.0)
     core.schedule_gratuitous(V4, None, 0.0)
-    assert core.due(0.0, 10) == []
+    assert core.pop_due_gratuitous(0.0, 10) == []
     assert isinstance(respond_arp(arp_request(V4), core.tables(2)), Reply)
     core.set_links([ETH0], 1.0)
     assert due(core, 1.0) == [("eth0", V4, 2)]
@@ -143,11 +143,11 @@ def test_a_vip_gets_replies_on_the_selected_interfaces_only() -> None:
     assert respond_arp(arp_request(V4), core.tables(2)) is Drop.NOT_MATCH_INTERFACE
     core.start_responding(V4, frozenset({"eth0"}), 0.01)
     assert due(core, 0.01) == [("eth0", V4, 2)]
-    assert core.interfaces(V4) == ("eth0",)
+    assert core.list_responding_interfaces(V4) == ("eth0",)
     assert {name for name, _, _ in due(core, 0.0 + INTERVAL)} == {"eth0"}
     for pattern, names in {"eth*": ("eth0", "eth1"), "*1": ("eth1",), "eth?0": (), "eth": ()}.items():
         core.start_responding(V4, frozenset({"absent", pattern}), 0.02)
-        assert core.interfaces(V4) == names
+        assert core.list_responding_interfaces(V4) == names
 
 
 def test_a_vip_that_is_no_longer_announced_still_gets_replies() -> None:
@@ -182,8 +182,8 @@ def test_no_arp_without_broadcast_and_no_ndp_without_a_link_local_address() -> N
     core.set_links([replace(ETH0, ndp=False), replace(ETH1, arp=False)], 0.0)
     take_over(core, V4, 0.0)
     take_over(core, V6, 0.0)
-    assert core.interfaces(V4) == ("eth0",)
-    assert core.interfaces(V6) == ("eth1",)
+    assert core.list_responding_interfaces(V4) == ("eth0",)
+    assert core.list_responding_interfaces(V6) == ("eth1",)
 
 
 def test_counters_are_kept_as_long_as_the_vip_exists() -> None:
@@ -271,9 +271,9 @@ def test_the_replies_depend_on_the_newest_state_only(steps):
                 answered.pop(address, None)
                 apply(core.stop_responding(address))
             case SendDue():
-                for send in core.due(now, 1000):
+                for send in core.pop_due_gratuitous(now, 1000):
                     assert send.link in links
-                    assert send.link.name in core.interfaces(send.address)
+                    assert send.link.name in core.list_responding_interfaces(send.address)
     for address in (V4, V6, ip_to_bytes("::1")):
         wanted = [
             link.name
@@ -282,6 +282,6 @@ def test_the_replies_depend_on_the_newest_state_only(steps):
             and (answered[address] is None or link.name in (answered[address] or ()))
             and (link.arp if len(address) == 4 else link.ndp)
         ]
-        assert core.interfaces(address) == tuple(sorted(wanted))
+        assert core.list_responding_interfaces(address) == tuple(sorted(wanted))
     for link in links:
         assert groups[link.index] == set(core.groups(link.index))

@@ -74,16 +74,16 @@ def test_what_a_message_about_an_interface_lacks_has_not_changed() -> None:
     name, mtu = encode_attribute(NAME, b"wlan0\0"), encode_attribute(MTU, struct.pack("=I", 1500))
     master = encode_attribute(MASTER, struct.pack("=I", 7))
     follower.handle(newlink(name, encode_attribute(ADDRESS, MAC), mtu))
-    before, version = table.qualified(), table.version
+    before, version = table.list_usable_links(), table.version
     assert [link.mac for link in before] == [MAC]
     follower.handle(newlink(name, encode_attribute(WIRELESS, bytes(16))))
     follower.handle(newlink(encode_attribute(WIRELESS, bytes(16))))
-    assert (table.qualified(), table.version) == (before, version), "a scan causes no work"
+    assert (table.list_usable_links(), table.version) == (before, version), "a scan causes no work"
     follower.handle(newlink(name, encode_attribute(ADDRESS, MAC), mtu, master))
     follower.handle(newlink(name, encode_attribute(WIRELESS, bytes(16))))
-    assert table.qualified() == (), "it is still in a bridge"
+    assert table.list_usable_links() == (), "it is still in a bridge"
     follower.handle(newlink(name, encode_attribute(ADDRESS, MAC), mtu))
-    assert table.qualified() == before, "a complete message without a bridge means that there is none"
+    assert table.list_usable_links() == before, "a complete message without a bridge means that there is none"
 
 
 def test_an_interface_on_a_bond_has_the_mac_addresses_of_its_ports() -> None:
@@ -96,7 +96,7 @@ def test_an_interface_on_a_bond_has_the_mac_addresses_of_its_ports() -> None:
     container = link_seen(9, "veth9", mac=mac(9), kind="veth", master=7)
     found = {
         link.name: link.ports
-        for link in link_table(bond, *ports, vlan, bridge, uplink, container).qualified()
+        for link in link_table(bond, *ports, vlan, bridge, uplink, container).list_usable_links()
     }
     assert found == dict.fromkeys(("bond0", "bond0.7", "br0"), (mac(2), mac(3)))
 
@@ -126,7 +126,7 @@ def test_a_bridge_of_containers_is_in_no_subnet(ports: list[tuple[str, str]], on
     links = [link_seen(number, name, kind=kind, master=2) for number, (name, kind) in enumerate(ports, 3)]
     table = link_table(link_seen(2, "br-0a1b2c3d", kind="bridge"), *links)
     table.handle(AddressSeen(2, OWN, PERMANENT, 16))
-    assert [link.on_lan for link in table.qualified()] == [on_lan]
+    assert [link.on_lan for link in table.list_usable_links()] == [on_lan]
     assert interfaces_by_subnet(table) == ({"192.0.0.0/16": ("br-0a1b2c3d",)} if on_lan else {})
     assert table.addresses() == {"192.0.2.7": "br-0a1b2c3d"}
 

@@ -48,7 +48,7 @@ def qualified(*news: NetlinkMessage, excluded: Iterable[str] = ()) -> tuple[Link
     table = LinkTable(Excluded(list(excluded)))
     for item in news:
         table.handle(item)
-    return table.qualified()
+    return table.list_usable_links()
 
 
 def test_an_interface_that_is_up_does_arp_and_with_a_link_local_address_ndp() -> None:
@@ -112,7 +112,7 @@ def test_a_new_dump_removes_interfaces_that_it_does_not_mention() -> None:
     table.begin_dump()
     table.handle(link_seen(2))
     table.end_dump()
-    assert table.qualified() == (Link(2, "eth0", MAC, arp=True, ndp=False, carrier=True),)
+    assert table.list_usable_links() == (Link(2, "eth0", MAC, arp=True, ndp=False, carrier=True),)
 
 
 def test_node_addresses_are_those_of_all_interfaces_but_loopback_and_dummy_ones() -> None:
@@ -174,7 +174,7 @@ def test_a_dump_changes_nothing_if_all_events_were_seen(events: list[NetlinkMess
     table = LinkTable(Excluded([]))
     for message in events:
         table.handle(message)
-    before = table.qualified()
+    before = table.list_usable_links()
     links: dict[int, NetlinkMessage] = {}
     addresses: dict[int, NetlinkMessage] = {}
     for message in events:
@@ -192,7 +192,7 @@ def test_a_dump_changes_nothing_if_all_events_were_seen(events: list[NetlinkMess
     for message in (*links.values(), *addresses.values()):
         table.handle(message)
     table.end_dump()
-    assert table.qualified() == before
+    assert table.list_usable_links() == before
 
 
 # ---------------------------------------------------------------------------------------- on the wire

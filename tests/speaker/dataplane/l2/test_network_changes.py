@@ -78,7 +78,7 @@ class Station:
                     interfaces[subnet] = (*interfaces.get(subnet, ()), name)
         # After 9 s, an interface that has returned counts again.  4 and 16 are address lengths.
         ipv4, ipv6 = (
-            frozenset(link.name for link in links if self.carrier.works(link.name, now + 9, size))
+            frozenset(link.name for link in links if self.carrier.is_usable(link.name, now + 9, size))
             for size in (4, 16)
         )
         lost = {each: former for each, former in self.found.lost.items() if each not in interfaces}
@@ -91,12 +91,14 @@ class Station:
         """Do what `Layer2Driver.has_failed` does."""
         address = ip_address(vip.address).packed
         if vip.in_subnet:
-            return not self.found.works(address, None, parse_subnets(vip.subnets))
-        return self.carrier.lost(None, now + 9, len(address) if vip.network_id else 4)
+            return not self.found.has_working_interface(address, None, parse_subnets(vip.subnets))
+        return self.carrier.have_all_failed(None, now + 9, len(address) if vip.network_id else 4)
 
     def answers_on(self, vip: Vip) -> Interfaces:
         lan = parse_subnets(vip.subnets)
-        return self.found.select(ip_address(vip.address).packed, None, in_subnet=vip.in_subnet, lan=lan)
+        return self.found.select_interfaces(
+            ip_address(vip.address).packed, None, in_subnet=vip.in_subnet, lan=lan
+        )
 
     def is_connected(self, interface: str, addresses: Iterable[str]) -> bool:
         """Return whether the node can respond there, and has a route to the clients."""
@@ -168,7 +170,10 @@ class Cluster:
         """Let each node report its subnets, and return the VIPs that a speaker plans from these reports."""
         known = {}
         for name, station in self.stations.items():
-            subnets = tuple(InterfaceSubnet(str(subnet), on) for subnet, on in sorted(station.found.pairs()))
+            subnets = tuple(
+                InterfaceSubnet(str(subnet), on)
+                for subnet, on in sorted(station.found.list_subnet_interface_pairs())
+            )
             facts = make_annotations(NodeAddresses((), subnets), self.configuration.pools, in_minority=False)
             known[name] = parse_annotation(facts[NODE_SUBNETS_ANNOTATION] or "")
         services = [service(key, *ips, placed_on=self.placed[key]) for key, (_, *ips) in SERVICES.items()]

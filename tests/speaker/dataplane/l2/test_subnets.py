@@ -84,39 +84,45 @@ def test_one_interface_in_the_vips_subnet_responds(
     address: str, allowed: set[str] | None, in_subnet: bool, wanted: set[str] | None
 ) -> None:
     interfaces: Interfaces = None if allowed is None else frozenset(allowed)
-    found = NODE.select(ip_address(address).packed, interfaces, in_subnet=in_subnet)
+    found = NODE.select_interfaces(ip_address(address).packed, interfaces, in_subnet=in_subnet)
     assert found == (None if wanted is None else frozenset(wanted))
 
 
 def test_a_vip_fails_with_all_interfaces_of_its_subnet() -> None:
-    assert NODE.works(ip_address("192.0.2.9").packed, None)
-    assert not NODE.works(ip_address("10.1.0.9").packed, None), "bond0 does not work"
-    assert not NODE.works(ip_address("203.0.113.9").packed, None), "there is no interface for it"
+    assert NODE.has_working_interface(ip_address("192.0.2.9").packed, None)
+    assert not NODE.has_working_interface(ip_address("10.1.0.9").packed, None), "bond0 does not work"
+    assert not NODE.has_working_interface(ip_address("203.0.113.9").packed, None), (
+        "there is no interface for it"
+    )
 
 
 def test_another_subnet_on_the_vips_lan_shows_the_interface() -> None:
     """The node has no address in the VIP's subnet, but others have both on one interface."""
     vip, lan = ip_address("203.0.113.9").packed, (subnet("203.0.113.0/24"), subnet("10.0.0.0/8"))
-    assert NODE.select(vip, None, in_subnet=True, lan=lan) == frozenset({"eth1"})
-    assert NODE.works(vip, None, lan)
+    assert NODE.select_interfaces(vip, None, in_subnet=True, lan=lan) == frozenset({"eth1"})
+    assert NODE.has_working_interface(vip, None, lan)
     # `lost`: the subnets in which the node had an address before, and on which interfaces.
-    assert replace(NODE, lost={lan[0]: ("eth1",)}).works(vip, None, lan), "it is still on this LAN"
-    assert not replace(NODE, lost={lan[0]: ("eth0",)}).works(vip, None, lan), "eth1 is another one"
+    assert replace(NODE, lost={lan[0]: ("eth1",)}).has_working_interface(vip, None, lan), (
+        "it is still on this LAN"
+    )
+    assert not replace(NODE, lost={lan[0]: ("eth0",)}).has_working_interface(vip, None, lan), (
+        "eth1 is another one"
+    )
 
 
 def test_the_lans_subnet_counts_and_not_a_smaller_one_that_only_this_node_has() -> None:
     """For example, a VPN uses a part of the LAN's addresses."""
     node = subnets("eth0", "vpn", eth0="192.0.2.0/24", vpn="192.0.2.128/25")
     vip = ip_address("192.0.2.200").packed
-    assert node.select(
+    assert node.select_interfaces(
         vip, None, in_subnet=True, lan=(subnet("192.0.2.0/24"), subnet("192.0.2.128/25"))
     ) == frozenset({"eth0"})
 
 
 def test_without_a_link_local_address_an_interface_fails_for_ipv6_only() -> None:
     node = replace(NODE, without_ipv6=frozenset({"eth0"}))
-    assert node.works(ip_address("192.0.2.9").packed, None)
-    assert not node.works(ip_address("2001:db8::9").packed, None)
+    assert node.has_working_interface(ip_address("192.0.2.9").packed, None)
+    assert not node.has_working_interface(ip_address("2001:db8::9").packed, None)
 
 
 @given(
@@ -136,7 +142,7 @@ def test_the_smallest_subnet_with_the_vip_counts(
     parts = [(ip_interface(str(each)).network, name) for each, (name,) in near.items()]
     containing = [(network.prefixlen, name) for network, name in parts if ip_address(address) in network]
     wanted = frozenset({max(containing)[1]}) if containing else None
-    assert Subnets(near).select(address, None, in_subnet=False) == wanted
+    assert Subnets(near).select_interfaces(address, None, in_subnet=False) == wanted
 
 
 def test_only_interfaces_that_can_announce_have_subnets() -> None:

@@ -34,7 +34,7 @@ def address(text: str) -> AddressSeen:
 
 
 def find_reach(table: LinkTable) -> Reach:
-    return next(link.reach for link in table.qualified() if link.index == 2)
+    return next(link.reach for link in table.list_usable_links() if link.index == 2)
 
 
 @pytest.mark.parametrize(
@@ -106,7 +106,9 @@ def test_a_veth_that_loses_its_address_still_leads_to_its_lan() -> None:
 
 @pytest.mark.parametrize(("prefix", "reach"), [(24, Reach.LAN), (32, Reach.PODS)])
 def test_a_route_without_a_gateway_can_give_the_subnet(prefix: int, reach: Reach) -> None:
-    (link,) = link_table(link_seen(kind="veth")).qualified({2: {Subnet.of(bytes((192, 0, 2, 9)), prefix)}})
+    (link,) = link_table(link_seen(kind="veth")).list_usable_links(
+        {2: {Subnet.of(bytes((192, 0, 2, 9)), prefix)}}
+    )
     assert link.reach == reach
 
 

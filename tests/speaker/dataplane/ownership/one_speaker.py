@@ -80,7 +80,7 @@ class Node:
 
     @property
     def vip(self) -> VipState:
-        vip = self.ownership.vip(VIP)
+        vip = self.ownership.vip_state(VIP)
         assert vip is not None
         return vip
 

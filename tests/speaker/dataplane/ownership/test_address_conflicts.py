@@ -71,7 +71,7 @@ def test_another_host_is_reported_and_the_policy_decides_about_the_defence(polic
     effects = ownership.tick(10.0 + DEFEND_DELAY)
     assert actions(effects) == reaction
     assert events(effects) == [("conflict", MAC)]
-    vip = ownership.vip(VIP)
+    vip = ownership.vip_state(VIP)
     assert (vip.claimed_by, vip.claimed_at) == (MAC, 10.0)
 
 
@@ -82,7 +82,7 @@ def test_the_vip_is_always_defended_against_a_sender_that_may_be_a_speaker(polic
     ownership.handle_frame(VIP, sender, 10.0)
     effects = ownership.tick(10.0 + DEFEND_DELAY)
     assert (actions(effects), events(effects)) == ([RepeatGratuitous(VIP, 1)], [(event, MAC)])
-    vip = ownership.vip(VIP)
+    vip = ownership.vip_state(VIP)
     assert vip.claimed_by == ""
 
 

@@ -128,7 +128,7 @@ def test_an_address_of_another_host_is_reported_and_the_policy_decides(policy, a
     ownership = probing(policy)
     effects = ownership.handle_frame(VIP, OTHER_HOST, 1.1, probing=also_probing)
     assert events(effects)[0] == ("conflict", MAC)
-    vip = ownership.vip(VIP)
+    vip = ownership.vip_state(VIP)
     assert vip.claimed_by == MAC
     assert actions(effects) == ([StopResponding(VIP)] if policy is ConflictPolicy.YIELD else STARTS)
     assert until_idle(ownership) == []

@@ -149,8 +149,8 @@ def send_control_request(monitor: VipMonitor, now: float, answers_on: str) -> No
     """Let node a query its own VIP on eth0, and the own address of node b."""
     target = Target(bytes(4), bytes(6))
     assert monitor.needs_control(VIP)
-    monitor.sent(Query(VIP, "a", tuple("abc"), frozenset({"eth0"}), (target,)), now)
-    monitor.node_answered(target, answers_on)
+    monitor.note_query_sent(Query(VIP, "a", tuple("abc"), frozenset({"eth0"}), (target,)), now)
+    monitor.handle_control_reply(target, answers_on)
     monitor.evaluate(now + REPLY_TIMEOUT, lambda _: "a")
 
 
@@ -193,8 +193,8 @@ def test_an_owner_gives_up_only_if_another_one_is_heard(b_is_heard: bool) -> Non
     for witness in "bc":
         test.handle_missing_reply_report(VIP, witness, SPEAKERS, 1.0)
     assert not test.decide(SPEAKERS, set(), 1.0)
-    assert OTHER_VIP in monitor.choose(set(), 1.0)
-    monitor.sent(Query(OTHER_VIP, "b", tuple("abc")), 1.0)
+    assert OTHER_VIP in monitor.choose_vips_to_query(set(), 1.0)
+    monitor.note_query_sent(Query(OTHER_VIP, "b", tuple("abc")), 1.0)
     if b_is_heard:
         monitor.handle_reply(OTHER_VIP, Sender(MAC, "b"))
     monitor.evaluate(1.0 + REPLY_TIMEOUT, lambda _: "b")
@@ -206,9 +206,9 @@ def test_a_witness_reports_no_fault_if_it_hears_no_node_at_all(control_works: bo
     monitor, target, findings = VipMonitor("b", 60.0, random.Random(1)), Target(bytes(4), bytes(6)), []
     for now in range(3):
         assert monitor.needs_control(VIP) is (now > 0)
-        monitor.sent(Query(VIP, "a", tuple("abc"), None, (target,) if now else ()), now)
+        monitor.note_query_sent(Query(VIP, "a", tuple("abc"), None, (target,) if now else ()), now)
         if control_works:
-            monitor.node_answered(target, "eth0")
+            monitor.handle_control_reply(target, "eth0")
         findings += monitor.evaluate(now + REPLY_TIMEOUT, lambda _: "a")
     assert [each.why for each in findings] == (["no host answers; a should"] if control_works else [])
     assert monitor.is_isolated(VIP) is not control_works
@@ -217,7 +217,7 @@ def test_a_witness_reports_no_fault_if_it_hears_no_node_at_all(control_works: bo
 def test_a_witness_reports_after_the_second_query_and_after_each_further_one() -> None:
     monitor, query, found = VipMonitor("b", 60.0, random.Random(1)), Query(VIP, "a", tuple("abc")), []
     for now in range(3):
-        monitor.sent(query, now)
+        monitor.note_query_sent(query, now)
         monitor.evaluate(now + REPLY_TIMEOUT, lambda _: "a")
-        found.append(monitor.unanswered)
+        found.append(monitor.unanswered_queries)
     assert found == [[], [query], [query]]

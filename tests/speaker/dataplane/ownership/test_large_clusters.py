@@ -13,8 +13,8 @@ that names its owner.  The helpers for `Ownership`, which decides who responds f
 A cluster is large above `LARGE`, 50 nodes.  There only the first `WITNESSES`, 10 candidates, look after a
 VIP, and a node that reaches hardly any peer takes no VIPs.  A `Record` is (version, owner, responder).
 `Peers` reads the members that `notice` has marked at the next `refresh`; its `tick` returns ARP pings to
-their nodes.  A node is `away` if only its speaker is down.  `decided` counts the decisions about VIPs, and
-`busy` says that some wait.
+their nodes.  A node is `away` if only its speaker is down.  `decision_count` counts the decisions about VIPs,
+and `busy` says that some wait.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ def start_with_peers(*names):
     peers = Peers("a", members.get, stand_in_time=300.0)
     for name in names:
         members.add(name, macs=(name.encode().ljust(6),), addresses=(bytes(4),))
-        peers.notice(name)
+        peers.mark_member_changed(name)
     peers.refresh(0.0)
     return members, peers
 
@@ -119,9 +119,9 @@ def test_the_work_for_a_member_that_dies_does_not_grow_with_the_cluster():
         apply_state(ownership, desired_state(*names, "a", tiers=(size + 1,)), 1.0)
         receive_record_from(ownership, "n0", 1.0)
         members.add("n0", State.LEFT)
-        peers.notice("n0")
+        peers.mark_member_changed("n0")
         calls = count_calls(lambda: ownership.update_members(peers.refresh(2.0), 2.0))
-        assert ownership.vip(VIP).owner == "n1"
+        assert ownership.vip_state(VIP).owner == "n1"
         return calls
 
     assert cost(1000) < 1.1 * cost(20)
@@ -150,7 +150,7 @@ def start_without_the_list_of_members(size):
     list(core.apply_desired_state(state, lambda: 0.0))
     list(core.handle_gossip_open(0.0))
     members.add("n1")
-    core.peers.notice("n1")
+    core.peers.mark_member_changed("n1")
     core.ownership.handle_records([(VIP, Record(1, "n0", "n0"))], 0.1)
     list(core.handle_joined(0.6, has_list=False))
     return core, members
@@ -162,10 +162,10 @@ def test_a_starting_speaker_takes_no_vip_while_the_list_of_members_is_on_its_way
     assert not core.ownership.owns(VIP)
 
     members.add("n0")
-    core.peers.notice("n0")
+    core.peers.mark_member_changed("n0")
     list(core.handle_joined(JOIN_TIMEOUT + 2))
     assert core.ownership.may_respond
-    assert core.ownership.vip(VIP).owner == "n0"
+    assert core.ownership.vip_state(VIP).owner == "n0"
 
 
 @pytest.mark.parametrize(("size", "wait"), [(LARGE, 1.0), (LARGE + 1, LARGE_JOIN_TIMEOUT)])
@@ -181,7 +181,7 @@ def test_a_member_that_returns_costs_no_work_for_the_vips_that_wait_for_a_decisi
         names, ownership = peer_names(100), Ownership("a", has_gossip=True)
         vips = tuple(Vip(f"10.0.{each >> 8}.{each & 255}", (), (*names, "a")) for each in range(count))
         apply_state(ownership, DesiredState(1, vips), 0.0)
-        while ownership.busy:
+        while ownership.has_queued_work:
             ownership.tick(0.0)
         ownership.update_members(PeerView({"a", "n0"}), 1.0)
         return count_calls(lambda: ownership.update_members(PeerView({"a", "n0", "n1"}), 1.0))
@@ -202,7 +202,7 @@ def test_only_the_first_candidates_remind_the_speaker_that_should_respond():
 def test_a_member_that_gossip_has_removed_no_longer_counts():
     members, peers = start_with_peers("b", "c")
     members.add("b", State.LEFT)
-    peers.notice("b")
+    peers.mark_member_changed("b")
     view = peers.refresh(1.0)
     assert (view.reachable, view.record_keepers, set(view.abilities)) == ({"a", "c"}, {"c"}, {"b", "c"})
     del members["b"]
@@ -215,11 +215,11 @@ def test_a_member_that_gossip_has_removed_no_longer_counts():
 def test_a_large_cluster_sends_arp_pings_to_a_lost_node_but_not_to_a_suspected_one(size, pings_suspect):
     members, peers = start_with_peers(*peer_names(size))
     members["n0"] = replace(members["n0"], state=State.SUSPECT)
-    peers.notice("n0")
+    peers.mark_member_changed("n0")
     peers.refresh(1.0)
     assert bool(peers.tick(1.0)) is pings_suspect
     members["n0"] = replace(members["n0"], reachable=False)
-    peers.notice("n0")
+    peers.mark_member_changed("n0")
     peers.refresh(2.0)
     assert peers.tick(2.0) or peers.tick(2.01)
 
@@ -232,7 +232,7 @@ def test_the_report_of_members_shows_faults_that_arise_after_it_was_cached():
     members.add("c", abilities=int(Ability.HAS_KUBE_PROXY))
     members.add("d", State.LEFT)
     for name in "bcd":
-        peers.notice(name)
+        peers.mark_member_changed(name)
     statuses, _ = report.make(peers.refresh(1.0), MemberMetadata())
     assert [(each.name, each.reachable, each.lacks_kube_proxy, each.unheard) for each in statuses] == [
         ("b", True, True, (7,)),
@@ -245,7 +245,7 @@ def test_find_owner_and_ownership_both_skip_a_next_candidate_whose_speaker_is_do
     ownership = joined_speaker("d", "a", "b", "c", "d", others="abc", tiers=(4,))
     receive_record_from(ownership, "a", 0.0)
     set_reachable(ownership, {"c"}, 1.0, away={"b": {"eth0"}})
-    assert ownership.vip(VIP).owner == find_owner(ownership.peers, "abcd", 0, (4,), "a") == "c"
+    assert ownership.vip_state(VIP).owner == find_owner(ownership.peers, "abcd", 0, (4,), "a") == "c"
 
 
 def test_a_node_that_is_cut_off_from_a_large_cluster_takes_no_vips_and_watches_no_more_members():
@@ -290,7 +290,7 @@ def test_a_node_whose_kernel_replies_to_arp_counts_as_reached_without_its_speake
     members, peers = start_with_peers("b", "c", "d")
     for name in "bc":
         members[name] = replace(members[name], reachable=False)
-        peers.notice(name)
+        peers.mark_member_changed(name)
     peers.refresh(1.0)
     while (now := peers.away_nodes.next_deadline()) < 2.0:
         peers.tick(now)
@@ -323,14 +323,14 @@ def test_a_message_costs_no_work_for_other_vips_that_wait_for_a_decision():
     names, ownership = peer_names(100), Ownership("a", has_gossip=True)
     vips = tuple(Vip(f"10.0.0.{each}", (), (*names, "a")) for each in range(200))
     apply_state(ownership, DesiredState(1, vips), 0.0)
-    while ownership.busy:
+    while ownership.has_queued_work:
         ownership.tick(0.0)
     ownership.update_members(PeerView({"a", "n0"}), 1.0)
-    before = ownership.decided
+    before = ownership.decision_count
     for _ in range(2):
         ownership.handle_records([("10.0.0.199", Record(1, "n0", "n0"))], 1.0, "n0")
-    assert (ownership.decided - before, ownership.vip("10.0.0.199").owner) == (1, "n0")
-    assert ownership.busy
+    assert (ownership.decision_count - before, ownership.vip_state("10.0.0.199").owner) == (1, "n0")
+    assert ownership.has_queued_work
 
 
 @pytest.mark.parametrize("size", [5, 100])

@@ -152,7 +152,7 @@ def test_the_search_for_successors_is_short(monkeypatch: pytest.MonkeyPatch) -> 
     vips = (Vip(f"10.0.{i >> 8}.{i & 255}", ("ns/svc",), order) for i, order in enumerate(candidates))
     ownership = joined_speaker("c", others=["a", "b"])
     apply_state(ownership, DesiredState(2, tuple(vips)), 1.0)
-    while ownership.busy:
+    while ownership.has_queued_work:
         ownership.tick(1.0)
     searched: list[Vip] = []
 
@@ -299,7 +299,7 @@ def test_an_owner_that_is_no_candidate_any_more_hands_over_or_stops(candidates: 
 def test_a_vip_that_is_removed_is_silent_at_once() -> None:
     ownership = handing_over()
     assert actions(apply_state(ownership, DesiredState(2, ()), 1.1)) == [StopResponding(VIP)]
-    assert ownership.vip(VIP) is None
+    assert ownership.vip_state(VIP) is None
     assert ownership.handle_frame(VIP, SPEAKER_B, 1.2) == []
     assert ownership.next_deadline() == float("inf")
 

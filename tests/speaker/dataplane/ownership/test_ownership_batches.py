@@ -97,11 +97,11 @@ def test_a_takeover_does_not_wait_for_the_vips_that_the_node_has_already() -> No
 def test_many_new_vips_are_applied_in_batches() -> None:
     ownership = Ownership("a", has_gossip=False)
     assert count_of(StartResponding, apply_state(ownership, many_vips("a"), 0.0)) == BATCH_SIZE
-    assert ownership.busy
+    assert ownership.has_queued_work
     assert count_of(StartResponding, run_due_work(ownership, 0.0)) == VIP_COUNT - BATCH_SIZE
-    assert not ownership.changing
+    assert not ownership.has_pending_changes
     assert apply_state(ownership, many_vips("a", generation=2), 1.0) == [], "the same again"
-    assert not ownership.busy
+    assert not ownership.has_queued_work
 
 
 def test_a_death_is_handled_before_waiting_changes_of_the_desired_state() -> None:
@@ -114,7 +114,7 @@ def test_a_death_is_handled_before_waiting_changes_of_the_desired_state() -> Non
     assert count_of(StartResponding, effects) == BATCH_SIZE
     run_due_work(ownership, 1.0)
     assert all(ownership.owns(address(n)) for n in range(VIP_COUNT))
-    assert ownership.vip("192.0.2.1") is None
+    assert ownership.vip_state("192.0.2.1") is None
 
 
 def test_many_unconfirmed_handovers_end_in_batches() -> None:
@@ -202,9 +202,9 @@ def test_a_timer_queue_has_one_time_for_each_key(steps: list[tuple[str, int | No
         else:
             timers.set(key, at)
             model[key] = at
-    assert timers.next() == min(model.values(), default=float("inf"))
+    assert timers.next_deadline() == min(model.values(), default=float("inf"))
     due = sorted((at, key) for key, at in model.items() if at <= now)
-    assert [*timers.due(now, 2), *timers.due(now, 99)] == [key for _, key in due]
+    assert [*timers.pop_due(now, 2), *timers.pop_due(now, 99)] == [key for _, key in due]
     assert len(timers) == len(model) - len(due)
 
 

@@ -77,7 +77,9 @@ def test_nodes_with_the_same_view_agree_on_one_owner(rankings, alive, holders, d
         )
         first = next(name for name in best if name in alive)
         owner = recorded_owner if recorded_owner in alive else first
-        assert [name for name in ownerships if ownerships[name].vip(vip.address).is_responding] == [owner]
+        assert [name for name in ownerships if ownerships[name].vip_state(vip.address).is_responding] == [
+            owner
+        ]
         # If the VIP must move on, the speakers may already name that first node as the owner.
         stays = recorded_owner in best and vip.tiers
         assert {each.vip(vip.address).owner for each in ownerships.values()} <= {
@@ -91,8 +93,8 @@ def test_the_loss_of_another_node_than_the_owner_moves_nothing(ranking, alive, m
     alive |= {me}
     ownership = joined_speaker(me, *ranking, others=alive)
     owner = next(name for name in ranking if name in alive)
-    before = copy.copy(ownership.vip(VIP))
+    before = copy.copy(ownership.vip_state(VIP))
     effects = set_reachable(ownership, alive - {lost}, 5.0)
     if lost not in (owner, me):
         assert effects == []
-        assert ownership.vip(VIP) == before
+        assert ownership.vip_state(VIP) == before

@@ -26,7 +26,7 @@ from speaker.dataplane.ownership.messages import (
     encode,
 )
 from speaker.dataplane.ownership.peer_protocol import REPLY_TIMEOUT, PeerProtocol
-from speaker.dataplane.ownership.record import VERSION_LIMIT_BASE, Record, group
+from speaker.dataplane.ownership.record import VERSION_LIMIT_BASE, Record, group_records
 from speaker.dataplane.peers.view import Peers
 from tests.speaker.ownership_helpers import (
     OLDER_RELEASE,
@@ -46,7 +46,7 @@ class Speaker:
         self.peer_protocol = PeerProtocol(
             ownership, Peers(ownership.me, lambda _: None, 0.0), random.Random(1)
         )
-        self.peer_protocol.texts = {PACKED: VIP}
+        self.peer_protocol.vip_text_by_bytes = {PACKED: VIP}
 
     def receive(self, message, now=1.0, unix_time=0.0):
         return self.peer_protocol.handle(UserMessage(encode(message)), now, unix_time)
@@ -110,7 +110,7 @@ def test_each_version_that_is_accepted_can_be_exceeded_a_moment_later():
     a = Speaker(joined_speaker("a", "b", "c", "a", others="bc"))
 
     def receive_record(version, name, unix_time):
-        a.receive(Records(name, group({PACKED: Record(version, name, name)})), unix_time=unix_time)
+        a.receive(Records(name, group_records({PACKED: Record(version, name, name)})), unix_time=unix_time)
         return a.ownership.record(VIP).node
 
     assert receive_record(2**62 - 1, "c", 1.0) == ""
@@ -129,5 +129,5 @@ def test_a_vip_is_announced_again_only_if_a_returning_speaker_has_responded_for_
     a.ownership.tick(1.0), a.ownership.tick(2.0)
     set_reachable(a.ownership, {"b"}, 5.0)
     if received is not None:
-        a.receive(Records("b", group({PACKED: received})), 5.0)
+        a.receive(Records("b", group_records({PACKED: received})), 5.0)
     assert (RepeatGratuitous(VIP, None) in a.ownership.tick(5.0 + RETURN_DELAY)) is announces

@@ -5,8 +5,8 @@ partitions, cordons and outages of the API, and then repairs all.  `outages` and
 with no owner and with two.  `StoryWithBadNodes` also breaks interfaces and kube-proxy for good.
 CRIER_SEEDS=n runs n stories.  docs/ownership.md names the limits ("How long can it take?").
 `lost_for_no_reason` lists the VIPs that left a working node without a request.  `serving(node)` is `YES` or
-the node's fault; its `verdict` is False if the node certainly cannot serve.  In the end, the first candidate
-has each VIP, because the simulated controller puts a lasting owner first.
+the node's fault; its `can_serve` is False if the node certainly cannot serve.  In the end, the first
+candidate has each VIP, because the simulated controller puts a lasting owner first.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ def test_one_living_node_has_each_vip_whatever_happens(seed: int) -> None:
     for vip in story.state.vips:
         assert story.owners(vip.address) == {vip.candidates[0]}, f"{vip.address} in the end\n{story.text}"
         assert story.responders(vip.address) == [vip.candidates[0]], story.text
-        states = [speaker.ownership.vip(vip.address) for speaker in story.speakers.values()]
+        states = [speaker.ownership.vip_state(vip.address) for speaker in story.speakers.values()]
         assert {state and state.owner for state in states} == {vip.candidates[0]}, story.text
 
 
@@ -58,4 +58,4 @@ def test_at_rest_no_vip_is_on_a_node_that_cannot_serve_while_another_one_can(see
         owners = story.responders(vip.address)
         assert len(owners) == (0 if states == {Serving.INTERFACE_DOWN} else 1), story.text
         if Serving.YES in states:
-            assert story.serving(owners[0]).verdict is not False, f"{vip.address}\n{story.text}"
+            assert story.serving(owners[0]).can_serve is not False, f"{vip.address}\n{story.text}"

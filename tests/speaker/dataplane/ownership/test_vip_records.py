@@ -40,8 +40,8 @@ from speaker.dataplane.ownership.record import (
     UNKNOWN_VIP_TTL,
     Record,
     UnknownVipRecords,
-    group,
-    ungroup,
+    group_records,
+    ungroup_records,
 )
 from speaker.dataplane.ownership.retransmits import REMIND_INTERVAL, RETRANSMIT_DELAYS
 from speaker.dataplane.ownership.state import Idle, StandingIn, Waiting
@@ -484,11 +484,11 @@ RECORDS = st.builds(Record, st.integers(0, 99), NAMES, NAMES)
 
 @given(st.dictionaries(st.binary(min_size=4, max_size=4) | st.binary(min_size=16, max_size=16), RECORDS))
 def test_records_survive_their_message(records: dict[bytes, Record]) -> None:
-    message = decode(encode(Records("a", group(records))))
+    message = decode(encode(Records("a", group_records(records))))
     assert isinstance(message, Records)
-    assert dict(ungroup(message.groups, 2.0**62)) == records
+    assert dict(ungroup_records(message.groups, 2.0**62)) == records
 
 
 @pytest.mark.parametrize("length", [5, 15])
 def test_what_is_no_address_is_left_out(length: int) -> None:
-    assert list(ungroup(group({bytes(length): NO_RECORD}), 0.0)) == []
+    assert list(ungroup_records(group_records({bytes(length): NO_RECORD}), 0.0)) == []

@@ -128,15 +128,15 @@ def test_only_a_takeover_from_a_failed_node_is_provisional() -> None:
 
 def test_the_status_follows_each_change_of_the_owner() -> None:
     node = settled_speaker("c")
-    first = node.ownership.decided
+    first = node.ownership.decision_count
     node.receive_record("b", "b")
-    second = node.ownership.decided
+    second = node.ownership.decision_count
     assert node.vip.owner == "b"
     node.set_reachable("cd")
     assert (node.vip.owner, node.vip.phase.why) == ("c", "no answer from a, b")
-    third = node.ownership.decided
+    third = node.ownership.decision_count
     node.ownership.apply_changes({VIP: ()}, node.now)
-    assert first < second < third < node.ownership.decided
+    assert first < second < third < node.ownership.decision_count
 
 
 def test_the_event_names_the_change_that_caused_a_takeover() -> None:

@@ -1,11 +1,11 @@
 """Tests the ARP pings with which speaker a finds out whether node b works although its speaker is down.
 
-Such a node is *away*, and keeps its VIPs.  `nodes.nodes` has the away nodes with their MAC address on each
-interface, and `nodes.present` those whose speaker still counts as running.  `update` takes the peers, the
-nodes that leave the cluster, and the time.
+Such a node is *away*, and keeps its VIPs.  `nodes.macs_by_away_node` has the away nodes with their MAC
+address on each interface, and `nodes.running_speakers` those whose speaker still counts as running.  `update`
+takes the peers, the nodes that leave the cluster, and the time.
 
-`nodes.present` also has a node until its first three pings, 8 ms apart, are over.  Later pings are 30 ms
-apart, and six lost ones mean death.  An away node's *stand-in* does proxy ARP for it, for at most
+`nodes.running_speakers` also has a node until its first three pings, 8 ms apart, are over.  Later pings are
+30 ms apart, and six lost ones mean death.  An away node's *stand-in* does proxy ARP for it, for at most
 `stand_in_time` seconds.  A `Target` is a node's (IP address, MAC address), and a `Peer` starts with (name,
 targets, reachable).  `stands_in=False` is a speaker of MetalLB, which would take the VIPs anyway.  A peer can
 report an away node in `away_nodes` or by `handle_away_report`.
@@ -72,12 +72,12 @@ def test_nothing_is_sent_while_all_speakers_reply() -> None:
 def test_a_node_that_replies_keeps_its_vips_until_its_kernel_falls_silent() -> None:
     nodes = away_nodes()
     nodes.update(peers(reachable=False), frozenset(), 1.0)
-    assert "b" in nodes.present, "there was no time for a reply"
+    assert "b" in nodes.running_speakers, "there was no time for a reply"
     run_pings(nodes, 1.0, 5.0, replies)
-    assert nodes.present == {"a", "c"}
-    assert nodes.nodes == {"b": {"eth0": B.mac}}
+    assert nodes.running_speakers == {"a", "c"}
+    assert nodes.macs_by_away_node == {"b": {"eth0": B.mac}}
     run_pings(nodes, 5.0, 5.0 + DETECTION_TIME, is_silent)
-    assert nodes.nodes == {}
+    assert nodes.macs_by_away_node == {}
     assert nodes.next_deadline() == float("inf")
 
 
@@ -94,20 +94,20 @@ def test_of_two_interfaces_in_one_subnet_the_first_counts_while_it_replies() -> 
 
     for order in ((B, second), (second, B)):
         reply_in_order(nodes.next_deadline() + DETECTION_TIME, *order)
-        assert nodes.nodes == {"b": {"eth0": B.mac}}
+        assert nodes.macs_by_away_node == {"b": {"eth0": B.mac}}
     reply_in_order(nodes.next_deadline() + DETECTION_TIME, second)
-    assert nodes.nodes == {"b": {"eth0": second.mac}}
+    assert nodes.macs_by_away_node == {"b": {"eth0": second.mac}}
 
 
 def test_a_mac_address_counts_only_on_the_interface_where_it_replies() -> None:
     nodes, second = AwayNodes("a", 300.0), Target(b"\x0a\x07\x00\x02", b"cccccc")
     for reachable, now in ((True, 0.0), (False, 1.0)):
         nodes.update([Peer("b", (B, second), reachable)], frozenset(), now)
-    while not nodes.nodes:
+    while not nodes.macs_by_away_node:
         nodes.tick(nodes.next_deadline())
         nodes.handle_arp_reply(second, "eth1")
-    assert nodes.nodes == {"b": {"eth1": second.mac}}
-    assert nodes.targets("b") == (second,)
+    assert nodes.macs_by_away_node == {"b": {"eth1": second.mac}}
+    assert nodes.list_replying_targets("b") == (second,)
 
 
 def test_a_node_that_was_lost_keeps_no_vip_until_its_speaker_is_back() -> None:
@@ -117,21 +117,21 @@ def test_a_node_that_was_lost_keeps_no_vip_until_its_speaker_is_back() -> None:
     run_pings(nodes, 1.0, 1.0 + DETECTION_TIME, is_silent)
     nodes.update(peers(reachable=False), frozenset(), 2.0)
     assert run_pings(nodes, 2.0, 3.0, replies) == 0
-    assert nodes.nodes == {}
+    assert nodes.macs_by_away_node == {}
     nodes.update(peers(), frozenset(), 4.0)
     nodes.update(peers(reachable=False), frozenset(), 5.0)
     run_pings(nodes, 5.0, 6.0, replies)
-    assert "b" in nodes.nodes
+    assert "b" in nodes.macs_by_away_node
 
 
 def test_a_suspected_node_is_pinged_before_gossip_has_decided() -> None:
     nodes = away_nodes()
     nodes.update(peers(suspected=True), frozenset(), 1.0)
     run_pings(nodes, 1.0, 1.1, is_silent)
-    assert "b" in nodes.present
+    assert "b" in nodes.running_speakers
     nodes.update(peers(reachable=False), frozenset(), 1.1)
-    assert "b" not in nodes.present, "the reply is known already"
-    assert nodes.nodes == {}
+    assert "b" not in nodes.running_speakers, "the reply is known already"
+    assert nodes.macs_by_away_node == {}
 
 
 def test_the_first_speaker_that_suspects_a_node_lets_the_others_ping_it_too() -> None:
@@ -147,7 +147,7 @@ def test_short_delays_of_this_process_do_not_add_up() -> None:
     while (now := nodes.next_deadline() + 0.002) < 1.028:
         nodes.tick(now)
     nodes.update(peers(reachable=False), frozenset(), 1.028)
-    assert "b" not in nodes.present
+    assert "b" not in nodes.running_speakers
 
 
 @pytest.mark.parametrize(
@@ -163,8 +163,8 @@ def test_short_delays_of_this_process_do_not_add_up() -> None:
 def test_the_vips_move_at_once_where_no_speaker_may_stand_in(members, leaving, stand_in_time):
     nodes = away_nodes(stand_in_time)
     nodes.update(members, frozenset(leaving), 1.0)
-    assert nodes.present == {"a", "c"}
-    assert nodes.nodes == {}
+    assert nodes.running_speakers == {"a", "c"}
+    assert nodes.macs_by_away_node == {}
 
 
 @pytest.mark.parametrize("end", ["leaving", "MetalLB", "time"])
@@ -172,13 +172,13 @@ def test_a_living_node_loses_its_vips_when_it_leaves_or_after_the_stand_in_time(
     nodes = away_nodes(10.0)
     nodes.update(peers(reachable=False), frozenset(), 1.0)
     run_pings(nodes, 1.0, 9.0, replies)
-    assert "b" in nodes.nodes
+    assert "b" in nodes.macs_by_away_node
     if end == "time":
         run_pings(nodes, 9.0, 11.1, replies)
     else:
         leaving = frozenset({"b"} if end == "leaving" else ())
         nodes.update(peers(reachable=False, stands_in=end != "MetalLB"), leaving, 9.0)
-    assert nodes.nodes == {}
+    assert nodes.macs_by_away_node == {}
 
 
 def test_a_node_that_gossip_has_forgotten_keeps_its_vips() -> None:
@@ -188,7 +188,7 @@ def test_a_node_that_gossip_has_forgotten_keeps_its_vips() -> None:
     nodes.forget("b")
     nodes.update([], frozenset(), 2.0)
     run_pings(nodes, 2.0, 3.0, replies)
-    assert "b" in nodes.nodes
+    assert "b" in nodes.macs_by_away_node
 
 
 def started(*living: str) -> AwayNodes:
@@ -200,10 +200,10 @@ def started(*living: str) -> AwayNodes:
 
 def test_a_speaker_that_starts_learns_from_the_others_which_nodes_live() -> None:
     nodes = started("a", "b")
-    assert nodes.present == {"a", "b", "c"}, "it takes nothing over before it has asked b"
+    assert nodes.running_speakers == {"a", "b", "c"}, "it takes nothing over before it has asked b"
     run_pings(nodes, 1.0, 2.0, replies)
-    assert nodes.nodes == {"b": {"eth0": B.mac}}
-    assert nodes.targets("b") == (B,)
+    assert nodes.macs_by_away_node == {"b": {"eth0": B.mac}}
+    assert nodes.list_replying_targets("b") == (B,)
 
 
 def test_a_node_that_falls_silent_is_not_learned_again() -> None:
@@ -212,17 +212,17 @@ def test_a_node_that_falls_silent_is_not_learned_again() -> None:
     run_pings(nodes, 1.5, 1.5 + DETECTION_TIME, is_silent)
     nodes.update([Peer("c", away_nodes=(("b", B),))], frozenset(), 2.0)
     assert run_pings(nodes, 2.0, 3.0, replies) == 0
-    assert nodes.nodes == {}
+    assert nodes.macs_by_away_node == {}
 
 
 def test_if_the_first_replies_are_lost_a_stand_in_knows_better() -> None:
     nodes = away_nodes()
     nodes.update(peers(reachable=False), frozenset(), 1.0)
     run_pings(nodes, 1.0, 1.0 + DETECTION_TIME, is_silent)
-    assert nodes.present == {"a", "c"}
+    assert nodes.running_speakers == {"a", "c"}
     nodes.update([peers(reachable=False)[0], Peer("c", away_nodes=(("b", B),))], frozenset(), 1.3)
     run_pings(nodes, 1.3, 2.0, replies)
-    assert nodes.nodes == {"b": {"eth0": B.mac}}
+    assert nodes.macs_by_away_node == {"b": {"eth0": B.mac}}
 
 
 def test_a_node_on_another_network_is_learned_again_only_once() -> None:
@@ -242,7 +242,7 @@ def test_a_reply_counts_only_from_the_mac_address_that_gossip_names() -> None:
     for now in (1.0, 1.01, 1.02, 1.03):
         nodes.tick(now)
         nodes.handle_arp_reply(Target(B.address, b"forged"), "eth0")
-    assert nodes.nodes == {}
+    assert nodes.macs_by_away_node == {}
 
 
 @given(st.floats(ArpPingTimes().late * 1.1, 60.0))
@@ -255,14 +255,14 @@ def test_a_pause_of_this_process_does_not_make_a_node_look_dead(pause: float) ->
     assert nodes.tick(now) == []
     nodes.handle_arp_reply(B, "eth0")
     run_pings(nodes, now, now + 1.0, replies)
-    assert "b" in nodes.nodes
+    assert "b" in nodes.macs_by_away_node
 
 
 def test_a_lost_ping_causes_few_arp_pings() -> None:
     nodes = away_nodes()
     nodes.handle_silent_speaker("b", 1.0)
     assert 0 < run_pings(nodes, 1.0, 60.0, replies) <= MAX_EARLY_PINGS
-    assert nodes.present == {"a", "b", "c"}
+    assert nodes.running_speakers == {"a", "b", "c"}
     assert nodes.next_deadline() == float("inf")
 
 
@@ -274,20 +274,20 @@ def test_only_the_stand_in_of_a_large_cluster_pings_often(speakers: int) -> None
     run_pings(nodes, 1.0, 2.0, replies)
     # All speakers together send at most 1200 pings a second.
     assert 0 < speakers * run_pings(nodes, 2.0, 12.0, replies) <= 10 * 1200
-    nodes.stand_in("b", 12.0)  # this speaker becomes the stand-in
+    nodes.ping_at_full_rate("b", 12.0)  # this speaker becomes the stand-in
     run_pings(nodes, 12.0, 12.0 + DETECTION_TIME, is_silent)
-    assert nodes.nodes == {}
+    assert nodes.macs_by_away_node == {}
 
 
 def test_the_report_of_another_speaker_counts_only_for_a_moment() -> None:
     nodes = AwayNodes("a", 300.0)
     assert nodes.handle_away_report("b", B, 1.0)
     nodes.update([Peer("c")], frozenset(), 1.0 + AWAY_REPORT_TTL)
-    assert nodes.present == {"a", "c"}
+    assert nodes.running_speakers == {"a", "c"}
     nodes.handle_away_report("b", B, 3.0)
     nodes.update([], frozenset(), 3.0)
     run_pings(nodes, 3.0, 4.0, replies)
-    assert nodes.nodes == {"b": {"eth0": B.mac}}
+    assert nodes.macs_by_away_node == {"b": {"eth0": B.mac}}
 
 
 def test_new_times_count_from_the_next_ping() -> None:
@@ -297,9 +297,9 @@ def test_new_times_count_from_the_next_ping() -> None:
     nodes.times = ArpPingTimes(interval=1.0, retry_interval=0.5)
     assert run_pings(nodes, 2.0, 12.0, replies) == 10
     run_pings(nodes, 12.0, 15.0, is_silent)
-    assert "b" in nodes.nodes
+    assert "b" in nodes.macs_by_away_node
     run_pings(nodes, 15.0, 16.1, is_silent)
-    assert nodes.nodes == {}
+    assert nodes.macs_by_away_node == {}
 
 
 def test_a_node_that_has_failed_is_believed_again_after_a_speaker_returns() -> None:
@@ -311,4 +311,4 @@ def test_a_node_that_has_failed_is_believed_again_after_a_speaker_returns() -> N
     assert not nodes.handle_away_report("b", B, 3.0)
     nodes.update([Peer("d")], frozenset(), 3.0)
     run_pings(nodes, 3.0, 4.0, replies)
-    assert "b" in nodes.nodes
+    assert "b" in nodes.macs_by_away_node

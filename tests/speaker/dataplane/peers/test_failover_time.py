@@ -20,7 +20,7 @@ from speaker.dataplane.peers.view import PeerView
 
 
 def member(name: str, setting: float) -> Node:
-    published = FailoverTimes(setting, lambda _: False).published
+    published = FailoverTimes(setting, lambda _: False).setting_for_gossip
     return node(name, metadata.encode(MemberMetadata(failover_ms=published)))
 
 

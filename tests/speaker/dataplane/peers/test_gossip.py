@@ -55,7 +55,7 @@ async def test_a_speaker_joins_its_seeds_and_those_that_start_late() -> None:
             trio.open_nursery() as nursery,
         ):
             nursery.start_soon(gossip.run)
-            gossip.open()
+            gossip.allow_joining()
             await opened.wait()
             gossip.set_seeds(tuple(f"{host}:{port}" for host, port in (first.address, late)))
             await joined.wait()
@@ -79,7 +79,7 @@ async def test_gossip_has_a_problem_until_its_port_is_free(kind: int, autojump_c
         with socket.socket(type=kind) as other:
             other.bind(("127.0.0.1", port))
             nursery.start_soon(gossip.run)
-            gossip.open()
+            gossip.allow_joining()
             assert not await find_lost_address(gossip)
             assert f"port {port}: Address already in use" in gossip.problem
         await until(lambda: not gossip.problem)
@@ -97,7 +97,7 @@ async def test_gossip_gives_up_an_address_that_the_node_never_gets(autojump_cloc
     gossip = make("192.0.2.77")
     async with trio.open_nursery() as nursery:
         nursery.start_soon(gossip.run)
-        gossip.open()
+        gossip.allow_joining()
         assert await find_lost_address(gossip) == "this node does not have the address 192.0.2.77"
         nursery.cancel_scope.cancel()
 

@@ -52,22 +52,22 @@ def settings(directory: Path, *argv: str, **environ: str) -> Settings:
 
 
 def test_the_default_is_metallbs_lan_profile_with_the_fast_failure_detector(tmp_path: Path) -> None:
-    config = gossip_config.make(settings(tmp_path))
+    config = gossip_config.make_config(settings(tmp_path))
     assert (config.name, config.bind, config.watch) == ("a", ("10.0.0.1", 7946), True)
     assert (config.probe_interval, config.suspicion_mult, config.keyring) == (1.0, 4, None)
-    assert gossip_config.make(settings(tmp_path, "--ml-wan-config")).probe_interval == 5.0
-    assert gossip_config.make(settings(tmp_path, CRIER_ML_WATCH="false")).watch is False
+    assert gossip_config.make_config(settings(tmp_path, "--ml-wan-config")).probe_interval == 5.0
+    assert gossip_config.make_config(settings(tmp_path, CRIER_ML_WATCH="false")).watch is False
 
 
 def test_an_unspecified_bind_address_is_advertised_as_the_nodes(tmp_path: Path) -> None:
     environ = {"METALLB_ML_BIND_ADDR": "0.0.0.0", "METALLB_HOST": "10.0.0.7", "METALLB_ML_BIND_PORT": "7000"}
-    config = gossip_config.make(settings(tmp_path, **environ))
+    config = gossip_config.make_config(settings(tmp_path, **environ))
     assert (config.bind, config.advertise) == (("0.0.0.0", 7000), ("10.0.0.7", 7000))
 
 
 def test_the_key_is_derived_as_metallb_does(tmp_path: Path) -> None:
     (tmp_path / "secretkey").write_bytes(b"K6Yl0q5mWb2s1l9RkQ3u7A")
-    config = gossip_config.make(settings(tmp_path, METALLB_ML_SECRET_KEY_PATH=str(tmp_path)))
+    config = gossip_config.make_config(settings(tmp_path, METALLB_ML_SECRET_KEY_PATH=str(tmp_path)))
     assert isinstance(config.keyring, Keyring)
     # The secret, followed by the SHA-256 of nothing, cut to 32 bytes.
     wanted = "4b36596c3071356d57623273316c39526b5133753741e3b0c44298fc1c149afb"
@@ -77,16 +77,16 @@ def test_the_key_is_derived_as_metallb_does(tmp_path: Path) -> None:
 def test_a_missing_directory_is_named_and_a_missing_key_can_arrive_later(tmp_path: Path) -> None:
     directory = tmp_path / "absent"
     with pytest.raises(SettingsError, match=r"--ml-secret-key-path: .*/absent: No such file"):
-        gossip_config.make(settings(tmp_path, METALLB_ML_SECRET_KEY_PATH=str(directory)))
+        gossip_config.make_config(settings(tmp_path, METALLB_ML_SECRET_KEY_PATH=str(directory)))
     directory.mkdir()
-    config = gossip_config.make(settings(tmp_path, METALLB_ML_SECRET_KEY_PATH=str(directory)))
+    config = gossip_config.make_config(settings(tmp_path, METALLB_ML_SECRET_KEY_PATH=str(directory)))
     assert isinstance(config.keyring, Keyring)
     assert config.keyring.keys == ()
 
 
 def test_each_field_of_metallbs_file_of_timings_is_used(tmp_path: Path) -> None:
     (tmp_path / "config.json").write_text(json.dumps({**DURATIONS, **NUMBERS}))
-    config = gossip_config.make(settings(tmp_path, "--ml-wan-config"))
+    config = gossip_config.make_config(settings(tmp_path, "--ml-wan-config"))
     assert (config.tcp_timeout, config.push_pull_interval, config.probe_interval) == (10.0, 60.0, 1.5)
     assert (config.probe_timeout, config.gossip_interval, config.gossip_to_the_dead_time) == (0.5, 0.2, 30.0)
     assert (config.indirect_checks, config.retransmit_mult, config.suspicion_mult) == (2, 5, 6)
@@ -98,7 +98,7 @@ def test_each_field_of_metallbs_file_of_timings_is_used(tmp_path: Path) -> None:
 
 def test_the_file_of_timings_is_read_as_go_reads_it(tmp_path: Path) -> None:
     """Otherwise a file that MetalLB accepts would end the speaker on every node."""
-    usual = gossip_config.make(settings(tmp_path))
+    usual = gossip_config.make_config(settings(tmp_path))
     text = {
         **{key.lower(): value for key, value in {**DURATIONS, **NUMBERS}.items()},
         "EnableCompression": None,
@@ -106,7 +106,7 @@ def test_the_file_of_timings_is_read_as_go_reads_it(tmp_path: Path) -> None:
     (tmp_path / "config.json").write_text(
         json.dumps({**text, "GossipNodez": 3, "comment": ["x"]}), "utf-8-sig"
     )
-    config = gossip_config.make(settings(tmp_path))
+    config = gossip_config.make_config(settings(tmp_path))
     assert (config.probe_interval, config.gossip_nodes, config.compress) == (1.5, 4, False)
     assert config != usual
 
@@ -129,7 +129,7 @@ def test_a_bad_file_is_one_error_that_names_it(tmp_path, change, why):
     text = {key: value for key, value in {**DURATIONS, **NUMBERS, **change}.items() if value is not None}
     (tmp_path / "config.json").write_text(json.dumps(text))
     with pytest.raises(SettingsError) as caught:
-        gossip_config.make(settings(tmp_path))
+        gossip_config.make_config(settings(tmp_path))
     assert str(caught.value).startswith(f"{tmp_path}/config.json: ")
     assert why in str(caught.value)
 
@@ -138,4 +138,4 @@ def test_a_bad_file_is_one_error_that_names_it(tmp_path, change, why):
 def test_an_invalid_file_of_timings_is_an_error(tmp_path: Path, text: str) -> None:
     (tmp_path / "config.json").write_text(text, encoding="latin-1")
     with pytest.raises(SettingsError, match=r"config\.json: "):
-        gossip_config.make(settings(tmp_path))
+        gossip_config.make_config(settings(tmp_path))

@@ -92,7 +92,7 @@ async def test_the_keyring_follows_the_file(tmp_path: Path, autojump_clock: trio
     ring = Keyring.metallb(b"one")
     (first,) = keys_of(ring)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(key_rotation.follow, ring, file)  # it is not there
+        nursery.start_soon(key_rotation.follow_key_file, ring, file)  # it is not there
         await trio.sleep(3 * READ_INTERVAL)
         file.write_bytes(b"")
         await trio.sleep(3 * READ_INTERVAL)

@@ -98,8 +98,8 @@ def test_unreadable_metadata_of_a_later_version_do_not_change_the_election() -> 
     newer = member_metadata.encode(MemberMetadata()) + b"?"
     with pytest.raises(BadMetadata):
         member_metadata.decode(newer)
-    assert member_metadata.read(newer).follows_placement
-    assert not member_metadata.read(b"").follows_placement, "a speaker of MetalLB"
+    assert member_metadata.decode_or_default(newer).follows_placement
+    assert not member_metadata.decode_or_default(b"").follows_placement, "a speaker of MetalLB"
 
 
 EIGHT_FIELDS = (

@@ -17,7 +17,7 @@ async def test_a_speaker_that_reaches_no_other_one_reports_that_it_has_joined(au
     plane = DataPlane(DataPlaneSettings("a"), Config.local(name="a"), Excluded(()))
     outbox, reports = plane.reports.outbox, []
     plane.ownership.handle_gossip_start(trio.current_time())
-    outbox.mark("members")  # requests a first report
+    outbox.request_snapshot("members")  # requests a first report
     async with trio.open_nursery() as nursery:
         nursery.start_soon(plane.run_timers)
         with trio.move_on_after(2 * JOIN_TIMEOUT):

@@ -38,7 +38,7 @@ async def test_a_new_control_plane_gets_every_snapshot_and_then_the_events() -> 
     sources = Sources()
     outbox = sources.outbox
     outbox.add_event(event(1))
-    outbox.mark_all()
+    outbox.request_all_snapshots()
     received: list[EncodedDataPlaneMessage] = [await outbox.next() for _ in range(3)]
     assert received == [Members((), joined=False), HEALTH, event(1)]
 
@@ -46,7 +46,7 @@ async def test_a_new_control_plane_gets_every_snapshot_and_then_the_events() -> 
 async def test_a_snapshot_is_made_once_when_it_is_read() -> None:
     sources = Sources()
     for _ in range(100):
-        sources.outbox.mark("members")
+        sources.outbox.request_snapshot("members")
     assert sources.snapshots == []
     assert await sources.outbox.next() == Members((), joined=False)
     assert sources.snapshots == ["members"]
@@ -59,7 +59,7 @@ async def test_the_oldest_events_are_dropped_and_counted() -> None:
     outbox = Outbox({})
     for number in range(MAX_EVENTS + 5):
         outbox.add_event(event(number))
-    assert outbox.lost == 5
+    assert outbox.lost_event_count == 5
     assert await outbox.next() == event(5)
 
 
@@ -70,7 +70,7 @@ async def test_waiting_ends_with_the_next_message(autojump_clock: trio.testing.M
         @nursery.start_soon
         async def later() -> None:
             await trio.sleep(5)
-            outbox.mark("pulse")
+            outbox.request_snapshot("pulse")
 
         assert await outbox.next() == HEALTH
     assert trio.current_time() == pytest.approx(5)

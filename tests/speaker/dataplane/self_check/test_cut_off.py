@@ -44,7 +44,7 @@ class Speaker:
         self.monitor = VipMonitor(name, 60.0, random.Random(name))
         self.tests = OwnNodeTests(self.ownership, self.monitor)
         self.peer_protocol = PeerProtocol(self.ownership, Peers(name, {}.get, 0.0), random.Random(0))
-        self.peer_protocol.texts = {ip_to_bytes(vip): vip for vip in owners}
+        self.peer_protocol.vip_text_by_bytes = {ip_to_bytes(vip): vip for vip in owners}
 
 
 class Lan:
@@ -75,10 +75,10 @@ class Lan:
             set_reachable(speaker.ownership, set(self.speakers), self.now, unheard=unheard)
         speaker.monitor.evaluate(self.now, self.owners.get)
         self._deliver(speaker.tests.evaluate(self.now))
-        for vip in speaker.monitor.choose(self.owners.keys(), self.now):
+        for vip in speaker.monitor.choose_vips_to_query(self.owners.keys(), self.now):
             self.queries += 1
             owner = self.owners[vip]
-            speaker.monitor.sent(Query(vip, owner, tuple(self.speakers)), self.now)
+            speaker.monitor.note_query_sent(Query(vip, owner, tuple(self.speakers)), self.now)
             if owner in vlan and owner != name:
                 speaker.monitor.handle_reply(vip, Sender(MAC, owner))
 

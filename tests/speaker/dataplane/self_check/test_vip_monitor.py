@@ -50,7 +50,7 @@ class MonitoredVip:
         self.monitor = VipMonitor(self.me, 60.0, random.Random(1))
 
     def query(self, *senders: Sender, owner_after: str | None = None) -> list[Finding]:
-        self.monitor.sent(Query(VIP, self.owner, self.candidates), self.now)
+        self.monitor.note_query_sent(Query(VIP, self.owner, self.candidates), self.now)
         for sender in senders:
             self.monitor.handle_reply(VIP, sender)
         self.now += ROUND_INTERVAL
@@ -81,12 +81,12 @@ def test_a_fault_is_reported_once_and_so_is_its_end(me, owner, senders, result, 
     assert all(sender.name in finding.why for sender in senders)
     for _ in range(5):
         assert monitored.query(*senders) == []
-        assert monitored.monitor.state(VIP)[1] == result.value
+        assert monitored.monitor.last_repliers_and_fault(VIP)[1] == result.value
     correct = () if me == owner else (A,)
     (finding,) = monitored.query(*correct)
     assert isinstance(finding, Finding)
     assert finding.result is CheckResult.OK
-    assert monitored.monitor.state(VIP) == (("a",), "")
+    assert monitored.monitor.last_repliers_and_fault(VIP) == (("a",), "")
 
 
 @pytest.mark.parametrize(
@@ -96,7 +96,9 @@ def test_correct_replies_are_not_reported(senders: tuple[Sender, ...]) -> None:
     monitored = MonitoredVip("b", "a")
     for _ in range(5):
         assert monitored.query(*senders) == []
-    assert monitored.monitor.state(VIP)[0] == tuple(sorted({sender.name for sender in senders}))
+    assert monitored.monitor.last_repliers_and_fault(VIP)[0] == tuple(
+        sorted({sender.name for sender in senders})
+    )
 
 
 def test_silence_is_no_fault_for_a_node_that_is_no_candidate() -> None:
@@ -127,16 +129,16 @@ def test_replies_without_a_query_are_ignored() -> None:
     monitor = VipMonitor("a", 60.0, random.Random(1))
     monitor.handle_reply(VIP, B)
     assert monitor.evaluate(ROUND_INTERVAL, lambda _: "a") == []
-    assert monitor.state(VIP) == ((), "")
+    assert monitor.last_repliers_and_fault(VIP) == ((), "")
 
 
 def test_the_number_of_replies_is_bounded() -> None:
     monitored = MonitoredVip("b", "a")
-    monitored.monitor.sent(Query(VIP, "a", ("a", "b")), 0.0)
+    monitored.monitor.note_query_sent(Query(VIP, "a", ("a", "b")), 0.0)
     for number in range(1000):
         monitored.monitor.handle_reply(VIP, Sender(f"02:00:00:00:{number >> 8:02x}:{number & 255:02x}"))
     monitored.monitor.evaluate(ROUND_INTERVAL, lambda _: "a")
-    assert len(monitored.monitor.state(VIP)[0]) == MAX_REPLIES
+    assert len(monitored.monitor.last_repliers_and_fault(VIP)[0]) == MAX_REPLIES
 
 
 @given(st.integers(0, 500), st.floats(60.0, 3600.0), st.integers(0, 2**32))
@@ -146,7 +148,7 @@ def test_all_vips_are_queried_in_turn_at_a_bounded_rate(count: int, interval: fl
     asked: dict[str, int] = dict.fromkeys(addresses, 0)
     round_takes = max(interval / ROUND_INTERVAL, count / MAX_QUERIES)
     for tick in range(int(2 * round_takes) + 3):
-        chosen = monitor.choose(addresses, tick * ROUND_INTERVAL)
+        chosen = monitor.choose_vips_to_query(addresses, tick * ROUND_INTERVAL)
         assert len(chosen) <= MAX_QUERIES
         assert len(chosen) == len(set(chosen))
         for address in chosen:
@@ -156,18 +158,18 @@ def test_all_vips_are_queried_in_turn_at_a_bounded_rate(count: int, interval: fl
 
 def test_a_suspected_fault_is_queried_again_soon_and_first() -> None:
     monitor = VipMonitor("b", 3600.0, random.Random(1))
-    monitor.sent(Query(VIP, "a", ("a", "b")), 0.0)
+    monitor.note_query_sent(Query(VIP, "a", ("a", "b")), 0.0)
     assert monitor.evaluate(ROUND_INTERVAL, lambda _: "a") == []
-    assert monitor.choose({VIP, "192.0.2.2"}, ROUND_INTERVAL + RECHECK_AFTER - 0.1) == []
-    assert monitor.choose({VIP, "192.0.2.2"}, ROUND_INTERVAL + RECHECK_AFTER) == [VIP]
+    assert monitor.choose_vips_to_query({VIP, "192.0.2.2"}, ROUND_INTERVAL + RECHECK_AFTER - 0.1) == []
+    assert monitor.choose_vips_to_query({VIP, "192.0.2.2"}, ROUND_INTERVAL + RECHECK_AFTER) == [VIP]
 
 
 def test_removed_vips_are_forgotten() -> None:
     monitored = MonitoredVip("b", "a")
     monitored.query(A)
     for number in range(200):
-        monitored.monitor.choose(frozenset({"192.0.2.2"}), number * ROUND_INTERVAL)
-    assert monitored.monitor.state(VIP)[0] == ()
+        monitored.monitor.choose_vips_to_query(frozenset({"192.0.2.2"}), number * ROUND_INTERVAL)
+    assert monitored.monitor.last_repliers_and_fault(VIP)[0] == ()
 
 
 def test_pauses_between_rounds_vary() -> None:
@@ -179,11 +181,11 @@ def test_pauses_between_rounds_vary() -> None:
 
 def test_the_next_round_comes_sooner_while_replies_are_awaited_or_a_vip_must_be_checked() -> None:
     monitor = VipMonitor("b", 60.0, random.Random(1))
-    monitor.sent(Query(VIP, "a", ("a", "b")), 0.0)
+    monitor.note_query_sent(Query(VIP, "a", ("a", "b")), 0.0)
     assert REPLY_TIMEOUT < monitor.time_to_next_round() < 1
     assert monitor.evaluate(REPLY_TIMEOUT, lambda _: "a") == []
     assert monitor.time_to_next_round() < 1, "no host has replied, so the VIP is queried again"
-    assert monitor.choose({VIP}, RECHECK_AFTER + REPLY_TIMEOUT) == [VIP]
+    assert monitor.choose_vips_to_query({VIP}, RECHECK_AFTER + REPLY_TIMEOUT) == [VIP]
     assert monitor.time_to_next_round() > 1
     monitor.check_soon(VIP, 9.0)
     assert monitor.time_to_next_round() < 1
@@ -195,8 +197,8 @@ def test_each_vip_is_queried_once_per_interval() -> None:
     while now < 3600:
         now += monitor.time_to_next_round()
         monitor.evaluate(now, lambda _: "a")
-        for address in monitor.choose(vips, now):
-            monitor.sent(Query(address, "a", ("a", "b")), now)
+        for address in monitor.choose_vips_to_query(vips, now):
+            monitor.note_query_sent(Query(address, "a", ("a", "b")), now)
             monitor.handle_reply(address, A)
             number += 1
     assert 57 <= number / len(vips) <= 63
@@ -207,28 +209,36 @@ def test_each_query_has_its_time() -> None:
     monitored = MonitoredVip("b", "a")
     assert monitored.monitor.evaluated_at(VIP) is None
     for _ in range(3):
-        monitored.monitor.changed.clear()
+        monitored.monitor.newly_checked_vips.clear()
         monitored.query(A)
         assert monitored.monitor.evaluated_at(VIP) == monitored.now
-        assert monitored.monitor.changed == {VIP}
+        assert monitored.monitor.newly_checked_vips == {VIP}
 
 
 def test_another_host_that_no_longer_replies_has_given_the_vip_up() -> None:
     monitored = MonitoredVip("b", "a")
     monitored.query(A, STRANGER)
-    assert not monitored.monitor.refutes(VIP, STRANGER.mac, 0.0)
+    assert not monitored.monitor.got_replies_only_from_others(VIP, STRANGER.mac, 0.0)
     claimed_at = monitored.now
-    assert not monitored.monitor.refutes(VIP, STRANGER.mac, claimed_at), "the replies are older"
+    assert not monitored.monitor.got_replies_only_from_others(VIP, STRANGER.mac, claimed_at), (
+        "the replies are older"
+    )
     monitored.query()
-    assert not monitored.monitor.refutes(VIP, STRANGER.mac, claimed_at), "no reply shows nothing"
+    assert not monitored.monitor.got_replies_only_from_others(VIP, STRANGER.mac, claimed_at), (
+        "no reply shows nothing"
+    )
     monitored.query(A)
-    assert monitored.monitor.refutes(VIP, STRANGER.mac, claimed_at)
+    assert monitored.monitor.got_replies_only_from_others(VIP, STRANGER.mac, claimed_at)
 
 
 def test_the_speakers_of_a_large_cluster_share_the_queries_and_ask_for_their_own_vips() -> None:
     monitor, vips = VipMonitor("b", 60.0, random.Random(1)), {str(number) for number in range(5000)}
     mine = {str(number) for number in range(50)}
     # 1000 speakers; this one is responsible for `mine`.  Its share in 1000 s is 50 queries.
-    chosen = [vip for now in range(0, 1000, 5) for vip in monitor.choose(vips, now, 1000, mine.__contains__)]
+    chosen = [
+        vip
+        for now in range(0, 1000, 5)
+        for vip in monitor.choose_vips_to_query(vips, now, 1000, mine.__contains__)
+    ]
     assert 40 <= len(chosen) <= 51, "1,000 speakers send 50 queries a second"
     assert len(set(chosen) & mine) == min(len(chosen), len(mine))

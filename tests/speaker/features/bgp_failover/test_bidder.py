@@ -81,9 +81,9 @@ def test_the_med_never_reaches_that_of_a_route_without_one() -> None:
 def test_a_deleted_node_counts_until_its_routes_have_expired() -> None:
     old = MedBid()
     bidder = bidder_after({"b": Speaker(State.RUNNING, old)}, {"b": Speaker(State.FAILED, old)}, {})
-    assert (bidder.med, bidder.waits_for, bidder.next_deadline()) == (None, ("b",), 1 + STALE_TIME)
+    assert (bidder.med, bidder.blocking_nodes, bidder.next_deadline()) == (None, ("b",), 1 + STALE_TIME)
     bidder.update(PEERS, {}, STALE_TIME, bidder.next_deadline())
-    assert (bidder.med, bidder.waits_for, bidder.next_deadline()) == (FIRST_MED, (), math.inf)
+    assert (bidder.med, bidder.blocking_nodes, bidder.next_deadline()) == (FIRST_MED, (), math.inf)
 
 
 LARGE = {f"n{number:03}": RUNNING for number in range(1000)}
@@ -101,14 +101,14 @@ def test_in_a_large_cluster_a_node_is_outbid_although_it_has_not_published_the_m
 def test_in_a_large_cluster_one_speaker_publishes_a_new_med() -> None:
     bid = MedBid(PEERS, MED - 1, is_sent=True)
     publishers = {name: Publisher(name, ON) for name in list(LARGE)[::37]}
-    assert [name for name, each in publishers.items() if each.update(bid, LARGE, 0)] == ["n000"]
+    assert [name for name, each in publishers.items() if each.publish_if_due(bid, LARGE, 0)] == ["n000"]
     del publishers["n000"]
     assert all(each.due_at <= 0.5 for each in publishers.values()), "if the first one does not know the MED"
-    assert not any(each.update(bid, LARGE | PUBLISHED, 60) for each in publishers.values())
+    assert not any(each.publish_if_due(bid, LARGE | PUBLISHED, 60) for each in publishers.values())
 
 
 def test_in_a_large_cluster_speakers_take_turns_to_publish_that_they_are_ready() -> None:
     publisher = Publisher("n500", MedBid())
-    assert not publisher.update(ON, LARGE, 0)
+    assert not publisher.publish_if_due(ON, LARGE, 0)
     assert publisher.due_at == 500 * TURN
-    assert publisher.update(ON, LARGE, publisher.due_at)
+    assert publisher.publish_if_due(ON, LARGE, publisher.due_at)

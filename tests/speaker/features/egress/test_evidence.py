@@ -64,7 +64,7 @@ class Node:
                 self.flows[flow.id] = flow._replace(timeout=flow.timeout - 5)
             self.evidence.end_scan(sample, self.arrivals, self.now)
             self.evidence.forget([VIP], lambda *_: is_snated, self.now)
-            verdict = self.evidence.judge(VIP, (), self.doubts, map(ip_address, self.alive))
+            verdict = self.evidence.evaluate_replies(VIP, (), self.doubts, map(ip_address, self.alive))
             state = NodeState(
                 "a", self.planner.ports.keys(), verdicts={VIP: verdict}, exhausted=self.exhausted
             )

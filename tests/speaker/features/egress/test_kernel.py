@@ -120,11 +120,13 @@ class Network:
         other = Node(name="b", internal_ips=OTHER_NODES, pod_ranges=("10.244.2.0/24", "fd00:244:2::/64"))
         nodes = {"a": Node(name="a", internal_ips=NODES), "b": other}
         self.inside(lambda: self.networks.update(nodes, [NodeFacts(lan_addresses=published)], own))
-        self.plan = WrittenPlan(self.planner.plan_snat(self.networks.boundary), self.planner.list_held())
+        self.plan = WrittenPlan(
+            self.planner.plan_snat(self.networks.boundary), self.planner.list_held_blocks()
+        )
         self.inside(lambda: self.table.write(rules.build_table(self.plan.snat_plan, 3600)))
 
     def sweep(self):
-        return self.inside(lambda: self.stale.sweep(lambda: self.plan))
+        return self.inside(lambda: self.stale.delete_stale(lambda: self.plan))
 
     def scan(self):
         return self.inside(lambda: flows.scan(self.planner.claimers, self.planner.may_keep_flows))

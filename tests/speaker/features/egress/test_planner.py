@@ -241,5 +241,5 @@ def test_a_node_loses_its_ports_only_if_both_gossip_and_the_api_have_lost_it():
     nodes |= {name: replace(nodes[name], ready=False) for name in "bd"}
     nodes["e"] = replace(nodes["e"], without_speaker=True)
     # The API has lost b and d (not ready), e (no speaker) and f (deleted).  `working` comes from gossip.
-    assert planner.find_dead(nodes, working={"a", "b"}) == {"d", "e", "f"}
-    assert planner.find_dead(nodes, working=None) == set()
+    assert planner.find_dead_nodes(nodes, working={"a", "b"}) == {"d", "e", "f"}
+    assert planner.find_dead_nodes(nodes, working=None) == set()

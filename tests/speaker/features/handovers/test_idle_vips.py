@@ -31,7 +31,7 @@ def test_a_vip_is_idle_without_open_and_new_connections(monkeypatch: pytest.Monk
 
     def is_idle(*entries: conntrack.Entry) -> bool:
         monkeypatch.setattr(conntrack, "dump", lambda _: entries)
-        return VIP in idle_vips.scan([VIP, "10.20.30.2"])
+        return VIP in idle_vips.find_idle([VIP, "10.20.30.2"])
 
     closed, established, udp = (
         entry(1, TCP_TIME_WAIT),
@@ -50,4 +50,4 @@ def test_no_vip_is_idle_if_conntrack_cannot_be_read(monkeypatch: pytest.MonkeyPa
 
     monkeypatch.setattr(conntrack, "dump", refuse)
     idle_vips = IdleVips()
-    assert idle_vips.scan([VIP]) == idle_vips.scan([VIP]) == set()
+    assert idle_vips.find_idle([VIP]) == idle_vips.find_idle([VIP]) == set()

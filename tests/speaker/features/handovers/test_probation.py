@@ -29,7 +29,7 @@ def run(*rounds: list[Attempt], former_owner_works: bool = True) -> tuple[str, .
         probation.note_attempts(attempts)
         if probation.needs_test:
             probation.note_test(has_passed=former_owner_works)
-    return probation.unanswered
+    return probation.unanswered_clients
 
 
 def test_a_client_is_reported_if_it_fails_before_and_after_the_former_owner_has_passed_a_test() -> None:

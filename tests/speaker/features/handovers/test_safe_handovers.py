@@ -1,6 +1,6 @@
 """Tests to which node a speaker offers a VIP that should leave it, and how it tests that node first.
 
-A `Review` lists the handovers whose target has passed (`tested`), needs a test (`to_test`) or keeps failing
+A `Review` lists the handovers whose target has passed (`passed`), needs a test (`to_test`) or keeps failing
 (`failed`), in this order.  The test sends SYNs for the VIP to the target.  Strings have a letter for each
 node.  A VIP should leave if the node is cordoned, or all its ready pods are on one other node.  A `Handover`
 is (Services, VIPs, target).  `successors` get the VIPs if the speaker stops now, tested or not.
@@ -98,8 +98,8 @@ def targets(handovers: list[Handover]) -> str:
 
 def test_a_handover_to_the_pods_is_offered_only_after_a_test(a: NodeA) -> None:
     a.put_service(ready="bb")
-    assert (a.review().tested, a.review().to_test) == ([], [TO_B])
-    assert a.run_tests().tested == [TO_B]
+    assert (a.review().passed, a.review().to_test) == ([], [TO_B])
+    assert a.run_tests().passed == [TO_B]
 
 
 @pytest.mark.parametrize(
@@ -124,39 +124,39 @@ def test_no_handover_is_offered_that_must_not_or_would_not_happen(a: NodeA, obst
 def test_a_cordon_spreads_the_vips_over_the_other_nodes_and_an_uncordon_ends_that(a: NodeA) -> None:
     for number in range(1, 10):
         a.put_service(f"s{number}", f"10.20.30.{number}", ready="abcd")
-    assert not a.handovers.waiting
+    assert not a.handovers.services_to_move
     a.cordon()
-    assert Counter(targets(a.run_tests().tested)) == {"b": 3, "c": 3, "d": 3}
+    assert Counter(targets(a.run_tests().passed)) == {"b": 3, "c": 3, "d": 3}
     a.change(nodes={**a.view.nodes, "a": node("a")})
-    assert not a.handovers.waiting
+    assert not a.handovers.services_to_move
 
 
 def test_services_that_share_an_address_get_one_target(a: NodeA) -> None:
     a.put_service("mail", ready="a")
     a.put_service(ready="c")
     a.cordon()
-    assert a.run_tests().tested == [Handover(("default/mail", WEB), (VIP,), "c")]
+    assert a.run_tests().passed == [Handover(("default/mail", WEB), (VIP,), "c")]
 
 
 def test_a_node_that_keeps_the_connections_is_preferred(a: NodeA) -> None:
     a.put_service(ready="bcd")
     a.persistent_peers = "d"
     a.cordon()
-    assert targets(a.run_tests().tested) == "d"
+    assert targets(a.run_tests().passed) == "d"
 
 
 def test_a_local_vip_is_offered_to_a_ready_pod_while_its_own_terminates(a: NodeA) -> None:
     a.put_service(terminating="a", local=True)
-    assert not a.handovers.waiting
+    assert not a.handovers.services_to_move
     a.put_service(ready="cd", terminating="ab", local=True)
-    assert targets(a.run_tests().tested) == "c"
+    assert targets(a.run_tests().passed) == "c"
 
 
 def test_a_node_that_fails_its_test_is_passed_over_reported_and_tried_again(a: NodeA) -> None:
     a.put_service(ready="b")
     a.cordon()
     review = a.run_tests(failing="b", seconds=0.1)
-    assert (targets(review.tested), review.failed, review.successors) == ("c", [], {VIP: "c"})
+    assert (targets(review.passed), review.failed, review.successors) == ("c", [], {VIP: "c"})
     assert a.run_tests(failing="b", seconds=FAILURES_TO_REPORT).failed == [TO_B]
     assert a.run_tests(seconds=RETEST_INTERVAL)[:3] == ([TO_B], [], [])
 
@@ -164,7 +164,7 @@ def test_a_node_that_fails_its_test_is_passed_over_reported_and_tried_again(a: N
 def test_a_passed_test_does_not_count_for_ever(a: NodeA) -> None:
     a.put_service(ready="b")
     a.run_tests()
-    assert a.run_tests(failing="b", seconds=RETEST_INTERVAL).tested == []
+    assert a.run_tests(failing="b", seconds=RETEST_INTERVAL).passed == []
 
 
 def test_an_eviction_repeats_only_the_tests_that_have_failed(a: NodeA) -> None:
@@ -175,7 +175,7 @@ def test_an_eviction_repeats_only_the_tests_that_have_failed(a: NodeA) -> None:
     assert targets(a.review().to_test) == "b"
     a.run_tests()
     a.put_service(ready="b")
-    assert (a.review().tested, a.review().to_test) == ([TO_B], [])
+    assert (a.review().passed, a.review().to_test) == ([TO_B], [])
 
 
 def test_even_a_pinned_vip_has_the_node_of_its_pods_as_its_successor(a: NodeA) -> None:
@@ -187,17 +187,17 @@ def test_even_a_pinned_vip_has_the_node_of_its_pods_as_its_successor(a: NodeA) -
 def test_a_report_of_idle_vips_is_renewed_ever_more_rarely() -> None:
     """The report's time is renewed after a quarter of the idle period, and at least every 60 s."""
     handovers = SafeHandovers("a")
-    times = [handovers.report_idle([TO_B], float(now))[TO_B] for now in range(0, 3600, 2)]
+    times = [handovers.update_idle_times([TO_B], float(now))[TO_B] for now in range(0, 3600, 2)]
     assert len(set(times[:4])) == 4
     assert 60 <= len(set(times)) < 80
-    assert handovers.report_idle([], 3600.0) == {}
+    assert handovers.update_idle_times([], 3600.0) == {}
 
 
 def passes(a: NodeA, **outcome: int) -> bool:
     """Return whether node b passes the test for `web`, if its first SYN has this outcome, and others none."""
     test = choose_test(a.handovers.plan, [a.handovers.plan.services[WEB]], "b")
     results = [replace_field(each, sent=3) for each in test.targets]
-    return test.judge([*(replace_field(each, **outcome) for each in results[:1]), *results[1:]])
+    return test.has_passed([*(replace_field(each, **outcome) for each in results[:1]), *results[1:]])
 
 
 def test_a_target_must_accept_a_connection_unless_no_pod_is_ready(a: NodeA) -> None:
@@ -229,4 +229,4 @@ async def test_a_target_is_not_blamed_for_a_port_that_is_closed_through_this_nod
     refusals = [replace_field(each, sent=3, refused=3) for each in test.targets]
     context = MagicMock(send_test_syns=AsyncMock(return_value=refusals))
     monkeypatch.setattr(node_tests, "find_connect_error", AsyncMock(return_value=own_outcome))
-    assert await node_tests.is_no_worse(context, test) is may_move
+    assert await node_tests.passes_or_refuses_like_this_node(context, test) is may_move

@@ -10,7 +10,7 @@ from scapy.layers.inet import IP, TCP
 from scapy.layers.inet6 import IPv6
 from scapy.layers.l2 import Ether
 
-from speaker.features.persistence.kernel.keys import number
+from speaker.features.persistence.kernel.keys import index_key
 from speaker.features.persistence.kernel.layout import Link
 from speaker.ipc.messages import LanLink
 from tests.speaker.features.persistence.packets import PORTS, ip_from, ip_to
@@ -61,7 +61,7 @@ class OfflineNode(LoadedProgram):
 
     def start(self, others):
         super().start(others)
-        self.program.write({"links": {number(_LOOPBACK): Link(NO_INTERFACE, self.mac).pack()}})
+        self.program.write({"links": {index_key(_LOOPBACK): Link(NO_INTERFACE, self.mac).pack()}})
 
     def receive(self, frame):
         return self.program.copies[0].ingress.run(frame)

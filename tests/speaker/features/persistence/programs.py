@@ -13,7 +13,7 @@ from speaker.features.persistence.kernel.layout import Flow, FlowKey, Mode, Port
 from speaker.features.persistence.kernel.memory import Sizes
 from speaker.features.persistence.kernel.node_ids import NO_NODE, node_id
 from speaker.features.persistence.kernel.program import PersistenceProgram, make_settings
-from speaker.features.persistence.kernel.shares import Port, Share, weigh
+from speaker.features.persistence.kernel.shares import Port, Share, make_weights
 from speaker.features.persistence.paths import Paths
 from speaker.features.persistence.vips import ServiceFacts
 from speaker.ipc.messages import MemberStatus
@@ -92,7 +92,7 @@ class LoadedProgram:
         ports = {PORT: weights, PORT + 1: of_second or weights}
         self.write_shares(
             {
-                Port(vip, protocol, port): Share(weigh(each), sticky)
+                Port(vip, protocol, port): Share(make_weights(each), sticky)
                 for vip in VIPS
                 for protocol in ("TCP", "UDP", "SCTP")
                 for port, each in ports.items()
@@ -126,7 +126,7 @@ class LoadedProgram:
         tests = {test.number for test in paths.tick(0.0, {})}
         paths.handle_replies(tests, 0.0, tests if confirm else set())
         for at, name in enumerate(first):
-            paths.prefer([node_id(name)], -at)
+            paths.search_first([node_id(name)], -at)
         paths.set_members(members(silent), macs, 1.0)
         self.program.write(paths.list_entries())
         self.configure(takes_new=self.name in ready)

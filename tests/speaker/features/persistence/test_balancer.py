@@ -27,6 +27,6 @@ async def test_the_first_plan_may_already_have_services() -> None:
     )
     addresses = [SimpleNamespace(address="10.20.0.1")]
     dataplane = SimpleNamespace(hello=SimpleNamespace(node="a"), own_addresses=addresses, vips=None)
-    paths = MagicMock(**{"find_serving.return_value": frozenset("b")})
+    paths = MagicMock(**{"find_nodes_taking_new_flows.return_value": frozenset("b")})
     (port,) = Balancer(dataplane, paths, lambda: None).plan(plan(view, "a", ServiceOptions()), serves=True)
     assert paths.set_ports.call_args.args[0]["b"] == [port]

@@ -79,9 +79,9 @@ def test_a_flow_gets_the_node_that_the_nftables_rules_of_earlier_releases_gave_i
 
 def test_a_small_table_works_beside_a_large_one(cluster, monkeypatch):
     monkeypatch.setattr(shares, "MAX_ELEMENTS", 1024 + 256)
-    many = shares.weigh({f"other-{number}": 1 for number in range(100)})
+    many = shares.make_weights({f"other-{number}": 1 for number in range(100)})
     set_shares(cluster, {"b": 1, "c": 1})
-    wanted = {Port(vip, "TCP", PORT): shares.Share(shares.weigh({"b": 1, "c": 1})) for vip in VIPS}
+    wanted = {Port(vip, "TCP", PORT): shares.Share(shares.make_weights({"b": 1, "c": 1})) for vip in VIPS}
     wanted[Port(VIPS[0], "TCP", 1)] = shares.Share(many)
     cluster["a"].write_shares(wanted)
     tables = shares.Tables()

@@ -12,7 +12,7 @@ from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 from scapy.layers.inet import UDP
 
-from speaker.features.persistence.kernel.keys import address_key, number, port_key
+from speaker.features.persistence.kernel.keys import address_key, index_key, port_key
 from speaker.features.persistence.kernel.layout import (
     Block,
     BlockKey,
@@ -74,7 +74,7 @@ def maps(draw):
     return {
         "members": right | draw(st.dictionaries(macs, ids, max_size=2)),
         "peers": {PeerKey(node, NO_INTERFACE).pack(): peer.pack() for node, peer in peers.items()},
-        "orders": {number(NO_INTERFACE): Order(b"".join(order)).pack()},
+        "orders": {index_key(NO_INTERFACE): Order(b"".join(order)).pack()},
         "shares": {BlockKey(TABLE, 16, 0).pack(): block.pack()},
         "ports": {port_key(vip, kind, PORT): port.pack() for vip in VIPS for kind in ("TCP", "UDP")},
         "vips": {address_key(vip): Vip(draw(ids), draw(st.integers(0, 7))).pack() for vip in VIPS},
@@ -95,7 +95,7 @@ packets = st.tuples(
     st.sampled_from(NODES),
     macs,
 )
-REPEATING = {"orders": {number(NO_INTERFACE): Order(b"".join(IDS[:3] * 21)).pack()}}  # 63 entries
+REPEATING = {"orders": {index_key(NO_INTERFACE): Order(b"".join(IDS[:3] * 21)).pack()}}  # 63 entries
 
 
 @settings(max_examples=80, suppress_health_check=[HealthCheck.too_slow])

@@ -42,7 +42,7 @@ MIB = 1 << 20
 
 
 def count_open(node):
-    return sum(node.tables.count().values())
+    return sum(node.tables.count_connections_by_vip().values())
 
 
 def check_lifetime(node, table, seconds, event):
@@ -59,7 +59,7 @@ def check_lifetime(node, table, seconds, event):
 )
 def test_an_ended_connection_leaves_the_table_at_once(lan, vip, ends):
     opened = lan.connect(vip)
-    assert lan["a"].tables.count() == {address_key(vip): 1}
+    assert lan["a"].tables.count_connections_by_vip() == {address_key(vip): 1}
     for side, flag in map(str.split, ends.split(", ")):
         (opened.send if side == "client" else opened.reply)(flag[0] + "A")
     assert lan["a"].read("connections") == {}
@@ -204,7 +204,7 @@ def test_a_full_table_ends_no_connection_and_the_second_one_takes_more(lan):
         small.set_peers(small_lan.nodes.values(), silent="c")
         opened = [small_lan.connect(VIP) for _ in range(10)]
         assert {each.send(silent="c").ends_at for each in opened} == {"a"}
-        assert small.program.was_full()
+        assert small.program.was_flow_table_full()
         assert small.counters.mine_full > 0
         small.tables.grow()
         assert (

@@ -32,7 +32,7 @@ from scapy.layers.l2 import ARP, Dot1Q, Ether
 from scapy.layers.sctp import SCTP, SCTPChunkCookieEcho, SCTPChunkHeartbeatReq, SCTPChunkInit
 
 from speaker.features.persistence import dataplane, probes
-from speaker.features.persistence.kernel.keys import address_key, number, to_16_bytes
+from speaker.features.persistence.kernel.keys import address_key, index_key, to_16_bytes
 from speaker.features.persistence.kernel.layout import Link, Mode, PingRange, Signal, VipFlag
 from speaker.features.persistence.kernel.node_ids import node_id
 from speaker.features.persistence.kernel.program import limit_rate
@@ -233,7 +233,7 @@ def test_a_forged_frame_does_not_take_a_connection_from_its_node(lan, ttl, flags
     for sender in ("client", "c"):
         lan.send(stray_segment(IPV4, flags, 64 if sender == "client" else ttl, opened.port), target, sender)
         assert opened.send("A", "b").ends_at == "a"
-    assert lan["a"].tables.count() == {address_key(IPV4): 1}
+    assert lan["a"].tables.count_connections_by_vip() == {address_key(IPV4): 1}
 
 
 def test_in_a_flood_of_stray_packets_the_own_kernel_gets_them(lan):
@@ -387,7 +387,7 @@ def test_a_node_routes_to_a_vip_that_it_does_not_announce_until_the_packet_comes
 def test_the_owner_routes_a_packet_to_another_lan(lan, vip):
     syn = TCP(sport=next(PORTS), dport=77)
     lan.send(ip_to(vip) / syn)
-    lan["a"].program.write({"links": {number(1): Link(NO_INTERFACE + 1, MACS["a"]).pack()}})
+    lan["a"].program.write({"links": {index_key(1): Link(NO_INTERFACE + 1, MACS["a"]).pack()}})
     assert lan["a"].transmit(ip_to(vip, 63) / syn) == GO_ON
 
 

@@ -22,27 +22,30 @@ def start(*, balances: bool = False) -> Lifecycle:
     lifecycle = Lifecycle(is_wanted=True, balances=balances)
     lifecycle.note_first_interface()
     lifecycle.note_plan(0.0)
-    assert lifecycle.review(0.0, is_tested=False, has_failed=False) == [WAITING]
+    assert lifecycle.take_due_effects(0.0, is_tested=False, has_failed=False) == [WAITING]
     return lifecycle
 
 
 def test_a_node_attracts_packets_when_its_program_decides_and_says_so_once():
     lifecycle = start()
-    assert lifecycle.review(1.0, is_tested=True, has_failed=False) == []
+    assert lifecycle.take_due_effects(1.0, is_tested=True, has_failed=False) == []
     lifecycle.begin_takeover()
-    assert lifecycle.review(1.0, is_tested=True, has_failed=False) == [BecomeReady(), READY]
+    assert lifecycle.take_due_effects(1.0, is_tested=True, has_failed=False) == [BecomeReady(), READY]
     lifecycle.note_predecessor_removed()
-    assert lifecycle.review(2.0, is_tested=True, has_failed=False) == []
+    assert lifecycle.take_due_effects(2.0, is_tested=True, has_failed=False) == []
 
 
 def test_a_program_that_fails_or_takes_too_long_delays_no_service():
-    assert start().review(0.0, is_tested=False, has_failed=True) == [BecomeReady(), WITHOUT_KEEPING]
-    assert start().review(START_TIMEOUT, is_tested=True, has_failed=False) == [BecomeReady(), WITHOUT_KEEPING]
+    assert start().take_due_effects(0.0, is_tested=False, has_failed=True) == [BecomeReady(), WITHOUT_KEEPING]
+    assert start().take_due_effects(START_TIMEOUT, is_tested=True, has_failed=False) == [
+        BecomeReady(),
+        WITHOUT_KEEPING,
+    ]
 
 
 def test_a_program_takes_over_when_it_can_ask_the_other_nodes():
     lifecycle = start()
-    lifecycle.note_tests(1.0)
+    lifecycle.note_path_tests_began(1.0)
     assert lifecycle.may_take_over(1.0, reaches_all=True, has_nodes=True)
     assert not lifecycle.may_take_over(1.0, reaches_all=False, has_nodes=True)
     assert lifecycle.may_take_over(1.0 + PATH_TEST_TIMEOUT, reaches_all=False, has_nodes=True)

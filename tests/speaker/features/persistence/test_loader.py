@@ -1,7 +1,7 @@
 """Tests what the speaker needs to load its program, and which capabilities it keeps.
 
 `LoadedProgram` loads it in this process, and `open_bpffs` gives a BPF file system for its pinned maps.  A
-loaded program has a *lease*, which `renew` prolongs; without it, the program does nothing.
+loaded program has a *lease*, which `renew_lease` prolongs; without it, the program does nothing.
 """
 
 from __future__ import annotations
@@ -107,7 +107,7 @@ def test_pinned_flows_are_used_only_if_their_program_has_followed_them_until_now
             with closing(LoadedProgram("a", LINK, pin_dir=bpffs / "crier")) as following:
                 return following.program.maps["connections"].id
 
-        first.program.renew(first.settings, 3600)
+        first.program.renew_lease(first.settings, 3600)
         assert load_next() == first.program.maps["connections"].id
         first.program.end_lease()
         assert load_next() != first.program.maps["connections"].id
@@ -122,7 +122,7 @@ def test_the_maps_of_balance_take_no_memory_without_it_and_come_with_it():
             for fd in descriptors.list_all():
                 stack.callback(os.close, fd)
             program = PersistenceProgram(descriptors)
-            program.renew(program.read_settings(), 3600)
+            program.renew_lease(program.read_settings(), 3600)
             return program.maps
 
         without, first, second = load(balances=False), load(balances=True), load(balances=True)

@@ -49,7 +49,7 @@ def test_a_lasting_problem_is_reported_once(change, warned, words):
     planned = plan(view(services, slices, nodes("a", "b"), configuration(ad_object())), "a", ServiceOptions())
     sharing = LocalSharing()
     *early, due, late = (
-        sharing.review(planned, OWNER._replace(**change)) for _ in range(REVIEWS_BEFORE_REPORT + 1)
+        sharing.find_new_problems(planned, OWNER._replace(**change)) for _ in range(REVIEWS_BEFORE_REPORT + 1)
     )
     assert not any((*early, late))
     assert sorted(each.name for each, _ in due) == warned

@@ -99,7 +99,7 @@ class Speaker:
         self.report = Report(chosen, self.state, self.manager)
 
     def receive(self, message):
-        self.state.record(message)
+        self.state.store_report(message)
         self.manager.update()
 
     def join(self, names="abc", **own):
@@ -293,7 +293,7 @@ async def test_beside_the_tables_of_its_predecessor_a_speaker_adopts_only_the_fl
     remove_programs, beside_predecessor = leftovers.remove_programs, []
 
     def count_and_remove(*arguments, **options):
-        beside_predecessor.append(second.manager.tables.count().total())
+        beside_predecessor.append(second.manager.tables.count_connections_by_vip().total())
         remove_programs(*arguments, **options)
 
     node.monkeypatch.setattr(leftovers, "remove_programs", count_and_remove)

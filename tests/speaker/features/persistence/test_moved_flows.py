@@ -199,12 +199,12 @@ def test_flows_that_are_older_than_the_program_are_adopted_and_counted_until_the
     send()
     cluster.start()  # the programs forget all flows
     node.detach()  # as for the connections of a pod, whose packets pass no LAN interface
-    node.inside(node.tables.adopt)
-    assert node.inside(node.tables.count) == {address_key(vip): 2 for vip in VIPS}
+    node.inside(node.tables.adopt_from_conntrack)
+    assert node.inside(node.tables.count_connections_by_vip) == {address_key(vip): 2 for vip in VIPS}
     ended = opened.pop()
     ended.abort(ended.client)
     wait_for_one([ended.server])
-    assert sum(node.inside(node.tables.count).values()) == 3
+    assert sum(node.inside(node.tables.count_connections_by_vip).values()) == 3
     netns.nft(node.station.namespace, "delete table inet proxy")
     node.attach()
     cluster.move("b")

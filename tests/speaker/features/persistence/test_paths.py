@@ -20,7 +20,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from speaker.features.persistence.kernel.keys import number
+from speaker.features.persistence.kernel.keys import index_key
 from speaker.features.persistence.kernel.layout import Order, Peer, PeerKey
 from speaker.features.persistence.kernel.node_ids import NO_NODE, node_id
 from speaker.features.persistence.kernel.shares import Port
@@ -123,7 +123,7 @@ class Lan:
     def search_order(self, link=ETH0):
         """Return the MAC addresses in the order of a search."""
         entries = self.paths.list_entries()
-        nodes = Order.unpack(entries["orders"][number(link.index)]).nodes
+        nodes = Order.unpack(entries["orders"][index_key(link.index)]).nodes
         keys = [PeerKey(nodes[at : at + 8], link.index) for at in range(0, len(nodes), 8)]
         peers = [Peer.unpack(entries["peers"][key.pack()]) for key in keys if key.node != NO_NODE]
         return [peer.mac.lstrip(b"_").decode() for peer in peers]
@@ -210,7 +210,7 @@ def test_a_silent_node_is_asked_last_until_it_is_dead(silent):
         lan.run(seconds)
         assert lan.search_order() == [other, silent]
         assert lan.nodes_with("answers") == other
-        assert lan.paths.count() == (1, 1)  # up, silent
+        assert lan.paths.count_up_and_silent() == (1, 1)  # up, silent
     lan.run(3 * RETRY_INTERVAL)
     assert (lan.search_order(), lan.nodes_with("mac")) == ([other], other)
     lan.heal(silent)
@@ -391,12 +391,20 @@ def test_a_node_has_a_share_only_while_it_accepts_a_syn():
     lan = Lan(balances=True)
     lan.paths.set_ports({"b": [WEB], "c": [WEB]})
     lan.refused = {(mac("c"), WEB)}
-    assert lan.paths.find_serving() == set()
+    assert lan.paths.find_nodes_taking_new_flows() == set()
     lan.run(2.0)
-    assert (lan.paths.find_serving(), lan.taking_new(), lan.paths.find_refusing()) == ({"b"}, "b", ["c"])
+    assert (
+        lan.paths.find_nodes_taking_new_flows(),
+        lan.taking_new(),
+        lan.paths.find_nodes_refusing_syns(),
+    ) == ({"b"}, "b", ["c"])
     lan.refused = {(mac("b"), WEB)}
     lan.run(5.0)
-    assert (lan.paths.find_serving(), lan.taking_new(), lan.paths.find_refusing()) == ({"c"}, "c", ["b"])
+    assert (
+        lan.paths.find_nodes_taking_new_flows(),
+        lan.taking_new(),
+        lan.paths.find_nodes_refusing_syns(),
+    ) == ({"c"}, "c", ["b"])
     assert lan.nodes_with("answers") == "bc", "open connections go on"
 
 
@@ -415,9 +423,9 @@ def test_a_silent_node_gets_no_new_connections_and_one_without_a_speaker_does():
     lan.run(1.0)
     lan.cut("b")
     lan.gossip(unreachable="b", away="c")
-    assert (lan.taking_new(), lan.paths.find_serving()) == ("c", {"b", "c"})
+    assert (lan.taking_new(), lan.paths.find_nodes_taking_new_flows()) == ("c", {"b", "c"})
     lan.run(WAIT + 1.0)
-    assert lan.paths.find_serving() == {"c"}
+    assert lan.paths.find_nodes_taking_new_flows() == {"c"}
 
 
 def test_in_a_large_cluster_tests_and_searches_stay_bounded():
@@ -427,7 +435,7 @@ def test_in_a_large_cluster_tests_and_searches_stay_bounded():
     lan.sent.clear()
     lan.run(200.0)
     assert 1000 <= len(lan.sent) <= 200 * MAX_TEST_RATE
-    lan.paths.prefer([node_id("n500")], lan.now)
+    lan.paths.search_first([node_id("n500")], lan.now)
     lan.gossip(unreachable=["n7"])
     order = lan.search_order()
     assert (len(order), order[0], order[-1]) == (MAX_ASKED, "n500", "n7")
@@ -454,10 +462,10 @@ ETH1 = LanLink(3, "eth1", b"a:eth1")
 
 def test_no_test_leaves_by_an_interface_that_no_advertisement_uses():
     lan = Lan(links=(ETH0, ETH1))
-    lan.paths.use_only({"eth1"})
+    lan.paths.limit_to_interfaces({"eth1"})
     lan.run(30.0)
     assert ({test.link for test in lan.sent}, lan.paths.find_unreached_nodes()) == ({ETH1}, [])
-    lan.paths.use_only(None)
+    lan.paths.limit_to_interfaces(None)
     lan.run(1.0)
     assert sorted(lan.search_order(ETH0)) == ["b", "c"]
 
@@ -490,7 +498,7 @@ def test_datagrams_get_spares_only_if_all_nodes_that_reply_would_say_yes():
     lan = Lan()
 
     def confirms():
-        return Order.unpack(lan.map_entries()["orders"][number(ETH0.index)]).confirms
+        return Order.unpack(lan.map_entries()["orders"][index_key(ETH0.index)]).confirms
 
     for knowing, expected in (("b", False), ("bc", True), ("c", False)):
         lan.confirming = {mac(name) for name in knowing}

@@ -285,10 +285,10 @@ def test_the_owner_of_a_vip_remembers_the_one_before():
     # Each row: the new owner, the last owner other than a, and a peer that has lost the VIP to another peer.
     for owner, wanted, losers in (("b", "b", ""), (None, "b", ""), ("a", "b", ""), ("c", "c", "b")):
         assert owners.update((vip_status(IP, owner),)) == set(map(node_id, losers))
-        assert owners.former == {IP: node_id(wanted)}
-        assert owners.owned == ({IP} if owner == "a" else set())
+        assert owners.former_owner_ids == {IP: node_id(wanted)}
+        assert owners.own_vips == ({IP} if owner == "a" else set())
     owners.update(())
-    assert owners.former == {}
+    assert owners.former_owner_ids == {}
 
 
 def test_a_vip_settles_when_no_other_node_can_have_had_it_for_a_while():

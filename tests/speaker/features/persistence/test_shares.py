@@ -1,9 +1,9 @@
 """Tests the hash tables with which `--balance` divides new flows among nodes by their weights.
 
-`divide(weights, size)` returns the rows of a table.  Each names a node, and a second one in case it fails.
-`weigh` converts the weights, `find_shares` returns each node's fraction, and `choose_sizes` the rows of each
-table: 1024, unless all together exceed `MAX_ELEMENTS`, which is 256 such tables.  A *search* asks peers in
-turn for an unknown flow.
+`assign_rows(weights, size)` returns the rows of a table.  Each names a node, and a second one in case it
+fails.  `make_weights` converts the weights, `find_shares` returns each node's fraction, and `choose_sizes`
+the rows of each table: 1024, unless all together exceed `MAX_ELEMENTS`, which is 256 such tables.  A *search*
+asks peers in turn for an unknown flow.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ from speaker.features.persistence.kernel.shares import (
     Port,
     Share,
     Tables,
+    assign_rows,
     choose_sizes,
-    divide,
-    weigh,
+    make_weights,
 )
 
 nodes = st.dictionaries(st.from_regex(r"[a-z0-9.-]{1,20}", fullmatch=True), st.integers(1, 9), min_size=1)
@@ -31,9 +31,11 @@ nodes = st.dictionaries(st.from_regex(r"[a-z0-9.-]{1,20}", fullmatch=True), st.i
 
 @given(nodes, st.data(), st.sampled_from(SIZES))
 def test_only_the_share_of_a_node_moves_if_it_goes_or_returns(weights, data, modulus):
-    table = divide(weigh(weights), modulus)
+    table = assign_rows(make_weights(weights), modulus)
     gone = data.draw(st.sampled_from(sorted(weights)))
-    without = divide(weigh({node: weight for node, weight in weights.items() if node != gone}), modulus)
+    without = assign_rows(
+        make_weights({node: weight for node, weight in weights.items() if node != gone}), modulus
+    )
     if len(weights) > 1:
         # The second choice is also what the table without the node says.
         assert [second if first == gone else first for first, second in table] == [
@@ -43,14 +45,14 @@ def test_only_the_share_of_a_node_moves_if_it_goes_or_returns(weights, data, mod
 
 def test_shares_are_even():
     for weights in ({"a": 1, "b": 1, "c": 1}, {"a": 1, "b": 2, "c": 3}, {f"node-{n}": 1 for n in range(10)}):
-        found = Counter(first for first, _ in divide(weigh(weights), 1024))
-        for node, portion in find_shares(weigh(weights)).items():
+        found = Counter(first for first, _ in assign_rows(make_weights(weights), 1024))
+        for node, portion in find_shares(make_weights(weights)).items():
             assert abs(found[node] / 1024 / portion - 1) < 0.2
 
 
 def test_a_node_without_an_endpoint_gets_nothing():
-    assert set(divide(weigh({"a": 0, "b": 2}), 16)) == {("b", "")}
-    assert divide(weigh({}), 16) == []
+    assert set(assign_rows(make_weights({"a": 0, "b": 2}), 16)) == {("b", "")}
+    assert assign_rows(make_weights({}), 16) == []
 
 
 def test_all_tables_fit_into_the_kernel_and_small_ones_do_not_shrink_a_large_one():
@@ -63,12 +65,16 @@ def test_all_tables_fit_into_the_kernel_and_small_ones_do_not_shrink_a_large_one
 
 def test_a_new_node_among_hundreds_takes_hashes_from_so_few_that_a_search_asks_them_all():
     def share(count):
-        return {Port("192.0.2.1", "TCP", 80): Share(weigh({f"n{number}": 1 for number in range(count)}))}
+        return {
+            Port("192.0.2.1", "TCP", 80): Share(make_weights({f"n{number}": 1 for number in range(count)}))
+        }
 
     tables = Tables()
     tables.list_entries(share(200))
     assert tables.list_entries(share(201)) == Tables().list_entries(share(201))
-    before, after = (divide(*[each.weights for each in share(count).values()], 1024) for count in (200, 201))
+    before, after = (
+        assign_rows(*[each.weights for each in share(count).values()], 1024) for count in (200, 201)
+    )
     assert tables.nodes_losing_rows == {
         node_id(old) for (old, _), (new, _) in zip(before, after, strict=True) if old != new
     }

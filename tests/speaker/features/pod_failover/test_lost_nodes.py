@@ -2,7 +2,7 @@
 
 This is node a.  `update` takes the members of gossip, the names of all Nodes, and the time.  `due(now)`
 returns the probes to start, and `handle_result` takes (probe, result, now, Unix time).  Only a `TIMEOUT` is
-silence, and only if the port has replied before.  `down` has the Unix time of each verdict.
+silence, and only if the port has replied before.  `down_since` has the Unix time of each verdict.
 """
 
 from __future__ import annotations
@@ -30,14 +30,14 @@ def member(name: str, *, reachable: bool = True, address: str = "192.0.2.2") -> 
 
 
 def probes(core: LostNodes, now: float) -> list[str]:
-    return [probe.node for probe in core.due(now)]
+    return [probe.node for probe in core.take_due_probes(now)]
 
 
 def after_first_reply() -> LostNodes:
     """Return the state after the node `b` has replied once."""
     core = LostNodes("a")
     core.update([member("a"), member("b")], ["a", "b"], 0.0)
-    (probe,) = core.due(0.0)
+    (probe,) = core.take_due_probes(0.0)
     core.handle_result(probe, ConnectResult.ACCEPTED, 0.0, TIME)
     assert core.next_deadline() == inf
     return core
@@ -45,32 +45,32 @@ def after_first_reply() -> LostNodes:
 
 def lose_speaker_b(core: LostNodes, now: float = 1.0) -> Probe:
     core.update([member("b", reachable=False)], ["a", "b"], now)
-    (probe,) = core.due(now)
+    (probe,) = core.take_due_probes(now)
     return probe
 
 
 def test_a_silent_node_is_down_until_gossip_reaches_it() -> None:
     core = after_first_reply()
     core.handle_result(lose_speaker_b(core), ConnectResult.TIMEOUT, 1.2, TIME)
-    assert core.down == {"b": TIME}
+    assert core.down_since == {"b": TIME}
     core.update([], ["a", "b"], 100.0)
-    assert core.down == {"b": TIME}, "gossip has forgotten the member"
+    assert core.down_since == {"b": TIME}, "gossip has forgotten the member"
     core.update([member("b")], ["a", "b"], 101.0)
-    assert core.down == {}
+    assert core.down_since == {}
 
 
 def test_a_deleted_node_is_not_reported() -> None:
     core = after_first_reply()
     core.handle_result(lose_speaker_b(core), ConnectResult.TIMEOUT, 1.2, TIME)
     core.update([], ["a"], 2.0)
-    assert core.down == {}
+    assert core.down_since == {}
 
 
 def test_a_node_whose_port_never_replied_is_not_reported() -> None:
     """A firewall may drop the packets."""
     core = LostNodes("a")
     core.update([member("b")], ["a", "b"], 0.0)
-    (probe,) = core.due(0.0)
+    (probe,) = core.take_due_probes(0.0)
     core.handle_result(probe, ConnectResult.TIMEOUT, 0.2, TIME)
     assert core.next_deadline() == 0.2 + UNPROVEN_INTERVAL
     core.update([member("b", reachable=False)], ["a", "b"], 1.0)
@@ -91,14 +91,14 @@ def test_a_node_without_a_speaker_is_asked_again() -> None:
         core.handle_result(probe, ConnectResult.REFUSED, now, TIME)
         assert core.next_deadline() == now + FAST_INTERVAL
         now = core.next_deadline()
-        (probe,) = core.due(now)
+        (probe,) = core.take_due_probes(now)
         count += 1
     assert count < 25
     core.handle_result(probe, ConnectResult.REFUSED, now, TIME)
-    assert core.down == {}
-    (probe,) = core.due(now + REPEAT_INTERVAL)
+    assert core.down_since == {}
+    (probe,) = core.take_due_probes(now + REPEAT_INTERVAL)
     core.handle_result(probe, ConnectResult.TIMEOUT, now + REPEAT_INTERVAL, TIME)
-    assert core.down == {"b": TIME}
+    assert core.down_since == {"b": TIME}
 
 
 def test_a_stopped_speaker_gets_few_connections() -> None:
@@ -108,12 +108,12 @@ def test_a_stopped_speaker_gets_few_connections() -> None:
     while now < 600:
         core.handle_result(probe, ConnectResult.ACCEPTED, now, TIME)
         now = core.next_deadline()
-        (probe,) = core.due(now)
+        (probe,) = core.take_due_probes(now)
         count += 1
     assert count <= 12  # the pauses grow
-    assert core.down == {}
+    assert core.down_since == {}
     core.handle_result(probe, ConnectResult.TIMEOUT, now, TIME)
-    assert core.down == {"b": TIME}
+    assert core.down_since == {"b": TIME}
 
 
 def test_silence_while_the_speaker_returned_does_not_count() -> None:
@@ -121,7 +121,7 @@ def test_silence_while_the_speaker_returned_does_not_count() -> None:
     probe = lose_speaker_b(core)
     core.update([member("b")], ["a", "b"], 1.1)
     core.handle_result(probe, ConnectResult.TIMEOUT, 1.2, TIME)
-    assert (core.down, core.next_deadline()) == ({}, inf)
+    assert (core.down_since, core.next_deadline()) == ({}, inf)
 
 
 def test_silence_before_the_speaker_was_lost_again_does_not_count() -> None:
@@ -130,7 +130,7 @@ def test_silence_before_the_speaker_was_lost_again_does_not_count() -> None:
     core.update([member("b")], ["a", "b"], 1.1)
     core.update([member("b", reachable=False)], ["a", "b"], 1.15)
     core.handle_result(probe, ConnectResult.TIMEOUT, 1.2, TIME)
-    assert core.down == {}
+    assert core.down_since == {}
     assert probes(core, 1.2) == ["b"]
 
 
@@ -139,7 +139,7 @@ def test_a_reply_about_a_forgotten_member_is_ignored() -> None:
     probe = lose_speaker_b(core)
     core.update([], ["a", "b"], 1.1)
     core.handle_result(probe, ConnectResult.TIMEOUT, 1.2, TIME)
-    assert core.down == {}
+    assert core.down_since == {}
 
 
 def test_few_probes_at_a_time_and_lost_speakers_first() -> None:
@@ -147,9 +147,9 @@ def test_few_probes_at_a_time_and_lost_speakers_first() -> None:
     many = [member(f"n{number}") for number in range(100)]
     names = ["b", *(other.name for other in many)]
     core.update([member("b", reachable=False), *many], names, 1.0)
-    first = core.due(1.0)
+    first = core.take_due_probes(1.0)
     assert (len(first), first[0].node) == (MAX_CONCURRENT_PROBES, "b")
-    assert (core.due(1.0), core.next_deadline()) == ([], inf)
+    assert (core.take_due_probes(1.0), core.next_deadline()) == ([], inf)
     core.handle_result(first[1], ConnectResult.ACCEPTED, 1.0, TIME)
     assert core.next_deadline() <= 1.0
-    assert len(core.due(1.0)) == 1
+    assert len(core.take_due_probes(1.0)) == 1

@@ -2,8 +2,8 @@
 
 `running` runs the control plane of iris1 with the embedded API and a fake data plane.  The gossip port of
 iris2, which it probes by TCP, is a socket on loopback.  With many speakers, each probes only the nodes of
-`choose_nodes`, and its report says so in `is_chosen`.  `MemberStatus` is (name, address, port, state,
-reachable).
+`choose_nodes_to_report`, and its report says so in `is_chosen`.  `MemberStatus` is (name, address, port,
+state, reachable).
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from contextlib import ExitStack, contextmanager
 from crier.kube import resources
 from crier.kube.model.node_report import ANNOTATION, PREFIX, NodeReport
 from speaker.features.pod_failover.feature import PodFailover
-from speaker.features.pod_failover.lost_nodes import ConnectResult, choose_nodes
+from speaker.features.pod_failover.lost_nodes import ConnectResult, choose_nodes_to_report
 from speaker.features.pod_failover.report_writer import connect
 from speaker.ipc.messages import Members, MemberStatus
 from tests.speaker.controlplane.lab import SPACE, Cluster, Speaker, open_cluster, running
@@ -100,7 +100,7 @@ async def test_the_speaker_reports_a_silent_node_until_it_returns() -> None:
 
 async def test_among_many_a_speaker_asks_and_reports_only_some_nodes() -> None:
     port, names = free_port(), frozenset(["iris1", *(f"n{number}" for number in range(80))])
-    chosen = choose_nodes("iris1", names) or frozenset()
+    chosen = choose_nodes_to_report("iris1", names) or frozenset()
     lost = min(chosen)
 
     async def report_reachable(reached: frozenset[str]) -> None:
@@ -135,7 +135,7 @@ async def test_a_node_without_a_speaker_is_not_reported() -> None:
         await report_members(speaker, port, reachable=False)
         lost = speaker.find_feature(PodFailover).writer._lost
         await until(lambda: not lost._nodes["iris2"].reachable and not lost._nodes["iris2"].is_being_probed)
-        assert lost.down == {}
+        assert lost.down_since == {}
         await wait_for_report(cluster)  # without failures, too, so that the controller knows this speaker
 
 

@@ -71,7 +71,7 @@ def test_only_a_gateway_that_replies_is_used():
 
     def step(now, *, replies):
         paths = planner.plan(wanted, [wanted[0].uplink] * replies, now)
-        return len(paths), planner.describe(wanted, "", now)[0].state
+        return len(paths), planner.list_statuses(wanted, "", now)[0].state
 
     assert step(0, replies=False) == (0, "waiting")
     assert step(GATEWAY_GRACE_PERIOD, replies=False) == (0, "no_reply")
@@ -87,7 +87,7 @@ def test_an_uplink_keeps_its_number_and_gives_it_up_only_when_it_is_gone():
         return [path.number for path in planner.plan(wanted, [each.uplink for each in wanted], now)]
 
     assert numbers(0, new, old, late) == [2, 1]
-    assert [planner.describe([late], "", now)[0].state for now in (0, GATEWAY_GRACE_PERIOD)] == [
+    assert [planner.list_statuses([late], "", now)[0].state for now in (0, GATEWAY_GRACE_PERIOD)] == [
         "waiting",
         "no_mark",
     ]
@@ -118,13 +118,13 @@ def test_a_gateway_leaves_a_mark_to_another_program_and_names_it_if_none_is_left
     planner = ReturnPathPlanner(3, {first.uplink.key: 1, second.uplink.key: 2})
 
     def plan(*taken):
-        planner.avoid(dict.fromkeys(taken, "KubeSpan uses fwmark 0x40/0x60"))
+        planner.avoid_numbers(dict.fromkeys(taken, "KubeSpan uses fwmark 0x40/0x60"))
         return [path.number for path in planner.plan(wanted, [each.uplink for each in wanted], 0)]
 
     assert plan(2) == [1, 3]
     assert plan(2, 3) == [1]
-    planner.describe(wanted, "", 0)
-    works, refused = planner.describe(wanted, "", GATEWAY_GRACE_PERIOD)
+    planner.list_statuses(wanted, "", 0)
+    works, refused = planner.list_statuses(wanted, "", GATEWAY_GRACE_PERIOD)
     assert (works.state, works.error, refused.state) == ("active", "", "mark_conflict")
     assert "10.1.0.2/24, because KubeSpan uses fwmark 0x40/0x60" in refused.problem
 
