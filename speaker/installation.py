@@ -67,9 +67,7 @@ class Installation:
 
     @property
     def return_path_file(self) -> Path:
-        """The file in which a speaker notes that it has set up such routing, so that the next one can clean
-        up.
-        """
+        """The file in which a speaker lists its routing rules, so that the next one can remove them."""
         return self.state_dir / f"{self.name}-{self.node}-return-path.json"
 
     def list_other_state_files(self) -> list[Path]:

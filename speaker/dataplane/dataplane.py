@@ -213,9 +213,7 @@ class DataPlane:
             self.l2.refresh_neighbour(ip_to_bytes(address), self._macs.macs(address))
 
     def inform_first(self, name: str) -> AbstractSet[str]:
-        """Return the nodes that would take over the VIPs of the member `name`, so they learn of a failure
-        first.
-        """
+        """Return the nodes that would take over the VIPs of `name`, and must learn of its failure first."""
         return self.ownership.list_successors(name)
 
     def failover_time(self, node: Node) -> float | None:

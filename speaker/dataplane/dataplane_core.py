@@ -98,9 +98,7 @@ _MEMBER_EVENTS: Final = {
 
 
 class DataPlaneCore:
-    """Makes all decisions of the data plane.  It takes events and the time, and yields effects for the
-    driver.
-    """
+    """Takes events and the time, makes all decisions of the data plane, and yields effects."""
 
     def __init__(
         self,
@@ -109,9 +107,7 @@ class DataPlaneCore:
         now: float,
         rng: random.Random,
     ) -> None:
-        """Start without VIPs.  `look_up` returns a member as gossip knows it now; it is None if gossip is
-        disabled.
-        """
+        """Start without VIPs.  `look_up` returns a member as gossip knows it now; None disables gossip."""
         me = settings.node_name
         self._settings, self._has_gossip = settings, look_up is not None
         self.own = OwnState()

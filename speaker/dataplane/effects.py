@@ -65,9 +65,7 @@ class ResolveNode(Struct, frozen=True):
 
 
 class SendSelfCheck(Struct, frozen=True):
-    """Send an ARP request for a VIP, to see which hosts respond.  Call `handle_self_check_sent` if a frame
-    has left.
-    """
+    """Send an ARP request for a VIP, to see who replies.  If it has left, call `handle_self_check_sent`."""
 
     query: Query
 

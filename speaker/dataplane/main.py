@@ -39,8 +39,7 @@ COLLECT_INTERVAL: Final = 30.0
 """Seconds between two garbage collections.  Each takes about a millisecond."""
 
 _LAST_EVENTS: Final = 1000
-"""Largest number of events that are still logged when the speaker stops, so that they do not delay the
-stop."""
+"""Largest number of events that are logged when the speaker stops.  More would delay the stop."""
 
 
 async def serve(

@@ -118,9 +118,7 @@ class DataPlaneState:
         )
 
     def has_older_speaker(self, nodes: Container[str]) -> bool:
-        """Return whether an older speaker runs, which reads other nodes' facts only from annotations, not
-        Leases.
-        """
+        """Return whether an older speaker runs, which reads other nodes' facts from annotations."""
         return any(
             member.needs_annotations and member.name in nodes and member.name != self.hello.node
             for member in self.member_statuses

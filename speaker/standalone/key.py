@@ -14,9 +14,7 @@ from memberlist.wire.keyring import SuccessorKey
 
 
 def derive(content: bytes) -> SuccessorKey:
-    """Return the gossip key for the content of a key file, with the key of earlier versions as its
-    fallback.
-    """
+    """Return the gossip key for a key file's content, with the key of earlier versions as fallback."""
     secret = "\n".join(text_lines(content)).encode(errors="surrogateescape")
     key = SuccessorKey(hashlib.sha256(secret).digest())
     key.second_form = bytes(metallb_key(content))  # the fallback: the first 32 bytes

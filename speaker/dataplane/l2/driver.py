@@ -301,7 +301,6 @@ class Layer2Driver:
             self._node_addresses = addresses
             self._on_addresses(addresses)  # first: the speaker must not respond for them on a new interface
         routes, self.gateways = read_routes()
-        # The interfaces that can announce VIPs: up, not excluded, and no port of a bridge or bond.
         links = self._table.list_usable_links(routes)
         self.lan_links = tuple(link for link in links if link.on_lan)
         self._apply(self.layer2.set_links(links, now))

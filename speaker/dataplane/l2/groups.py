@@ -15,8 +15,7 @@ from typing import Final
 from crier.net.ethernet import multicast_mac
 
 PER_SOCKET: Final = 200
-"""Largest number of memberships of one socket.  The kernel limits their memory (net.core.optmem_max, 20
-KiB)."""
+"""Largest number of memberships of one socket.  `net.core.optmem_max` limits their memory to 20 KiB."""
 
 _SOL_PACKET: Final = 263
 _ADD_MEMBERSHIP, _DROP_MEMBERSHIP = 1, 2

@@ -48,9 +48,7 @@ class LinkFollower:
         self._link_dump_sequence = self._address_dump_sequence = 0
         """Sequence numbers of the requests that are not answered completely; 0 if there is none."""
         self._interrupted = False
-        """True if the kernel has marked the running dump as inconsistent, because something changed
-        meanwhile.
-        """
+        """True if the kernel has marked the running dump as inconsistent, because of a change."""
         self.has_lost_events = False
         """True if a new dump is necessary.  The kernel drops further events, without saying so, until the
         socket is empty.  So call `ask` when all waiting messages have been read."""

@@ -56,9 +56,7 @@ from speaker.ipc.messages import Vip
 from speaker.settings import ConflictPolicy
 
 BATCH_SIZE: Final = 32
-"""Largest number of VIPs that one call decides about.  With the frames to send, a batch takes about a
-millisecond.
-"""
+"""Largest number of VIPs that one call decides about.  With its frames, a batch takes about 1 ms."""
 SUCCESSOR_SAMPLE_SIZE: Final = 128
 """Largest number of VIPs whose next owners are determined in advance.  All of 10,000 would take 25 ms."""
 BPF_READY_TIMEOUT: Final = 5.0
@@ -146,9 +144,7 @@ class Ownership:
         return self._decide_batch(now)
 
     def update_members(self, peers: PeerView, now: float) -> list[Effect]:
-        """Apply the newest state of the peers and their nodes.  If a node has failed, this starts the
-        failover.
-        """
+        """Apply the newest state of the peers.  If a node has failed, this starts the failover."""
         was_away = self.peers.away
         change = self._election.update(peers, now)
         if not change:
@@ -493,9 +489,7 @@ class Ownership:
         return vip is None or self._election.is_witness(vip.entry)
 
     def select_interfaces(self, entries: Sequence[Vip]) -> Interfaces:
-        """Return the interfaces on which this speaker responds, or would respond, for a VIP with these
-        entries.
-        """
+        """Return the interfaces on which this speaker would respond for a VIP with these entries."""
         return self._context.select_interfaces(entries)
 
     def vip_state(self, address: str) -> VipState | None:

@@ -53,9 +53,7 @@ class NewAddresses:
 
 
 def find_first_probe_delay(probing: int) -> float:
-    """Return the seconds until the first probe for an address, while `probing` other addresses are being
-    probed.
-    """
+    """Return the seconds until an address gets its first probe, while `probing` others are being probed."""
     return probing // _GROUP * _GROUP_INTERVAL
 
 

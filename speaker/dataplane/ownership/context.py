@@ -67,9 +67,7 @@ class Context:
             self.gratuitous_timers.set(vip.address, now + RETURN_DELAY)
 
     def is_untried(self, vip: VipState) -> bool:
-        """Return whether the VIP's Services get another address if an ARP probe finds a host with this
-        address.
-        """
+        """Return whether the controller replaces the address if an ARP probe finds another host with it."""
         # `untried`: the controller has just chosen the address.  Without a record, no speaker has used it.
         return vip.record is None and self.probe_interval > 0 and all(entry.untried for entry in vip.entries)
 
@@ -93,9 +91,7 @@ class Context:
         return self.select_interfaces(own or vip.entries)
 
     def select_interfaces(self, entries: Sequence[Vip]) -> Interfaces:
-        """Return the interfaces on which this speaker responds, or would respond, for a VIP with these
-        entries.  None means all interfaces.
-        """
+        """Return the interfaces on which this speaker would respond for these entries; None means all."""
         names: Interfaces = frozenset()
         in_subnet = False  # True if several nodes are in the VIP's subnet
         subnets_on_lan: tuple[str, ...] = ()

@@ -280,9 +280,7 @@ def _resolve_split_brain(vip: VipState, facts: Facts, now: float) -> Decision:
 
 
 def _wins_partition(vip: VipState, facts: Facts, now: float) -> bool:
-    """Return whether a partition separated the record's responder from this speaker, and this side keeps the
-    VIP.
-    """
+    """Return whether this speaker's side of a partition wins against that of the record's responder."""
     # `written_at`: when this speaker last wrote the record.
     was_owner_before = facts.partitioned_at is not None and vip.written_at < facts.partitioned_at
     if facts.side is Side.ALONE:

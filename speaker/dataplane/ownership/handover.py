@@ -39,9 +39,7 @@ before it responds for VIPs.
 """
 
 QUERY_INTERVAL: Final = 0.05
-"""Seconds between the first two ownership queries about a VIP.  The interval doubles up to
-`MAX_QUERY_INTERVAL`.
-"""
+"""Seconds between the first two queries about a VIP.  The interval doubles up to `MAX_QUERY_INTERVAL`."""
 MAX_QUERY_INTERVAL: Final = 1.0
 MIN_QUERY_INTERVAL: Final = 0.02
 """Shortest time in seconds between two ownership queries about a VIP, even if many frames arrive."""

@@ -145,9 +145,7 @@ class Inputs:
             self._timers.replace(vip.address, Defence(sender))
 
     def _resolve_split_brain(self, vip: VipState, phase: Responding, speaker: str | None) -> None:
-        """Settle by gossip which of two speakers responds.  The frame may be forged, so it stops neither
-        speaker.
-        """
+        """Settle by gossip which of two speakers responds.  The frame stops neither: it may be forged."""
         if speaker is None or self._now < phase.replied_at + CONFLICT_INTERVAL:
             return
         if is_legacy(self._election, speaker):

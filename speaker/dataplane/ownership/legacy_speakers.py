@@ -85,8 +85,6 @@ def _list_unqueried(election: OwnerElection, vip: VipState) -> frozenset[str]:
 
 
 def find_handover_timeout(election: OwnerElection, successor: str, now: float) -> float:
-    """Return the seconds after which a handover ends if the successor ignores queries.  Otherwise both would
-    respond.
-    """
+    """Return the seconds after which a handover ends if the successor never replies to queries."""
     # A speaker that has just started is reachable before it responds for VIPs.
     return RETURN_TIMEOUT if election.was_missing_recently(successor, now) else HANDOVER_TIMEOUT

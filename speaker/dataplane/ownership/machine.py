@@ -369,9 +369,7 @@ class Actions:
         self.write_next_record(step.vip, step.decision.owner, step.decision.owner)
 
     def broadcast_record(self, step: Step) -> None:
-        """Send the record to all peers, as the loser of a split brain.  The winner then repeats its
-        gratuitous ARP.
-        """
+        """Broadcast the record after losing a split brain, so that the winner repeats its gratuitous ARP."""
         self._context.retransmitter.broadcast(step.vip.address, self._now, self._effects)
 
     def write_next_record(self, vip: VipState, node: str, speaker: str, *, was_alone: bool = False) -> None:

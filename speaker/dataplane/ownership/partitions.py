@@ -50,9 +50,7 @@ class _Change(NamedTuple):
 
 
 def is_on_lan(replying: Iterable[str], interfaces: Interfaces) -> bool:
-    """Return whether a kernel that replies on the interfaces `replying` is on the LAN of a VIP with
-    `interfaces`.
-    """
+    """Return whether one of the interfaces on which a kernel is `replying` is among a VIP's `interfaces`."""
     return any(is_selected(name, interfaces) for name in replying)
 
 

@@ -91,9 +91,7 @@ class PeerProtocol:
                 return []
 
     def apply_member_changes(self, now: float) -> list[Effect]:
-        """Let `Ownership` decide again if members have changed.  This starts the failover of a dead node's
-        VIPs.
-        """
+        """Let `Ownership` decide again if members have changed.  This starts a dead node's failover."""
         if not self._peers.is_outdated:
             return []
         return self._ownership.update_members(self._peers.refresh(now), now)
@@ -164,9 +162,7 @@ class PeerProtocol:
     # ------------------------------------------------------------------------------------- push/pull
 
     def get_state(self, *, join: bool) -> bytes:
-        """Encode the records and the away nodes for a push/pull.  `join`: True if either speaker has just
-        started.
-        """
+        """Encode the records and the away nodes for a push/pull.  `join`: a speaker has just started."""
         records: dict[bytes, Record] = {}
         if join or len(self.vip_text_by_bytes) <= MAX_PUSH_PULL_VIPS:
             records = {ip_to_bytes(address): record for address, record in self._ownership.records()}

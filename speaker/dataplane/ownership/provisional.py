@@ -24,9 +24,7 @@ MAX_WAIT: Final = 3.0
 
 
 def find_reading_interval(silence: float) -> float:
-    """Return the seconds until the next reading of a frame counter that has not changed for `silence`
-    seconds.
-    """
+    """Return the seconds until the frame counter is read again, after `silence` seconds without a frame."""
     return min(max(silence / 8, INTERVAL), MAX_INTERVAL)
 
 

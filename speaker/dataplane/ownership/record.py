@@ -27,9 +27,7 @@ _Count = Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)]
 
 
 class Record(msgspec.Struct, frozen=True, order=True, gc=False):
-    """Says which node owns a VIP, and which speaker responds for it.  Records compare by their fields, in
-    this order.
-    """
+    """Says which node owns a VIP, and which speaker responds for it.  Records compare field by field."""
 
     version: int
     """Grows by one with each change, like the term of an election."""
@@ -74,9 +72,7 @@ def group_records(records: Mapping[bytes, Record]) -> tuple[RecordGroup, ...]:
 
 
 def ungroup_records(groups: Iterable[RecordGroup], unix_time: float) -> Iterator[tuple[bytes, Record]]:
-    """Yield the packed address and the record of each VIP.  Skip invalid addresses and versions that are too
-    high.
-    """
+    """Yield the packed address and the record of each VIP, except invalid addresses and absurd versions."""
     highest = VERSION_LIMIT_BASE + int(1000 * unix_time)
     for one in groups:
         for address, version in one.vips:

@@ -28,8 +28,7 @@ class TimerQueue:
     def __init__(self) -> None:
         self._times: dict[str, float] = {}
         self._heap: list[tuple[float, str]] = []
-        """Also has outdated entries, whose time differs from that in `_times`.  `next_deadline` drops
-        them."""
+        """Also has outdated entries, whose time differs from `_times`.  `next_deadline` drops them."""
 
     def __contains__(self, key: str) -> bool:
         return key in self._times

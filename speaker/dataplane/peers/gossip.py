@@ -51,8 +51,7 @@ The list comes only when this speaker connects to a seed.  It never does if all 
 MAX_STATES: Final = 16
 """Largest number of lists of records that wait to be read."""
 UPDATE_TIMEOUT: Final = 0.1
-"""Longest time in seconds to wait until gossip has sent new metadata.  After that, newer metadata may replace
-it."""
+"""Longest time in seconds to wait until gossip has sent new metadata, before newer metadata replaces it."""
 
 
 class Hooks(Protocol):

@@ -31,8 +31,7 @@ sees the next key first, and skips this one.
 FORGET_AFTER: Final = 720.0
 """Seconds for which a replaced key is still accepted."""
 MAX_RETIRED: Final = 8
-"""Largest number of replaced keys that are accepted at the same time, for a Secret that changes again and
-again."""
+"""Largest number of replaced keys that are accepted at the same time, if the Secret keeps changing."""
 
 
 class Rotation:

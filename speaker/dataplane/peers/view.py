@@ -187,9 +187,7 @@ class Peers:
         return node
 
     def _store(self, name: str, metadata: MemberMetadata, abilities: Ability | None) -> None:
-        """Index a member's metadata.  `abilities` None: it is not one of Crier's speakers, or gossip forgot
-        it.
-        """
+        """Index a member's metadata.  `abilities` is None for other programs and for forgotten members."""
         _set_or_remove(self._abilities, name, abilities)
         _set_or_remove(self._unable, name, frozenset(metadata.unable) or None)
         _set_or_remove(self._unheard, name, metadata.unheard or None)

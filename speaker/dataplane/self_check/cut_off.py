@@ -57,9 +57,7 @@ class _Suspicion(Struct):
 
 
 class _Retest(Struct):
-    """The last queries of a node that is cut off: when they were requested, and for which VIPs of other
-    nodes.
-    """
+    """When a node that is cut off has requested its last queries, and for which VIPs of other nodes."""
 
     at: float
     addresses: tuple[str, ...] = ()

@@ -279,9 +279,7 @@ class VipMonitor:
         return bool(history.answered_by) and mac not in history.answered_by
 
     def _evaluate(self, open_query: _OpenQuery, now: float, findings: list[Finding]) -> None:
-        """Update a VIP's history with one query.  Schedule a recheck of a new fault, or report a confirmed
-        change.
-        """
+        """Add a query to the VIP's history.  Recheck a new fault, or report a confirmed change."""
         query, replies = open_query.query, open_query.replies
         address, owner = query.address, query.owner
         result = self._result(query, replies)

@@ -108,9 +108,7 @@ class PortBlockClaimer:
         self._unpropagated = NewBlocks()
         """The held blocks that some other node may not know yet."""
         self._may_have_flows: Blocks = claim.held
-        """The blocks that must not be released: the last scan has found flows in them, or they were used
-        since.
-        """
+        """The blocks that must not be released: they had flows in the last scan, or were used since."""
         self._used_since_scan: Blocks = 0
         """All blocks that new flows could get since the last scan began, which that scan may have missed."""
         self._catch_all_seen_at = math.inf

@@ -29,9 +29,7 @@ from speaker.features.egress.rules import SnatPlan
 MAX_DELETIONS: Final = 4096
 """Limit for one sweep, and for the flows whose deletions are remembered."""
 MAX_TRIES: Final = 3
-"""A flow that is stale again after this many deletions is left alone.  Other NAT rules or fwmarks decide its
-source.
-"""
+"""A flow that is stale again after this many deletions stays: other NAT rules or fwmarks set its source."""
 
 
 class WrittenPlan(NamedTuple):

@@ -16,9 +16,7 @@ from typing import Final
 from speaker.features.persistence.plan import ServiceOnNode
 
 READY_TIMEOUT: Final = 5.0
-"""Seconds after which an endpoint counts as ready without a response, because a firewall may block the
-port.
-"""
+"""Seconds after which an endpoint counts as ready without a response.  A firewall may block the port."""
 
 
 class NewEndpoints:

@@ -48,9 +48,7 @@ class Attachments:
         self._open_hook: Callable[[int, Direction], Hook] = Tcx if use_tcx else ClassicTc
         self.ids = frozenset(program.id for copy in copies for program in copy)
         self.has_foreign_egress: dict[int, bool] = {}
-        """For each interface: True if another program may change outgoing frames after Crier's has seen
-        them.
-        """
+        """For each interface: True if another program may change outgoing frames after Crier's."""
 
     def put_first(self, interface: int) -> Position:
         """Attach the program, or move it to the front.  Raises OSError."""

@@ -24,9 +24,7 @@ from speaker.features.persistence.kernel.layout import Block, BlockKey, Bound, S
 from speaker.features.persistence.kernel.node_ids import NO_NODE, node_id
 
 SIZES: Final = (1024, 256, 64, 16)
-"""The possible numbers of rows in a table.  With 1024, the shares of three equal nodes differ by 7 % at
-most.
-"""
+"""The possible numbers of rows in a table.  With 1024, three equal nodes differ by at most 7 %."""
 MAX_ELEMENTS: Final = 1 << 18
 """Largest number of rows of all tables together, unless all have the smallest size."""
 MAX_BLOCKS: Final = 32768
@@ -75,9 +73,7 @@ class Tables:
     def __init__(self) -> None:
         self.of_ports: dict[Port, Table] = {}
         self.nodes_losing_rows: set[bytes] = set()
-        """The nodes that have lost a row with the last change, but still serve that row's open
-        connections.
-        """
+        """The nodes that have lost a row with the last change, but still serve its open connections."""
         self._blocks: dict[Table, Entries] = {}
         """The entries of the map `shares` for each table.  One entry, a *block*, holds 16 rows."""
         self._first_nodes: dict[Table, list[bytes]] = {}
