@@ -206,10 +206,8 @@ class DataPlaneCore:
         keeps its traffic: peers stand in, and respond with this node's MAC address.  In that case this
         speaker does not leave gossip, so that its peers treat it as after a crash.
         """
-        node_stays = (
-            self.peers.away_nodes.are_stand_ins_possible
-            and self._settings.node_name not in self.peers.leaving
-        )
+        is_leaving = self._settings.node_name in self.peers.leaving
+        node_stays = self.peers.away_nodes.are_stand_ins_possible and not is_leaving
         self.own.stopping, self.leaves_gossip = node_stays, not node_stays
         yield from self._publish_metadata(now)
         yield from self._emit(self.ownership.leave(now, node_stays=node_stays), now)

@@ -97,10 +97,8 @@ class DecodedState:
 
     def add(self, vip: Vip, address: bytes, node: str) -> None:
         """Add an entry with candidates.  `node`: the name of this node.  Raises MessageError."""
-        if self.vip_text_by_bytes.setdefault(address, vip.address) != vip.address:
-            raise MessageError(
-                f"vips: {vip.address!r} and {self.vip_text_by_bytes[address]!r} are the same address"
-            )
+        if (known := self.vip_text_by_bytes.setdefault(address, vip.address)) != vip.address:
+            raise MessageError(f"vips: {vip.address!r} and {known!r} are the same address")
         self.entries[vip.address] = (*self.entries.get(vip.address, ()), vip)
         kind = _VipKind.of(vip, address, node)
         count, example = self.kinds.get(kind, (0, vip))

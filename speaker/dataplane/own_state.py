@@ -52,12 +52,9 @@ class OwnState:
         subnets = self.interfaces.subnets
         by_network = [by_version for state in self.network_ids for by_version in state.values()]
         examples = [vip for by_version in by_network for vip in by_version.values()]
-        # One example stands for all VIPs of a network.  `failed`: its interfaces do not work.  `missing`:
-        # this node has none of the interfaces that its L2Advertisements name.
+        # One example stands for all VIPs of a network.
         failed = {vip.network_id for vip in examples if self.interfaces.has_failed(vip, now)}
-        missing = {
-            vip.network_id for vip in examples if subnets.lacks_all_named_interfaces(vip.interfaces)
-        } - failed
+        missing = {vip.network_id for vip in examples if subnets.lacks_all_named_interfaces(vip.interfaces)}
         ipv4 = {name: ip_to_bytes(text) for text, name in self.addresses.items() if ":" not in text}
         # While this speaker is down, a peer responds with the node's first MAC address in each subnet.
         preferred = {names[0] for names in subnets.interfaces.values()}
@@ -68,7 +65,7 @@ class OwnState:
             # The failed network IDs; inverted if they are too many.
             unable=member_metadata.list_unable(failed, {vip.network_id for vip in examples}),
             addresses=tuple(macs.values())[: member_metadata.MAX_MACS],
-            missing=tuple(sorted(missing))[: member_metadata.MAX_MISSING],
+            missing=tuple(sorted(missing - failed))[: member_metadata.MAX_MISSING],
             stopping=self.stopping,
             ranks=self.ranks,
             bid=self.bid,

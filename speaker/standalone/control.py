@@ -248,9 +248,8 @@ class Standalone:
         assert self.dataplane.gossip is not None
         for node in self.dataplane.gossip.nodes():
             if node.name != self._node:
-                yield Machine(
-                    node.name, dict(member_metadata.decode_or_default(node.meta).ranks), node.reachable
-                )
+                ranks = dict(member_metadata.decode_or_default(node.meta).ranks)
+                yield Machine(node.name, ranks, node.reachable)
 
     def _remember_majority(self) -> None:
         try:

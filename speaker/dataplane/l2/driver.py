@@ -223,7 +223,7 @@ class Layer2Driver:
         `address`, `macs`: that node's IP address and its last known MAC addresses.
         """
         if len(address) != IPV4:
-            self.resolve(address, None)
+            self.resolve(address, interfaces=None)
             return
         for sockets in self._sockets.values():
             for mac in macs:
@@ -244,9 +244,8 @@ class Layer2Driver:
 
         Frames that do not fit into a socket's buffer wait for the next call.
         """
-        self._unsent.extend(
-            self.layer2.pop_due_gratuitous(trio.current_time(), MAX_SENDS - len(self._unsent))
-        )
+        room = MAX_SENDS - len(self._unsent)
+        self._unsent.extend(self.layer2.pop_due_gratuitous(trio.current_time(), limit=room))
         count = len(self._unsent)
         with contextlib.suppress(Full):
             while self._unsent:

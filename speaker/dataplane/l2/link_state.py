@@ -32,10 +32,8 @@ class LinkState(msgspec.Struct, frozen=True):
         An interface works if it has a carrier, and for IPv6 also a link-local address.  After a failure, it
         must have had them for a second.
         """
-        address, names = (
-            ip_to_bytes(vip.address),
-            None if vip.interfaces is None else frozenset(vip.interfaces),
-        )
+        address = ip_to_bytes(vip.address)
+        names = None if vip.interfaces is None else frozenset(vip.interfaces)
         if vip.in_subnet:
             return not self.subnets.has_working_interface(address, names, parse_subnets(vip.subnets))
         # A node reports a failure to its peers for all VIPs with the same `network_id`, a hash of their

@@ -235,9 +235,8 @@ class Ownership:
         # address, so repeat the gratuitous ARP.
         # `Owned` is the *phase* of the VIP's state machine in which this node owns the VIP and responds.
         interfaces = vip.phase.interfaces if isinstance(vip.phase, Owned) else None
-        if record.speaker in (sender, self.me) and self._election.was_missing_recently(
-            sender, now, interfaces
-        ):
+        names_sender_or_me = record.speaker in (sender, self.me)
+        if names_sender_or_me and self._election.was_missing_recently(sender, now, interfaces):
             self._context.schedule_gratuitous(vip, now)
         # The sender may still respond, because it has missed the newer record.
         is_outdated = record < (vip.record or NO_RECORD)
@@ -373,7 +372,7 @@ class Ownership:
         self._context.retransmitter.tick(now, effects, BATCH_SIZE)
         if not effects:  # repeated gratuitous ARP is less urgent than all of the above
             again = self._context.gratuitous_timers.pop_due(now, BATCH_SIZE)
-            effects += [RepeatGratuitous(address, None) for address in again if self.owns(address)]
+            effects += [RepeatGratuitous(address, rounds=None) for address in again if self.owns(address)]
         return effects
 
     def next_deadline(self) -> float:

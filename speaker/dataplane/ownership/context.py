@@ -100,7 +100,5 @@ class Context:
             in_subnet = in_subnet or entry.in_subnet
             subnets_on_lan = subnets_on_lan or entry.subnets
         # If an L2Advertisement names no interfaces, the subnets decide.
-        lan = parse_subnets(subnets_on_lan)
-        return self.subnets.select_interfaces(
-            ip_to_bytes(entries[0].address), names, in_subnet=in_subnet, lan=lan
-        )
+        address, lan = ip_to_bytes(entries[0].address), parse_subnets(subnets_on_lan)
+        return self.subnets.select_interfaces(address, names, in_subnet=in_subnet, lan=lan)

@@ -343,11 +343,8 @@ def collect_facts(context: Context, vip: VipState, now: float) -> Facts:
         if vip.is_responding or (facts.may_start and not facts.responder_runs):
             _add_partition(facts, context, vip, now)
     # A speaker that has just started waits for records, if another candidate runs that could send one.
-    if (
-        facts.may_start
-        and now < context.awaits_records_until
-        and any(election.list_able_to_respond(vip.entry, me))
-    ):
+    has_just_started = facts.may_start and now < context.awaits_records_until
+    if has_just_started and any(election.list_able_to_respond(vip.entry, without=me)):
         facts.awaits_records_until = context.awaits_records_until
     return facts
 
@@ -358,9 +355,8 @@ def _add_election(facts: Facts, context: Context, vip: VipState, desired_node: s
     facts.desired_node = desired_node
     if desired_node is not None and desired_node in election.peers.away:
         facts.desired_node_is_away = True
-        facts.desired_node_is_on_lan = election.reaches_on_lan(
-            desired_node, vip.entry, context.select_own_interfaces(vip)
-        )
+        interfaces = context.select_own_interfaces(vip)
+        facts.desired_node_is_on_lan = election.reaches_on_lan(desired_node, vip.entry, interfaces)
     desired_node_runs = desired_node is not None and election.can_respond(desired_node, vip.entry)
     facts.first_speaker = desired_node if desired_node_runs else election.find_speaker(vip.entry)
     if election.has_gossip:
@@ -390,9 +386,8 @@ def _add_partition(facts: Facts, context: Context, vip: VipState, now: float) ->
     reaches_no_peer = len(election.peers.reachable or ()) == 1  # `reachable` includes this speaker
     if rival is None and not was_alone and not reaches_no_peer:
         return
-    interfaces = (
-        vip.phase.interfaces if isinstance(vip.phase, Responding) else context.select_own_interfaces(vip)
-    )
+    phase = vip.phase
+    interfaces = phase.interfaces if isinstance(phase, Responding) else context.select_own_interfaces(vip)
     # The keys of `abilities` are all known speakers.  `sides.known` counts both sides of the partition.
     sides = election.history.count_side(election.peers.abilities, rival, interfaces, now)
     facts.side = sides.side

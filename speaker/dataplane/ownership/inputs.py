@@ -176,12 +176,8 @@ class Inputs:
                 # The peer has missed the record, and would repeat its query forever.
                 self._actions.send_record(vip, query.speaker)
             return
-        # `InUse`: the ARP probes have found another host with the address.
-        if (
-            query.wants_to_start
-            or isinstance(vip.phase, InUse)
-            or not self._context.may_start_responding(vip)
-        ):
+        other_host_has_it = isinstance(vip.phase, InUse)
+        if query.wants_to_start or other_host_has_it or not self._context.may_start_responding(vip):
             return
         # Accept only if this speaker elects itself, too.  If both knew different candidates, the VIP would
         # move back and forth.  But a node that is cordoned or shuts down may choose any successor that is

@@ -289,9 +289,8 @@ class Actions:
         ignores_queries = successor is not None and legacy_speakers.ignores_queries(self._election, successor)
         if successor is not None and ignores_queries:
             # MetalLB's speaker never confirms, so only a timeout or its ARP reply ends the handover.
-            timeout = min(
-                timeout, legacy_speakers.find_handover_timeout(self._election, successor, self._now)
-            )
+            legacy_timeout = legacy_speakers.find_handover_timeout(self._election, successor, self._now)
+            timeout = min(timeout, legacy_timeout)
         elif successor is not None and not legacy_speakers.is_legacy(self._election, successor):
             self.send_record(vip, successor)  # the successor must write a higher record
         phase.successor, phase.queries = successor, PendingQueries(step.decision.queried, self._now + timeout)
@@ -317,9 +316,8 @@ class Actions:
         """Remember the node from which this node takes the VIP in a failover."""
         vip, node = step.vip, step.facts.record.node
         assert isinstance(vip.phase, Responding)
-        if node not in ("", self._me) and not self._election.reaches_on_lan(
-            node, vip.entry, vip.phase.interfaces
-        ):
+        is_other_node = node not in ("", self._me)
+        if is_other_node and not self._election.reaches_on_lan(node, vip.entry, vip.phase.interfaces):
             vip.taken_from = node
             self._election.note_takeover(vip.address, node, vip.phase.interfaces, self._now)
 
@@ -337,9 +335,8 @@ class Actions:
 
     def write_record(self, step: Step) -> None:
         """Write a record with this speaker as the responder."""
-        self.write_next_record(
-            step.vip, step.vip.stand_in_for or self._me, self._me, was_alone=_is_lone_owner(step)
-        )
+        owner = step.vip.stand_in_for or self._me
+        self.write_next_record(step.vip, owner, speaker=self._me, was_alone=_is_lone_owner(step))
 
     def reassert_record(self, step: Step) -> None:
         """Outbid the record of a second responder, the *rival*, and win its clients back."""
@@ -347,7 +344,7 @@ class Actions:
         if step.facts.record.speaker != self._me:
             step.vip.reasserted_at = self._now
             # None: as many frames as after a takeover.
-            self._effects.append(RepeatGratuitous(step.vip.address, None))
+            self._effects.append(RepeatGratuitous(step.vip.address, rounds=None))
 
     def mark_record_alone(self, step: Step) -> None:
         """Note in the record that this speaker is alone.  It may have lost its last peer only now."""
@@ -361,7 +358,7 @@ class Actions:
         """
         if step.vip.address not in self._context.node_addresses:
             node = step.facts.record.node
-            self.write_next_record(step.vip, node if node != self._me else "", "")
+            self.write_next_record(step.vip, node if node != self._me else "", speaker="")
 
     def assign_owner(self, step: Step) -> None:
         """Write the record on behalf of the speaker that the decision names as owner."""

@@ -149,10 +149,8 @@ class PeerProtocol:
     def _handle_records(
         self, records: Iterable[tuple[bytes, Record]], sender: str | None, now: float
     ) -> list[Effect]:
-        named = (
-            (self.vip_text_by_bytes.get(address) or str(ip_address(address)), each)
-            for address, each in records
-        )
+        texts = self.vip_text_by_bytes
+        named = ((texts.get(address) or str(ip_address(address)), each) for address, each in records)
         return self._ownership.handle_records(named, now, sender)
 
     def _to_texts(self, addresses: Iterable[bytes]) -> list[str]:
@@ -166,9 +164,8 @@ class PeerProtocol:
         records: dict[bytes, Record] = {}
         if join or len(self.vip_text_by_bytes) <= MAX_PUSH_PULL_VIPS:
             records = {ip_to_bytes(address): record for address, record in self._ownership.records()}
-        return messages.encode(
-            messages.Records("", group_records(records), self._list_away(self._peers.view.away))
-        )
+        away = self._list_away(self._peers.view.away)
+        return messages.encode(messages.Records(sender="", groups=group_records(records), away=away))
 
     def merge_state(
         self, state: bytes, clock: Callable[[], float], unix_time: float
@@ -203,13 +200,12 @@ class PeerProtocol:
                 case QueryPredecessor(address, speaker):
                     queries.setdefault((speaker, True), []).append(ip_to_bytes(address))
                 case SendRecord(address, speaker):
-                    records_to_send.setdefault(speaker, {})[ip_to_bytes(address)] = self._ownership.record(
-                        address
-                    )
+                    record = self._ownership.record(address)
+                    records_to_send.setdefault(speaker, {})[ip_to_bytes(address)] = record
                 case SendGossip():
                     encoded_messages.append(effect)
-                # The third field is the away node whose MAC address the replies contain, or None.
-                case StartResponding(_, _, away) if away:
+                # This speaker starts proxy ARP for an away node, so it must notice that node's failure soon.
+                case StartResponding(stand_in_for=away) if away:
                     self._peers.away_nodes.ping_at_full_rate(away, now)
                     yield effect
                 case _:
@@ -246,12 +242,8 @@ class PeerProtocol:
         if owner not in self._peers.view.away:
             return []
         self._peers.mark_failed(owner)
-        return [
-            _send(
-                sorted(self._peers.away_nodes.running_speakers - {self._me}),
-                messages.AwayNodeUnreachable(owner),
-            )
-        ]
+        running_peers = sorted(self._peers.away_nodes.running_speakers - {self._me})
+        return [_send(running_peers, messages.AwayNodeUnreachable(owner))]
 
 
 def _send(speakers: Collection[str], message: messages.PeerMessage) -> SendGossip:

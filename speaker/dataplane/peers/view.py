@@ -249,11 +249,10 @@ class Peers:
             del self._macs[name]
         for name, macs in away.items():
             self._macs.setdefault(name, MemberMacs(name, "", tuple(macs.values())))
-        # The first three fields: the reachable speakers, each node's failed networks, and the away nodes.
         return PeerView(
-            running,
-            unable,
-            frozenset(away),
+            reachable=running,
+            unable=unable,
+            away=frozenset(away),
             without_kube_proxy=without_kube_proxy,
             kube_proxy_failed=without_kube_proxy & self._speakers_by_ability[Ability.KUBE_PROXY_FAILED],
             unheard=to_node_network_pairs(self._unheard.items()),

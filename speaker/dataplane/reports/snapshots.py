@@ -267,19 +267,20 @@ class StatusReports:
         # `joined`: this speaker may respond for VIPs.  It may know all members earlier, while it waits for
         # its BPF program.
         complete = joined or self._own.knows_members
-        return Members(
-            members, joined, complete, macs, problem, peers.connectivity, peers.list_shutting_down()
-        )
+        shutting_down = peers.list_shutting_down()
+        return Members(members, joined, complete, macs, problem, peers.connectivity, shutting_down)
 
     async def _addresses(self) -> NodeAddresses:
         addresses = (InterfaceAddress(address, name) for address, name in self._own.addresses.items())
         subnets = (InterfaceSubnet(str(subnet), name) for subnet, name in self.subnets)
+        default_gateways = sorted(each.address for each in self._gateways if each.is_default)
+        other_gateways = sorted(each.address for each in self._gateways if not each.is_default)
         return NodeAddresses(
-            tuple(sorted(addresses)[:MAX_NODE_ADDRESSES]),
-            tuple(sorted(subnets)[:MAX_NODE_SUBNETS]),
-            self.links,
-            tuple(sorted(each.address for each in self._gateways if each.is_default)[:MAX_NODE_ADDRESSES]),
-            tuple(sorted(each.address for each in self._gateways if not each.is_default)[:MAX_NODE_SUBNETS]),
+            addresses=tuple(sorted(addresses)[:MAX_NODE_ADDRESSES]),
+            subnets=tuple(sorted(subnets)[:MAX_NODE_SUBNETS]),
+            links=self.links,
+            default_gateways=tuple(default_gateways[:MAX_NODE_ADDRESSES]),
+            gateways=tuple(other_gateways[:MAX_NODE_SUBNETS]),
         )
 
     async def _vips(self) -> VipChanges | EncodedVipStatuses:
@@ -304,9 +305,8 @@ class StatusReports:
         """Return the VIPs whose counters or query results have changed, or all VIPs if these are many."""
         if len(self._l2.vips_with_new_counts) + len(self._newly_checked_vips) > _BATCH_SIZE:
             return await self._all_vips()
-        changed = self._newly_checked_vips | {
-            str(ip_address(address)) for address in self._l2.vips_with_new_counts
-        }
+        with_new_counts = {str(ip_address(address)) for address in self._l2.vips_with_new_counts}
+        changed = self._newly_checked_vips | with_new_counts
         self._l2.vips_with_new_counts.clear()
         self._newly_checked_vips.clear()
         return self._vip_report.make_changes(changed)

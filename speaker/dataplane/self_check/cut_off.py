@@ -172,10 +172,8 @@ class CutOffTest:
             has_room = len(self._retests) < MAX_FAULTY_NETWORKS
             # `may_give_up`: more than half of the speakers would still serve this LAN.
             is_allowed = has_room and may_give_up(self._ownership.me, network_id, speakers, given_up_by_node)
-            is_refuted = (
-                self._find_replying_vip(suspicion.comparison_vips, suspicion.since) != ""
-            )  # condition 3
-            if is_refuted or now >= suspicion.since + SUSPICION_TIMEOUT:
+            other_vip_replies = self._find_replying_vip(suspicion.comparison_vips, suspicion.since) != ""
+            if other_vip_replies or now >= suspicion.since + SUSPICION_TIMEOUT:
                 del self._suspicions[network_id]
             elif is_allowed and _is_proven(suspicion, now):
                 del self._suspicions[network_id]

@@ -79,8 +79,8 @@ class BgpFailover(Feature):
         self._has_plan = True
         self._update()
         warnings = {(peer.uid, why): peer for peer in objects if (why := self._explain_no_effect(peer))}
-        for key in warnings.keys() - self._warned:
-            self._warn(warnings[key], key[1])
+        for uid, why in warnings.keys() - self._warned:
+            self._warn(warnings[uid, why], why)
         self._warned = set(warnings)
 
     def handle_members(self) -> None:
@@ -113,9 +113,8 @@ class BgpFailover(Feature):
             if not dataplane.knows_members:
                 # The first metadata must say that this speaker is ready, or the others would drop their MED.
                 if dataplane.members is not None and self._publisher.published.peers != peers:
-                    self._publisher.publish_if_due(
-                        MedBid(peers, dataplane.own_med_bid.med or FIRST_MED), {}, now
-                    )
+                    first_bid = MedBid(peers, dataplane.own_med_bid.med or FIRST_MED)
+                    self._publisher.publish_if_due(first_bid, speakers={}, now=now)
                     context.send(PublishBid(self._publisher.published))
                 return
             self._bidder = Bidder(dataplane.own_med_bid)

@@ -69,11 +69,8 @@ def _list_doubts(
     vip_subnet = next(iter(on_link.values()), None)
     for destination in list_destinations(source.request, address.version):
         for subnet, name in boundary.subnets:
-            if (
-                subnet not in on_link.values()
-                and subnet.version == address.version
-                and subnet.overlaps(destination)
-            ):
+            is_other_subnet = subnet.version == address.version and subnet not in on_link.values()
+            if is_other_subnet and subnet.overlaps(destination):
                 # Of two networks that overlap, the one with the longer prefix is their intersection.
                 common = max(subnet, destination, key=lambda each: each.prefixlen)
                 yield DoubtfulNetwork(

@@ -262,12 +262,12 @@ class ReplyEvidence:
             each.server: _find_network(each.server, known) for each in (*successes, *history.failures)
         }
         return ReplyVerdict(
-            max((*history.replies.values(), *history.traffic.values()), default=None),
-            tuple(sorted({networks[each.server] for each in successes}, key=str)),
-            _list_servers(history.failures),
-            tuple(_FaultFinder(history, networks, doubtful_hosts).find()),
-            history.connections,
-            frozenset(networks[each.server] for each in successes if each.protocol == IPPROTO_TCP),
+            replied_at=max((*history.replies.values(), *history.traffic.values()), default=None),
+            replying=tuple(sorted({networks[each.server] for each in successes}, key=str)),
+            unreplied=_list_servers(history.failures),
+            faults=tuple(_FaultFinder(history, networks, doubtful_hosts).find()),
+            connections=history.connections,
+            with_handshakes=frozenset(networks[to.server] for to in successes if to.protocol == IPPROTO_TCP),
         )
 
 

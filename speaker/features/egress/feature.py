@@ -128,8 +128,8 @@ class Egress(Feature):
         self._boundary_tracker = BoundaryTracker()
         self._unready_senders = UnreadySenders()
         self._restarting = RestartingSpeakers()
-        self._lan_addresses: tuple[NodeAddresses | None, str] = None, ""
-        """The interfaces that were read last, and the resulting annotation with this node's LAN addresses."""
+        self._last_interfaces: NodeAddresses | None = None
+        self._lan_addresses_annotation = ""
         self._schedule = ScanSchedule()
         self._stale_flows = StaleFlows()
         self._exhausted_ports = ExhaustedPorts()
@@ -222,7 +222,7 @@ class Egress(Feature):
             self._monitor.reset_if_idle()
             now = trio.current_time()
             planner.update_ports(self._find_dead(), now, self._find_restarting(now))
-            self._claims.publish(planner.describe_claims(), self._lan_addresses[1])
+            self._claims.publish(planner.describe_claims(), self._lan_addresses_annotation)
 
     def _update_steering(self) -> None:
         """Update the BPF maps.  Call it after writing the table, for which a new pod waits."""
@@ -240,8 +240,9 @@ class Egress(Feature):
         return self._restarting.update(members.members, now)
 
     async def _read_lan_addresses(self) -> None:
-        if (own := self._dataplane.addresses) is not None and own != self._lan_addresses[0]:
-            self._lan_addresses = own, await trio.to_thread.run_sync(describe_lan_addresses, own)
+        if (own := self._dataplane.addresses) is not None and own != self._last_interfaces:
+            self._lan_addresses_annotation = await trio.to_thread.run_sync(describe_lan_addresses, own)
+            self._last_interfaces = own
 
     # ---------------------------------------------------------------------------------------------- the table
 

@@ -51,10 +51,8 @@ def add_gateway_marks(table: Table, wanted: SnatPlan, paths: Sequence[ReturnPath
     )
     # A flow with DNAT is for a Service, and gets neither SNAT nor a mark.
     chains["new-flow"] = (nft.ct_status_dnat() + nft.ACCEPT,)
-    path_by_vip = {
-        address: find_gateway_path(address, paths)
-        for address in {each.address for each in wanted.pod_snats.values()}
-    }
+    vips = {each.address for each in wanted.pod_snats.values()}
+    path_by_vip = {vip: find_gateway_path(vip, paths) for vip in vips}
     for version, family in FAMILIES.items():
         pods = set()
         for pod, pod_snat in wanted.pod_snats.items():

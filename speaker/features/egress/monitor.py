@@ -153,34 +153,33 @@ class EgressMonitor:
     def _read_state(self, kernel_error: str, doubts: Mapping[str, tuple[DoubtfulNetwork, ...]]) -> NodeState:
         planner, manager = self._planner, self._manager
         running = [each for each in self._dataplane.member_statuses if each.reachable]
+        # Without a working local BPF program, no test frame returns from any node.
+        running_names = (each.name for each in running)
+        unreached = manager.paths.find_unreached_nodes() if manager.is_program_working else running_names
         return NodeState(
             self._node,
-            planner.ports.keys(),
-            {each.address: each.owner for each in self._dataplane.vip_statuses if each.owner},
-            # The nodes that cannot forward replies here, because no test frame returns from them.  That is
-            # all nodes if the local BPF program does not work.
-            set(manager.paths.find_unreached_nodes())
-            if manager.is_program_working
-            else {each.name for each in running},
-            # The nodes that forward no replies: they lack the BPF program (`keeps`), or `--egress`.
-            {each.name for each in running if not each.keeps or each.name not in planner.claims.nodes},
-            kernel_error,
-            self._bypassing,
-            self._verdicts,
-            doubts,
-            self._exhausted.recent,
+            with_ports=planner.ports.keys(),
+            owners={each.address: each.owner for each in self._dataplane.vip_statuses if each.owner},
+            unreached=set(unreached),
+            # These nodes lack the BPF program (`keeps`), or `--egress`.
+            not_forwarding={m.name for m in running if not m.keeps or m.name not in planner.claims.nodes},
+            kernel_error=kernel_error,
+            bypassing=self._bypassing,
+            verdicts=self._verdicts,
+            doubts=doubts,
+            exhausted=self._exhausted.recent,
         )
 
     def list_facts(self, *, has_table: bool) -> report.Facts:
         planner = self._planner
         return report.Facts(
-            planner.pods,
-            planner.ports if has_table else {},
-            {address: each.used_ports for address, each in planner.claimers.items()},
-            self._problems.of_services,
-            self._verdicts,
-            self._exhausted.drops,
-            time.monotonic(),
+            pods=planner.pods,
+            ports=planner.ports if has_table else {},
+            used_ports={address: each.used_ports for address, each in planner.claimers.items()},
+            problems=self._problems.of_services,
+            verdicts=self._verdicts,
+            exhaustion_drops=self._exhausted.drops,
+            now=time.monotonic(),
         )
 
 

@@ -143,14 +143,13 @@ class EgressPlanner:
         return any(each.with_snat for each in self.pods.of_services.values())
 
     def plan_snat(self, boundary: ClusterBoundary) -> SnatPlan:
-        pods = self.pods
         return SnatPlan(
-            self.pod_snats,
-            pods.by_address,
-            self.ports,
-            boundary,
-            bool(pods.awaiting_ip_address),
-            self._pod_generation,
+            pod_snats=self.pod_snats,
+            pods=self.pods.by_address,
+            ports=self.ports,
+            boundary=boundary,
+            expects_pod=bool(self.pods.awaiting_ip_address),
+            pod_generation=self._pod_generation,
         )
 
     def plan_steering(self, sources: Sources, dead: AbstractSet[str]) -> Steering:

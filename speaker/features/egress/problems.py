@@ -199,11 +199,8 @@ class LastingProblems:
 
 def is_snated(pod_snat: PodSnat | None, boundary: ClusterBoundary, destination: Address) -> bool:
     """Return whether a pod's new flow to this destination should be SNATed."""
-    return (
-        pod_snat is not None
-        and pod_snat.selects_destination(destination)
-        and boundary.is_outside(destination)
-    )
+    is_selected = pod_snat is not None and pod_snat.selects_destination(destination)
+    return is_selected and boundary.is_outside(destination)
 
 
 def find_bypassing(

@@ -44,34 +44,32 @@ class Facts(NamedTuple):
 
 def describe(facts: Facts) -> EgressStatus:
     selected = sorted(facts.pods.of_services.items())
-    # True: the feature is turned on.
-    return EgressStatus(True, tuple(_describe_service(key, each, facts) for key, each in selected))
+    services = tuple(_describe_service(key, each, facts) for key, each in selected)
+    return EgressStatus(enabled=True, services=services)
 
 
 def _describe_service(key: str, selected: SelectedPods, facts: Facts) -> EgressService:
     addresses = selected.source.addresses if selected.with_snat else ()
     has_ports = bool(addresses) and all(each in facts.ports for each in addresses)
     sending = {pod.name for pod in selected.with_snat if pod.addresses and has_ports}
-    # The two lists of pods: those that send from the VIP, and those that wait for an IP address or for ports.
     return EgressService(
-        key,
-        tuple(sorted(sending)),
-        tuple(sorted({pod.name for pod in selected.with_snat} - sending)),
-        tuple(_describe_address(each, facts) for each in addresses),
-        facts.problems.get(key, ()),
+        service=key,
+        pods=tuple(sorted(sending)),
+        waiting=tuple(sorted({pod.name for pod in selected.with_snat} - sending)),
+        addresses=tuple(_describe_address(each, facts) for each in addresses),
+        problems=facts.problems.get(key, ()),
     )
 
 
 def _describe_address(address: Address, facts: Facts) -> EgressAddress:
     ports = facts.ports.get(address, SourcePorts(()))
-    count = sum(map(len, ports.assignable))
     verdict = facts.verdicts.get(address, ReplyVerdict())
     return EgressAddress(
-        str(address),
-        count,
-        facts.used_ports.get(address, 0),
+        address=str(address),
+        ports=ports.total,
+        used_ports=facts.used_ports.get(address, 0),
         # True if flows keep their pods' source ports, which needs this node to be the VIP's only sender.
-        bool(ports.preserved),
+        keeps_source_ports=bool(ports.preserved),
         reply_age=None if verdict.replied_at is None else int(facts.now - verdict.replied_at),
         replying=tuple(map(str, verdict.replying[:MAX_SUBJECTS])),
         unreplied=tuple(map(str, verdict.unreplied[:MAX_SUBJECTS])),

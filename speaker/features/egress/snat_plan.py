@@ -108,20 +108,19 @@ def list_source_ports(
 ) -> SourcePorts:
     """Return the port ranges of these blocks, without the ports on which Services of the VIP listen.
 
-    `reserve`: the blocks among them that only bursts of new flows use.  The result's first field has the
-    ports that SNAT assigns, and its second those that a flow may keep.
+    `reserve`: the blocks among them that only bursts of new flows use.
     """
     service_ports = sorted({port.port for port in of_services})
     if blocks != CATCH_ALL:
         steady, for_bursts = (
             _choose_largest(_list_ranges(each, service_ports)) for each in (blocks & ~reserve, reserve)
         )
-        return SourcePorts(steady + for_bursts, reserve=for_bursts if steady else ())
+        return SourcePorts(assignable=steady + for_bursts, reserve=for_bursts if steady else ())
     # The bootstrap blocks, the highest ports, stay unused, so that a second node can claim them at once.
     # SNAT never assigns a privileged port, but may preserve one.
     usable = _choose_largest(_list_ranges(UNPRIVILEGED & ~BOOTSTRAP_BLOCKS, service_ports))
     preserved = _choose_largest(_list_ranges(_PRIVILEGED, [0, *service_ports])) + usable
-    return SourcePorts(usable, preserved)
+    return SourcePorts(assignable=usable, preserved=preserved)
 
 
 def _list_ranges(blocks: Blocks, service_ports: list[int]) -> Iterator[range]:

@@ -56,15 +56,12 @@ class ClientWatch:
 
     def handle_plan(self, plan: L2Plan, changes: Iterable[ServiceChange]) -> None:
         self._plan, node = plan, self._context.settings.node_name
+        availability = self._context.dataplane.availability
         for change in changes:
             move, after = read_move_by_controller(change), change.after
             # After a failover, the controller records the new node too.  But the old one is unreachable and
             # cannot take the VIP back, so that move gets no probation.
-            if (
-                move
-                and move.new_node == node
-                and self._context.dataplane.availability.is_reachable(move.old_node)
-            ):
+            if move and move.new_node == node and availability.is_reachable(move.old_node):
                 self._probations[change.key] = Probation(move.old_node, trio.current_time() + PROBATION_TIME)
             elif after is None or after.placed_on != node:  # the controller has chosen another node
                 self._probations.pop(change.key, None)
@@ -82,11 +79,8 @@ class ClientWatch:
                 self._update_watched()
                 if flows := self._take_flows():
                     await trio.sleep(REPLY_TIMEOUT)
-                    self._note(
-                        await trio.to_thread.run_sync(
-                            attempts.look_up_outcomes, flows, abandon_on_cancel=True
-                        )
-                    )
+                    look_up = attempts.look_up_outcomes
+                    self._note(await trio.to_thread.run_sync(look_up, flows, abandon_on_cancel=True))
                     await self._test_former_owners()
                 if flows or self._has_reports:
                     await self._report()

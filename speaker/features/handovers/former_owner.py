@@ -53,11 +53,8 @@ class FormerOwner:
     def handle_changes(self, changes: Iterable[ServiceChange]) -> None:
         for change in changes:
             move = read_move_by_controller(change)
-            if (
-                move is not None
-                and move.old_node == self._context.settings.node_name
-                and change.after is not None
-            ):
+            has_left_this_node = move is not None and move.old_node == self._context.settings.node_name
+            if has_left_this_node and change.after is not None:
                 self._departed[change.key] = _Departed(
                     change.after.addresses, trio.current_time() + PROBATION_TIME
                 )

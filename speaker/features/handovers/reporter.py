@@ -91,9 +91,8 @@ class HandoverReporter:
     async def run(self) -> None:
         """Test and report until cancelled.  The first round removes an earlier speaker's reports."""
         while True:
-            next_round_at = trio.current_time() + ROUND_TIME_PER_SERVICE * len(
-                self._handovers.services_to_move
-            )
+            min_round_time = ROUND_TIME_PER_SERVICE * len(self._handovers.services_to_move)
+            next_round_at = trio.current_time() + min_round_time
             review = self._review()
             if review.to_test:
                 await self._test(review.to_test[:BATCH_SIZE])

@@ -165,11 +165,10 @@ class SafeHandovers:
         `announced`: the Services that this node announces.  `availability`: the faults of all nodes.
         `persistent_peers`: the nodes that would forward open connections back to this node.
         """
-        review = Review([], [], [], {})
+        review = Review(passed=[], to_test=[], failed=[], successors={})
         earlier, self._results = self._results, {}
-        vip_counts = (
-            Counter(vip.placed_on for vip in self.plan.grouped.vips) if self.services_to_move else Counter()
-        )
+        vips = self.plan.grouped.vips if self.services_to_move else ()
+        vip_counts = Counter(vip.placed_on for vip in vips)
         for group in self._list_waiting(announced, now):
             options = [
                 Handover(group.services, group.addresses, target)

@@ -237,11 +237,11 @@ class WantedContents:
         # `away`: the node works, but its speaker is down.
         working = {each.name for each in members if each.reachable or each.away}
         inputs = VipInputs(
-            self._service_facts.vips,
-            owners.former_owner_ids if is_large else {},
-            self._settled.update(exclusive, working, now),
-            owners.own_vips | bgp_vips if bgp_vips else owners.own_vips,
-            scope,
+            ping_flags=self._service_facts.vips,
+            former_owners=owners.former_owner_ids if is_large else {},
+            settled=self._settled.update(exclusive, working, now),
+            announced=owners.own_vips | bgp_vips if bgp_vips else owners.own_vips,
+            scope=scope,
         )
         if inputs != self._vip_inputs:
             update = partial(_update_vips, self.maps.get("vips", {}), self._vip_inputs, inputs)

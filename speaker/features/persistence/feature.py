@@ -105,11 +105,11 @@ class ConnectionPersistence(Feature):
         while True:
             await trio.sleep(local_sharing.REVIEW_INTERVAL)
             node = local_sharing.NodeState(
-                context.settings.node_name,
-                context.announced_in_layer2,
-                context.bgp.announced,
-                self.manager.is_program_working,
-                balancer.find_weights if balancer else None,
+                name=context.settings.node_name,
+                in_layer2=context.announced_in_layer2,
+                in_bgp=context.bgp.announced,
+                has_program=self.manager.is_program_working,
+                find_weights=balancer.find_weights if balancer else None,
             )
             for service, why in sharing.find_new_problems(self._plan, node):
                 context.record_event(events.sharing_fails(service, why))

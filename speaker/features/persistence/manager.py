@@ -184,10 +184,8 @@ class ProgramManager:
         """Let the data plane, and through it the other speakers, know what the program does."""
         results = self.hook_results
         has_failed = self.error is not None or results.has_failed
-        now = trio.current_time()
-        for effect in self._lifecycle.take_due_effects(
-            now, is_tested=results.has_seen_test_frame, has_failed=has_failed
-        ):
+        now, is_tested = trio.current_time(), results.has_seen_test_frame
+        for effect in self._lifecycle.take_due_effects(now, is_tested=is_tested, has_failed=has_failed):
             if isinstance(effect, BecomeReady):
                 self._on_ready()
             else:
@@ -254,7 +252,7 @@ class ProgramManager:
         await self._wait_until(partial(self._may_take_over, program))
         await self._take_over(attachments)
         if not has_all:  # the predecessor's tables are freed, so the other flows fit now
-            await self._adopt_flows(tables, None)
+            await self._adopt_flows(tables, max_flows=None)
 
         nursery.start_soon(cleaning.sweep_regularly, program, tables)
         await self._wait_until(lambda: lifecycle.must_be_removed(trio.current_time()))

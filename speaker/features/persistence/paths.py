@@ -521,9 +521,8 @@ class Paths:
     def _describe_order(self, link: int) -> Order:
         nodes = b"".join(self._order(link))
         paths = (path for (index, _), path in self._paths.items() if index == link and path.is_up)
-        # The checksum is the order's version, by which the program notices a change.  The last field says
-        # whether all peers can confirm UDP flows.
-        return Order(nodes, zlib.crc32(nodes) & 0xFFFF, all(path.confirms for path in paths))
+        # The checksum is the order's version, by which the program notices a change.
+        return Order(nodes, version=zlib.crc32(nodes) & 0xFFFF, confirms=all(path.confirms for path in paths))
 
     def _order(self, link: int) -> list[bytes]:
         """Return the nodes in the order of a search.  A silent node drops the packet, so those come last."""

@@ -45,20 +45,20 @@ class Report:
     def describe_persistence(self, connections: dict[str, int] | None = None) -> KeepingStatus:
         if not self._settings.keep_connections:
             return KeepingStatus(connections=connections)
-        problem, unreached_nodes = (
-            (obstacle, ()) if (obstacle := self._find_obstacle()) else self._find_partial_failure()
-        )
-        # Here and in `BalancingStatus`, the first field says that the feature is turned on.
-        return KeepingStatus(True, problem, connections, unreached_nodes)
+        if why := self._explain_not_working():
+            return KeepingStatus(enabled=True, problem=why, connections=connections)
+        problem, unreached_nodes = self._find_partial_failure()
+        return KeepingStatus(enabled=True, problem=problem, connections=connections, silent=unreached_nodes)
 
     def describe_balancing(self) -> BalancingStatus:
         if not self._settings.balance:
             return BalancingStatus()
-        if obstacle := self._find_obstacle():
-            return BalancingStatus(True, obstacle)
-        return BalancingStatus(True, *self._find_missing_shares())
+        if why := self._explain_not_working():
+            return BalancingStatus(enabled=True, problem=why)
+        problem, nodes_without_share = self._find_missing_shares()
+        return BalancingStatus(enabled=True, problem=problem, silent=nodes_without_share)
 
-    def _find_obstacle(self) -> str:
+    def _explain_not_working(self) -> str:
         """Return why the program does not work; "" if it does."""
         manager = self._manager
         if not self._dataplane.hello.membership:

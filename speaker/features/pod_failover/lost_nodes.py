@@ -165,11 +165,8 @@ class LostNodes:
     def next_deadline(self) -> float:
         """Return the time of the next probe.  A result can make it earlier."""
         waiting = [node.due_at for node in self._nodes.values() if not node.is_being_probed]
-        return (
-            min(waiting, default=math.inf)
-            if len(self._nodes) - len(waiting) < MAX_CONCURRENT_PROBES
-            else math.inf
-        )
+        running_probes = len(self._nodes) - len(waiting)
+        return min(waiting, default=math.inf) if running_probes < MAX_CONCURRENT_PROBES else math.inf
 
     def handle_result(self, probe: Probe, result: ConnectResult, now: float, time: float) -> None:
         """Schedule the node's next probe, or record that it is down.  `time`: the Unix time."""

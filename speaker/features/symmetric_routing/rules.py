@@ -73,14 +73,10 @@ def list_routes(path: ReturnPath, settings: RoutingSettings) -> Iterator[Route]:
 
 def list_rules(path: ReturnPath, settings: RoutingSettings) -> Iterator[Rule]:
     """Yield the rules in an order in which each is harmless without the later ones."""
-    marks, version, (exceptions, lookup, end) = (
-        settings.marks,
-        path.uplink.gateway.version,
-        settings.priorities,
-    )
-    gateway, main_first = (
-        marks.encode(path.number, each) for each in (RoutingMode.GATEWAY, RoutingMode.MAIN_FIRST)
-    )
+    marks, version = settings.marks, path.uplink.gateway.version
+    exceptions, lookup, end = settings.priorities
+    gateway = marks.encode(path.number, RoutingMode.GATEWAY)
+    main_first = marks.encode(path.number, RoutingMode.MAIN_FIRST)
     # A rule without an action, as the target of `goto`.
     yield Rule(end, version)
     # A packet from the gateway's network skips the gateway's table, and is routed as usual.  `lookup main`

@@ -61,11 +61,8 @@ class Attachments:
         except OSError:  # persistence works with the ingress alone
             position = Position.WITHOUT_EGRESS if position is Position.FIRST else position
         # A tcx program of other software runs before any classic filter.
-        if (
-            not self.uses_tcx
-            and has_tcx()
-            and self._find_foreign(Tcx(interface, Direction.INGRESS).list_programs())
-        ):
+        is_filter_behind_tcx = not self.uses_tcx and has_tcx()
+        if is_filter_behind_tcx and self._find_foreign(Tcx(interface, Direction.INGRESS).list_programs()):
             return Position.BEHIND
         return position
 
