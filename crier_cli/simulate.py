@@ -274,8 +274,8 @@ def _stops_serving(
     """
     # The `verdict` is True if a node can serve, False if it cannot, and None if that is not known yet.
     get_state = election.speakers.check_serving
-    may_work = any(get_state(name, network_id).verdict is not False for name in before)
-    return may_work and not any(get_state(name, network_id).verdict for name in after)
+    may_work = any(get_state(name, network_id).can_serve is not False for name in before)
+    return may_work and not any(get_state(name, network_id).can_serve for name in after)
 
 
 def render(command: Command, simulation: Simulation) -> None:

@@ -60,7 +60,7 @@ class Alternatives:
 
         `options`: the speaker's flags, which say whether nodes labeled as excluded from load balancers count.
         """
-        working = [nodes[name] for name in sorted(nodes.keys() & others.working_nodes)]
+        working = [nodes[name] for name in sorted(nodes.keys() & others.working)]
         staying = (node for node in working if node.name in others.serving and not node.leaving)
         # `drained` has the Service addresses that `crier drain` moves off a node.  `Substitutes` omits a node
         # that has any.  But such a node still announces routes, so clear the field.

@@ -272,7 +272,7 @@ class OwnerElection:
         only provisional.
         """
         vip = state.entry
-        owner = state.store_report.node if state.store_report is not None else None
+        owner = state.record.node if state.record is not None else None
         has_new_first_candidate = vip.candidates[0] != state.first_candidate_at_takeover
         is_provisional = owner == self.me and state.address in self.provisional
         prefer_first = has_new_first_candidate or is_provisional
