@@ -50,7 +50,7 @@ async def check_service(command: Command, cluster: ClusterState, service: Servic
         )
         cluster = replace(
             cluster,
-            at=time.time(),
+            read_at=time.time(),
             speakers=tuple(
                 add_result(each, results.get(each.node), errors.get(each.node, ""))
                 for each in cluster.speakers
