@@ -257,10 +257,8 @@ class Controller:
 
     def _on_slice_change(self) -> None:
         """Start a pass only if the pods of a Service with a VIP have changed, or the first list is in."""
-        if (
-            self._placement.read_slices(self.slices.take_changes(), self.slices.objects)
-            or not self._has_listed_slices
-        ):
+        affects_vip = self._placement.read_slices(self.slices.take_changes(), self.slices.objects)
+        if affects_vip or not self._has_listed_slices:
             self._has_listed_slices = True
             self._wakeup.set()
 
@@ -301,12 +299,7 @@ class Controller:
                 await run_in_batches(self._reconcile())
             if self.reconciliations == 1:
                 task_status.started()
-            with_timers = (
-                self.allocator,
-                self.allocator.trials,
-                self._placement,
-                self._node_addresses,
-            )
+            with_timers = (self.allocator, self.allocator.trials, self._placement, self._node_addresses)
             next_at = min(
                 *(each.next_at for each in with_timers),
                 *(feature.next_at for feature in self._features),
@@ -487,9 +480,8 @@ class Controller:
         if pause := overwrites.find_pause(key, write.content, now):
             self._pause(key, pause)
             return
-        self._queue.put(
-            shared if overwrites.keeps_foreign_addresses(key) else write, received_at.get(key, monotonic())
-        )
+        to_send = shared if overwrites.keeps_foreign_addresses(key) else write
+        self._queue.put(to_send, received_at.get(key, monotonic()))
 
     def _find_foreign_addresses(self, write: StatusWrite, service: Service) -> frozenset[str]:
         """Return the addresses in the Service's status that another load balancer gave it."""

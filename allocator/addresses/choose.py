@@ -318,14 +318,11 @@ def check_existing_addresses(
     is_invalid = pool.allocation is not None and pool.allocation.invalid
     if not is_invalid and (refusal := _check_pool(pool, request)):
         return refusal
+    service, key = request.service, request.sharing_key
     for address in addresses:
-        if conflict := table.explain_sharing_conflict(
-            address, request.service, request.ports, request.sharing_key
-        ):
+        if conflict := table.explain_sharing_conflict(address, service, request.ports, key):
             # If there is no conflict without ports, the sharing keys match, and another port is the remedy.
-            may_share = not table.explain_sharing_conflict(
-                address, request.service, frozenset(), request.sharing_key
-            )
+            may_share = not table.explain_sharing_conflict(address, service, ports=frozenset(), key=key)
             return Refusal(RefusalReason.IN_USE, conflict, hint=ANOTHER_PORT if may_share else "")
     return _check_node_entries(addresses, request, table, is_new=False) or pool
 
@@ -335,8 +332,7 @@ def _check_new(
 ) -> Refusal | Pool:
     """Check addresses that a Service does not have yet.  Return their pool, or why it may not get them.
 
-    Unlike `check_existing_addresses`, refuse addresses that belong to a host or are reserved for another
-    Service.
+    Also refuse addresses that belong to a host or are reserved for another Service.
     """
     pool = check_existing_addresses(addresses, request, table)
     if isinstance(pool, Refusal):
@@ -486,9 +482,8 @@ def _refuse_all_pools(
     """Return the refusal with a reason for each pool.  The `usable` ones are full, the others skipped."""
     reasons = dict(why_skipped)
     for pool in usable:
-        reasons[pool.name] = _explain_blocked_pool(pool, request, table) or _explain_shortage(
-            pool, request.family
-        )
+        why_blocked = _explain_blocked_pool(pool, request, table)
+        reasons[pool.name] = why_blocked or _explain_shortage(pool, request.family)
     hint, faulty_pool = _find_remedy(pools, usable, request)
     if node_entry_refusal := _refuse_node_entries(usable, request, table):
         hint, faulty_pool = _advise_on_node_entry(node_entry_refusal)
@@ -517,9 +512,8 @@ def _find_remedy(pools: Sequence[Pool], usable: Sequence[Pool], request: Address
     if usable:
         what = "IPv4 and IPv6" if request.family is Family.DUAL else request.family.value
         return f"add {what} addresses to the pool, or change the Service's ipFamilyPolicy", usable[0].name
-    if manual_pool := next(
-        (p for p in pools if not p.auto_assign and not explain_pool_exclusion(p, request)), None
-    ):
+    manual_pools = (pool for pool in pools if not pool.auto_assign)
+    if manual_pool := next((p for p in manual_pools if not explain_pool_exclusion(p, request)), None):
         hint = (
             "set autoAssign: true on the pool, or name it in the Service's annotation metallb.io/address-pool"
         )

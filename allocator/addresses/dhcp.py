@@ -31,24 +31,17 @@ def find_lease(pool: Pool, request: AddressRequest, table: AllocationTable) -> A
     Return None if each lease that the Service could use has an address that other Services have, and cannot
     share with it.
     """
+    service, key = request.service, request.sharing_key
 
     def is_usable(address: Address) -> bool:
-        # The index gives another result if another pool has the address, or `avoidBuggyIPs` excludes it.
-        conflict = table.explain_sharing_conflict(
-            address, request.service, request.ports, request.sharing_key
-        )
         return (
             table.pools.pool_that_may_allocate(address) is pool
-            and not conflict
-            and not table.explain_host_or_reservation(address, request.service)
+            and not table.explain_sharing_conflict(address, service, request.ports, key)
+            and not table.explain_host_or_reservation(address, service)
         )
 
     # A Service with a sharing key first tries to share an address that other Services have.
-    in_use = (
-        sorted(filter(table.services_with, pool.leases.values()))
-        if request.sharing_key.shared_ip_annotation
-        else []
-    )
+    in_use = sorted(filter(table.services_with, pool.leases.values())) if key.shared_ip_annotation else []
     if shareable := next(filter(is_usable, in_use), None):
         return shareable
     for client in _list_clients(pool, request):
@@ -67,10 +60,8 @@ def _list_clients(pool: Pool, request: AddressRequest) -> Iterator[str]:
 
     The Service needs its own lease if its ports conflict with those on the shared address.
     """
-    if request.sharing_key.shared_ip_annotation:
+    if annotation := request.sharing_key.shared_ip_annotation:
         scope = "" if pool.shares_across_namespaces else request.namespace
-        digest = hashlib.sha256(
-            f"{scope}/{request.sharing_key.shared_ip_annotation}".encode(errors="replace")
-        ).hexdigest()
+        digest = hashlib.sha256(f"{scope}/{annotation}".encode(errors="replace")).hexdigest()
         yield f"shared:{digest[:16]}"
     yield request.service

@@ -86,10 +86,7 @@ class ExistingAddresses:
             and isinstance(request, AddressRequest)
             and old.ports == request.ports
             # The table may have added the namespace to the sharing key.
-            and (
-                old.sharing_key == request.sharing_key
-                or replace(old.sharing_key, namespace="") == request.sharing_key
-            )
+            and request.sharing_key in (old.sharing_key, replace(old.sharing_key, namespace=""))
         )
         sequence_number = self._state.sequence_number(review.service.key)
         return (not is_unchanged, sequence_number, *most_addresses_first(review.service))
@@ -139,11 +136,10 @@ class ExistingAddresses:
     def _assign_again(self, review: ServiceReview, request: AddressRequest) -> Assignment | None:
         """Assign the Service's addresses to it again.  Return None if it has none or may not keep them."""
         old = review.old_assignment
-        addresses = (
-            old.addresses
-            if old
-            else self._find_own(self._follow_prefix(review, review.status_addresses), request)
-        )
+        if old:
+            addresses = old.addresses
+        else:
+            addresses = self._find_own(self._follow_prefix(review, review.status_addresses), request)
         status_texts = [text for text in review.service.ingress_ips if text]
         if not addresses and not status_texts:
             return None

@@ -278,11 +278,9 @@ class AllocationTable:
         pool = self._index.pool_that_may_allocate_all(assignment.addresses)
         if pool is None or pool.name != assignment.pool:
             raise AssignmentError(f"{format_quoted_list(assignment.addresses)} is not allowed in config")
-        service = assignment.service
+        service, ports = assignment.service, assignment.ports
         for address in assignment.addresses:
-            if conflict := self.explain_sharing_conflict(
-                address, service, assignment.ports, assignment.sharing_key
-            ):
+            if conflict := self.explain_sharing_conflict(address, service, ports, assignment.sharing_key):
                 raise AssignmentError(conflict)
         self.release(service)
         key = self._holders.add_namespace_to_key(assignment.addresses[0], service, assignment.sharing_key)

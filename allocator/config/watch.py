@@ -77,10 +77,9 @@ class ConfigWatch:
 
         `pools`: the pools in use.
         """
-        seen = (self._objects(), pools)
-        if self._seen != seen:
-            self._seen = seen
-            self._findings = validate(seen[0], pools)
+        objects = self._objects()
+        if self._seen != (objects, pools):
+            self._seen, self._findings = (objects, pools), validate(objects, pools)
         return self._findings
 
     def _objects(self) -> ConfigObjects:

@@ -71,9 +71,8 @@ class EgressWarnings(PassFeature):
             key = next(iter(self._warn_at))
             del self._warn_at[key]
             message = f"{NO_EFFECT}: {NO_COMPONENT}; {ADD_COMPONENT}"
-            new += self._reported.replace_and_list_new(
-                key, [ServiceEvent(key, "Warning", "EgressOff", message)]
-            )
+            warning = ServiceEvent(key, "Warning", "EgressOff", message)
+            new += self._reported.replace_and_list_new(key, [warning])
         return new
 
     def _read(self, key: str, service: Service | None, now: float) -> list[ServiceEvent]:

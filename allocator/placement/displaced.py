@@ -63,11 +63,11 @@ class DisplacedVips:
         self._displacements.pop(service, None)
 
     def note_and_check_overdue(
-        self, service: str, announcing: str, annotated: str, *, is_requested: bool, now: float
+        self, service: str, announcing: str, annotated: str, *, is_edit: bool, now: float
     ) -> bool:
         """Record that a Service is displaced.  Return whether its annotation should have followed already.
 
-        `announcing`: the node that has the VIP.  `annotated`: the node in the annotation.  `is_requested`:
+        `announcing`: the node that has the VIP.  `annotated`: the node in the annotation.  `is_edit`:
         the annotation has just changed, and the VIP has not moved yet.
         """
         last = self._displacements.get(service)
@@ -75,7 +75,7 @@ class DisplacedVips:
             return last.until <= now
         if self._chooser.repels_speaker(annotated):
             delay = TAINT_DELAY
-        elif is_requested:
+        elif is_edit:
             delay = MOVE_TIMEOUT
         else:
             delay = CORDON_DELAY if self._chooser.is_cordoned(announcing) else SETTLE_DELAY

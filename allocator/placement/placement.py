@@ -141,7 +141,7 @@ class Placement:
         annotated, announcing = service.annotations.get(NODE_ANNOTATION, ""), self._announcing_node(key)
         # `self.vips` still has the previous annotation.  If that named the announcing node, a difference now
         # means that the annotation was edited, and not that the VIP has failed over.
-        is_move_requested = annotated in self.chooser.nodes and self.vips.node_of(key) == announcing
+        is_edit = annotated in self.chooser.nodes and self.vips.node_of(key) == announcing
         self.vips.put(key, addresses, annotated or announcing)
         self._to_review.add(key)
         self._marks.observe(service)
@@ -151,9 +151,7 @@ class Placement:
             self._displaced.forget(key)
             return
         self._unplaced.discard(key)
-        if self._displaced.note_and_check_overdue(
-            key, announcing, annotated, is_requested=is_move_requested, now=now
-        ):
+        if self._displaced.note_and_check_overdue(key, announcing, annotated, is_edit=is_edit, now=now):
             self._due_annotations[key] = announcing  # the last write did not take effect
 
     def _review_sharers(self, key: str, addresses: tuple[str, ...]) -> None:
@@ -262,9 +260,7 @@ class Placement:
         for key, node in self._displaced.take_settled(now):
             self._due_annotations[key] = node
             # Services that share the address must follow, too.  Without endpoints, they have no status.
-            addresses = [
-                address for address in self.vips.addresses_of(key) if (address, node) not in followed
-            ]
+            addresses = [vip for vip in self.vips.addresses_of(key) if (vip, node) not in followed]
             followed.update((address, node) for address in addresses)
             for sharer in self.vips.services_with(addresses):
                 if not self._announcing_node(sharer):

@@ -45,10 +45,8 @@ class AnnotatedNodes:
         changed_addresses: set[str] = set()
         for key in changed:
             addresses, annotation = _read(services.get(key))
-            old_addresses, old_annotation = (
-                self._shared.addresses(key),
-                self._annotations.get(key, _Annotation()),
-            )
+            old_addresses = self._shared.addresses(key)
+            old_annotation = self._annotations.get(key, _Annotation())
             is_same_service = addresses == old_addresses and annotation.created == old_annotation.created
             if is_same_service and annotation.node in ("", old_annotation.node):
                 continue  # if a client has removed the annotation, the old one still counts

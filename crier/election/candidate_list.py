@@ -65,8 +65,9 @@ class Candidates(Sequence[str]):
     def __iter__(self) -> Iterator[str]:
         tiers = self.tiers
         order = sort_by_metallb_hash(self.hashed, chain(*tiers))
-        # `tiers` is already filtered.  The first item of the result is the sorted names.
-        return iter(sort_candidates(order, tiers, self.placed_on, only_on=None, not_on=())[0])
+        # `tiers` is already filtered.
+        names, _tier_sizes = sort_candidates(order, tiers, self.placed_on, only_on=None, not_on=())
+        return iter(names)
 
     @overload
     def __getitem__(self, index: int) -> str: ...

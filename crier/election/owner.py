@@ -72,9 +72,9 @@ def find_owner(
         if found := _find_healthy(nodes, tier, network_id, is_eligible):
             return found
     # No node is known to be healthy, so a move would reset connections for nothing.
-    return (
-        owner if owner and owner in candidates else find_responding_candidate(nodes, candidates, network_id)
-    )
+    if owner and owner in candidates:
+        return owner
+    return find_responding_candidate(nodes, candidates, network_id)
 
 
 def _find_healthy(

@@ -67,7 +67,8 @@ class LastValid(Generic[T, V]):
         """Return what is valid in the objects to use, and all errors of the newest versions."""
         newest = tuple(newest)
         value, problems = self._read(newest)
-        # `object_name_in_error` returns the name with which an error begins.
         chosen = self._versions.choose(newest, set(map(object_name_in_error, problems)))
         # If a previous version was chosen, parse again with it, but keep the errors of the newest versions.
-        return (value if chosen == newest else self._read(chosen)[0]), problems
+        if chosen != newest:
+            value, _ = self._read(chosen)
+        return value, problems

@@ -76,9 +76,8 @@ class ActiveConfig:
             if self.in_use is not None and (why := find_service_outside_pools(self._newest, announced)):
                 # If only the addresses from the LAN differ, the controller is renumbering the Services.
                 if objects != self._objects_in_use:
-                    self.condition = configstate.with_problems(
-                        configstate.waiting_condition(why), self._problems
-                    )
+                    waiting = configstate.waiting_condition(why)
+                    self.condition = configstate.with_problems(waiting, self._problems)
                     self.why_waiting = why
                 return
             self.in_use, self._objects_in_use = self._newest, objects

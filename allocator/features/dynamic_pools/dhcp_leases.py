@@ -132,13 +132,11 @@ class DhcpLeases:
     def _decline_if_unusable(self, lease: WantedLease, table: AllocationTable, now: float) -> WantedLease:
         """Return the lease with its address declined, if no Service has it and none may get it any more."""
         grant = lease.grant
-        if (
-            grant is None
-            or table.services_with(grant.address)
-            or not _find_obstacle(grant, lease.pool, table)
-        ):
+        if grant is None or table.services_with(grant.address):
             return lease
-        return self._revise(lease, now, grant=None, declined=grant)
+        if _find_obstacle(grant, lease.pool, table):
+            return self._revise(lease, now, grant=None, declined=grant)
+        return lease
 
     def _decline_if_in_use(self, lease: WantedLease, allocator: Allocator, now: float) -> WantedLease:
         """Return the lease with its address declined, if that has failed its trial, within the limit."""
@@ -148,10 +146,8 @@ class DhcpLeases:
         holders = table.services_with(address)
         # The allocator suspends the trial of an address that has failed it, and waits for another address.  A
         # risk from `UNUSABLE` on means that the address probably does not work, as after an ARP reply.
-        if (
-            not any(map(trials.is_suspended, holders))
-            or table.avoided.reason_to_avoid(address).risk < UNUSABLE
-        ):
+        has_failed_trial = any(map(trials.is_suspended, holders))
+        if not has_failed_trial or table.avoided.reason_to_avoid(address).risk < UNUSABLE:
             return lease
         taken = table.taken.get(address)
         # `taken` is that reply.  Declines are rate-limited, or proxy ARP would empty the server's range.

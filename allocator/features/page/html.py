@@ -292,9 +292,8 @@ def _timeline(overview: Overview, colours: Mapping[str, int]) -> str:
         for move in overview.moves[:MAX_SHOWN_MOVES]
     ]
     heads = ("When (UTC)", "Service", "From", "To", "Why")
-    return picture + collapsible(
-        "moves", "Moves as a table", table("Moves, the newest first", heads, rows, "")
-    )
+    moves = table("Moves, the newest first", heads, rows, empty_text="")
+    return picture + collapsible("moves", "Moves as a table", moves)
 
 
 _LEADER: Final = '<span class="tag good">leader</span>'

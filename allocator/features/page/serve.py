@@ -57,11 +57,7 @@ class StatusPage:
     """Handles requests for `/` and `/page.json`, and caches the responses."""
 
     def __init__(
-        self,
-        api: Api,
-        namespace: str,
-        version: str,
-        services: Callable[[], Mapping[str, Service]] = dict,
+        self, api: Api, namespace: str, version: str, services: Callable[[], Mapping[str, Service]] = dict
     ) -> None:
         """`services` returns the leader's Services.  A standby has none, and reads them from the API."""
         self._services = services

@@ -72,20 +72,20 @@ def review(
 ) -> AdmissionResponse:
     """Allow or refuse a change.  `existing` has the kinds that the rule needs; `namespace` is Crier's."""
     if request.operation not in rule.operations:
-        return AdmissionResponse(True)
+        return AdmissionResponse(allowed=True)
     if request.operation == "DELETE":
         return _review_deletion(request, existing)
     if request.operation == "CREATE" and request.namespace != namespace:
-        return AdmissionResponse(False, f"resource must be created in {namespace} namespace")
+        return AdmissionResponse(allowed=False, message=f"resource must be created in {namespace} namespace")
     try:
         candidate = DECODERS[rule.resource](bytes(request.object))
     except DecodeError as problem:
-        return AdmissionResponse(False, f"{rule.resource.kind} {request.name}: {problem}")
+        return AdmissionResponse(allowed=False, message=f"{rule.resource.kind} {request.name}: {problem}")
     others = [other for other in existing[rule.resource] if other.name != candidate.name]
     before = rule.find_problems(existing[rule.resource], existing)
     after = rule.find_problems([*others, candidate], existing)
     new = [problem for problem in after if problem not in before]
-    return AdmissionResponse(not new, "; ".join(new), _warnings(rule, request))
+    return AdmissionResponse(allowed=not new, message="; ".join(new), warnings=_warnings(rule, request))
 
 
 def _review_deletion(request: AdmissionRequest, existing: ExistingObjects) -> AdmissionResponse:
@@ -93,9 +93,10 @@ def _review_deletion(request: AdmissionRequest, existing: ExistingObjects) -> Ad
     for peer in existing[BGP_PEERS]:
         if peer.spec.bfd_profile == request.name:
             return AdmissionResponse(
-                False, f"failed to delete BFDProfile {request.name}, used by BGPPeer {peer.name}"
+                allowed=False,
+                message=f"failed to delete BFDProfile {request.name}, used by BGPPeer {peer.name}",
             )
-    return AdmissionResponse(True)
+    return AdmissionResponse(allowed=True)
 
 
 class _DisableMpSpecWire(msgspec.Struct, frozen=True):

@@ -70,9 +70,8 @@ class Webhook:
         try:
             existing = {resource: await self._list(resource) for resource in _needs(rule, request)}
         except ApiError as problem:
-            response = reviews.AdmissionResponse(
-                False, f"existing objects could not be read: {problem}", code=500
-            )
+            message = f"existing objects could not be read: {problem}"
+            response = reviews.AdmissionResponse(allowed=False, message=message, code=500)
         else:
             response = admission.review(rule, request, existing, self._namespace)
         if not response.allowed and self._log_limit.try_acquire(None, trio.current_time()):

@@ -61,11 +61,12 @@ class PeerBfd:
             key = self._key(peer)
             if peer.bfd is None or key is None or key in sessions:
                 continue
+            address, device, multihop = key
             sessions[key] = BfdPeer(
-                address=key[0],
+                address=address,
                 local=str(peer.source) if peer.source is not None else "",
-                device=key[1],
-                multihop=key[2],
+                device=device,
+                multihop=multihop,
                 receive=peer.bfd.receive_interval,
                 transmit=peer.bfd.transmit_interval,
                 multiplier=peer.bfd.detect_multiplier,

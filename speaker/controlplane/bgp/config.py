@@ -249,11 +249,7 @@ class ActiveBgpConfig:
         """The arguments of the last `update`, to skip the work if they are equal."""
 
     def update(
-        self,
-        objects: BgpObjects,
-        pools: Iterable[Pool],
-        node: Node,
-        undecoded: Iterable[Fault] = (),
+        self, objects: BgpObjects, pools: Iterable[Pool], node: Node, undecoded: Iterable[Fault] = ()
     ) -> None:
         """Use the newest objects, as far as they are valid.
 

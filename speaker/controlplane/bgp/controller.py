@@ -247,9 +247,7 @@ class BgpController:
         before, published = self._peers, self._turns.states
         was_busy = self._turns.is_busy
         # Each speaker publishes its pending renewals in its node's Lease.
-        states = {
-            facts.node: parse_annotation(facts.bgp_sessions) for facts in self._watches.list_node_facts()
-        }
+        states = {each.node: parse_annotation(each.bgp_sessions) for each in self._watches.list_node_facts()}
         self._peers = self._turns.choose_peer_settings(
             self._configured_peers,
             up={view.peer for view in self.backend.sessions() if view.state == ESTABLISHED},
@@ -399,9 +397,7 @@ class BgpController:
 
 def _find_conflict_faults(routes: Routes) -> tuple[Fault, ...]:
     """Return each conflict between BGPAdvertisements once, with an affected Service as an example."""
-    conflicts = (
-        (why, key) for key, decision in routes.decisions.items() for why in decision.advertisement_conflicts
-    )
+    conflicts = ((why, key) for key, each in routes.decisions.items() for why in each.advertisement_conflicts)
     # The last pair wins, so each conflict keeps its first Service by name.
     examples = dict(sorted(conflicts, reverse=True))
     return tuple(

@@ -44,8 +44,7 @@ in layer 2, whose remedy also fits here.  A reason that is not listed is its own
 def find_unrouted(decisions: Iterable[RouteDecision], node: str) -> tuple[HinderedServices, ...]:
     """Group the Services that this node does not announce by their root cause, and add the remedies.
 
-    A decision's `root_cause` is None if this node announces the Service, or if only other nodes can know the
-    cause.
+    `root_cause` is None if this node announces the Service, or if only other nodes can know the cause.
     """
     services: dict[Obstacle | NotRouted, list[str]] = {}
     for decision in decisions:

@@ -31,16 +31,15 @@ def router_id(peer: BgpPeer, node: str) -> str:
             index = socket.if_nametoindex(peer.interface)
         except OSError:
             raise OSError(f"there is no interface {peer.interface!r}") from None
-        return _first(addresses(), {index}) or router_id_from_name(node)
+        return _first_ipv4_on(addresses(), {index}) or router_id_from_name(node)
     # Without a configured source, ask the kernel which address it would use.
     local = str(peer.source) if peer.source else source_address(str(peer.address), peer.port, peer.vrf)
     ip = ipaddress.ip_address(local.partition("%")[0])
     if ip.version == 4:
         return str(ip)
     node_addresses = addresses()
-    return _first(
-        node_addresses, {own.index for own in node_addresses if own.ip == ip}
-    ) or router_id_from_name(node)
+    indexes = {own.index for own in node_addresses if own.ip == ip}
+    return _first_ipv4_on(node_addresses, indexes) or router_id_from_name(node)
 
 
 def router_id_from_name(node: str) -> str:
@@ -49,6 +48,6 @@ def router_id_from_name(node: str) -> str:
     return str(ipaddress.IPv4Address(checksum.to_bytes(4, "little")))
 
 
-def _first(node_addresses: Iterable[Address], indices: set[int]) -> str:
+def _first_ipv4_on(node_addresses: Iterable[Address], indices: set[int]) -> str:
     """Return the first IPv4 address on the interfaces with these indexes; "" if they have none."""
     return next((str(own.ip) for own in node_addresses if own.index in indices and own.ip.version == 4), "")

@@ -205,9 +205,8 @@ class RoutePlanner:
             service = view.services.get(key)
             if service is None:
                 if key in self._services:
-                    self._update_services_of_prefix(
-                        key, self._services.pop(key).grouped_routes, (), changed_prefixes
-                    )
+                    old_routes = self._services.pop(key).grouped_routes
+                    self._update_services_of_prefix(key, old_routes, (), changed_prefixes)
                     decisions[key] = None
                 continue
             slices = view.slices.get(key, ())
@@ -216,15 +215,11 @@ class RoutePlanner:
                 continue  # unchanged
             decision, grouped_routes = self._decide(service, view)
             self._services[key] = _PlannedService(service, slices, grouped_routes)
-            is_same = previous is not None and (previous.service, previous.grouped_routes) == (
-                service,
-                grouped_routes,
-            )
+            old_routes = previous.grouped_routes if previous else ()
+            is_same = previous is not None and previous.service == service and old_routes == grouped_routes
             if is_same and decision == self._last.decisions.get(key):
                 continue  # only its endpoints have changed, without any effect
-            self._update_services_of_prefix(
-                key, previous.grouped_routes if previous else (), grouped_routes, changed_prefixes
-            )
+            self._update_services_of_prefix(key, old_routes, grouped_routes, changed_prefixes)
             decisions[key] = decision
         changed_prefixes |= self._update_yielded(keys, view, find_alternatives)
         if not everything_changed and not decisions and not changed_prefixes:
@@ -362,9 +357,8 @@ class RoutePlanner:
             reason = self._explain_no_peer(ads)
             return replace(self._refuse(service, view, reason), objection=None), ()
         groups = tuple((tuple(names), items) for items, names in grouped_routes.items())
-        return RouteDecision(
-            service.key, peers=peers, advertisement_conflicts=tuple(sorted(overruled))
-        ), groups
+        conflicts = tuple(sorted(overruled))
+        return RouteDecision(service.key, peers=peers, advertisement_conflicts=conflicts), groups
 
     def _refuse(self, service: Service, view: ClusterView, objection: Obstacle | NotRouted) -> RouteDecision:
         """Return the decision not to announce a Service.

@@ -186,7 +186,7 @@ class AnnouncedServices:
         decision = plan.decisions.get(key)
         # With an objection, no other node announces the Service either.
         has_no_successor = decision is not None and decision.objection is not None
-        return Withdrawn(key, before.addresses, *self._explain(decision), has_no_successor)
+        return Withdrawn(key, before.addresses, *self._explain(decision), no_successor=has_no_successor)
 
     def _is_candidate(self, plan: L2Plan, key: str) -> bool:
         planned = plan.services.get(key)

@@ -133,10 +133,8 @@ class L2Plan:
     def find_vips(self, address: str) -> Iterator[Vip]:
         """Yield the VIP with its sorted candidates, once for each set of candidates among its Services."""
         for vip in find_entries(self.grouped.vips, address):
-            with_candidates = add_candidates(
-                vip, self.grouped, sort_by_metallb_hash(vip.hashed, self.grouped.nodes)
-            )
-            if with_candidates is not None:
+            order = sort_by_metallb_hash(vip.hashed, self.grouped.nodes)
+            if (with_candidates := add_candidates(vip, self.grouped, order)) is not None:
                 yield with_candidates
 
     @property
@@ -223,11 +221,8 @@ class L2Planner:
                 continue
             slices = view.slices.get(key, ())
             placed_on = "" if self._metallb_election else self._annotated_nodes.node_of(key)
-            if (
-                previous is None
-                or key in to_replan
-                or not _is_up_to_date(previous, service, slices, placed_on)
-            ):
+            is_current = previous is not None and _is_up_to_date(previous, service, slices, placed_on)
+            if not is_current or key in to_replan:
                 planned = self._plan_service(service, slices, placed_on)
                 if previous is not None or planned is not None:
                     updates[key] = planned
@@ -342,13 +337,8 @@ class L2Planner:
         if located is NotAnnounceable.OTHER_CLASS:
             return None
         if not isinstance(located, tuple):
-            return PlannedService(
-                service,
-                slices,
-                placed_on,
-                format_unique_addresses(parse_status_addresses(service) or ()),
-                located,
-            )
+            texts = format_unique_addresses(parse_status_addresses(service) or ())
+            return PlannedService(service, slices, placed_on, texts, objection=located)
         assert self._configuration is not None
         ips, pool = located
         if not any(serving_endpoints(slices)):
@@ -376,12 +366,8 @@ class L2Planner:
         texts, untried = format_unique_addresses(ips), format_unique_addresses(service.untried_addresses)
         # Users can write any node name into annotations and EndpointSlices.  Ignore the names that belong to
         # no existing node.
-        nodes_with_endpoints = find_nodes_allowed_by_endpoints(
-            service, slices
-        )  # None unless the policy is Local
-        only_on = (
-            None if nodes_with_endpoints is None else tuple(sorted(self._nodes.keys() & nodes_with_endpoints))
-        )
+        allowed = find_nodes_allowed_by_endpoints(service, slices)  # None unless the policy is Local
+        only_on = None if allowed is None else tuple(sorted(self._nodes.keys() & allowed))
         vips = tuple(
             GroupedVip(
                 address=text,

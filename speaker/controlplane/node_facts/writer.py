@@ -210,10 +210,7 @@ class NodeLeaseWriter(Writer):
     async def _identify_hosts(self) -> None:
         """Find out whether hosts that use a VIP are nodes without a reachable speaker."""
         if self.node_macs.is_due and (own := self._dataplane.addresses) is not None:
-            reachable = {
-                self._node,
-                *(each.name for each in self._dataplane.member_statuses if each.reachable),
-            }
+            reachable = {self._node} | {m.name for m in self._dataplane.member_statuses if m.reachable}
             unreachable = [node for name, node in self._nodes.objects.items() if name not in reachable]
             await self.node_macs.run_lookups(unreachable, [link.name for link in own.links])
 

@@ -144,10 +144,7 @@ def _choose_speakers(
 
 
 async def _check_speaker(
-    member: MemberStatus,
-    settings: Settings,
-    ping: Ping,
-    neighbours: path_check.SharedNeighbours,
+    member: MemberStatus, settings: Settings, ping: Ping, neighbours: path_check.SharedNeighbours
 ) -> PortCheck:
     """Test what arrives between this node and another speaker.
 

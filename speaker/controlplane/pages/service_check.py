@@ -109,12 +109,8 @@ def find_targets(service: Service, slices: Iterable[EndpointSlice], node: str) -
     for pod in _find_pods(service, slices, ports[0]):
         if pod.node == node or not service.has_local_policy:
             pods.setdefault(pod.node, pod)
-    addresses = [
-        Connection(ip, port.port, protocol=port.protocol)
-        for ip in service.ingress_ips
-        if ip
-        for port in ports
-    ]
+    vips = filter(None, service.ingress_ips)
+    addresses = [Connection(vip, port.port, protocol=port.protocol) for vip in vips for port in ports]
     return [*addresses, *list(pods.values())[:MAX_PODS]]
 
 

@@ -41,13 +41,11 @@ RESULT_FIELD_MANAGER: Final = "configurationStateReconciler"
 
 def with_problems(condition: Condition, problems: str) -> Condition:
     """Return a condition that also contains these problems of the configuration, if there are any."""
+    if not problems:
+        return condition
     # `make_validity_condition` makes a condition from an error text, and puts `ERROR` in front of it.
     earlier_problems = condition.message.removeprefix(ERROR)
-    return (
-        make_validity_condition(CONDITION, "; ".join(filter(None, (earlier_problems, problems))))
-        if problems
-        else condition
-    )
+    return make_validity_condition(CONDITION, "; ".join(filter(None, (earlier_problems, problems))))
 
 
 def waiting_condition(why: str) -> Condition:

@@ -48,9 +48,6 @@ def report_change(
             log.warning("serviceNotAnnounced", service=key, reason=used.reason, why=used.text)
             about = used.user.node if isinstance(used.user, NodeAddress) else ""
             return events.used_by_node(service, used) if service and is_reporter(about) else None
-        # The Service's namespace has more VIPs than the speakers can handle, so it is not announced.
         case LeftOut(key):
             log.warning("serviceNotAnnounced", service=key, reason="tooManyAddresses")
-            return (
-                events.too_many_addresses(service) if service and is_reporter("") else None
-            )  # no node is at fault
+            return events.too_many_addresses(service) if service and is_reporter("") else None

@@ -454,7 +454,7 @@ class FrrBackend:
         wanted = self._routes.get(peer.name, {})
         view = SessionView(
             peer=peer.name,
-            address=key[1],
+            address=peer_id(peer),
             port=peer.port,
             vrf=peer.vrf,
             state="Idle" if bgp is None else bgp.state,

@@ -118,7 +118,7 @@ def _add_class(
     `announced`: the peers that get these prefixes, with the attributes for each.  Adds an entry to the
     outgoing route-map of each of them.
     """
-    shared = announced[0][1]
+    _, shared = announced[0]
     # If all peers get the same attributes, the class sets them.  The peers' entries then set nothing, so such
     # classes share one tag and one entry.
     if _may_set_for_all_peers(shared) and all(path == shared for _, path in announced):

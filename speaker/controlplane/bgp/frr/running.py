@@ -94,7 +94,8 @@ def parse_bgpd(text: str) -> RunningConfig:
         elif router is not None:
             _router_line(router, line)
         elif out_entry is not None and (match := _TAG.fullmatch(line)):
-            running.out_maps[out_entry[0]][out_entry[1]] = int(match[1])
+            out_map, sequence_number = out_entry
+            running.out_maps[out_map][sequence_number] = int(match[1])
         elif out_entry is not None and (match := _SET_METRIC.fullmatch(line)):
             running.meds[out_entry] = int(match[1])
         elif class_number and _SET_TAG.fullmatch(line):
