@@ -194,7 +194,7 @@ class Core:
     def send_user(self, names: Iterable[str], payload: bytes) -> list[Effect]:
         """Send a user message in one datagram to each of these members that is in the table."""
         parts, members = (codec.encode(User(payload)),), filter(None, map(self.table.members.get, names))
-        return [SendPacket(member.to, parts, member.speaks(5)) for member in members]
+        return [SendPacket(member.ip_and_port, parts, member.speaks_protocol(5)) for member in members]
 
     def ping(self, to: MemberEntry, now: float) -> tuple[int, list[Effect]]:
         """Send one ping for the application.  Return its sequence number and the effects.
@@ -203,7 +203,7 @@ class Core:
         """
         seq_no = self._next_seq()
         self._pings[seq_no] = now
-        return seq_no, [SendPacket(to.to, (self.table.build_ping(seq_no, to.name),))]
+        return seq_no, [SendPacket(to.ip_and_port, (self.table.build_ping(seq_no, to.name),))]
 
     def forget_ping(self, seq_no: int) -> None:
         """Stop waiting for the reply to a ping of the application."""
@@ -224,7 +224,7 @@ class Core:
 
     def addresses(self) -> set[Address]:
         """Return the addresses of all members that are alive or suspect, including the local one."""
-        return {member.to for member in self.table.members.values() if not member.gone}
+        return {member.ip_and_port for member in self.table.members.values() if not member.is_dead_or_left}
 
     def local_state(self, *, join: bool) -> PushPull:
         """Return the message that this member sends in a push/pull: all members that it knows."""
@@ -289,7 +289,7 @@ class Core:
         """
         if not self.has_joined and not self.table.leaving:
             self.has_joined = True
-            self._disseminator.send_urgently(self.table.me.alive(), now)
+            self._disseminator.send_urgently(self.table.me.alive_message(), now)
             self._swim_deadline = None
 
     def check_duplicate_name(self, remote: PushPull, source: Address) -> None:
@@ -386,7 +386,7 @@ class Core:
         member = self.table.members.get(name)
         if self.detector is None or member is None or member is self.table.me:
             return False
-        return not member.gone and not member.unreachable
+        return not member.is_dead_or_left and not member.unreachable
 
     def _repeat_refutation(self, message: Suspect | Dead) -> list[Effect]:
         """Send the local member's refutation again if the sender of this message has missed it.
@@ -394,10 +394,12 @@ class Core:
         In hashicorp/memberlist the sender gets it only by a later push/pull.
         """
         me = self.table.me
-        if message.node != me.name or message.incarnation >= me.incarnation or me.gone:
+        if message.node != me.name or message.incarnation >= me.incarnation or me.is_dead_or_left:
             return []
         sender = self.table.members.get(message.sender)
-        return [] if sender is None or sender is me else [SendPacket(sender.to, (me.alive(),))]
+        return (
+            [] if sender is None or sender is me else [SendPacket(sender.ip_and_port, (me.alive_message(),))]
+        )
 
     def _user_message(self, message: User) -> list[Effect]:
         self.delegate.notify_message(message.payload)
@@ -448,7 +450,7 @@ class Core:
         interval = timing.push_pull_interval(self.config.push_pull_interval, len(self.table.members))
         self._push_pull_at = now + interval
         partners = self.table.sample(1, lambda member: member.state is State.ALIVE)
-        return [StartPushPull(member.to) for member in partners]
+        return [StartPushPull(member.ip_and_port) for member in partners]
 
     def _check_lateness(self, now: float, *, drained: bool) -> None:
         """Extend the deadlines of other members if this process is late.

@@ -218,7 +218,7 @@ class Simulation:
 
     def join(self, name: str, through: str) -> None:
         host = self.hosts[name]
-        self._push_pull(host, self.hosts[through].core.table.me.to, join=True)
+        self._push_pull(host, self.hosts[through].core.table.me.ip_and_port, join=True)
 
     def leave(self, name: str) -> None:
         host = self.hosts[name]

@@ -267,7 +267,7 @@ class HostPings:
                 if received is not _Received.ECHO_REPLY:
                     monitor.skip_to(pinged_at + self._clock_offset + interval)
                     for unread in due[number:]:
-                        monitor.missed(unread.address, pinged_at + self._clock_offset)
+                        monitor.record_missed_ping(unread.address, pinged_at + self._clock_offset)
                     if received is _Received.PORT_CLOSED:
                         self._forward(monitor.port_unreachable_received(host.address))
                     return

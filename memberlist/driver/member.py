@@ -126,7 +126,7 @@ class Member:
     @property
     def address(self) -> Address:
         """The address that other members send to."""
-        return self._core.table.me.to
+        return self._core.table.me.ip_and_port
 
     @property
     def health(self) -> int:
@@ -251,7 +251,8 @@ class Member:
             del self._pending_pings[seq_no]
             self._core.forget_ping(seq_no)
         if not rtts:
-            raise Timeout(f"{name} ({entry.to[0]} port {entry.to[1]}): no answer to a ping in {timeout:g} s")
+            ip, port = entry.ip_and_port
+            raise Timeout(f"{name} ({ip} port {port}): no answer to a ping in {timeout:g} s")
         return rtts[0]
 
     def statistics(self) -> Statistics:
@@ -305,7 +306,7 @@ class Member:
         check_octets("payload", payload)
         to = self._entry(name)
         timeout = self._config.tcp_timeout
-        await tcp.exchange(to.to, User(payload), self._wire, timeout=timeout, expects_reply=False)
+        await tcp.exchange(to.ip_and_port, User(payload), self._wire, timeout=timeout, expects_reply=False)
 
     def observe(self, callback: Callable[[Event], None]) -> Callable[[], None]:
         """Call `callback` immediately with every event.  Return a function that stops these calls.

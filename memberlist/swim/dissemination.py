@@ -69,7 +69,7 @@ class Disseminator:
         """Broadcast this metadata with a higher incarnation.  Return its token and the effects."""
         changes = self._table.update(meta)
         if changes:
-            self.send_urgently(self._table.me.alive(), now)
+            self.send_urgently(self._table.me.alive_message(), now)
         return self._apply_with_token(changes, now)
 
     def leave(self, now: float) -> tuple[int, list[Effect]]:
@@ -117,11 +117,11 @@ class Disseminator:
                     self.send_urgently(message, now)
                 case Unrefutable(incarnation):
                     log.warning("incarnation_forged", extra={"incarnation": incarnation})
-                    self._reset.start(incarnation, self._table.me.alive(), now)
+                    self._reset.start(incarnation, self._table.me.alive_message(), now)
                 case NotifySuspect(member, message):
                     if not self._config.observe:
                         # Protocol version 5 accepts a checksum.
-                        effects.append(SendPacket(member.to, (message,), member.speaks(5)))
+                        effects.append(SendPacket(member.ip_and_port, (message,), member.speaks_protocol(5)))
                 case _:
                     effects.append(Notify(change))
         return effects + self._report_finished()
@@ -140,7 +140,7 @@ class Disseminator:
         sent = self._queue.finished()
         if not self._unfinished_tokens:
             return []
-        is_alone = all(member.gone for member in self._table.others())
+        is_alone = all(member.is_dead_or_left for member in self._table.others())
         finished = [token for token in self._unfinished_tokens if is_alone or token in sent]
         self._unfinished_tokens = [token for token in self._unfinished_tokens if token not in finished]
         return [BroadcastFinished(token) for token in finished]
@@ -180,4 +180,8 @@ class Disseminator:
         return effects
 
     def _send_to_all(self, message: bytes) -> list[Effect]:
-        return [SendPacket(member.to, (message,)) for member in self._table.others() if not member.gone]
+        return [
+            SendPacket(member.ip_and_port, (message,))
+            for member in self._table.others()
+            if not member.is_dead_or_left
+        ]

@@ -61,7 +61,7 @@ class MemberEntry:
     """Smoothed round-trip time of direct probes in seconds (RFC 6298).  0 before the first reply."""
     piggyback_at: float = -1e18
     """Time of the last reply to this member that also carried broadcasts."""
-    to: Address = field(init=False)
+    ip_and_port: Address = field(init=False)
     """Address and port for packets to this member."""
 
     def __post_init__(self) -> None:
@@ -69,21 +69,20 @@ class MemberEntry:
 
     def move(self, addr: bytes, port: int) -> None:
         self.addr, self.port = addr, port
-        self.to = (address_text(addr), port)
+        self.ip_and_port = (address_text(addr), port)
 
     @property
-    def gone(self) -> bool:
-        """True if the member is dead or has left."""
+    def is_dead_or_left(self) -> bool:
         return self.state in (State.DEAD, State.LEFT)
 
     @property
     def reachable(self) -> bool:
-        return not self.unreachable and not self.gone
+        return not self.unreachable and not self.is_dead_or_left
 
     def add_rtt(self, rtt: float) -> None:
         self.rtt = self.rtt + (rtt - self.rtt) / 8 if self.rtt else rtt
 
-    def speaks(self, version: int) -> bool:
+    def speaks_protocol(self, version: int) -> bool:
         """Return True if the member supports this protocol version.
 
         Version 3 added TCP pings, version 4 nacks, and version 5 checksums.
@@ -93,7 +92,7 @@ class MemberEntry:
     def node(self) -> Node:
         return Node(
             name=self.name,
-            address=self.to[0],
+            address=self.ip_and_port[0],
             port=self.port,
             state=self.state,
             reachable=self.reachable,
@@ -102,7 +101,7 @@ class MemberEntry:
             changed_at=self.changed_at,
         )
 
-    def alive(self) -> Alive:
+    def alive_message(self) -> Alive:
         """Return the message that announces this member."""
         return Alive(
             incarnation=self.incarnation,

@@ -47,7 +47,9 @@ class Piggyback:
         died_after = now - self._config.gossip_to_the_dead_time
 
         def is_target(member: MemberEntry) -> bool:
-            return not member.gone or (member.state is State.DEAD and member.changed_at >= died_after)
+            return not member.is_dead_or_left or (
+                member.state is State.DEAD and member.changed_at >= died_after
+            )
 
         targets = self._table.sample(self._config.gossip_nodes, is_target)
         packets: list[SendPacket] = []
@@ -56,7 +58,10 @@ class Piggyback:
             if not messages:
                 break
             # `split` keeps each packet within `MAX_PARTS`.  Protocol version 5 accepts a checksum.
-            packets += [SendPacket(member.to, tuple(parts), member.speaks(5)) for parts in split(messages)]
+            packets += [
+                SendPacket(member.ip_and_port, tuple(parts), member.speaks_protocol(5))
+                for parts in split(messages)
+            ]
         return packets
 
     def with_piggyback(self, to: Address, message: PacketMessage) -> SendPacket:

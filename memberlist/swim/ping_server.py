@@ -44,16 +44,18 @@ class PingServer:
         sender = self._table.members.get(ping.source_node)
         if sender is None:
             return self._piggyback.with_piggyback(return_address(ping, source), ack)
-        # `sender.to` is the address in the member table.  A ping names its own address for the reply.
+        # A ping names its own address for the reply.
         has_moved = (ping.source_addr, ping.source_port) != (sender.addr, sender.port)
-        to = return_address(ping, source) if has_moved else sender.to
+        to = return_address(ping, source) if has_moved else sender.ip_and_port
         # The fast failure detector pings often.  If each ack carried broadcasts, one receiver would use up
         # all their retransmissions.
         if now - sender.piggyback_at < self._config.probe_interval / 2:
             return SendPacket(to, (ack,))
         sender.piggyback_at = now
-        # `gone`: dead or left.  `may_move`: the old address is dead, so a new one may take the name.
-        is_entry_stale = sender.gone if to == sender.to else self._table.may_move(sender, now)
+        # `may_move`: the old address is dead, so a new one may take the name.
+        is_entry_stale = (
+            sender.is_dead_or_left if to == sender.ip_and_port else self._table.may_move(sender, now)
+        )
         if is_entry_stale and not self._config.observe:
             # The table lists the sender as dead, or with its old address.  The dead message makes the sender
             # announce itself again.  A member that only observes accuses nobody.  hashicorp/memberlist sends

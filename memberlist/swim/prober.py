@@ -96,8 +96,8 @@ class Prober:
         if member.state is State.SUSPECT:
             # The suspicion goes out together with the ping, so that the suspect can refute at once.
             suspicion = Suspect(member.incarnation, member.name, self._config.name)
-            return [SendPacket(member.to, (ping, suspicion), member.speaks(5))]
-        return [self._piggyback.with_piggyback(member.to, ping)]
+            return [SendPacket(member.ip_and_port, (ping, suspicion), member.speaks_protocol(5))]
+        return [self._piggyback.with_piggyback(member.ip_and_port, ping)]
 
     def handle_ack(self, ack: Ack, now: float) -> None:
         """End the running probe with success if this ack, which came over UDP, belongs to it."""
@@ -127,7 +127,7 @@ class Prober:
     def _handle_timeout(self, probe: Probe, now: float) -> list[Effect]:
         """Send indirect pings after the first timeout, and suspect the target after the second."""
         member = self._table.members.get(probe.target)
-        if member is None or member.gone:
+        if member is None or member.is_dead_or_left:
             self.probe = None
             return []
         if not probe.indirect:
@@ -135,7 +135,7 @@ class Prober:
         self.probe = None
         # The target has replied over TCP, so it is alive.
         if probe.stream_contact:
-            log.info("udp_blocked", extra={"member": member.name, "address": member.to[0]})
+            log.info("udp_blocked", extra={"member": member.name, "address": member.ip_and_port[0]})
             self._health.adjust(-1)
             return []
         if probe.started_at < member.grace_period_until:
@@ -155,13 +155,13 @@ class Prober:
         for helper in self._table.sample(
             self._config.indirect_checks, lambda other: other.state is State.ALIVE and other is not member
         ):
-            nack = helper.speaks(4)
+            nack = helper.speaks_protocol(4)
             probe.nacks_wanted += nack
             request = IndirectPing(
                 probe.seq_no, member.addr, member.port, member.name, nack, me.addr, me.port, me.name
             )
-            effects.append(self._piggyback.with_piggyback(helper.to, request))
-        if self._config.tcp_pings and member.speaks(3):
+            effects.append(self._piggyback.with_piggyback(helper.ip_and_port, request))
+        if self._config.tcp_pings and member.speaks_protocol(3):
             ping = self._table.build_ping(probe.seq_no, member.name)
-            effects.append(StartStreamPing(member.to, ping, probe.deadline_at))
+            effects.append(StartStreamPing(member.ip_and_port, ping, probe.deadline_at))
         return effects

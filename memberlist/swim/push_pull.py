@@ -40,5 +40,5 @@ def check_duplicate_name(remote: PushPull, source: Address, me: MemberEntry) -> 
             address = (address_text(state.addr), state.port)
             # A list with one entry can only describe its sender, even if NAT has changed the address.
             is_sender = address == source or len(remote.nodes) == 1
-            if is_sender and address != me.to:  # `me.to` is the local member's own address
+            if is_sender and address != me.ip_and_port:
                 raise JoinError(f"it has the name {me.name!r}, too; give each member its own Config.name")

@@ -127,7 +127,7 @@ class MemberTable:
         changed = me.meta != meta
         me.incarnation, me.meta = min(me.incarnation + 1, MAX_INCARNATION), meta
         updated: list[MembershipEffect] = [Updated(me.node())] if changed else []
-        return [Broadcast(me.name, me.alive()), *updated]
+        return [Broadcast(me.name, me.alive_message()), *updated]
 
     def leave(self, now: float) -> list[MembershipEffect]:
         """Announce that this member leaves.  After this, it ignores all messages about itself."""
@@ -150,7 +150,7 @@ class MemberTable:
             me.incarnation = self._first_incarnation
             return [Unrefutable(MAX_INCARNATION)]
         me.incarnation = refuting
-        return [Refutation(me.alive())]
+        return [Refutation(me.alive_message())]
 
     # ----------------------------------------------------------------------------------- alive messages
 
@@ -190,7 +190,7 @@ class MemberTable:
             return []
         if (message.addr, message.port) != (me.addr, me.port):
             return _conflict(me, message, now)
-        if message.incarnation < me.incarnation or message == me.alive():
+        if message.incarnation < me.incarnation or message == me.alive_message():
             return []
         return self._refute(message.incarnation)
 
@@ -209,7 +209,7 @@ class MemberTable:
 
     def _replace(self, member: MemberEntry, message: Alive, now: float) -> list[MembershipEffect]:
         """Apply a newer alive message to a known member.  Return the broadcast and the resulting events."""
-        state, meta, address = member.state, member.meta, member.to
+        state, meta, address = member.state, member.meta, member.ip_and_port
         member.vsn = message.vsn or member.vsn
         member.incarnation, member.meta = message.incarnation, message.meta
         if (message.addr, message.port) != (member.addr, member.port):
@@ -224,7 +224,7 @@ class MemberTable:
             return [*effects, Joined(member.node())]
         if state is State.SUSPECT:
             effects.append(Refuted(member.node()))
-        if (meta, address) != (member.meta, member.to):
+        if (meta, address) != (member.meta, member.ip_and_port):
             effects.append(Updated(member.node()))
         return effects
 
@@ -267,7 +267,7 @@ class MemberTable:
         if member is None or not is_current(message, member):
             return self._find_unrefutable(message)
         self._suspicions.pop(member.name, None)
-        if member.gone:
+        if member.is_dead_or_left:
             return []
         if member is self.me and not self.leaving:
             return self._refute(message.incarnation)
@@ -359,7 +359,7 @@ class MemberTable:
             while self._next_probe < len(self._probe_order):
                 member = self.members[self._probe_order[self._next_probe]]
                 self._next_probe += 1
-                if member is not self.me and not member.gone:
+                if member is not self.me and not member.is_dead_or_left:
                     return member
             self._remove_dead(now)
             self._rng.shuffle(self._probe_order)
@@ -388,7 +388,9 @@ class MemberTable:
 
     def _remove_dead(self, now: float) -> None:
         limit = now - self._config.gossip_to_the_dead_time
-        for name in [member.name for member in self.others() if member.gone and member.changed_at < limit]:
+        for name in [
+            member.name for member in self.others() if member.is_dead_or_left and member.changed_at < limit
+        ]:
             del self.members[name]
             self._probe_order.remove(name)
 

@@ -20,7 +20,7 @@ have failed, and counts all other members as *lost* until each replies again (`i
 README.md, "Watchers", has times and probabilities.
 
 The methods return *effects*, which are instructions for I/O.  The *delegate* has the hooks of the
-application.  A *stream* is a TCP connection.  `member.to` is a member's IP address and port.
+application.  A *stream* is a TCP connection.
 """
 
 from __future__ import annotations
@@ -190,7 +190,7 @@ class FailureDetector:
         """
         if self._generation == self._table.generation:
             return
-        self._stop_watching(name for name, watched in self._watched.items() if watched.member.gone)
+        self._stop_watching(name for name, watched in self._watched.items() if watched.member.is_dead_or_left)
         if self._reassign_at == NEVER:
             self._reassign_at = now + REASSIGN_AFTER * self._interval
 
@@ -210,7 +210,7 @@ class FailureDetector:
         """Ping the members that have not replied since the local member's isolation."""
         lost = self._isolation.take_lost_to_ping(now)
         for member in lost:
-            self._delegate.reconnecting(member.to[0])
+            self._delegate.reconnecting(member.ip_and_port[0])
         self._pings.forget(Purpose.LOST)
         return [self._send_ping(self._new_ping(member, Purpose.LOST, now), member) for member in lost]
 
@@ -269,7 +269,7 @@ class FailureDetector:
             self._responsive_hosts.discard(report.address)
         effects: list[Effect] = []
         for watched in self._watched.values():
-            if watched.member.to[0] != report.address:
+            if watched.member.ip_and_port[0] != report.address:
                 continue
             watched.is_host_responsive = report.address in self._responsive_hosts
             if report.state is HostState.SILENT:
@@ -289,8 +289,8 @@ class FailureDetector:
             self._open_connections.discard(address)
         effects: list[Effect] = []
         for watched in self._watched.values():
-            if watched.member.to == address:
-                watched.connected = is_open
+            if watched.member.ip_and_port == address:
+                watched.has_open_connection = is_open
                 if not is_open:
                     effects += self._check_connection(watched, now)
         return effects
@@ -405,8 +405,8 @@ class FailureDetector:
     def _send_ping(self, ping: Ping, member: MemberEntry, *, suspected: bool = False) -> SendPacket:
         if (suspected and member.name not in self._isolation.lost) or member.state is State.SUSPECT:
             # Send the suspicion too, so that the member can refute it at once.
-            return SendPacket(member.to, (ping, self._vote_sender.vote(member)))
-        return SendPacket(member.to, (ping,))
+            return SendPacket(member.ip_and_port, (ping, self._vote_sender.make_vote(member)))
+        return SendPacket(member.ip_and_port, (ping,))
 
     def _new_ping(self, member: MemberEntry, purpose: Purpose, now: float) -> Ping:
         """Return the next ping, and wait for its reply."""
@@ -439,7 +439,7 @@ class FailureDetector:
         """
         effects = self._vote_sender.send_to_all(suspect.member, state, now)
         if suspect.member.reachable:
-            tested_at = max((at for _, at in self._pings.select(Purpose.NETWORK_TEST)), default=now)
+            tested_at = max((at for _, at in self._pings.list_send_times(Purpose.NETWORK_TEST)), default=now)
             # No packet has arrived since the last test of the network, which is long enough ago.
             if self._isolation.received_at < tested_at <= now - suspect.timing.isolated_after:
                 return effects + self._mark_isolated()
@@ -482,17 +482,17 @@ class FailureDetector:
                 source_node=me.name,
             )
             self._pings.add(request.seq_no, Purpose.WATCH, member.name, now)
-            effects.append(SendPacket(helper.to, (test, request)))
+            effects.append(SendPacket(helper.ip_and_port, (test, request)))
         check.tcp_ping_is_due = True
         return effects if is_tight else effects + self._ping_over_tcp(member, check, now)
 
     def _ping_over_tcp(self, member: MemberEntry, check: IndirectCheck, now: float) -> list[Effect]:
         check.tcp_ping_is_due = False
         # Protocol version 3 added TCP pings.
-        if not self._config.tcp_pings or not member.speaks(3):
+        if not self._config.tcp_pings or not member.speaks_protocol(3):
             return []
         ping = self._new_ping(member, Purpose.STREAM, now)
-        return [StartStreamPing(member.to, ping, now + self._config.probe_timeout)]
+        return [StartStreamPing(member.ip_and_port, ping, now + self._config.probe_timeout)]
 
     def _suspect(self, member: MemberEntry, state: Suspected, now: float) -> list[Effect]:
         """Vote against a member, and start a SWIM suspicion."""
@@ -501,13 +501,16 @@ class FailureDetector:
         if self.isolated:
             return []
         effects = self._vote_sender.start(member, state, now)
-        return effects + self._suspect_in_swim(self._vote_sender.vote(member), now)
+        return effects + self._suspect_in_swim(self._vote_sender.make_vote(member), now)
 
     # --------------------------------------------------------------------------------- reachability
 
     def _decide(self, now: float) -> list[Effect]:
         """Count the watchers' votes, and report members that have become unreachable."""
-        return [self._mark_unreachable(member) for member in self._votes.decide(now, self._is_responsive)]
+        return [
+            self._mark_unreachable(member)
+            for member in self._votes.take_newly_unreachable(now, self._is_responsive)
+        ]
 
     def _is_responsive(self, name: str) -> bool:
         """Return whether this is a watched member that replies to the local member's pings."""
@@ -528,15 +531,15 @@ class FailureDetector:
             return []
         member.unreachable = False
         self._table.generation += 1
-        if member.gone:
+        if member.is_dead_or_left:
             return []
-        self._isolation.excuse(member, now)
+        self._isolation.grant_grace_period(member, now)
         reachable = Notify(Reachable(member.node()))
         if self._table.leaving:
             return [reachable]
         # If the member was paused, it has missed the local member's newest metadata, and does not know that
         # it was unreachable.
-        return [SendPacket(member.to, (self._table.me.alive(),)), reachable]
+        return [SendPacket(member.ip_and_port, (self._table.me.alive_message(),)), reachable]
 
     def _mark_isolated(self) -> list[Effect]:
         return [self._mark_unreachable(member) for member in self._isolation.begin()]
@@ -566,7 +569,7 @@ class FailureDetector:
         present = [
             member.name
             for member in self._table.others()
-            if not member.gone and not (member.unreachable and member.name in lost)
+            if not member.is_dead_or_left and not (member.unreachable and member.name in lost)
         ]
         names = self._assignment.select_watched(present, reachable)
         if not names and reachable:
@@ -591,8 +594,8 @@ class FailureDetector:
                     member,
                     self.find_timing(member),
                     ping_at=ping_at,
-                    is_host_responsive=member.to[0] in self._responsive_hosts,
-                    connected=member.to in self._open_connections,
+                    is_host_responsive=member.ip_and_port[0] in self._responsive_hosts,
+                    has_open_connection=member.ip_and_port in self._open_connections,
                 )
 
     def _stop_watching(self, names: Iterable[str]) -> None:
@@ -609,13 +612,13 @@ class FailureDetector:
         the next process.  So the connection to an unreachable member is dropped, and a new one is opened when
         the member returns.
         """
-        connections = tuple(sorted(member.to for member in members if member.reachable))
+        connections = tuple(sorted(member.ip_and_port for member in members if member.reachable))
         if connections == self._connections:
             return []
         self._connections = connections
         self._open_connections &= set(connections)
         for watched in self._watched.values():
-            watched.connected = watched.member.to in self._open_connections
+            watched.has_open_connection = watched.member.ip_and_port in self._open_connections
         return [KeepConnections(connections)]
 
     def _review_timings(self, now: float) -> list[Effect]:
@@ -640,7 +643,7 @@ class FailureDetector:
         """Ping the hosts of the watched members, if the configuration allows it."""
         # If several members share a host, the one with the shortest time comes last, and counts.
         longest_first = sorted(self._watched.values(), key=lambda watched: -watched.timing.failover_time)
-        hosts = {watched.member.to[0]: watched.timing.host for watched in longest_first}
+        hosts = {watched.member.ip_and_port[0]: watched.timing.host for watched in longest_first}
         if hosts == self._hosts or not self._config.ping_hosts:
             return []
         self._hosts = hosts

@@ -184,7 +184,7 @@ class HostMonitor:
         for host in self._hosts.values():
             host.ping_at = now
 
-    def missed(self, address: str, pinged_at: float) -> None:
+    def record_missed_ping(self, address: str, pinged_at: float) -> None:
         """Record a ping that the caller has sent without `tick`, and that has no reply yet."""
         self._hosts[address].ping(pinged_at, late=0.0)
 

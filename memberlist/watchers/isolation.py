@@ -99,10 +99,10 @@ class Isolation:
             return False
         self.is_isolated = False
         for member in self._table.others():
-            self.excuse(member, now)
+            self.grant_grace_period(member, now)
         return True
 
-    def excuse(self, member: MemberEntry, now: float) -> None:
+    def grant_grace_period(self, member: MemberEntry, now: float) -> None:
         """Give a member a grace period, because it or the local member has just been reconnected."""
         member.grace_period_until = now + RETURN_TIME * len(self._table.members)
 

@@ -59,7 +59,7 @@ class PendingPings:
     def has(self, purpose: Purpose, member: str) -> bool:
         return member in self._numbers[purpose]
 
-    def select(self, purpose: Purpose, member: str | None = None) -> Iterator[tuple[int, float]]:
+    def list_send_times(self, purpose: Purpose, member: str | None = None) -> Iterator[tuple[int, float]]:
         """Yield sequence number and send time of the pings with this purpose, to `member` or to all."""
         members = self._numbers[purpose]
         for numbers in members.values() if member is None else (members.get(member, {}),):
@@ -74,13 +74,15 @@ class PendingPings:
             del members[member]
 
     def forget(self, purpose: Purpose, member: str | None = None, *, until: float = float("inf")) -> None:
-        """Remove the pings that `select` yields, except for those that were sent after `until`."""
-        for seq_no in [seq_no for seq_no, sent_at in self.select(purpose, member) if sent_at <= until]:
+        """Remove the pings that `list_send_times` yields, except for those that were sent after `until`."""
+        for seq_no in [
+            seq_no for seq_no, sent_at in self.list_send_times(purpose, member) if sent_at <= until
+        ]:
             self.remove(seq_no)
 
     def delay(self, seconds: float, now: float) -> None:
         """Move the pings forward by the time in which this process did not run, but at most to `now`."""
         for purpose in (Purpose.WATCH, Purpose.NETWORK_TEST):  # only their send times are used
-            for seq_no, sent_at in self.select(purpose):
+            for seq_no, sent_at in self.list_send_times(purpose):
                 if (moved := min(sent_at + seconds, now)) > sent_at:
                     self._pings[seq_no] = self._pings[seq_no]._replace(sent_at=moved, was_delayed=True)

@@ -7,7 +7,7 @@ A new vote first goes to a few members only: to the other watchers or, if it is 
 members that must act on the failure.  The rest of the cluster gets it 10 ms later, so that those packets do
 not delay the failover.
 
-A *watch interval* is the time between two regular pings.  A member is `gone` if it is dead or has left.
+A *watch interval* is the time between two regular pings.
 `Suspected` is the watcher's record of one suspect: when the vote is next sent, and how often it went to all
 members.
 """
@@ -53,20 +53,20 @@ class VoteSender:
         self._config, self._table, self._assignment, self._votes = config, table, assignment, votes
         self._inform_first = inform_first
 
-    def vote(self, member: MemberEntry) -> Suspect:
+    def make_vote(self, member: MemberEntry) -> Suspect:
         """Return the local member's vote against `member`.  The incarnation is the version of its state."""
         return Suspect(member.incarnation, member.name, self._config.name)
 
     def start(self, member: MemberEntry, state: Suspected, now: float) -> list[Effect]:
         """Vote against a member.  Send the vote to those that need it first, and schedule `send_to_all`."""
-        self._votes.add(self.vote(member), now)
+        self._votes.add(self.make_vote(member), now)
         # With a quorum, this vote is the deciding one.
         if self._votes.has_quorum(member.name, now):
             names = self._inform_first(member.name)
             first = [other for other in self._find_receivers(member) if other.name in names]
         else:
             first = self._assignment.other_watchers(member.name, self._table)
-        if member.gone or not first:
+        if member.is_dead_or_left or not first:
             return self.send_to_all(member, state, now)
         state.vote_at = now + TELL_ALL_AFTER * self._config.watch_interval
         return self._send(member, first, now)
@@ -81,21 +81,21 @@ class VoteSender:
             REPEAT_AFTER[rounds_sent] * interval if rounds_sent < len(REPEAT_AFTER) else later_interval
         )
         state.votes_sent += 1
-        if member.gone:
+        if member.is_dead_or_left:
             return []
-        self._votes.add(self.vote(member), now)
+        self._votes.add(self.make_vote(member), now)
         # Only the first round also carries the votes of the other watchers.
         return self._send(member, self._find_receivers(member), now, alone=rounds_sent > 0)
 
     def _find_receivers(self, suspect: MemberEntry) -> list[MemberEntry]:
-        return [other for other in self._table.others() if not other.gone and other is not suspect]
+        return [other for other in self._table.others() if not other.is_dead_or_left and other is not suspect]
 
     def _send(
         self, suspect: MemberEntry, receivers: Iterable[MemberEntry], now: float, *, alone: bool = False
     ) -> list[Effect]:
         """Send the local vote, and the new votes of other watchers unless `alone` is True."""
-        votes = [self.vote(suspect)]
+        votes = [self.make_vote(suspect)]
         if not alone:  # later, other watchers may have withdrawn their votes
-            votes += self._votes.of_others(suspect.name, now - self._config.watch_interval)
+            votes += self._votes.list_from_other_watchers(suspect.name, now - self._config.watch_interval)
         encoded = tuple(map(codec.encode, votes))
-        return [SendPacket(receiver.to, encoded) for receiver in receivers]
+        return [SendPacket(receiver.ip_and_port, encoded) for receiver in receivers]

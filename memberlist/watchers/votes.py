@@ -22,7 +22,7 @@ VOTE_LIFETIME: Final = 2.5
 MAX_VOTES: Final = 64
 """Limit for the votes that are kept against one member."""
 MAX_DECISIONS_PER_CALL: Final = 4
-"""Limit for the members that one call of `decide` checks.  Each one takes up to 4 ms in a cluster of 500."""
+"""Limit for the members that are checked in one call.  Each takes up to 4 ms in a cluster of 500."""
 
 
 class _Vote(NamedTuple):
@@ -39,16 +39,16 @@ class WatcherVotes:
         self._votes: dict[str, dict[str, _Vote]] = {}
         """By the suspect, and then by the watcher."""
         self._changed = False
-        """True if `decide` must check all members with votes again."""
+        """True if `take_newly_unreachable` must check all members with votes again."""
         self._undecided: dict[str, None] = {}
-        """The members that `decide` still has to check, as an ordered set."""
+        """The members that `take_newly_unreachable` still has to check, as an ordered set."""
         self.decide_at = NEVER
-        """Time at which `decide` must be called again."""
+        """Time at which `take_newly_unreachable` must be called again."""
 
     def add(self, message: Suspect, now: float) -> None:
         """Count a suspect message as a vote of its sender."""
         member = self._table.members.get(message.node)
-        if member is None or member.gone or message.node == self._name:
+        if member is None or member.is_dead_or_left or message.node == self._name:
             return
         # A member refutes votes by raising its incarnation, the version number of its state.  A vote with an
         # older one does not count.
@@ -62,7 +62,7 @@ class WatcherVotes:
             del votes[next(iter(votes))]
         self._changed = True
 
-    def of_others(self, name: str, since: float) -> list[Suspect]:
+    def list_from_other_watchers(self, name: str, since: float) -> list[Suspect]:
         """Return the votes against a member that watchers other than the local one have sent since then."""
         votes = self._votes.get(name, {})
         return [
@@ -80,10 +80,10 @@ class WatcherVotes:
         self._votes.pop(name, None)
 
     def recount(self) -> None:
-        """Make `decide` check all members again."""
+        """Make `take_newly_unreachable` check all members again."""
         self._changed = True
 
-    def decide(self, now: float, is_responsive: Callable[[str], bool]) -> list[MemberEntry]:
+    def take_newly_unreachable(self, now: float, is_responsive: Callable[[str], bool]) -> list[MemberEntry]:
         """Return the members that have become unreachable.
 
         `is_responsive` returns True for a member that replies to the local member's pings.  Such a member is
@@ -98,7 +98,7 @@ class WatcherVotes:
         for name in tuple(islice(self._undecided, MAX_DECISIONS_PER_CALL)):
             del self._undecided[name]
             member = self._table.members.get(name)
-            if member is None or member.gone:
+            if member is None or member.is_dead_or_left:
                 self._votes.pop(name, None)
             elif not member.unreachable and not is_responsive(name) and self.has_quorum(name, now):
                 unreachable.append(member)

@@ -156,7 +156,7 @@ class WatchedMember:
     """True if the member has replied to at least one ping."""
     is_host_responsive: bool = False
     """True if the member's host replies to pings."""
-    connected: bool = False
+    has_open_connection: bool = False
     """True while an idle TCP connection to the member is open.  It ends when the member's process ends."""
     ping_at: float = 0.0
     """Time of the next regular ping."""
@@ -286,7 +286,7 @@ class WatchedMember:
         interval = self.timing.watch_interval
         if not self.is_host_responsive:
             return interval
-        return (INTERVAL_WITH_CONNECTION if self.connected else INTERVAL_WITH_HOST_PINGS) * interval
+        return (INTERVAL_WITH_CONNECTION if self.has_open_connection else INTERVAL_WITH_HOST_PINGS) * interval
 
     def urgent_ping_at(self) -> float:
         """Return the time of the next extra ping.  Only a silent member that is not suspected gets these."""

@@ -122,7 +122,7 @@ def assert_bounded_memory(simulation: Simulation, size: int, context: str = "") 
             ping
             for member in watched
             for purpose in (Purpose.WATCH, Purpose.STREAM)
-            for ping in detector._pings.select(purpose, member.member.name)
+            for ping in detector._pings.list_send_times(purpose, member.member.name)
         ]
         assert len(to_watched) <= 2 * MAX_UNANSWERED * len(watched), context
         assert len(detector._pings) - len(to_watched) <= 100 + size, (

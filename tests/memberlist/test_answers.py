@@ -54,7 +54,7 @@ def test_a_dead_member_that_pings_learns_that_it_is_dead() -> None:
     for dead in (Dead(1, "x", "x"), Dead(1, "x", "y")):
         core = add_members(start_core(), "x", "y")
         core.handle_packet([dead], SENDER, 1.0)
-        assert core.table.members["x"].gone
+        assert core.table.members["x"].is_dead_or_left
         assert sent_messages(core.handle_packet([ping], SENDER, 1.0)) == [
             ("10.0.0.2", Ack(1)),
             ("10.0.0.2", Dead(1, "x", "me")),

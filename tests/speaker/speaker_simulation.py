@@ -543,7 +543,7 @@ class SpeakerSimulation(Simulation):
             return
         if self.now >= speaker.host.frozen_until:
             members = speaker.host.core.table.members
-            known = {name for name, member in members.items() if not member.gone}
+            known = {name for name, member in members.items() if not member.is_dead_or_left}
             if missing := [name for name in self._names if name not in known]:
                 for name in reconnect.choose(missing, len(known), self._chance, dials):
                     self._join(speaker, name)

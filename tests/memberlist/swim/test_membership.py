@@ -77,7 +77,7 @@ def test_a_new_member_is_broadcast() -> None:
     effects = table.alive(alive(), 1.0)
     assert effects[0] == Broadcast("x", alive())
     assert [type(event) for event in events_of(effects)] == [Joined]
-    assert table.members["x"].to == ("10.0.0.2", 7946)
+    assert table.members["x"].ip_and_port == ("10.0.0.2", 7946)
 
 
 def test_alive_again_needs_a_higher_incarnation() -> None:
@@ -129,13 +129,13 @@ def test_invalid_alive_messages_are_ignored(change: dict[str, Any]) -> None:
 def test_a_member_without_versions_is_accepted() -> None:
     table = start_table()
     table.alive(alive(vsn=b""), 1.0)
-    assert not table.members["x"].speaks(3)  # protocol version 3
+    assert not table.members["x"].speaks_protocol(3)  # protocol version 3
 
 
 def test_port_0_means_our_own_port() -> None:
     table = start_table()
     table.alive(alive(port=0), 1.0)
-    assert table.members["x"].to == ("10.0.0.2", 7946)
+    assert table.members["x"].ip_and_port == ("10.0.0.2", 7946)
 
 
 def test_another_address_is_a_conflict_while_the_owner_lives() -> None:
@@ -159,7 +159,7 @@ def test_our_own_name_elsewhere_is_a_conflict() -> None:
     (conflict,) = table.alive(alive(3, "me"), 1.0)
     assert isinstance(conflict, Conflict)
     assert conflict.node.name == "me"
-    assert table.me.to == ("10.0.0.1", 7946)
+    assert table.me.ip_and_port == ("10.0.0.1", 7946)
 
 
 def test_an_ipv4_mapped_address_counts_as_another_address() -> None:
@@ -176,7 +176,7 @@ def test_a_dead_name_is_reclaimed_only_after_its_time() -> None:
     assert isinstance(table.alive(alive(1, addr=other), 5.0)[0], Conflict)
     effects = table.alive(alive(1, addr=other), 12.0)
     assert [type(event) for event in events_of(effects)] == [Joined]
-    assert table.members["x"].to == ("10.0.0.3", 7946)
+    assert table.members["x"].ip_and_port == ("10.0.0.3", 7946)
 
 
 def test_an_unreachable_member_may_return_from_another_address() -> None:
@@ -186,7 +186,7 @@ def test_an_unreachable_member_may_return_from_another_address() -> None:
     assert isinstance(table.alive(alive(5, addr=other), 1.0)[0], Conflict), "both are alive"
     table.members["x"].unreachable = True
     assert table.alive(alive(5, addr=other), 1.1) != []
-    assert table.members["x"].to == ("10.0.0.3", 7946)
+    assert table.members["x"].ip_and_port == ("10.0.0.3", 7946)
     table.members["x"].unreachable = False  # the core does this with the same message
     assert table.alive(alive(1), 1.2) == [], "gossip from before the move is no conflict"
     assert isinstance(table.alive(alive(6), 1.3)[0], Conflict), "the old address lives after all"
@@ -196,7 +196,7 @@ def test_with_watchers_a_dead_member_may_return_from_another_address_at_once() -
     table = table_with_x(watch=True)
     table.dead(Dead(1, "x", "y"), 1.0)
     table.alive(alive(5, addr=bytes((10, 0, 0, 3))), 1.1)
-    assert table.members["x"].to == ("10.0.0.3", 7946)
+    assert table.members["x"].ip_and_port == ("10.0.0.3", 7946)
 
 
 def test_an_accusation_that_could_not_be_refuted_is_ignored() -> None:
@@ -269,7 +269,7 @@ def test_an_incarnation_that_cannot_be_exceeded_is_not_taken_over() -> None:
         (effect,) = table.alive(alive(forged, "me", ME), 1.0)
         if effect == Unrefutable(2**32 - 1):
             break
-        assert effect == Refutation(table.me.alive())
+        assert effect == Refutation(table.me.alive_message())
     assert effect == Unrefutable(2**32 - 1)
     assert table.me.incarnation == 1
 

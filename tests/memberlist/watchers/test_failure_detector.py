@@ -270,7 +270,7 @@ def test_a_pause_extends_the_deadlines_once() -> None:
     core, detector = start_detector(5, probe_interval=1.0)
     silent = detector.watched_names[0]
     watched = detector._watched[silent]
-    core.connection_changed(watched.member.to, 0.1, is_open=True)
+    core.connection_changed(watched.member.ip_and_port, 0.1, is_open=True)
     while core.prober.probe is None:
         now = core.next_deadline()
         sent = core.tick(now)
@@ -278,7 +278,7 @@ def test_a_pause_extends_the_deadlines_once() -> None:
             ack_pings(core, sent, now + 0.001)
     now = end = core.next_deadline() + 3.0
     core.tick(now, drained=False)  # packets still wait in the socket
-    core.connection_changed(watched.member.to, now, is_open=False)
+    core.connection_changed(watched.member.ip_and_port, now, is_open=False)
     core.tick(now)
     while not watched.suspected:
         now = core.next_deadline()
@@ -297,7 +297,7 @@ def test_a_suspicion_is_sent_to_all_members_several_times() -> None:
         for _, ping in find_sent(Ping, sent):
             if ping.node != silent:
                 core.handle_packet([Ack(ping.seq_no)], SENDER, now + 0.001)
-    addresses = {member.to[0] for member in core.table.others()}
+    addresses = {member.ip_and_port[0] for member in core.table.others()}
     assert set(receivers) == addresses, "the suspect too, so that it can refute"
     assert min(receivers.values()) >= 4
     assert {name for name, accused in detector.suspected().items() if accused} == {silent}

@@ -159,7 +159,7 @@ def test_watchers_drop_their_connection_to_an_unreachable_member(seed: int) -> N
         assert detector is not None
         if name != "n1" and (watched := detector._watched.get("n1")) is not None:
             assert watched.suspected
-            assert not watched.connected
+            assert not watched.has_open_connection
 
 
 @for_each_seed
