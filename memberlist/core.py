@@ -397,9 +397,9 @@ class Core:
         if message.node != me.name or message.incarnation >= me.incarnation or me.is_dead_or_left:
             return []
         sender = self.table.members.get(message.sender)
-        return (
-            [] if sender is None or sender is me else [SendPacket(sender.ip_and_port, (me.alive_message(),))]
-        )
+        if sender is None or sender is me:
+            return []
+        return [SendPacket(sender.ip_and_port, (me.alive_message(),))]
 
     def _user_message(self, message: User) -> list[Effect]:
         self.delegate.notify_message(message.payload)

@@ -58,10 +58,8 @@ class Piggyback:
             if not messages:
                 break
             # `split` keeps each packet within `MAX_PARTS`.  Protocol version 5 accepts a checksum.
-            packets += [
-                SendPacket(member.ip_and_port, tuple(parts), member.speaks_protocol(5))
-                for parts in split(messages)
-            ]
+            has_checksum = member.speaks_protocol(5)
+            packets += [SendPacket(member.ip_and_port, tuple(part), has_checksum) for part in split(messages)]
         return packets
 
     def with_piggyback(self, to: Address, message: PacketMessage) -> SendPacket:

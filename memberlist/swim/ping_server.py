@@ -53,9 +53,8 @@ class PingServer:
             return SendPacket(to, (ack,))
         sender.piggyback_at = now
         # `may_move`: the old address is dead, so a new one may take the name.
-        is_entry_stale = (
-            sender.is_dead_or_left if to == sender.ip_and_port else self._table.may_move(sender, now)
-        )
+        is_same_address = to == sender.ip_and_port
+        is_entry_stale = sender.is_dead_or_left if is_same_address else self._table.may_move(sender, now)
         if is_entry_stale and not self._config.observe:
             # The table lists the sender as dead, or with its old address.  The dead message makes the sender
             # announce itself again.  A member that only observes accuses nobody.  hashicorp/memberlist sends

@@ -388,9 +388,7 @@ class MemberTable:
 
     def _remove_dead(self, now: float) -> None:
         limit = now - self._config.gossip_to_the_dead_time
-        for name in [
-            member.name for member in self.others() if member.is_dead_or_left and member.changed_at < limit
-        ]:
+        for name in [each.name for each in self.others() if each.is_dead_or_left and each.changed_at < limit]:
             del self.members[name]
             self._probe_order.remove(name)
 

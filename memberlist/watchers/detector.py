@@ -507,10 +507,8 @@ class FailureDetector:
 
     def _decide(self, now: float) -> list[Effect]:
         """Count the watchers' votes, and report members that have become unreachable."""
-        return [
-            self._mark_unreachable(member)
-            for member in self._votes.take_newly_unreachable(now, self._is_responsive)
-        ]
+        members = self._votes.take_newly_unreachable(now, self._is_responsive)
+        return [self._mark_unreachable(member) for member in members]
 
     def _is_responsive(self, name: str) -> bool:
         """Return whether this is a watched member that replies to the local member's pings."""

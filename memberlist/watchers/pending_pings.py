@@ -75,9 +75,7 @@ class PendingPings:
 
     def forget(self, purpose: Purpose, member: str | None = None, *, until: float = float("inf")) -> None:
         """Remove the pings that `list_send_times` yields, except for those that were sent after `until`."""
-        for seq_no in [
-            seq_no for seq_no, sent_at in self.list_send_times(purpose, member) if sent_at <= until
-        ]:
+        for seq_no in [number for number, at in self.list_send_times(purpose, member) if at <= until]:
             self.remove(seq_no)
 
     def delay(self, seconds: float, now: float) -> None:
