@@ -14,7 +14,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from allocator import events
-from allocator.addresses.assignment import Assignment
+from allocator.addresses.assignment import Assignment, SharingKey
 from allocator.addresses.choose import (
     Refusal,
     check_existing_addresses,
@@ -85,8 +85,7 @@ class ExistingAddresses:
             old is not None
             and isinstance(request, AddressRequest)
             and old.ports == request.ports
-            # The table may have added the namespace to the sharing key.
-            and request.sharing_key in (old.sharing_key, replace(old.sharing_key, namespace=""))
+            and _is_same_key(old.sharing_key, request.sharing_key)
         )
         sequence_number = self._state.sequence_number(review.service.key)
         return (not is_unchanged, sequence_number, *most_addresses_first(review.service))
@@ -203,3 +202,8 @@ class ExistingAddresses:
         assignment = self._table.assignment_of(key)
         is_automatic = request is not None and not request.addresses and not request.why_invalid
         self._state.trials.end_all_except(key, assignment.addresses if assignment and is_automatic else ())
+
+
+def _is_same_key(in_table: SharingKey, requested: SharingKey) -> bool:
+    """Return whether the keys are equal, except for the namespace that the table may have added."""
+    return in_table == requested or replace(in_table, namespace="") == requested
