@@ -200,12 +200,12 @@ def _leaves_at_shutdown(flow: Flow, request: Frame, harm: Harm, history: History
 
 
 def _precedes_kube_proxy(flow: Flow, request: Frame, harm: Harm, history: History, _: Health) -> bool:
-    """Return whether a route or a requested move has led to a node whose first pod is brand new."""
+    """Return whether a requested move has led to a node whose first pod is brand new."""
     if harm.kind is not HarmKind.LOST or history.services.get(flow.start.vip) != "local":
         return False
     # The pods return at the uncordon.  The speaker reacts first, and then kube-proxy.
     return any(
-        history.network.bgp or _was_requested(reboot, request, history)
+        not history.network.bgp and _was_requested(reboot, request, history)
         for reboot in history.reboots
         if reboot.node == request.receiver
         and reboot.uncordoned <= request.at <= reboot.uncordoned + 2 * REACTION_TIME

@@ -29,6 +29,7 @@ from crier.ops.pacing import Wakeup
 from speaker.controlplane.bgp import metrics as bgp_metrics
 from speaker.controlplane.bgp.alternatives import OtherNodesWatch
 from speaker.controlplane.bgp.controller import BgpController
+from speaker.controlplane.bgp.new_pods import NewPods
 from speaker.controlplane.cluster.partition_timer import PartitionTimer
 from speaker.controlplane.cluster.watches import Listeners, Watches
 from speaker.controlplane.endpoints import HttpEndpoints
@@ -96,6 +97,7 @@ class ControlPlane:
             sessions_changed=self._send_bfd_peers,
             turns_changed=self._publish_node_facts,
             other_nodes=OtherNodesWatch(dataplane, self._find_persistent_peers, self._plan_due.set),
+            new_pods=NewPods(dataplane.hello.node, self._plan_due.set),
         )
         # The node's facts list only addresses and subnets that lie in a pool, so they follow the pools.
         self.planner = planner = Planner(

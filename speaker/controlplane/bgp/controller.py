@@ -39,6 +39,7 @@ from speaker.controlplane.bgp.backend import BgpBackend, SessionView
 from speaker.controlplane.bgp.bfd import PeerBfd
 from speaker.controlplane.bgp.config import ActiveBgpConfig, Fault
 from speaker.controlplane.bgp.native import NativeBackend
+from speaker.controlplane.bgp.new_pods import NewPods
 from speaker.controlplane.bgp.routes import RoutePlanner, Routes
 from speaker.controlplane.bgp.substitutes import Substitutes
 from speaker.controlplane.bgp.turns import RECHECK_INTERVAL, Turns, format_annotation, parse_annotation
@@ -71,6 +72,7 @@ class BgpController:
         sessions_changed: Callable[[], None],
         turns_changed: Callable[[], None],
         other_nodes: OtherNodesWatch,
+        new_pods: NewPods,
     ) -> None:
         """Create the backend that the settings select.
 
@@ -80,7 +82,7 @@ class BgpController:
         self._me = dataplane.hello.node
         self._dataplane = dataplane
         self._watches = watches
-        self._other_nodes = other_nodes
+        self._other_nodes, self._new_pods = other_nodes, new_pods
         self._sessions_changed, self._on_renewals_changed = sessions_changed, turns_changed
         self._turn_due = Wakeup()
         """Wakes `_renew_sessions`."""
@@ -129,6 +131,7 @@ class BgpController:
             nursery.start_soon(self.backend.run)
             nursery.start_soon(self._renew_sessions)
             nursery.start_soon(self._other_nodes.run)
+            nursery.start_soon(self._new_pods.run)
 
     async def close(self) -> None:
         await self.backend.close()
@@ -173,9 +176,14 @@ class BgpController:
         if view.configuration is None or self._config.active is None:
             return
         node = view.nodes.get(self._me, Node(name=self._me, leaving=True))
+        self._node, self._configured_peers = node, self._config.active.peers_of(node)
         self._other_nodes.forget()  # stop polling them, unless this plan asks for alternatives again
         routes = self._route_planner.plan(
-            view, self._config.active, self._find_substitutes(view), lambda: self._find_alternatives(view)
+            view,
+            self._config.active,
+            self._find_substitutes(view),
+            lambda: self._find_alternatives(view),
+            with_new_pod=self._new_pods.find_waiting(view) if self._configured_peers else frozenset(),
         )
         if routes is not self.routes:
             self.routes = routes
@@ -183,7 +191,6 @@ class BgpController:
                 key: decision.peers for key, decision in routes.decisions.items() if decision.peers
             }
             self._conflict_faults = _find_conflict_faults(routes)
-        self._node, self._configured_peers = node, self._config.active.peers_of(node)
         self._choose_peers()
         self.backend.apply(self._peers, self.routes.by_peer, node)
 

@@ -12,12 +12,14 @@ attributes.  A node can ask the routers to avoid it in three ways:
   longer AS path for routers that ignore it.  It does so only if the *alternatives*, the nodes that would get
   the traffic, reset no connection.  A router that has no other route keeps this one.
 - While its kube-proxy is broken, it withdraws each route that a healthy node, a *substitute*, announces too.
+  Likewise, it delays the route for a pod that kube-proxy does not know yet (`new_pods.py`).
 """
 
 from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
@@ -35,6 +37,7 @@ from crier.kube.model.bgppeer import BgpPeer
 from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.errors import oldest_spec_first
 from crier.kube.model.node import Node
+from crier.kube.model.pool import Pool
 from crier.kube.model.service import Service
 from crier.policy.other_hosts import AddressUser
 from speaker.controlplane.bgp.alternatives import Alternatives
@@ -48,7 +51,7 @@ V = TypeVar("V")
 class NotRouted(Reason):
     """Reasons why this node announces a valid Service to no peer.
 
-    The names of the reasons are MetalLB's, except those of the last four, which MetalLB does not have.
+    The names of the reasons are MetalLB's, except those of the last six, which MetalLB does not have.
     """
 
     NOT_SELECTED = "notOwner", "no BGPAdvertisement of its pool selects this node"
@@ -64,6 +67,10 @@ class NotRouted(Reason):
     )
     NO_ENDPOINT = "noEndpoints", "no endpoint is ready or serving"
     CANNOT_SERVE = "cannotServe", "its kube-proxy does not work, and other nodes announce the Service"
+    NEW_POD = (
+        "cannotServe",
+        "its kube-proxy does not know the new pod yet, and other nodes announce the Service",
+    )
     WAITING = "waitingForCommunity", "its BGPAdvertisements name communities that are not defined"
     NO_PEER = "noPeer", "no BGPPeer selects this node"
     OTHER_PEERS = "otherPeers", "its BGPAdvertisements name no BGPPeer of this node"
@@ -163,6 +170,8 @@ class RoutePlanner:
         self._substitutes = NO_SUBSTITUTES
         self._alternatives: Alternatives | None = None
         """None unless a Service is in `_should_yield`."""
+        self._delayed: set[str] = set()
+        """The Services that get no route until kube-proxy knows their new pod."""
         self._should_yield: set[str] = set()
         """The Services whose new connections should avoid this node."""
         self._yielded: set[str] = set()
@@ -185,13 +194,15 @@ class RoutePlanner:
         bgp: BgpConfiguration | None,
         substitutes: Substitutes = NO_SUBSTITUTES,
         find_alternatives: Callable[[], Alternatives] = Alternatives,
+        with_new_pod: AbstractSet[str] = frozenset(),
     ) -> Routes:
         """Return the routes for the present state of the cluster.
 
         If several Services share a prefix, the route has the highest local preference and the shortest AS
         path of these Services, and the communities of all of them.  `substitutes` lists other nodes while
         this node's kube-proxy is broken: a Service that one of them announces gets no route here.
-        `find_alternatives` is called only while this node should yield a Service.
+        `with_new_pod`: the Services whose pod this node's kube-proxy does not know yet.  `find_alternatives`
+        is called only while there is such a Service, or one that this node should yield.
         """
         everything_changed = self._reset_if_inputs_changed(view, bgp, substitutes)
         # None: the changes are unknown, or everything has changed, so all Services are visited.
@@ -199,6 +210,8 @@ class RoutePlanner:
         self._planned_view_number = view.number
         if keys is None:
             keys = self._services.keys() | view.services.keys()
+        changed_delays = self._update_delayed(with_new_pod, view, find_alternatives)
+        keys = keys | changed_delays
         changed_prefixes: set[Prefix] = set()
         decisions: dict[str, RouteDecision | None] = {}  # None removes a Service
         for key in keys:
@@ -211,8 +224,9 @@ class RoutePlanner:
                 continue
             slices = view.slices.get(key, ())
             previous = self._services.get(key)
-            if previous is not None and (previous.service, previous.slices) == (service, slices):
-                continue  # unchanged
+            is_unchanged = previous is not None and (previous.service, previous.slices) == (service, slices)
+            if is_unchanged and key not in changed_delays:
+                continue
             decision, grouped_routes = self._decide(service, view)
             self._services[key] = _PlannedService(service, slices, grouped_routes)
             old_routes = previous.grouped_routes if previous else ()
@@ -228,6 +242,27 @@ class RoutePlanner:
             self._update_table(peer, changed_prefixes)
         self._last = Routes(dict(self._tables), _with_changes(self._last.decisions, decisions))
         return self._last
+
+    def _update_delayed(
+        self, with_new_pod: AbstractSet[str], view: ClusterView, find_alternatives: Callable[[], Alternatives]
+    ) -> set[str]:
+        """Decide which routes wait for kube-proxy.  Return the Services whose delay begins or ends."""
+        before, self._delayed = self._delayed, set()
+        others = find_alternatives().staying if with_new_pod else NO_SUBSTITUTES
+        for key in with_new_pod:
+            service, ready_nodes = view.services[key], find_ready_nodes(view.slices.get(key, ()))
+            located = self._find_addresses_and_pool(service, view)
+            if located and others.any_announces(service, *located, ready_nodes):
+                self._delayed.add(key)
+        return before ^ self._delayed
+
+    def _find_addresses_and_pool(
+        self, service: Service, view: ClusterView
+    ) -> tuple[tuple[Address, ...], Pool] | None:
+        result = find_pool_or_obstacle(
+            service, view.configuration, view.node_addresses, self._options.lb_class
+        )
+        return result if isinstance(result, tuple) else None
 
     def _update_yielded(
         self, changed: Iterable[str], view: ClusterView, find_alternatives: Callable[[], Alternatives]
@@ -255,10 +290,8 @@ class RoutePlanner:
     def _can_yield(self, planned: _PlannedService, view: ClusterView) -> bool:
         """Return whether other nodes can take over a Service that this node announces."""
         service, slices = planned.service, planned.slices
-        located = find_pool_or_obstacle(
-            service, view.configuration, view.node_addresses, self._options.lb_class
-        )
-        if self._alternatives is None or not isinstance(located, tuple):
+        located = self._find_addresses_and_pool(service, view)
+        if self._alternatives is None or located is None:
             return False
         ips, pool = located
         only_on = find_nodes_allowed_by_endpoints(service, slices)
@@ -306,6 +339,8 @@ class RoutePlanner:
             return None, ()
         if not isinstance(result, tuple):
             return self._refuse(service, view, result), ()
+        if key in self._delayed:
+            return RouteDecision(key, NotRouted.NEW_POD), ()
         ips, ads = result
         only_on = find_nodes_allowed_by_endpoints(service, view.slices.get(key, ()))
         if self._substitutes.nodes and view.configuration:

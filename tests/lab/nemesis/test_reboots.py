@@ -94,22 +94,8 @@ def test_a_segment_that_exceeds_the_mtu_of_a_node_can_get_no_reset(small_node, s
     assert story.judge() == found
 
 
-@pytest.mark.parametrize(
-    ("service", "at", "found"),
-    [("local", 38, ["new-pod"]), ("local", 40, [HarmKind.LOST]), ("cluster", 38, [HarmKind.LOST])],
-)
-def test_a_route_can_be_ahead_of_kube_proxy_when_the_pod_returns(service, at, found):
-    story = reboot_story(at)
-    story.history.network = Network(bgp=True)
-    story.history.services = {VIP: service}
-    story.send(at, A, flags="S")
-    story.send(at + 1, A, flags="S")
-    story.answer(at + 1.001, A, "S")
-    assert story.judge() == found
-
-
 @pytest.mark.parametrize(("owner_before_cordon", "found"), [(B, ["new-pod"]), (A, [HarmKind.LOST])])
-def test_in_layer_2_only_an_open_request_for_the_node_may_be_ahead_of_kube_proxy(owner_before_cordon, found):
+def test_only_an_open_request_for_the_node_may_be_ahead_of_kube_proxy(owner_before_cordon, found):
     story = reboot_story(38)
     story.history.services = {VIP: "local"}
     earlier_request = Frame(REBOOT.cordoned - 1, 1, "client", owner_before_cordon, True, 64, 60)

@@ -1,0 +1,91 @@
+"""Delays the route of a `Local` Service until this node's kube-proxy knows the Service's first pod here.
+
+The speaker and kube-proxy learn of a ready pod separately.  kube-proxy writes its rules up to a second later,
+and much later if its watch hangs after an outage.  Until then it drops the packets that a route attracts.
+It says on the Service's `healthCheckNodePort` whether it has a pod, as it does for a cloud's load balancer.
+
+The route planner omits the route of a waiting Service only while another node announces that Service.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from itertools import islice
+from typing import Final, NamedTuple
+
+import trio
+
+from crier.election.candidates import find_nodes_allowed_by_endpoints
+from crier.election.cluster_state import ClusterView
+from crier.net import kube_proxy
+from crier.ops.pacing import Wakeup
+
+CHECK_INTERVAL: Final = 0.1
+MAX_CHECKS: Final = 32
+"""The number of Services in one round of health checks."""
+MAX_WAIT: Final = 30.0
+"""Seconds after which the route is announced anyway, because the health check may be wrong."""
+
+
+class _HealthCheck(NamedTuple):
+    hosts: tuple[str, ...]
+    """The node's addresses.  kube-proxy writes the rules of each IP family separately."""
+    port: int
+    deadline: float
+
+
+class NewPods:
+    """The Services whose first pod on this node kube-proxy has not confirmed yet."""
+
+    def __init__(self, me: str, replan: Callable[[], None]) -> None:
+        self._me, self._replan = me, replan
+        self._services_without_pod: set[str] = set()
+        """The `Local` Services that have no pod on this node.  After a restart, no pod counts as new."""
+        self._checks: dict[str, _HealthCheck] = {}
+        self._view_number: int | None = None
+        self._has_checks = Wakeup()
+
+    def find_waiting(self, view: ClusterView) -> frozenset[str]:
+        """Note the new pods in a state of the cluster, and return all Services that wait for kube-proxy."""
+        keys = view.changed_services(self._view_number)
+        self._view_number = view.number
+        if keys is None:
+            keys = view.services.keys() | self._services_without_pod | self._checks.keys()
+        for key in keys:
+            self._update_service(key, view)
+        return frozenset(self._checks)
+
+    def _update_service(self, key: str, view: ClusterView) -> None:
+        service, had_no_pod = view.services.get(key), key in self._services_without_pod
+        self._services_without_pod.discard(key)
+        pod_nodes = find_nodes_allowed_by_endpoints(service, view.slices.get(key, ())) if service else None
+        if service is None or pod_nodes is None:
+            self._checks.pop(key, None)
+        elif self._me not in pod_nodes:
+            self._checks.pop(key, None)
+            self._services_without_pod.add(key)
+        elif had_no_pod and service.health_check_node_port and (node := view.nodes.get(self._me)):
+            deadline = trio.current_time() + MAX_WAIT
+            self._checks[key] = _HealthCheck(node.internal_ips[:2], service.health_check_node_port, deadline)
+            self._has_checks.set()
+
+    async def run(self) -> None:
+        """Ask kube-proxy about the waiting Services, until cancelled."""
+        while True:
+            while not self._checks:
+                await self._has_checks.wait()
+            async with trio.open_nursery() as nursery:
+                for key, check in islice(self._checks.items(), MAX_CHECKS):
+                    nursery.start_soon(self._ask_kube_proxy, key, check)
+            await trio.sleep(CHECK_INTERVAL)
+
+    async def _ask_kube_proxy(self, key: str, check: _HealthCheck) -> None:
+        """End a Service's wait, unless kube-proxy says that it has no pod.  Some plugins lack the port."""
+        states = [(await kube_proxy.http_get(host, check.port, "/")).state for host in check.hosts]
+        if self._checks.get(key) is not check:  # the pod has gone meanwhile
+            return
+        del self._checks[key]
+        if "unhealthy" in states and trio.current_time() < check.deadline:
+            self._checks[key] = check  # at the end, so that all Services get their turn
+        else:
+            self._replan()

@@ -1,0 +1,114 @@
+"""Tests that the route for a `Local` Service's first pod on a node waits until kube-proxy knows that pod.
+
+The control plane of node iris1 runs with a BGPPeer.  iris2 is another healthy node.  kube-proxy's health
+check of the Service gives `kube_proxy.state`: "unhealthy" (no pod), "works", or "absent" (nothing listens).
+"""
+
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from crier.kube import resources
+from crier.net import kube_proxy as kube_proxy_client
+from speaker.controlplane.bgp.new_pods import MAX_WAIT
+from speaker.ipc.messages import Members, MemberStatus
+from tests.speaker.controlplane.lab import SPACE, open_cluster, running
+
+NODE_ADDRESS, HEALTH_CHECK_PORT = "192.0.2.1", 30123
+
+
+@pytest.fixture
+def kube_proxy(monkeypatch):
+    fake = SimpleNamespace(state="unhealthy")
+
+    async def http_get(host, port, path):
+        await trio.sleep(0.01)
+        return kube_proxy_client.Reply(
+            fake.state if (host, port) == (NODE_ADDRESS, HEALTH_CHECK_PORT) else "absent"
+        )
+
+    monkeypatch.setattr(kube_proxy_client, "http_get", http_get)
+    return fake
+
+
+@pytest.fixture
+async def cluster(virtual_clock, kube_proxy):
+    async with open_cluster() as cluster:
+        ready = [{"type": "Ready", "status": "True"}]
+        addresses = [{"type": "InternalIP", "address": NODE_ADDRESS}]
+        await cluster.set_status(
+            resources.NODES, "iris1", None, {"conditions": ready, "addresses": addresses}
+        )
+        await cluster.set_status(resources.NODES, "iris2", None, {"conditions": ready})
+        peer = {"myASN": 64500, "peerASN": 65000, "peerAddress": "127.0.0.1", "peerPort": 1}
+        await cluster.make(resources.BGP_PEERS, "tor", SPACE, spec=peer)
+        await cluster.make(resources.BGP_ADVERTISEMENTS, "all", SPACE, spec={})
+        await cluster.make_service(
+            "web", "10.20.30.2", externalTrafficPolicy="Local", healthCheckNodePort=HEALTH_CHECK_PORT
+        )
+        yield cluster
+
+
+async def set_pods(cluster, *nodes):
+    endpoints = [{"addresses": ["10.1.0.1"], "nodeName": node} for node in nodes]
+    await cluster.api.patch(resources.ENDPOINT_SLICES, "web-1", {"endpoints": endpoints}, namespace="default")
+
+
+@pytest.fixture
+async def speaker(cluster):
+    """The speaker of iris1, while the only pod is on iris2."""
+    await set_pods(cluster, "iris2")
+    async with running(cluster) as speaker:
+        members = (
+            MemberStatus(name, "192.0.2.9", 7946, "alive", reachable=True) for name in ("iris1", "iris2")
+        )
+        await speaker.dataplane.send(Members(tuple(members), joined=True))
+        assert not await is_announced(speaker)
+        yield speaker
+
+
+async def is_announced(speaker, after=3):
+    await trio.sleep(after)
+    return "default/web" in speaker.program.bgp.announced
+
+
+@pytest.mark.parametrize("next_state", ["works", "absent"])
+async def test_the_route_waits_while_kube_proxy_says_that_it_has_no_pod(
+    cluster, speaker, kube_proxy, next_state
+):
+    await set_pods(cluster, "iris1", "iris2")
+    assert not await is_announced(speaker)
+    kube_proxy.state = next_state
+    assert await is_announced(speaker)
+
+
+async def test_a_health_check_that_never_passes_only_delays_the_route(cluster, speaker):
+    await set_pods(cluster, "iris1", "iris2")
+    assert not await is_announced(speaker, after=MAX_WAIT - 3)
+    assert await is_announced(speaker, after=6)
+
+
+async def test_the_only_route_does_not_wait(cluster, speaker):
+    await set_pods(cluster, "iris1", "iris2")
+    assert not await is_announced(speaker)
+    await set_pods(cluster, "iris1")
+    assert await is_announced(speaker)
+
+
+async def test_only_the_first_pod_on_the_node_waits(cluster, speaker, kube_proxy):
+    kube_proxy.state = "works"
+    await set_pods(cluster, "iris1", "iris2")
+    assert await is_announced(speaker)
+    kube_proxy.state = "unhealthy"
+    await set_pods(cluster, "iris1", "iris1", "iris2")
+    assert await is_announced(speaker)
+
+
+async def test_a_service_may_be_deleted_while_it_waits(cluster, speaker):
+    await set_pods(cluster, "iris1", "iris2")
+    assert not await is_announced(speaker)
+    await cluster.api.delete(resources.SERVICES, "web", namespace="default")
+    await cluster.make_service("mail", "10.20.30.3")
+    await trio.sleep(3)
+    assert list(speaker.program.bgp.announced) == ["default/mail"]
