@@ -12,8 +12,8 @@ each message and each timeout to the part that handles it:
 
 An *incarnation* is a counter that only the member itself raises; the higher one wins, so the member *refutes*
 a suspicion by raising it.  A *push/pull* is an exchange of whole member lists over TCP.  The *delegate* has
-the hooks of the application.  `member.speaks(5)` is True if a member knows protocol version 5, and so accepts
-checksums.
+the hooks of the application.  `member.speaks_protocol(5)` is True if a member knows protocol version 5, and
+so accepts checksums.
 """
 
 from __future__ import annotations

@@ -5,8 +5,8 @@ target gets a ping over TCP.  If the probe ends without any ack, the target beco
 `Prober` with the received acks and nacks and with the time, and sends the packets that it returns.
 
 A *nack* is a helper's report that it cannot reach the target either.  The *health score* (Lifeguard) is 0 if
-this member is healthy; a higher one lengthens its probes.  `member.speaks(N)` tests the protocol version: 3
-added TCP pings, 4 nacks, and 5 checksums.
+this member is healthy; a higher one lengthens its probes.  `member.speaks_protocol(N)` tests the protocol
+version: 3 added TCP pings, 4 nacks, and 5 checksums.
 """
 
 from __future__ import annotations
