@@ -83,7 +83,11 @@ class Cluster:
         """Return the different results for the owners of all VIPs.  If all nodes agree, there is only one."""
         return {
             tuple(
-                sorted((vip, state.owner) for vip in each.addresses() if (state := each.vip(vip)) is not None)
+                sorted(
+                    (vip, state.owner)
+                    for vip in each.addresses()
+                    if (state := each.vip_state(vip)) is not None
+                )
             )
             for each in self.ownerships.values()
         }

@@ -181,7 +181,7 @@ def test_the_result_does_not_depend_on_the_order_of_batches_and_inputs(seed: int
             ownership.tick(max(now, ownership.next_deadline()))
     assert interrupted.addresses() == uninterrupted.addresses()
     for each in interrupted.addresses():
-        mine, other = interrupted.vip(each), uninterrupted.vip(each)
+        mine, other = interrupted.vip_state(each), uninterrupted.vip_state(each)
         assert mine is not None
         assert other is not None
         assert (mine.owner, type(mine.phase)) == (other.owner, type(other.phase))

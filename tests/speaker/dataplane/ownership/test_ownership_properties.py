@@ -82,7 +82,7 @@ def test_nodes_with_the_same_view_agree_on_one_owner(rankings, alive, holders, d
         ]
         # If the VIP must move on, the speakers may already name that first node as the owner.
         stays = recorded_owner in best and vip.tiers
-        assert {each.vip(vip.address).owner for each in ownerships.values()} <= {
+        assert {each.vip_state(vip.address).owner for each in ownerships.values()} <= {
             owner,
             owner if stays else first,
         }
