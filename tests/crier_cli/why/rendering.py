@@ -11,5 +11,5 @@ from crier_cli.why.command import Explanation, render
 def printed_lines(explanation: Explanation, how: Any = render) -> list[str]:
     stream = io.StringIO()
     out = Output(stream)
-    how(SimpleNamespace(out=out, say=out.say, table=out.print_table), explanation)
+    how(SimpleNamespace(out=out, say=out.say, print_table=out.print_table), explanation)
     return stream.getvalue().splitlines()

@@ -105,7 +105,7 @@ def run_why(state: ClusterState, monkeypatch: pytest.MonkeyPatch) -> tuple[comma
         return explanation
 
     monkeypatch.setattr(command, "_test_service", examine)
-    silent = SimpleNamespace(report=lambda *_: None, options=SimpleNamespace(all=False))
+    silent = SimpleNamespace(print_result=lambda *_: None, options=SimpleNamespace(all=False))
     # `show` would print the result, and returns the exit status.
     return explanation, trio.run(command.show, silent)
 
