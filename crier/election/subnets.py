@@ -151,7 +151,9 @@ class SubnetNodes:
             return False
         if self._bounds != other._bounds:
             return False
-        # `find_zones` reads these two fields only for weak zones.
+        if bool(self.selected) != bool(other.selected):  # decides between zone 0 and `NO_ZONE6`
+            return False
+        # Apart from that, `find_zones` reads these two fields only for weak zones.
         return not self._weak_zone_reporters or (self.selected, self.failed) == (other.selected, other.failed)
 
     def nodes_inside(self, subnets: Iterable[Network]) -> frozenset[str]:

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 from ipaddress import ip_address
+from itertools import permutations
 from typing import Any
 
 import pytest
@@ -18,7 +19,7 @@ import pytest
 from crier.election.candidates import ServiceDecision, ServiceOptions
 from crier.kube.model.node import Node
 from crier.kube.model.node_subnets import parse_annotation
-from speaker.controlplane.l2.plan import L2Plan, plan
+from speaker.controlplane.l2.plan import L2Plan, L2Planner, plan
 from tests.speaker.controlplane.builders import (
     ad_object,
     configuration,
@@ -207,3 +208,27 @@ def test_the_subnet_with_the_most_nodes_comes_first() -> None:
     reported = dict.fromkeys("abcd", "10.20.0.0/16=eth0") | {"b": "10.20.0.0/16=eth0,10.20.30.0/24=vpn"}
     (vip,) = placed(reported, "c", V4).vips
     assert (set(vip.candidates), vip.subnets) == (set("abcd"), ("10.20.0.0/16", "10.20.30.0/24"))
+
+
+# ------------------------------------------------------------------------------------- if the reports change
+
+REPORTS = {
+    "no node has reported": {},
+    "no node is in a subnet": dict.fromkeys("abc", ""),
+    "only b is in the subnet": {"a": "", "b": IN_V4, "c": ""},
+    "c has lost the subnet": {"a": "", "b": IN_V4, "c": "10.20.30.0/24=-"},
+    "b and c are in the subnet": {"a": "", "b": IN_V4, "c": IN_V4},
+}
+
+
+@pytest.mark.parametrize(("before", "after"), list(permutations(REPORTS, 2)))
+def test_a_running_speaker_plans_the_same_as_one_that_starts_after_the_reports(before, after) -> None:
+    """Otherwise their network IDs differ, and one would not see that the other has lost its interface."""
+    services = [service("web", V4, placed_on="c"), service("db", V6, placed_on="c")]
+    slices = [slice_of(each.name, endpoint()) for each in services]
+    world = view(services, slices, nodes(*"abc"), configuration(ad_object()))
+    planner = L2Planner("a", ServiceOptions())
+    for reports in (REPORTS[before], REPORTS[after]):
+        world = replace(world, subnets={name: parse_annotation(text) for name, text in reports.items()})
+        updated = planner.plan(world)
+    assert updated.vips == plan(world, "a", ServiceOptions()).vips
