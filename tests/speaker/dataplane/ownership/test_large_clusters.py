@@ -134,6 +134,7 @@ def test_a_speaker_that_starts_does_not_search_the_candidates_before_it_knows_th
         apply_state(starting, desired_state(*peer_names(size), "a", tiers=(size + 1,)), 0.0)
         return count_calls(lambda: starting.handle_records([(VIP, Record(1, "n0", "n0"))], 0.0, sender))
 
+    cost(20)  # the first run may have one-time costs
     assert cost(1000) == cost(20)
 
 
@@ -186,6 +187,7 @@ def test_a_member_that_returns_costs_no_work_for_the_vips_that_wait_for_a_decisi
         ownership.update_members(PeerView({"a", "n0"}), 1.0)
         return count_calls(lambda: ownership.update_members(PeerView({"a", "n0", "n1"}), 1.0))
 
+    cost(200)  # the first run may have one-time costs
     assert cost(2000) == cost(200)
 
 
