@@ -149,8 +149,6 @@ class SubnetNodes:
         """Return whether `find_zones` and `has_several_reporters` have the same results for both."""
         if (self.zones, self._weak_zone_reporters) != (other.zones, other._weak_zone_reporters):
             return False
-        if self._bounds != other._bounds:
-            return False
         if bool(self.selected) != bool(other.selected):  # decides between zone 0 and `NO_ZONE6`
             return False
         # Apart from that, `find_zones` reads these two fields only for weak zones.
