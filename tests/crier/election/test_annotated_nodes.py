@@ -64,6 +64,13 @@ def test_preferred_nodes_come_before_the_annotated_node() -> None:
     assert found.tiers == (2, 2)
 
 
+def test_a_placement_on_an_excluded_node_does_not_switch_to_metallbs_election() -> None:
+    found = decide(
+        service("web", ADDRESS, placed_on="node-a"), nodeSelectors=[{"matchLabels": {"zone": "x"}}]
+    )
+    assert (set(found["web"].candidates), found["web"].tiers) == ({"node-c", "node-d"}, (2,))
+
+
 def test_it_is_metallbs_election_without_annotation_and_if_a_speaker_needs_it() -> None:
     for found in (
         decide(service("web", ADDRESS)),
@@ -159,3 +166,7 @@ def test_an_annotation_that_a_client_removes_counts_until_there_is_a_new_one() -
     assert find(service("web", "10.20.30.1", placed_on="a")) == "a"
     assert find(None) == ""
     assert find(service("web", "10.20.30.1")) == "", "another Service with the same name"
+    assert find(service("web", "10.20.30.1", placed_on="a")) == "a"
+    recreated = replace(service("web", "10.20.30.1"), created="2026-01-02T00:00:00Z")
+    assert find(recreated) == "", "also if the deletion was not seen"
+    assert find(service("web", "10.20.30.1", placed_on="a", type="NodePort")) == ""

@@ -13,11 +13,18 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from typing import Any
 
 import pytest
 
-from crier.election.candidates import L2Objection, NodeExclusion, ServiceDecision, ServiceOptions
+from crier.election.candidates import (
+    L2Objection,
+    NodeExclusion,
+    ServiceDecision,
+    ServiceOptions,
+    WithoutSpeaker,
+)
 from crier.election.node_order import sort_by_metallb_hash
 from crier.election.reasons import NotAnnounceable
 from crier.kube.model.endpoints import Endpoint
@@ -362,6 +369,7 @@ ETH0 = ad_object("a", interfaces=["eth0"])
     ("no list means everywhere", [ad_object()], None),
     ("a list", [ad_object(interfaces=["eth1", "eth0"])], ("eth0", "eth1")),
     ("the union", [ETH0, ad_object("b", interfaces=["eth1"])], ("eth0", "eth1")),
+    ("none selects this node", [ad_object(nodeSelectors=on_node("iris2"), interfaces=["eth0"])], None),
     ("one without a list opens all", [ETH0, ad_object("b")], None),
     (
         "only of advertisements with this node",
@@ -442,11 +450,12 @@ def test_endpoints_without_a_node_restrict_no_node() -> None:
 
 
 def test_every_excluded_node_has_a_reason() -> None:
+    others = node("e", drain="10.20.30.1"), replace(node("f"), without_speaker=True)
     elected = decision(
         service("web", "10.20.30.1", local=True),
         [endpoint("a"), endpoint("b", ready=False)],
-        [node("a"), node("b"), node("c", unavailable=True), node("d", excluded=True), node("e", zone="x")],
-        ad_object(nodeSelectors=on_node("a", "b", "c", "d")),
+        [*nodes("a", "b"), node("c", unavailable=True), node("d", excluded=True), *others],
+        ad_object(nodeSelectors=on_node("a", "b", "c", "d", "f")),
     )
     assert elected.candidates == ("a",)
     assert elected.excluded == {
@@ -454,6 +463,7 @@ def test_every_excluded_node_has_a_reason() -> None:
         "c": NodeExclusion.NETWORK_UNAVAILABLE,
         "d": NodeExclusion.EXCLUDED,
         "e": NodeExclusion.NOT_SELECTED,
+        "f": WithoutSpeaker(),
     }
 
 

@@ -13,7 +13,7 @@ from dataclasses import replace
 
 import pytest
 
-from crier.election.moves import GroupMember, MoveReason, find_move
+from crier.election.moves import GroupMember, MoveReason, find_move, should_routers_avoid_node
 from crier.kube.model.annotations import AVOIDED_NODES_ANNOTATION
 from crier.kube.model.avoided_nodes import AvoidedNode, format_avoided, parse_avoided
 from tests.speaker.controlplane.builders import cordoned, endpoint, node, service, slice_of
@@ -75,6 +75,31 @@ def test_services_that_share_an_address_move_only_where_all_of_them_work() -> No
         "b",
     )
     assert move(pods_on("a", local=True), pods_on("d"), cordon="a") is None
+
+
+def test_a_service_that_no_node_announces_needs_no_pod_on_the_target() -> None:
+    unannounced = pods_on("c", local=True)._replace(preferred=None)
+    assert move(pods_on("b"), unannounced, cordon="a") == (CORDON, "cbd")
+
+
+def test_a_terminating_pod_draws_no_vip_even_if_it_is_published_as_ready() -> None:
+    """It is with `publishNotReadyAddresses`."""
+    assert (
+        move(pods_on("")._replace(slices=[slice_of("web", replace(endpoint("b"), terminating=True))])) is None
+    )
+
+
+def test_a_vip_on_a_deleted_node_fails_over_instead_of_moving() -> None:
+    assert find_move("deleted", [pods_on("b")], {"b": node("b")}, now=0.0) is None
+
+
+def test_routers_avoid_a_node_only_if_it_would_lose_new_connections() -> None:
+    def is_avoided(owner, pods: GroupMember) -> bool:
+        return should_routers_avoid_node(owner, pods.service, pods.slices)
+
+    assert is_avoided(cordoned("a"), pods_on("ab"))
+    assert not is_avoided(node("a"), pods_on("ab"))
+    assert not is_avoided(node("a"), pods_on("b"))
 
 
 def test_a_node_on_which_the_service_has_failed_is_no_target_for_a_time() -> None:

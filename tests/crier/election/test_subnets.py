@@ -10,13 +10,14 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from dataclasses import replace
-from ipaddress import ip_address
+from ipaddress import ip_address, ip_network
 from itertools import permutations
 from typing import Any
 
 import pytest
 
 from crier.election.candidates import ServiceDecision, ServiceOptions
+from crier.election.subnets import combine_reports
 from crier.kube.model.node import Node
 from crier.kube.model.node_subnets import parse_annotation
 from speaker.controlplane.l2.plan import L2Plan, L2Planner, plan
@@ -42,6 +43,7 @@ def planned(
     me: str = "a",
     b: Node = node("b"),  # noqa: B008 - frozen
     metallb_election: bool = False,
+    options: ServiceOptions = ServiceOptions(),  # noqa: B008 - frozen
     **spec: Any,
 ) -> L2Plan:
     """Return the plan for one Service on the nodes a, b, c and d.  `subnets`: their annotations."""
@@ -52,7 +54,7 @@ def planned(
         configuration(ad_object(**spec)),
     )
     reported = {name: parse_annotation(text) for name, text in subnets.items()}
-    return plan(replace(world, subnets=reported, metallb_election=metallb_election), me, ServiceOptions())
+    return plan(replace(world, subnets=reported, metallb_election=metallb_election), me, options)
 
 
 def decided(subnets: Mapping[str, str], *ips: str, **options: Any) -> ServiceDecision:
@@ -111,6 +113,23 @@ def test_a_drained_node_keeps_the_vip_in_its_subnet_but_one_that_never_announces
     assert decided(reported, V4, b=node("b", drain="*", excluded=True)).candidates == ()
     assert set(decided(reported, V4, b=node("b", excluded=True)).candidates) == set("acd")
     assert set(decided(reported, V4, nodeSelectors=on_node("a", "c")).candidates) == set("ac")
+    ignoring = ServiceOptions(ignore_exclude_lb=True)
+    assert decided(reported, V4, b=node("b", excluded=True), options=ignoring).candidates == ("b",)
+
+
+def test_the_report_of_a_deleted_node_does_not_count() -> None:
+    assert set(decided(dict.fromkeys("abcd", "") | {"deleted": IN_V4}, V4).candidates) == set("abcd")
+
+
+def test_an_ipv6_address_outside_all_subnets_changes_the_network_id() -> None:
+    """IPv6 can fail on an interface on which IPv4 works."""
+    reported = dict.fromkeys("abcd", IN_V4)
+    assert decided(reported, V4, V6).network_id != decided(reported, V4).network_id
+
+
+def test_a_node_that_has_lost_the_subnet_shows_that_it_is_the_vips_lan_whichever_interface_it_was() -> None:
+    reported = dict.fromkeys("ad", "") | {"b": IN_V4, "c": "10.20.30.0/24=-"}
+    assert [vip.subnets for vip in planned(reported, V4, interfaces=["eth0"]).vips] == [("10.20.30.0/24",)]
 
 
 def test_all_nodes_have_the_same_network_id_for_a_subnet() -> None:
@@ -204,6 +223,21 @@ def test_nodes_on_the_same_lan_with_another_netmask_stay_candidates(subnet: str)
     assert candidates(placed(reported, "b", V4)) == set("abc")
 
 
+def test_a_prefix_from_router_advertisements_needs_an_address_in_it() -> None:
+    """Node a is on the same LAN as b, but ignores the router, and so has no route to the clients."""
+    reports = {"a": parse_annotation("fd00::/64=bond1"), "b": parse_annotation(f"fd00::/64=bond1,{IN_V6}")}
+    prefix = ip_network(f"{V6}/64", strict=False)
+    subnets = combine_reports(
+        reports, {}, unknown=frozenset(), selected=frozenset("ab"), lan_prefixes=[prefix]
+    )
+    assert subnets.find_single_reporter(map(ip_address, (V4, V6))) == (prefix, "b")
+
+
+def test_the_vips_own_subnet_comes_first_among_those_with_as_many_nodes() -> None:
+    (vip,) = placed(dict.fromkeys("abcd", f"10.0.0.0/24=eth0,{IN_V4}"), "c", V4).vips
+    assert vip.subnets == ("10.20.30.0/24", "10.0.0.0/24")
+
+
 def test_the_subnet_with_the_most_nodes_comes_first() -> None:
     reported = dict.fromkeys("abcd", "10.20.0.0/16=eth0") | {"b": "10.20.0.0/16=eth0,10.20.30.0/24=vpn"}
     (vip,) = placed(reported, "c", V4).vips
@@ -232,3 +266,13 @@ def test_a_running_speaker_plans_the_same_as_one_that_starts_after_the_reports(b
         world = replace(world, subnets={name: parse_annotation(text) for name, text in reports.items()})
         updated = planner.plan(world)
     assert updated.vips == plan(world, "a", ServiceOptions()).vips
+
+
+def test_a_further_node_in_a_subnet_does_not_make_the_speaker_plan_all_services_again() -> None:
+    def combine(names: str):
+        return combine_reports(
+            dict.fromkeys(names, parse_annotation(IN_V4)), {}, frozenset(), frozenset(names)
+        )
+
+    assert combine("ab").has_same_zones_as(combine("abc"))
+    assert combine("a").has_same_zones_as(combine("a")), "nor does an unchanged report of a single node"

@@ -9,21 +9,17 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 import trio
-from hypothesis import given
-from hypothesis import strategies as st
 
-from crier.election.cluster_state import ObjectsByService, group_by_service
 from crier.kube import resources
 from crier.kube.client import Api
 from crier.kube.errors import Forbidden
-from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.pod import Pod
 from crier.kube.model.states import ConfigurationState
 from crier.kube.transport import Stream, Transport
 from crier.kube.watch import Mirror, watch
 from crier.kube.watch_events import Change
 from speaker.controlplane.cluster.watches import Watches
-from tests.speaker.controlplane.builders import endpoint, node
+from tests.speaker.controlplane.builders import node
 from tests.speaker.controlplane.lab import NODES, SPACE, open_cluster, settings
 from tests.tools.virtual import on_virtual_clock
 from tests.tools.waiting import until
@@ -60,37 +56,3 @@ async def test_a_speaker_that_may_only_list_pods_finds_new_ones() -> None:
         await until(lambda: len(pods.objects) == len(NODES) + 1)
         nursery.cancel_scope.cancel()
         api.close()
-
-
-@given(
-    steps=st.lists(
-        st.lists(
-            st.tuples(
-                # A slice's name, its Service or None for a deletion, and whether its endpoint is ready.
-                st.sampled_from(["x", "y", "z"]),
-                st.sampled_from(["web", "db", "", None]),
-                st.booleans(),
-            ),
-            max_size=3,
-        ),
-        max_size=8,
-    )
-)
-def test_grouping_after_each_change_equals_grouping_all_objects(steps):
-    index: ObjectsByService[EndpointSlice] = ObjectsByService()
-    objects: dict[str, EndpointSlice] = {}
-    for step in steps:
-        changed = set()
-        for name, owner, ready in step:
-            key = f"default/{name}"
-            changed.add(key)
-            if owner is None:
-                objects.pop(key, None)
-            else:
-                service = f"default/{owner}" if owner else ""
-                ends = (endpoint("a", ready=ready),)
-                objects[key] = EndpointSlice(
-                    namespace="default", name=name, service_key=service, endpoints=ends
-                )
-        index.update(changed, objects)
-        assert index.groups == group_by_service(objects.values())

@@ -22,7 +22,7 @@ from hypothesis import strategies as st
 
 from crier.election.candidates import L2Objection, NodeExclusion, ServiceOptions
 from crier.election.cluster_state import ClusterView
-from crier.election.node_order import insert_by_metallb_hash, sort_by_metallb_hash
+from crier.election.node_order import sort_by_metallb_hash
 from crier.election.reasons import NotAnnounceable, UsedByNode
 from crier.kube.model.node import Node
 from crier.kube.model.node_subnets import NodeSubnet
@@ -238,13 +238,6 @@ def test_the_loss_of_a_node_that_owns_nothing_moves_no_vip(names, address, data)
     bystander = data.draw(st.sampled_from(order[1:]))
     without = sort_by_metallb_hash(ip_address(str(address)), names - {bystander})
     assert without == tuple(name for name in order if name != bystander)
-
-
-@given(st.sets(st.text(min_size=1)), st.sets(st.text(min_size=1), max_size=3))
-def test_new_nodes_get_their_place_in_the_order(names: set[str], new: set[str]) -> None:
-    assert insert_by_metallb_hash(
-        sort_by_metallb_hash("192.0.2.1", names - new), "192.0.2.1", new
-    ) == sort_by_metallb_hash("192.0.2.1", names | new)
 
 
 @given(views())

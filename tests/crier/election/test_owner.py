@@ -1,0 +1,78 @@
+"""Tests the order of a VIP's candidates, and which of them is elected as its owner.
+
+The nodes are a, b and c, and a string has a letter for each node.  A *tier* is a group of equally preferred
+candidates; `tiers` has their sizes, and is empty for MetalLB's election.  In `elect`, the candidates are
+"abc".  A node is `down`; `away` if it works without its speaker; `faulty` if it has failed a health check;
+`unconfirmed` while that check has no result; and otherwise healthy.  `recorded` is the present owner.
+"""
+
+from __future__ import annotations
+
+from itertools import product
+
+import pytest
+from hypothesis import example, given
+from hypothesis import strategies as st
+
+from crier.election.candidate_list import Candidates
+from crier.election.node_order import insert_by_metallb_hash, sort_by_metallb_hash, sort_candidates
+from crier.election.owner import find_owner, find_responding_candidate
+from speaker.ipc.availability import Availability
+
+ADDRESS = "192.0.2.1"
+
+
+def elect(recorded=None, *, tiers=(3,), prefer_first=False, down="", away="", faulty="", unconfirmed=""):
+    nodes = Availability(
+        reachable={*"abc", "no candidate"} - {*down, *away},
+        away=set(away),
+        without_kube_proxy={*faulty, *unconfirmed},
+        kube_proxy_failed=set(faulty),
+    )
+    return find_owner(nodes, tuple("abc"), tiers=tiers, recorded_owner=recorded, prefer_first=prefer_first)
+
+
+ELECTIONS = {
+    "an owner that works stays": ({"recorded": "b"}, "b"),
+    "an owner of unknown health stays": ({"recorded": "b", "unconfirmed": "b"}, "b"),
+    "a faulty owner is replaced": ({"recorded": "b", "faulty": "b"}, "a"),
+    "a better tier gets the VIP back": ({"recorded": "b", "tiers": (1, 2)}, "a"),
+    "the first candidate is preferred": ({"recorded": "b", "prefer_first": True}, "a"),
+    "a worse tier has no first": ({"recorded": "c", "prefer_first": True, "tiers": (1, 2), "down": "a"}, "c"),
+    "an away node may have a VIP without a record": ({"away": "a"}, "a"),
+    "an away node takes no VIP over": ({"recorded": "b", "away": "a", "down": "b"}, "c"),
+    "without a healthy node, the owner stays": ({"recorded": "b", "faulty": "abc"}, "b"),
+    "a faulty node replaces a dead owner": ({"recorded": "a", "down": "a", "faulty": "bc"}, "b"),
+    "a faulty node replaces one that is no candidate": ({"recorded": "no candidate", "faulty": "abc"}, "a"),
+    "unknown health is better than a fault": ({"faulty": "ab", "unconfirmed": "c"}, "c"),
+    "no node works": ({"recorded": "a", "down": "abc"}, None),
+    "MetalLB's election ignores the owner and faults": ({"recorded": "b", "tiers": (), "faulty": "a"}, "a"),
+    "MetalLB's election keeps an away owner": ({"recorded": "a", "tiers": (), "away": "a"}, "a"),
+}
+
+
+@pytest.mark.parametrize(("situation", "owner"), ELECTIONS.values(), ids=ELECTIONS)
+def test_a_vip_moves_only_to_a_node_that_serves_it_better(situation, owner) -> None:
+    assert elect(**situation) == owner
+
+
+def test_a_stand_in_is_the_first_healthy_candidate() -> None:
+    nodes = Availability(reachable=set("abc"), without_kube_proxy={"a"})
+    assert find_responding_candidate(nodes, "abc", network_id=0) == "b"
+
+
+def test_the_lazy_list_of_candidates_equals_the_sorted_one() -> None:
+    """`only_on` are the nodes with endpoints, if these matter, and `not_on` the drained nodes."""
+    tiers, order = (frozenset("ab"), frozenset("c")), sort_by_metallb_hash(ADDRESS, "abc")
+    for placed_on, only_on, not_on in product(("", *"abc"), (None, ("a", "c")), ((), ("a",))):
+        expected, _ = sort_candidates(order, tiers, placed_on, only_on=only_on, not_on=not_on)
+        lazy = Candidates(tiers, ADDRESS, placed_on, only_on, not_on)
+        assert tuple(lazy) == tuple(lazy[index] for index in range(len(lazy))) == expected
+        assert {name for name in (*"abc", "no candidate") if name in lazy} == set(expected)
+
+
+@example(names={f"node-{number}" for number in range(20)}, new={"new"})
+@given(st.sets(st.text(min_size=1)), st.sets(st.text(min_size=1), max_size=3))
+def test_new_nodes_get_their_place_in_the_order(names: set[str], new: set[str]) -> None:
+    order = sort_by_metallb_hash(ADDRESS, names - new)
+    assert insert_by_metallb_hash(order, ADDRESS, new) == sort_by_metallb_hash(ADDRESS, names | new)
