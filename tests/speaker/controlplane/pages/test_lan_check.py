@@ -42,8 +42,8 @@ from tests.speaker.controlplane.pages.builders import VIPS, planned
 nodes = {"me": "10.77.0.1", "owner": "10.77.0.2", "mute": "10.77.0.3", "far": "10.99.0.1"}
 state = DataPlaneState(Hello(protocol=1, node="me", generation=0, membership=True, controlplane_starts=1))
 members = tuple(MemberStatus(*each, 1, "alive", True) for each in nodes.items())
-state.record(Members(members=members, joined=True))
-state.record(VipStatuses(1, tuple(VipStatus(vip, "owner", False, (), False, 0, 0, 0) for vip in VIPS)))
+state.store_report(Members(members=members, joined=True))
+state.store_report(VipStatuses(1, tuple(VipStatus(vip, "owner", False, (), False, 0, 0, 0) for vip in VIPS)))
 found = trio.run(lambda: check_nodes(state, planned(("TCP", 80), ("TCP", 81)), [*nodes, "x"], balance=False))
 many = planned(*(("TCP", port) for port in range(1000, 1128)))
 found += trio.run(lambda: check_nodes(state, many, ["owner"], balance=False))

@@ -162,7 +162,7 @@ ip("".join(f"link set pod mtu {1300 + n % 100}\\n" for n in range(400)))
 read_messages(sock, follower)  # the socket's buffer had no room for all of them
 ip("link set eth0 down\\n")
 catch_up()
-assert "eth0" not in [link.name for link in table.qualified()]
+assert "eth0" not in [link.name for link in table.list_usable_links()]
 """
 # Adds 1499 addresses, and removes two of them during a dump.
 INTERRUPTED = """

@@ -297,7 +297,8 @@ while True:
     request = follower.handle(sock.recv(65536))
     if request:
         sock.send(request)
-    found = [(link.name, link.arp, link.ndp, link.carrier, link.mac.hex(":")) for link in table.qualified()]
+    links = table.list_usable_links()
+    found = [(link.name, link.arp, link.ndp, link.carrier, link.mac.hex(":")) for link in links]
     if follower.synced and found != printed:
         print(printed := found, flush=True)
 """

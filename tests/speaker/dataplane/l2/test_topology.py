@@ -140,7 +140,7 @@ async def test_the_control_plane_learns_the_ports_of_a_bridge(monkeypatch: pytes
 SHOW = """
 import json
 from speaker.dataplane.l2.link_watch import read_links
-print(json.dumps({link.name: [link.reach.name, link.carrier] for link in read_links().qualified()}))
+print(json.dumps({link.name: [link.reach.name, link.carrier] for link in read_links().list_usable_links()}))
 """
 
 
