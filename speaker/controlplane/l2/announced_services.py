@@ -164,17 +164,17 @@ class AnnouncedServices:
 
     def _compare(self, plan: L2Plan, key: str, before: _LocalState, after: _LocalState) -> Iterator[Change]:
         old, new = before.announced, after.announced
-        if old is not None and new is None:
-            yield self._withdraw(plan, key, old, lacks_interface=bool(after.without_interface))
-        elif old is not None and new is not None and old.addresses != new.addresses:
-            yield Withdrawn(key, old.addresses, "loadBalancerIPChanged", "its addresses changed")
+        if old is not None:
+            if new is None:
+                yield self._withdraw(plan, key, old, lacks_interface=bool(after.without_interface))
+            elif old.addresses != new.addresses:
+                yield Withdrawn(key, old.addresses, "loadBalancerIPChanged", "its addresses changed")
         if new is not None and (old is None or old.addresses != new.addresses):
             yield Assigned(key, new.addresses, new.why)
         for address in after.without_interface:
             if address not in before.without_interface:
                 yield NoInterface(key, address)
-        if after.refusal is not None and after.refusal != before.refusal:
-            refusal = after.refusal
+        if (refusal := after.refusal) is not None:  # such a state has nothing else, so the refusal is new
             yield AddressUsedByNode(key, refusal) if isinstance(refusal, UsedByNode) else LeftOut(key)
 
     def _withdraw(self, plan: L2Plan, key: str, before: Announced, *, lacks_interface: bool) -> Withdrawn:

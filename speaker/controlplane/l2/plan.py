@@ -291,7 +291,6 @@ class L2Planner:
         self._selections.clear()
         self._groups.clear()
         self._plan, self._vips, self._message_budget = L2Plan(), VipTable(), MessageBudget()
-        self._left_out = frozenset()
         return True
 
     def _update_election(self, view: ClusterView) -> bool:
