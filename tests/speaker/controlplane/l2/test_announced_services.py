@@ -8,28 +8,39 @@ names the Services for which this node is the owner.  `Announced` is (addresses,
 
 from __future__ import annotations
 
+from dataclasses import replace
+from ipaddress import ip_address
+
 import msgspec
 
-from crier.election.candidates import ServiceOptions
+from crier.election.candidates import NodeExclusion, ServiceOptions
+from crier.election.reasons import UsedByNode
+from crier.policy.node_addresses import NodeAddress
+from speaker.controlplane.l2 import vip_room
 from speaker.controlplane.l2.announced_services import (
+    AddressUsedByNode,
     Announced,
     AnnouncedServices,
     Assigned,
     Change,
+    LeftOut,
     NoInterface,
     Withdrawn,
 )
-from speaker.controlplane.l2.plan import L2Plan, plan
+from speaker.controlplane.l2.plan import L2Plan, L2Planner, plan
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import Members, MemberStatus, VipStatus, VipStatuses
+from tests.speaker.controlplane import builders
 from tests.speaker.controlplane.builders import (
     ad_object,
     configuration,
     endpoint,
     nodes,
+    on_node,
     service,
     slice_of,
     view,
+    with_labels,
 )
 from tests.speaker.controlplane.dataplane_states import hello_of, vip_status
 
@@ -62,15 +73,15 @@ def owned_elsewhere(address: str, *, answering: bool = False) -> VipStatus:
     return vip_status(address, OTHER, answering=answering)
 
 
-def planned(*ips: str, ready: bool = True, interfaces: list[str] | None = None) -> L2Plan:
-    """Return a plan for one Service."""
+def planned(*ips: str, ready: bool = True, node_addresses=None, **advertisement) -> L2Plan:
+    """Return a plan for one Service.  `advertisement` has the fields of the L2Advertisement."""
     world = view(
         [service("web", *ips)],
         [slice_of("web", endpoint(ready=ready))],
         nodes(ME, OTHER),
-        configuration(ad_object(interfaces=interfaces or [])),
+        configuration(ad_object(**advertisement)),
     )
-    return plan(world, ME, ServiceOptions())
+    return plan(replace(world, node_addresses=node_addresses or {}), ME, ServiceOptions())
 
 
 def test_the_owner_announces_once_it_responds() -> None:
@@ -174,3 +185,63 @@ def test_a_pattern_stands_for_the_interfaces_that_respond() -> None:
     node.report_vips(1, msgspec.structs.replace(owned_here("10.20.30.2"), interfaces=("bond1",)))
     node.update(l2_plan, 1)
     assert node.announced.interfaces == {"default/web": ("bond1",)}
+
+
+def test_the_services_are_incomplete_until_the_speaker_has_met_its_peers() -> None:
+    node = Node()
+    node.dataplane.store_report(Members((), joined=False))
+    node.report_vips(7)
+    node.update(planned("10.20.30.2"), 7)
+    assert not node.announced.is_current
+
+
+def test_new_interfaces_change_the_status_but_announce_nothing_again() -> None:
+    node = Node()
+    node.report_vips(7, owned_here("10.20.30.2"))
+    node.update(planned("10.20.30.2"), 7)
+    assert node.update(planned("10.20.30.2", interfaces=["eth1"]), 7) == []
+    assert node.announced.interfaces == {"default/web": ("eth1",)}
+    assert node.announced.stand_in_nodes == {}
+
+
+def test_a_speaker_that_stands_in_writes_the_status_for_the_other_node() -> None:
+    node = Node()
+    node.report_vips(7, vip_status("10.20.30.2", OTHER, stand_in_for=OTHER))
+    assert node.update(planned("10.20.30.2"), 7) == []
+    assert node.announced.stand_in_nodes == {"default/web": OTHER}
+
+
+def test_a_node_that_is_no_candidate_any_more_says_why() -> None:
+    node = Node()
+    node.report_vips(7, owned_here("10.20.30.2"))
+    node.update(planned("10.20.30.2"), 7)
+    node.report_vips(8, owned_elsewhere("10.20.30.2"))
+    (change,) = node.update(planned("10.20.30.2", nodeSelectors=on_node(OTHER)), 8)
+    assert (change.text, change.no_successor) == (NodeExclusion.NOT_SELECTED.text, False)
+
+
+def test_a_service_that_no_speaker_announces_is_reported_once(monkeypatch) -> None:
+    node, user = Node(), NodeAddress(OTHER, "eth0")
+    node.report_vips(7)
+    used = planned("10.20.30.2", node_addresses={ip_address("10.20.30.2"): user})
+    refusal = UsedByNode(ip_address("10.20.30.2"), user)
+    assert node.update(used, 7) == [AddressUsedByNode("default/web", refusal)]
+    assert node.update(used, 7) == []
+    assert node.update(planned("10.20.30.2"), 7) == []
+    monkeypatch.setattr(vip_room, "ROOM", 0)
+    assert node.update(planned("10.20.30.2"), 7) == [LeftOut("default/web")]
+
+
+def test_a_label_that_gives_the_node_another_interface_changes_the_status() -> None:
+    ads = configuration(
+        ad_object(interfaces=["eth0"]),
+        ad_object("b", interfaces=["eth1"], nodeSelectors=with_labels(rack="b")),
+    )
+    node, planner = Node(), L2Planner(ME, ServiceOptions())
+    node.report_vips(7, owned_here("10.20.30.2"))
+    for rack, interfaces in (("a", ("eth0",)), ("b", ("eth0", "eth1"))):
+        world = view(
+            [service("web", "10.20.30.2")], [slice_of("web", endpoint())], [builders.node(ME, rack=rack)], ads
+        )
+        node.update(planner.plan(world), 7)
+        assert node.announced.interfaces == {"default/web": interfaces}

@@ -12,7 +12,7 @@ from dataclasses import replace
 from unittest.mock import patch
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from crier.election.candidates import ServiceOptions
@@ -71,6 +71,8 @@ def test_a_namespace_with_too_many_vips_loses_only_its_own(monkeypatch: pytest.M
     assert "shop/web" not in left_out
     assert len(plan.grouped.vips) == len(found) - len(left_out)
     assert len(messages.encode(DesiredState(1, (), grouped=plan.grouped))) <= 5000
+    moved = {**world.services, shop.key: replace(shop, ingress_ips=("10.20.30.2",))}
+    assert len(planner.plan(replace(world, services=moved)).grouped.vips) == len(plan.grouped.vips)
     fewer = {key: world.services[key] for key in sorted(left_out)[:20]}
     assert len(planner.plan(replace(world, services=fewer)).grouped.vips) == len(fewer), "now they fit"
 
@@ -101,6 +103,7 @@ def test_only_the_largest_namespaces_pay(sizes: dict[str, int], limit: int) -> N
             assert not [key for key in excess if key.startswith(name)], "it has not more than its share"
 
 
+@example(GroupedVip("", (), 0, "", only_on=("a long name of a node",) * 100))
 @given(st.builds(GroupedVip, st.text(), st.lists(st.text()).map(tuple), st.integers(0, 2**32), st.text()))
 def test_no_vip_is_longer_than_its_room(vip: GroupedVip) -> None:
     alone = len(messages.encode(DesiredState(1, (), grouped=messages.GroupedVips(vips=(vip,)))))

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from ipaddress import IPv4Address, IPv4Network
 from itertools import pairwise
+from math import ceil
 from random import Random
 
 import pytest
@@ -16,7 +17,13 @@ from msgspec.structs import replace
 
 from crier.kube.model.dynamic_pools import Grant, WantedLease
 from speaker.features.dhcp.client import MESSAGE_INTERVAL, DhcpClient
-from speaker.features.dhcp.lease import MAX_RENEWAL_INTERVAL, NO_REPLY
+from speaker.features.dhcp.lease import (
+    MAX_RENEWAL_INTERVAL,
+    MAX_RETRY_DELAY,
+    NO_REPLY,
+    REPLY_TIMEOUT,
+    TRANSMISSIONS,
+)
 from speaker.features.dhcp.messages import MessageType, Reply
 
 DISCOVER, OFFER, REQUEST, DECLINE, ACK, NAK, RELEASE = MessageType
@@ -155,3 +162,107 @@ def test_many_leases_are_requested_one_after_the_other():
     assert min(after - before for (before, _), (after, _) in pairwise(lan.sent)) == pytest.approx(
         MESSAGE_INTERVAL
     )
+
+
+def test_a_grant_of_another_speaker_is_renewed_at_once():
+    lan = Lan(NEW)
+    lan.run(100, silence)
+    lan.client.set_wanted([replace(HELD, revision=2)], lan.now)
+    assert lan.lease.problem is None
+    assert lan.run(1, server(OURS)) == [REQUEST]
+
+
+def test_the_controllers_copy_of_the_own_grant_causes_no_message():
+    lan = Lan(NEW)
+    lan.run(10, server(OURS))
+    lan.client.set_wanted([replace(HELD, revision=2)], lan.now)
+    assert lan.run(10, server(OURS)) == []
+
+
+def test_a_released_lease_holds_nothing_until_it_is_wanted_again():
+    released = replace(HELD, is_released=True)
+    lan = Lan(released)
+    assert lan.run(100, silence) == [RELEASE, RELEASE]
+    assert not lan.lease.holds(OURS)
+    lan.client.set_wanted([released], lan.now)
+    assert lan.run(100, silence) == []
+    lan.client.set_wanted([replace(HELD, revision=2)], lan.now)
+    assert lan.run(1, server(OURS)) == [REQUEST]
+
+
+def test_an_offered_address_is_released_because_its_ack_may_be_under_way():
+    lan = Lan(NEW)
+    lan.run(1, lambda message: (OFFER, OURS) if message.type is DISCOVER else None)
+    lan.client.set_wanted([replace(NEW, revision=2, is_released=True)], lan.now)
+    assert lan.run(1, silence) == [RELEASE]
+    assert lan.sent[-1][1].address == OURS
+
+
+@pytest.mark.parametrize(
+    ("grant", "sent"),
+    [(None, DECLINE), (Grant(OTHER, SERVER, 3600), REQUEST)],
+    ids=["a successor declines it", "it has been replaced"],
+)
+def test_an_address_is_declined_until_it_has_been_replaced(grant, sent):
+    lan = Lan(replace(NEW, grant=grant, declined=HELD.grant))
+    assert lan.run(1, silence) == [sent]
+
+
+def test_a_refusal_ends_with_the_next_ack():
+    lan = Lan(HELD)
+    lan.run(1, lambda message: None if message.server else (NAK, OURS))
+    assert not lan.lease.holds(OURS)
+    lan.run(10, server(OURS))
+    assert lan.lease.holds(OURS)
+
+
+def test_a_renewal_postpones_the_expiry():
+    lan = Lan(HELD)
+    lan.run(3500, server(OURS))
+    lan.run(3000, server(OTHER))
+    assert lan.lease.grant == HELD.grant
+
+
+def test_the_pauses_between_failed_attempts_grow_and_each_has_its_own_transaction():
+    lan = Lan(NEW)
+    lan.run(1000, silence)
+    pauses = [after - before for (before, _), (after, _) in pairwise(lan.sent)]
+    assert min(pauses) == pytest.approx(REPLY_TIMEOUT)
+    assert REPLY_TIMEOUT + MAX_RETRY_DELAY / 2 <= max(pauses) <= REPLY_TIMEOUT + MAX_RETRY_DELAY
+    assert len({message.xid for _, message in lan.sent}) == ceil(len(lan.sent) / TRANSMISSIONS)
+
+
+@pytest.mark.parametrize(
+    ("wanted", "seconds", "kind", "address", "sender"),
+    [
+        pytest.param(NEW, 0, ACK, OURS, SERVER, id="an ACK for a DISCOVER"),
+        pytest.param(NEW, 0, NAK, OURS, SERVER, id="a NAK for a DISCOVER"),
+        pytest.param(HELD, 0, OFFER, OURS, SERVER, id="an OFFER for a REQUEST"),
+        pytest.param(HELD, 0, ACK, OTHER, SERVER, id="an ACK for another address"),
+        pytest.param(HELD, 2 * REPLY_TIMEOUT, NAK, OURS, OTHER, id="a NAK of a server that was not asked"),
+    ],
+)
+def test_a_reply_that_does_not_fit_the_last_message_is_ignored(wanted, seconds, kind, address, sender):
+    lan, undisturbed = Lan(wanted), Lan(wanted)
+    for each in (lan, undisturbed):
+        each.run(seconds, silence)
+    lan.client.handle_reply(Reply(kind, lan.sent[-1][1].xid, wanted.chaddr, address, sender, 3600), lan.now)
+    for each in (lan, undisturbed):
+        each.run(60, silence)
+    assert lan.sent == undisturbed.sent
+
+
+def test_a_repeated_nak_does_not_skip_the_next_step():
+    lan = Lan(HELD)
+    lan.run(0, lambda _: (NAK, OURS))
+    lan.client.handle_reply(Reply(NAK, lan.sent[-1][1].xid, HELD.chaddr, OURS, SERVER, 0), lan.now)
+    assert lan.run(1, silence) == [REQUEST]
+
+
+@pytest.mark.parametrize("offered", ["0.0.0.0", "127.0.0.1", "224.0.0.1", "240.0.0.1"])
+def test_an_interface_without_a_subnet_accepts_only_the_address_of_a_host(offered):
+    lan = Lan(NEW)
+    lan.client.subnets = ()
+    assert set(lan.run(20, server(IPv4Address(offered)))) == {DISCOVER}
+    lan.run(20, server(OURS))
+    assert lan.lease.holds(OURS)

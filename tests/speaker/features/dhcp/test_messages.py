@@ -38,6 +38,7 @@ def build(reply=ACK, options=None, **fields):
 
 
 VALID = build()
+SERVER_OPTION = ("server_id", str(SERVER))
 WORDS, ADDRESSES = st.integers(0, 2**32 - 1), st.ip_addresses(v=4)
 KINDS = st.sampled_from([MessageType.OFFER, MessageType.ACK, MessageType.NAK])
 
@@ -72,8 +73,14 @@ def test_scapy_decodes_the_messages_of_the_client(kind):
     assert (options["message-type"], options["server_id"]) == (kind, str(SERVER))
     expected = (str(ADDRESS), None) if kind is MessageType.RELEASE else ("0.0.0.0", str(ADDRESS))
     assert (bootp.ciaddr, options.get("requested_addr")) == expected
+    assert ("hostname" in options) is (kind in (MessageType.DISCOVER, MessageType.REQUEST))
     sent_checksum, frame[IP].chksum = frame[IP].chksum, None
     assert Ether(bytes(frame))[IP].chksum == sent_checksum
+
+
+def overwrite(offset, digits):
+    """Return the valid frame with other bytes at an offset."""
+    return VALID[:offset] + bytes.fromhex(digits) + VALID[offset + len(digits) // 2 :]
 
 
 @pytest.mark.parametrize(
@@ -84,7 +91,17 @@ def test_scapy_decodes_the_messages_of_the_client(kind):
         pytest.param(build(options=[("message-type", 5), "end"]), id="no server"),
         pytest.param(build(options=[("message-type", 9), ("server_id", "192.0.2.1")]), id="unknown type"),
         pytest.param(build(options=[("message-type", 5), bytes([54, 9, 1])]), id="cut option"),
-        pytest.param(VALID[:20] + b"\x20" + VALID[21:], id="a fragment"),
+        pytest.param(
+            build(options=[("message-type", 5), SERVER_OPTION, bytes([12, 9, 1])]), id="cut host name"
+        ),
+        pytest.param(overwrite(12, "86dd"), id="the EtherType of IPv6"),
+        pytest.param(overwrite(14, "65"), id="IP version 6"),
+        pytest.param(overwrite(16, "0014"), id="no room for a UDP header"),
+        pytest.param(overwrite(20, "20"), id="a fragment"),
+        pytest.param(overwrite(23, "06"), id="TCP"),
+        pytest.param(overwrite(36, "0043"), id="for the port of a server"),
+        pytest.param(overwrite(38, "ffff"), id="a UDP length beyond the packet"),
+        pytest.param(overwrite(38, "0010"), id="no room for BOOTP"),
     ],
 )
 def test_an_invalid_reply_is_refused(frame):

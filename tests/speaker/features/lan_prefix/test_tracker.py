@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from ipaddress import IPv6Network
 
-from speaker.features.lan_prefix.tracker import SOLICITATIONS, PrefixTracker
+from speaker.features.lan_prefix.tracker import SOLICITATION_INTERVAL, SOLICITATIONS, PrefixTracker
 
 OLD, NEW = IPv6Network("2001:db8:1::/64"), IPv6Network("2001:db8:2::/64")
 
@@ -61,3 +61,9 @@ def test_a_stale_prefix_does_not_return_when_its_successor_is_withdrawn():
     lan.run(advertised=[NEW], solicited=[NEW])
     del lan.refreshed[NEW]
     assert lan.run() == set()
+
+
+def test_a_router_has_the_whole_interval_to_reply():
+    tracker = PrefixTracker()
+    solicited_at = [now for now in range(20) if tracker.update({OLD: 0.0, NEW: 0.0}, now)]
+    assert solicited_at == [0, SOLICITATION_INTERVAL]
