@@ -149,7 +149,12 @@ class Disseminator:
 
     def next_deadline(self) -> float:
         deadline = min(self._urgent.next_deadline(), self._reset.next_deadline())
-        return min(deadline, self._gossip_at) if self._piggyback.waiting else deadline
+        return min(deadline, self._gossip_at) if self._needs_round_of_gossip else deadline
+
+    @property
+    def _needs_round_of_gossip(self) -> bool:
+        """A round also reports a broadcast as finished whose last copy has left with a ping or an ack."""
+        return self._piggyback.waiting or bool(self._unfinished_tokens)
 
     def send_direct_messages(self, now: float) -> list[Effect]:
         """Send the urgent message and the steps of an incarnation reset to all members, if they are due."""
@@ -162,7 +167,7 @@ class Disseminator:
 
     def gossip(self, now: float) -> list[Effect]:
         """Send the queued broadcasts to a few random members, if a round of gossip is due."""
-        if now < self._gossip_at or not self._piggyback.waiting:
+        if now < self._gossip_at or not self._needs_round_of_gossip:
             return []
         self._gossip_at = max(self._gossip_at + self._config.gossip_interval, now)
         return [*self._piggyback.gossip(now), *self._report_finished()]
