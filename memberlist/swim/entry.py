@@ -127,13 +127,12 @@ class MemberEntry:
 
 def remote_node(state: PushNodeState) -> Node:
     """Return the description of a member from an entry of a push/pull."""
-    is_valid_state = state.state in tuple(State)
     return Node(
         name=state.name,
         address=address_text(state.addr),
         port=state.port,
-        state=State(state.state) if is_valid_state else State.DEAD,
-        reachable=is_valid_state and state.state in (State.ALIVE, State.SUSPECT),
+        state=State(state.state) if state.state in tuple(State) else State.DEAD,
+        reachable=state.state in (State.ALIVE, State.SUSPECT),
         incarnation=state.incarnation,
         meta=state.meta,
         changed_at=0.0,

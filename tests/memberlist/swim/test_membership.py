@@ -24,7 +24,7 @@ from hypothesis import strategies as st
 
 from memberlist.config import Config
 from memberlist.events import Conflict, Died, Joined, Left, MemberEvent, Refuted, Suspected, Updated
-from memberlist.swim.incarnation_reset import IncarnationReset
+from memberlist.swim.incarnation_reset import IncarnationReset, detour_port
 from memberlist.swim.table import (
     MAX_ACCUSED_INCARNATION,
     MAX_STEP,
@@ -531,3 +531,70 @@ def test_any_messages_keep_incarnations_growing_and_us_alive(steps: list[tuple[A
             if name in before and before[name][1] is not State.LEFT:
                 assert member.incarnation >= before[name][0]
         assert table.next_deadline() > now
+
+
+@pytest.mark.parametrize("eligible_count", [2, 40])
+def test_a_sample_of_a_large_cluster_is_full_and_has_only_eligible_others(eligible_count: int) -> None:
+    table = start_table()
+    for number in range(60):
+        table.alive(alive(name=f"n{number}"), 0.0)
+    eligible = {"me", *(f"n{number}" for number in range(eligible_count))}
+    for _ in range(50):
+        names = {member.name for member in table.sample(2, lambda member: member.name in eligible)}
+        assert len(names) == 2
+        assert names <= eligible - {"me"}
+
+
+def test_members_that_join_during_a_round_make_no_member_get_two_probes() -> None:
+    table, probed = start_table(), []
+    for number in range(40):
+        table.alive(alive(name=f"old{number}"), 0.0)
+    for number in range(30):
+        probed.append(table.next_to_probe(0.0).name)
+        table.alive(alive(name=f"new{number}"), 0.0)
+    assert len(set(probed)) == len(probed)
+
+
+def test_the_counters_for_caches_follow_joins_deaths_and_returns() -> None:
+    table = start_table()
+    counters = [(table.generation, table.population)]
+    for handle, message in ((table.alive, alive()), (table.dead, Dead(1, "x", "y")), (table.alive, alive(2))):
+        handle(message, 0.0)
+        counters.append((table.generation, table.population))
+    assert counters == [(1, 1), (2, 2), (3, 2), (4, 2)]
+
+
+def test_a_member_is_reachable_unless_it_is_dead_or_its_watchers_have_lost_it() -> None:
+    table = table_with_x()
+    member = table.members["x"]
+    assert member.node().reachable
+    member.unreachable = True
+    assert not member.node().reachable
+    table.dead(Dead(1, "x", "y"), 0.0)
+    assert not member.node().reachable
+
+
+def test_a_member_keeps_its_versions_until_it_announces_others() -> None:
+    table, newer = table_with_x(), bytes((1, 4, 4, 0, 0, 0))
+    table.alive(alive(2, vsn=newer), 0.0)
+    table.alive(alive(3, vsn=b""), 0.0)
+    assert table.members["x"].vsn == newer
+
+
+def test_old_messages_about_us_cause_no_refutation_but_another_address_is_a_conflict() -> None:
+    table = start_table()
+    table.update(b"new")
+    assert table.alive(alive(1, "me", ME), 0.0) == []
+    for message in (alive(1, "me", X), alive(2, "me", ME, port=detour_port(7946))):
+        assert [type(event) for event in table.alive(message, 0.0)] == [Conflict]
+
+
+def test_a_member_may_not_move_out_of_the_allowed_networks() -> None:
+    table = table_with_x(cidrs_allowed=(ipaddress.ip_network("10.0.0.0/24"),))
+    table.dead(Dead(1, "x", "x"), 0.0)
+    assert table.alive(alive(2, addr=bytes((192, 0, 2, 1))), 0.0) == []
+
+
+def test_a_living_member_is_never_removed_for_its_age() -> None:
+    table = table_with_x()
+    assert [table.next_to_probe(1e6).name for _ in range(3)] == ["x"] * 3

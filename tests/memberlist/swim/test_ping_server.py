@@ -9,6 +9,7 @@ target's name, and optionally the sender's address, port and name.  An ack carri
 (*broadcasts*) or a dead message at most once in 0.5 s for each sender.
 """
 
+from ipaddress import IPv6Address
 from typing import Any
 
 import pytest
@@ -16,7 +17,7 @@ import pytest
 from memberlist.delegate import Delegate
 from memberlist.effects import SendPacket
 from memberlist.wire.codec import MAX_USER_STATE
-from memberlist.wire.messages import Ack, Alive, Dead, Ping
+from memberlist.wire.messages import Ack, Alive, Dead, IndirectPing, Ping
 from tests.memberlist.one_core import SENDER, add_members, find_sent, sent_messages, start_core
 
 
@@ -114,3 +115,23 @@ def test_a_packet_stays_within_the_buffer_size() -> None:
     sizes = [len(part) for part in effect.parts if isinstance(part, bytes)]
     # In a packet, each message has a length field of 2 bytes.
     assert 1200 < sum(2 + size for size in sizes) <= 1400
+
+
+@pytest.mark.parametrize(("address", "port"), [(b"odd", 7946), (bytes((10, 0, 0, 7)), 0)])
+def test_a_ping_with_an_invalid_address_is_answered_at_its_source(address, port) -> None:
+    effects = start_core().handle_packet([Ping(7, "me", address, port, "x")], SENDER, 1.0)
+    assert [effect.to for effect in effects] == [SENDER]
+
+
+@pytest.mark.parametrize(
+    ("target", "port", "pinged"),
+    [
+        pytest.param(bytes((10, 0, 0, 7)), 1234, [("10.0.0.7", 1234)], id="its port"),
+        pytest.param(bytes((10, 0, 0, 7)), 0, [("10.0.0.7", 7946)], id="without a port, the own one"),
+        pytest.param(IPv6Address("::ffff:10.0.0.7").packed, 1234, [("10.0.0.7", 1234)], id="IPv4-mapped"),
+        pytest.param(b"odd", 1234, [], id="an invalid address"),
+    ],
+)
+def test_an_indirect_ping_goes_to_its_target(target, port, pinged) -> None:
+    effects = start_core().handle_packet([IndirectPing(7, target, port, "x", nack=False)], SENDER, 1.0)
+    assert [effect.to for effect in effects] == pinged

@@ -14,7 +14,7 @@ import pytest
 from memberlist.delegate import Delegate
 from memberlist.effects import Notify, StartStreamPing
 from memberlist.events import Event, Node
-from memberlist.wire.messages import Ack, Alive, IndirectPing, Nack, Ping, State, Suspect
+from memberlist.wire.messages import Ack, Alive, Dead, IndirectPing, Nack, Ping, State, Suspect
 from tests.memberlist.one_core import (
     SENDER,
     add_members,
@@ -153,7 +153,7 @@ def test_a_pause_of_our_process_is_not_held_against_the_member() -> None:
     core = add_members(start_core(), "x")
     now, _, _ = run_until_probe(core)
     core.tick(now + 60.0)
-    run_timers(core, now + 60.0, now + 60.3)
+    run_timers(core, now + 60.0, now + 60.45)
     assert core.table.members["x"].state is State.ALIVE
     assert core.late_count == 1
 
@@ -166,3 +166,43 @@ def test_unread_packets_hold_back_the_fast_failure_detector_but_not_swim() -> No
         now = max(now + 0.01, core.next_deadline())
         events += [e.event for e in core.tick(now, drained=False) if isinstance(e, Notify)]
     assert [type(event).__name__ for event in events] == ["Suspected", "Died"]
+
+
+def test_replies_to_other_probes_do_not_count() -> None:
+    core = add_members(start_core(), "x", "a")
+    core.handle_packet([Nack(1)], SENDER, 0.0)
+    core.stream_acked(1, 0.0)
+    now, ping, _ = run_until_probe(core)
+    run_timers(core, now, now + 0.5)
+    core.handle_packet([Ack(ping.seq_no + 1), Nack(ping.seq_no + 1)], SENDER, now + 0.5)
+    core.stream_acked(ping.seq_no + 1, now + 0.5)
+    run_timers(core, now + 0.5, now + 1.0)
+    assert (core.node(ping.node).state, core.health.score) == (State.SUSPECT, 1)
+    assert (core.prober.started_count, core.prober.failed_count) == (2, 1)
+
+
+def test_only_direct_acks_measure_the_round_trip_time() -> None:
+    for delay, expected in ((0.25, 0.25), (0.75, 0)):
+        core = add_members(start_core(), "x")
+        now, ping, _ = run_until_probe(core)
+        run_timers(core, now, now + delay)
+        core.handle_packet([Ack(ping.seq_no)], SENDER, now + delay)
+        assert core.table.members["x"].rtt == pytest.approx(expected)
+
+
+def test_the_probe_of_a_member_that_has_left_ends_and_no_suspect_is_asked_to_help() -> None:
+    core = add_members(start_core(), "x", "y", "z")
+    now, ping, _ = run_until_probe(core)
+    core.handle_packet([Dead(1, ping.node, ping.node)], SENDER, now)
+    assert find_sent(IndirectPing, run_timers(core, now, now + 0.9)) == []
+    now, ping, _ = run_until_probe(core)
+    core.handle_packet([Suspect(1, name, "a") for name in "xyz" if name != ping.node], SENDER, now)
+    assert find_sent(IndirectPing, run_timers(core, now, now + 0.9)) == []
+
+
+def test_a_member_in_its_grace_period_after_an_outage_is_not_suspected() -> None:
+    core = add_members(start_core(), "x")
+    now, _, _ = run_until_probe(core)
+    core.table.members["x"].grace_period_until = now + 0.1
+    run_timers(core, now, now + 1.0)
+    assert core.node("x").state is State.ALIVE

@@ -11,6 +11,8 @@ enough.  `Dead(1, "x", "y")` means that y declares x dead, and `Dead(1, "x", "x"
 """
 
 import random
+from contextlib import nullcontext
+from unittest.mock import Mock
 
 import pytest
 
@@ -22,6 +24,8 @@ from memberlist.errors import JoinError
 from memberlist.events import Node
 from memberlist.wire.messages import VSN, Ack, Dead, Ping, PushNodeState, PushPull, State, Suspect, User
 from tests.memberlist.one_core import SENDER, add_members, find_sent, run_timers, sent_messages, start_core
+
+OWN, PEER, THIRD = (bytes((10, 0, 0, number)) for number in (1, 2, 3))
 
 
 def member_list(*names: str, vsn: bytes = VSN, state: int = State.ALIVE, user: bytes = b"") -> PushPull:
@@ -145,3 +149,42 @@ def test_members_that_start_together_probe_at_different_times() -> None:
         core = Core(Config.lan(name="me"), address="10.0.0.1", port=1, now=0.0, rng=random.Random(seed))
         firsts.add(round(core.prober.next_probe_at, 3))
     assert len(firsts) > 15
+
+
+@pytest.mark.parametrize(
+    ("entries", "is_duplicate"),
+    [
+        pytest.param([("me", PEER), ("x", THIRD)], True, id="the sender has the name"),
+        pytest.param([("me", THIRD)], True, id="the only entry is the sender behind NAT"),
+        pytest.param([("me", THIRD), ("x", PEER)], False, id="this member before its restart"),
+        pytest.param([("me", OWN)], False, id="this member has joined itself"),
+        pytest.param([("x", PEER)], False, id="another name"),
+        pytest.param([("me", b"odd")], False, id="an invalid address"),
+    ],
+)
+def test_a_peer_with_the_own_name_is_refused(entries, is_duplicate) -> None:
+    remote = PushPull(
+        True, tuple(PushNodeState(*entry, 7946, None, 1, State.ALIVE, VSN) for entry in entries), b""
+    )
+    with pytest.raises(JoinError, match="has the name") if is_duplicate else nullcontext():
+        start_core().check_duplicate_name(remote, ("10.0.0.2", 7946))
+
+
+@pytest.mark.parametrize(
+    ("state", "expected"),
+    [(State.SUSPECT, (State.SUSPECT, True)), (State.LEFT, (State.LEFT, False)), (99, (State.DEAD, False))],
+)
+def test_the_application_sees_the_states_of_a_joining_list_and_an_unknown_one_as_dead(
+    state, expected
+) -> None:
+    delegate = Mock(Delegate, wraps=Delegate())
+    start_core(delegate).serve(member_list("x", state=state), 1.0)
+    ((node,),) = delegate.refuse_merge.call_args.args
+    assert (node.state, node.reachable) == expected
+
+
+def test_only_living_members_limit_the_versions_and_one_without_versions_is_refused() -> None:
+    only_version_5 = bytes((5, 5, 5, 0, 0, 0))
+    start_core().merge(member_list("x", vsn=only_version_5, state=State.DEAD), join=True, now=1.0)
+    with pytest.raises(JoinError, match="x speaks protocol version 0"):
+        start_core().merge(member_list("x", vsn=b""), join=True, now=1.0)
