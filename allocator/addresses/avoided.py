@@ -123,7 +123,7 @@ class AvoidedAddresses:
         replies for every address that a Service gets, so trying further addresses would only use up the pool.
         """
         taken = self.taken.get(address)
-        if taken is None or not taken.node:
+        if taken is None:
             return ""
         same_family = (reply for ip, reply in self.taken.items() if ip.version == address.version)
         return taken.node if sum(reply.node == taken.node for reply in same_family) > 1 else ""

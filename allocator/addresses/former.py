@@ -125,8 +125,8 @@ class FormerAddresses:
 
     def restore_from_annotation(self, service: Service, now: float) -> None:
         """Restore the reservation that the previous controller has written into the Service's annotation."""
-        text, reservation = service.annotations.get(ANNOTATION, ""), self._table.reservation(service.key)
-        if not text or (reservation is not None and reservation.exclusive):
+        text = service.annotations.get(ANNOTATION, "")
+        if not text:
             return
         try:
             addresses, until = parse_former(text)
@@ -138,10 +138,10 @@ class FormerAddresses:
             until = min(until, now + RESERVATION_DURATION)
             self._reserve(Reservation(service.key, addresses, until, exclusive=True))
 
-    def format_annotation(self, key: str, now: float) -> str:
+    def format_annotation(self, key: str) -> str:
         """Return the value for the Service's annotation `crier.dev/former-addresses`; "" removes it."""
         reservation = self._table.reservation(key)
-        if reservation is None or not reservation.exclusive or reservation.until <= now:
+        if reservation is None or not reservation.exclusive:
             return ""
         return format_former(reservation.addresses, reservation.until)
 

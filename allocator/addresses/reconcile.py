@@ -242,7 +242,7 @@ class Allocator:
             reviews |= yield from self._review_existing(services, retries, this_pass)
             yield from self._new.allocate_all(reviews.values())
         self._is_first_pass = False
-        return (yield from self._plan_writes(reviews.values(), now))
+        return (yield from self._plan_writes(reviews.values()))
 
     def _index_spec_addresses(self, key: str, service: Service | None) -> None:
         """Tell the table a Service's cluster IPs and external IPs, which other Services should not get."""
@@ -318,7 +318,7 @@ class Allocator:
         self.trials.forget(key, may_return=self.table.reservation(key) is not None)
         self._former.forget(key)
 
-    def _plan_writes(self, reviews: Iterable[ServiceReview], now: float) -> Steps[AllocationPlan]:
+    def _plan_writes(self, reviews: Iterable[ServiceReview]) -> Steps[AllocationPlan]:
         """Run stage 3: collect the writes and the new Events, and remember the pending Services."""
         writes: list[StatusWrite] = []
         new_events: list[ServiceEvent] = []
@@ -327,7 +327,7 @@ class Allocator:
             # During the grace period after its pool's removal, a Service is not in the table.  A write would
             # therefore clear the status that it shall keep.
             if not isinstance(review.decision, KeepWithoutPool):
-                if write := self._plan_write(review, now):
+                if write := self._plan_write(review):
                     writes.append(write)
                 if self.table.assignment_of(key) is None:
                     self._state.forget_sequence_number(key)
@@ -354,13 +354,13 @@ class Allocator:
         elif lease_problem and review.old_assignment is not None:
             yield events.lease_not_renewed(key, lease_problem)
 
-    def _plan_write(self, review: ServiceReview, now: float) -> StatusWrite | None:
+    def _plan_write(self, review: ServiceReview) -> StatusWrite | None:
         key = review.service.key
         return plan_status_write(
             review.service,
             self.table.assignment_of(key),
             untried=",".join(map(str, self.trials.untried_addresses(key))),
-            former=self._former.format_annotation(key, now),
+            former=self._former.format_annotation(key),
             events_after_write=review.events_after_write,
         )
 
