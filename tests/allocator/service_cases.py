@@ -367,7 +367,12 @@ CASES = [
         "six: has no ipv4 addresses)",
         *(pool("a", "192.0.2.0/24", autoAssign=False), pool("b", "198.51.100.0/24", **GOLD), SIX),
     ),
+    refused("an overlong request", lb(ips="192.0.2.0" + " " * 200), "invalid metallb.io/loadBalancerIPs"),
+    refused("the first mistake", external(lb(ip="typo"), "192.0.2.0", "192.0.2.1"), "spec.loadBalancerIP"),
+    gets("beside a foreign address", lb("v4", "10.0.0.1", "192.0.2.1"), "192.0.2.1"),
+    gets("beside a foreign family", lb("v4", "192.0.2.1", "fd00:9::1"), "192.0.2.1"),
     # ------------------------------------------------------------------------ buggy IPs
+    gets("IPv6 has none", lb("v6"), "2001:db8::", pools=(pool("a", "2001:db8::/64", avoidBuggyIPs=True),)),
     gets("neither .0 nor .255", lb(), "192.0.2.1", pools=(BUGGY,)),
     refused(
         "not even asked for",

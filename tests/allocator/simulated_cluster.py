@@ -224,6 +224,9 @@ class SimulatedCluster:
     def ips(self, name: str) -> tuple[str, ...]:
         return self.services[key(name)].ingress_ips
 
+    def untried(self, name: str) -> tuple[str, ...]:
+        return tuple(map(str, self.allocator.trials.untried_addresses(key(name))))
+
     def event_messages(self, reason: str) -> list[str]:
         """Return the messages of all Events with this reason."""
         return [event.message for event in self.events if event.reason == reason]

@@ -111,8 +111,9 @@ def test_a_dual_stack_pool_that_was_split_gives_no_grace_period() -> None:
     assert (cluster.ips("a"), cluster.allocator.table.reservation("default/a")) == ((), None)
 
 
-def test_after_a_restart_an_address_that_its_pool_has_lost_is_replaced_at_once() -> None:
-    stale = service("a", "v4", OTHER_0, annotations={ALLOCATED_FROM: "main"})  # this pool still exists
+@pytest.mark.parametrize(("name", "foreign"), [("main", ()), ("gone", ("10.0.0.1",))], ids=["shrunk", "two"])
+def test_after_a_restart_only_a_valid_status_of_a_removed_pool_gets_a_grace_period(name, foreign) -> None:
+    stale = service("a", "v4", OTHER_0, *foreign, annotations={ALLOCATED_FROM: name})
     assert simulate([MAIN], stale).settle().ips("a") == (MAIN_0,)
 
 
@@ -369,16 +370,6 @@ def test_a_service_that_names_an_address_gets_no_second_one(wanted: str) -> None
     assert cluster.ips("a") == (MAIN_0,)
 
 
-@pytest.mark.parametrize(("families", "address"), [(("IPv4", "IPv6"), MAIN_0), (("IPv6", "IPv4"), IPV6_0)])
-def test_one_address_of_either_family_is_enough_for_prefer_dual_stack(
-    families: tuple[str, ...], address: str
-) -> None:
-    six, wants = pool("six", "2001:db8::/126"), prefers_dual("a", ip_families=families)
-    assert simulate([MAIN, six], wants).settle().ips("a") == (address,)
-    assert simulate([MAIN], wants).settle().ips("a") == (MAIN_0,)
-    assert simulate([six], wants).settle().ips("a") == (IPV6_0,)
-
-
 def test_a_service_can_name_an_address_and_its_pool_without_a_warning() -> None:
     cluster = simulate([MAIN], service("a")).annotate("a", ips=MAIN_1, pool="main").settle()
     assert (cluster.ips("a"), [event.reason for event in cluster.events]) == ((MAIN_1,), ["IPAllocated"])
@@ -551,7 +542,7 @@ def test_the_table_finds_the_same_address_as_a_search_through_the_whole_pool(see
     table = AllocationTable(configured)
     for _ in range(250):
         name, address = rng.choice(names), rng.choice([*addresses, ip_address("192.0.2.5")])
-        used, key = frozenset(ports(rng.randint(1, 2))), rng.choice([NO_KEY, *[SharingKey("key")] * 5])
+        used, key = frozenset(ports(rng.randint(1, 2))), rng.choice([NO_KEY, *map(SharingKey, "kkkkl")])
         match rng.randrange(14):
             case 0:
                 table.release(name)

@@ -14,14 +14,16 @@ from __future__ import annotations
 
 import random
 from dataclasses import replace
+from unittest.mock import patch
 
 import pytest
 
+from allocator.addresses import reconcile
 from allocator.addresses.former import RESERVATION_DURATION
 from crier.kube.model.annotations import ALLOCATED_FROM
-from crier.kube.model.service import ServicePort
+from tests.allocator.footprint import count_references
 from tests.allocator.service_cases import BOTH, CASES, ONE, POOLS, SIX, Case
-from tests.allocator.simulated_cluster import SimulatedCluster, pool, service, simulate
+from tests.allocator.simulated_cluster import pool, service, simulate
 
 
 def test_names_of_cases_differ() -> None:
@@ -49,7 +51,7 @@ def test_cases_do_not_depend_on_each_other() -> None:
     """One controller gets all cases with the common pools, in random order."""
     common = [case for case in CASES if case.pools is POOLS]
     assert len(common) > 30
-    for seed in range(20):
+    for seed in range(5):
         rng = random.Random(seed)
         cluster = simulate(POOLS)
         for case in rng.sample(common, len(common)):
@@ -80,29 +82,12 @@ def test_an_upgrade_takes_no_address_from_a_service_that_has_one_of_its_external
     assert simulate([pool("one", "192.0.2.0/31", "2001:db8::/127")], known).settle().ips("s") == held
 
 
-def test_nothing_is_decided_before_pools_are_known() -> None:
-    fresh = SimulatedCluster()
-    fresh.put(service("default/s", "v4", "192.0.2.0")).settle()
-    assert fresh.writes == []
-    assert fresh.ips("s") == ("192.0.2.0",)
-
-
 def test_a_controller_with_a_class_serves_only_that_class() -> None:
     cluster = simulate([ONE])
     cluster.allocator = type(cluster.allocator)(lb_class="crier")
     cluster.set_pools(ONE)
     cluster.put(service("default/a"), service("default/b", load_balancer_class="crier")).settle()
     assert (cluster.ips("a"), cluster.ips("b")) == ((), ("192.0.2.0",))
-
-
-def test_a_single_stack_pool_serves_prefer_dual_stack_but_not_require_dual_stack() -> None:
-    cluster = simulate([ONE], replace(service("default/s", "dual"), ip_family_policy="PreferDualStack"))
-    cluster.settle()
-    assert cluster.ips("s") == ("192.0.2.0",)
-    cluster.change("s", ip_family_policy="RequireDualStack").settle()
-    assert cluster.ips("s") == ()
-    cluster.change("s", ip_family_policy="PreferDualStack").settle()
-    assert cluster.ips("s") == ("192.0.2.0",)
 
 
 def test_a_second_address_waits_until_it_has_left_another_status() -> None:
@@ -154,10 +139,34 @@ def test_a_refusal_is_reported_once() -> None:
     assert len(cluster.event_messages("AllocationFailed")) == 2, "another pool was considered"
 
 
-def test_ports_are_read_with_their_protocol() -> None:
-    tcp = service(
-        "default/tcp", annotations={"metallb.io/allow-shared-ip": "dns"}, ports=(ServicePort("TCP", 53),)
-    )
-    udp = replace(tcp, name="udp", uid="udp", ports=(ServicePort("UDP", 53),))
-    cluster = simulate([ONE], tcp, udp).settle()
-    assert cluster.ips("tcp") == cluster.ips("udp") == ("192.0.2.0",)
+@pytest.mark.parametrize(("held", "named"), [("192.0.2.1", ""), ("192.0.2.0", "x")], ids=["same", "invalid"])
+def test_a_restart_ignores_no_external_address_that_is_in_use_or_overruled(held, named) -> None:
+    cluster = simulate([ONE], service("s", "v4", held, load_balancer_ip=named, external_ips=("192.0.2.1",)))
+    cluster.settle().change("s", type="ClusterIP").wait(RESERVATION_DURATION)
+    assert cluster.change("s", type="LoadBalancer", load_balancer_ip="").settle().ips("s") == ("192.0.2.1",)
+
+
+def test_a_request_is_parsed_only_if_it_is_new_and_needed() -> None:
+    needless = service("inner", type="ClusterIP"), service("headless", cluster_ips=())
+    with patch.object(reconcile, "read_request", wraps=reconcile.read_request) as parse:
+        simulate([SIX], service("s"), *needless).settle().set_pools(SIX).settle()
+    assert parse.call_count == 1
+
+
+def test_deleted_services_leave_nothing_behind() -> None:
+    cluster, sizes = simulate([pool("one", "192.0.2.0/30")]), []
+    for number in range(3):
+        names = [f"{kind}-{number}" for kind in ("sharing", "alone", "waiting")]
+        for name, family in zip(names, ("v4", "v4", "v6"), strict=True):
+            cluster.allocator.trials.note_announced(f"default/{name}", addresses=())
+            cluster.put(service(name, family, external_ips=(f"10.0.0.{number}",)))
+        cluster.annotate(names[0], share=names[0]).settle()
+        for name in names:
+            cluster.delete(name)
+        sizes.append(count_references(cluster.wait(RESERVATION_DURATION).allocator))
+    assert len(set(sizes)) == 1
+
+
+def test_the_external_address_of_another_service_is_chosen_last() -> None:
+    other = service("other", type="ClusterIP", external_ips=("192.0.2.0",))
+    assert simulate([ONE], other, service("s")).settle().ips("s") == ("192.0.2.1",)

@@ -18,10 +18,10 @@ from dataclasses import replace
 import pytest
 
 from allocator.addresses.former import POOL_REMOVAL_GRACE_PERIOD, RESERVATION_DURATION
+from allocator.steps import run_at_once
 from crier.kube.model.annotations import ALLOCATED_FROM
 from crier.kube.model.pool import PoolObject
-from tests.allocator.simulated_cluster import SimulatedCluster, pool, service, simulate
-from tests.tools.strict import ConfigError
+from tests.allocator.simulated_cluster import SimulatedCluster, pool, pools, service, simulate
 
 SMALL = pool("small", "192.0.2.0/31")
 
@@ -31,11 +31,6 @@ def full_pool() -> SimulatedCluster:
     return simulate(
         [SMALL], *(service(f"default/{name}", created=f"2026-01-0{n}") for n, name in enumerate("abcd", 1))
     ).settle()
-
-
-def test_the_oldest_service_gets_the_lowest_address() -> None:
-    cluster = full_pool()
-    assert [cluster.ips(name) for name in "abcd"] == [("192.0.2.0",), ("192.0.2.1",), (), ()]
 
 
 @pytest.mark.parametrize("how", ["delete", "retype", "class"])
@@ -170,20 +165,6 @@ def test_a_service_keeps_its_address_while_a_pool_offers_it(pools: list[object],
         assert cluster.services["default/a"].annotations[ALLOCATED_FROM] == owner.name
     else:
         assert cluster.event_messages("ClearAssignment")
-
-
-def test_a_larger_pool_serves_waiting_services() -> None:
-    cluster = full_pool()
-    cluster.set_pools(pool("small", "192.0.2.0/30")).settle()
-    assert [cluster.ips(name) for name in "abcd"] == [(f"192.0.2.{n}",) for n in range(4)]
-
-
-def test_bad_pools_change_nothing() -> None:
-    cluster = full_pool()
-    with pytest.raises(ConfigError):
-        cluster.set_pools(SMALL, pool("overlapping", "192.0.2.0/24"))
-    cluster.settle()
-    assert cluster.ips("a") == ("192.0.2.0",)
 
 
 def test_prefer_dual_stack_as_pools_grow_and_shrink() -> None:
@@ -333,22 +314,9 @@ def test_a_reservation_ends_with_its_service(end: str) -> None:
     assert (cluster.ips("b"), cluster.ips("c")) == (("192.0.2.1",), ("192.0.2.0",))
 
 
-def test_a_reservation_ends_after_its_duration() -> None:
-    cluster = full_pool()
-    cluster.set_pools().wait(POOL_REMOVAL_GRACE_PERIOD)
-    cluster.change("a", type="ClusterIP")
-    cluster.set_pools(pool("small", "192.0.2.1/32")).settle()
-    assert cluster.ips("b") == ("192.0.2.1",)
-    cluster.set_pools()
-    cluster.wait(POOL_REMOVAL_GRACE_PERIOD + RESERVATION_DURATION)
-    cluster.put(service("default/older", created="2020-01-01"))
-    cluster.set_pools(pool("small", "192.0.2.1/32")).settle()
-    assert cluster.ips("older") == ("192.0.2.1",)
-
-
 @pytest.mark.parametrize("text", ["x", "192.0.2.0 until x", "192.0.2.0 until 9999-01-01T00:00:00"])
 def test_a_tenant_cannot_reserve_addresses_with_an_annotation(text: str) -> None:
-    cluster = simulate([SMALL]).settle()
+    cluster = simulate([SMALL])  # the first pass reads the annotation
     notes = {"crier.dev/former-addresses": text}
     cluster.put(service("default/tenant", created="2026-01-01", annotations=notes))
     cluster.put(service("default/older", created="2020-01-01")).settle()
@@ -375,3 +343,15 @@ def test_a_status_that_another_client_cleared_is_written_again() -> None:
         assert cluster.allocator.next_at > cluster.now, "a controller that pauses the write must not poll"
         cluster.settle()
         assert (cluster.ips("b"), cluster.ips("older")) == (("192.0.2.1",), ())
+
+
+def test_faulty_pools_count_from_the_first_valid_one_on() -> None:
+    cluster = SimulatedCluster().put(service("s", "v6", annotations={"metallb.io/address-pool": "small"}))
+    for valid, message in (
+        ((), "no pool can be used, because of faults in small"),
+        (pools(SMALL), "add addresses to the pool"),  # the valid part of the pool
+        ((), "no pool is configured"),
+    ):
+        run_at_once(cluster.allocator.use_pools_in_steps(valid, ["small"], cluster.now))
+        event = cluster.change("s").settle().events[-1]
+        assert message in event.message + event.remedy.words

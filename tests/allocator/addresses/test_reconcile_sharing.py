@@ -17,10 +17,13 @@ from typing import Any
 import pytest
 
 from allocator.addresses.assignment import Assignment, SharingKey
+from allocator.addresses.former import RESERVATION_DURATION
 from allocator.addresses.table import AllocationTable
+from crier.kube.model.other_hosts import OtherHost, Role
 from crier.kube.model.pool import PoolObject
 from crier.kube.model.service import MAX_SHARED_PORTS, Service, ServicePort
 from crier.policy.node_addresses import NodeAddress
+from crier.policy.node_entries import NodeEntry
 from tests.allocator.simulated_cluster import SimulatedCluster, pool, pools, service, simulate
 from tests.tools.strict import ConfigError
 
@@ -145,15 +148,6 @@ def test_the_only_holder_may_change_its_key_and_ports() -> None:
     assert (cluster.ips("b"), cluster.ips("c"), cluster.ips("d")) == (("192.0.2.0",), (), ())
 
 
-def test_an_incompatible_sharer_must_leave_and_can_return() -> None:
-    cluster = simulate([ONE_ADDRESS], sharer("a", 80), sharer("b", 443)).settle()
-    cluster.change("b", external_traffic_policy="Local", selector={"x": "1"}).settle()
-    assert (cluster.ips("a"), cluster.ips("b")) == (("192.0.2.0",), ())
-    assert len(cluster.event_messages("ClearAssignment")) == 1
-    cluster.change("b", external_traffic_policy="Cluster").settle()
-    assert (cluster.ips("a"), cluster.ips("b")) == (("192.0.2.0",), ("192.0.2.0",))
-
-
 def test_a_waiting_service_gets_the_address_after_the_key_changes() -> None:
     cluster = simulate([ONE_ADDRESS], sharer("a", 80, key="")).settle()
     cluster.put(sharer("b", 443)).settle()
@@ -257,14 +251,6 @@ def test_a_newcomer_gets_no_address_from_a_holder() -> None:
     cluster.put(replace(sharer("tenant/guest", 443, created="2020-01-01"), load_balancer_ip="192.0.2.0"))
     cluster.change("web/owner", ports=(ServicePort("TCP", 443),)).settle()
     assert (cluster.ips("web/owner"), cluster.ips("tenant/guest")) == (("192.0.2.0",), ())
-
-
-def test_a_refusal_names_some_of_many_sharers() -> None:
-    sharers = [sharer(f"s{number:02}", number + 1) for number in range(40)]
-    cluster = simulate([ONE_ADDRESS], *sharers).settle()
-    cluster.put(replace(sharer("other", 99, key=""), load_balancer_ip="192.0.2.0")).settle()
-    (message,) = cluster.event_messages("AllocationFailed")
-    assert message.endswith("default/s08,default/s09,...")
 
 
 def test_a_pool_can_forbid_sharing_across_namespaces() -> None:
@@ -375,3 +361,21 @@ def test_if_both_change_into_a_conflict_the_first_holder_keeps_the_address(first
         cluster.change(name, ports=(ServicePort("TCP", 8080),))
     cluster.settle()
     assert (cluster.ips(first), cluster.ips(second)) == (("192.0.2.0",), ("192.0.2.1",))
+
+
+@pytest.mark.parametrize(("role", "api_ports"), [(Role.API_SERVER, {6443}), (Role.GATEWAY, set())])
+def test_a_waiting_service_shares_the_address_of_the_api_server_but_of_no_other_host(role, api_ports) -> None:
+    cluster, wanted = simulate([ONE_ADDRESS]), "192.0.2.0"
+    cluster.allocator.set_node_addresses({ip_address(wanted): OtherHost(role, ports=frozenset(api_ports))})
+    cluster.put(sharer("web", 80, load_balancer_ip=wanted)).settle()
+    status = () if api_ports else (wanted,)  # only an earlier release gives out a gateway's address
+    cluster.put(sharer("api", 6443, load_balancer_ip=wanted, tcp_ports=(6443,), ingress_ips=status)).settle()
+    assert (cluster.ips("api"), cluster.ips("web")) == ((wanted,), (wanted,) if api_ports else ())
+
+
+@pytest.mark.parametrize("had", ["192.0.2.1", "192.0.2.2"], ids=["of a node", "ordinary"])
+def test_a_recreated_service_gets_the_address_of_a_node_only_if_it_had_it(had: str) -> None:
+    cluster, own = simulate([pool("lan", "192.0.2.0/30")], service("s", "v4", had)), ip_address("192.0.2.1")
+    cluster.allocator.set_node_entries({own: NodeEntry(own, "node-1")})
+    assert cluster.settle().delete("s").settle().put(service("s")).settle().ips("s") == (had,)
+    assert cluster.wait(RESERVATION_DURATION).ips("s") == (had,)

@@ -16,6 +16,7 @@ from allocator.addresses.assignment import Assignment, Reservation, SharingKey
 from allocator.addresses.choose import (
     ANOTHER_ADDRESS,
     ANOTHER_PORT,
+    ANOTHER_PORT_THAN_NODE,
     BUGGY_ADDRESS,
     ONE_POOL,
     Refusal,
@@ -25,7 +26,10 @@ from allocator.addresses.choose import (
 from allocator.addresses.request import read_request
 from allocator.addresses.table import AllocationTable
 from crier.kube.model.addresses import parse_address
+from crier.kube.model.other_hosts import OtherHost, Role
 from crier.kube.model.service import Service, ServicePort
+from crier.policy.node_entries import NodeEntry
+from tests.allocator.service_cases import lb
 from tests.allocator.simulated_cluster import pool, pools
 
 HTTP = ServicePort("TCP", 80)
@@ -61,3 +65,36 @@ def test_the_remedy_for_a_requested_address(wanted: str, key: str, remedy: str) 
     refusal = choose_addresses(read_request(service, {}), table)  # {}: the namespace's labels
     assert isinstance(refusal, Refusal)
     assert refusal.find_remedy("a/web", "metallb-system").words == remedy
+
+
+FULL, GATEWAY = "no available IPs in pool p", "is an address of a gateway"
+BLOCKED = {  # a pool's entries, the Service's family, and how the explanation and the remedy begin
+    "the node needs the port": (["10.0.0.1/32"], "v4", '"10.0.0.1" is an address', ANOTHER_PORT_THAN_NODE),
+    "the node's address is unsafe": (["10.0.0.2/32"], "v4", '"10.0.0.2" is an address', "end that cause"),
+    "a Service has the node's address": (["10.0.0.3/32"], "v4", "can't change", "let the Services share"),
+    "the node's address is IPv4": (["10.0.0.4/32"], "v6", "has no ipv6", "add addresses"),
+    "only a gateway": (["10.0.0.9/32"], "v4", f'"10.0.0.9" {GATEWAY}', "add addresses"),
+    "a range of gateways": (["10.0.0.10/31"], "v4", f"{FULL} for ipv4 IPFamily, and ", "add addresses"),
+    "the gateway that no Service has": (
+        ["10.0.0.8/32", "10.0.0.9/32"], "v4", f'{FULL} for ipv4 IPFamily, and "10.0.0.9" {GATEWAY}', "add"
+    ),
+    "gateways of another family": (["10.0.0.10/31"], "v6", "has no ipv6", "add addresses"),
+}  # fmt: skip
+
+
+@pytest.mark.parametrize(("entries", "family", "why", "remedy"), BLOCKED.values(), ids=BLOCKED)
+def test_a_full_pool_explains_the_addresses_of_hosts(entries, family, why, remedy) -> None:
+    """.1 to .5 are nodes' addresses that pools offer, and .8 to .11 gateways.  Services have .3 and .8."""
+    ips = [parse_address(f"10.0.0.{number}") for number in range(12)]
+    table = AllocationTable(pools(pool("p", *entries), pool("other", "10.0.0.5/32")))
+    limits = {1: {"protected_ports": {HTTP: "nginx"}}, 2: {"danger": "but it floats"}, 3: {}, 4: {}, 5: {}}
+    table.set_node_entries({ips[n]: NodeEntry(ips[n], "node-1", **fields) for n, fields in limits.items()})
+    table.set_node_addresses(dict.fromkeys(ips[8:], OtherHost(Role.GATEWAY)))
+    for held in filter(table.pools.pool_containing, (ips[3], ips[8])):
+        table.assign(Assignment("a/other", "p", (held,)))
+    asked = lb(family, pool="p")
+    # Only a Service that shares has its ports in `ports`.
+    for each in (asked, replace(asked, ports=(), unshared_ports=(HTTP,))):
+        refusal = choose_addresses(read_request(each, {}), table)
+        assert dict(refusal.pools)["p"].startswith(why)
+        assert refusal.find_remedy("a/web", "metallb-system").words.startswith(remedy)

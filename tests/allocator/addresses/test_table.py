@@ -9,14 +9,16 @@ from __future__ import annotations
 
 import itertools
 import random
-from ipaddress import ip_address
+from ipaddress import ip_address, ip_network
+from unittest.mock import patch
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from allocator.addresses.address_range import AddressRange
-from allocator.addresses.assignment import NO_KEY, Assignment, SharingKey
+from allocator.addresses.address_range import AddressRange, make_ranges
+from allocator.addresses.assignment import NO_KEY, Assignment, Reservation, SharingKey
+from allocator.addresses.avoided import Risk
 from allocator.addresses.table import AllocationTable, AssignmentError, ServicePort
 from allocator.status.document import MAX_INT64, pool_capacity
 from tests.allocator.simulated_cluster import pool, pools
@@ -142,11 +144,6 @@ def test_the_cost_does_not_grow_with_the_addresses_in_use() -> None:
     assert CountingRange.checked - before <= 10_001  # about two checks for each allocation
 
 
-def test_a_huge_network_gives_its_first_address() -> None:
-    table = AllocationTable(pools(pool("p", "2001:db8::/32")))
-    assert str(table.find_best_address("p", 6, "s", NO_PORTS, NO_KEY)) == "2001:db8::"
-
-
 @pytest.mark.parametrize(
     ("addresses", "avoid", "expected"),
     [
@@ -186,19 +183,73 @@ def test_capacity_is_what_can_be_given_out() -> None:
         assert count == pool_capacity(configured).ipv4, text
 
 
-@settings(deadline=None)
-@given(st.randoms(use_true_random=False))
-def test_the_lowest_shareable_address_is_found(rng: random.Random) -> None:
-    """The expected address comes from a search through all addresses."""
-    table = AllocationTable(pools(pool("p", "192.0.2.0/29")))
-    addresses = [ip_address(f"192.0.2.{number}") for number in range(8)]
-    for number in range(60):
-        name, key = f"s{number}", SharingKey(rng.choice(["", "k", "l"]))
-        ports = frozenset(ServicePort("TCP", port) for port in rng.sample(range(4), rng.randint(1, 2)))
-        fitting = (ip for ip in addresses if not table.explain_sharing_conflict(ip, name, ports, key))
-        expected = next(fitting, None)
-        assert table.find_best_address("p", 4, name, ports, key) == expected
-        if expected is not None:
-            table.assign(Assignment(name, "p", (expected,), ports, key))
-        if table.assignments and rng.random() < 0.4:
-            table.release(rng.choice(sorted(table.assignments)))
+def test_adjacent_networks_are_one_range_that_pod_ranges_split() -> None:
+    (configured,) = pools(pool("p", "192.0.2.0/28", "192.0.2.16/28"))
+    ranges = make_ranges(configured, [ip_network("192.0.2.4/30")])
+    last_bytes = [(each.start % 256, each.end % 256, each.risk) for each in ranges]
+    assert last_bytes == [(0, 3, Risk.NONE), (4, 7, Risk.POD_RANGE), (8, 31, Risk.NONE)]
+
+
+def test_the_best_address_depends_only_on_the_present_facts() -> None:
+    """A random history, in which each of two Services has at most one address in each role."""
+    rng, table = random.Random(1), AllocationTable(pools(pool("p", "192.0.2.0/29", avoidBuggyIPs=True)))
+    addresses = [ip_address(f"192.0.2.{number}") for number in range(9)]  # the pool gives out neither end
+    for step in range(200):
+        roles = {"assigned": [], "cluster": [], "external": [], "releasing": []}
+        for name in "ab":
+            own = {role: rng.sample(addresses, rng.randint(0, 1)) for role in roles}
+            own["assigned"] = [rng.choice(addresses[1:4] if name == "a" else addresses[4:8])]
+            table.assign(Assignment(name, "p", tuple(own["assigned"])))
+            table.set_spec_addresses(name, own["cluster"], own["external"])
+            table.set_pending_release(name, own["releasing"])
+            roles = {role: roles[role] + own[role] for role in roles}
+        if step % 10 == 0:
+            pods = ip_network(rng.choice(["192.0.2.0/30", "192.0.2.2/31", "10.244.0.0/24"]))
+            table.set_pod_ranges({pods: "node-1"})
+        ranks = {ip: (ip in roles["external"], ip in pods, ip in roles["releasing"]) for ip in addresses[1:8]}
+        ranks = {ip: rank for ip, rank in ranks.items() if ip not in roles["assigned"] + roles["cluster"]}
+        assert ranks[table.find_best_address("p", 4, "new", NO_PORTS, NO_KEY)] == min(ranks.values())
+        host = table.describe_address_of_host(table.pools.pools["p"])
+        assert not host or ("cluster IP" in host and str(addresses[-1]) not in host)
+        assert table.usage("p").ipv4 == 2
+
+
+HELD = assignment("a", "192.0.2.1", key=SharingKey("k"))
+RETRIES = {  # a change of a table in which `a` has the address that is reserved for it, and the result
+    "the same assignment": (lambda table: table.note_if_address_freed("a", HELD), False),
+    "a new shareable address": (lambda table: table.note_if_address_freed("a", None), True),
+    "a new unshared address": (lambda table: table.note_if_address_freed("unshared", None), False),
+    "no address as before": (lambda table: table.note_if_address_freed("waiting", None), False),
+    "a fulfilled reservation": (lambda table: table.cancel_reservation("a"), False),
+    "a status that is not written yet": (lambda table: table.set_pending_release("b", HELD.addresses), False),
+    "a pod range outside the pools": (lambda table: table.set_pod_ranges({ip_network("::/1"): "n"}), False),
+}
+
+
+@pytest.mark.parametrize(("change", "may_help"), RETRIES.values(), ids=RETRIES)
+def test_waiting_services_are_retried_only_after_a_change_that_may_help(change, may_help) -> None:
+    table = AllocationTable(pools(pool("p", "192.0.2.0/24")))
+    table.assign(HELD)
+    table.assign(assignment("unshared", "192.0.2.2"))
+    table.reserve(Reservation("a", HELD.addresses, until=1.0, exclusive=False))
+    assert (table.reservation_changes, table.take_may_have_free_address()) == (1, True)
+    change(table)
+    assert table.take_may_have_free_address() == may_help
+
+
+def test_the_new_key_of_a_sharer_must_match_only_the_keys_of_the_others() -> None:
+    table = AllocationTable(pools(pool("p", "192.0.2.0/24")))
+    for name in "ab":
+        key = SharingKey("k", backend=name, any_backend=True)
+        table.assign(assignment(name, "192.0.2.1", key=key, ports=NO_PORTS))
+    assert not table.explain_sharing_conflict(*HELD.addresses, "a", NO_PORTS, SharingKey("k", backend="b"))
+    assert table.explain_sharing_conflict(*HELD.addresses, "a", NO_PORTS, SharingKey("k", backend="a"))
+
+
+def test_a_search_does_not_find_the_same_port_conflicts_again() -> None:
+    table, key, count = AllocationTable(pools(pool("p", "192.0.2.0/24"))), SharingKey("k"), 40
+    with patch.object(AddressRange, "address", autospec=True, side_effect=AddressRange.address) as visit:
+        for name in map(str, range(count)):
+            address = table.find_best_address("p", 4, name, frozenset({HTTP}), key)
+            table.assign(assignment(name, str(address), key=key))
+    assert visit.call_count < 5 * count

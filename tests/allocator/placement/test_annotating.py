@@ -4,7 +4,7 @@ The controller writes the node into `crier.dev/node`, and copies it into a secon
 `is_pinned_by_user` means that a user has chosen the node.  `World` runs the placement without speakers:
 `allocate` creates a Service, and `run_pass` lets the controller decide and write.  A restore changes the
 field manager, by which Crier otherwise recognizes its own annotation.  `put` stores a changed Service, and
-`set_pods` says on which node its pod is.
+`set_pods` says on which node its pod is.  `lose_writes` returns the due writes without applying them.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from allocator.addresses.status_write import StatusWrite
 from allocator.placement.annotating import MAX_WRITES
 from crier.kube.model.annotations import CHOSEN_NODE_ANNOTATION, NODE_ANNOTATION
 from tests.allocator.placement.world import POOL, World
+from tests.speaker.controlplane.builders import node, service
 
 
 @pytest.fixture
@@ -65,3 +66,44 @@ def test_a_restored_service_goes_to_its_pods_without_a_warning(world: World, sav
     # `add_node_to_write` adds the node and the mark (`chosen_node`) to the write of the address.
     placed = world.placement.add_node_to_write(write, restored)
     assert (placed.node, placed.chosen_node, placed.events) == ("node-2", "node-2", ())
+
+
+@pytest.mark.parametrize("is_pinned", [True, False])
+def test_a_mark_is_written_once_and_only_while_it_is_wrong(world: World, is_pinned: bool) -> None:
+    marked = replace(world.services["default/web"], is_pinned_by_user=is_pinned)
+    wrong, right = (marked, without_mark(marked)) if is_pinned else (without_mark(marked), marked)
+    world.put(wrong)
+    assert [len(world.lose_writes()) for _ in range(2)] == [1, 0]
+    for later in (right, replace(marked, annotations={})):
+        world.put(wrong)
+        world.put(later)
+        assert world.lose_writes() == []
+
+
+PINNED = replace(service("web", placed_on="node-3"), is_pinned_by_user=True)
+STALE_MARK = {NODE_ANNOTATION: "node-3", CHOSEN_NODE_ANNOTATION: "node-3"}
+WRITES = {  # the Service, the node that announces it, and the written node and mark
+    "the same address": (service("web", "10.20.30.1", placed_on="gone"), "", "gone", "gone"),
+    "a removed annotation": (service("web", "10.20.30.1"), "", "node-1", "node-1"),
+    "a cleared status": (service("web"), "node-4", "node-4", "node-4"),
+    "announced by a deleted node": (service("web"), "gone", "node-2", "node-2"),
+    "a user's choice with a stale mark": (replace(PINNED, annotations=STALE_MARK), "", "node-3", ""),
+}
+
+
+@pytest.mark.parametrize(("before", "owner", "node", "mark"), WRITES.values(), ids=WRITES)
+def test_a_write_of_addresses_keeps_the_vip_in_place(world: World, before, owner, node, mark) -> None:
+    """`web` was placed on node-1, and its pod is on node-2 now."""
+    world.set_pods("web", node_2="ready")
+    world.report_owner("web", *filter(None, [owner]))
+    placed = world.placement.add_node_to_write(world.writes[0], before)
+    assert (placed.node, placed.chosen_node, placed.events) == (node, mark, ())
+    cleared = StatusWrite(service=before.key, uid="", resource_version="1", addresses=(), pool="")
+    assert world.placement.add_node_to_write(cleared, before) == cleared
+
+
+def test_the_replacement_of_a_user_s_impossible_choice_is_marked_and_explained(world: World) -> None:
+    world.set_nodes(node("node-1"), node("node-3", excluded=True))
+    placed = world.placement.add_node_to_write(world.writes[0], PINNED)
+    assert (placed.node, placed.chosen_node) == ("node-1", "node-1")
+    assert "exclude" in placed.events[0].message

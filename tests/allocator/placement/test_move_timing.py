@@ -8,6 +8,7 @@ reset no connection.  `set_pods` replaces a Service's pods.  A VIP is *unused* w
 since its Service had no pod, and *idle* without connections.  An unused VIP moves at once.  Otherwise the
 ready pods must have been on one node for `SINGLE_POD_DELAY` (5 s), or for `REPLICAS_DELAY` (30 s) if there
 are further pods.  After a move among replicas, the *hold-down* raises this to `HOLD_DOWN_DELAY` (600 s).
+`lose_writes` returns the due writes without applying them.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from allocator.placement.displaced import SETTLE_DELAY
 from allocator.placement.move_timing import (
     HOLD_DOWN_DELAY,
     IDLE_REPORT_LIFETIME,
+    MAX_SURGE_TIME,
     REPLICAS_DELAY,
     SINGLE_POD_DELAY,
     UNUSED_GRACE_PERIOD,
@@ -307,3 +309,43 @@ def test_a_rolling_update_of_two_replicas_moves_the_vip_at_most_once(world: Worl
         speakers.run(rng.uniform(0, 2), pods)
     speakers.run(1000.0, pods)
     assert len(speakers.owners) <= 2, speakers.owners
+
+
+@pytest.mark.parametrize(
+    ("address", "annotated", "moves"),
+    [("10.20.30.2", "", True), ("10.20.30.2", "node-1", False), (VIP, "", False)],
+    ids=["new", "copied with its node", "shared"],
+)
+def test_only_a_new_address_is_unused_although_it_has_pods(world: World, address, annotated, moves) -> None:
+    world.report_owner("web")
+    world.set_pods("new", node_1="unready")
+    world.allocate("new", address, annotated=annotated)
+    for name in ("web", "new"):
+        world.set_pods(name, node_2="unready")
+    world.run_pass()
+    assert world.node_of("new") == ("node-2" if moves else "node-1")
+
+
+def test_neither_a_short_surge_nor_a_failed_probe_extends_the_delay(world: World) -> None:
+    reschedule(world, node_1="ready", node_2="ready")
+    world.wait(MAX_SURGE_TIME)
+    for state in ("ready", "unready", "ready"):
+        reschedule(world, node_2=state)
+        world.wait(SINGLE_POD_DELAY / 2 if state == "ready" else 0.0)
+    assert world.node_of("web") == "node-2"
+
+
+OBSTACLES = {
+    "the pod has returned": lambda world: world.set_pods("web", node_1="ready"),
+    "the L2Advertisement is gone": lambda world: world.configure(announced=False),
+    "the pool is gone": lambda world: world.placement.configure((), ()),
+    "a Service that sorts first shares it": lambda world: (world.allocate("a", VIP), world.set_pods("web")),
+}
+
+
+@pytest.mark.parametrize("change", OBSTACLES.values(), ids=OBSTACLES)
+def test_a_move_that_waits_for_its_write_is_decided_again(world: World, change) -> None:
+    reschedule(world, node_2="ready")
+    world.wait(SINGLE_POD_DELAY, limit=0)
+    change(world)
+    assert world.lose_writes() == []

@@ -6,7 +6,7 @@ and `run_pass` let the controller decide and write, at most `limit` Services and
 `report_owner(service, *nodes)` says which nodes announce a VIP.  The annotation follows a VIP that has been
 on another node for `SETTLE_DELAY` (3 s), or longer in special cases.  `configure(*nodes, **spec)` sets the
 nodes and the L2Advertisement, and `node(name, **labels)` builds a node.  `sort_by_metallb_hash` is MetalLB's
-order of nodes.
+order of nodes.  `lose_writes(seconds)` is like `wait`, but returns the writes instead of applying them.
 """
 
 from __future__ import annotations
@@ -19,14 +19,17 @@ from typing import Any
 import pytest
 
 from allocator.placement.displaced import MINORITY_DELAY, MOVE_TIMEOUT, SETTLE_DELAY, TAINT_DELAY
+from allocator.placement.endpoint_index import EndpointIndex, SliceSummary
 from allocator.placement.placement import Placement
 from crier.election.candidates import ServiceOptions
 from crier.election.node_order import sort_by_metallb_hash
+from crier.election.pod_nodes import PodNodes
 from crier.kube.model.annotations import ALLOCATED_FROM, NODE_ANNOTATION
 from crier.kube.model.scheduling import Taint
 from crier.kube.model.states import ConfigurationState
+from tests.allocator.footprint import count_references
 from tests.allocator.placement.world import NODES, POOL, World
-from tests.speaker.controlplane.builders import node, service
+from tests.speaker.controlplane.builders import cordoned, node, service
 
 
 @pytest.fixture
@@ -109,8 +112,9 @@ def test_a_vip_that_only_bgp_announces_gets_no_node_until_there_is_an_l2_adverti
     world.configure(announced=False)
     for number in range(10):
         assert world.allocate(f"s{number}", f"10.20.30.{number}") == ""
+    world.run_pass()
     world.configure()
-    world.run_pass(limit=4)
+    world.run_pass(limit=4, blocked=frozenset({"default/s0"}))
     world.run_pass()
     assert world.count_per_node() == dict.fromkeys(NODES, 2)
 
@@ -174,7 +178,8 @@ def test_the_first_speaker_of_a_booting_cluster_does_not_keep_all_vips(world: Wo
     assert world.count_per_node() == before
     world.report_owner("s0", NODES[0])
     world.report_owner("s1", NODES[0])
-    world.wait(MINORITY_DELAY)
+    world.wait(SETTLE_DELAY)
+    world.wait(MINORITY_DELAY - SETTLE_DELAY)
     assert world.count_per_node()[NODES[0]] == 2, "the others do not return"
 
 
@@ -205,14 +210,21 @@ def test_without_annotations_services_get_the_nodes_that_have_them(world: World)
     assert not world.events
 
 
-def test_a_vip_returns_to_a_node_that_had_no_speaker_for_a_moment() -> None:
+@pytest.mark.parametrize(
+    ("taint", "delay"),
+    [
+        pytest.param(Taint("example.org/block", "true", "NoSchedule"), TAINT_DELAY, id="repels"),
+        pytest.param(Taint("example.org/block", "true", "PreferNoSchedule"), SETTLE_DELAY, id="weak"),
+        pytest.param(Taint("node.kubernetes.io/not-ready", "", "NoSchedule"), SETTLE_DELAY, id="tolerated"),
+    ],
+)
+def test_a_vip_returns_to_a_node_that_had_no_speaker_for_a_moment(taint: Taint, delay: float) -> None:
     """An administrator has kept the speaker away with a taint."""
     world = World()
-    taint = Taint("example.org/block", "true", "NoSchedule")
     world.configure(replace(node("a"), taints=(taint,)), node("b"))
     world.allocate("web", "10.20.30.1", annotated="a")
     world.report_owner("web", "b")
-    world.wait(TAINT_DELAY - 1)
+    world.wait(delay - 1)
     assert world.node_of("web") == "a"
     world.wait(1)
     assert world.node_of("web") == "b"
@@ -263,3 +275,84 @@ def test_vips_are_spread_evenly_if_the_first_speaker_has_just_started() -> None:
     for number in range(10):
         world.allocate(f"s{number}", f"10.20.30.{number}")
     assert world.count_per_node() == dict.fromkeys(NODES, 2)
+
+
+@pytest.mark.parametrize(
+    ("nodes", "chosen"),
+    [
+        pytest.param([], "", id="no node"),
+        pytest.param([cordoned("a")], "a", id="all are cordoned"),
+        pytest.param([node("a", excluded=True)], "a", id="all are excluded"),
+        pytest.param([*map(cordoned, NODES), node("a")], "a", id="one is not cordoned"),
+    ],
+)
+def test_before_any_speaker_runs_a_vip_gets_the_best_node_there_is(world: World, nodes, chosen) -> None:
+    world.placement.set_nodes({each.name: each for each in nodes}, [])
+    assert {world.allocate(f"s{number}", f"10.20.30.{number}") for number in range(3)} == {chosen}
+
+
+def test_nothing_is_advertised_from_an_unknown_pool(world: World) -> None:
+    assert not world.placement.chooser.is_advertised(service(), "unknown")
+    assert not World().placement.chooser.is_advertised(service(), POOL)
+
+
+def test_a_node_counts_its_own_vips_from_their_planned_write_on(world: World) -> None:
+    world.put(service("inner", "10.20.30.1", type="ClusterIP", placed_on="node-1"))
+    world.allocate("web", "10.20.30.2")
+    world.put(service("web", "10.20.30.2", "192.0.2.1"))  # another load balancer has added the second
+    world.report_owner("web", "node-2")
+    write = replace(world.writes[0], service="default/new", addresses=("10.20.30.3",))
+    world.placement.add_node_to_write(write, service("new", placed_on="node-3"))
+    assert +world.placement.vips.counts == {"node-2": 1, "node-3": 1}
+
+
+@pytest.mark.parametrize("missing", ["node", "node_label"])
+def test_a_status_names_its_node_in_either_field(world: World, missing: str) -> None:
+    world.allocate("web", "10.20.30.1", annotated="node-1")
+    world.report_owner("web", "node-2", **{missing: ""})
+    world.wait(SETTLE_DELAY)
+    assert world.node_of("web") == "node-2"
+
+
+def test_an_edit_to_an_unknown_node_is_undone_soon_even_if_a_write_is_lost(world: World) -> None:
+    world.report_owner("web", world.allocate("web", "10.20.30.1", annotated="node-1"))
+    for _ in range(2):
+        world.annotate("web", "typo")
+    assert "node-1" not in [write.node for write in world.lose_writes()]
+    assert [write.node for write in world.lose_writes(SETTLE_DELAY)] == ["node-1"]
+    world.annotate("web", "typo")
+    world.run_pass()
+    assert (world.node_of("web"), world.events) == ("node-1", ["NodeRefused"])
+
+
+@pytest.mark.parametrize(
+    "sharer",
+    [None, service("mail"), service("mail", "10.20.30.1", placed_on="node-2")],
+    ids=["deleted", "without an address", "on that node already"],
+)
+def test_a_sharer_that_has_changed_meanwhile_does_not_follow(world: World, sharer) -> None:
+    for name in ("web", "mail"):
+        world.allocate(name, "10.20.30.1", annotated="node-1")
+    world.report_owner("web", "node-2")
+    del world.services["default/mail"]  # the controller observes no Service whose write is under way
+    world.services |= {"default/mail": sharer} if sharer else {}
+    assert [write.service for write in world.lose_writes(SETTLE_DELAY)] == ["default/web"]
+
+
+def test_a_late_node_is_chosen_once_and_not_for_an_announced_vip() -> None:
+    world = World()
+    world.configure(announced=False)
+    for number, name in enumerate(("announced", "silent")):
+        world.allocate(name, f"10.20.30.{number}")
+    world.report_owner("announced", "node-1")
+    for expected in (["default/silent"], []):
+        world.configure()
+        assert [write.service for write in world.lose_writes()] == expected
+
+
+def test_the_pods_of_a_service_are_those_of_its_present_slices() -> None:
+    index, pods = EndpointIndex(), PodNodes.of([])
+    summaries = {"a": SliceSummary("web", pods), "b": SliceSummary("web", pods), "c": SliceSummary("", pods)}
+    assert index.update("abc", summaries) == {"web"}
+    assert [index.update(key, {}) for key in "ab"] == [{"web"}, {"web"}]
+    assert count_references(index) == count_references(EndpointIndex())

@@ -20,6 +20,7 @@ import pytest
 from allocator.placement.displaced import CORDON_DELAY
 from allocator.placement.failed_moves import FIRST_AVOIDANCE, MAX_AVOIDANCE
 from allocator.placement.move_timing import HOLD_DOWN_DELAY, REPLICAS_DELAY, SINGLE_POD_DELAY
+from tests.allocator.footprint import count_references
 from tests.allocator.placement.world import NODES, World
 from tests.speaker.controlplane.builders import cordoned, node
 
@@ -167,3 +168,65 @@ def test_a_vip_returns_even_to_a_cordoned_node_but_not_against_a_user_s_choice()
     world.put(replace(world.services["default/web"], is_pinned_by_user=False))
     world.run_pass()
     assert world.node_of("web") == "node-2"
+
+
+def test_only_unanswered_clients_of_the_present_node_undo_a_move_to_another_one() -> None:
+    world = make_world()
+    report(world, "node-1", answered_before_by="node-2")
+    report(world, "node-1", unanswered=UNANSWERED, answered_before_by="node-1")
+    report(world, "node-3", unanswered=UNANSWERED, answered_before_by="node-2")
+    assert world.events == []
+
+
+def test_a_service_avoids_all_nodes_on_which_it_has_failed() -> None:
+    world = make_world()
+    for failed, former in (("node-1", "node-2"), ("node-2", "node-3"), ("node-3", "node-1")):
+        report(world, failed, unanswered=UNANSWERED, answered_before_by=former)
+    assert world.node_of("web") == "node-3"
+
+
+def test_the_speaker_may_choose_a_less_preferred_node_for_an_urgent_move() -> None:
+    world = make_world(local=True)
+    preferred = [{"weight": 1, "preference": {"matchLabels": {"kubernetes.io/hostname": "node-1"}}}]
+    world.configure(preferredNodeSelectors=preferred)
+    world.set_pods("web", node_1="terminating", node_2="ready")
+    assert report(world, "node-1", safe_to="node-2") == "node-2"
+
+
+def test_a_change_of_nodes_reviews_only_the_vips_of_a_newly_cordoned_node() -> None:
+    def count_reviews(*nodes) -> int:
+        world.set_nodes(*nodes)
+        return len(list(world.placement.plan_moves(world.services, set(), world.now, knows_pods=True)))
+
+    world = make_world()
+    assert count_reviews(node("node-1", zone="x"), cordoned("node-2")) == 0
+    assert not world.placement.has_vips_on_cordoned_nodes
+    assert [count_reviews(cordoned("node-1"), node(other)) for other in NODES[1:3]] == [1, 0]
+    assert world.placement.has_vips_on_cordoned_nodes
+    world.placement.observe("default/web", None, world.now)
+    assert not world.placement.has_vips_on_cordoned_nodes
+
+
+@pytest.mark.parametrize("state", ["displaced", "node_2", "unknown_node", "wrong mark", "unplaced"])
+def test_a_deleted_service_leaves_nothing_behind(state: str) -> None:
+    """The states `node_2` and `unknown_node` have a pod there, and so a move that is due or refused."""
+    world, sizes = World(), []
+    for name in "abc":
+        world.configure(announced=state != "unplaced", interfaces=[name])
+        world.allocate(name, VIP, annotated="node-1")
+        if state == "displaced":
+            world.report_owner(name, "node-2")
+        elif state == "wrong mark":
+            world.annotate(name, "node-2")
+            world.run_pass()
+            world.annotate(name, "node-3")
+        elif state != "unplaced":
+            world.run_pass()
+            world.set_pods(name, **{state: "unready"})
+        world.wait(HOLD_DOWN_DELAY, limit=0)
+        del world.services[f"default/{name}"]
+        world.placement.observe(f"default/{name}", None, world.now)
+        world.report_owner(name)
+        world.placement.read_slices([f"default/{name}"], {})
+        sizes.append(count_references(world.placement))
+    assert len(set(sizes)) == 1

@@ -41,6 +41,7 @@ class World:
     statuses: dict[str, ServiceL2Status] = field(default_factory=dict)
     now: float = 1000.0
     events: list[str] = field(default_factory=list)
+    writes: list[StatusWrite] = field(default_factory=list)
 
     def configure(self, *nodes: Node, **spec: Any) -> None:
         ads = [ad_object(**spec)] if spec.pop("announced", True) else []
@@ -79,6 +80,7 @@ class World:
                 before, ingress_ips=write.addresses, annotations=written, is_pinned_by_user=is_pinned_by_user
             )
         )
+        self.writes.append(write)
         self.events += [event.reason for event in write.events]
 
     def put(self, changed: Service) -> None:
@@ -121,6 +123,11 @@ class World:
     def run_pass(self, **options: Any) -> None:
         """Let the controller decide and write once, without any time passing."""
         self.wait(0.0, **options)
+
+    def lose_writes(self, seconds: float = 0.0) -> list[StatusWrite]:
+        """Let time pass, and return the controller's writes without applying them."""
+        self.wait(seconds, limit=0)
+        return self.placement.take_writes(self.services, frozenset(), 100, self.now)
 
     def set_pods(self, name: str, **states: str) -> None:
         """Replace the Service's pods: `node_1="ready"`, or "unready" or "terminating"."""
