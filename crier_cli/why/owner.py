@@ -48,13 +48,10 @@ class OwnerExplainer:
     def _check_subnet(self) -> Iterator[Finding]:
         """Warn if only one node has an interface in the subnet of the addresses, and it is not the owner."""
         plan = self._election.plan
-        # `planned` has the Service's addresses (`ips`), and the index of its L2Advertisements (`ads`).
-        planned = plan.services.get(self._service.key)
-        if planned is None or not planned.ips:
-            return
-        node_subnets = plan.selections[
-            planned.selection_index
-        ].subnets  # of the nodes that the L2Advertisements select
+        # `planned` has the Service's addresses (`ips`), and the index of its L2Advertisements.
+        planned = plan.services[self._service.key]
+        # The subnets of the nodes that these L2Advertisements select.
+        node_subnets = plan.selections[planned.selection_index].subnets
         if subnet_with_one_node := node_subnets.find_single_reporter(planned.ips):
             subnet, node = subnet_with_one_node
             if node != self._owner:

@@ -131,10 +131,10 @@ def find_differences(workload: Workload, *, has_chart: bool) -> list[Difference]
 def _decide(workload: Workload, setting: Setting, *, has_chart: bool) -> Difference:
     """Return the fate of one setting.  The first rule that applies decides."""
     # With a chart, a setting that nobody has edited by hand comes from the user's Helm values.  For a field
-    # such as `tolerations`, Crier's chart reads the same Helm value (`has_chart_value`).  Flags and variables
-    # come from many different values, so for them only `_SAME_VALUE_IN_BOTH_CHARTS` can tell.
+    # such as `tolerations`, Crier's chart reads the same Helm value.  Flags and variables come from many
+    # different values, so for them only `_SAME_VALUE_IN_BOTH_CHARTS` can tell.
     is_from_chart = has_chart and not is_edited(workload, setting)
-    is_in_values = is_from_chart and has_chart_value(setting) and setting.field not in ("args", "env")
+    is_in_values = is_from_chart and setting.field not in ("args", "env")
     if why := _find_why_too_tight(setting, workload.component):
         return Difference(setting, Fate.RELAXED, why, is_in_values)
     if why := _find_why_unusable(setting, workload):
@@ -202,8 +202,7 @@ def _find_why_unusable(setting: Setting, workload: Workload) -> str:
 def _may_have_secret(setting: Setting) -> bool:
     if setting.field == "annotations":
         return _SENSITIVE.search(f"{setting.key} {setting.value}") is not None
-    entries = setting.value if setting.field == "args" else [setting.value]
-    return any(map(_SENSITIVE.search, _list_literals({setting.field: entries})))
+    return any(map(_SENSITIVE.search, _list_literals({setting.field: setting.value})))
 
 
 def _list_literals(value: object) -> Iterator[str]:

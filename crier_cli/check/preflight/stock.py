@@ -135,7 +135,7 @@ def is_stock(setting: Setting, component: str) -> bool:
         case "ports":
             return value.get("containerPort") in _PORTS
         case "livenessProbe" | "readinessProbe":
-            return "httpGet" in value and {name: value[name] for name in value.keys() - {"httpGet"}} == _PROBE
+            return {name: value[name] for name in value.keys() - {"httpGet"}} == _PROBE
         case "volumes" if setting.key in _VOLUMES:
             source = value.get("secret", {}).get("secretName") or value.get("configMap", {}).get("name")
             return bool(source == _VOLUMES[setting.key][0])
