@@ -14,12 +14,15 @@ from crier_cli.check.preflight.result import compute_preflight
 from crier_cli.check.preflight.snapshot import Snapshot
 from crier_cli.check.preflight.stock import CONTROL_PLANE_TOLERATIONS
 from crier_cli.check.preflight.workloads import Metadata, decode_workload
+from tests.speaker.controlplane.bgp.builders import ad, peer
 from tests.speaker.controlplane.builders import ad_object, pool_object
 
 SYSTEM = "metallb-system"
 LAN = pool_object("lan", "192.0.2.1-192.0.2.9", "2001:db8::/124")
 HELM = {"meta.helm.sh/release-name": "lb"}
 CHART = {"helm.sh/chart": "metallb-0.16.1", "app.kubernetes.io/instance": "lb"}
+BGP = {"peers": (peer("tor", peerAddress="198.51.100.1"),), "bgp_advertisements": (ad(),)}
+INSTALLER = {"manager": "helm", "operation": "Update", "fieldsV1": {"f:spec": {"f:selector": {}}}}
 GOSSIP = (
     {"name": "METALLB_ML_LABELS", "value": "app=metallb,component=speaker"},
     {
@@ -49,11 +52,12 @@ def workload(*arguments, component="speaker", tag="v0.16.1", env=(), container=N
     }
     pod = ({"tolerations": CONTROL_PLANE_TOLERATIONS} if is_speaker else {}) | (pod or {})
     pod["containers"] = [own | (container or {}), *pod.get("containers", ())]
+    of_pods = {"labels": labels, "annotations": pod.pop("annotations", {})}
     document = {
         "metadata": {"name": component, "namespace": SYSTEM, **metadata},
         "spec": {
             "selector": {"matchLabels": labels},
-            "template": {"metadata": {"labels": labels}, "spec": pod},
+            "template": {"metadata": of_pods, "spec": pod},
         },
     }
     return decode_workload(json.dumps(document).encode())
@@ -69,12 +73,21 @@ def owned_object(kind, name, namespace=SYSTEM, **annotations):
     return Member(kind, Metadata(name, namespace, annotations=annotations))
 
 
-def preflight(*services, running=None, crd=None, members=(), instances=None, related=None, **objects):
-    """Judge a cluster with two nodes and one pool.  `objects` are fields of ConfigObjects or of Snapshot."""
+def mode(name):
+    return [{"name": "METALLB_BGP_TYPE", "value": name}]
+
+
+def editor(manager, field):
+    """Return an entry of managedFields which says that this client has edited a field of the pod template."""
+    return {"manager": manager, "operation": "Update", "fieldsV1": {"f:template": {f"f:{field}": {}}}}
+
+
+def snapshot(*services, running=None, crd=None, members=(), instances=None, related=None, **objects):
+    """Return a cluster with two nodes and one pool.  `objects` are fields of ConfigObjects or Snapshot."""
     more = {name: objects.pop(name) for name in ("slices", "pods", "further_workloads") if name in objects}
     surroundings = objects.pop("surroundings", Surroundings())
     usual = {"pools": (LAN,), "l2_advertisements": (ad_object(),), "nodes": (node("n1"), node("n2"))}
-    snapshot = Snapshot(
+    return Snapshot(
         SYSTEM,
         ConfigObjects(**usual | objects),
         {each.key: each for each in services},
@@ -87,7 +100,10 @@ def preflight(*services, running=None, crd=None, members=(), instances=None, rel
         inventory=Inventory(list(members), instances or {}),
         **more,
     )
-    return compute_preflight(snapshot, None)
+
+
+def preflight(*services, **cluster):
+    return compute_preflight(snapshot(*services, **cluster), None)
 
 
 def errors(result):

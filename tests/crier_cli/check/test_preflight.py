@@ -29,12 +29,16 @@ from crier_cli.check.preflight.announcements import Route
 from crier_cli.check.preflight.stock import CONTROL_PLANE_TOLERATIONS
 from crier_cli.check.preflight.workloads import decode_metadata
 from tests.crier_cli.check.preflight_builders import (
+    BGP,
     CHART,
     HELM,
+    INSTALLER,
     LAN,
     SYSTEM,
+    editor,
     errors,
     metallb,
+    mode,
     node,
     owned_object,
     preflight,
@@ -44,7 +48,6 @@ from tests.crier_cli.check.preflight_builders import (
     written_file,
 )
 from tests.crier_cli.command import crier
-from tests.speaker.controlplane.bgp.builders import ad, peer
 from tests.speaker.controlplane.builders import ad_object, endpoint, pool_object, slice_of, with_labels
 
 WEB = service("web", "192.0.2.1")
@@ -54,18 +57,9 @@ ON_EDGE = {
     "nodes": (node("n1"), EDGE),
     "l2_advertisements": (ad_object(nodeSelectors=with_labels(role="edge")),),
 }
+SPEAKER_LABELS = {"app": "metallb", "component": "speaker"}
+SPEAKER_ON_EDGE = Pod(namespace=SYSTEM, name="a", labels=SPEAKER_LABELS, node_name="edge", phase="Running")
 TOLERATION = {"key": "edge", "operator": "Exists"}
-BGP = {"peers": (peer("tor", peerAddress="198.51.100.1"),), "bgp_advertisements": (ad(),)}
-INSTALLER = {"manager": "helm", "operation": "Update", "fieldsV1": {"f:spec": {"f:selector": {}}}}
-
-
-def mode(name):
-    return [{"name": "METALLB_BGP_TYPE", "value": name}]
-
-
-def editor(manager, field):
-    """Return an entry of managedFields which says that this client has edited a field of the pod template."""
-    return {"manager": manager, "operation": "Update", "fieldsV1": {"f:template": {f"f:{field}": {}}}}
 
 
 # ---------------------------------------------------------------------------------------------- addresses
@@ -157,22 +151,7 @@ def test_an_unknown_version_is_an_error_if_the_announcements_depend_on_it():
         ),
         # Without the label kubernetes.io/os, the DaemonSet does not select the node.
         ({"nodes": (replace(node("n1"), labels={}),)}, "n1: no speaker"),
-        (
-            # The taint came after the pod.
-            ON_EDGE
-            | {
-                "pods": (
-                    Pod(
-                        namespace="metallb-system",
-                        name="speaker-1",
-                        labels={"app": "metallb", "component": "speaker"},
-                        node_name="edge",
-                        phase="Running",
-                    ),
-                )
-            },
-            "edge: no speaker",
-        ),
+        (ON_EDGE | {"pods": (SPEAKER_ON_EDGE,)}, "edge: no speaker"),  # the taint came after the pod
     ],
 )
 def test_a_service_that_no_node_would_answer_for_is_a_change(cluster, words):
@@ -188,25 +167,20 @@ def test_frr_sent_ipv6_routes_over_ipv4_sessions_before_0_15(tag, is_lost):
     assert ["dualStackAddressFamily" in each.why for each in result.changes] == ([True] if is_lost else [])
 
 
+SHARED = {"external_traffic_policy": "Local", "annotations": {"metallb.io/allow-shared-ip": "key"}}
+OLD, NEW = (service(name, "192.0.2.1", created=day, **SHARED) for name, day in (("old", "1"), ("new", "2")))
+
+
 def test_of_two_local_services_with_one_address_and_different_nodes_the_newer_one_is_lost():
-    shared = {"external_traffic_policy": "Local", "annotations": {"metallb.io/allow-shared-ip": "key"}}
-    old, new = (
-        service(name, "192.0.2.1", created=day, **shared) for name, day in (("old", "1"), ("new", "2"))
-    )
     slices = slice_of("old", endpoint("n1")), slice_of("new", endpoint("n2"))
-    (change,) = preflight(old, new, slices=slices).changes
+    (change,) = preflight(OLD, NEW, slices=slices).changes
     assert (change.service, change.change) == ("default/new", "unannounced")
 
 
 def test_local_services_whose_only_common_node_is_excluded_are_reported():
-    shared = {"external_traffic_policy": "Local", "annotations": {"metallb.io/allow-shared-ip": "key"}}
-    old, new = (
-        service(name, "192.0.2.1", created=day, **shared) for name, day in (("old", "1"), ("new", "2"))
-    )
     slices = slice_of("old", endpoint("n1"), endpoint("n2")), slice_of("new", endpoint("n1"), endpoint("n3"))
-    result = preflight(
-        old, new, slices=slices, nodes=(node("n1", EXCLUDED), node("n2", EXCLUDED), node("n3"))
-    )
+    nodes = node("n1", EXCLUDED), node("n2", EXCLUDED), node("n3")
+    result = preflight(OLD, NEW, slices=slices, nodes=nodes)
     assert [(each.service, each.change) for each in result.changes] == [("default/new", "unannounced")]
 
 
@@ -302,31 +276,6 @@ def test_a_text_cannot_end_the_here_document():
     assert patch["spec"]["template"]["spec"]["containers"][0]["env"] == env
 
 
-@pytest.mark.parametrize(
-    ("cluster", "severity", "words"),
-    [
-        ({"running": metallb("--enable-pprof")}, "warning", "would refuse --enable-pprof: unknown flag"),
-        ({"running": metallb("--help")}, "warning", "would exit"),
-        ({"running": metallb("--pprof-bind-address", ":1")}, "warning", "has no effect in Crier"),
-        ({"running": metallb("--log-level=debug")}, "warning", "not keep your args[--log-level]"),
-        ({"running": metallb(container={"command": ["/wrap"]})}, "warning", "command: Crier needs its own"),
-        ({"running": metallb(container={"env": []})}, "warning", "no gossip"),
-        ({"running": metallb(tag="v0.13.12")}, "warning", "cannot gossip"),
-        ({"running": metallb(tag="v0.12.1")}, "error", "too old"),
-        ({"running": metallb(name="lb")}, "error", "both would run"),
-        ({"further_workloads": (workload(name="speaker-dmz"),)}, "error", "a second speaker"),
-        ({"related": {"legacy_pools": ("old",)}}, "error", "does not read this kind"),
-        ({"related": {"resource_policies": {"LimitRange small": True}}}, "error", "refuse or throttle"),
-        ({"running": metallb(env=mode("frr")), "related": {"has_bgp_extras": True}}, "error", "no effect"),
-        ({"related": {"excluded_interfaces": "announcedInterfacesToExclude: []"}}, "warning", "interfaces"),
-    ],
-)
-def test_other_differences_are_listed(cluster, severity, words):
-    first = preflight(**cluster).findings[0]
-    assert first.severity == severity
-    assert words in first.cause
-
-
 # ---------------------------------------------------------------------------------------------- deletions
 
 FRR_CRD = "frrconfigurations.frrk8s.metallb.io"
@@ -370,18 +319,11 @@ def test_manifests_get_the_component_for_frr_k8s():
 
 def test_the_steps_do_not_replace_a_chart_that_has_objects_of_the_user():
     kept = owned_object("L2Advertisement", "lan", **{"helm.sh/resource-policy": "keep"})
-    members = (
-        owned_object("IPAddressPool", "lan"),
-        owned_object("Deployment", "controller", "ingress"),
-        kept,
-    )
+    members = owned_object("IPAddressPool", "lan"), owned_object("Deployment", "controller", "ingress"), kept
     result = preflight(running=metallb(annotations=HELM), members=members)
     deleted = ["Deployment ingress/controller", "IPAddressPool metallb-system/lan"]
-    assert (
-        [each.title for each in result.deletions]
-        == [each.partition(":")[0] for each in errors(result)]
-        == deleted
-    )
+    assert [each.title for each in result.deletions] == deleted
+    assert [each.partition(":")[0] for each in errors(result)] == deleted
     assert "helm upgrade" not in printed_steps(result)
 
 
@@ -448,36 +390,24 @@ def test_the_steps_match_the_installation(metadata, tool, words):
         ({"ownerReferences": [{"kind": "MetalLB", "name": "main"}]}, {}, "MetalLB main"),
         ({"labels": {"addonmanager.kubernetes.io/mode": "Reconcile"}}, {}, "addon manager"),
         ({"labels": {"app.kubernetes.io/managed-by": "pulumi"}}, {}, "pulumi"),
-        ({"annotations": HELM, "managedFields": [INSTALLER | {"manager": "terraform"}]}, {}, "terraform"),
     ],
 )
 def test_a_manager_that_could_apply_metallb_again_is_an_error(metadata, related, words):
     assert words in errors(preflight(running=metallb(**metadata), related=related))[0]
 
 
-def test_an_unknown_program_that_edits_the_pods_is_a_warning():
-    fields = [INSTALLER, editor("kubectl-rollout", "annotations"), editor("Reloader", "annotations")]
-    result = preflight(running=metallb(managedFields=fields))
-    assert {(each.severity, each.cause.split()[0]) for each in result.findings} == {("warning", "Reloader")}
-
-
-def test_kubernetes_before_1_30_gets_its_own_file():
-    assert "-f dist/crier-before-1.30.yaml" in printed_steps(
-        preflight(related={"has_admission_policies": False})
-    )
-
-
-def test_a_server_side_installation_first_releases_the_ca_bundle():
+@pytest.mark.parametrize(
+    ("operation", "removed"), [("Apply", [("it's; rm", "/metadata/managedFields/1")]), ("Update", [])]
+)
+def test_only_a_server_side_installation_first_releases_the_ca_bundle(operation, removed):
     """While another manager owns caBundle, a server-side apply cannot remove the conversion webhook."""
     writer = {"manager": "it's; rm", "operation": "Update", "fieldsV1": {"f:spec": {"f:caBundle": {}}}}
-    metadata = {
-        "name": "bgppeers.metallb.io",
-        "managedFields": [{"manager": "helm", "operation": "Apply"}, writer],
-    }
+    crd_fields = [writer | {"manager": "helm", "operation": operation}, writer, editor("kubectl", "versions")]
+    metadata = {"name": "bgppeers.metallb.io", "managedFields": crd_fields}
     crd = decode_metadata(json.dumps({"metadata": metadata}).encode())
-    first = preflight(running=metallb(annotations=HELM), crd=crd).installation.steps[0]
-    guard, removal = json.loads(shlex.split(first)[-1])
-    assert (guard["value"], removal["path"]) == ("it's; rm", "/metadata/managedFields/1")
+    steps = preflight(running=metallb(annotations=HELM), crd=crd).installation.steps
+    patches = [json.loads(shlex.split(each)[-1]) for each in steps[:-2]]  # the last two run Helm
+    assert [(guard["value"], removal["path"]) for guard, removal in patches] == removed
 
 
 @pytest.mark.parametrize("arguments", [(), ("--cluster", "a.yaml"), ("--context=prod", "a.yaml")])
@@ -521,6 +451,7 @@ def test_helm_deletes_the_webhooks_of_its_release_itself():
     ("webhook", "selector"),
     [
         (HOOK, {"app": "policy"}),
+        (HOOK, {}),  # its endpoints are written by hand
         (replace(HOOK, service="other/hooks"), HOOK_SERVICE.selector),
         # Its configuration also covers other resources than MetalLB's.
         (replace(HOOK, is_dedicated=False), HOOK_SERVICE.selector),
