@@ -18,16 +18,17 @@ import trio
 
 from crier.diagnosis import checks, diagnose
 from crier.diagnosis.checks.survey import DeclaredCheck, Survey
-from crier.diagnosis.finding import Finding, Subject, make_subjects
+from crier.diagnosis.finding import Finding, Subject, Symptom, make_subjects
 from crier.inspect.cluster import ClusterState
-from crier.inspect.lan_document import LanConnection
+from crier.inspect.lan_document import ClientFlows, LanConnection
 from crier.inspect.local_probe import ClientLocation, LocalProbe
-from crier.inspect.speaker_documents import EgressStatus, KernelRoute
+from crier.inspect.speaker_documents import BalancingStatus, EgressStatus, KernelRoute
 from crier.kube.model.service import ServicePort
 from crier.kube.model.timestamps import format_time
 from crier.ops.remedies import Remedy
 from crier_cli.common.command import Exit
-from crier_cli.why import command
+from crier_cli.why import command, service_path
+from crier_cli.why.causes import find_cause, rank
 from tests.crier.diagnosis.builders import WEB, with_dead_node, with_host, with_same_address
 from tests.crier_cli.builders import AT, NODES, change_documents, cluster, event
 from tests.speaker.controlplane.builders import endpoint, slice_of
@@ -183,3 +184,58 @@ def test_an_error_about_another_service_does_not_appear(name: str, monkeypatch: 
     explanation, status = run_why(HEALTHY, monkeypatch)
     assert (explanation.verdict, status) == ("works", Exit.OK)
     assert {step.state for step in explanation.steps} == {"ok"}
+
+
+ON_IRIS1 = cluster(placed={"web": "iris1"})
+ERROR = Finding("error", "a fault", subjects=make_subjects("Service", KEY), grade="seen", check="new")
+OF_OWNER, OF_IRIS2 = (replace(ERROR, subjects=make_subjects("Node", node)) for node in ("iris1", "iris2"))
+OF_PODS = replace(OF_IRIS2, explains=Symptom.PODS_FAIL)
+RISK = replace(ERROR, severity="warning", explains=Symptom.CLIENTS_FAIL)
+BALANCED = change_documents(ON_IRIS1, balancing=BalancingStatus(enabled=True))
+UNREADY = replace(ON_IRIS1, slices=(slice_of("web", endpoint("iris1"), endpoint("iris2", ready=False)),))
+# The cluster, the only finding of its checks, and the states of the steps that show it.
+ON_PATH = {
+    "an effect of another fault": (ON_IRIS1, replace(OF_OWNER, is_effect=True), []),
+    "a note stays a note": (ON_IRIS1, replace(OF_OWNER, severity="note"), ["ok"]),
+    "a warning that a step repeats": (ON_IRIS1, replace(RISK, check="answers"), []),
+    "a candidate that may serve": (BALANCED, OF_IRIS2, ["warn"]),
+    "a candidate while none serves": (cluster(silent=NODES), OF_IRIS2, ["warn"]),
+    "a remote pod with the policy Local": (with_web(ON_IRIS1, external_traffic_policy="Local"), OF_PODS, []),
+    "a pod that is not ready": (UNREADY, OF_PODS, []),
+}
+
+
+@pytest.mark.parametrize(("state", "finding", "states"), ON_PATH.values(), ids=ON_PATH)
+def test_only_findings_on_the_path_of_the_packets_are_steps(state, finding, states, monkeypatch):
+    monkeypatch.setattr(service_path, "diagnose", lambda _: [finding])
+    steps = command.explain(state, state.services[KEY]).steps
+    assert [step.state for step in steps if step.text == finding.text] == states
+
+
+WARNS, WORKS = "Other clients may fail: a fault", "."
+# The only finding, and how the first line ends if clients have got replies, and if this machine connects.
+RISKS = {
+    "an observed risk": (RISK, WARNS, WARNS),
+    "a connection disproves a guess": (replace(RISK, grade="possible"), WARNS, WORKS),
+    "a hint is no risk": (replace(RISK, severity="hint"), WORKS, WORKS),
+    "a node's error that spares clients": (OF_OWNER, WORKS, WORKS),
+    "replies may predate an error": (replace(RISK, severity="error"), "in part: a fault", "a fault: a fault"),
+}
+
+
+@pytest.mark.parametrize(("finding", "with_replies", "with_connection"), RISKS.values(), ids=RISKS)
+def test_the_proof_is_weighed_against_a_finding(finding, with_replies, with_connection, monkeypatch):
+    monkeypatch.setattr(service_path, "diagnose", lambda _: [finding])
+    clients = {"iris1": [ClientFlows(WEB, "TCP", 80, replied=1)]}
+    result = command.explain(ON_IRIS1, ON_IRIS1.services[KEY], clients=clients)
+    assert result.conclusion.endswith(with_replies)
+    assert result.healthy or result.command == "crier doctor", "a fault always has a next step"
+    assert run_why(ON_IRIS1, monkeypatch)[0].conclusion.endswith(with_connection)
+
+
+def test_only_a_failed_step_has_a_cause_and_egress_is_the_last_one():
+    step = replace(ERROR, check="port", symptom=Symptom.PODS_FAIL)
+    dead_node = replace(OF_PODS, grade="possible", symptom=Symptom.NODE_DOWN)
+    assert find_cause(step, [dead_node]) is dead_node
+    assert find_cause(replace(step, severity="skipped"), [dead_node]).severity == "skipped"
+    assert min(replace(ERROR, check="egress"), step, key=rank) is step

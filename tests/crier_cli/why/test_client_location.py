@@ -12,6 +12,7 @@ from which it would send.  `CLIENTS` is a network that this machine is not in.
 from __future__ import annotations
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -22,7 +23,7 @@ from crier.inspect.speaker_documents import KernelRoute, SpeakerInterface
 from crier.net import tcp_check
 from crier_cli.why.client_location import Machine, find_location
 from crier_cli.why.command import Explanation, explain
-from crier_cli.why.local_probes import confirm_with_kernel, try_closing
+from crier_cli.why.local_probes import confirm_with_kernel, probe_from_this_machine, try_closing
 from tests.crier.diagnosis.builders import with_host
 from tests.crier_cli.admission_states import CLIENTS, VIP, restricted_cluster
 
@@ -48,6 +49,12 @@ NODES_CONNECT = {"iris2": [LanConnection("iris1", VIP, 80, sent=3, accepted=3)]}
         (Machine([DEFAULT], api_host="127.0.0.1"), "192.168.1.5", "", False, False),  # an SSH tunnel
         (Machine([LAN], api_host="10.20.31.101"), "10.20.31.102", "", False, False),  # a node
         (Machine([], api_host="10.20.31.101"), "", "", False, False),
+        (Machine([LAN], api_host="10.20.31.101"), VIP, "", False, False),  # IPVS makes the address local
+        (Machine([]), SOURCE, "", True, True),  # a route in another table
+        (Machine([KernelRoute("10.20.0.0/16", "eth0", "192.168.1.1")]), SOURCE, "", True, True),  # a router
+        (Machine([KernelRoute("0.0.0.0/0", "wg0")]), SOURCE, "", True, True),  # a VPN
+        # It is on the nodes' LAN, but the address may be in another one.
+        (Machine([KernelRoute("10.20.31.0/24", "eth0")], api_host="10.20.31.101"), SOURCE, "", True, True),
     ],
 )
 def test_the_routes_and_neighbors_show_where_this_machine_is(
@@ -57,6 +64,15 @@ def test_the_routes_and_neighbors_show_where_this_machine_is(
     assert location.interface == interface
     assert bool(location.doubt) == is_doubted
     assert (not location.obstacle) == is_sent
+
+
+@pytest.mark.parametrize("is_in_pod", [True, False], ids=["in a pod", "with --no-client-test"])
+async def test_no_test_is_sent(is_in_pod: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "api")
+    if not is_in_pod:
+        monkeypatch.delenv("KUBERNETES_SERVICE_HOST")
+    command = SimpleNamespace(options=SimpleNamespace(lan=None, no_client_test=not is_in_pod))
+    assert await probe_from_this_machine(command, STATE, STATE.services["default/web"]) == ()
 
 
 def syns(accepted: int, sent: int = 3) -> tuple[LanConnection]:

@@ -27,7 +27,7 @@ from crier.kube.model.endpoints import Endpoint, EndpointPort
 from crier.kube.model.service import ServicePort
 from crier_cli.common.command import Exit
 from crier_cli.why.command import Explanation, explain, render_all
-from crier_cli.why.port_table import PortRow, proves_all_ports
+from crier_cli.why.port_table import PortRow, combine, has_differences, proves_all_ports
 from tests.crier.diagnosis.builders import WEB, with_same_address, with_service_ports
 from tests.crier_cli.builders import NODES, cluster, with_why
 from tests.crier_cli.why.rendering import printed_lines
@@ -72,10 +72,22 @@ def table_of(result: Explanation) -> list[str]:
 
 def test_a_service_is_proven_only_with_proof_in_each_row() -> None:
     good = PortRow(WEB, "TCP", 80, "ok")
+    assert not proves_all_ports([])
     for here, clients, others, own in product(get_args(Outcome), repeat=4):
         is_proven = proves_all_ports([good, PortRow(WEB, "TCP", 81, here, clients, others, own)])
         has_proof = here == "ok" or (not here and clients == "ok")
         assert is_proven == (has_proof and not {"fail", "partial"} & {others, own})
+
+
+def test_an_inconclusive_test_counts_only_if_no_node_has_a_better_one() -> None:
+    assert combine(["inconclusive", ""]) == "inconclusive"
+    assert all(combine(["inconclusive", each]) == each for each in ("ok", "partial", "fail"))
+    assert combine(["ok", "fail"]) == "partial"
+
+
+def test_one_port_needs_the_table_only_if_its_places_disagree() -> None:
+    assert has_differences([PortRow(WEB, "TCP", 80, this_machine="fail", clients="ok")])
+    assert not has_differences([PortRow(WEB, "TCP", 80, this_machine="fail")])
 
 
 def test_one_udp_port_does_not_vouch_for_another() -> None:
@@ -108,6 +120,8 @@ def test_the_ports_beyond_the_limit_are_named() -> None:
 def test_the_first_line_names_each_kind_of_port_without_proof() -> None:
     result = why(serving([80], [53, 54]), {80: 0}, ClientFlows(WEB, "UDP", 54, unreplied=1), location=FAR)
     assert re.findall(r"port (\d+)", result.conclusion) == ["80", "54", "53"]
+    result = why(serving([80], [54]), {}, ClientFlows(WEB, "UDP", 54, unreplied=1))
+    assert result.conclusion.endswith("UDP port 54"), "a test that was not sent yields to a better reason"
 
 
 def test_many_ports_with_one_result_take_few_lines() -> None:

@@ -104,11 +104,14 @@ def test_only_its_own_client_can_test_udp() -> None:
     assert why(serving("UDP"), LocalProbe(WEB, ON_LAN)).remedy.startswith("only the application's own client")
 
 
-@pytest.mark.parametrize("is_routed", [False, True])
-def test_a_udp_reply_on_an_asymmetric_return_path_is_no_proof(is_routed: bool) -> None:
-    state = with_host(serving("UDP"), "iris1", routes=ASYMMETRIC)
-    result = why(state, iris1=ClientFlows(WEB, "UDP", 80, is_routed=is_routed, replied=3))
-    assert result.verdict == ("unconfirmed" if is_routed else "works")
+def test_only_a_udp_reply_to_a_routed_client_on_an_asymmetric_return_path_is_no_proof() -> None:
+    udp, tcp = (with_host(serving(protocol), "iris1", routes=ASYMMETRIC) for protocol in ("UDP", "TCP"))
+    routed, gateway = change(UDP_REPLIES, is_routed=True), GatewayStatus("default", WEB, "eth0", "active")
+    assert why(udp, iris1=routed).verdict == "unconfirmed"
+    assert "clients behind a router" in why(udp, iris1=UDP_REPLIES).untested
+    assert why(udp, iris1=UDP_REPLIES).verdict == why(serving("UDP"), iris1=routed).verdict == "works"
+    assert why(change_documents(udp, gateways=(gateway,)), iris1=routed).verdict == "works"
+    assert why(tcp, iris1=change(routed, protocol="TCP")).conclusion.endswith("replies in the last minute.")
 
 
 def off_subnet() -> tuple[ClusterState, tuple[KernelRoute, ...]]:
@@ -127,6 +130,9 @@ def test_a_pool_in_no_subnet_is_the_first_line() -> None:
     assert result.conclusion.startswith(f"It does not work: {WEB} is in no subnet")
     assert f"over the LAN, but {WEB} is in no subnet" in why(state).conclusion
     assert why(state, from_here(3, location)).verdict == "works", "a router has a route for it"
+    # Without a route to the nodes, behind a router, or on a LAN that only has the same prefix:
+    for far in (Machine(), Machine(routes[1:], api_host="10.20.31.101"), Machine(routes)):
+        assert find_location(state, far, WEB, "10.20.31.9").doubt
 
 
 def test_a_gateway_gives_the_nodes_its_subnet() -> None:

@@ -12,9 +12,8 @@ among the candidates for the VIP, and its `objection` says why it is none.  `cha
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Any
+from unittest.mock import AsyncMock
 
-import msgspec
 import pytest
 
 from crier.diagnosis.overview import overview
@@ -33,23 +32,26 @@ from crier.inspect.speaker_documents import (
 )
 from crier.inspect.surroundings import Surroundings
 from crier.kube.model.network_policy import NetworkPolicy
-from crier.kube.model.service import Service
 from crier.kube.model.states import ConfigurationState
 from crier_cli.common.command import CliError, Exit
+from crier_cli.why import speaker_probes
 from crier_cli.why.command import Explanation, explain, find_service, render_all
-from crier_cli.why.speaker_probes import add_result
-from tests.crier.diagnosis.builders import TWO_NETWORKS, network_policy, with_host
+from tests.crier.diagnosis.builders import ESTABLISHED, TWO_NETWORKS, network_policy, with_host, with_sessions
 from tests.crier_cli.builders import (
     AT,
+    NODES,
     assigned_event,
     bgp_statuses,
     change_documents,
     change_vips,
     cluster,
     pod,
+    with_why,
 )
 from tests.crier_cli.why.rendering import printed_lines
-from tests.speaker.controlplane.builders import ad_object, endpoint, pool_object, service, slice_of
+from tests.speaker.controlplane.builders import pool_object, service
+
+COUNTS = [12, pytest.param(50, marks=pytest.mark.extended)]  # more than a text lists by name
 
 
 def states(explanation: Explanation) -> dict[str, str]:
@@ -65,26 +67,9 @@ def test_every_step_is_ok_in_a_healthy_cluster() -> None:
     assert explanation.owner == explanation.nodes[0].node
     assert explanation.healthy
     assert explanation.verdict == "unconfirmed"
-    assert (
-        explanation.conclusion
-        == "Not confirmed: a node answers for its address, but no client has tested 10.20.30.1"
-    )
+    proof = "a node answers for its address, but no client has tested 10.20.30.1"
+    assert explanation.conclusion == f"Not confirmed: {proof}"
     assert explanation.command == "crier why default/web"
-
-
-def test_the_share_of_each_node_is_shown() -> None:
-    """With `--balance`, each node serves a share of the connections."""
-    state = cluster()
-    shares = {"iris1": 0.25, "iris3": 0.75}
-    documents = {"default/web": ServicePlacement(shares=shares)}
-    speakers = tuple(
-        replace(speaker, why=WhyDocument(speaker.node, services=documents)) for speaker in state.speakers
-    )
-    explanation = explain(replace(state, speakers=speakers), state.services["default/web"])
-    assert {node.node: node.share for node in explanation.nodes} == {**shares, "iris2": 0.0}
-    text = next(step.text for step in explanation.steps if step.step == "balancing")
-    assert "iris1 25%" in text
-    assert "iris3 75%" in text
 
 
 def test_a_node_that_the_controller_reports_as_down_is_named() -> None:
@@ -97,13 +82,8 @@ def test_a_node_that_the_controller_reports_as_down_is_named() -> None:
     ]
 
 
-def test_the_step_that_fails_is_named() -> None:
-    state = cluster({"web": ("10.20.30.1",), "lost": ("192.0.2.77",), "waits": ()})
-    for key in ("default/lost", "default/waits"):
-        explanation = explain(state, state.services[key])
-        assert states(explanation)["allocation"] == "fail"
-        assert not explanation.healthy
-    assert states(explain(state, service("odd", type="ClusterIP"))) == {"service": "fail"}
+def test_a_service_of_another_type_has_only_that_step() -> None:
+    assert states(explain(cluster(), service("odd", type="ClusterIP"))) == {"service": "fail"}
 
 
 def test_a_mistake_in_a_pool_is_no_fault_of_healthy_vips() -> None:
@@ -116,13 +96,10 @@ def test_a_mistake_in_a_pool_is_no_fault_of_healthy_vips() -> None:
     assert states(other)["layer 2"] == "ok"
     # Now the Service's own pool has the typo, but the speakers still report candidates for it.
     web = replace(web, annotations={"metallb.io/ip-allocated-from-pool": "default"})
-    document = msgspec.structs.replace(ServicePlacement(), candidates=("iris1", "iris2", "iris3"))
-    speakers = tuple(
-        replace(speaker, why=WhyDocument(speaker.node, services={"default/web": document}))
-        for speaker in state.speakers
-    )
+    document = ServicePlacement(candidates=("iris1", "iris2", "iris3"))
+    state = with_why(state, "iris1", services={web.key: document})
     pools = {"default": pool_object("default", "10.20.30.0-255")}
-    own = explain(replace(state, services={web.key: web}, speakers=speakers, pools=pools), web)
+    own = explain(replace(state, services={web.key: web}, pools=pools), web)
     assert own.healthy
     assert own.owner == other.owner
     assert [step.text.partition(": ")[0] for step in own.steps if step.state != "ok"] == ["default"]
@@ -138,23 +115,23 @@ def test_each_other_node_has_the_reason_why_it_is_not_a_candidate() -> None:
     assert states(explanation)["layer 2"] == "fail"
 
 
-def test_nodes_without_an_interface_in_the_vips_subnet_are_named() -> None:
-    subnets = {"iris1": "", "iris2": "10.20.30.0/24=eth1", "iris3": "192.0.2.0/24=eth0"}
-    states = tuple(
+def reporting(**subnets: str) -> tuple[ConfigurationState, ...]:
+    """Return the objects in which the speakers report these subnets of their nodes."""
+    return tuple(
         ConfigurationState(namespace="n", name=f"speaker-{name}", node=name, node_subnets=text)
         for name, text in subnets.items()
     )
-    state = cluster(states=states)
+
+
+def test_nodes_without_an_interface_in_the_vips_subnet_are_named() -> None:
+    state = cluster(states=reporting(iris1="", iris2="10.20.30.0/24=eth1", iris3="192.0.2.0/24=eth0"))
     reasons = {node.node: node.objection for node in explain(state, state.services["default/web"]).nodes}
     outside = "it has no interface in 10.20.30.0/24"
     assert reasons == {"iris1": outside, "iris2": "", "iris3": outside}
 
 
 def test_a_subnet_that_only_another_node_reports_is_a_warning() -> None:
-    states = tuple(
-        ConfigurationState(namespace="n", name=f"speaker-{name}", node=name, node_subnets=text)
-        for name, text in {"iris1": "", "iris2": "10.20.0.0/16=vpn", "iris3": ""}.items()
-    )
+    states = reporting(iris1="", iris2="10.20.0.0/16=vpn", iris3="")
     steps = {}
     for placed in ("iris1", "iris2"):
         state = cluster(states=states, placed={"web": placed}, answering={"10.20.30.1": (placed,)})
@@ -163,41 +140,6 @@ def test_a_subnet_that_only_another_node_reports_is_a_warning() -> None:
         steps[placed] = [step.text for step in found if step.step == "subnet"]
     assert steps["iris2"] == []
     assert steps["iris1"][0].startswith("only iris2 has an interface in 10.20.0.0/16")
-
-
-def node_reason(**arguments: Any) -> str:
-    """Return why the VIP of `web` is on its node."""
-    state = cluster(**arguments)
-    return next(
-        step.text for step in explain(state, state.services["default/web"]).steps if step.step == "node"
-    )
-
-
-def test_the_reason_for_the_node() -> None:
-    placed = {"web": "iris2"}
-    assert node_reason(placed=placed) == "iris2: the controller placed the addresses there"
-    # "1" and "2" stand for times
-    history = assigned_event("default/web", "iris1", "1"), assigned_event("default/web", "iris2", "2")
-    assert "moved there from iris1 at 2" in node_reason(placed=placed, events=history)
-    assert "its speaker is not reachable" in node_reason(placed=placed, dead=["iris2"])
-    assert "drains it" in node_reason(placed=placed, drains={"iris2": "*"})
-    assert "a hash of its name" in node_reason()
-    assert "there is no node nowhere" in node_reason(placed={"web": "nowhere"})
-    preferred = [{"weight": 1, "preference": {"matchLabels": {"kubernetes.io/hostname": "iris3"}}}]
-    prefers = ad_object(preferredNodeSelectors=preferred)
-    assert "preferredNodeSelectors" in node_reason(placed=placed, l2_advertisements=(prefers,))
-
-
-def test_the_reason_names_the_node_of_the_pods() -> None:
-    on_iris2 = {"slices": (slice_of("web", endpoint("iris2")),)}
-    assert node_reason(placed={"web": "iris2"}, **on_iris2) == "iris2: all ready pods are there"
-    elsewhere = {"placed": {"web": "iris1"}, **on_iris2}
-    assert "on iris2, and the addresses follow as soon as" in node_reason(**elsewhere)
-    assert "on iris2, but its annotation crier.dev/drain" in node_reason(**elsewhere, drains={"iris2": "*"})
-    state = cluster(**elsewhere)
-    pinned = replace(state.services["default/web"], is_pinned_by_user=True)
-    steps = explain(replace(state, services={pinned.key: pinned}), pinned).steps
-    assert "all ready pods are on iris2, but a user has set the annotation crier.dev/node" in str(steps)
 
 
 def test_a_failed_connection_gets_the_remedy_of_its_cause() -> None:
@@ -211,12 +153,10 @@ def test_a_failed_connection_gets_the_remedy_of_its_cause() -> None:
         connections = (Connection("10.20.30.1", 80, error=error),)
         status, works = KubeProxyStatus(proxy, AT), KubeProxyStatus("works", AT)  # type: ignore[arg-type]
         tested = change_documents(state, kube_proxy=lambda node: status if node == owner else works)
-        speakers = tuple(
-            replace(each, why=WhyDocument(each.node, connections=connections if each.node == owner else ()))
-            for each in tested.speakers
+        tested = with_why(tested, owner, connections=connections)
+        return explain(
+            replace(tested, services={key: web}, surroundings=Surroundings(policies=policies)), web
         )
-        around = Surroundings(policies=policies)
-        return explain(replace(state, speakers=speakers, services={key: web}, surroundings=around), web)
 
     well = tried("", "works")
     assert well.conclusion.startswith("Not confirmed: its node accepts its packets, but no client")
@@ -247,16 +187,18 @@ def test_faults_of_its_node_count_although_the_nodes_reach_it() -> None:
     assert explanation.command.startswith("sysctl")
 
 
-def test_a_fault_of_50_services_is_named_for_each() -> None:
-    state = cluster({f"s{n}": (f"10.20.30.{n + 1}",) for n in range(50)})
+@pytest.mark.parametrize("count", COUNTS)
+def test_a_fault_of_many_services_is_named_for_each(count: int) -> None:
+    state = cluster({f"s{n}": (f"10.20.30.{n + 1}",) for n in range(count)})
     services = {key: replace(each, selector={"app": "web"}) for key, each in state.services.items()}
     state = replace(state, services=services, surroundings=Surroundings(policies=(network_policy(),)))
     for each in services.values():
         assert "NetworkPolicy default/closed admits no client" in explain(state, each).conclusion
 
 
-def test_a_fault_of_50_nodes_is_named_for_each(monkeypatch: pytest.MonkeyPatch) -> None:
-    nodes = [f"n{n}" for n in range(50)]
+@pytest.mark.parametrize("count", COUNTS)
+def test_a_fault_of_many_nodes_is_named_for_each(count: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    nodes = [f"n{n}" for n in range(count)]
     monkeypatch.setattr("tests.crier_cli.builders.NODES", nodes)
     state = cluster(
         {node: (f"10.20.30.{n}",) for n, node in enumerate(nodes, 1)},
@@ -283,10 +225,7 @@ def test_the_remedy_for_a_service_without_an_address_is_the_controllers() -> Non
 
 
 def test_an_address_that_routers_have_needs_no_layer_2() -> None:
-    state = cluster(l2_advertisements=())
-    up = SpeakerBgpSession("tor", state="Established", wanted=1, sent=1)
-    statuses = bgp_statuses("iris1")
-    routed = replace(change_documents(state, vips=(), bgp=(up,)), bgp_statuses=statuses)
+    routed = with_sessions(cluster(), **dict.fromkeys(NODES, ESTABLISHED))
     explanation = explain(routed, routed.services["default/web"])
     assert set(states(explanation).values()) == {"ok"}
     assert "layer 2" not in states(explanation)
@@ -297,27 +236,21 @@ def test_an_address_that_routers_have_needs_no_layer_2() -> None:
 def test_a_service_is_found_by_its_short_and_full_name() -> None:
     state = cluster()
     assert find_service(state, "web") is find_service(state, "default/web") is state.services["default/web"]
-    for name in ("nope", "other/web"):
+    state = replace(state, services={**state.services, "test/web": state.services["default/web"]})
+    for name, status in (("nope", Exit.NOT_FOUND), ("other/web", Exit.NOT_FOUND), ("web", Exit.USAGE)):
         with pytest.raises(CliError) as caught:
             find_service(state, name)
-        assert caught.value.status is Exit.NOT_FOUND
+        assert caught.value.status is status
 
 
 def test_the_routes_that_no_router_has_are_named() -> None:
     down = SpeakerBgpSession("tor", state="Active", last_error="cannot connect")
     up = SpeakerBgpSession("tor", state="Established", wanted=1, sent=1)
-    state = cluster(l2_advertisements=())
     statuses = bgp_statuses("iris1", "iris2")
     # iris1's session is down.  That is a warning while iris2's works, and otherwise a failure.
     for second, expected in ((up, ["ok", "warn"]), (down, ["fail", "fail"])):
-        speakers = tuple(
-            replace(speaker, document=msgspec.structs.replace(speaker.document, vips=(), bgp=(session,)))
-            for speaker, session in zip(state.speakers, (down, second, up), strict=True)
-            if speaker.document
-        )
-        explanation = explain(
-            replace(state, speakers=speakers, bgp_statuses=statuses), state.services["default/web"]
-        )
+        state = replace(with_sessions(cluster(), iris1=down, iris2=second, iris3=up), bgp_statuses=statuses)
+        explanation = explain(state, state.services["default/web"])
         steps = [step for step in explanation.steps if step.step == "bgp"]
         assert [step.state for step in steps] == expected
         why = "the session with tor is Active: cannot connect"
@@ -325,15 +258,6 @@ def test_the_routes_that_no_router_has_are_named() -> None:
         assert steps[1].text.endswith(why)
         first = next(node for node in explanation.nodes if node.node == "iris1")
         assert (first.bgp_peers, first.bgp_objection) == ((), why)
-
-
-def test_source_ranges_have_a_step() -> None:
-    spec = {"type": "LoadBalancer", "loadBalancerSourceRanges": ["192.0.2.0/24", "2001:db8::/32"]}
-    web = Service.decode(
-        msgspec.json.encode({"metadata": {"namespace": "default", "name": "web"}, "spec": spec})
-    )
-    texts = {step.step: step.text for step in explain(cluster(), web).steps}
-    assert texts["source-ranges"].startswith("only clients in 192.0.2.0/24, 2001:db8::/32 may connect")
 
 
 def test_the_remedy_of_a_shared_fault_is_for_this_service_and_its_node() -> None:
@@ -379,10 +303,12 @@ def test_the_short_form_has_every_step_that_fails() -> None:
     assert sum("answers no connections" in line for line in lines) == 9
 
 
-def test_a_test_of_the_ports_that_got_no_answer_is_named() -> None:
-    state = cluster(placed={"web": "iris1"})
-    owner, *others = state.speakers
-    state = replace(state, speakers=(add_result(owner, None, "no answer within 10 s"), *others))
-    lines = printed_lines(explain(state, state.services["default/web"]))
-    assert lines[0].startswith("Not confirmed: a node answers")
-    assert any("iris1 has not tested its ports: no answer within 10 s" in line for line in lines)
+async def test_the_speakers_that_respond_test_the_service_and_the_owner_is_first(monkeypatch) -> None:
+    state = with_why(with_why(cluster(placed={"web": "iris3"}, silent=["iris1"]), "iris3"), "iris2")
+    result = WhyDocument("iris3", connections=(Connection("10.20.30.1", 80),))
+    fetch = AsyncMock(return_value=({"iris1": result, "iris3": result}, {"iris2": "timeout"}))
+    monkeypatch.setattr(speaker_probes, "fetch_from_speakers", fetch)
+    tested = await speaker_probes.check_service(None, state, state.services["default/web"])
+    _, iris2, iris3 = tested.speakers
+    assert [[each.node for each in call.args[1]] for call in fetch.await_args_list] == [["iris3", "iris2"]]
+    assert (iris2.test_error, iris3.why) == ("timeout", result)

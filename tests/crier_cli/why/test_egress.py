@@ -96,6 +96,7 @@ def find_only_problem(state: ClusterState, *, is_broken: bool = True) -> Step:
     for how in (render, render_all):
         assert step.text in show(explanation, how)
         assert step.remedy in show(explanation, how)
+    assert show(explanation).count(step.remedy) == 1
     assert egress_steps(state, "other") == []
     return step
 
@@ -130,6 +131,11 @@ def test_why_shows_the_pods_and_ports_of_each_node() -> None:
     }
     assert overview(state).problems == ()
     assert [check.state for check in doctor_checks(state) if check.name == "egress"] == ["ok"]
+
+
+def test_a_node_without_pods_and_ports_has_a_row_with_its_problem() -> None:
+    state = with_egress(lambda node: sending(node, EgressProblem("pool", (), "none"), pods=(), addresses=()))
+    assert "Egress NODE PODS SOURCE PORTS PROBLEMS iris1 - - pool" in show(why(state))
 
 
 def test_without_the_annotation_no_subcommand_speaks_of_egress() -> None:
@@ -280,6 +286,9 @@ def test_a_service_between_two_jobs_is_healthy() -> None:
     assert overview(state).healthy
     assert why(state).healthy
     assert "but no pod with app=web runs now, which is normal" in why(state).conclusion
+    assert why(state).grade == ""
+    assert egress_steps(state)[0].text.startswith("no speaker reports a pod")
+    assert "no address to SNAT" in str(explain(state, replace(state.services["default/web"], ingress_ips=())))
 
 
 def test_a_drain_counts_outgoing_connections() -> None:
