@@ -62,9 +62,9 @@ class DhcpCluster(SimulatedCluster):
             self.allocator.set_lease_problems(self.dhcp.problems)
         return {each.name: each.ingress_ips for each in self.services.values()}
 
-    def report(self, name, address=None, problem=""):
+    def report(self, name, address=None, problem="", seconds=LEASE_SECONDS):
         """Report the address that the server has granted to a Service, or the speaker's problem."""
-        grant = Grant(IPv4Address(address), SERVER, LEASE_SECONDS) if address else None
+        grant = Grant(IPv4Address(address), SERVER, seconds) if address else None
         self.results.append(
             # The revision identifies the lease.  The second field is the time, which only has to grow.
             LeaseResult(self.leases[f"default/{name}"].revision, len(self.results), grant, problem)
@@ -249,6 +249,7 @@ def test_each_further_address_gets_a_trial_and_stays_untried_until_it_is_replace
     cluster = DhcpCluster()
     cluster.add(service("web"))
     assert cluster.count_declines("web", range(50, 53)) == 3
+    assert "192.0.2.52, which is in use by another host" in cluster.dhcp.problems["default/web"]
     cluster.end_trials()
     assert cluster.untried("web"), "so no speaker announces it"
     assert cluster.report("web", "192.0.2.53") == {"web": ("192.0.2.53",)}
@@ -360,3 +361,62 @@ def test_a_dual_stack_service_requests_its_lease_when_it_can_get_both_addresses(
 )
 def test_an_invalid_pool_is_refused(invalid, error):
     assert error in read_pools([invalid])[1][0]  # the first error
+
+
+def test_a_service_that_returns_revives_its_released_lease_within_the_limit():
+    cluster = DhcpCluster(replace(HOME, max_leases="1"))
+    cluster.add(service("web"))
+    assert cluster.dhcp.next_at == int(cluster.now) + REPORT_TIMEOUT
+    cluster.report("web", "192.0.2.50")
+    cluster.remove("default/web")
+    assert cluster.dhcp.next_at == int(cluster.now) + RELEASE_DURATION
+    cluster.add(service("web"))
+    assert (cluster.leases["default/web"].is_released, cluster.leases["default/web"].grant) == (False, None)
+    assert cluster.report("web", "192.0.2.50") == {"web": ("192.0.2.50",)}
+
+
+def test_an_address_that_another_service_still_has_waits_until_that_service_has_moved():
+    cluster = DhcpCluster()
+    cluster.add(service("a"), service("b"))
+    cluster.report("a", "192.0.2.50")
+    cluster.report("b", "192.0.2.50")
+    for report_of_a in ({}, {"problem": "silence"}, {"address": "192.0.2.50"}):
+        cluster.report("a", **report_of_a)
+        assert cluster.leases["default/b"].grant is None
+        assert "192.0.2.50, which another Service still has" in cluster.warnings()
+    cluster.remove("default/a")
+    assert cluster.run_passes() == {"b": ("192.0.2.50",)}
+
+
+def test_an_unusable_new_address_leaves_the_service_its_old_one_until_the_server_grants_that_again():
+    cluster = DhcpCluster(pool("home", "0.0.0.0/32", avoidBuggyIPs=True))
+    cluster.add(service("web"))
+    cluster.report("web", "192.0.2.50")
+    cluster.end_trials()
+    assert cluster.report("web", "192.0.2.255") == {"web": ("192.0.2.50",)}
+    cluster.report("web", "192.0.2.50", problem="silence")
+    assert cluster.leases["default/web"].declined is not None
+    cluster.report("web", "192.0.2.50")
+    assert (cluster.leases["default/web"].declined, cluster.warnings()) == (None, "")
+
+
+def test_a_renewal_changes_the_lease_only_if_the_grant_is_new():
+    cluster = DhcpCluster()
+    cluster.add(service("web"))
+    cluster.report("web", "192.0.2.50")
+    before = cluster.leases["default/web"]
+    cluster.report("web", "192.0.2.50")
+    assert cluster.leases["default/web"] == before
+    cluster.report("web", "192.0.2.50", seconds=60)
+    assert cluster.leases["default/web"].grant.seconds == 60
+
+
+def test_a_lease_outlives_a_pool_that_is_missing_while_the_service_has_its_address():
+    cluster = DhcpCluster()
+    cluster.add(service("web"))
+    cluster.report("web", "192.0.2.50")
+    cluster.dhcp.update(Allocator(), cluster.services, [], cluster_id="", now=cluster.now)
+    assert not cluster.leases["default/web"].is_released
+    moved = {"default/web": replace(cluster.services["default/web"], ingress_ips=("192.0.2.99",))}
+    cluster.dhcp.update(Allocator(), moved, [], cluster_id="", now=cluster.now)
+    assert cluster.leases["default/web"].is_released
