@@ -33,7 +33,8 @@ class OverwrittenStatuses:
         keys = {*changed}
         if pools is not self._pools:
             self._pools = pools
-            keys |= self.restored.keys()
+            without_known_address = services.keys() - self._written.keys()
+            keys |= self.restored.keys() | without_known_address
         for key in keys:
             self.restored.pop(key, None)
             service = services.get(key)

@@ -79,3 +79,11 @@ def test_addresses_of_all_nodes_connect_no_services() -> None:
         speaker.put(f"default/{name}", service(name, vip, "10.0.0.11", placed_on=placed_on))
     vips = speaker.plan(speaker.configuration).vips
     assert {vip.address: vip.candidates[0] for vip in vips} == {VIP: "a", "10.20.30.2": "b"}
+
+
+def test_the_vip_of_a_service_that_was_there_before_its_pool_stays_too() -> None:
+    speaker = Speaker()
+    speaker.put(WEB.key, WEB)
+    speaker.plan(configuration(ad_object(), pools=[]))
+    speaker.plan(speaker.configuration)
+    assert speaker.vips_after(replace(WEB, ingress_ips=("203.0.113.9",))) == [VIP]
