@@ -554,7 +554,7 @@ class Ownership:
                 self._remove(vip, now, effects)
             return
         # `remember` returns True if the address was never in the desired state, and needs ARP probes.
-        is_new = vip is None and self._new_addresses.remember(address) and self.may_respond
+        is_new = self._new_addresses.remember(address)
         if vip is None:
             vip = self._vips[address] = VipState(address, entries, entries[0])
             if (record := self._unknown_vip_records.pop(address, now)) is not None and record != NO_RECORD:
@@ -564,9 +564,9 @@ class Ownership:
         self._advance(vip, Cause("the eligible nodes changed", trigger), now, effects)
 
     def _remove(self, vip: VipState, now: float, effects: list[Effect]) -> None:
+        """Forget a VIP.  It is not in `_undecided`, because decisions come before changes."""
         self.unreported_vips.add(vip.address)
         machine.remove(self._context, vip, now, effects)
-        self._undecided.pop(vip.address)
         del self._vips[vip.address]
         if vip.record is not None:
             # If the VIP returns, a record that starts at 1 would lose against the records that peers still

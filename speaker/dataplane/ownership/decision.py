@@ -135,7 +135,7 @@ class Facts(msgspec.Struct, kw_only=True, gc=False):
     desired_node_is_away: bool = False
     """True if the desired node works without its speaker."""
     desired_node_is_on_lan: bool = False
-    """True if the desired node's kernel replies to ARP on one of the VIP's interfaces."""
+    """True if the desired node is away, and its kernel replies to ARP on one of the VIP's interfaces."""
     first_speaker: str | None = None
     """The speaker that should respond."""
     turn: int = 0
@@ -170,7 +170,7 @@ def decide(vip: VipState, facts: Facts, cause: Cause, now: float) -> Decision:
     # This speaker responds, but the highest record says something else.
     if (facts.record.node, facts.record.speaker) != (vip.stand_in_for or facts.me, facts.me):
         return _resolve_split_brain(vip, facts, now)
-    return _decide_while_responding(vip, facts, cause.why)
+    return _decide_while_responding(facts, cause.why)
 
 
 def _decide_while_not_responding(vip: VipState, facts: Facts, cause: Cause, now: float) -> Decision:
@@ -236,16 +236,17 @@ def _take_turn(vip: VipState, facts: Facts, cause: Cause, now: float) -> Decisio
 def _respond_or_stand_in(facts: Facts, why: str) -> Decision:
     """Stand in if the node that should own the VIP is away; otherwise take the VIP."""
     # The MAC address of a node on another LAN would send the clients to a host that is not there.
-    if facts.desired_node_is_away and facts.desired_node_is_on_lan:
+    if facts.desired_node_is_on_lan:
         why = f"the speaker of {facts.desired_node} is away, and its node lives"
         return Decision(Result.STAND_IN, facts.desired_node, why)
     return Decision(Result.RESPOND, facts.me, why)
 
 
-def _decide_while_responding(vip: VipState, facts: Facts, why: str) -> Decision:
+def _decide_while_responding(facts: Facts, why: str) -> Decision:
     """Decide whether a responder with the highest record continues, hands the VIP over, or releases it."""
-    if vip.stand_in_for and not facts.owner_works and facts.may_start:
-        return Decision(Result.RESPOND, facts.me, why)  # at once, because no node gets the packets now
+    if not facts.owner_works and facts.may_start:
+        # This speaker stands in for a node that has failed.  Take over at once: no node gets the packets now.
+        return Decision(Result.RESPOND, facts.me, why)
     if not facts.can_send:
         return Decision(Result.RELEASE, facts.desired_node, why)  # a handover would only delay the successor
     if not facts.is_stopping and (facts.desired_node == facts.me or facts.desired_node_is_away):

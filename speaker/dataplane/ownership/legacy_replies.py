@@ -76,8 +76,8 @@ class LegacyReplies:
         speaker = reply.speaker
         if isinstance(vip.phase, HandingOver):
             return self.yield_to_peer(vip, speaker, f"{speaker} answers") if reply.responds else None
-        if isinstance(queries, FinalQueries) and not queries.sent:
-            return None  # the reply belongs to an earlier query
+        if not queries.sent:
+            return None  # `FinalQueries` are only planned, so the reply belongs to an earlier query
         queries.speakers -= {speaker}
         # `Waiting`: this speaker has asked before it starts to respond.
         if isinstance(vip.phase, Waiting):

@@ -93,9 +93,8 @@ def advance(context: Context, vip: VipState, cause: Cause, now: float, effects: 
         cause = Cause(cause.why)
     # Send the record regularly to the peer that must act next, if there is one.
     context.retransmitter.set_peer_to_remind(vip.address, _find_awaited(context, vip, facts), now)
-    is_followed = facts.responder_runs and isinstance(vip.phase, Idle)
     _include(context.responding, vip.address, vip.is_responding)
-    _include(context.without_responder, vip.address, not (vip.is_responding or is_followed))
+    _include(context.without_responder, vip.address, not (vip.is_responding or facts.responder_runs))
     # Peers that have become reachable again may lack the record.  If one of them has responded meanwhile,
     # gratuitous ARP wins its clients back.
     if returned and vip.is_responding:
@@ -221,7 +220,6 @@ class Actions:
         """Start to reply to ARP requests: as the owner, or as its stand-in."""
         vip = step.vip
         assert isinstance(vip.phase, Responding)
-        self._context.retransmitter.stop(vip.address)
         self._effects.append(StartResponding(vip.address, vip.phase.interfaces, vip.stand_in_for))
 
     def announce_takeover(self, step: Step) -> None:

@@ -112,9 +112,6 @@ class WorkQueue(Generic[Value]):
     def __len__(self) -> int:
         return len(self._values)
 
-    def __contains__(self, key: str) -> bool:
-        return key in self._values
-
     def keys(self) -> AbstractSet[str]:
         return self._values.keys()
 
