@@ -1,4 +1,4 @@
-"""One speaker with one VIP, for tests of the rules."""
+"""One speaker with one VIP, for tests of the rules, and a substitute for gossip's table of members."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from memberlist import Node as Member
+from memberlist import State
 from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.effects import (
     Effect,
@@ -17,8 +19,10 @@ from speaker.dataplane.ownership.effects import (
 )
 from speaker.dataplane.ownership.record import Record
 from speaker.dataplane.ownership.state import VipState
-from speaker.dataplane.peers.metadata import ABILITIES, Ability
+from speaker.dataplane.peers import metadata as member_metadata
+from speaker.dataplane.peers.metadata import ABILITIES, Ability, MemberMetadata
 from speaker.dataplane.peers.sender import Sender
+from speaker.dataplane.peers.view import Peers
 from speaker.ipc.messages import Vip
 from tests.speaker.ownership_helpers import VIP, actions, events, set_reachable
 
@@ -124,3 +128,23 @@ def handover_to(successor: str) -> list[Effect]:
 
 def event_reasons(effects: list[Effect]) -> str:
     return "; ".join(effect.why for effect in effects if isinstance(effect, ReportEvent))
+
+
+class GossipMembers(dict):
+    """Stands for gossip's table of members."""
+
+    def add(self, name, state=State.ALIVE, **metadata):
+        meta = member_metadata.encode(MemberMetadata(**{"abilities": int(ABILITIES), **metadata}))
+        # The fields: name, address, port, state, reachable, incarnation, metadata, time of the change.
+        self[name] = Member(name, "192.0.2.1", 7946, state, state is State.ALIVE, 1, meta, 0.0)
+
+
+def start_with_peers(*names):
+    """Return gossip's table with these running speakers, and the `Peers` of speaker a, which has read it."""
+    members = GossipMembers()
+    peers = Peers("a", members.get, stand_in_time=300.0)
+    for name in names:
+        members.add(name, macs=(name.encode().ljust(6),), addresses=(bytes(4),))
+        peers.mark_member_changed(name)
+    peers.refresh(0.0)
+    return members, peers

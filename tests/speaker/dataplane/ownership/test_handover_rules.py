@@ -16,6 +16,7 @@ and with `node_stays` the node should keep its VIP.  `tiers=()` is MetalLB's ele
 
 from __future__ import annotations
 
+from dataclasses import replace
 from itertools import pairwise
 from math import inf
 
@@ -206,6 +207,45 @@ def test_the_kernel_responds_for_an_address_of_the_node() -> None:
     node = settled_speaker("b")
     node.ownership.update_node_addresses({VIP: "eth0"}, node.now)
     assert node.receive_query("a") == (True, [])
+    node.set_reachable("bcd")
+    node.receive_query("c")
+    assert node.ownership.next_deadline() == inf, "it plans neither a start nor a reminder to itself"
+
+
+PREFERENCES = {
+    # the candidates, their tiers, the running speakers, the successor
+    "it can take the VIP": ("abc", (3,), "abc", "c"),
+    "it is no candidate": ("ab", (2,), "abc", "b"),
+    "its speaker is down": ("abc", (3,), "ab", "b"),
+    "MetalLB's election knows no preference": ("abc", (), "abc", "b"),
+}
+
+
+@pytest.mark.parametrize(("order", "tiers", "running", "successor"), PREFERENCES.values(), ids=PREFERENCES)
+def test_a_speaker_that_stops_hands_over_to_the_preferred_node_if_possible(order, tiers, running, successor):
+    node = settled_speaker("a")
+    node.set_candidates(order, tiers=tiers)
+    node.set_reachable(running)
+    node.ownership.prefer_successors({VIP: "c", "192.0.2.99": "c"})  # the second VIP has been removed
+    assert actions(node.ownership.leave(node.now)) == handover_to(successor)
+    assert node.ownership.awaits_preferred_successor
+    node.receive_record(successor, successor)
+    assert not node.ownership.awaits_preferred_successor
+
+
+@pytest.mark.parametrize(("cordoned", "effects"), [("a", [STARTS]), ("ac", [])], ids=["owner", "both"])
+def test_a_cordoned_owner_may_choose_any_successor_that_is_not_cordoned(cordoned, effects) -> None:
+    node = settled_speaker("c")
+    node.ownership.update_members(replace(node.ownership.peers, leaving=set(cordoned)), node.now)
+    node.receive_query("a")
+    assert actions(node.wait(OFFER_DELAY)) == effects
+
+
+def test_metallbs_election_ignores_the_health_of_the_successor() -> None:
+    node = settled_speaker("a")
+    node.set_candidates("abcd", tiers=())
+    node.set_reachable("abcd", unheard={("b", 0)})
+    assert actions(node.ownership.leave(node.now)) == handover_to("b")
 
 
 # ----------------------------------------------------------------------------------------- older speakers
@@ -254,7 +294,7 @@ def test_the_first_owner_by_name_yields_to_an_older_speaker_that_does_not_stop(i
     assert node.receive_arp(Sender(MAC, "c")) == [QueryPredecessor(VIP, "c")]
     for _ in range(2):  # a query may be repeated before its reply arrives
         assert node.receive_reply("c", responds=True) == []
-    node.wait(YIELD_TIMEOUT * 0.75)
+    assert QueryPredecessor(VIP, "c") not in node.wait(YIELD_TIMEOUT * 0.75)
     assert node.receive_arp(Sender(MAC, "c")) == [], "its announcements do not prolong the time"
     assert QueryPredecessor(VIP, "c") in node.wait(YIELD_TIMEOUT * 0.25)
     assert actions(node.receive_reply("c", responds=insists)) == ([STOPS] if insists else [])
@@ -272,3 +312,15 @@ def test_an_owner_yields_to_an_older_speaker_only_if_it_says_in_time_that_it_res
     assert node.receive_arp(Sender(MAC, "a")) == [QueryPredecessor(VIP, "a")]
     node.wait(2)
     assert node.receive_reply("a", responds=True) == []
+
+
+def test_older_speakers_are_not_asked_about_an_address_for_which_no_probe_got_a_reply() -> None:
+    node = Node("a", OLDER_RELEASE, probe_time=0.6)
+    node.set_candidates("abc")
+    assert actions(node.wait(0.6))[-1] == STARTS
+
+
+def test_a_takeover_while_an_older_speaker_returns_is_announced_only_once() -> None:
+    node = settled_speaker("b", others=OLDER_RELEASE)
+    node.set_reachable("ab")
+    assert actions(node.set_reachable("bc") + node.wait(1)) == [STARTS]

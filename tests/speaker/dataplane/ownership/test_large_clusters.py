@@ -27,7 +27,7 @@ import pytest
 
 from bench.large.simulation import LargeCluster
 from crier.election.owner import find_owner
-from memberlist import Node, Reachable, State, UserMessage
+from memberlist import Reachable, State, UserMessage
 from memberlist.testing import Simulation
 from memberlist.watchers.detector import MAX_WATCHED
 from speaker.dataplane.dataplane_core import DataPlaneCore
@@ -38,14 +38,14 @@ from speaker.dataplane.ownership.election import WITNESSES
 from speaker.dataplane.ownership.handover import JOIN_TIMEOUT, LARGE_JOIN_TIMEOUT
 from speaker.dataplane.ownership.peer_protocol import PeerProtocol
 from speaker.dataplane.ownership.record import Record
-from speaker.dataplane.peers import metadata as member_metadata
 from speaker.dataplane.peers.away_nodes import Target
 from speaker.dataplane.peers.metadata import ABILITIES, Ability, MemberMetadata
-from speaker.dataplane.peers.view import Peers, PeerView
+from speaker.dataplane.peers.view import PeerView
 from speaker.dataplane.reports.members import MemberReport
 from speaker.dataplane.settings import DataPlaneSettings
 from speaker.ipc.connectivity import LARGE, Connectivity
 from speaker.ipc.messages import HEADER, DesiredState, GroupedVips, Vip, decode_from_controlplane, encode
+from tests.speaker.dataplane.ownership.one_speaker import GossipMembers, start_with_peers
 from tests.speaker.ownership_helpers import (
     VIP,
     apply_state,
@@ -60,26 +60,6 @@ from tests.tools.extended import extended
 
 def peer_names(count):
     return [f"n{number}" for number in range(count)]
-
-
-class GossipMembers(dict):
-    """Stands for gossip's table of members."""
-
-    def add(self, name, state=State.ALIVE, **metadata):
-        meta = member_metadata.encode(MemberMetadata(**{"abilities": int(ABILITIES), **metadata}))
-        # The fields: name, address, port, state, reachable, incarnation, metadata, time of the change.
-        self[name] = Node(name, "192.0.2.1", 7946, state, state is State.ALIVE, 1, meta, 0.0)
-
-
-def start_with_peers(*names):
-    """Return gossip's table with these running speakers, and the `Peers` of speaker a, which has read it."""
-    members = GossipMembers()
-    peers = Peers("a", members.get, stand_in_time=300.0)
-    for name in names:
-        members.add(name, macs=(name.encode().ljust(6),), addresses=(bytes(4),))
-        peers.mark_member_changed(name)
-    peers.refresh(0.0)
-    return members, peers
 
 
 def count_calls(work):
@@ -271,10 +251,45 @@ def test_a_node_that_was_alone_takes_over_a_second_after_the_last_member_has_ret
     speakers = ownership.peers.abilities
     set_reachable(ownership, set(), 1.0, speakers=speakers)
     set_reachable(ownership, set(peer_names(returning)), 5.0, speakers=speakers)
+    set_reachable(ownership, set(peer_names(returning)), 5.5, speakers=speakers)  # no further peer
     ownership.tick(5.9)
     assert not ownership.owns(VIP)
     ownership.tick(6.0)
     assert ownership.owns(VIP)
+
+
+SIDES = {
+    # the number of peers, how many a reaches, does it take over?
+    "the majority of a large cluster": (100, 60, True),
+    "a few of a small cluster": (40, 2, True),
+    "a few of a large cluster": (100, 2, False),
+}
+
+
+@pytest.mark.parametrize(("size", "reached", "takes_over"), SIDES.values(), ids=SIDES)
+def test_a_late_candidate_stays_out_only_if_it_reaches_few_of_a_large_cluster(size, reached, takes_over):
+    """All `WITNESSES` candidates before a fail.  Gossip later removes one of them."""
+    names = peer_names(size)
+    ownership = joined_speaker("a", *names[-WITNESSES:], "a", others=names)
+    speakers = ownership.peers.abilities
+    set_reachable(ownership, names[:reached], 1.0, speakers=speakers)
+    assert ownership.owns(VIP) is ownership.is_witness(VIP) is takes_over
+    decisions = ownership.decision_count
+    set_reachable(ownership, names[:reached], 2.0, speakers=dict.fromkeys(names[:-1], ABILITIES))
+    assert ownership.decision_count == decisions
+
+
+@pytest.mark.parametrize(("size", "is_witness"), [(WITNESSES - 1, True), (WITNESSES, False)])
+def test_a_node_that_is_no_candidate_watches_a_vip_only_in_a_small_cluster(size, is_witness):
+    ownership = joined_speaker("a", "n0", others=peer_names(size))
+    assert (ownership.is_witness(VIP), ownership.is_witness("192.0.2.99")) == (is_witness, True)
+
+
+def test_a_node_that_was_alone_in_a_large_cluster_yields_its_vip_to_the_first_rival():
+    ownership = joined_speaker("a", "a", "n0", others=peer_names(100))
+    set_reachable(ownership, set(), 1.0, speakers=ownership.peers.abilities)
+    ownership.handle_records([(VIP, Record(9, "n0", "n0", was_alone=True))], 2.0, "n0")
+    assert not ownership.owns(VIP)
 
 
 def test_the_last_node_of_a_large_cluster_takes_over_when_gossip_has_forgotten_the_others():

@@ -64,7 +64,6 @@ from tests.speaker.ownership_helpers import (
     desired_state,
     joined_speaker,
     phase_of,
-    receive_record_from,
     record_of,
     set_reachable,
 )
@@ -133,7 +132,9 @@ def test_a_starting_speaker_responds_when_it_has_joined_or_waited_long_enough() 
 def test_the_nodes_that_would_take_over_are_known_before_a_failure() -> None:
     ownership = joined_speaker("c", "a", "b", "c", others=["a", "b", "d"])
     assert ownership.list_successors("a") == {"b"}
-    assert ownership.list_successors("b") == set(), "it has no VIP"
+    ownership.handle_records([(VIP, Record(1, "a", "a"))], 0.5)
+    assert (ownership.has_vips("b"), ownership.list_successors("b")) == (False, set())
+    assert [ownership.pick_vip_per_owner(0, is_ipv6=each) for each in (False, True)] == [{"a": VIP}, {}]
     set_reachable(ownership, {"a", "d"}, 1.0)
     assert ownership.list_successors("a") == {"c"}
 
@@ -173,14 +174,6 @@ def handing_over(abilities: Ability = ABILITIES) -> Ownership:
     ownership = joined_speaker("a", "b", "a")
     assert actions(set_reachable(ownership, {"b"}, 1.0, speakers={"b": abilities})) == HANDS_OVER
     return ownership
-
-
-def test_the_old_owner_responds_until_the_new_owner_confirms() -> None:
-    ownership = handing_over()
-    assert ownership.is_responding
-    effects = receive_record_from(ownership, "b", 1.2)
-    assert effects[:2] == [StopResponding(VIP), ReportEvent("handed_over", VIP, "b answers")]
-    assert actions(until_idle(ownership, 1.2)) == []
 
 
 def test_of_older_speakers_only_the_new_owner_can_confirm_and_only_during_the_handover() -> None:
@@ -227,21 +220,6 @@ def test_one_of_criers_speakers_has_all_the_time_it_needs_to_confirm() -> None:
     assert ownership.tick(now + HANDOVER_TIMEOUT)[:2] == UNCONFIRMED
 
 
-def test_the_old_owner_takes_the_vip_back_if_the_new_owner_disappears() -> None:
-    ownership = handing_over()
-    effects = set_reachable(ownership, set(), 1.1)
-    assert actions(effects) == [StartResponding(VIP, None)]
-    assert AnnounceTakeover(VIP) in effects
-    assert actions(until_idle(ownership, 1.1)) == []
-
-
-def test_a_handover_goes_on_with_another_new_owner() -> None:
-    ownership = joined_speaker("a", "b", "c", "a")
-    set_reachable(ownership, {"b", "c"}, 1.0)
-    assert actions(set_reachable(ownership, {"c"}, 1.5)) == [StopGratuitous(VIP), QuerySuccessor(VIP, "c")]
-    assert actions(receive_record_from(ownership, "c", 1.6)) == [StopResponding(VIP)]
-
-
 def test_a_leaving_speaker_hands_over_and_stops_where_no_node_can_take_over() -> None:
     ownership = joined_speaker("a", "a", "b", others=["b"])
     assert actions(ownership.leave(1.0)) == HANDS_OVER
@@ -250,9 +228,10 @@ def test_a_leaving_speaker_hands_over_and_stops_where_no_node_can_take_over() ->
     alone = joined_speaker("a", "a", "b")
     assert actions(alone.leave(1.0)) == [StopResponding(VIP)]
     assert actions(set_reachable(alone, {"b"}, 1.1)) == []
-    without_gossip = Ownership("a", has_gossip=False)
-    apply_state(without_gossip, desired_state("a", "b"), 0.0)
-    assert actions(without_gossip.leave(1.0)) == [StopResponding(VIP)]
+    for node_stays in (False, True):
+        without_gossip = Ownership("a", has_gossip=False)
+        apply_state(without_gossip, desired_state("a", "b"), 0.0)
+        assert actions(without_gossip.leave(1.0, node_stays=node_stays)) == [StopResponding(VIP)]
 
 
 def test_a_handover_to_a_speaker_of_metallb_ends_when_it_announces_the_vip() -> None:
@@ -302,12 +281,6 @@ def test_a_vip_that_is_removed_is_silent_at_once() -> None:
     assert ownership.vip_state(VIP) is None
     assert ownership.handle_frame(VIP, SPEAKER_B, 1.2) == []
     assert ownership.next_deadline() == float("inf")
-
-
-def test_a_change_of_interfaces_is_passed_on() -> None:
-    ownership = joined_speaker("a")
-    eth1 = [StartResponding(VIP, frozenset({"eth1"}))]
-    assert actions(apply_state(ownership, desired_state("a", interfaces=("eth1",)), 1.0)) == eth1
 
 
 def test_if_services_share_a_vip_the_first_one_with_a_node_decides() -> None:

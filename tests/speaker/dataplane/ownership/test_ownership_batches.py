@@ -9,6 +9,7 @@ say that batches wait, and `tick` handles the next one.
 
 from __future__ import annotations
 
+import pickle
 import random
 
 import pytest
@@ -25,8 +26,9 @@ from speaker.dataplane.ownership.effects import (
 )
 from speaker.dataplane.ownership.handover import HANDOVER_TIMEOUT, OFFER_DELAY
 from speaker.dataplane.ownership.record import Record
+from speaker.dataplane.ownership.retransmits import REMIND_INTERVAL, RETRANSMIT_DELAYS, RecordRetransmitter
 from speaker.dataplane.ownership.state import Idle, Owned
-from speaker.dataplane.ownership.timers import TimerQueue, WorkQueue
+from speaker.dataplane.ownership.timers import TimerQueue, Timers, WorkQueue
 from speaker.ipc.messages import DesiredState, Vip
 from tests.speaker.ownership_helpers import apply_state, joined_speaker, receive_record_from, set_reachable
 from tests.tools.extended import extended
@@ -35,7 +37,7 @@ VIP_COUNT = 0
 """The number of VIPs.  The fixture below sets it for each test."""
 
 
-@pytest.fixture(autouse=True, params=[1000, extended(10_000)])
+@pytest.fixture(autouse=True, params=[400, extended(10_000)])
 def _with_many_vips(request, monkeypatch):
     monkeypatch.setitem(globals(), "VIP_COUNT", request.param)
 
@@ -97,8 +99,9 @@ def test_a_takeover_does_not_wait_for_the_vips_that_the_node_has_already() -> No
 def test_many_new_vips_are_applied_in_batches() -> None:
     ownership = Ownership("a", has_gossip=False)
     assert count_of(StartResponding, apply_state(ownership, many_vips("a"), 0.0)) == BATCH_SIZE
-    assert ownership.has_queued_work
-    assert count_of(StartResponding, run_due_work(ownership, 0.0)) == VIP_COUNT - BATCH_SIZE
+    last = address(VIP_COUNT - 1)
+    assert ownership.handle_query([last], "b", 0.0, wants_to_start=True)[0] == [last], "a query does not wait"
+    assert count_of(StartResponding, run_due_work(ownership, 0.0)) == VIP_COUNT - BATCH_SIZE - 1
     assert not ownership.has_pending_changes
     assert apply_state(ownership, many_vips("a", generation=2), 1.0) == [], "the same again"
     assert not ownership.has_queued_work
@@ -126,18 +129,20 @@ def test_many_unconfirmed_handovers_end_in_batches() -> None:
     assert not ownership.is_responding
 
 
-def test_an_offer_ends_with_a_new_record_whose_turn_has_not_come_yet() -> None:
-    """Otherwise two speakers would respond."""
+@pytest.mark.parametrize("event", ["a new record", "the speaker stops"])
+def test_an_offer_ends_with_an_event_whose_decision_is_still_queued(event: str) -> None:
+    """Otherwise two speakers would respond, or one that is about to exit."""
     ownership = joined_speaker("b", "b", "a", others="a")
     addresses = [address(number) for number in range(3 * BATCH_SIZE)]
     ownership.handle_records([(each, Record(5, "a", "a")) for each in addresses], 0.0)
     apply_state(ownership, many_vips("b", "a", generation=2, count=len(addresses)), 0.0)
     run_due_work(ownership, 0.0)
     ownership.handle_query(addresses[-1:], "a", 1.0, wants_to_start=False)
-    ownership.handle_records([(each, Record(6, "a", "a")) for each in addresses], 1.001, "a")
-    assert not [
-        effect for effect in run_due_work(ownership, 1.0 + OFFER_DELAY) if isinstance(effect, StartResponding)
-    ]
+    if event == "a new record":
+        ownership.handle_records([(each, Record(6, "a", "a")) for each in addresses], 1.001, "a")
+    else:
+        ownership.leave(1.001)
+    assert count_of(StartResponding, run_due_work(ownership, 1.0 + OFFER_DELAY)) == 0
 
 
 def test_a_record_that_comes_before_the_decision_ends_the_handover_at_once() -> None:
@@ -225,3 +230,27 @@ def test_a_work_queue_keeps_the_newest_value_and_the_order(steps: list[tuple[str
     assert dict(queue.take(99)) == model
     queue.put_all("xy", 1)
     assert [key for key, _ in queue.take(99)] == ["x", "y"]
+
+
+def test_timers_queues_and_retransmissions_keep_nothing_of_a_removed_vip() -> None:
+    timers, queue, retransmitter = structures = Timers([int]), WorkQueue(), RecordRetransmitter()
+    timers.set("removed", 1.0, reason=0)
+    list(timers.pop_due(1.0, limit=1))
+    queue.put("removed", 0)
+    queue.pop("removed")
+    list(queue.take(1))
+    retransmitter.broadcast("removed", 0.0, effects=[])
+    retransmitter.set_peer_to_remind("removed", "b", 0.0)
+    retransmitter.stop("removed")
+    retransmitter.timers.next_deadline()
+    assert b"removed" not in pickle.dumps(structures)
+
+
+def test_decisions_delay_neither_a_reminder_nor_the_repetition_of_a_broadcast() -> None:
+    retransmitter = RecordRetransmitter()
+    for now in (0.0, REMIND_INTERVAL / 2):
+        retransmitter.set_peer_to_remind("vip", "b", now)
+    assert retransmitter.timers.next_deadline() == REMIND_INTERVAL
+    retransmitter.broadcast("vip", 1.0, effects=[])
+    retransmitter.set_peer_to_remind("vip", "c", 1.0)
+    assert retransmitter.timers.next_deadline() == 1.0 + RETRANSMIT_DELAYS[0]

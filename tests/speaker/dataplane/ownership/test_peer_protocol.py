@@ -4,11 +4,13 @@
 responder).  Speakers of the `OLDER_RELEASE` keep no records, and confirm a handover by an `OwnershipReply`.
 An `OwnershipQuery` (number, sender, VIPs) asks for which of the VIPs the receiver responds.  `set_reachable`
 sets the peers, and `apply_state` the candidates, of which the first should own the VIP.  `bytes(4)` is an
-unknown VIP.
+unknown VIP.  A *push/pull* is gossip's exchange of the full state.  Node d is *away* if it replies to ARP
+while its speaker is down.
 """
 
 from __future__ import annotations
 
+import pickle
 import random
 
 import pytest
@@ -16,8 +18,9 @@ import pytest
 from crier.net.packets import ip_to_bytes
 from memberlist import UserMessage
 from speaker.dataplane.ownership.context import RETURN_DELAY
-from speaker.dataplane.ownership.effects import CheckVipReplies, RepeatGratuitous, SendGossip
+from speaker.dataplane.ownership.effects import CheckVipReplies, RepeatGratuitous, SendGossip, SendRecord
 from speaker.dataplane.ownership.messages import (
+    AwayNodeUnreachable,
     OwnershipQuery,
     OwnershipReply,
     Records,
@@ -25,9 +28,10 @@ from speaker.dataplane.ownership.messages import (
     decode,
     encode,
 )
-from speaker.dataplane.ownership.peer_protocol import REPLY_TIMEOUT, PeerProtocol
-from speaker.dataplane.ownership.record import VERSION_LIMIT_BASE, Record, group_records
-from speaker.dataplane.peers.view import Peers
+from speaker.dataplane.ownership.peer_protocol import MAX_PUSH_PULL_VIPS, REPLY_TIMEOUT, PeerProtocol
+from speaker.dataplane.ownership.record import NO_RECORD, VERSION_LIMIT_BASE, Record, group_records
+from speaker.dataplane.peers.metadata import AwayNode
+from tests.speaker.dataplane.ownership.one_speaker import start_with_peers
 from tests.speaker.ownership_helpers import (
     OLDER_RELEASE,
     VIP,
@@ -43,9 +47,8 @@ PACKED = ip_to_bytes(VIP)
 class Speaker:
     def __init__(self, ownership):
         self.ownership = ownership
-        self.peer_protocol = PeerProtocol(
-            ownership, Peers(ownership.me, lambda _: None, 0.0), random.Random(1)
-        )
+        _, self.peers = start_with_peers("b")
+        self.peer_protocol = PeerProtocol(ownership, self.peers, random.Random(1))
         self.peer_protocol.vip_text_by_bytes = {PACKED: VIP}
 
     def receive(self, message, now=1.0, unix_time=0.0):
@@ -80,12 +83,31 @@ def test_a_speaker_that_starts_gives_no_reply():
     """The query arrives at 0.1, just after the speaker has joined at 0."""
     a = Speaker(joined_speaker("a", now=1.0))
     assert a.receive(OwnershipQuery(7, "b", (PACKED,), wants_to_start=True), 0.1) == []
+    offer = OwnershipQuery(8, "b", (), wants_to_start=False)
+    assert a.messages_for(a.receive(offer, 0.1)) == [OwnershipReply(8, ())], "a peer that stops cannot wait"
 
 
 def test_a_confirmation_ends_the_handover():
     a, query = handing_over()
+    assert a.messages_for(a.ownership.tick(1.1), 1.1), "the query is repeated before the reply arrives"
     a.receive(OwnershipReply(query.number, (PACKED,)), 1.1)
     assert not a.ownership.is_responding
+
+
+def test_a_denial_lets_the_speaker_start_at_once():
+    a = Speaker(joined_speaker("a", "b", "a", others="b", abilities=OLDER_RELEASE))
+    (query,) = a.messages_for(apply_state(a.ownership, desired_state("a", "b"), 1.0))
+    a.receive(OwnershipReply(query.number, ()))
+    assert a.ownership.is_responding
+
+
+def test_unanswered_queries_do_not_pile_up():
+    a, _ = handing_over()
+    a.peers.find_interface, sizes = {}.get, []  # its default cannot be pickled
+    for now in (10.0, 20.0, 30.0):
+        assert a.messages_for(a.ownership.tick(now), now)
+        sizes.append(len(pickle.dumps(a.peer_protocol)))
+    assert sizes[-1] == sizes[-2]
 
 
 @pytest.mark.parametrize("fault", ["late", "not asked", "repeated", "other VIP"])
@@ -118,16 +140,71 @@ def test_each_version_that_is_accepted_can_be_exceeded_a_moment_later():
     assert receive_record(VERSION_LIMIT_BASE + 1001, "b", 1.01) == "b"
 
 
-@pytest.mark.parametrize(
-    # What b sends after its return: nothing; a's record, to show that it has yielded; or its own
-    # older record.
-    ("received", "announces"),
-    [(None, False), (Record(1, "a", "a"), True), (Record(0, "b", "b"), True)],
-)
-def test_a_vip_is_announced_again_only_if_a_returning_speaker_has_responded_for_it(received, announces):
+AFTER_RETURN = {
+    # the record that b sends, the seconds since its return, does a announce the VIP again?
+    "nothing": (None, 0.0, False),
+    "a's record, to show that it has yielded": (Record(1, "a", "a"), 0.0, True),
+    "its own older record": (Record(0, "b", "b"), 0.0, True),
+    "the same much later": (Record(0, "b", "b"), 4.0, False),
+    "the record of a third speaker": (Record(0, "c", "c"), 0.0, False),
+}
+
+
+@pytest.mark.parametrize(("received", "delay", "announces"), AFTER_RETURN.values(), ids=AFTER_RETURN)
+def test_a_vip_is_announced_again_only_if_a_returning_speaker_has_responded(received, delay, announces):
     a = Speaker(joined_speaker("a", "a", "b"))
     a.ownership.tick(1.0), a.ownership.tick(2.0)
     set_reachable(a.ownership, {"b"}, 5.0)
     if received is not None:
-        a.receive(Records("b", group_records({PACKED: received})), 5.0)
-    assert (RepeatGratuitous(VIP, None) in a.ownership.tick(5.0 + RETURN_DELAY)) is announces
+        for now in (5.0, 5.0 + RETURN_DELAY / 2):  # a repetition does not delay the announcement
+            a.receive(Records("b", group_records({PACKED: received})), now + delay)
+    assert (RepeatGratuitous(VIP, None) in a.ownership.tick(5.0 + delay + RETURN_DELAY)) is announces
+
+
+def test_an_empty_record_counts_as_none_whether_it_comes_before_or_after_its_vip():
+    a = Speaker(joined_speaker("a", "b", others="b"))
+    apply_state(a.ownership, desired_state(), 1.0)
+    for _ in range(2):
+        assert a.receive(Records("b", group_records({PACKED: NO_RECORD}))) == []
+        apply_state(a.ownership, desired_state("b"), 1.0)
+    assert list(a.ownership.records()) == []
+
+
+@pytest.mark.parametrize(
+    ("sender", "responder", "is_released"),
+    [("b", "a", True), ("b", "b", False), ("", "a", False)],
+    ids=["it relies on a", "it responds itself", "no sender"],
+)
+def test_a_speaker_releases_an_unknown_vip_only_if_the_sender_relies_on_it(sender, responder, is_released):
+    a, record = Speaker(joined_speaker("a")), Record(1, responder, responder)
+    effects = a.receive(Records(sender, group_records({ip_to_bytes("192.0.2.99"): record})))
+    assert effects == ([SendRecord("192.0.2.99", "b")] if is_released else [])
+    assert a.ownership.record("192.0.2.99") == (record.next_without_owner() if is_released else record)
+
+
+@pytest.mark.parametrize(
+    ("vips", "join", "has_records"),
+    [(1, False, True), (MAX_PUSH_PULL_VIPS + 1, False, False), (MAX_PUSH_PULL_VIPS + 1, True, True)],
+    ids=["few VIPs", "many VIPs", "a join"],
+)
+def test_a_periodic_push_pull_carries_the_records_only_if_there_are_few(vips, join, has_records):
+    a, c = Speaker(joined_speaker("a")), Speaker(joined_speaker("c", "b", others="b"))
+    a.peer_protocol.vip_text_by_bytes = {number.to_bytes(4): "" for number in range(vips)}
+    list(c.peer_protocol.merge_state(a.peer_protocol.get_state(join=join), lambda: 1.0, unix_time=0.0))
+    assert c.ownership.record(VIP) == (a.ownership.record(VIP) if has_records else NO_RECORD)
+
+
+@pytest.mark.parametrize("finder", ["a", "b"])
+def test_a_node_that_a_peer_reports_as_away_fails_when_any_speaker_finds_its_vips_unreachable(finder):
+    a = Speaker(joined_speaker("a"))
+    assert a.peer_protocol.fail_away_node("d") == []
+    a.receive(Records("b", (), (AwayNode("d", address=bytes(4), mac=bytes(6)),)))
+    while (now := a.peers.away_nodes.next_deadline()) < 1.1:
+        for target in a.peers.tick(now):
+            a.peers.away_nodes.handle_arp_reply(target, "eth0")
+    assert a.peers.refresh(now).away == {"d"}
+    if finder == "a":
+        assert a.messages_for(a.peer_protocol.fail_away_node("d")) == [AwayNodeUnreachable("d")]
+    else:
+        a.receive(AwayNodeUnreachable("d"))
+    assert a.peers.refresh(now).away == set()

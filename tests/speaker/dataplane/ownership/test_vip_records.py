@@ -20,12 +20,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from speaker.dataplane.ownership.all_vips import RECORD_SYNC_TIME, Ownership
+from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.decision import TURN_TIMEOUT
 from speaker.dataplane.ownership.effects import (
     QueryPredecessor,
     QuerySuccessor,
-    RepeatGratuitous,
     SendRecord,
     StartResponding,
     StopGratuitous,
@@ -34,7 +33,6 @@ from speaker.dataplane.ownership.effects import (
 from speaker.dataplane.ownership.handover import HANDOVER_TIMEOUT, OFFER_DELAY
 from speaker.dataplane.ownership.inputs import CONFLICT_INTERVAL
 from speaker.dataplane.ownership.messages import Records, decode, encode
-from speaker.dataplane.ownership.partitions import CONVERGENCE_TIME
 from speaker.dataplane.ownership.record import (
     NO_RECORD,
     UNKNOWN_VIP_TTL,
@@ -164,26 +162,11 @@ def test_a_speaker_that_stood_still_takes_no_vip_that_it_should_have_taken_befor
     assert phase_of(ownership) is Idle
 
 
-def test_a_vip_moves_to_the_node_that_the_api_names_as_soon_as_this_node_works() -> None:
-    ownership = joined_speaker("a", "a", "b", "c", others={"b"}, tiers=(3,))
-    assert actions(apply_state(ownership, desired_state("c", "b", "a", tiers=(3,), generation=2), 1.0)) == []
-    assert QuerySuccessor(VIP, "c") in set_reachable(ownership, {"b", "c"}, 2.0)
-
-
 def test_a_vip_moves_to_a_better_tier_and_without_tiers_to_the_first_candidate() -> None:
     for tiers, moves in (((1, 2), True), ((), True), ((3,), False)):
         ownership = follower("b", "a", "b", "c", tiers=tiers)
         set_reachable(ownership, {"c"}, 1.0)
         assert (QuerySuccessor(VIP, "a") in set_reachable(ownership, {"a", "c"}, 2.0)) is moves
-
-
-def test_a_speaker_that_restarts_goes_on_where_it_was() -> None:
-    ownership = Ownership("b", has_gossip=True)
-    apply_state(ownership, desired_state(*"abc", tiers=(3,)), 0.0)
-    ownership.handle_gossip_start(0.0)
-    set_reachable(ownership, {"a", "c"}, 0.1)
-    ownership.handle_records([(VIP, Record(6, "b", "b"))], 0.1)
-    assert actions(ownership.handle_first_contact(0.1)) == STARTS
 
 
 def test_a_node_without_an_interface_says_that_nobody_has_the_vip() -> None:
@@ -199,23 +182,6 @@ def test_a_node_without_an_interface_says_that_nobody_has_the_vip() -> None:
 
 
 # ---------------------------------------------------------------------------------------------- stand-ins
-
-
-def test_a_stand_in_responds_with_the_nodes_address_and_hands_back() -> None:
-    ownership = follower("b", "a", "b", "c")
-    effects = set_reachable(ownership, {"c"}, 1.0, away={"a": {"eth0"}})
-    assert actions(effects) == [StartResponding(VIP, None, "a")]
-    assert record_of(ownership) == Record(6, "a", "b")
-    effects = set_reachable(ownership, {"a", "c"}, 2.0)
-    assert actions(effects) == [StopGratuitous(VIP), QuerySuccessor(VIP, "a")]
-    assert actions(ownership.handle_records([(VIP, Record(7, "a", "a"))], 2.1, "a")) == [StopResponding(VIP)]
-
-
-def test_a_stand_in_takes_over_when_the_kernel_is_silent() -> None:
-    ownership = follower("b", "a", "b", "c")
-    set_reachable(ownership, {"c"}, 1.0, away={"a": {"eth0"}})
-    assert actions(set_reachable(ownership, {"c"}, 2.0)) == STARTS
-    assert record_of(ownership) == Record(7, "b", "b")
 
 
 def test_a_stand_in_keeps_in_mind_what_the_api_wants() -> None:
@@ -243,17 +209,6 @@ def test_the_highest_record_wins_and_the_sender_of_a_lower_one_gets_it() -> None
     assert actions(ownership.handle_records([(VIP, higher)], 2.0)) == [StopResponding(VIP)]
 
 
-def test_after_a_partition_the_node_of_the_majority_keeps_the_vip() -> None:
-    """The minority has an owner of its own, whose record is newer."""
-    ownership = follower("a", "a", "b", "c", owner="c")
-    ownership.handle_records([(VIP, Record(6, "a", "a"))], 0.0)
-    set_reachable(ownership, {"b"}, 1.0, speakers=dict.fromkeys(OTHERS, ABILITIES))
-    set_reachable(ownership, {"b", "c"}, 9.0)
-    effects = ownership.handle_records([(VIP, Record(7, "c", "c"))], 9.01, "c")
-    assert (actions(effects), record_receivers(effects)) == ([RepeatGratuitous(VIP, None)], [None])
-    assert record_of(ownership) == Record(8, "a", "a")
-
-
 def test_two_nodes_that_both_had_a_majority_insist_only_once() -> None:
     """A third node was first on the side of the one, and then on that of the other."""
     nodes = {name: joined_speaker(name, name, *(OTHERS - {name}), others=OTHERS, tiers=(3,)) for name in "ab"}
@@ -275,15 +230,6 @@ def test_two_nodes_that_both_had_a_majority_insist_only_once() -> None:
     assert sorted(phase_of(node).__name__ for node in nodes.values()) == ["Idle", "Owned"]
 
 
-def test_a_node_that_was_cut_off_stops_although_it_reaches_the_majority_again() -> None:
-    ownership = joined_speaker("c", "c", "a", "b", others=OTHERS, tiers=(3,))
-    set_reachable(ownership, set(), 1.0, speakers=dict.fromkeys(OTHERS, ABILITIES))
-    set_reachable(ownership, {"a", "b"}, 9.0)
-    assert actions(ownership.handle_records([(VIP, Record(9, "a", "a"))], 9.0 + CONVERGENCE_TIME / 2)) == [
-        StopResponding(VIP)
-    ]
-
-
 def test_a_node_that_was_cut_off_stops_for_a_record_that_a_third_speaker_has_told_before() -> None:
     """It meets that one first.  Gossip reports the return of the new owner only a round later."""
     ownership = joined_speaker("c", "c", "a", "b", others=OTHERS, tiers=(3,))
@@ -294,13 +240,6 @@ def test_a_node_that_was_cut_off_stops_for_a_record_that_a_third_speaker_has_tol
     assert actions(ownership.handle_records([(VIP, Record(9, "a", "a"))], 9.001, "a")) == [
         StopResponding(VIP)
     ]
-
-
-def test_a_record_of_a_node_that_has_failed_meanwhile_ends_nothing() -> None:
-    ownership = joined_speaker("a", "a", "b", others=set(), tiers=(2,))
-    assert ownership.handle_records([(VIP, Record(9, "b", "b"))], 1.0) == [], "perhaps gossip is late"
-    assert actions(ownership.tick(1.0 + TURN_TIMEOUT)) == [RepeatGratuitous(VIP, None)]
-    assert record_of(ownership) == Record(10, "a", "a")
 
 
 def test_announcements_of_another_speaker_cause_one_message_a_second() -> None:
@@ -314,16 +253,6 @@ def test_announcements_of_another_speaker_cause_one_message_a_second() -> None:
 
 
 # ---------------------------------------------------------------------------------------------------- starts
-
-
-def test_a_speaker_that_starts_waits_for_records() -> None:
-    ownership = Ownership("a", has_gossip=True)
-    apply_state(ownership, desired_state("a", "b"), 0.0)
-    ownership.handle_gossip_start(0.0)
-    set_reachable(ownership, {"b"}, 0.0)
-    assert ownership.handle_first_contact(0.0) == []
-    assert actions(ownership.tick(RECORD_SYNC_TIME - 0.01)) == []
-    assert actions(ownership.tick(RECORD_SYNC_TIME)) == STARTS
 
 
 def test_a_record_can_come_before_its_vip() -> None:
@@ -411,16 +340,6 @@ def starting(**speakers: Ability) -> Ownership:
     return ownership
 
 
-def test_a_speaker_that_starts_asks_those_that_keep_no_records() -> None:
-    ownership = starting(a=OLDER_RELEASE, c=OLDER_RELEASE)
-    assert actions(ownership.handle_first_contact(0.0)) == [
-        QueryPredecessor(VIP, "a"),
-        QueryPredecessor(VIP, "c"),
-    ]
-    assert ownership.handle_reply([VIP], "a", 0.1, responds=False) == []
-    assert actions(ownership.handle_reply([VIP], "c", 0.1, responds=False)) == STARTS
-
-
 def test_a_new_speaker_leaves_the_vip_to_an_older_one_until_that_hands_it_over() -> None:
     ownership = starting(a=OLDER_RELEASE, c=OLDER_RELEASE)
     ownership.handle_first_contact(0.0)
@@ -465,15 +384,6 @@ def test_if_an_older_speaker_responds_too_the_first_by_name_remains() -> None:
         assert ownership.handle_query([VIP], other, 2.0, wants_to_start=True) == ([VIP], [])
         effects = actions(ownership.handle_reply([VIP], other, 2.1, responds=True))
         assert effects == ([StopResponding(VIP)] if name == "b" else [])
-
-
-def test_if_each_of_two_nodes_wants_to_hand_over_to_the_other_one_of_them_stops() -> None:
-    confirmed = {}
-    for name, other in ("ab", "ba"):
-        ownership = joined_speaker(name, others={other})
-        apply_state(ownership, desired_state(other, name), 1.0)
-        confirmed[name], _ = ownership.handle_query([VIP], other, 1.1, wants_to_start=False)
-    assert confirmed == {"a": [VIP], "b": []}
 
 
 # --------------------------------------------------------------------------------------------- the format

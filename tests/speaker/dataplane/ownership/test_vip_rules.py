@@ -22,10 +22,13 @@ from math import inf
 import pytest
 
 from speaker.dataplane.l2.subnets import Subnets, parse_subnets
+from speaker.dataplane.ownership import conflicts
+from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.decision import TURN_TIMEOUT
 from speaker.dataplane.ownership.effects import (
     AnnounceTakeover,
     RepeatGratuitous,
+    SendProbe,
     SendRecord,
     StartResponding,
 )
@@ -44,7 +47,16 @@ from tests.speaker.dataplane.ownership.one_speaker import (
     stand_in,
     vip_entry,
 )
-from tests.speaker.ownership_helpers import OTHER_HOST, VIP, actions, record_receivers
+from tests.speaker.ownership_helpers import (
+    MAC,
+    OTHER_HOST,
+    SPEAKER_B,
+    UNKNOWN_SENDER,
+    VIP,
+    actions,
+    events,
+    record_receivers,
+)
 
 # ----------------------------------------------------------------------------------------------- failures
 
@@ -139,6 +151,47 @@ def test_the_status_follows_each_change_of_the_owner() -> None:
     assert first < second < third < node.ownership.decision_count
 
 
+def test_each_change_of_a_vip_reaches_the_report_to_the_control_plane() -> None:
+    node = settled_speaker("a")
+    for change, reported in (
+        (lambda: node.set_candidates("abc"), []),
+        (lambda: node.receive_arp(OTHER_HOST), []),
+        (lambda: node.ownership.apply_changes({VIP: ()}, node.now), [("withdrew", "")]),
+    ):
+        node.ownership.unreported_vips.clear()
+        assert (events(change()), node.ownership.unreported_vips) == (reported, {VIP})
+
+
+def test_events_that_do_not_concern_a_vip_cause_no_decision_about_it() -> None:
+    owner, follower = settled_speaker("a"), settled_speaker("b")
+    before = owner.ownership.decision_count, follower.ownership.decision_count
+    owner.speakers = dict.fromkeys("abc", ABILITIES)
+    owner.set_reachable("abcd")
+    owner.ownership.update_subnets(Subnets(), owner.now)
+    follower.set_reachable("abc")
+    assert (owner.ownership.decision_count, follower.ownership.decision_count) == before
+
+
+@pytest.mark.parametrize(
+    "waits_for_bpf", [False, True], ids=["a peer fails", "a peer returns during the BPF wait"]
+)
+def test_a_starting_speaker_goes_on_waiting_after_other_changes_of_the_members(waits_for_bpf) -> None:
+    node = Node("a", joined=False)
+    node.set_reachable("abc")
+    if waits_for_bpf:
+        node.ownership.wait_for_bpf_program(node.now)
+        node.set_reachable("abcd")
+    node.wait(1)
+    assert not node.ownership.may_respond
+
+
+def test_a_starting_speaker_reports_an_owner_that_works_without_a_responder() -> None:
+    node = Node("b", joined=False)
+    node.receive_record("a", "")
+    node.set_candidates("abcd")
+    assert node.vip.owner == "a"
+
+
 def test_the_event_names_the_change_that_caused_a_takeover() -> None:
     node = settled_speaker("b")
     node.set_reachable("abcd", unable={"d": {0}})
@@ -190,14 +243,47 @@ def test_nothing_makes_a_speaker_respond_for_the_address_of_another_host(probing
     assert node.wait(1) == []
 
 
+def test_a_new_address_gets_probes_also_in_a_later_part_of_a_desired_state() -> None:
+    node = Node("a", probe_time=0.6)
+    node.ownership.apply_changes({}, node.now, more=True)
+    assert node.set_candidates("abcd") == [SendProbe(VIP, None)]
+
+
+def test_an_address_gets_no_probes_if_they_are_disabled_or_too_many_are_known(monkeypatch) -> None:
+    assert actions(Node("a").set_candidates("abcd", untried=True)) == [STARTS]
+    monkeypatch.setattr(conflicts, "MAX_KNOWN", 0)
+    assert actions(Node("a", probe_time=0.6).set_candidates("abcd")) == [STARTS]
+
+
+def test_without_gossip_an_unknown_sender_that_replies_to_a_probe_is_reported_once() -> None:
+    node = Node("a")
+    node.ownership = Ownership("a", has_gossip=False, probe_time=0.6)
+    node.ownership.apply_changes({}, node.now)
+    node.set_candidates("a")
+    assert events(node.receive_arp(UNKNOWN_SENDER)) == [("conflict", MAC), ("took_over", "")]
+    assert node.wait(1) == []
+
+
+def test_neither_a_speakers_frame_hides_a_conflict_nor_does_a_probe_count_as_one() -> None:
+    node = settled_speaker("a")
+    node.receive_arp(OTHER_HOST, probing=True)
+    assert node.vip.claimed_by == ""
+    node.receive_arp(SPEAKER_B)
+    node.receive_arp(OTHER_HOST)
+    assert events(node.wait(1)) == [("conflict", MAC)]
+
+
 def test_services_that_share_a_vip_combine_their_rules_for_interfaces() -> None:
     (lan,) = parse_subnets(("10.0.0.0/24",))
     node = Node("a")
     node.ownership.update_subnets(Subnets({lan: ("eth1",)}, links=frozenset({"eth0", "eth1"})), node.now)
-    entries = (vip_entry("ab"), vip_entry("ac", in_subnet=True, subnets=("10.0.0.0/24",), network_id=7))
+    in_subnet = vip_entry("ac", in_subnet=True, subnets=("10.0.0.0/24",), network_id=7)
+    entries = vip_entry("ab", interfaces=("eth0",)), in_subnet, vip_entry("ad", interfaces=("eth0",))
     effects = node.ownership.apply_changes({VIP: entries}, node.now)
     assert actions(effects) == [StartResponding(VIP, frozenset({"eth1"}))]
     assert node.set_reachable("abcd", unable={"a": {7}}) == [], "an interface works for the first Service"
+    moved = Subnets({lan: ("eth0",)}, links=frozenset({"eth0", "eth1"}))
+    assert node.ownership.update_subnets(moved, node.now) == [StartResponding(VIP, frozenset({"eth0"}))]
 
 
 # ----------------------------------------------------------------------------------------------- election

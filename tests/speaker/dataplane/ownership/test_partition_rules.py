@@ -1,0 +1,148 @@
+"""Tests how one speaker judges a partition: the size of its side, and whether the LAN still reaches it.
+
+A `Node` is one of the speakers a to d; strings have a letter for each node.  `settled_speaker(me)` knows that
+a owns the VIP.  `set_reachable` names the running speakers, and `away` the nodes that reply only to ARP, on
+eth0.  A *rival* is a second owner, whose record is higher.  The loser `STOPS`, and the winner `INSISTS`.
+`frames` are readings of the node's counter of received frames.  A *provisional* takeover is undone when the
+former owner returns.
+"""
+
+from __future__ import annotations
+
+import pytest
+
+from speaker.dataplane.ownership import partitions
+from speaker.dataplane.ownership.effects import RepeatGratuitous
+from speaker.dataplane.ownership.partitions import NodeHistory
+from speaker.dataplane.ownership.provisional import ProvisionalTakeovers
+from speaker.dataplane.ownership.timers import NEVER
+from speaker.dataplane.peers.metadata import ABILITIES
+from speaker.ipc.connectivity import Connectivity
+from tests.speaker.dataplane.ownership.one_speaker import STOPS, Node, settled_speaker
+from tests.speaker.ownership_helpers import VIP, actions, set_reachable
+
+INSISTS = RepeatGratuitous(VIP, None)
+
+
+def read_frames(node: Node, *frames: int) -> None:
+    for count in frames:
+        node.ownership.handle_frame_count(count, node.now)
+        node.wait(1)
+
+
+SPLITS = {
+    # all speakers, those that a reaches, a's readings of the counter, what a does about the rival b
+    "of two halves, the former owner wins": ("abcd", "ac", (), INSISTS),
+    "of two lone nodes, it wins if frames arrived": ("ab", "a", (1, 2), INSISTS),
+    "it loses if none arrived": ("ab", "a", (1, 1), STOPS),
+    "frames do not help against several nodes": ("abcd", "a", (1, 2), STOPS),
+}
+
+
+@pytest.mark.parametrize(("speakers", "side", "frames", "result"), SPLITS.values(), ids=SPLITS)
+def test_without_a_majority_the_side_with_the_clients_keeps_the_vip(speakers, side, frames, result) -> None:
+    node = settled_speaker("a")
+    node.speakers = dict.fromkeys(speakers, ABILITIES)
+    node.set_reachable(side)
+    assert node.record.was_alone is (side == "a" and len(speakers) > 2)
+    read_frames(node, *frames)
+    node.set_reachable(speakers)
+    assert actions(node.receive_record("b", "b", sender="b")) == [result]
+
+
+@pytest.mark.parametrize(("rival", "result"), [("b", STOPS), ("c", INSISTS)], ids=["successor", "other node"])
+def test_the_winner_of_a_partition_yields_only_to_the_successor_that_it_has_asked(rival, result) -> None:
+    node = settled_speaker("a")
+    node.set_reachable("abcd".replace(rival, ""))
+    node.set_reachable("abcd")
+    node.set_candidates("bacd")
+    assert actions(node.receive_record(rival, rival, sender=rival))[0] == result
+
+
+@pytest.mark.parametrize(
+    ("interface", "result"), [("eth1", INSISTS), ("eth2", STOPS)], ids=["LAN", "other LAN"]
+)
+def test_away_nodes_count_for_a_side_only_while_they_reply_on_the_vips_lan(interface, result) -> None:
+    node = settled_speaker("a")
+    node.set_candidates("abcd", interfaces=("eth1",))
+    node.set_reachable("a", away="bd")
+    set_reachable(
+        node.ownership, {"a"}, node.now, away={name: {interface} for name in "bd"}, speakers=node.speakers
+    )
+    node.wait(2)
+    assert actions(node.receive_record("c", "c", sender="c")) == [result]
+
+
+def test_a_majority_on_another_lan_does_not_make_a_takeover_final() -> None:
+    node = settled_speaker("b")
+    node.set_candidates("abcd", interfaces=("eth1",))
+    node.set_reachable("b", away="cd")
+    read_frames(node, 1, 2)
+    assert node.ownership.frame_count_due_at < NEVER
+
+
+def test_a_speaker_says_that_it_was_alone_from_its_takeover_until_after_its_peers_return() -> None:
+    node = settled_speaker("b")
+    node.set_reachable("b")
+    first = node.record
+    node.set_reachable("abcd")
+    node.set_candidates("cbad")
+    node.set_candidates("bacd")  # the handover is cancelled, which writes a record
+    assert (first.was_alone, node.record.was_alone, node.record > first) == (True, True, True)
+
+
+def test_only_the_loss_of_a_peer_makes_a_lone_speaker_watch_the_frames_again() -> None:
+    node = settled_speaker("a")
+    node.set_reachable("a", away="b")
+    read_frames(node, 1, 2)
+    node.set_reachable("a", away="b", unable={"a": {7}})
+    assert node.ownership.frame_count_due_at == NEVER
+    node.set_reachable("a")
+    assert node.ownership.frame_count_due_at == node.now
+
+
+READINGS = {
+    # the counter at each reading, has this node a majority?, is the takeover provisional after each reading?
+    "frames arrive": ((1, 2), True, [False, False]),
+    "silence, then a wait after the first frame": ((1, 1, 1, 2, 2), True, [False, True, True, True, False]),
+    "frames arrive, but perhaps only from a minority": ((1, 2, 3), False, [True, True, False]),
+}
+
+
+@pytest.mark.parametrize(("frames", "has_majority", "expected"), READINGS.values(), ids=READINGS)
+def test_a_takeover_is_provisional_while_this_node_may_be_cut_off(frames, has_majority, expected) -> None:
+    takeovers = ProvisionalTakeovers()
+    for address, earlier in (("192.0.2.1", "192.0.2.2"), ("192.0.2.2", "192.0.2.1")):
+        takeovers.add(address, now=0.0)
+        for count, is_provisional in zip(frames, expected, strict=True):
+            takeovers.handle_frame_count(count, takeovers.due_at, has_majority=has_majority)
+            assert (address in takeovers, earlier in takeovers) == (is_provisional, False)
+        assert takeovers.due_at == NEVER
+
+
+def test_a_takeover_during_the_wait_for_an_earlier_one_needs_new_frames() -> None:
+    takeovers = ProvisionalTakeovers()
+    for frames in ((1, 1, 2), (2, 2)):
+        takeovers.add(VIP, now=0.0)
+        for count in frames:
+            takeovers.handle_frame_count(count, takeovers.due_at, has_majority=True)
+    assert VIP in takeovers
+
+
+@pytest.mark.parametrize(("returns", "known"), [(False, 2), (True, 3)], ids=["stays dead", "returns"])
+def test_a_node_that_was_lost_before_the_partition_counts_only_if_it_returns(returns, known) -> None:
+    history = NodeHistory("a")
+    for name, lost_at in (("c", 10.0), ("b", 60.0)):
+        history.note(name, 0.0, speaker_runs=True, interfaces=())
+        history.note(name, lost_at, speaker_runs=False, interfaces=())
+    history.note("c", 70.0, speaker_runs=returns, interfaces=())
+    for rival in ("b", None):
+        assert history.count_side("abc", rival, interfaces=None, now=70.0) == Connectivity(1, known)
+
+
+def test_the_history_forgets_the_oldest_node_when_it_is_full(monkeypatch) -> None:
+    monkeypatch.setattr(partitions, "MAX_NODES", 2)
+    history = NodeHistory("a")
+    for name in "bcd":
+        history.note(name, 1.0, speaker_runs=True, interfaces=())
+    assert [history.find_gap(name, interfaces=None).ended for name in "bcd"] == [NEVER, 1.0, 1.0]
