@@ -498,7 +498,7 @@ class Controller:
             [feature.pool_inputs for feature in self._features],
         )
         # To save memory, the watches keep only the labels that selectors use.  If a pool selects by a new
-        # label, `need` is False until the watches have read it, and the new pools must wait.
+        # label, `keep_keys` is False until the watches have read it, and the new pools must wait.
         if seen == self._pools_seen or not self._labels.keep_keys(_selected_keys(objects)):
             return False
         self._pools_seen = seen

@@ -9,7 +9,8 @@ cordoned node.  A cordon causes only such moves.
 
 An election has a `decision` for each Service, with the nodes that may own its VIPs.  Its `network_id`
 identifies the interfaces on which they are announced, such as one VLAN.  Its `view` has the API objects on
-which it is based.  `speakers.judge` says whether a node can serve (`verdict`), and if not, why (`value`).
+which it is based.  `speakers.check_serving` says whether a node can serve (`can_serve`), and if not, why
+(`value`).
 """
 
 from __future__ import annotations
@@ -272,7 +273,7 @@ def _stops_serving(
 
     `network_id` is None for BGP, where the node's LAN interfaces do not matter.
     """
-    # The `verdict` is True if a node can serve, False if it cannot, and None if that is not known yet.
+    # The `can_serve` is True if a node can serve, False if it cannot, and None if that is not known yet.
     get_state = election.speakers.check_serving
     may_work = any(get_state(name, network_id).can_serve is not False for name in before)
     return may_work and not any(get_state(name, network_id).can_serve for name in after)

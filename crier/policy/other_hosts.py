@@ -99,7 +99,7 @@ def without_api_server_vips(
 
     Some clusters reach their API server through such a Service, which must then still be announced.
     """
-    # Only an API server has `ports`.  It `is_behind` a Service that has one of them.
+    # Only an API server has `ports`.  It `is_api_server_on` a Service that has one of them.
     servers = {each: user for each, user in users.items() if isinstance(user, OtherHost) and user.ports}
     if not servers:
         return users

@@ -111,7 +111,6 @@ class DynamicPools(Feature):
         if view is None or view.configuration is None or node is None or own is None:
             return
         pools: dict[str, PoolOnLan] = {}
-        # `attached`: the L2Advertisements that select each pool.
         for name, pool in view.configuration.pools.pools.items():
             if pool.is_dynamic and (link := find_lan_link(view.configuration.ads_by_pool[name], node, own)):
                 pools[name] = PoolOnLan(pool, link)

@@ -212,7 +212,7 @@ class Egress(Feature):
             return
         planner.claims.update(leases.objects.values())
         self._has_claims = True
-        # The watch stores only the pod labels that selectors use.  `need` is False until it has these.
+        # The watch stores only the pod labels that selectors use.  `keep_keys` is False until it has these.
         has_pods = self._labels.keep_keys(sources.list_labels()) and self._pods.synced
         is_ready = has_pods and self._dataplane.addresses is not None
         if is_ready and (self._pods.take_changes() or sources is not planner.sources):

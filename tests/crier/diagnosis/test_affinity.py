@@ -2,7 +2,7 @@
 
 Affinity holds only on one node, so it depends on the router sending a client to the same node each time.
 `cluster()` is a healthy cluster with the Service default/web.  A `Survey` is the input of all checks; its
-`bgp_nodes` announce a VIP.  A finding's `names("Service")` are the Services that it is about.
+`bgp_nodes` announce a VIP.  A finding's `subject_names("Service")` are the Services that it is about.
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ says whether any port replies, and `mac` is from the neighbor table.  `cloned_no
 iris2 and iris3 one MAC address on that interface, and this result of their tests of each other.
 `with_packet_loss` drops 20% between the pairs that include all given nodes.  `diagnose` returns all findings.
 `problems(state, check)` keeps the errors and warnings that no other one explains, and `overview` is what
-`crier status` shows.  `names("Node")` lists the nodes that a finding blames.
+`crier status` shows.  `subject_names("Node")` lists the nodes that a finding blames.
 """
 
 from __future__ import annotations

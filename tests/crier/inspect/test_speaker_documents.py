@@ -3,7 +3,7 @@
 `Snapshot` is the speaker's code that writes them, from the data plane's messages and the plan.  `cluster()`
 has the nodes iris1 to iris3 and the Service default/web with `VIP`; `elect` computes its plan.  A speaker
 serves `/status` (`SpeakerDocument`), `/why` (`WhyDocument`, its plan for each Service) and `/host`.
-`dataplane.record` takes a message of its data plane.  A *member* is a node in the gossip.
+`dataplane.store_report` takes a message of its data plane.  A *member* is a node in the gossip.
 """
 
 from __future__ import annotations

@@ -133,7 +133,8 @@ async def test_a_list_of_large_objects_has_small_pages(monkeypatch: pytest.Monke
 
 @on_virtual_clock
 async def test_labels_are_read_when_a_selector_needs_them() -> None:
-    """To save memory, only needed labels are kept.  `need(keys)` returns whether these have been read."""
+    """To save memory, only needed labels are kept.  `keep_keys(keys)` returns whether these have been
+    read."""
     labels = SelectedLabels()
     async with open_watched(mirror=labels.mirror(Namespace.decode_selected, keep_changes=True)) as watched:
         await watched.create("a", team="blue", zone="x")

@@ -1,7 +1,7 @@
 """Tests `HoldDown`: after repeated failures, a result counts as good only when it has lasted for a while.
 
-`fail` and `succeed` report a result with its time in seconds.  The first failure has no wait.  A failure
-after `MAX_HOLD`, one hour, counts as a first one again.
+`record_failure` and `record_success` report a result with its time in seconds.  The first failure has no
+wait.  A failure after `MAX_HOLD`, one hour, counts as a first one again.
 """
 
 from __future__ import annotations

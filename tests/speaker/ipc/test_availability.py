@@ -1,9 +1,10 @@
 """One value says whether a node can serve an address.  It is the same in both processes of a speaker.
 
-`judge(node, 0)` returns it for the network with the ID 0.  `find_owner` takes the view, the candidates, that
-ID, the sizes of the groups of equally good candidates, and the present owner.  `UNHEARD`: the node's ARP
-replies get lost.  `CUT_OFF`: it also gets none.  `UNCONFIRMED`: its kube-proxy starts; this state alone has
-the `can_serve` None instead of True or False.  `prefer_first` asks for a move to the first candidate.
+`check_serving(node, 0)` returns it for the network with the ID 0.  `find_owner` takes the view, the
+candidates, that ID, the sizes of the groups of equally good candidates, and the present owner.  `UNHEARD`:
+the node's ARP replies get lost.  `CUT_OFF`: it also gets none.  `UNCONFIRMED`: its kube-proxy starts; this
+state alone has the `can_serve` None instead of True or False.  `prefer_first` asks for a move to the first
+candidate.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """VIPs in the kernel of a machine without Kubernetes.
 
-The owner of a VIP `accept`s it as an address of `lo` with a short lifetime, and `drop`s it again.
+The owner of a VIP adds it to `lo` as an address with a short lifetime, and removes it again.
 `enable_strict_arp` sets arp_ignore=1 and arp_announce=2, so that only the speaker replies to ARP, and returns
 whether it has changed them.  `lan` makes network namespaces on a bridge, in which the scripts run.
 """

@@ -2,7 +2,7 @@
 
 `lan` makes network namespaces on a bridge, in which the scripts below run.  `forward(interface, vip, old
 owner)` creates an nftables table, which lasts until it is closed.  It forwards the TCP packets whose SYN this
-machine has not seen.  `accept` puts a VIP on `lo`.
+machine has not seen.  `add_to_loopback` puts a VIP on `lo`.
 """
 
 from __future__ import annotations

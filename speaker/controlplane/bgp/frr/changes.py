@@ -337,7 +337,7 @@ def _find_outdated(
 def _lines_in_place(old: Neighbor, new: Neighbor) -> tuple[str, ...]:
     """Return the lines that change a neighbor without a new session; () if that is not possible.
 
-    FRR uses changed timers for the next connection, and a changed BFD profile at once.  `source` is the
+    FRR uses changed timers for the next connection, and a changed BFD profile at once.  `bgp_peer` is the
     BGPPeer from which a neighbor's lines were made.
     """
     added = tuple(line for line in new.lines if line not in old.lines)

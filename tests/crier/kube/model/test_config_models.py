@@ -1,7 +1,7 @@
 """Tests the checks of IPAddressPools and L2Advertisements, and of the addresses and selectors in them.
 
 A `read_...` function returns the valid objects and the errors; `strict` raises ConfigError for these.
-`Allocation` is a pool's serviceAllocation, and `objection` says why it excludes a Service.
+`Allocation` is a pool's serviceAllocation, and `why_not_allowed` says why it excludes a Service.
 `PoolIndex.pool_that_may_allocate` returns the pool that has an address.  `since` is the time of an object's
 last change of spec.
 """

@@ -1,8 +1,8 @@
 """Tests when an interface counts as lost, and when it counts again after its carrier has returned.
 
-`lost(names, now)` is true if none of these interfaces works; None stands for all that lead to a LAN.  A
-`Link` is (index, name, MAC address), and `reach` says whether it leads to a LAN, a tunnel or only pods.  An
-interface that returns counts after `SETTLE_TIME`, 1 s.
+`have_all_failed(names, now)` is true if none of these interfaces works; None stands for all that lead to a
+LAN.  A `Link` is (index, name, MAC address), and `reach` says whether it leads to a LAN, a tunnel or only
+pods.  An interface that returns counts after `SETTLE_TIME`, 1 s.
 """
 
 from __future__ import annotations

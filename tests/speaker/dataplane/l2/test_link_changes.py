@@ -1,9 +1,9 @@
 """Changes of interfaces and addresses that the kernel reports in unusual ways.
 
 `link_seen` builds the netlink message for an interface, by default eth0 with the index 2 and a carrier.
-`link_table` returns a `LinkTable` that has handled such messages; its `qualified` interfaces can announce
-VIPs.  The last tests run scripts in a network namespace.  `AddressSeen` is (interface index, address, flags,
-prefix length, other end), and `AddressGone` the same without flags.
+`link_table` returns a `LinkTable` that has handled such messages; its `list_usable_links` interfaces can
+announce VIPs.  The last tests run scripts in a network namespace.  `AddressSeen` is (interface index,
+address, flags, prefix length, other end), and `AddressGone` the same without flags.
 """
 
 from __future__ import annotations

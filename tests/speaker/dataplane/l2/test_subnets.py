@@ -1,12 +1,13 @@
 """Tests which interfaces respond for a VIP: one in its subnet, if this node has one.
 
-`select(address, allowed, in_subnet=...)` returns their names.  `allowed` is the list of an L2Advertisement;
-there and in the result, None means all.  A list is returned unchanged.  Otherwise the preferred interface of
-the smallest subnet around the VIP responds.  `in_subnet` says that several nodes report such a subnet.  If
-not, it may be private to this node, so the interfaces outside of it respond, too.
+`select_interfaces(address, allowed, in_subnet=...)` returns their names.  `allowed` is the list of an
+L2Advertisement; there and in the result, None means all.  A list is returned unchanged.  Otherwise the
+preferred interface of the smallest subnet around the VIP responds.  `in_subnet` says that several nodes
+report such a subnet.  If not, it may be private to this node, so the interfaces outside of it respond, too.
 
-`works(address, allowed)` says whether the preferred interface works.  Both take `lan`, the subnets that the
-nodes report for the VIP's LAN, best first.  The last test runs a real data plane in a network namespace.
+`has_working_interface(address, allowed)` says whether the preferred interface works.  Both take `lan`, the
+subnets that the nodes report for the VIP's LAN, best first.  The last test runs a real data plane in a
+network namespace.
 """
 
 from __future__ import annotations
@@ -132,7 +133,7 @@ def test_without_a_link_local_address_an_interface_fails_for_ipv6_only() -> None
 def test_the_smallest_subnet_with_the_vip_counts(
     shapes: dict[tuple[int, int], str], data: st.DataObject
 ) -> None:
-    """`select` finds the same interface as a search through all networks."""
+    """`select_interfaces` finds the same interface as a search through all networks."""
     address = data.draw(st.binary(min_size=4, max_size=4) | st.binary(min_size=16, max_size=16))
     near = {
         Subnet.of(data.draw(st.sampled_from((address, bytes(len(address))))), prefix): (name,)

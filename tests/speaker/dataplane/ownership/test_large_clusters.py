@@ -12,9 +12,9 @@ that names its owner.  The helpers for `Ownership`, which decides who responds f
 
 A cluster is large above `LARGE`, 50 nodes.  There only the first `WITNESSES`, 10 candidates, look after a
 VIP, and a node that reaches hardly any peer takes no VIPs.  A `Record` is (version, owner, responder).
-`Peers` reads the members that `notice` has marked at the next `refresh`; its `tick` returns ARP pings to
-their nodes.  A node is `away` if only its speaker is down.  `decision_count` counts the decisions about VIPs,
-and `busy` says that some wait.
+`Peers` reads the members that `mark_member_changed` has marked at the next `refresh`; its `tick` returns ARP
+pings to their nodes.  A node is `away` if only its speaker is down.  `decision_count` counts the decisions
+about VIPs, and `has_queued_work` says that some wait.
 """
 
 from __future__ import annotations

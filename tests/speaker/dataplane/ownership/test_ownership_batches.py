@@ -3,8 +3,8 @@
 `set_reachable` says which peers gossip reaches, and `apply_state` sets the VIPs.  Both take the time last,
 and return effects.  A `Record` is (version, owner, responder).  A VIP goes to the first candidate that runs.
 `speakers={}` makes the peers speakers of MetalLB, which confirm no handover.  `handle_query` delivers an
-*offer*: the owner asks this speaker to take a VIP, which it does after `OFFER_DELAY`.  `busy` and `changing`
-say that batches wait, and `tick` handles the next one.
+*offer*: the owner asks this speaker to take a VIP, which it does after `OFFER_DELAY`.  `has_queued_work` and
+`has_pending_changes` say that batches wait, and `tick` handles the next one.
 """
 
 from __future__ import annotations

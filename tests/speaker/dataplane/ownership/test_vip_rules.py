@@ -11,7 +11,7 @@ takeover is provisional while `frame_count_due_at` is finite.
 `set_reachable` names the running speakers, and `set_candidates` the nodes that may own the VIP, in order.
 After a failure, each candidate has a *turn* of `TURN_TIMEOUT`, 0.5 s.  `STANDS_IN` is proxy ARP for a, and
 `handover_to(x)` asks x to respond.  A node is *fit* if its kube-proxy works and its replies arrive.  An owner
-*insists* against a rival's record by `RepeatGratuitous`.  `leave` is SIGTERM, and `decided` counts the
+*insists* against a rival's record by `RepeatGratuitous`.  `leave` is SIGTERM, and `decision_count` counts the
 decisions.
 """
 

@@ -3,8 +3,8 @@
 `A`, `B` and `C` are the speakers as senders of a reply.  `query(*senders)` runs one round with their replies.
 A fault needs two rounds in a row.  The owner does not hear its own reply, so it expects none.  `VipMonitor`
 takes (own name, seconds in which each VIP is queried once), and a `Query` is (VIP, owner, candidates).
-`state` returns (who replied, fault).  `refutes(vip, mac, since)` says that a later query got a reply, but not
-from `mac`.
+`last_repliers_and_fault` returns (who replied, fault).  `got_replies_only_from_others(vip, mac, since)` says
+that a later query got a reply, but not from `mac`.
 """
 
 from __future__ import annotations

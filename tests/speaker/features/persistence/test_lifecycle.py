@@ -1,10 +1,10 @@
 """Tests when a new BPF program takes over, and when the node may attract packets.  Needs no kernel.
 
-`review` returns messages: `ConnectionRules` tells the data plane whether to wait for the program.  It is
-`ready` to take VIPs, `keeps` connections, and `spreads` new ones with `--balance`.  `BecomeReady` lets BGP
-announce.  A new program only learns flows until its *takeover* from the previous speaker's.  `is_tested`: a
-test frame has reached it.  `reaches_all`: each peer has returned one.  `has_nodes`: its maps list the peers.
-`takes_new`: the node gets its *shares* of new connections.
+`take_due_effects` returns messages: `ConnectionRules` tells the data plane whether to wait for the program.
+It is `ready` to take VIPs, `keeps` connections, and `spreads` new ones with `--balance`.  `BecomeReady` lets
+BGP announce.  A new program only learns flows until its *takeover* from the previous speaker's.  `is_tested`:
+a test frame has reached it.  `reaches_all`: each peer has returned one.  `has_nodes`: its maps list the
+peers.  `takes_new`: the node gets its *shares* of new connections.
 """
 
 from __future__ import annotations

@@ -3,8 +3,8 @@
 `dns` has its pod on node a, which owns the address, and `mail` on b.  So a must forward the packets for
 `mail`.  That needs `--balance` and the BPF program, and cannot work with BGP, which routes all ports alike.
 
-`review` returns (Service, reason) for a problem that has lasted for `REVIEWS_BEFORE_REPORT` calls.  `view`
-builds the cluster from Services, EndpointSlices, nodes and an L2Advertisement, and `plan` its VIPs.
+`find_new_problems` returns (Service, reason) for a problem that has lasted for `REVIEWS_BEFORE_REPORT` calls.
+`view` builds the cluster from Services, EndpointSlices, nodes and an L2Advertisement, and `plan` its VIPs.
 """
 
 from dataclasses import replace

@@ -1,8 +1,9 @@
 """Tests when a node counts as down: gossip has lost its speaker, and a TCP probe gets no reply either.
 
-This is node a.  `update` takes the members of gossip, the names of all Nodes, and the time.  `due(now)`
-returns the probes to start, and `handle_result` takes (probe, result, now, Unix time).  Only a `TIMEOUT` is
-silence, and only if the port has replied before.  `down_since` has the Unix time of each verdict.
+This is node a.  `update` takes the members of gossip, the names of all Nodes, and the time.
+`take_due_probes(now)` returns the probes to start, and `handle_result` takes (probe, result, now, Unix time).
+Only a `TIMEOUT` is silence, and only if the port has replied before.  `down_since` has the Unix time of each
+verdict.
 """
 
 from __future__ import annotations
