@@ -131,7 +131,7 @@ def test_a_starting_speaker_responds_when_it_has_joined_or_waited_long_enough() 
 
 def test_the_nodes_that_would_take_over_are_known_before_a_failure() -> None:
     ownership = joined_speaker("c", "a", "b", "c", others=["a", "b", "d"])
-    assert ownership.list_successors("a") == {"b"}
+    assert [ownership.list_successors(name) for name in "ab"] == [{"b"}, set()]
     ownership.handle_records([(VIP, Record(1, "a", "a"))], 0.5)
     assert (ownership.has_vips("b"), ownership.list_successors("b")) == (False, set())
     assert [ownership.pick_vip_per_owner(0, is_ipv6=each) for each in (False, True)] == [{"a": VIP}, {}]
