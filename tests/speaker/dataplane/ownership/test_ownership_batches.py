@@ -87,6 +87,13 @@ def test_a_takeover_of_many_vips_is_done_in_batches_the_first_at_once() -> None:
     assert sorted(first + rest) == sorted(address(n) for n in range(VIP_COUNT))
 
 
+def test_a_node_that_returns_during_the_takeover_is_offered_the_first_batch_back() -> None:
+    ownership = cluster_of_two("b", "a", "a", "b")
+    set_reachable(ownership, set(), 1.0)
+    effects = set_reachable(ownership, {"a"}, 1.0) + run_due_work(ownership, 1.0)
+    assert StopGratuitous(address(0)) in effects
+
+
 def test_a_takeover_does_not_wait_for_the_vips_that_the_node_has_already() -> None:
     ownership = cluster_of_two("b", "a", "a", "b")
     own = many_vips("b", "a", count=VIP_COUNT // 2).vips
