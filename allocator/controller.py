@@ -146,7 +146,7 @@ class Controller:
         have changed."""
         self.reconciliations = 0
         self.errors = 0
-        """Number of configurations with errors."""
+        """How often changed pools have had errors."""
         self.writes = 0
         self.overwrites = OverwriteDetector()
         self.api = api
@@ -184,7 +184,6 @@ class Controller:
         self._had_peers = False
         """True if the cluster had a BGPPeer in the last pass."""
         self._has_listed_slices = False
-        """True once the EndpointSlices have been listed."""
         self._placement = Placement(options)
         self._advertisements_seen: list[L2AdvertisementObject] = []
         self._advertisements: Sequence[L2Advertisement] = ()
@@ -192,7 +191,7 @@ class Controller:
             api, namespace, options.lb_class, self.allocator, self.namespaces.objects, self._wakeup.set
         )
         self._features = load_pass_features(context)
-        """The optional parts of the allocation (`allocator/feature.py`)."""
+        """The optional parts of the allocation."""
 
     @property
     def synced(self) -> bool:
@@ -325,6 +324,7 @@ class Controller:
         """Run one pass: collect the changes, allocate addresses, report events, and queue the writes."""
         now = self._now()
         changes = self._collect_changes(now)
+        # Until both kinds are listed, a VIP in use could look unused, so no VIP moves to its pods.
         knows_pods = self._has_listed_slices and self.l2_statuses.synced
         to_observe = (changes.services | changes.moved) - changes.busy
         if (yield from self._read_configuration(now)):
@@ -356,6 +356,7 @@ class Controller:
                 self.overwrites.forget(key)
         while self._confirmed_writes:
             self.allocator.confirm_write(self._confirmed_writes.pop())
+        # `restores` counts the restores of etcd.  After one, the queue stops waiting to see its writes.
         finished = self._queue.take_finished(received_at.keys(), self.services.restores)
         changed = received_at.keys() | finished | self._end_pauses(now)
         moved = self._placement.read_statuses(self.l2_statuses.take_changes(), self.l2_statuses.objects)
@@ -382,7 +383,7 @@ class Controller:
     def _allocate(self, changes: _Changes, now: float) -> Steps[AllocationPlan]:
         """Plan the addresses of the changed Services, and of the Services whose address trial has ended."""
         trials = self.allocator.trials
-        has_first_peer = self._read_peers()
+        has_first_peer = self._read_peers()  # it gives all trials a time limit (`_find_trial_time`)
         keys = changes.services.union(trials.take_ended(self._background_capacity, now))
         plan = yield from self.allocator.reconcile_in_steps(self._pass_services, keys, changes.busy, now=now)
         self._review_trials(keys.union(changes.moved, trials.services if has_first_peer else ()), now)
@@ -425,7 +426,8 @@ class Controller:
         node_addresses = self._node_addresses.update(nodes.values(), node_leases, now)
         self.allocator.set_node_addresses({**other_hosts, **node_addresses})
         subnets = chain.from_iterable(find_node_subnets(nodes, node_leases).values())
-        # The addresses at which another host has replied to a speaker's ARP probe.
+        # Services get suspect addresses last: pod ranges, the subnets' network and broadcast addresses, and
+        # those at which another host has replied to a speaker's ARP probe (`taken`).
         taken = merge_unexpired_taken((lease.taken for lease in node_leases), now)
         self._next_conflict_expiry = min(map(taken_expires_at, taken.values()), default=inf)
         subnet_addresses = find_subnet_addresses(nodes.values(), subnets)
@@ -450,7 +452,7 @@ class Controller:
         return not self._had_peers or self._placement.chooser.is_advertised(service, pool)
 
     def _review_trials(self, keys: set[str], now: float) -> None:
-        """Schedule when these Services' new addresses stop waiting for an ARP probe (`trials.py`)."""
+        """Schedule when these Services' new addresses stop waiting for an ARP probe."""
         trials = self.allocator.trials
         for key in keys:
             service, assignment = self._pass_services.get(key), self.allocator.table.assignment_of(key)
@@ -468,12 +470,10 @@ class Controller:
         return BGP_TRIAL_TIMEOUT if self._had_peers else inf
 
     def _send(self, write: StatusWrite, received_at: Mapping[str, float], now: float) -> None:
-        """Put a write into the queue, unless another client undoes it again and again.
-
-        `received_at`: for each changed Service, `monotonic()` when the watch delivered the change.
-        """
+        """Put a write into the queue, unless another client undoes it again and again."""
         key, overwrites = write.service, self.overwrites
         service = self._pass_services[key]
+        # If another load balancer keeps adding its address to the status, write that address beside ours.
         shared = replace(write, foreign_entries=self._find_foreign_addresses(write, service))
         if overwrites.keeps_foreign_addresses(key) and is_already_applied(shared, service):
             return
@@ -593,7 +593,7 @@ class Controller:
     # ------------------------------------------------------------------------ events
 
     def _report(self, event: ServiceEvent) -> None:
-        """Record the event, and log it.  A user who edits a Service all the time causes few of both."""
+        """Record and log the event, unless the Service is gone or has had too many events."""
         if self._record(event):
             self._log(event)
 

@@ -215,6 +215,6 @@ def _find_returning_services(cluster: ClusterState, node: str) -> set[str]:
     drained = cluster.nodes[node]
     labels = {name: value for name, value in drained.labels.items() if name != EXCLUDE_LABEL}
     nodes = {**cluster.nodes, node: replace(drained, drained=NO_ADDRESSES, labels=labels)}
-    # Ignore the present owners: a node that becomes the first candidate gets the VIP.
+    # Without `owners`, no node keeps a VIP just because it has it, so the first available candidate wins.
     election = replace(elect(replace(cluster, nodes=nodes)), owners={})
     return {key for key, decision in election.plan.decisions.items() if election.owner(decision) == node}

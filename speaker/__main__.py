@@ -1,7 +1,7 @@
 """Entry point of `crier-speaker`: starts the control plane, then becomes the data plane.
 
-The order saves time and memory.  The health port opens first, so this module imports little.  Then come the
-features' preparations and the modules that both planes need.  After the fork, each plane imports its own.
+The order saves time and memory.  The health port opens first, so this module imports little.  Then the
+features and the modules that both planes need are loaded.  After the fork, each plane imports its own.
 
 The *data plane* replies to ARP and NDP, and runs gossip and BFD.  The *control plane*, its child process,
 watches the Kubernetes API and runs BGP.  A *feature* is an optional part, such as connection persistence with
@@ -57,9 +57,10 @@ def _run_controlplane() -> None:
 
 
 def _start_first_controlplane(settings: Settings, start: Callable[[], ChildProcess]) -> ChildProcess | None:
-    """Import the shared modules, and fork the first control plane.  `start` runs a test's command instead.
+    """Import the shared modules, and fork the first control plane.
 
-    Return None if it cannot start.  The data plane's supervisor then tries again, and logs the reason.
+    A test may set `controlplane_command`, which `start` then runs instead.  Return None if the control plane
+    cannot start.  The data plane then tries again, and logs the reason.
     """
     for name in SHARED_MODULES:
         import_module(name)
@@ -86,7 +87,7 @@ def main() -> None:
     heap.limit_growth()
     early_port.listen(PROBES_HOST, settings.health_port)
     features = _load_features(settings)
-    capabilities.drop(Capability.PERFMON)  # only the BPF verifier needs it
+    capabilities.drop(Capability.PERFMON)  # only loading a feature's BPF program needs it
     command = settings.controlplane_command or (sys.executable, "-m", "speaker.controlplane", *sys.argv[1:])
     # The control plane inherits these, for example to write the maps of a BPF program.
     descriptors = [fd for feature in features for fd in feature.list_descriptors()]

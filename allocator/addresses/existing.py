@@ -127,7 +127,7 @@ class ExistingAddresses:
         return self._compare_with_request(review, request, assignment)
 
     def _follow_prefix(self, review: ServiceReview, addresses: tuple[Address, ...]) -> tuple[Address, ...]:
-        """Move addresses of an earlier IPv6 prefix of the Service's pool to the pool's present prefix."""
+        """Renumber the addresses if their pool takes its IPv6 prefix from the LAN, and that has changed."""
         old = review.old_assignment
         pool = old.pool if old else review.service.annotations.get(ALLOCATED_FROM, "")
         return move_to_present_prefix(addresses, pool, self._table.pools)
@@ -159,7 +159,7 @@ class ExistingAddresses:
         """Return the addresses in a status without those that other load balancers have added.
 
         For example, a single-stack Service has 192.0.2.10 of a pool, and K3s's ServiceLB has added the nodes'
-        addresses.  A status that is possible as a whole stays as it is, even if it lies in no pool.
+        addresses.  A status with one address per IP family of the Service stays, even if it lies in no pool.
         """
         in_pools = tuple(address for address in in_status if self._table.pools.pool_containing(address))
         for addresses in (in_status, in_pools):
@@ -195,7 +195,7 @@ class ExistingAddresses:
         return requests_other_pool(request, current.pool, self._table)
 
     def _end_obsolete_trial(self, review: ServiceReview) -> None:
-        """Stop waiting for the ARP probe of addresses that the Service has lost, or now requests by name."""
+        """Stop waiting for the ARP probe of addresses that the Service has lost, or requests explicitly."""
         if isinstance(review.decision, KeepWithoutPool):
             return
         key, request = review.service.key, review.resolved_request
@@ -205,5 +205,5 @@ class ExistingAddresses:
 
 
 def _is_same_key(in_table: SharingKey, requested: SharingKey) -> bool:
-    """Return whether the keys are equal, except for the namespace that the table may have added."""
+    """Compare sharing keys, without the namespace that a pool adds to forbid sharing across namespaces."""
     return in_table == requested or replace(in_table, namespace="") == requested

@@ -40,7 +40,7 @@ MAX_SURGE_TIME: Final = 10.0
 """Seconds for which a rolling update of a single pod may have ready pods on two nodes.  If that lasts longer,
 the Service has replicas."""
 UNUSED_GRACE_PERIOD: Final = 1.0
-"""Seconds for which a VIP still counts as unused after its first pod is ready, unless a node reports it."""
+"""Seconds for which a VIP still counts as unused after its first pod is ready, unless a node announces it."""
 IDLE_REPORT_LIFETIME: Final = 0.25
 """Seconds for which a report that a VIP is idle counts.  Then a client may have opened a connection."""
 
@@ -49,6 +49,8 @@ class VipState(NamedTuple):
     """What the controller knows about a VIP at one moment."""
 
     pods: PodNodes
+    """Its `ready_node` has all ready pods, or is "" if no single node does.  `expected_node` is the same, but
+    counts the unready pods while none is ready."""
     placed_on: str
     """The node in the annotation `crier.dev/node`."""
     reason: MoveReason | None
@@ -65,7 +67,7 @@ class VipState(NamedTuple):
 
 
 class DueMove(NamedTuple):
-    """A move that is due."""
+    """A VIP's move to `node` that should happen now."""
 
     node: str
     valid_until: float = inf
@@ -73,7 +75,7 @@ class DueMove(NamedTuple):
     reason: MoveReason | None = None
     """Set if the VIP may have connections, so that the move relies on the speaker's report."""
     is_undo: bool = False
-    """True if the VIP returns to `node`, because its clients get no replies where it is."""
+    """Set by `placement.py` if the VIP returns to `node`, because its clients get no replies where it is."""
 
 
 @dataclass(slots=True)
@@ -89,7 +91,6 @@ class _History:
     unused_until: float = -inf
     """Unix time until which the VIP cannot have connections."""
     idle_at: str = ""
-    """The last value of `VipState.idle_at`."""
     safe_until: float = inf
     """Unix time until which the speaker's last report counts."""
     timer: float = inf

@@ -52,8 +52,8 @@ def find_moves(
 ) -> tuple[Relocation, ...]:
     """Return the moves that are due, and those that spread the rest over the `usable` nodes.
 
-    `owners`: the node of each healthy VIP.  A VIP moves only to a node that `preferredNodeSelectors` prefers
-    as much as the present one.  If the speakers elect owners by MetalLB's hash alone, no VIP moves.
+    `owners`: the node of each healthy VIP.  No VIP moves while the speakers elect owners by MetalLB's hash
+    alone, as during a migration from MetalLB.
     """
     choices = _NodeChoices(cluster, usable)
     slices = group_by_service(cluster.slices)
@@ -181,8 +181,8 @@ def _find_tiers(report: SpeakerVip) -> Tiers:
     The result is () if MetalLB's hash alone elects the owner.  Such a VIP cannot be moved.
     """
     if report.tiers and isinstance(report.candidates, Candidates):
-        return report.candidates.tiers
-    # Otherwise the candidates are a flat list, and `tiers` has the size of each set.
+        return report.candidates.tiers  # this lazy list has the sets already
+    # Otherwise the candidates are a flat list, and `report.tiers` has the size of each set.
     ends = zip(report.tiers, accumulate(report.tiers), strict=True)
     return tuple(frozenset(report.candidates[end - size : end]) for size, end in ends)
 

@@ -87,7 +87,7 @@ class _Connection(HTTPSConnection):
         super().connect()
 
     def _new_conn(self) -> socket.socket:
-        """Wait longer for the TLS handshake than for the TCP connection.
+        """Give the TLS handshake all of `CONNECT_TIMEOUT`, even if the TCP connection got a shorter timeout.
 
         The host's kernel accepts the TCP connection at once.  The handshake needs the API server, which may
         be slow.  If the host dies meanwhile, TCP keepalives end the connection.

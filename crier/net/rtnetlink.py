@@ -107,7 +107,7 @@ class AddressSeen:
     peer: bytes = field(default=b"", compare=False)
     """On a point-to-point link, the address of the other end, whose subnet is connected; otherwise b""."""
     updated_at: float = field(default=0.0, compare=False)
-    """When its lifetime was last set, in seconds since boot."""
+    """When its lifetime was last set, in seconds since boot.  A renewed address still compares equal."""
 
 
 class AddressGone(Struct, frozen=True):

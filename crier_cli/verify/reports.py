@@ -20,29 +20,27 @@ class VipReport(msgspec.Struct, frozen=True):
     macs: tuple[str, ...] = ()
     """MAC addresses of all hosts that replied to this node's ARP or NDP requests."""
     queries: int = 0
-    """Number of attempts over the LAN; 0 if this client makes none."""
+    """Number of attempts over the LAN; 0 if this test pod makes none."""
     connected: int = 0
     """Number of these attempts in which the host accepted the connection."""
     gap: float = 0.0
     """Longest time in seconds without such a connection.  It can have started before the last report."""
     served_by: tuple[str, ...] = ()
-    """Source MAC addresses of the SYN-ACKs, which show the nodes that serve a balanced VIP."""
+    """Source MAC addresses of the SYN-ACKs, which show over which nodes `--balance` spreads the VIP."""
 
 
 class Report(msgspec.Struct, frozen=True):
-    """One line of a client's log."""
+    """One line of a test pod's log."""
 
     vips: dict[str, VipReport]
     macs: tuple[str, ...] = ()
     """MAC addresses from which this node sends its requests."""
     lan_error: str = ""
-    """Why the client cannot send raw frames on the LAN; "" if it can."""
+    """Why the test pod cannot send raw frames on the LAN; "" if it can."""
 
 
 def parse_log(text: str) -> tuple[tuple[Report, ...], str]:
-    """Return the reports in a client's log, and the last line that is no report, such as an error;
-    else "".
-    """
+    """Return the reports in a test pod's log, and its last other line, such as an error, or ""."""
     reports, last_other_line = [], ""
     for line in text.splitlines():
         try:

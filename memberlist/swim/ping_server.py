@@ -44,7 +44,7 @@ class PingServer:
         sender = self._table.members.get(ping.source_node)
         if sender is None:
             return self._piggyback.with_piggyback(return_address(ping, source), ack)
-        # A ping names its own address for the reply.
+        # A ping contains its sender's address, which `return_address` prefers to the packet's source.
         has_moved = (ping.source_addr, ping.source_port) != (sender.addr, sender.port)
         to = return_address(ping, source) if has_moved else sender.ip_and_port
         # The fast failure detector pings often.  If each ack carried broadcasts, one receiver would use up

@@ -1,7 +1,8 @@
 """Loads the control plane's optional features when they are configured, and holds the loaded ones.
 
 A *feature* is a part of the speaker, such as egress or DHCP, that is imported only if needed.  Its
-`FeatureEntry` says when, and which other features it needs.  `feature.py` explains the hooks and queries.
+`FeatureEntry` says when, and which other features it needs.  A `ClusterView` has the cluster's objects at one
+moment, and the speaker *plans* its VIPs and routes from each new one.
 """
 
 from __future__ import annotations
@@ -43,8 +44,7 @@ class FeatureSet:
     def load_configured(self, view: ClusterView | None = None) -> None:
         """Load the features that the settings, the objects in the API or the newest view now call for."""
         context, cluster = self._context, self._context.cluster
-        # All that decides whether a feature is needed.  `has_published_med`: gossip still says that this
-        # speaker takes part in BGP failover.
+        # `has_published_med`: an earlier control plane has left a BGP MED in this speaker's gossip metadata.
         situation = Situation(
             context.settings,
             cluster.pools.objects.values(),
@@ -93,7 +93,10 @@ class FeatureSet:
             await self._unstarted.pop(0).start(nursery)
 
     def find_pool_resolver(self) -> ResolvePools | None:
-        """Return the result of the one feature that adds addresses to pools, if it is loaded."""
+        """Return the function with which a feature adds addresses to pools; None while they are unknown.
+
+        Without such a feature, it is `keep_pools`, which changes nothing.
+        """
         resolvers = (feature.find_pool_resolver() for feature in self)
         return next((resolver for resolver in resolvers if resolver is not keep_pools), keep_pools)
 
@@ -106,6 +109,7 @@ class FeatureSet:
         return all(feature.may_announce_routes() for feature in self)
 
     def find_persistent_peers(self) -> frozenset[str]:
+        """Return the nodes that would forward a moved VIP's open connections back to this node."""
         return frozenset[str]().union(*(feature.find_persistent_peers() for feature in self))
 
     def add_status(self, document: SpeakerDocument) -> SpeakerDocument:

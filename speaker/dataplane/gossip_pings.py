@@ -29,7 +29,7 @@ from speaker.ipc.messages import MemberPinged, PingMember
 from speaker.settings import Settings
 
 TIMEOUT: Final = 1.2
-"""Longest time in seconds for one attempt."""
+"""Each step of the key test over TCP (connect, send, receive) may take half of this many seconds."""
 PING_ATTEMPTS: Final = 3
 """Number of pings over UDP, because packets may be lost.  The client of `/host` waits for all of them."""
 PING_TIMEOUT: Final = 0.8
@@ -106,7 +106,7 @@ async def has_other_key(member: PingMember, settings: Settings) -> bool:
     try:
         keyring = Keyring.metallb(_read_secret(file)) if (file := settings.gossip_key_file) else None
         reply = await exchange((member.address, member.port), Ping(0, ""), Wire(keyring), timeout=TIMEOUT / 2)
-    except Refused:
+    except Refused:  # the reply cannot be decrypted
         return True
     except (OSError, ValueError, OverflowError, MemberlistError):
         return False

@@ -108,8 +108,7 @@ class Standalone:
             Excluded([f"^(?!{re.escape(interface)}$)"]),  # all other interfaces
             on_responding=self._on_responding_changed,
         )
-        # `DataPlaneState` needs the greeting that a data plane process would send.  `membership`: gossip is
-        # on.
+        # The greeting that a data plane process would send.  `membership`: gossip is on.
         hello = Hello(messages.PROTOCOL, self._node, generation=0, membership=True, controlplane_starts=0)
         self._state = DataPlaneState(hello)
         """The newest reports of the data plane."""
@@ -133,7 +132,7 @@ class Standalone:
 
     async def run(self) -> None:
         """Run the checks and apply their results until cancelled."""
-        # Start with an empty state: the data plane sends ARP probes only for VIPs that come after the first.
+        # The data plane sends no ARP probes for the VIPs of the first desired state, so send an empty one.
         await self._send(DesiredState(0, ()))
         seeds = (peer for peer in self._settings.peers if peer != self._me)
         port = self._settings.gossip_port
@@ -191,7 +190,7 @@ class Standalone:
             self.accepted.release(address)
 
     def _find_stopped_owner(self, vip: Address) -> Address | None:
-        """Return the machine that had the VIP until now if it works, and only its speaker stops."""
+        """Return the VIP's last owner if only its speaker stops.  Its open connections are sent on to it."""
         assert self.dataplane.gossip is not None
         owner = next((sent.candidates[0] for sent in self._sent_vips or () if sent.address == str(vip)), "")
         for node in self.dataplane.gossip.nodes():

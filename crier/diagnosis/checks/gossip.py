@@ -228,7 +228,7 @@ def _check_paths(port_tests: PortTests, disconnected: Collection[Pair]) -> Itera
 
 
 def _explain_path(port_tests: PortTests, text: str, senders: list[str], receivers: list[str]) -> Finding:
-    source = port_tests[receivers[0], senders[0]].address
+    source = port_tests[receivers[0], senders[0]].address  # the sender's address, as the receiver tried it
     words = f"see whether the packets of {senders[0]} reach its interface"
     next_step = tcpdump_remedy(words, receivers[0], "src", "host", source)
     return replace(
@@ -243,7 +243,8 @@ def _find_lost_sender(first: str, second: str, port_tests: PortTests) -> str:
 
     A TCP connection fails whichever direction loses packets, so each speaker also looks into its kernel.  If
     node-1 sees the SYNs of node-2 (`is_heard`), but node-2 sees none of node-1, then node-1's packets are the
-    lost ones.  A weaker sign is that only one of them has resolved its peer's MAC address (`is_neighbour`).
+    lost ones.  A weaker sign of the same: only node-1 knows its peer's MAC address (`is_neighbour`), which it
+    has learned from node-2's ARP requests.
     """
     by_first, by_second = port_tests[first, second], port_tests[second, first]
     if by_first.is_heard != by_second.is_heard:
@@ -256,10 +257,9 @@ def _find_lost_sender(first: str, second: str, port_tests: PortTests) -> str:
 def _explain_port(
     survey: Survey, protocols: str, sources: list[str], targets: list[str], port: PortCheck
 ) -> Finding:
-    """Return the finding for a gossip port that does not reply.  `protocols` is a text, such as "TCP and
-    UDP".
+    """Return the finding for a gossip port that does not reply.
 
-    `port` is the result of one of the failed tests.
+    `protocols` is a text, such as "TCP and UDP".  `port` is the result of one of the failed tests.
     """
     does = "do" if targets[1:] else "does"
     # One faulty node is more likely than many, so the finding names the side with fewer nodes.

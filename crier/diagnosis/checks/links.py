@@ -2,15 +2,11 @@
 
 For `crier doctor`, each speaker (Crier's pod on a node) sends UDP pings to other speakers.  It reports how
 many got lost, and which MAC address its kernel has for each of these nodes; `survey.gossip_tests` has the
-results, by the testing and the tested node.  Each function with `@check` is one check, and yields a finding
-for each fault.  `ok` is its text for success, and `needs=["hosts"]` skips it if no speaker has reported.
+results, by the testing and the tested node.  Each is a `PortCheck`, whose `name` is the tested node.
 
-The speakers' reports are keyed by node.  In them, a `PortCheck` is
-the test of one other speaker; its `name` is the tested node.  A VIP is an address of a Service.
-
-A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
-it) or `possible` (only a symptom was observed).  `explains` names the symptoms, found by other checks, that
-the fault causes.
+Each function with `@check` is one check, and yields a finding for each fault.  `ok` is its text for success,
+and `needs=["hosts"]` skips it if no speaker has reported.  A finding's `grade` is `seen` if its cause was
+observed, and else `possible`.  `explains` names the symptoms, found by other checks, that the fault causes.
 """
 
 from __future__ import annotations
@@ -54,8 +50,8 @@ def loss(survey: Survey) -> Iterator[Finding]:
 
 
 def _find_worst_tests(survey: Survey) -> dict[Link, PortCheck]:
-    """Return for each link the test of the direction with more lost pings.  Repeated replies can hide the
-    loss in the opposite direction.
+    """Return for each link the test of the direction with more lost pings.  A speaker may send each reply
+    twice, so a test can miss the loss on its return path.
     """
     same_mac_nodes = find_nodes_with_same_mac(survey)
     worst_tests: dict[Link, PortCheck] = {}
@@ -175,7 +171,7 @@ def _find_nodes_by_resolved_mac(survey: Survey) -> dict[str, set[str]]:
 
 
 def _is_on_lan(survey: Survey, node: str, interface: str) -> bool:
-    """Return whether an interface of a node leads to other speakers, or is in the subnet of a VIP."""
+    """Return whether a node's interface leads to other speakers, or to the subnet of a Service's VIP."""
     host = survey.cluster.host_reports[node]
     # Only a layer 2 VIP has candidates, the nodes that may announce it by ARP or NDP.
     vips = (vip.address for vip in survey.vips if vip.candidates)

@@ -50,7 +50,7 @@ CONFIRMED_ANNOTATION: Final = "crier.dev/confirmed-node-addresses"
 OTHER_HOSTS_ANNOTATION: Final = "crier.dev/other-hosts"
 """Annotation with the addresses of the node's gateways and the API servers, which no Service may get."""
 NODE_ENTRY_REPORT_ANNOTATION: Final = "crier.dev/node-entry-report"
-"""While a pool offers a node's own address: the node's ports; see `node_entry_report.py`."""
+"""While a pool offers a node's own address to Services: the ports on which the node's programs listen."""
 EGRESS_PORTS_ANNOTATION: Final = "crier.dev/egress-ports"
 """With `--egress`: the source ports that the node has reserved for SNAT; see `egress_ports.py`."""
 LAN_ADDRESSES_ANNOTATION: Final = "crier.dev/lan-addresses"
@@ -72,7 +72,7 @@ class NodeFacts(PublishedFacts, Namespaced):
     confirmed: frozenset[Address] = frozenset()
     """Addresses that another node has published, and that this speaker has found in use on the LAN.
 
-    A second node's word makes such a claim credible.
+    Speakers stop announcing such an address only then, so one forged Lease cannot take a Service down.
     """
     other_hosts: str = ""
     """Value of `OTHER_HOSTS_ANNOTATION`."""
@@ -81,7 +81,7 @@ class NodeFacts(PublishedFacts, Namespaced):
     taken: Mapping[Address, Taken] = field(default_factory=dict, hash=False)
     """The addresses for which another host has replied to this speaker's ARP probes."""
     node_macs: Mapping[str, str] = field(default_factory=dict, hash=False)
-    """The nodes without a speaker that have replied for a Service's address, by MAC address."""
+    """By MAC address, the names of nodes without a speaker that have sent ARP replies for a Service."""
     egress_ports: str | None = None
     """Value of `EGRESS_PORTS_ANNOTATION`; None if the speaker runs without `--egress`."""
     lan_addresses: str = ""

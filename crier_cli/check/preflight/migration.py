@@ -48,15 +48,13 @@ class Migration:
     differences: Mapping[str, Sequence[Difference]]
     """The user's own settings, each with what becomes of it, by component."""
     deletions: Sequence[Deletion]
-    """The objects that the migration deletes, even with the annotations for `protected`."""
+    """The objects that the installer will delete.  Those in `protected` are not among them."""
     protected: Sequence[Deletion]
     """The objects of an FRR-K8s in use that the installer would delete.  The steps annotate them."""
     keeps_frr_k8s: bool
     """True if Crier's speakers must take over the FRRConfigurations of MetalLB's."""
     own_exclusions: str
-    """The file excludel2.yaml, which lists interfaces not to announce on, if the user has changed it; else
-    "".
-    """
+    """The file excludel2.yaml, which lists interfaces not to announce on; "" unless the user changed it."""
     parent_chart: str
     """The name of the user's chart that has MetalLB's as a dependency, if a HelmRelease shows it."""
 
@@ -110,8 +108,8 @@ def _list_missing_flags(
         why = "controller and speakers must serve the same class"
         yield Difference(make_flag("--lb-class", f"--lb-class={lb_class}"), Fate.ADDED, why)
     nodes = snapshot.configuration.nodes
-    # Some of MetalLB's speakers may announce from nodes with the label that excludes them.  Crier would stop
-    # that.
+    # MetalLB may announce from nodes with the label that excludes them from load balancers.  Crier would stop
+    # that.  `metallb.nodes` are the nodes with a speaker.
     labeled = [each.name for each in nodes if each.excluded and each.name in metallb.nodes]
     if labeled and not metallb.behavior.reads_exclude_label and not read_flag(settings, _IGNORE_LABEL):
         why = (

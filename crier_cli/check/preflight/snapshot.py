@@ -48,7 +48,7 @@ class Snapshot:
     workloads: Mapping[str, Workload]
     """MetalLB's workloads, by component."""
     peers_crd: Metadata | None
-    """The metadata of the CRD of BGPPeers; None if it cannot be read."""
+    """The BGPPeer CRD's metadata, whose field managers can block the migration; None if it is unreadable."""
     surroundings: Surroundings
     """Webhooks, configuration in other namespaces, and MetalLB 0.12's ConfigMap."""
     undecoded: Mapping[ObjectName, str]
@@ -85,7 +85,7 @@ async def read_snapshot(api: Api, namespace: str) -> Snapshot:
     async def read(
         resource: Resource, decode: Callable[[bytes], T], where: str | None = namespace
     ) -> tuple[T, ...]:
-        """List the objects of a kind in the namespace `where`, or in all namespaces if that is None."""
+        """List the objects in the namespace `where`; all if that is None or the kind is cluster-scoped."""
         objects: list[T] = []
         with suppress(NotFound):  # an older MetalLB lacks some CRDs
             async for page in api.list_pages(resource, namespace=where):
@@ -107,7 +107,8 @@ async def read_snapshot(api: Api, namespace: str) -> Snapshot:
     )
     decoded = await read(resources.DEPLOYMENTS, decode_workload)
     decoded += await read(resources.DAEMON_SETS, decode_workload)
-    # Sort the longest name first, so that the shortest one wins in `workloads`: MetalLB ships that one.
+    # Other programs' workloads are None.  Of several with one component, the shortest name is MetalLB's own,
+    # so it comes last and wins in `workloads`.
     by_length = sorted(filter(None, decoded), key=lambda each: len(each.metadata.name), reverse=True)
     workloads = {each.component: each for each in by_length}
     main = _choose_main(workloads)

@@ -25,9 +25,9 @@ class LinkState(msgspec.Struct, frozen=True):
     def has_failed(self, vip: Vip, now: float) -> bool:
         """Return whether the interfaces of this node for a VIP have failed.
 
-        If several nodes report a subnet with the VIP (`in_subnet`), the first of `vip.subnets` (the subnets
-        of its LAN) that is also in `self.subnets` (this node's) decides: the preferred interface there must
-        work.  Otherwise, any interface that the L2Advertisements allow will do.
+        If the VIP lies in a subnet that several nodes have (`in_subnet`), this node's interface on that LAN
+        must work.  `vip.subnets` lists the LAN's subnets, and the first that this node has selects the
+        interface.  For other VIPs, any interface that the L2Advertisements allow will do.
 
         An interface works if it has a carrier, and for IPv6 also a link-local address.  After a failure, it
         must have had them for a second.

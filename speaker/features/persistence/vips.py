@@ -43,8 +43,8 @@ class ServiceFacts(Struct):
     vips: dict[str, VipFlag] = field(default_factory=dict)
     """Each VIP, and whether it replies to pings."""
     ports: dict[Port, PortFlag] = field(default_factory=dict)
-    """The ports that need an entry even without `--balance`: UDP ports, and those with the flag GONE, whose
-    traffic policy Local needs a pod on this node while there is none.
+    """The UDP ports, and those with the flag GONE: their externalTrafficPolicy is Local, and this node has no
+    pod for them.  These ports need an entry even if no `--balance` spreads connections over nodes.
     """
     udp_vips: set[str] = field(default_factory=set)
     ping_ranges: dict[bytes, bytes] = field(default_factory=dict)
@@ -169,13 +169,14 @@ class Owners:
         self._me = me
         self._statuses: tuple[VipStatus, ...] = ()
         self.own_vips: frozenset[str] = frozenset()
-        """The VIPs of this node."""
         self.former_owner_ids: dict[str, bytes] = {}
         """For each VIP, the ID of the last other node that has owned it, which may still own it.  If this
         node takes the VIP over, the open connections are there, so a search begins there."""
 
     def update(self, statuses: tuple[VipStatus, ...]) -> set[bytes]:
-        """Read the data plane's newest report.  Return the peers that have lost a VIP to another peer."""
+        """Read the data plane's newest report.  Return the IDs of the peers that have lost a VIP to another
+        peer.  These keep the open connections, so a search should try them first.
+        """
         # A status has a VIP's address and its present owner.  `find_entries` looks up those of an address.
         changed = find_changed_addresses(self._statuses, statuses)
         self._statuses = statuses
@@ -208,7 +209,7 @@ class SettledVips:
         `exclusive`: the VIPs whose packets only this node gets and serves.  `working`: the nodes that it
         reaches.
         """
-        if not working <= self._working:  # beyond a partition, another node may have had the same VIPs
+        if not working <= self._working:  # a node that joins may have had these VIPs during a partition
             self._since = {}
         self._working = working
         self._since = {vip: self._since.get(vip, now) for vip in exclusive}

@@ -39,9 +39,9 @@ MAX_CONCURRENT_PROBES: Final = 16
 def choose_nodes_to_report(me: str, speakers: frozenset[str]) -> frozenset[str] | None:
     """Return the nodes that this speaker reports; None in a small cluster, where it reports all.
 
-    To save writes, each node has only `REPORTERS` reporters.  This speaker's nodes follow it in a ring that
-    is sorted by hash.  So the reporters of a node are not in one rack.  `speakers`: the nodes that have a
-    speaker's pod.  Gossip's members would differ in a partition.
+    To save API writes, a speaker reports only the `REPORTERS` nodes after its own in a ring.  Sorting by hash
+    instead of by name spreads a node's reporters over the racks.  `speakers`: the nodes with a speaker's pod
+    according to the API, because in a partition, gossip would give each side another ring.
     """
     if len(speakers) <= 2 * REPORTERS:
         return None

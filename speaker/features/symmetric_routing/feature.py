@@ -54,14 +54,14 @@ class SymmetricRouting(Feature):
         self._path_listeners.append(listener)
 
     async def start(self, nursery: trio.Nursery) -> None:
-        """Start the worker's task.  With `--remove-bpf`, remove everything instead, before readiness."""
+        """Start the worker's task.  `--remove-bpf` uninstalls Crier, so then remove the rules instead."""
         if self._settings.remove_bpf:
             await self._remove()
         else:
             nursery.start_soon(self._run)
 
     def handle_plan(self, plan: L2Plan, view: ClusterView) -> None:  # noqa: ARG002
-        if view.configuration is None:
+        if view.configuration is None:  # no valid pools and L2Advertisements have been read yet
             return
         self._pools = {pool.name: pool for pool in self._cluster.pools.objects.values() if pool.gateways}
         annotations = {name: pool.gateways for name, pool in self._pools.items()}

@@ -57,7 +57,7 @@ def make_settings(node: str, connection_wait: int, *, spreads: bool) -> layout.S
     """Return the settings of a program in standby.  docs/persistence-internals.md explains the limits.
 
     In standby, the program only learns flows.  `connection_wait`: the seconds for which connections wait for
-    a silent node.  `spreads`: `--balance` is on.
+    a silent node.  `spreads`: a VIP's new connections are spread over several nodes (`--balance`).
     """
     return layout.Settings(
         node=node_id(node),
@@ -77,7 +77,9 @@ def make_settings(node: str, connection_wait: int, *, spreads: bool) -> layout.S
 
 
 class Copy(NamedTuple):
-    """One of two identical copies.  To get ahead of another program without a gap, the speaker swaps them."""
+    """One of two identical copies of the program.  To get ahead of a network plugin's program on a tc hook,
+    the speaker attaches the spare copy in front and then detaches the other, so no frame misses both.
+    """
 
     ingress: Program
     egress: Program
