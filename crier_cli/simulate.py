@@ -273,7 +273,7 @@ def _stops_serving(
 
     `network_id` is None for BGP, where the node's LAN interfaces do not matter.
     """
-    # The `can_serve` is True if a node can serve, False if it cannot, and None if that is not known yet.
+    # `can_serve` is True if a node can serve, False if it cannot, and None if that is not known yet.
     get_state = election.speakers.check_serving
     may_work = any(get_state(name, network_id).can_serve is not False for name in before)
     return may_work and not any(get_state(name, network_id).can_serve for name in after)

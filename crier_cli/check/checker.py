@@ -329,7 +329,7 @@ class Checker:
         # BFDProfiles ({}) were checked above.  The first result has the valid peers.
         for peer in read_bgp_peers(objects.peers, {}, self._secrets)[0]:
             # `blocked`: the peer has no usable password.  That is a mistake only if the input has the Secret.
-            # The last entry of `why_waiting` says what is wrong with it.
+            # The last entry of `waiting` says what is wrong with it.
             if peer.blocked and f"{self._namespace}/{peer.password_secret}" in self._secrets:
                 cause = f"spec.passwordSecret: {peer.waiting[-1].splitlines()[0].strip()}"
                 fix = f"give the Secret the type {BASIC_AUTH} and the key password"
