@@ -116,7 +116,7 @@ class Term:
                 log.warning("leadership_lost", reason=reason, identity=self.elector.candidate.identity)
                 nursery.cancel_scope.cancel()
         if self.elector is not None:
-            await self.elector.finish_writes()
+            await self.elector.finish_writes()  # closes the fence, and waits for the writes under way
 
     async def stop(self) -> None:
         """End the allocation, then release the Lease, so that another controller leads at once."""
@@ -147,6 +147,7 @@ class Term:
                 gc.collect()  # frees the objects of the previous term
                 gc.freeze()  # exclude the first lists from garbage collection: most of their objects stay
                 nursery.start_soon(status_writer.run)
+                # Maintains the Role that lets the speakers read the Secrets of the BGPPeers.
                 nursery.start_soon(keep_bgp_password_role, controller.api, settings.namespace)
                 log.info(
                     "started",
@@ -229,5 +230,6 @@ class Terms:
 
     async def stop(self) -> None:
         self._stopping = True
+        # If `kubectl drain` evicts this pod, go on for a moment to move the VIPs off the cordoned node.
         await self.current.controller.finish_drain()
         await self.current.stop()

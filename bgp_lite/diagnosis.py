@@ -214,11 +214,11 @@ def connection_lost(problem: OSError | None, *, hold_time: float) -> Explanation
 
     `problem` is None if the router has closed the connection.  `hold_time` is the negotiated one.
     """
-    # With a hold timer, a silent router would have been noticed earlier by `hold_timer_expired`.
     if problem is None or problem.errno == errno.ECONNRESET:
         cause = "its BGP process ended or restarted"
         return _explain("the router closed the connection without a NOTIFICATION", cause, "", is_guess=True)
     if problem.errno == errno.ETIMEDOUT:
+        # If there is a hold timer, it has not expired.  So small KEEPALIVEs pass, and large packets do not.
         cause, remedy = _MTU if hold_time else ("the router or the path to it is down", "check both")
         return _explain("the router does not acknowledge what this end sends", cause, remedy, is_guess=True)
     return Explanation(f"connection lost: {problem.strerror or problem}")
@@ -244,7 +244,7 @@ def routes_withheld(family: Family, *, negotiated: bool, has_next_hop: bool = Fa
     """Explain why routes of an address family are not sent although the session is up.
 
     `negotiated` is True if both sides support the family.  `has_next_hop` is True if the session has a next
-    hop for it.  Then only routes with an own next hop are not sent.
+    hop for it.  Then only the routes that set an IPv6 next hop of their own are not sent.
     """
     name = family_name(family, 1)
     if negotiated and has_next_hop:

@@ -1,8 +1,8 @@
 """The BGP finite state machine as a table (RFC 4271 §8.2.2).
 
 `TRANSITIONS` has the events that matter in each state, each with the action that `Session` takes, and the new
-state.  All others are ignored.  For example, without a connection a message can only come from one that was
-closed.  A connection that the peer has opened does not count until its OPEN has arrived (`Session.choose`).
+state.  All others are ignored, such as a late message from a closed connection.  `ACCEPTED` occurs only if
+the peer's connection wins the collision check (`Session.choose`), and so replaces the present one.
 """
 
 from __future__ import annotations

@@ -129,11 +129,11 @@ class Config:
     about 0.07 s, and the members need fewer pings.  Needs `watch` and the capability CAP_NET_RAW."""
     watch_interval: float = 0.08
     """Time between two pings of a watcher, 0.01 to 10.  It should be longer than the round-trip time.  All
-    members know of a crash after 2.1 to 3.1 times this interval."""
+    members know of a crashed process after 2.1 to 3.1 times this interval."""
     failover_time: float | None = None
-    """Longest time from the failure of a host until all members know it, 0.01 to 10.  All times of the
-    watchers follow from it (`failover_time.py`).  None is 1.25 times `watch_interval`: 0.1 on a LAN.  Needs
-    `watch`; a shorter time than that also needs `ping_hosts`."""
+    """Longest time from the failure of a host until all members know it, if hosts reply to ICMP pings, 0.01
+    to 10.  All timeouts of the watchers scale with it.  None is 1.25 times `watch_interval`: 0.1 on a LAN.
+    Needs `watch`; a shorter time than that also needs `ping_hosts`."""
 
     observe: bool = False
     """If True, never probe or suspect a member, but only forward the gossip of other members.  This is for

@@ -148,7 +148,7 @@ class NewAddresses:
         Call it only when all Services are in the table again.  Otherwise their addresses would count as free.
         """
         key, request = review.service.key, review.resolved_request
-        self._trials.set_suspended(key, is_suspended=False)
+        self._trials.set_suspended(key, is_suspended=False)  # set again below if it still waits for DHCP
         unusable = [address for address in self._trials.untried_addresses(key) if self._is_unusable(address)]
         assignment = self._table.assignment_of(key)
         if not unusable or assignment is None or request is None:
@@ -156,7 +156,7 @@ class NewAddresses:
         if why_futile := self._explain_futile_retry(key, unusable):
             self._keep_unusable(review, unusable, why_futile)
         elif any(map(self._table.is_dhcp_address, unusable)):
-            # Only the DHCP server can replace such an address.  The Service waits for that.
+            # Only the DHCP server can replace it.  Until then the trial goes on, so no speaker announces it.
             self._trials.set_suspended(key, is_suspended=True)
         else:
             choice = choose_replacement(assignment, unusable, request, self._table)

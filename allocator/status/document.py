@@ -24,6 +24,7 @@ _HUGE_HOST_BITS: Final = 62
 """MetalLB counts a network with at least this many host bits as `MAX_INT64` addresses."""
 
 CONDITION_TYPE: Final = "poolReconcilerValid"
+"""The condition in the controller's ConfigurationState that has the pools' errors."""
 OTHER_POOL: Final = re.compile(r'overlaps with already defined CIDR "[^"]*" in pool "([^"]*)"')
 """Finds the name of the second pool in a message about overlapping pools."""
 

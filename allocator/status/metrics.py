@@ -64,8 +64,8 @@ def registry(
 ) -> Registry:
     """Return the metrics, which are read from the controller at each scrape, and `more`.
 
-    A controller that does not lead reports only `crier_controller_leading`, so that MetalLB's alerts see only
-    the leader.
+    A controller that does not lead omits `_LEADER_METRICS` and has no pools, so that MetalLB's alerts see
+    only the leader.
     """
 
     def of_leader(name: str, text: str, read: Callable[[Controller], float]) -> Reported:

@@ -3,8 +3,6 @@
 `Discovery` takes the router's address from its advertisements, and decides when this host sends router
 solicitations and advertisements of its own, which FRR requires.  This module does the I/O with a raw ICMPv6
 socket, which needs CAP_NET_RAW.
-
-An *unnumbered* BGP peer is configured only by its interface.
 """
 
 from __future__ import annotations
@@ -107,6 +105,7 @@ class RouterFinder:
 
 def _open(interface: str) -> socket.socket:
     protocol = socket.IPPROTO_ICMPV6
+    # The socket stays open after this block, unless the block fails.
     with open_socket(socket.AF_INET6, socket.SOCK_RAW, protocol, device=interface) as sock:
         # In this filter, a set bit blocks an ICMPv6 type.
         allowed = {SOLICITATION, ADVERTISEMENT}

@@ -1,4 +1,4 @@
-"""Reports changes of this host's addresses, as the kernel does (rtnetlink(7)).
+"""Reports changes of this host's addresses, which the kernel announces (rtnetlink(7)).
 
 A BGP session uses it to update its next hops, and to notice that its own address is gone.
 """
@@ -25,6 +25,7 @@ class AddressWatch:
     """A netlink socket for changes of addresses.  Use it in a `with` statement.  Raises OSError."""
 
     def __init__(self) -> None:
+        # The socket stays open after this block, unless the block fails.
         with open_socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE) as self._sock:
             self._sock.bind((0, _RTMGRP_IPV4_IFADDR | _RTMGRP_IPV6_IFADDR))
 

@@ -144,7 +144,7 @@ def overview(cluster: ClusterState) -> Overview:
         vips=survey.vips,
         controllers=controllers,
         moves=reconstruct_moves(cluster.events, owners)[:MAX_MOVES],
-        outages=reconstruct_outages(cluster.events)[-MAX_MOVES:],
+        outages=reconstruct_outages(cluster.events)[-MAX_MOVES:],  # the newest are last
         problems=tuple(Problem.from_finding(each) for each in findings if each.severity != "skipped"),
         versions=count_versions(survey.nodes, controllers),
         unchecked=tuple(dict.fromkeys(each.check for each in findings if each.severity == "skipped")),

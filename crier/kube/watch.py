@@ -103,7 +103,7 @@ class Mirror(Generic[T]):
     def read_again(self) -> None:
         """Let `watch` list all objects again, because `decode` keeps more of each object than before.
 
-        Until `is_complete` is True, `objects` has the objects as they were.
+        For example, a new selector needs a label that was dropped.  Old objects stay until `is_complete`.
         """
         self.generation += 1
         self.is_complete = False
@@ -141,7 +141,7 @@ class Mirror(Generic[T]):
             return False
         if change.error:
             return self._set_error(change.key, change.error)
-        if change.object is None:
+        if change.object is None:  # the object was deleted
             self._remember_deleted(change.key)
         had_error = self._errors.pop(change.key, None) is not None
         if change.object == self._objects.get(change.key):
@@ -267,7 +267,7 @@ class _Watcher(Generic[T]):
         self._confirmed_at = -math.inf
         """The time at which a watch has last received something, if there was no error since."""
         self._newest = 0
-        """The last version that the API has reported."""
+        """The last version that the API has reported; 0 if there is none, or it is not a number."""
         self._decoder = EventDecoder(mirror.decode)
         self._limiter = trio.CapacityLimiter(1)
 

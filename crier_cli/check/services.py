@@ -121,6 +121,7 @@ class ServiceChecker:
         if refusal.reason is RefusalReason.NOT_ALLOWED and not refusal.hint:
             cause += ": no pool offers it"
         line = _find_request(source.document, request)
+        # The value of a `RefusalReason` is its usual remedy.
         self._manifests.report(source, cause, refusal.hint or refusal.reason.value, error=error, line=line)
 
     def _check_labels(self) -> None:
@@ -133,8 +134,7 @@ class ServiceChecker:
 
     def _check_egress(self) -> None:
         """Report mistakes with `crier.dev/egress`, which SNATs a Service's pods to its address."""
-        # Collects the Services with egress, to find selected pods with hostNetwork, or with two such
-        # Services.
+        # Finds the pods that have hostNetwork, or that two Services with egress select.
         senders = Senders()
         for source in self._services:
             try:
@@ -186,9 +186,9 @@ def _assume_request_family(service: Service, request: AddressRequest) -> Address
 
 
 def _assume_families(service: Service, request: AddressRequest, pools: Iterable[Pool]) -> Service:
-    """Return the Service with the IP families that it may get, because a manifest need not name them."""
+    """Return the Service with the IP families that it may get, to which its egress networks must belong."""
     if service.ip_family_policy in ("PreferDualStack", "RequireDualStack"):
-        service = replace(service, ip_families=())
+        service = replace(service, ip_families=())  # the manifest may name only the first of two
     offered = (version for pool in pools if request.pool in ("", pool.name) for version in pool.versions)
     versions: set[int] = {address.version for address in request.addresses} or set(offered)
     return replace(service, ip_families=service.ip_families or tuple(f"IPv{each}" for each in versions))

@@ -47,7 +47,7 @@ MAX_STEPS: Final = 6
 """Number of steps in the short form, unless more have failed.  So a healthy Service takes ten lines."""
 MAIN_STEPS: Final = (
     StepName.ALLOCATION,
-    StepName.PREFIX,  # the LAN's IPv6 prefix, if the pool follows it
+    StepName.PREFIX,  # the LAN's IPv6 prefix, if the pool builds its addresses from it
     StepName.DHCP,
     StepName.ENDPOINTS,
     StepName.ANSWER,  # which node responds to ARP or NDP, according to the speakers
@@ -86,6 +86,7 @@ class Step:
     @classmethod
     def of(cls, finding: Finding, cause: Finding) -> Step:
         """Return the step with the remedy and grade of its cause, which may be the finding itself."""
+        # `causes` lists guesses, which are needless if another finding has the cause.
         text, fix = str(finding if cause is finding else replace(finding, causes=())), cause.remedy
         return cls(finding.check, finding.state, text, str(fix), cause.shown_grade, fix.command)
 
@@ -145,10 +146,9 @@ class Explanation:
 
     @property
     def has_moved(self) -> bool:
-        """True if a VIP has moved during the test: another node than the reported owner replied to this
-        machine.
-        """
+        """True if a VIP has moved during the test: a node has replied to this machine, but not the owner."""
         owners = {vip.address: vip.owner for vip in self.vips}
+        # In `nodes`, "" is a host outside the cluster.
         return any(any(each.nodes) and owners.get(each.address) not in each.nodes for each in self.answers)
 
 
@@ -226,7 +226,7 @@ def explain(
         local: the tests from this machine.
         clients: the flows of real clients in each node's conntrack.
     """
-    # Drop the failures of a node's connections to itself if other hosts reach the same port.
+    # If other hosts reach a port, a node's failure to connect to it itself becomes a `skipped` step.
     cluster, disproved = drop_disproved(cluster, tests or {}, local)
     # `path` has the steps that the cluster's state shows, and the `findings` of `crier doctor` that concern
     # the Service.  `find_cause` picks the finding that explains a failed step.

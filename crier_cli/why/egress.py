@@ -5,7 +5,7 @@ Service's address.  The nodes divide its source ports among them.  Each speaker 
 and from which servers conntrack has seen replies.  A sender is a node with such pods.
 
 A step is one line of the output of `crier why`.  Those with the name `egress` describe what works, or explain
-a node's problem.  The grade `seen` marks an observed fact, and `follows` one that the configuration proves.
+a node's problem.  The grade `seen` marks an observed fact.
 """
 
 from __future__ import annotations

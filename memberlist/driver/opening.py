@@ -75,7 +75,7 @@ async def _run_member(config: Config, delegate: Delegate | None, rng: random.Ran
             # Only protocol version 1 uses the older format of encryption.
             encryption_version=0 if config.protocol_version == 1 else 1,
         )
-        now = clock()()
+        now = clock()()  # `clock` returns the time function of the event loop
         core = Core(config, address=address, port=port, now=now, rng=rng, delegate=delegate)
         # The incarnation is the version number of this member's state.  With the Unix time, it exceeds that
         # from before a restart.
@@ -98,9 +98,9 @@ async def _run_member(config: Config, delegate: Delegate | None, rng: random.Ran
             except BaseException as problem:  # noqa: BLE001 - raised below, so that no ExceptionGroup wraps it
                 failure = problem
             finally:
-                member._send_backlog()  # the packets that still wait for their turn
+                member._send_backlog()  # a message to many members is sent in bursts; send the rest now
                 member.ended = True
-                for events in tuple(member._streams):
+                for events in tuple(member._streams):  # the application's iterators over events
                     events.close()
             tasks.cancel_scope.cancel()
     if failure is not None:
@@ -117,7 +117,7 @@ def _bind(bind: Address) -> tuple[socket.socket, socket.socket]:
             listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             for either in (listening, udp):
                 either.setblocking(False)
-                prioritize(either)
+                prioritize(either)  # DSCP CS6, so that a busy link does not delay acks
                 if family == socket.AF_INET6:
                     either.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
             listening.bind(bind)

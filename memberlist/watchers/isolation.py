@@ -54,7 +54,7 @@ class Isolation:
         """Move all times forward by the seconds in which this process did not run, but at most to `now`."""
         self.received_at = min(self.received_at + seconds, now)
         self._network_worked_at = min(self._network_worked_at + seconds, now)
-        self.ping_lost_at += seconds  # new pings would make the unread replies void
+        self.ping_lost_at += seconds  # a new round forgets the last pings, whose acks may be unread
 
     # ----------------------------------------------------------------------- does the network work?
 
@@ -75,7 +75,7 @@ class Isolation:
         return not any(member.reachable for member in self._table.others() if member is not silent)
 
     def is_network_silent(self, since: float, now: float, timeout: float) -> bool:
-        """Return whether no packet has come for `timeout` seconds, although this member has sent pings."""
+        """Return whether the network tests got no packet for `timeout` seconds, counted from `since` on."""
         # A test that was sent just now has had no time for a reply.
         has_sent_tests = len(self._unanswered_tests - {now}) >= MIN_NETWORK_TESTS
         return has_sent_tests and now - max(since, self.received_at) >= timeout

@@ -3,7 +3,7 @@
 An encoded message is one byte for its type, and a map in MessagePack with its fields.
 
 A *push/pull* is an exchange of whole member lists over TCP.  The types of the fields, such as `U8` and
-`signed`, say how Go encodes them.
+`signed`, say how hashicorp/memberlist, the original in Go, encodes them.
 """
 
 from __future__ import annotations
@@ -54,6 +54,7 @@ class PushPullHeader:
     user_state_len: Annotated[int, signed(0, MAX_USER_STATE)]
     """Length of the application's state in bytes."""
     join: Bool
+    """True if the exchange is for a join, and not a periodic one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +62,6 @@ class UserHeader:
     """The first part of a user message over TCP."""
 
     user_msg_len: Annotated[int, signed(0, MAX_USER_STATE)]
-    """Length of the content in bytes."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -40,7 +40,8 @@ _SYNCED: Final = re.compile(rf"^{_SYNC_METRICS}last_timestamp_seconds\S* [1-9]",
 async def _awaits_first_sync() -> bool:
     """Return True if kube-proxy's metrics show that it has written no rules yet.  `/healthz` says 200 then.
 
-    The time of the last sync is 0 or missing until then.  Other or incomplete metrics show nothing.
+    The time of the last sync is 0 or missing until then.  Return False for the metrics of another
+    program, and for a response that was cut off at `MAX_METRICS` bytes.
     """
     text = (await http_get(*METRICS, "/metrics")).text
     return _SYNC_METRICS in text and len(text.encode()) < MAX_METRICS and not _SYNCED.search(text)
@@ -75,14 +76,12 @@ class KubeProxyWatch:
         worked.
         """
         self._hold_down = HoldDown()
-        """Dampens flapping: after repeated failures, kube-proxy must work for some time before it counts
-        again.
-        """
+        """Dampens flapping: after repeated failures, it `is_down` until kube-proxy has worked for a while."""
         self._reported: KubeProxyState | None = None
 
     async def run(self, balances: bool = False) -> None:
-        """Check kube-proxy until cancelled.  `balances`: True with `--balance`, which needs frequent
-        checks.
+        """Check kube-proxy until cancelled.  `balances`: True with `--balance`, with which this node also
+        serves connections for the VIPs of other nodes.
         """
         while True:
             await self.check()

@@ -8,7 +8,7 @@ message.  Both sides treat their input as hostile.  `MessageError` is the only e
 
 The control plane sends the *desired state*: the VIPs, and which nodes may own them.  With it, the data plane
 can fail VIPs over even while no control plane runs.  The data plane sends events, and snapshots of which only
-the newest matters.  Both are complete, except that a long list of VIPs is followed by its changes.
+the newest matters.  A long list of VIPs is sent whole once in either direction, and then only its changes.
 
 A VIP's *record* is the versioned value in gossip that names its owner.  A *self-check* is an ARP request for
 a VIP, which shows who really replies.  *Connection persistence* is the BPF feature that keeps connections
@@ -69,7 +69,7 @@ class Vip(msgspec.Struct, frozen=True, gc=False):
 
     address: str
     """The VIP as canonical text (RFC 5952 for IPv6).  If Services share an address but differ in candidates,
-    the address has several entries.  A node responds while it owns any of them.
+    the address has several entries.  The first one with a candidate that can respond counts.
     """
     services: tuple[str, ...]
     """`namespace/name` of every Service with this address, sorted."""
@@ -95,8 +95,8 @@ class Vip(msgspec.Struct, frozen=True, gc=False):
     in this subnet, unless the L2Advertisement names interfaces.
     """
     subnets: tuple[str, ...] = ()
-    """The subnets on the LAN of the Service's addresses, the best ones first.  Empty: all that contain the
-    VIP."""
+    """The subnets on the LAN of the Service's addresses, those with the most nodes first.  Empty: all that
+    contain the VIP."""
     untried: bool = False
     """True if the controller has chosen the address, and replaces it if a probe finds another host."""
 
@@ -181,9 +181,7 @@ class DesiredState(_Message, frozen=True):
     grouped: GroupedVips = GroupedVips()
     """All other VIPs."""
     claimed: tuple[str, ...] = ()
-    """Sorted VIPs that another node claims to have itself.  The data plane soon checks that with ARP
-    requests.
-    """
+    """Sorted VIPs that another speaker reports as a host's own address.  Self-checks soon verify that."""
 
 
 class DesiredStateChanges(_Message, frozen=True):
@@ -312,9 +310,7 @@ class MemberStatus(msgspec.Struct, frozen=True):
     balances: bool = False
     """True if the node serves new connections that the node with the VIP passes on."""
     keeps: bool = False
-    """True if the node has connection persistence: its BPF program tells other nodes whether it has a
-    connection.
-    """
+    """True if the node has connection persistence."""
     needs_annotations: bool = False
     """True if an older speaker of Crier runs there, which reads the facts about other nodes only from the
     annotations of their ConfigurationStates."""
@@ -340,7 +336,7 @@ class Members(_Message, frozen=True):
     joined: bool
     """True after this node has reached another member, or has waited long enough for one."""
     complete: bool = False
-    """True as soon as the list is complete.  This node may then wait for `ConnectionRules.ready`."""
+    """True once gossip has the list of all members.  `joined` also waits for `ConnectionRules.ready`."""
     macs: dict[str, tuple[bytes, ...]] = {}
     """The MAC addresses that each member reports."""
     problem: str = ""
@@ -510,7 +506,7 @@ class GossipStatus(msgspec.Struct, frozen=True):
     failure_timeouts: dict[str, float] = {}
     """Seconds of silence after which this node suspects each member in `watched`."""
     times_for_pauses: dict[str, float] = {}
-    """The part of `failure_timeouts` that a member gets because it has paused before, if there is one."""
+    """The part of `failure_timeouts` that a member gets because it has hung and recovered before, if any."""
 
 
 class FailoverTime(msgspec.Struct, frozen=True):
@@ -518,7 +514,7 @@ class FailoverTime(msgspec.Struct, frozen=True):
 
     setting: float = 0.0
     in_use: float = 0.0
-    """The default, if the setting is shorter and a speaker does not keep connections."""
+    """The setting; but at least the default while some speaker lacks connection persistence."""
 
 
 class DataPlaneHealth(_Message, frozen=True):
@@ -575,6 +571,7 @@ class MemberPinged(_Message, frozen=True):
     """Number of pings that have measured the loss, of which `lost` got no ack."""
     lost: int = 0
     has_other_key: bool = False
+    """True if the member replies, but encrypts gossip with another key."""
 
 
 ControlPlaneMessage: TypeAlias = (

@@ -22,13 +22,13 @@ log = logs.get(__name__)
 EXTEND_INTERVAL: Final = 1.0
 """Seconds after which the lifetime of the addresses is extended."""
 MAX_EXTEND_DELAY: Final = 1.0
-"""If the extension is late by more seconds than this, the process was stopped."""
+"""If the extension is late by more seconds than this, the process was suspended."""
 LINGER: Final = 0.05
 """Seconds for which the kernel accepts packets after the VIP has moved.  Some are still on their way, because
 their senders have just received the new owner's gratuitous ARP."""
 DRAIN_TIME: Final = 2.0
-"""Replaces `LINGER` if only the speaker stops, so that the service can finish running requests.  It must
-be less than `kernel.LIFETIME`."""
+"""Replaces `LINGER` if only the speaker stops, so that the application can finish running requests.  It
+must be less than the lifetime of an address, `kernel.LIFETIME`."""
 
 
 class AcceptedVips:
@@ -77,7 +77,7 @@ class AcceptedVips:
             await self._wakeup.wait(min([extend_at, *self._released.values(), *ends]))
             now = trio.current_time()
             if now >= extend_at + MAX_EXTEND_DELAY:
-                # This process was stopped, and another machine may own the VIPs by now.  Wait a moment with
+                # This process was suspended, and another machine may own the VIPs by now.  Wait a moment with
                 # the extension, so that the election can release them first.
                 extend_at = now + LINGER
             elif now >= extend_at:
@@ -108,7 +108,7 @@ class AcceptedVips:
             log.warning("vip_not_removed", address=str(address), error=problem)
 
     def begin_draining(self) -> None:
-        """Give running requests more time from now on, because the speaker stops and the service does not."""
+        """Give running requests more time, because the speaker stops and the application does not."""
         self._stopping = True
 
     async def remove_all(self) -> None:

@@ -61,6 +61,7 @@ class DynamicPools(PassFeature):
 
     @property
     def next_at(self) -> float:
+        """The time at which the DHCP leases need another pass."""
         return self._dhcp.next_at if self._dhcp else inf
 
     @property
@@ -94,7 +95,7 @@ class DynamicPools(PassFeature):
         changed: Collection[str],  # noqa: ARG002
         now: float,
     ) -> Iterable[ServiceEvent]:
-        if self._watch.is_read.is_set() and self._context.allocator.has_valid_pools:  # it has valid pools
+        if self._watch.is_read.is_set() and self._context.allocator.has_valid_pools:
             self._decide(services, now)
         return ()
 

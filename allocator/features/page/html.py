@@ -196,7 +196,7 @@ def _vip_table(caption: str, vips: Iterable[VipLine], colours: Mapping[str, int]
                 escape_html(vip.pool or "–"),
             )
         )
-    # The most important columns come first.  A phone shows these four in two lines.
+    # The most important columns come first.  A phone shows only the first four, in two lines.
     heads = ("Address", "Health", "Owner", "Service", "By", "Pool")
     return table(caption, heads, rows, "No Service has an address yet.", "vips")
 

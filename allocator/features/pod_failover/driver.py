@@ -241,7 +241,7 @@ class PodFailover:
                     node = min(decision.make_unready)
                     try:
                         await self._make_unready(node, leadership)
-                    finally:  # the node may return before the work is done
+                    finally:  # the node may return before it counts as handled; restore its pods even then
                         self._forgotten.check_later(node)
                 elif decision.make_ready:
                     await self._make_ready(decision.make_ready[0])
@@ -277,6 +277,7 @@ class PodFailover:
         failed_at = self._decide().make_unready.get(node)
         if failed_at is None:
             return  # the evidence has changed during the requests
+        # The writes take time, so begin with the pods behind Services of type LoadBalancer.
         pods = load_balanced_first(pods, leadership.services.values())
         changed, refused = await self._change_readiness(
             node, pods, lambda pod: pod.was_ready_at(failed_at), ready=False
@@ -313,8 +314,7 @@ class PodFailover:
         *,
         ready: bool,
     ) -> tuple[int, dict[str, str]]:
-        """Change the readiness of the pods that `should_change` selects: first of these, then of all on the
-        node.
+        """Change the pods that `should_change` selects, and repeat that with a new list of the node's pods.
 
         Returns the number of changed pods, and those that the API refused to change, with the reason.
         """

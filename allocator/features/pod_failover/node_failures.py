@@ -20,7 +20,7 @@ from typing import Final
 from crier.kube.model.node_report import REPORTERS
 
 REPORT_LIFETIME: Final = 15.0
-"""Seconds for which a report that a node is down counts.  Afterwards Kubernetes' own decision is close."""
+"""Seconds for which a report that a node is down counts.  An older failure is left to Kubernetes."""
 MAX_TIME_DIFFERENCE: Final = 5.0
 """Largest difference in seconds between the reports about one failure.  Speakers notice it within a second,
 but their clocks differ.  A speaker that is cut off from the API leaves its old report behind, which must not
@@ -113,7 +113,7 @@ def find_nodes_reported_down(evidence: Evidence) -> set[str]:
 def _find_new_failures(evidence: Evidence, now: float) -> dict[str, float]:
     """Return the nodes that enough speakers have just reported, each with the time of the newest report."""
     # By chance, most chosen reporters of a node can be on the smaller side of a partition.  Such speakers
-    # report many nodes at once, so their reports do not count.
+    # report over a third of the 30 nodes for which they are chosen, so their reports do not count.
     plausible = {
         speaker: down
         for speaker, down in evidence.reports.items()

@@ -69,7 +69,7 @@ def read_communities(
 ) -> tuple[Mapping[str, CommunityValue], tuple[str, ...]]:
     """Return the valid communities by alias, and the errors of the others.
 
-    If several objects define an alias, the one that has not changed for the longest time is right.
+    If several objects define an alias, the one that has not changed for the longest time wins.
     """
     aliases: dict[str, CommunityValue] = {}
     problems: list[str] = []

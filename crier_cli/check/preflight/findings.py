@@ -56,11 +56,11 @@ def check_objects(snapshot: Snapshot, services: Iterable[Service]) -> Iterator[C
     for mistake in validate(snapshot.configuration, PoolIndex(pools)):
         title, is_refused = f"{mistake.resource.kind} {mistake.name}", mistake.reason == CONFIGURATION_ERROR
         yield ClusterFinding("error" if is_refused else "warning", title, mistake.text, _FIX_FIELD)
-    if snapshot.surroundings.has_old_configuration:
+    if snapshot.surroundings.has_old_configuration:  # the ConfigMap of MetalLB 0.12
         yield ClusterFinding(
             "warning" if pools else "error", "ConfigMap config", OLD_CONFIG_MAP, OLD_CONFIG_MAP_FIX
         )
-    for name in snapshot.surroundings.misplaced:
+    for name in snapshot.surroundings.misplaced:  # pools, advertisements and peers in other namespaces
         cause = f"like MetalLB, Crier reads only the namespace {snapshot.namespace}"
         yield ClusterFinding(
             "warning", str(name), cause, "move it there, unless another installation uses it"
@@ -163,7 +163,7 @@ def check_resource_policies(snapshot: Snapshot) -> Iterator[ClusterFinding]:
 def check_distribution(snapshot: Snapshot) -> Iterator[ClusterFinding]:
     """Yield a warning if the distribution's own way of installing MetalLB can later remove Crier."""
     distribution = choose_for_cluster(node.distribution for node in snapshot.configuration.nodes)
-    if distribution.metallb_addon:
+    if distribution.metallb_addon:  # a sentence such as "`microk8s disable metallb` deletes Crier"
         cause = f"after the migration, {distribution.metallb_addon}"
         fix = f"do not do that; see {GUIDE}#{distribution.name.lower()}"
         yield ClusterFinding("warning", distribution.name, cause, fix)

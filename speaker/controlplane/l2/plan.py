@@ -67,7 +67,7 @@ class PlannedService(msgspec.Struct, frozen=True, gc=False):
     ips: tuple[Address, ...] = ()
     """The same as `addresses`.  This field and those below are only set without an objection."""
     selection_index: int = 0
-    """Index of its L2Advertisements in `L2Plan.selections`."""
+    """Index in `L2Plan.selections` of the nodes that its L2Advertisements select."""
     vips: tuple[GroupedVip, ...] = ()
 
 
@@ -182,25 +182,23 @@ class L2Planner:
         self._groups: dict[tuple[int, Zones], int] = {}
         """For each index in `_selections` and the zones of the addresses, the index of the `NodeGroup`."""
         self._annotated_nodes = AnnotatedNodes()
-        """Reads each Service's `placed_on` from its annotation.  Services that share an address agree."""
+        """Reads each Service's `placed_on` from its annotation.  Services that share an address get the same
+        node, so `update` returns further Services to plan."""
         self._metallb_election = False
         self._vips = VipTable()
         self._message_budget = MessageBudget()
-        """Tracks whether all VIPs fit into one message to the data plane."""
+        """Finds the Services that exceed one message to the data plane, in the largest namespaces."""
         self._left_out: frozenset[str] = frozenset()
-        """Services that the plan leaves out, because their VIPs do not fit into the message."""
+        """Services that the plan leaves out, because their VIPs do not fit into that message."""
         self._plan = L2Plan()
         self._planned_view_number: int | None = None
         """`ClusterView.number` of the view that was planned last; None if there is none."""
 
     def plan(self, view: ClusterView) -> L2Plan:
-        """Return the plan for the present state of the cluster.
-
-        Returns the same object as before if nothing has changed.
-        """
+        """Return the plan for this state of the cluster; the same object as before if nothing has changed."""
         changed = view.changed_services(self._planned_view_number)
         self._planned_view_number = view.number
-        if changed is None:
+        if changed is None:  # this is the first view, or one was skipped
             changed = view.services.keys() | self._plan.services.keys()
         changed = changed | self._annotated_nodes.update(changed, view.services)
         has_new_configuration = self._update_configuration(view)
@@ -280,10 +278,7 @@ class L2Planner:
         )
 
     def _update_configuration(self, view: ClusterView) -> bool:
-        """Forget all Services if the configuration or the nodes' addresses changed.
-
-        Returns whether they changed.
-        """
+        """Forget all Services, and return True, if the configuration or the nodes' addresses changed."""
         if view.configuration is self._configuration and view.node_addresses == self._node_addresses:
             return False
         self._configuration, self._node_addresses = view.configuration, view.node_addresses
@@ -301,8 +296,8 @@ class L2Planner:
     def _update_nodes(self, view: ClusterView, updates: dict[str, PlannedService | None]) -> bool:
         """Select the nodes for each set of L2Advertisements again if a node or its subnets changed.
 
-        Returns whether something changed.  If there is another subnet, or if other VIPs are drained, adds all
-        Services to `updates`.
+        Returns whether something changed.  If the zones have changed, or the VIPs that `crier drain` removes
+        from a node, adds the affected Services to `updates`.
         """
         subnets = {} if view.metallb_election else view.subnets
         if view.nodes == self._nodes and subnets == self._subnets:
@@ -335,7 +330,7 @@ class L2Planner:
         )
         if located is NotAnnounceable.OTHER_CLASS:
             return None
-        if not isinstance(located, tuple):
+        if not isinstance(located, tuple):  # an obstacle instead of the addresses and their pool
             texts = format_unique_addresses(parse_status_addresses(service) or ())
             return PlannedService(service, slices, placed_on, texts, objection=located)
         assert self._configuration is not None
@@ -387,6 +382,8 @@ class L2Planner:
     def _assign_groups(self, planned: PlannedService) -> PlannedService:
         """Set each VIP's group, and `not_on`: the nodes from which `crier drain` has removed the Service."""
         selection = self._selections[planned.selection_index]
+        # A subnet that only one node reports does not take a Service from its present node, and does
+        # not limit the interfaces (`in_subnet`).
         zones = selection.subnets.find_zones(planned.ips, planned.placed_on)
         group = self._groups.setdefault((planned.selection_index, zones), len(self._groups))
         not_on = selection.find_drained_nodes(planned.addresses)

@@ -45,7 +45,8 @@ class OwnNodeTests:
 
     @property
     def faulty_networks(self) -> tuple[int, ...]:
-        """The IDs of the networks on which either test has found a fault.  Older speakers read only these."""
+        """The IDs of the networks on which either test has found a fault.  Older speakers read only these,
+        and not `cut_off_networks`."""
         network_ids = dict.fromkeys((*self.cut_off_networks, *self._lost_replies_test.network_ids))
         return tuple(network_ids)[:MAX_FAULTY_NETWORKS]
 
@@ -61,10 +62,11 @@ class OwnNodeTests:
         for query in self._monitor.unanswered_queries:
             if query.owner in running:
                 effects += self._send_replies_missing({query.owner}, query.address)
+            # Peers may also have to query a VIP of this node, so the result has the peers for each VIP.
             peers_to_ask = self._cut_off_test.handle_missing_reply(query.address, running, now)
             for address, peers in peers_to_ask.items():
                 effects += self._send_replies_missing(peers, address)
-        # Tell the peers that have asked for which VIPs this node does get replies.
+        # Peers have asked this node to query some VIPs.  Tell them of each VIP that has got a reply.
         for address, requesters in self._cut_off_test.take_replies(now).items():
             effects.append(
                 SendGossip(requesters, messages.encode(messages.VipRepliesArrive(ip_to_bytes(address))))
@@ -102,7 +104,6 @@ class OwnNodeTests:
         return self._send_replies_missing(peers_to_ask, address)
 
     def handle_peer_got_reply(self, address: str) -> None:
-        """Handle a peer's report that it gets a reply for a VIP."""
         self._cut_off_test.handle_peer_got_reply(address)
 
     def _send_replies_missing(self, speakers: Collection[str], address: str) -> list[Effect]:

@@ -100,10 +100,10 @@ class Lease:
         return has_address and not self._is_refused and not self.wanted.is_released
 
     def renew_early(self, now: float) -> None:
+        """Renew at once, because a server has forgotten the lease and offers its address to another MAC."""
         self._begin_attempt(now)
 
     def _release_or_decline(self, now: float) -> None:
-        """Release or decline the address if the controller asks for that."""
         if self.wanted.is_released:
             self.grant = self.grant or self._offer  # the ACK may be under way
             self._enter(_Step.RELEASE, now if self.grant else inf)

@@ -1,9 +1,7 @@
 """Decides on which interfaces packets for VIPs can reach this node, for connection persistence.  Does no I/O.
 
-Test frames for other nodes leave only by these interfaces, so that they do not disturb other networks.  The
-scope also lists the VIPs from which `crier drain` has drained this node.
-
-Connection persistence forwards packets between nodes, and tests with frames of its own that this works.
+When a VIP moves, connection persistence forwards packets to the node that has their connection.  It tests
+that with frames of its own, which leave only by these interfaces, so that they do not disturb other networks.
 """
 
 from __future__ import annotations
@@ -22,7 +20,8 @@ class TrafficScope(NamedTuple):
     interfaces: frozenset[str] | None = None
     """The names and patterns in the L2Advertisements; None if packets can come on any interface."""
     drained: frozenset[str] = frozenset()
-    """The drained VIPs, or `ALL_ADDRESSES`.  Their UDP flows leave this node if the pod does not reply."""
+    """The VIPs that `crier drain` has removed from this node, or `ALL_ADDRESSES`.  This node gives up their
+    UDP flows that get no reply, even those to which the pod has never replied."""
     is_waiting_for_bgp: bool = False
     """True until the API has shown whether this node has a BGP peer, which would add all interfaces."""
 
