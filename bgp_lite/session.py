@@ -1,9 +1,9 @@
 """The logic of one BGP session (RFC 4271), without I/O.
 
-Methods take an event and the time, and return *effects*: orders such as `Connect` or `Flush`.
-`driver/peer.py` calls `connected`, `received`, `failed`, `lost` and `tick`, and carries out the effects.
-When the socket is writable, it calls `next_octets` and writes the result.  Routes in `Session.rib` can be
-changed at any time, also without a connection.
+Methods take an event and the time, and return *effects*, which the driver (`driver/peer.py`) carries out:
+`Connect`; `Flush` (write the result of `next_octets`); `Close` (send the NOTIFICATION `last`, if any, and
+close); `Adopt` (switch to the peer's connection); `Changed` (report the new state).  Routes in `Session.rib`
+can be changed at any time, also without a connection.
 """
 
 from __future__ import annotations
@@ -108,14 +108,14 @@ class Session:
         self._local: Mapping[Family, bytes] = {}
         self._retry_at = self._hold_at = self._keepalive_at = self._send_hold_at = math.inf
         self._failures = 0
+        """The failed attempts since the last stable session, for the exponential backoff."""
         self._trying_since: float | None = None
         self._established_at: float | None = None
         self._first_open = True
-        """True until the session is first established.  Only until then may an OPEN have the R bit."""
+        """True until the session is first established.  Until then, an OPEN may announce a restart."""
         self._peer_opened = False
         """True if the peer has opened the present connection."""
         self._distant = False
-        """True if the router is not on one of this host's networks."""
         self._refusal, self._refused_at = Explanation(), -math.inf
         """The last NOTIFICATION, received or sent for an invalid message, as an explanation; and its time."""
 
@@ -306,7 +306,7 @@ class Session:
         return effects + self.received(b"", now)
 
     def received(self, data: bytes, now: float) -> list[Effect]:
-        """Handle bytes from the peer.  If they are invalid, end the connection."""
+        """Handle bytes from the peer in OPEN_SENT or later.  If they are invalid, end the connection."""
         effects: list[Effect] = []
         self._framer.feed(data)
         try:
@@ -512,7 +512,6 @@ class Session:
             self._failures, self._trying_since = 0, None
         self._established_at = None
         self._hold_at = self._keepalive_at = self._send_hold_at = math.inf
-        # The last message may have been sent only in part.  Then no other message can follow it.
         self._out.clear()
         self._batches, self._encoding, self.peer_open, self.hold_time = None, None, None, 0
         return [Close(last)] if had_connection else []

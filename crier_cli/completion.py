@@ -51,7 +51,7 @@ def complete_line() -> None:
     line = os.environ["COMP_LINE"][: int(os.environ["COMP_POINT"])]
     # Item 3 of `split_line` has the complete words before the cursor.  The first of them is `crier`.
     subcommand, _ = split_subcommand(split_line(line)[3][1:])
-    if subcommand in verbs():  # its parser expects only the words after its name
+    if subcommand in verbs():  # a complete name; its parser expects only the words after that name
         line = re.sub(rf"\s{subcommand}(?=\s)", "", line, count=1)
         os.environ.update(COMP_LINE=line, COMP_POINT=str(len(line)))
         try:
@@ -60,7 +60,7 @@ def complete_line() -> None:
         except Completing as stopped:
             offer(stopped.flags)
     else:
-        flags = subcommand_parser("")
+        flags = subcommand_parser("")  # only the flags that all subcommands share
         flags.add_argument("verb", choices=verbs())
         offer(flags)
 

@@ -75,7 +75,7 @@ class ServiceAddresses:
 
 
 class AvoidedAddresses:
-    """The evidence against addresses.  Only `AllocationTable` changes it, and updates its ranges."""
+    """The evidence against addresses.  Only `AllocationTable` may change it, to keep its index in step."""
 
     def __init__(self) -> None:
         self.hosts: Mapping[Address, AddressUser] = {}

@@ -74,7 +74,7 @@ class AddressRequest:
     listed_ports: tuple[ServicePort, ...] = ()
     """The Service's ports, even without sharing.  They decide whether it may have a node's own address."""
     tcp_ports: tuple[int, ...] = ()
-    """The Service's first TCP ports.  With the API server's port, it may get the API server's address."""
+    """Its first TCP ports.  With the API server's port, it fronts that server, and may name its address."""
     sharing_key: SharingKey = NO_KEY
     """What another Service must have in common with this one to share an address."""
     warnings: tuple[str, ...] = ()
@@ -136,7 +136,7 @@ def sharing_key(service: Service) -> SharingKey:
     Services whose pods differ: those of two namespaces, and one without a selector beside one with the policy
     Cluster.  Speakers then prefer a node that has pods of all.
 
-    The selector becomes the key's field `backend`.
+    The selector becomes the key's field `backend`.  It may differ if both have `crier.dev/share-local`.
     """
     selector = service.selector if service.has_local_policy else {}
     backend = ",".join(f"{name}={selector[name]}" for name in sorted(selector))

@@ -1,7 +1,4 @@
-"""Stage 3 of the allocator's pass (`reconcile.py`): plans the write that corrects a Service's status.
-
-It compares the Service in the API with its entry in the allocation table.  `allocator/writes/` does the I/O.
-"""
+"""Plans the write that brings a Service's status in line with its assigned addresses.  Does no I/O."""
 
 from __future__ import annotations
 
@@ -29,7 +26,7 @@ class StatusWrite:
     pool: str
     """Value of the annotation `metallb.io/ip-allocated-from-pool`; "" removes it."""
     former: str = ""
-    """Value of `crier.dev/former-addresses`, which reserves lost addresses; "" removes it."""
+    """Value of `crier.dev/former-addresses`, which reserves addresses of a deleted pool; "" removes it."""
     node: str = ""
     """Value of `crier.dev/node`, the node for the VIPs, which `allocator/placement/` adds; "" removes it."""
     chosen_node: str = ""
@@ -74,7 +71,7 @@ def plan_status_write(
     has_untried = service.annotations.get(UNTRIED_ANNOTATION, untried) == untried
     if has_addresses and has_pool and has_untried:
         return None
-    # Warn of deprecated annotations only when the addresses change, and not with each write.
+    # Warn of the deprecated prefix metallb.universe.tf only when the addresses change, not with each write.
     old_names = () if has_addresses else list_with_old_prefix(service.annotations)
     warnings = [events.deprecated_annotation(service.key, name) for name in old_names]
     return StatusWrite(

@@ -103,11 +103,11 @@ class Placement:
         states: Collection[ConfigurationState],
         node_leases: Iterable[NodeFacts] = (),
     ) -> None:
-        """Replace the nodes.  See `NodeChooser.set_nodes`."""
+        """Replace the nodes.  `states` show which speakers run, and `node_leases` have the nodes' subnets."""
         before = self.chooser.nodes
-        if self.chooser.set_nodes(nodes, states, node_leases):
+        if self.chooser.set_nodes(nodes, states, node_leases):  # a choice may have another result now
             self._handle_new_candidates()
-            # A speaker's report may have arrived before the cordon that it is about.
+            # A speaker may have offered to hand its VIPs over before the controller saw the cordon.
             cordoned = {name for name, node in nodes.items() if node.cordoned and node != before.get(name)}
             self._to_review.update(self.vips.list_placed_on(cordoned))
 
@@ -227,6 +227,7 @@ class Placement:
         sharers = (sharer for sharer in self.vips.services_with(addresses) if sharer != service.key)
         if node := next(filter(None, map(self.vips.node_of, sharers)), ""):
             return NodeChoice(node)
+        # The one node with all ready pods, or else with all pods that may become ready; "" if there is none.
         pod_node = self.endpoints.find_pod_nodes([service.key]).expected_node
         return self.chooser.choose(
             service, addresses, pool, requested=requested, pod_node=pod_node, vip_counts=self.vips.counts
@@ -320,6 +321,7 @@ class Placement:
             failed_moves.find_avoided_nodes(members),
             is_announced=bool(statuses),
             safe_target=targets.pop() if len(targets) == 1 else "",
+            # When the speaker found the VIP without connections, if only that makes the handover safe.
             idle_at=max((status.idle_at for status in statuses), default=""),
         )
 
@@ -386,11 +388,9 @@ class Placement:
         if not group.isdisjoint(blocked):
             return
         move = self._due_moves.pop(group_key)
-        # The evidence that the move resets no connection has expired.
-        if now >= move.valid_until:
+        if now >= move.valid_until:  # the evidence that the move resets no connection has expired
             return
-        # The VIP follows its pods.  With replicas, its next such move must wait longer.
-        if move.reason is MoveReason.PODS:
+        if move.reason is MoveReason.PODS:  # with several pods, the next move to them must wait longer
             self._timing.note_move_to_pods(group_key, self.endpoints.find_pod_nodes(group))
         before = self.vips.node_of(group_key)
         for service in sorted((services[key] for key in group), key=lambda each: (each.created, each.key)):

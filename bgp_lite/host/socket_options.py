@@ -82,7 +82,7 @@ def set_high_priority(sock: socket.socket) -> None:
 
 def tune(sock: socket.socket, config: PeerConfig) -> None:
     """Set the options that each connection needs, whichever side has opened it.  Raises OSError."""
-    from bgp_lite.config import DEFAULT_HOLD_TIME  # `bgp_lite.bfd` does not need this module
+    from bgp_lite.config import DEFAULT_HOLD_TIME  # late, so that BFD need not import `config`
 
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     # The kernel must close a dead connection after the hold time, not after 15 minutes.  If the hold timer is

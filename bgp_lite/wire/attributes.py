@@ -83,7 +83,7 @@ class Path:
     hop is this end's address in each session."""
     prepend: int = 0
     """Number of times that this end's AS number is in AS_PATH in addition, 0..`MAX_PREPEND`.  Routers prefer
-    shorter paths.  iBGP peers get no AS_PATH."""
+    shorter paths.  iBGP peers get an empty AS_PATH."""
 
     def __post_init__(self) -> None:
         given: set[object] = set()
@@ -131,7 +131,8 @@ def check_next_hop(name: str, next_hop: object) -> bytes:
 
 def fits_into_message(path: Path) -> bool:
     """Return whether the attributes of a path leave room for a prefix in an UPDATE of any session."""
-    standard = len(path.communities) - (GRACEFUL_SHUTDOWN in path.communities)  # `_ROOM` allows for this one
+    # `_ROOM` leaves space for GRACEFUL_SHUTDOWN, so a path that fits still does with that community.
+    standard = len(path.communities) - (GRACEFUL_SHUTDOWN in path.communities)
     large = len(path.large_communities)
     # A peer that supports only 2-octet AS numbers gets the path twice, with 2 and with 4 bytes.
     size = 4 * standard + 12 * large + 6 * path.prepend
@@ -139,10 +140,7 @@ def fits_into_message(path: Path) -> bool:
 
 
 def graceful_shutdown_path(path: Path) -> Path:
-    """Return the path of a route that will be withdrawn soon, so that routers prefer other paths (RFC 8326).
-
-    Only such a path has a local preference of 0.
-    """
+    """Return the path of a route that will be withdrawn soon, so that routers prefer others (RFC 8326)."""
     return replace(path.with_communities(GRACEFUL_SHUTDOWN), local_pref=0)
 
 

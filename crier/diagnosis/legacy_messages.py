@@ -44,9 +44,7 @@ def read_remedy(remedy: str, command: str | None = None) -> Remedy:
 
 
 def read_fix(group: HinderedServices) -> Fix | None:
-    """Return the `Fix` that a speaker advises for Services which no node may announce.  Older speakers report
-    only its text.
-    """
+    """Return the `Fix` that a speaker advises.  Older speakers report its text (`value`), not its name."""
     return next((fix for fix in Fix if group.fix == fix.name or group.remedy == fix.value), None)
 
 
@@ -77,11 +75,8 @@ def read_session_error(error: str, addresses: Iterable[str] = ()) -> Explanation
 
 
 def read_mistake(message: str, cluster: ClusterState) -> Mistake:
-    """Parse the error message of a ConfigurationState object.
-
-    It names the invalid object, but not its kind.
-    """
-    text = message.removeprefix(ERROR)
+    """Parse the error message of a ConfigurationState, which names the invalid object, but not its kind."""
+    text = message.removeprefix(ERROR)  # "configuration error: "
     if peer := _PEER.search(text):
         return Mistake(text, "BGPPeer", peer[1])
     # The text has the form `NAME: FIELD: TEXT`.
@@ -97,7 +92,7 @@ def read_announcement(event: Event) -> Announcement | None:
     facts, text = event.facts, event.message
     if facts.get(NODE):
         return Announcement(facts[NODE], facts.get(PROTOCOL, "layer2"), facts.get(WHY, ""))
-    match = _ANNOUNCING.search(text)
+    match = _ANNOUNCING.search(text)  # the reason follows, and is cut to the length limit of its annotation
     return match and Announcement(match[1], match[2], text[match.end() :].removeprefix(": ")[: LENGTHS[WHY]])
 
 

@@ -80,7 +80,8 @@ def _find_accepting(tests: TestsBySender, local: Iterable[LocalProbe]) -> set[tu
     results = chain(*tests.values())
     accepting = {(each.node, each.address, each.port) for each in results if 0 < each.sent == each.accepted}
     for test in local:
-        if test.answer and len(test.answer.nodes) == 1:  # otherwise it is unknown which host has accepted
+        # `answer.nodes` have replied to ARP or NDP.  With several, it is unknown which one has accepted.
+        if test.answer and len(test.answer.nodes) == 1:
             accepting.update((test.answer.nodes[0], test.address, port) for port in test.open_ports)
     return accepting
 
@@ -133,6 +134,7 @@ class ClientPath:
                 if test.node or test.address != self._vip.address:  # to a pod, or to another VIP
                     continue
                 if test.error:
+                    # Clients may work if a policy blocks only nodes, or a plugin replaces kube-proxy.
                     is_skipped = find_skip_reason(self._cluster, [self._admission], speaker.node, test)
                     outcomes[test.protocol, test.port].append("inconclusive" if is_skipped else "fail")
                 elif test.protocol == "TCP":  # a datagram without an error shows nothing
@@ -148,10 +150,8 @@ class ClientPath:
         replies = []
         for node in sorted(self._vip.serving_nodes & clients.keys()):
             asymmetry = find_asymmetry(self._cluster, node, self._vip)
-            # An asymmetry means that replies leave by another interface than the requests came in.  A gateway
-            # in the pool's annotation `crier.dev/gateways` routes the replies back the way that the requests
-            # came.  Its rules apply to every flow in conntrack, so with an active gateway these flows are
-            # symmetric.
+            # Replies leave by another interface than the requests came in, unless a gateway in the pool's
+            # annotation `crier.dev/gateways` routes them back the same way.
             is_asymmetric = asymmetry is not None and not asymmetry.has_active_gateway
             for flows in (flows for flows in clients[node] if flows.address == self._vip.address):
                 row = self._get_row(flows.protocol, flows.port)
@@ -166,7 +166,10 @@ class ClientPath:
         return replies
 
     def _judge_other_nodes(self, tests: TestsBySender, local: LocalProbe | None) -> list[Finding]:
-        """Enter the SYNs that nodes have sent over the LAN, and return their steps."""
+        """Enter the SYNs that nodes have sent over the LAN, and return their steps.
+
+        `combine` gives `partial` if the tested nodes' outcomes differ, apart from inconclusive ones.
+        """
         # For each tested node and port: the result of each sender.
         results = defaultdict[tuple[str, int], dict[str, LanConnection]](dict)
         for sender, connections in tests.items():
@@ -229,7 +232,7 @@ class ClientPath:
 
     def _list_local_steps(self, local: LocalProbe) -> Iterator[Finding]:
         """Yield the steps for this machine's test, except for the ports that have failed."""
-        if local.location.obstacle:
+        if local.location.obstacle:  # why this machine could send no test
             text = f"{THIS_MACHINE} has not tested it: {local.location.obstacle}"
             yield Finding("skipped", text, about=local.address, check=StepName.HERE)
         yield from check_neighbor_entry(self._cluster, self._vip, local)
@@ -257,8 +260,5 @@ def _read_outcome(failure: Finding) -> Outcome:
 
 
 def _has_successful_sender(results: ResultsBySender) -> bool:
-    """Return whether all SYNs of at least one sender were accepted.
-
-    Then the port works, and the failure of another sender is that sender's own fault.
-    """
+    """Return whether all SYNs of one sender were accepted.  Then other senders fail by their own fault."""
     return any(each.accepted == each.sent for each in results.values())

@@ -1,8 +1,8 @@
 """Derives the steps of `crier why` for a Service whose pool gets its addresses from the LAN.  Does no I/O.
 
-Such a pool follows the LAN's IPv6 prefix, or leases IPv4 addresses from its DHCP server.  A step is one line
-of the output.  The controller lists the DHCP leases that it wants; a lease's `grant` is the address from the
-server, or None so far.
+Such a pool adds the LAN's present IPv6 prefix to a fixed suffix such as `::200`, or leases IPv4 addresses by
+DHCP.  A step is one line of the output.  The controller lists the DHCP leases that it wants; a lease's
+`grant` is the address from the server, or None so far.  It `is_released` once no Service needs it.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ def explain_dynamic_addresses(cluster: ClusterState, service: Service) -> Iterat
 
 
 def _describe_lease(lease: WantedLease) -> Finding:
-    """Return the identity under which users can reserve the address."""
+    """Return the step with the MAC address and host name, which users need for a DHCP reservation."""
     identity = f"MAC address {lease.mac}, host name {lease.host_name}"
     origin = f"leased from {lease.grant.server}" if lease.grant else "a lease is requested"
     return step_finding(StepName.DHCP, "ok", f"{origin} for {identity}")

@@ -85,21 +85,14 @@ class ServicePath:
         self._refused = find_refused_objects(cluster)
         """The configuration objects that Crier refuses as invalid."""
         self._decision = election.find_decision(key)
-        """The election's result for the Service: its `candidates`, best first, and why each other node is
-        `excluded`.
-
-        Without a candidate, `objection` is the reason.
-        """
+        """The election's result: the `candidates`, best first, or why there is none (`objection`)."""
         self._planned_peers = planned_peers(cluster.bgp_statuses).get(key, {})
         """For each node, the BGP peers to which it should announce the Service."""
         self.addresses = tuple(filter(None, service.ingress_ips))
         self.vips_with_health = [
             (vip, vip_health) for vip, vip_health in survey.vips_with_health if vip.address in self.addresses
         ]
-        """Each VIP with its health as the speakers observe it, and with the `cause` of a fault.
-
-        The health `unserved` means that packets reach a node which does not forward them.
-        """
+        """Each VIP with its health.  `unserved`: packets reach a node that does not forward them."""
         self.vips = tuple(vip for vip, _ in self.vips_with_health)
         self._slices = election.view.slices.get(key, ())
         self.is_idle = has_egress_but_no_pod(cluster, service, self._slices)
@@ -127,8 +120,8 @@ class ServicePath:
     def find_asymmetry(self, tested_from: Collection[str]) -> Asymmetry | None:
         """Return an asymmetric return path of a serving node that no test has covered; else None.
 
-        `tested_from` are the clients that have connected.  A client behind a router has tested the return
-        path.
+        `tested_from` are the clients that have connected.  Only one behind a router tests the return path;
+        `find_attached_interfaces` returns nothing for such a client.
         """
         hosts = self.cluster.host_reports
         for node, vip in product(sorted(self.serving & hosts.keys()), self.vips):
@@ -142,7 +135,8 @@ class ServicePath:
     def _select_findings_on_path(self, findings: Sequence[Finding]) -> list[Finding]:
         """Return the findings about the Service, its VIPs and the nodes on its path.
 
-        For a node that only runs its pods, only the faults that make pods unreachable count.
+        For a node that only runs its pods, only the faults that make pods unreachable count.  A finding
+        `is_effect` if another finding has its cause.
         """
         on_path = {*self._subjects, *make_subjects("Node", *self._find_nodes_on_path())}
         on_path_or_with_pods = {*on_path, *make_subjects("Node", *self._find_remote_pod_nodes())}
@@ -302,9 +296,7 @@ class ServicePath:
             yield step_finding(StepName.BGP, "skipped", "no node announces it to a BGP peer")
 
     def _describe_candidates(self) -> Iterator[Finding]:
-        """Yield how many candidates work, whether the speakers agree on them, and how connections are
-        balanced.
-        """
+        """Yield how many candidates work, whether the speakers agree on them, and the nodes' shares."""
         if not self.cluster.speakers:
             yield explain_no_speakers()
             return
@@ -319,7 +311,10 @@ class ServicePath:
             yield step_finding(StepName.BALANCING, "ok", f"connections go to {shares}")
 
     def _describe_responders(self) -> Iterator[Finding]:
-        """Yield which node responds to ARP or NDP for each VIP, and whether other nodes get its replies."""
+        """Yield which node responds to ARP or NDP for each VIP, and whether other nodes get its replies.
+
+        `vip.note` says what is wrong or unusual.  `_describe_ports` reports the health `unserved`.
+        """
         for vip, vip_health in self.vips_with_health:
             if "layer2" not in vip.protocols:
                 continue
@@ -331,7 +326,7 @@ class ServicePath:
             yield step_finding(
                 StepName.ANSWER, "ok", text + (f" ({vip.note})" if vip.note and not cause else "")
             )
-            if vip.seen:
+            if vip.seen:  # the observation which shows that the VIP works
                 yield step_finding(StepName.LAN, "ok", f"{vip.address}: {vip.seen}")
 
     def _describe_ports(self) -> Iterator[Finding]:

@@ -27,9 +27,9 @@ from crier.kube.resources import PODS
 
 READY: Final = "Ready"
 REASON: Final = "CrierNodeDown"
-"""Reason of the condition Ready in pods that Crier has made unready.  An admission policy checks it."""
+"""Marks the pods that Crier has made unready.  Crier's ValidatingAdmissionPolicy permits no other reason."""
 MAX_LABELS: Final = 256
-"""Largest number of labels of a pod that are kept.  They only decide which pods come first."""
+"""A pod with more labels counts as having none.  Labels only decide which pods are changed first."""
 MESSAGE: Final = "Crier: most speakers report that the node is down"
 
 

@@ -45,7 +45,7 @@ FATAL_CLOCK_SKEW: Final = 30.0
 
 @check("nodes")
 def unreported(survey: Survey) -> Iterator[Finding]:
-    """Report speakers that returned their `/status`, but not their `/host`."""
+    """Report speakers that have returned their status, but not the settings of their node."""
     next_step = Remedy(
         "check again with a longer timeout", format_command("crier", "doctor", "--timeout", "30")
     )
@@ -83,7 +83,7 @@ def strict_arp(survey: Survey) -> Iterator[Finding]:
         yield Finding("ok", f"mode {short_list(sorted(modes.values()))}")
     elif survey.cluster.bgp_advertisements and not survey.cluster.l2_advertisements:
         yield Finding("ok", "mode ipvs without strictARP, which only layer 2 needs")
-    elif survey.cluster.surroundings.strict_arp:
+    elif survey.cluster.surroundings.strict_arp:  # the value in kube-proxy's ConfigMap
         text = f"strictARP is configured but has no effect yet on {short_list(not_strict)}"
         remedy = Remedy("restart kube-proxy", RESTART_PROXIES)
         yield Finding("warning", text, remedy, subjects, grade="seen", explains=explains)
@@ -108,9 +108,9 @@ def find_without_strict_arp(survey: Survey) -> list[str]:
 
 
 def _find_proxy_mode(survey: Survey, host: HostDocument) -> str:
-    """Return the mode of a node's kube-proxy.
+    """Return the mode that a node's kube-proxy reports, or else `ipvs` by its interface and its ConfigMap.
 
-    The ConfigMap alone proves nothing: it can outlive kube-proxy.
+    The ConfigMap (`proxy_mode`) alone proves nothing: it can outlive kube-proxy.
     """
     has_ipvs = any(interface.name == "kube-ipvs0" for interface in host.interfaces)
     is_configured = survey.cluster.surroundings.proxy_mode == "ipvs"

@@ -35,7 +35,7 @@ def find_unserved_webhooks(
     slices_by_service = group_by_service(slices)
     for webhook in webhooks:
         service = services.get(webhook.service)
-        if service is not None and service.type == "ExternalName":
+        if service is not None and service.type == "ExternalName":  # it has no endpoints to check
             continue
         endpoints = [
             endpoint
@@ -69,6 +69,6 @@ def _explain(webhook: Webhook, problem: str, remedy: Remedy) -> Finding:
         "error" if webhook.is_blocking else "warning",
         f"its Service {webhook.service} {problem}, {effect}",
         remedy,
-        grade="follows",
+        grade="follows",  # the configuration proves the cause
         about=webhook.title,
     )

@@ -35,7 +35,7 @@ class NodeRequirement(msgspec.Struct, frozen=True, gc=False):
 
 class _Term(msgspec.Struct, frozen=True, gc=False, rename="camel"):
     match_expressions: tuple[NodeRequirement, ...] | None = None
-    """The field `matchFields` is ignored, because it names the node of each pod."""
+    """`matchFields` is ignored: the DaemonSet controller sets it in each pod, to bind the pod to one node."""
 
 
 class _Terms(msgspec.Struct, frozen=True, gc=False, rename="camel"):

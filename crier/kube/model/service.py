@@ -6,7 +6,8 @@ programs use.
 
 The `...Wire` structs mirror the API's JSON, with only the fields that are needed.  The controller allocates
 the addresses, and the speakers announce them.  Egress is the SNAT of a Service's pods to its address; only
-for that does a speaker need the selector.
+for that does a speaker need the selector.  Of the annotations, `keep_declared` keeps those that Crier reads.
+`keep_declared_and_ineffective` adds the names of some that have no effect, such as misspelled ones.
 """
 
 from __future__ import annotations
@@ -156,7 +157,7 @@ class Service(Namespaced):
     """`decode_for_controller` puts the ports here instead if the Service does not share its address.  Then
     they only decide whether the Service may have a node's own address."""
     tcp_ports: tuple[int, ...] = ()
-    """The numbers of its first TCP ports.  A Service with the API server's port may have its address."""
+    """Its first TCP ports.  With the API server's port, it fronts that server, and may have its address."""
     labels: Mapping[str, str] = field(default=NO_LABELS)
     annotations: known_annotations.Annotations = field(default=NO_LABELS)
     ingress_ips: tuple[str, ...] = ()
@@ -239,8 +240,7 @@ class Service(Namespaced):
     ) -> Service:
         """Decode only what speakers use, and of the labels only these.  Raises DecodeError.
 
-        A change of any other field, such as the resourceVersion, gives an equal result, and so causes no
-        work.
+        A change of any other field, such as the resourceVersion, gives an equal result and causes no work.
 
         `with_ports` also keeps the ports and the source ranges.  Speakers need them only for connection
         persistence, which keeps connections open when an address moves.
@@ -323,8 +323,7 @@ def _decode_bounded_fields(meta: _MetaWire, spec: _SpecWire, status: _StatusWire
         session_affinity=sys.intern(spec.session_affinity or "None"),
         health_check_node_port=spec.health_check_node_port or 0,
         prefers_same_node=spec.traffic_distribution == "PreferSameNode",
-        # A JSON list of texts is not empty if it has a quote near its start.  So a long list need not be
-        # decoded.
+        # A quote near the start shows that the JSON list is not empty, without decoding a long list.
         has_source_ranges=b'"' in memoryview(spec.load_balancer_source_ranges)[:64].tobytes(),
         ingress_ips=tuple(entry.ip or "" for entry in ingress),
         is_pinned_by_user=is_pinned_by_user(meta.annotations or {}, meta.managed_fields),

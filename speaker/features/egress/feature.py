@@ -5,7 +5,7 @@ each *claims* its own source ports, and any node can tell from a reply's port wh
 of Services, pods or Leases leads to three writes:
 
 - this node's claim, to its Kubernetes Lease;
-- the nftables table with the SNAT rules.  It expires some minutes after the last speaker;
+- the nftables table with the SNAT rules.  It expires if no speaker renews it for some minutes;
 - the *steering*: the BPF maps with which this node forwards a reply to the node that has its port.
 
 A second task scans conntrack, to count the ports in use and to find lost replies.
@@ -79,7 +79,7 @@ T = TypeVar("T")
 
 
 class _TimedThread:
-    """Runs functions in a thread, and adds up their CPU time.  A busy machine does not stretch that."""
+    """Runs functions in a thread, and adds up their CPU time, which other processes do not inflate."""
 
     def __init__(self) -> None:
         self.cpu_time = 0.0
@@ -120,23 +120,23 @@ class Egress(Feature):
         )
         self._due, self._scan_due = Wakeup(), Wakeup()
         self._sources: Sources | None = None
-        """The Services with egress SNAT, and their VIPs; None before the first plan."""
+        """None before the first plan."""
         self._l2_plan = L2Plan()
         self._pools: PoolIndex | None = None
-        """The inputs from which `_sources` was found."""
+        """With `_l2_plan`, the speaker's list of Services and VIPs: the inputs of `_sources`."""
         self._nodes: Mapping[str, Node] = {}
         self._boundary_tracker = BoundaryTracker()
         self._unready_senders = UnreadySenders()
         self._restarting = RestartingSpeakers()
         self._last_interfaces: NodeAddresses | None = None
         self._lan_addresses_annotation = ""
+        """This node's LAN addresses for its Lease, from which all nodes compute the boundary."""
         self._schedule = ScanSchedule()
         self._stale_flows = StaleFlows()
         self._exhausted_ports = ExhaustedPorts()
         self._built: tuple[SnatPlan, Table] | None = None
-        """The cache of `_build_table`: the last plan, and its table."""
         self._written: WrittenPlan | None = None
-        """Set while the kernel has the planner's newest result."""
+        """The plan in the kernel's table; None while the planner has a newer one."""
         self._return_paths: Sequence[ReturnPath] = ()
         self._has_claims = False
         """True once all nodes' claims have been read from the Leases."""
@@ -225,7 +225,7 @@ class Egress(Feature):
             self._claims.publish(planner.describe_claims(), self._lan_addresses_annotation)
 
     def _update_steering(self) -> None:
-        """Update the BPF maps.  Call it after writing the table, for which a new pod waits."""
+        """Update the BPF maps.  Write the table first: a new pod cannot send until it has its SNAT rule."""
         if self._sources is not None and self._has_claims:
             self._manager.set_steering(self._planner.plan_steering(self._sources, self._find_dead()))
 
@@ -234,7 +234,7 @@ class Egress(Feature):
         return self._planner.find_dead_nodes(self._nodes, working)
 
     def _find_restarting(self, now: float) -> AbstractSet[str]:
-        """Return the nodes that cannot learn of a new claim.  Before gossip has joined, that is any node."""
+        """Return the nodes whose speakers restart, and so miss new claims; all until gossip has joined."""
         if not self._dataplane.knows_members or (members := self._dataplane.members) is None:
             return self._planner.claims.nodes
         return self._restarting.update(members.members, now)
@@ -294,10 +294,11 @@ class Egress(Feature):
     # ---------------------------------------------------------------------------------------------- the flows
 
     async def _scan_regularly(self) -> None:
-        """Scan conntrack and review the problems, now and then.  Never returns."""
+        """Scan conntrack and review the problems until cancelled."""
         review_at = trio.current_time() + REVIEW_INTERVAL
         while True:
-            # While ports are shared with other nodes, a burst of flows must soon lead to a larger claim.
+            # `fewest_shared_ports` is this node's smallest port count of a VIP that other nodes use, too.
+            # With such a VIP, a burst of flows must soon lead to a larger claim.
             poll_interval = BURST_POLL_INTERVAL if self._planner.fewest_shared_ports else math.inf
             await self._scan_due.wait(min(review_at, trio.current_time() + poll_interval))
             if self._is_scan_due():
@@ -340,6 +341,7 @@ class Egress(Feature):
             each.begin_scan()
         scan = self._monitor.begin_scan()
         failed_inserts = await worker.run(conntrack.count_failed_inserts)
+        # The scan also deletes the flows of pods that may no longer send from their VIP.
         usage = await worker.run(partial(flows.scan, claimers, planner.may_keep_flows, scan.sample.add))
         for address, each in claimers.items():
             each.end_scan(usage[address].ports, usage[address].most_to_one_destination)

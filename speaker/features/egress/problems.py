@@ -1,9 +1,9 @@
 """Finds and words the reasons why pods of this node cannot send from their Service's VIP.  Does no I/O.
 
-With egress SNAT, a pod's packets leave from its own node, but the replies arrive at the VIP's owner.  That
-node's BPF program must forward them over a *path*: a route to this node's MAC address, verified by a test
-frame that the other node's program returns.  Each problem goes to the speaker's status, and a new one also
-becomes a Kubernetes Event.
+With the annotation `crier.dev/egress`, a pod's packets get SNAT on its own node, but the replies arrive at
+the VIP's owner, the node that replies to ARP.  That node's BPF program must forward them over a *path*: a
+route to this node's MAC address, verified by a test frame that the other node's program returns.  Each
+problem goes to the speaker's status, and a new one also becomes a Kubernetes Event.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ class NodeState(NamedTuple):
 
 
 def find_problems(selected: SelectedPods, state: NodeState) -> Iterator[EgressProblem]:
-    """Yield the problems of one Service on this node.  `selected.source` is the Service."""
+    """Yield the problems of one Service (`source`) with its pods on this node: `with_snat` or `refused`."""
     # `make_problem` takes the problem's kind, the names or addresses that it concerns, and its text.
     yield from _find_refusals(selected)
     if not selected.with_snat:
@@ -187,7 +187,7 @@ class LastingProblems:
         return [(key, each) for key, each in lasting if _list_event_keys(key, each) - known]
 
     def _update_disproved(self, state: NodeState) -> None:
-        """Drop the suspicion against each network with which a TCP handshake has completed."""
+        """Disprove the most specific doubt about each network with which a TCP handshake has completed."""
         doubts = {each for of_service in state.doubts.values() for each in of_service}
         self.disproved_doubts &= doubts
         for vip, verdict in state.verdicts.items():
@@ -213,14 +213,12 @@ def find_bypassing(
     """Return the pods that have sent to the outside past conntrack, and have had no new SNATed flow since.
 
     `untracked`: for each pod, the destination of a packet that has left with the pod's address, and that has
-    no conntrack entry.  `translated`: the pods with a new SNATed flow.
-
-    `before`: the previous result.  A pod stays in it until one of its flows gets SNAT.
+    no conntrack entry.  `translated`: the pods with a new SNATed flow.  `before`: the previous result.
     """
     return frozenset(
         pod
         for pod, pod_snat in pod_snats.items()
-        if pod_snat.address is not None
+        if pod_snat.address is not None  # None: the pod still waits for a VIP or for source ports
         and pod not in translated
         and (pod in before or (pod in untracked and is_snated(pod_snat, boundary, untracked[pod])))
     )

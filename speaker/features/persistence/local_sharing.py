@@ -1,9 +1,9 @@
 """Finds the Services with `crier.dev/share-local` whose packets this node cannot bring to their pods.
 
 That annotation lets Services with externalTrafficPolicy Local share a VIP although their pods run on
-different nodes.  The VIP's owner must then forward each port to the nodes of its own Service, which needs
-`--balance`.  The `L2Plan` lists all Services, each as a `PlannedService` with its VIPs.  Each problem becomes
-a Kubernetes Event.  Does no I/O.
+different nodes.  The VIP's owner, which replies to ARP, must then forward each port to the nodes with the
+pods of that port's Service.  That needs `--balance`, and a tested layer 2 path to those nodes.  The `L2Plan`
+lists all Services.  Each problem becomes a Kubernetes Event.  Does no I/O.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from speaker.controlplane.l2.plan import L2Plan, PlannedService
 from speaker.features.persistence.kernel.shares import Weights
 
 REVIEW_INTERVAL: Final = 5.0
+"""Seconds between two reviews, the calls of `find_new_problems`."""
 REVIEWS_BEFORE_REPORT: Final = 3
 """Number of reviews in a row after which a problem is reported.  A speaker's start causes a short one."""
 

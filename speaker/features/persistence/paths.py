@@ -47,9 +47,9 @@ from speaker.ipc.messages import LanLink, MemberStatus
 MAX_ASKED: Final = int(Bound.MAX_ASKED)
 """Largest number of nodes that a *search*, the forwarding of one packet from peer to peer, visits."""
 MAX_LISTENING: Final = 4096
-"""The size of the map `listening`."""
+"""The size of the BPF map `listening`, which has the peers' further MAC addresses."""
 MAX_MISSES: Final = 2
-"""Number of tests in a row without a reply after which a path is silent, or its node does not serve."""
+"""A path is silent after this many misses in a row.  Test SYNs are allowed one miss more."""
 RETRY_INTERVAL: Final = 0.2
 """Seconds until a test is repeated if it gets no reply."""
 TEST_INTERVAL: Final = 10.0
@@ -87,7 +87,7 @@ _VIRTUAL_ROUTERS: Final = (bytes.fromhex("00005e0001"), bytes.fromhex("00005e000
 
 
 class Probe(NamedTuple):
-    """A test frame to send.  Its reply has the same `index_key`."""
+    """A test frame to send.  Its reply has the same `number`."""
 
     number: int
     link: LanLink
@@ -115,7 +115,7 @@ class _Path(Struct):
     frames_at_last_test: int = 0
     """The number of frames that the interface had received at the last test."""
     shuts_down: bool = False
-    """True from the node's announcement of its shutdown until it works again.  Gossip forgets it earlier."""
+    """True from the node's announcement of its shutdown until it works again, even if gossip forgets it."""
     had_own_outage: bool = False
     """True if this node or the switch seemed to be down at some time since the path fell silent."""
     listening: frozenset[bytes] = frozenset()
@@ -437,7 +437,6 @@ class Paths:
     # ---------------------------------------------------------------------------------------------- results
 
     def find_links_with_silent_paths(self) -> set[LanLink]:
-        """Return the interfaces with a silent path."""
         return {
             self._links[index] for (index, _), path in self._paths.items() if path.silent_since is not None
         }
@@ -466,6 +465,7 @@ class Paths:
 
     def find_nodes_refusing_syns(self) -> list[str]:
         """Return the peers that get no new flows because they accept no test SYN."""
+        # `unanswered` includes the SYN that has just been sent.
         missed = (node for (_, node), path in self._paths.items() if path.syn.unanswered > MAX_MISSES + 1)
         names = {self._members[node].name for node in missed if node in self._members and node in self._ports}
         return sorted(names - self.find_nodes_taking_new_flows())
@@ -480,7 +480,6 @@ class Paths:
         )
 
     def count_up_and_silent(self) -> tuple[int, int]:
-        """Return the numbers of paths that are up, and of silent ones."""
         up_paths = sum(path.is_up for path in self._paths.values())
         return up_paths, sum(bool(path.mac) for path in self._paths.values()) - up_paths
 
@@ -565,7 +564,7 @@ def _discount_own_outage(path: _Path, received: int, now: float, *, are_all_sile
     # No frame at all has arrived since the path fell silent, so the silence starts anew.
     if received == path.frames_at_silence:
         path.silent_since = now
-    elif are_all_silent and received == path.frames_at_last_test:  # the local outage began after the peer's
+    elif are_all_silent and received == path.frames_at_last_test:  # none since the last test: skip that time
         path.silent_since = min(now, path.silent_since + RETRY_INTERVAL)
     path.frames_at_silence = path.frames_at_silence or received
     path.frames_at_last_test = received

@@ -60,7 +60,7 @@ class _VipClass(NamedTuple):
     only_on: tuple[str, ...] | None
     """The nodes with endpoints, if the traffic policy is Local; otherwise None."""
     not_on: tuple[str, ...]
-    """The nodes that are excluded for this VIP."""
+    """The nodes from which `crier drain` has removed the Service."""
     endpoints: frozenset[tuple[str, int]]
     """The number of endpoints on each node, if they decide about the shares."""
     ready_nodes: frozenset[str]
@@ -106,15 +106,15 @@ class SharePlanner:
     def plan(self, plan: L2Plan, serving: AbstractSet[str], waiting: AbstractSet[ServiceOnNode]) -> None:
         """Compute `shares` again.
 
-        `serving`: the nodes that accept forwarded flows.  `waiting`: new endpoints that must get no flows
-        yet.
+        `serving`: the nodes that accept forwarded flows.  `waiting`: new endpoints that get no flows yet.
         """
         self.read_plan(plan)
         vip_classes = {vip_class for each in self._services.values() for _, vip_class in each.ports}
         self._eligible = {vip_class: _find_eligible(vip_class, plan.grouped) for vip_class in vip_classes}
         earlier, self._weights = self._weights, {}
 
-        # Most ports have the same arguments, and then get one `Share`.  `new`: the nodes that must wait.
+        # Most ports have the same arguments, and then get one `Share`.  `new`: the nodes whose endpoints are
+        # waiting.  `sticky`: all flows of a client go to one node.
         @cache
         def share(vip_class: _VipClass, new: frozenset[str], sticky: bool) -> Share:
             nodes = self._eligible[vip_class].intersection(serving)
@@ -154,6 +154,7 @@ class SharePlanner:
         on_own_vips: dict[str, list[Port]] = {}
         on_other_vips: dict[str, list[Port]] = {}
         for nodes, ports_by_owner in self._group_testable_ports(versions, owners).items():
+            # One owner more than the limit, because a node skips the VIPs that it owns.
             for owner in dict.fromkeys((self._node, *islice(ports_by_owner, MAX_TEST_PORTS + 1))):
                 if ports := ports_by_owner.get(owner):
                     ports_by_node = on_own_vips if owner == self._node else on_other_vips
@@ -192,9 +193,8 @@ class SharePlanner:
         counts = count_endpoints(endpoints)
         # `prefers_same_node`: trafficDistribution is PreferSameNode, so a node uses its own pods.
         if not service.has_local_policy and not service.prefers_same_node:
-            # With the policy Cluster, each node forwards to any pod, so the nodes get equal weights (no
-            # counts).  But if all pods are on one node, that node gets everything: another would only add a
-            # hop.
+            # Each node forwards to any pod, so the nodes get equal weights (no counts).  But a node with all
+            # pods gets everything: another would only add a hop.
             counts = dict.fromkeys(counts, 1) if len(counts) == 1 else {}
         numbers = frozenset(counts.items())
         ready = find_ready_nodes(planned.slices).intersection(counts)

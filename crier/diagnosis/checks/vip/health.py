@@ -18,8 +18,8 @@ wrong reply or none.  The health is:
 `unhealthy` takes the health, the `Finding` with its cause, and optionally a short note for the table of VIPs.
 `symptom_finding` makes a finding whose cause was not observed: a text, a next step for the user, the
 `Symptom` by which another check's finding can be linked as the cause, and the nodes on which that cause can
-be.  `observed.reports` has each speaker's report about the VIP, by node; its `candidates` are the nodes that
-may own it.
+be.  `observed.reporting_nodes` are the nodes whose speakers have returned their status.  `observed.reports`
+has what each says about the VIP, by node; its `candidates` are the nodes that may own it.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ def _judge_path(observed: Observations) -> VipHealth:
 
 def _judge_owner(observed: Observations, responder: str) -> VipHealth:
     """Judge a VIP with exactly one responder.  The VIP is still moving if speakers name another owner."""
-    away_owner = observed.reports[responder].stand_in_for
+    away_owner = observed.reports[responder].stand_in_for  # the owner, if its speaker is down
     owners = {report.owner for report in observed.reports.values() if report.owner}
     if away_owner or owners == {responder}:
         return _judge_replies(observed, responder, away_owner or responder)
@@ -272,7 +272,7 @@ def _judge_silent_owner(observed: Observations, owner: str) -> VipHealth:
     """Judge a VIP that has an owner, although the owner's speaker does not say that it responds."""
     if observed.nodes_with_anomaly:
         return _explain_anomaly(observed, owner, {owner}, ())
-    if owner not in observed.reporting_nodes:
+    if owner not in observed.reporting_nodes:  # it may still reply to ARP, which the self-checks show
         return _judge_replies(observed, owner, owner)
     text = f"{owner} should answer and does not"
     return unhealthy(

@@ -70,14 +70,14 @@ class Attachments:
         """Make one of the copies the first program of a hook.  Return the position that it had."""
         listed = hook.list_programs()
         own = [each for each in listed if each.id in self.ids]
-        for extra in own[1:]:  # a control plane has ended in the middle of a move
+        for extra in own[1:]:  # a speaker has ended between attaching one copy and detaching the other
             hook.detach(extra)
         if not own:
             hook.attach(copies[0], self._installation.name)
             return Position.BEHIND if self._find_ahead(hook.list_programs()) else Position.MISSING
         if not (ahead := self._find_ahead(listed)):
             return Position.FIRST
-        # The other filter has a lower priority number than Crier's, so attaching again would not pass it.
+        # Attaching again cannot overtake a classic filter with a lower priority number.  In tcx, all have 0.
         if ahead[0].priority < own[0].priority:
             return Position.BEHIND
         # The new copy comes before the old one goes, so no frame misses both.
@@ -92,7 +92,7 @@ class Attachments:
 
     def _find_foreign(self, listed: Sequence[Attached]) -> list[Attached]:
         """Return the programs that are not Crier's.  Two installations must not compete for the front."""
-        others = [each for each in listed if not each.name.startswith(PREFIX)]
+        others = [each for each in listed if not each.name.startswith(PREFIX)]  # Crier's are named crier-*
         if not others:
             return []
         # tcx shows no names, so Crier's programs are known only by the IDs in the installations' state files.
