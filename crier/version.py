@@ -15,16 +15,17 @@ from typing import Final
 
 RELEASE: Final = "0.2.0.dev"
 """Number of the next release, which ends with `.dev`.  Only the commit of the release itself lacks that.
-The libraries repeat the number in their `__init__.py`."""
+`memberlist` and `bgp_lite` repeat the number in their `__init__.py`."""
 COMMIT: Final = "$Format:%ct %H$"
 """Time and hash of the commit.  `git archive` and hack/rootfs.py write them into this line."""
 _LONGEST_NUMBER: Final = 10
+"""A text that has a number of this many digits before `.dev` counts as no version."""
 _ROOT: Final = Path(__file__).resolve().parents[1]
 
 
 @cache
 def version() -> str:
-    """Return the version of this program.  Without history and metadata it is `RELEASE` with a 0."""
+    """Return the version of this program.  Without a commit or package metadata, it ends in `.dev0`."""
     if not RELEASE.endswith(".dev"):
         return RELEASE
     commit = find_commit()

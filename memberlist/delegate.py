@@ -1,7 +1,8 @@
 """The hooks that an application can override.  Errors in a hook are logged and do not end the membership.
 
 A *push/pull* is an exchange of whole member lists over TCP.  Its argument `join` is True if it is part of a
-join.  A *seed* is an address given to `Member.join`.
+join.  A *seed* is an address given to `Member.join`.  The *failover time* is the longest time from the
+failure of a host until all members know of it.
 """
 
 from __future__ import annotations
@@ -90,7 +91,7 @@ class Delegate:
     def failover_time(self, node: Node) -> float | None:  # noqa: ARG002
         """Return the failover time for this member, 0.01 to 10 seconds, or None for `Config.failover_time`.
 
-        Called about once a second for each watched member, and for each probe.
+        Called about once a second for each member that this one pings constantly, and for each probe.
         """
         return None
 
@@ -181,7 +182,7 @@ class SafeDelegate:
 
 
 def _reason(value: object) -> str | None:
-    """Return the reason of a refusal.  A program may also return True or False."""
+    """Return the reason of a refusal.  A hook may also return True to refuse, or False to accept."""
     return None if value is None or value is False else str(value)
 
 
@@ -200,10 +201,7 @@ def _names(value: Collection[str]) -> Collection[str]:
 
 
 def _check_bytes(value: object, limit: int) -> bytes:
-    """Return the value of a hook if it is `bytes` of at most `limit` bytes.
-
-    Raises TypeError or ValueError otherwise, which `_call` logs.
-    """
+    """Return a hook's value if it is at most `limit` bytes.  Raises TypeError or ValueError otherwise."""
     if not isinstance(value, bytes):
         raise TypeError(f"{type(value).__name__} where bytes are wanted")
     if len(value) > limit:
@@ -216,10 +214,7 @@ def _check_bytes_or_none(value: object) -> bytes | None:
 
 
 def _check_fits(messages: list[bytes], overhead: int, limit: int) -> list[bytes]:
-    """Return the messages if they fit into `limit` bytes.
-
-    Raises ValueError otherwise, which `_call` logs.
-    """
+    """Return the messages if they fit into `limit` bytes.  Raises ValueError otherwise."""
     room = limit - sum(len(_check_bytes(message, limit)) + overhead for message in messages)
     if room < 0:
         raise ValueError(f"{-room} bytes more than fit")

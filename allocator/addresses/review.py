@@ -25,7 +25,7 @@ class PassInput:
     now: float
     """Unix time."""
     is_first: bool
-    """True in the controller's first pass, which reads the annotations that the previous one has left."""
+    """True in the first pass after a start, which restores the last controller's state from annotations."""
     faulty_pools: tuple[str, ...]
     """Names of the pools with errors.  Their last valid version is in use, or only their valid part."""
 

@@ -1,8 +1,9 @@
 """Sends one write of a Service's status and annotations to the API.  `queue.py` decides when.
 
-The annotations name the address's pool, the Service's node, the addresses that stay reserved after the
-Service has lost them, and the *untried* addresses, whose ARP probe is still to come.  `write.foreign_entries`
-are the addresses of another load balancer that must stay in the status.
+The annotations name the address's `pool`, the `node` that must announce it (`chosen_node` repeats it unless a
+user has chosen it), the `avoided_nodes` on which the Service has failed, the `former` addresses that stay
+reserved, and the `untried` ones, whose ARP probe is still to come.  `write.foreign_entries` are the addresses
+of another load balancer that must stay in the status.
 """
 
 from __future__ import annotations

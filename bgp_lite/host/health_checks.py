@@ -48,7 +48,7 @@ _SYNTAX: Final = re.compile(
 )
 """The parts of a command that a shell treats in a special way."""
 _SHELL: Final = re.compile(r"sh\s")
-"""A program such as `/bin/sh`, which gets a text in double quotes as it is."""
+"""Matches the end of a shell's name, as in `/bin/sh -c` or `/bin/bash -c`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -257,7 +257,7 @@ async def repeat(
     """Run a check every `interval` seconds until cancelled.
 
     `report` gets the reason after `fall` failures in a row, and after each further one.  It gets "" after
-    `rise` successes in a row, and after each further one.  The very first success counts at once.
+    `rise` successes in a row, and after each further one.  A success of the first run counts at once.
     """
     successes, failures = rise - 1, 0
     while True:

@@ -81,10 +81,7 @@ class ReadOptions:
     other programs' objects that can break Crier, such as NetworkPolicies.
     """
     recheck_lan: bool = False
-    """Let a few speakers send new ARP or NDP requests for the VIPs first.
-
-    Every host on the LAN gets them.
-    """
+    """Let a few speakers send new ARP or NDP requests for the VIPs first, which the whole LAN gets."""
     summary: bool = False
     """For the status page: read only the Events of Services, and drop most annotations and labels."""
 
@@ -177,8 +174,8 @@ class ClusterReader:
 
     def _make_state(self, options: ReadOptions, surroundings: Surroundings) -> ClusterState:
         """Put together all that was read."""
-        # The Services never count as unread: the status page does not list them here, but adds the
-        # controller's copy later with `with_services`.
+        # Checks that need `unread` data are skipped.  The Services never count as unread: the status page
+        # adds the controller's copy of them later.
         left_out = {each.resource.plural for each in SOURCES} - {*self._objects, "services"}
         if options.summary:
             left_out.add("annotations")
@@ -331,7 +328,7 @@ class ClusterReader:
         # The query after `#` is sent in a header, which older speakers ignore.
         path = "/status?lan=now" if options.recheck_lan and view == "all" else "/status"
         document = await self._pods.fetch(pod, f"{path}#view={view}", SpeakerDocument)
-        # A short view is completed later, after all full views have arrived.
+        # `complete` expands the compact JSON.  The view `own` must wait until all full views have arrived.
         return document if document.view == "own" else self._completer.complete(document)
 
     async def _fetch_why(

@@ -1,8 +1,8 @@
 """Sends netlink requests to the kernel, encoded with pyroute2's classes.  All functions raise OSError.
 
 These classes take 0.6 MiB.  pyroute2's own sockets would import asyncio and much else, which takes 10 MiB.
-Its `__init__.py` imports all of that, so the image has an empty one (hack/rootfs.py).  Outside the image the
-import takes 0.2 s, so import this module only where it is used.
+Its `__init__.py` imports all of that, so the container image has an empty one (hack/rootfs.py).  Elsewhere
+the import takes 0.2 s, so import this module only where it is used.
 
 The classes here are those that pyroute2 defines only in modules with such imports.
 """
@@ -19,9 +19,7 @@ from crier.net import netlink
 
 _HEADER_SIZE: Final = 16
 _CODEC: Final = threading.Lock()
-"""A lock, because pyroute2 prepares each class when it is first used, and several threads may do that at
-once.
-"""
+"""Needed because pyroute2 prepares each class at its first use, which several threads may do at once."""
 
 
 class TcMessage(nlmsg):  # type: ignore[misc]
@@ -40,7 +38,7 @@ class TcMessage(nlmsg):  # type: ignore[misc]
 
 
 class SocketsWanted(nlmsg):  # type: ignore[misc]
-    """`struct inet_diag_req_v2`."""
+    """A request for the sockets with these states and this local port (`struct inet_diag_req_v2`)."""
 
     fields = (
         ("family", "B"),
@@ -75,7 +73,7 @@ def dump(
     keep: Callable[[bytes], bool],
     most: int | None = None,
 ) -> list[Any]:
-    """Do the same as `netlink.read_table`, and decode the entries as `message_class`."""
+    """Return at most `most` decoded entries of a kernel table.  `keep` selects them by their raw bytes."""
     return [decode(message_class, each) for each in netlink.read_table(protocol, request, body, keep, most)]
 
 

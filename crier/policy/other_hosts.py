@@ -52,6 +52,7 @@ def _merge(earlier: OtherHost, host: OtherHost) -> OtherHost:
 
 
 def _find_peers(peers: Iterable[BgpPeerObject]) -> dict[Address, OtherHost]:
+    """Return the BGP peers by address.  Of several BGPPeers with one address, the first by name wins."""
     return {
         address: OtherHost(Role.BGP_PEER, peer.name)
         for peer in sorted(peers, key=lambda peer: peer.name, reverse=True)
@@ -62,10 +63,7 @@ def _find_peers(peers: Iterable[BgpPeerObject]) -> dict[Address, OtherHost]:
 def find_other_hosts(
     leases: Iterable[NodeFacts], peers: Iterable[BgpPeerObject] = ()
 ) -> dict[Address, OtherHost]:
-    """Return the addresses that the controller must not allocate.
-
-    One speaker's report is enough for that.
-    """
+    """Return the addresses that the controller must not allocate.  One speaker's report is enough."""
     hosts, _reporters = _read_reports(leases)
     return hosts | _find_peers(peers)
 
@@ -99,7 +97,7 @@ def without_api_server_vips(
 
     Some clusters reach their API server through such a Service, which must then still be announced.
     """
-    # Only an API server has `ports`.  It `is_api_server_on` a Service that has one of them.
+    # Only an API server has `ports`.  A Service with its address and one of these ports is in front of it.
     servers = {each: user for each, user in users.items() if isinstance(user, OtherHost) and user.ports}
     if not servers:
         return users

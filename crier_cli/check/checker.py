@@ -62,7 +62,7 @@ _CORE_KINDS: Final = {resource.kind: resource for resource in (api.SERVICES, api
 _IGNORED_KINDS: Final = ("MetalLB", "ServiceL2Status", "ServiceBGPStatus", "ConfigurationState")
 """Kinds in MetalLB's API group that are no configuration of Crier."""
 _COMMON_FIELDS: Final = {
-    "": ("apiVersion", "kind", "metadata", "spec", "status", "sops"),
+    "": ("apiVersion", "kind", "metadata", "spec", "status", "sops"),  # SOPS adds the last when it encrypts
     "metadata.": (
         *ConfigMetaWire.__struct_encode_fields__,
         *("finalizers", "generateName", "selfLink", "deletionGracePeriodSeconds"),
@@ -212,9 +212,7 @@ class Checker:
                 )
 
     def _decode(self, source: Source, resource: api.Resource, namespace: str) -> bool:
-        """Decode and keep an object, and return whether that worked.  `namespace` applies if the object has
-        none.
-        """
+        """Decode and keep an object, and return whether that worked.  `namespace` is its default one."""
         self.checked += 1
         source.has_namespace = bool(get_mapping(source.document, "metadata").get("namespace"))
         document = self._apply_server_defaults(source.document, resource, namespace)
@@ -326,7 +324,7 @@ class Checker:
                 self._manifests.report(
                     source, mistake.text, _FIX_FIELD, error=mistake.reason != LIKELY_MISTAKE
                 )
-        # BFDProfiles ({}) were checked above.  The first result has the valid peers.
+        # Check only the passwords of the valid peers ([0]).  `validate` has checked their BFDProfiles.
         for peer in read_bgp_peers(objects.peers, {}, self._secrets)[0]:
             # `blocked`: the peer has no usable password.  That is a mistake only if the input has the Secret.
             # The last entry of `waiting` says what is wrong with it.

@@ -1,7 +1,8 @@
 """Finds what Kubernetes would accept in a manifest, but Crier would ignore.  For `crier check`; no I/O.
 
 Examples are a misspelled kind or field, an annotation in the wrong place, and a variable that was not
-substituted.  `Fields` is a YAML mapping that knows the line of each key.
+substituted.  `Fields` and `Entries` are a YAML mapping and list that know the line of each key or entry.
+`SET_BY_USERS` has the names of the annotations with which users configure a Service.
 """
 
 from __future__ import annotations
@@ -94,8 +95,7 @@ def _correct_key(path: str, key: str) -> str:
     if key.lower() in ("annotation", "annotations") and path + key != "metadata.annotations":
         return "write metadata.annotations"
     spellings = {field.lower(): field for field in _FIELDS}
-    # The cutoff is strict, so that other valid fields with similar names, such as `internalTrafficPolicy`,
-    # are not reported.
+    # The cutoff is strict, so that a valid field such as `internalTrafficPolicy` is not reported.
     similar = difflib.get_close_matches(key[:100].lower(), spellings, n=1, cutoff=0.93)
     if not similar or path + key == f"spec.{spellings[similar[0]]}":
         return ""
@@ -105,7 +105,7 @@ def _correct_key(path: str, key: str) -> str:
 def find_variables(document: Fields) -> Iterator[Remark]:
     """Find variables such as ${POOL} in the fields that Crier reads.  Print no value: it may be secret."""
     annotations = get_mapping(document, "metadata", "annotations")
-    # the controller has a warning of its own for a sharing key
+    # `services.py` reports a variable in allow-shared-ip, so that annotation is skipped here.
     keys = (key for key in SET_BY_USERS & annotations.keys() if not key.endswith(ALLOW_SHARED_IP))
     values = [(key, annotations[key], annotations.lines[key]) for key in keys]
     for path, value, line in (*values, *_walk("spec", document.get("spec"), 0)):

@@ -290,7 +290,7 @@ async def count_connections(command: Command, speaker: Speaker, timeout: float) 
 async def _check_on_lan(command: Command, group: AddressGroup) -> str:
     """Check with ARP or NDP that exactly one host has each VIP, if --lan is given.
 
-    Return the error, or "".
+    Return the error, or "".  A VIP for which no request could be sent (`problem`) passes.
     """
     interface: str | None = command.options.lan
     if not interface:

@@ -69,8 +69,8 @@ def read(
 ) -> Iterator[bytes | str]:
     """Yield the bytes of each packet in a text, or the reason why a part of the text is no packet.
 
-    `is_whole` returns whether some bytes are a complete packet.  With `has_name`, raises PcapError if the
-    beginning of the file has no packet, because the user has probably named a wrong one.
+    `is_whole` returns whether some bytes are a complete packet.  `has_name` is True if the user has named the
+    file.  Then raises PcapError if its beginning has no packet, because it is probably the wrong file.
     """
     head = file.peek(_HEAD)[:_HEAD]
     if has_name and not _BEGINS_WITH_HEX.search(head.decode(_encoding(head), "replace")):
@@ -143,7 +143,7 @@ class _Dump:
         if count <= 1:
             count = len(groups)
         self._data += bytes.fromhex("".join(groups[:count]))
-        # hexdump and od -x print words, in the order of the processor.
+        # hexdump and od -x have offsets of 7 digits, and print 16-bit words, usually little-endian.
         self._is_swapped = len(offset) == 7 and bool(groups) and len(groups[0]) == 4
 
     def end(self, offset: str = "") -> bytes:

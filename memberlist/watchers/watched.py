@@ -77,8 +77,8 @@ INTERVAL_WITH_HOST_PINGS: Final = 3.0
 the host sooner anyway.
 """
 INTERVAL_WITH_CONNECTION: Final = 12.5
-"""Replaces `INTERVAL_WITH_HOST_PINGS` while the TCP connection to the member is open (1 s).  The end of its
-process is noticed sooner, too, so these pings only find processes that hang."""
+"""Replaces `INTERVAL_WITH_HOST_PINGS` while the TCP connection to the member is open; by default 1 s.  The
+connection shows the end of its process, so these pings only find processes that hang."""
 MAX_RTT_FACTOR: Final = 4.0
 """Greatest factor by which the times for a silent process grow if its round-trip time is long."""
 MIN_RTT_SAMPLES: Final = 32
@@ -126,7 +126,7 @@ class IndirectCheck(AwaitingAck):
     """Time by which a reply must have come."""
     evidence: Evidence = field(default_factory=Evidence)
     tcp_ping_is_due: bool = False
-    """True if the ping over TCP was postponed to save CPU time.  It follows the vote."""
+    """True if the ping over TCP was postponed to save CPU time.  It is sent once the member is suspected."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -237,7 +237,7 @@ class WatchedMember:
     # -------------------------------------------------------------------------------------------- times
 
     def ignore_end_of_connection(self, now: float) -> None:
-        """Give the member as much time to reply as if its connection had not ended."""
+        """Stop counting the connection's end as evidence: several have ended, so the network reset them."""
         check = self.state
         if isinstance(check, IndirectCheck) and check.evidence.connection_ended and not self.suspected:
             check.evidence.connection_ended = False

@@ -96,6 +96,7 @@ class ControlPlane:
             record=self._record_event,
             sessions_changed=self._send_bfd_peers,
             turns_changed=self._publish_node_facts,
+            # Routes depend on whether other nodes can take over, and on whether kube-proxy knows a new pod.
             other_nodes=OtherNodesWatch(dataplane, self._find_persistent_peers, self._plan_due.set),
             new_pods=NewPods(dataplane.hello.node, self._plan_due.set),
         )
@@ -202,7 +203,8 @@ class ControlPlane:
         while True:
             await self._plan_due.wait(self.planner.next_deadline)
             await trio.sleep(PLAN_DELAY)
-            # Load features before the plan, which they can affect, and again for those that its view needs.
+            # Load features before the plan, which they can affect, and again for `view`, the cluster as the
+            # plan has seen it.  Only the view shows whether a pool offers a node's own address.
             self.features.load_configured()
             view = await self.planner.update(self.features)
             self.features.load_configured(view)
@@ -223,6 +225,7 @@ class ControlPlane:
         self.reporter.publish_node_facts()
 
     def _find_persistent_peers(self) -> frozenset[str]:
+        """Return the nodes that would forward a moved VIP's open connections back to this node."""
         return self.features.find_persistent_peers()
 
     # --------------------------------------------------------------------------------- changes in Kubernetes
@@ -272,9 +275,8 @@ class ControlPlane:
                 for feature in self.features:
                     feature.handle_interfaces()
             case VipChanges(generation=None):
-                # Without a generation, no VIP or owner has changed, only counters or the results of ARP
-                # requests for VIPs.  Such a result may confirm that another node has a VIP as its own
-                # address.
+                # No VIP or owner has changed, only counters or the results of ARP requests for VIPs.  Such a
+                # result may confirm that another node has a VIP as its own address.
                 self.reporter.node_lease.wake()
             case VipStatuses() | VipChanges():
                 self.reporter.handle_owners()
@@ -310,5 +312,5 @@ class ControlPlane:
         if seconds := self._partition.take_ended_duration(trio.current_time(), is_in_minority=is_in_minority):
             log.info("network_returned", after=round(seconds, 1))
             self._api.restart_watches()
-        if self.bgp.handle_members():
+        if self.bgp.handle_members():  # True if the change of members affects the routes
             self._plan_due.set()

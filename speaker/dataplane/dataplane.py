@@ -166,14 +166,11 @@ class DataPlane:
                 self._wakeup.set()
             case KubeProxyState():
                 self._perform(self.core.set_kube_proxy(message, trio.current_time()))
-            # The nodes that should get this node's VIPs if this speaker stops.
-            case Successors():
+            case Successors():  # the nodes that should get this node's VIPs if this speaker stops
                 self.ownership.prefer_successors(message.nodes)
-            # The MED of this node's BGP routes, for the gossip metadata.
-            case PublishBid(bid):
+            case PublishBid(bid):  # the MED of this node's BGP routes, for the gossip metadata
                 self._perform(self.core.set_bid(bid, trio.current_time()))
-            # The state of the BPF program that keeps connections alive when a VIP moves.
-            case ConnectionRules():
+            case ConnectionRules():  # the state of the BPF program that keeps connections when a VIP moves
                 self._perform(self.core.set_bpf_program(message, trio.current_time()))
 
     async def _apply_desired_state(self, state: DecodedState) -> None:
@@ -184,7 +181,7 @@ class DataPlane:
         if self.ownership.decision_count - decisions_before >= _FREEZE_THRESHOLD:
             gc.freeze()  # a collection of 10,000 VIPs would stop the event loop for 50 ms
         if self.gossip is not None:
-            self.gossip.allow_joining()
+            self.gossip.allow_joining()  # gossip starts only after the first desired state
 
     def set_ranks(self, ranks: Mapping[int, int]) -> None:
         """Publish this node's rank among the candidates of each VIP.  Used only without Kubernetes."""
@@ -197,6 +194,7 @@ class DataPlane:
     # ----------------------------------------------------------------------------------- from gossip
 
     def _on_joined(self, has_list: bool) -> None:
+        """Handle the join.  `has_list` is False if no peer has sent its list of members yet."""
         self._perform(self.core.handle_joined(trio.current_time(), has_list=has_list))
 
     def _on_gossip_event(self, event: Event) -> None:
@@ -217,6 +215,7 @@ class DataPlane:
         return self.ownership.list_successors(name)
 
     def failover_time(self, node: Node) -> float | None:
+        """Return the seconds in which a failure of this node must be known; None for gossip's default."""
         return self.core.failover.for_member(node)
 
     def get_state(self, *, join: bool) -> bytes:
@@ -240,6 +239,7 @@ class DataPlane:
             self._perform(self.core.handle_vip_frame(vip, sender, use, now))
 
     def _on_node_replied(self, address: bytes, mac: bytes, interface: str) -> None:
+        """Handle the reply to an *ARP ping*, a unicast ARP or NDP request that tests another node."""
         self.core.handle_node_reply(Target(address, mac), interface)
 
     def _on_node_addresses(self, addresses: Mapping[str, str]) -> None:
@@ -294,7 +294,7 @@ class DataPlane:
             case StartResponding():
                 self._start_responding(effect)
             case AnnounceTakeover():
-                self.l2.schedule_gratuitous(ip_to_bytes(effect.address), rounds=None)
+                self.l2.schedule_gratuitous(ip_to_bytes(effect.address), rounds=None)  # the full series
             case ReportEvent(what, subject, why, mac):
                 self.reports.events.report(what, subject, why, mac)
             case Command():
@@ -345,9 +345,9 @@ class DataPlane:
                 self._on_responding(address, False)
             case RepeatGratuitous(address, rounds):
                 self.l2.schedule_gratuitous(ip_to_bytes(address), rounds)
-            case SendProbe(address, interfaces):
+            case SendProbe(address, interfaces):  # to find another host with the address
                 self.l2.probe(ip_to_bytes(address), interfaces)
-            case ResolveVip(address, interfaces):
+            case ResolveVip(address, interfaces):  # to see whether the VIP's successor responds
                 self.l2.resolve(ip_to_bytes(address), interfaces)
             case SendSelfCheck(query):
                 if self.l2.resolve(ip_to_bytes(query.address), query.interfaces):

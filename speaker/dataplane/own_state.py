@@ -21,11 +21,11 @@ from speaker.ipc.messages import ConnectionRules, FailoverTime, KubeProxyState, 
 
 
 class OwnState:
-    """The local node's interfaces, addresses and abilities.  The core writes them, and reports read them."""
+    """The local node's interfaces, addresses and abilities, which `DataPlaneCore` keeps up to date."""
 
     def __init__(self) -> None:
         self.generation = 0
-        """Generation of the desired state that is in use."""
+        """Serial number of the desired state that is in use."""
         self.network_ids: list[VipsByNetwork] = []
         """Example VIPs by network ID, for the desired state in use and for one that is being applied."""
         self.knows_members = False
@@ -37,18 +37,18 @@ class OwnState:
         """The BPF program's state.  It starts as `ready`, in case there is no program to wait for."""
         self.kube_proxy = KubeProxyState(works=False)
         self.ranks: tuple[tuple[int, int], ...] = ()
-        """Without Kubernetes: pairs of a VIP's number and this machine's rank among its candidates."""
+        """Without Kubernetes: pairs of a VIP's hash and this machine's rank.  The lowest rank owns it."""
         self.stopping = False
         """True if this speaker is about to stop and its node keeps its VIPs."""
         self.bid = MedBid()
-        """The MED of this node's BGP routes."""
+        """The MED of this node's BGP routes.  When a node dies, the other nodes lower theirs."""
         self.failover_time = FailoverTime()
         """The setting `--failover-time`, and the time in use."""
         self.metadata = MemberMetadata()
         """The metadata that was published last."""
 
     def build_metadata(self, now: float) -> MemberMetadata:
-        """Return the metadata for this state, without settings and results of self-checks."""
+        """Return the metadata.  The caller adds the settings, and the LANs on which ARP tests fail."""
         subnets = self.interfaces.subnets
         by_network = [by_version for state in self.network_ids for by_version in state.values()]
         examples = [vip for by_version in by_network for vip in by_version.values()]
@@ -62,7 +62,7 @@ class OwnState:
         macs = member_metadata.list_macs(links, ipv4)
         return MemberMetadata(
             macs=tuple(macs)[: member_metadata.MAX_MACS],
-            # The failed network IDs; inverted if they are too many.
+            # The failed network IDs or, if these are too many, a marker and the working ones.
             unable=member_metadata.list_unable(failed, {vip.network_id for vip in examples}),
             addresses=tuple(macs.values())[: member_metadata.MAX_MACS],
             missing=tuple(sorted(missing - failed))[: member_metadata.MAX_MISSING],

@@ -181,6 +181,7 @@ class Settings:
 
 def parse(argv: Sequence[str]) -> tuple[Settings, tuple[VipSettings, ...]]:
     """Read the settings and all VIPs.  Raises SettingsError, which names the flag or the file."""
+    # {}: no environment variables.  Unless a flag `adds_up`, repeating it with another value is an error.
     settings = flags.parse(Settings, PROGRAM, argv, {}, repeated=False)
     vips = [VipSettings(address, settings.check) for address in settings.vip]
     if settings.vips_file is not None:
@@ -238,10 +239,7 @@ def find_without_effect(settings: Settings, vips: Sequence[VipSettings]) -> Iter
 
 
 def _checks_the_vip_itself(vip: VipSettings) -> bool:
-    """Return whether a check connects to the VIP.
-
-    A host name is not resolved, and counts as another host.
-    """
+    """Return whether a check connects to the VIP.  A host name is not resolved, and never matches."""
     if vip.check is not None and not isinstance(vip.check, CommandCheck):
         with suppress(ValueError):
             return ip_address(vip.check.host) == vip.address

@@ -19,7 +19,7 @@ class PodFailoverFeature(ReplicaFeature):
     """Runs `PodFailover`, and shows its state in the controller's metrics and `/status`."""
 
     def __init__(self, api: Api, settings: Settings) -> None:
-        # It gets connections of its own, because it closes them all when a node has died.
+        # It gets its own connections, and closes them when a node dies: that node may have run an API server.
         self._failover = PodFailover(api.with_dead_timeout(SHORT_CONNECTION_TIMEOUT), settings)
 
     async def run(self, leadership: Leadership) -> None:
@@ -33,5 +33,5 @@ class PodFailoverFeature(ReplicaFeature):
             document,
             down_nodes=self._failover.describe_down_nodes(),
             pod_failover=self._failover.problem,  # the fault that keeps it from working, or ""
-            pod_failover_inactive=self._failover.why_inactive,
+            pod_failover_inactive=self._failover.why_inactive,  # the cluster is too old or too small
         )

@@ -1,8 +1,8 @@
 """Checks that ValidatingAdmissionPolicies limit the controller's permission to change pods.
 
-Pod failover (`driver.py`) needs to patch pods/status, but only the condition Ready.  Without the policies, a
-stolen token of the controller could change any field of a pod's status.  So pod failover stays off until they
-have an effect.
+Pod failover makes the pods of a node unready when the speakers report the node as dead.  Without the
+policies, a stolen token of the controller could change any field of a pod's status, and a speaker's token
+could forge the reports of all speakers.  So pod failover stays off until the policies have an effect.
 """
 
 from __future__ import annotations
@@ -63,8 +63,8 @@ class PolicyCheck:
                 log.warning("policies_not_checked", error=problem)
                 if has_started:
                     await trio.sleep(backoff_seconds(failures))
-                    # Keep the last result: the failed node may have had an API server, and its pods must
-                    # still become unready.
+                    # Keep the last result: the API server may have run on a node that has just died, and
+                    # that node's pods must still become unready.
                     continue
                 why = f"the admission policies cannot be checked: {problem.message}"
             else:
@@ -139,8 +139,7 @@ class PolicyCheck:
         try:
             self._api.call("PATCH", f"{path}/status", query=query, body=FORBIDDEN_CHANGE, content_type=kind)
         except Forbidden as problem:
-            # The refusal names the policy, so it has an effect.  Any other refusal comes from RBAC or a
-            # webhook.
+            # A refusal that does not name the policy comes from RBAC or a webhook.
             if POLICIES[0] in problem.message:
                 return ""
             return f"the controller may not change pods: {problem.message}"

@@ -103,7 +103,7 @@ def duplicates(survey: Survey) -> Iterator[Finding]:
             )
     for vip, keys in sorted(vips.items()):
         sharing_keys = {cluster.services[key].metallb_annotation(ALLOW_SHARED_IP) for key in keys}
-        # Services may share an address only if all have the same, non-empty sharing key.
+        # Services may share an address only if all have the same, non-empty annotation allow-shared-ip.
         if len(keys) > 1 and (len(sharing_keys) > 1 or "" in sharing_keys):
             words = f"give both the same annotation {PREFIX}{ALLOW_SHARED_IP}, or this one another address"
             text = f"{short_list(keys)} have the address {vip} but do not share it"
@@ -119,7 +119,7 @@ def _find_conflicting_hosts(survey: Survey) -> Iterator[tuple[str, Finding]]:
     The health names only one cause, and changes only after a speaker has got a wrong reply twice.  So a host
     can reply without appearing there.
     """
-    if not survey.cluster.host_reports:
+    if not survey.cluster.host_reports:  # only these reports have the nodes' MAC addresses
         return
     # Speakers learn by gossip which MAC address belongs to which node.  A speaker without gossip reports
     # another node's reply as a bare MAC address, so the nodes' own MAC addresses are skipped below.

@@ -100,7 +100,7 @@ def bfd(survey: Survey) -> Iterator[Finding]:
             node,
             each.peer,
             f"the session with {each.peer}: BFD is {each.bfd}",
-            each.bfd_parts or read_session_error(each.bfd_error),
+            each.bfd_parts or read_session_error(each.bfd_error),  # older speakers and FRR give only a text
         )
         for node, each, _ in _find_sessions(survey)
         if each.bfd not in ("", "Up") and each.state == ESTABLISHED

@@ -136,6 +136,7 @@ def advertisements(survey: Survey) -> Iterator[Finding]:
         if name in of_nodes:
             continue
         if not any(ad.selects_pool(pool) for ad in layer2) and not cluster.bgp_advertisements:
+            # Advise a BGPAdvertisement if there are BGPPeers, and otherwise an L2Advertisement.
             remedy = remedy_for_fix(Fix.ROUTE if cluster.peers else Fix.ADVERTISE, name, cluster.namespace)
             text = f"no advertisement selects pool {name}, so its addresses are not reachable"
             # If the pool has a VIP, the check `answers` reports the same fault as an error.
@@ -261,9 +262,8 @@ def _judge_policies(survey: Survey, admissions: Admissions, key: str) -> Finding
     if not admission.networks:
         return None  # only a policy that may not select the pods admits clients, so nothing is certain
     text = f"{policies} admits only {short_list(admission.networks)}"
-    # With the policy Local, pods see the client's address, so the policy works as written.  With Cluster,
-    # they usually see an address of the node or of the pod range instead (SNAT), and the policy must admit
-    # that address.
+    # With externalTrafficPolicy Local, pods see the client's address.  With Cluster, they usually see an
+    # address of the node or of the pod range (SNAT), which the NetworkPolicy must admit.
     if admission.service.has_local_policy:
         return Finding("note", text, grade="follows")
     admits_nodes, admits_pod_range = _find_admitted_sources(survey, admissions, admission)

@@ -50,7 +50,7 @@ class WantedLease(msgspec.Struct, frozen=True, omit_defaults=True, rename="camel
     client: str
     """Whom the lease is for: a Service as `namespace/name`, or `shared:` and the hash of a sharing key."""
     service: str
-    """The Service that needed the lease first.  The lease counts for the limit of its namespace."""
+    """The Service that needed the lease first.  A pool limits the leases of that Service's namespace."""
     mac: Annotated[str, msgspec.Meta(pattern=r"\A02(:[0-9a-f]{2}){5}\Z")]
     """The made-up MAC address by which the server knows the client."""
     host_name: Annotated[str, msgspec.Meta(max_length=63)]
@@ -199,7 +199,7 @@ def is_global(prefix: IPv6Network) -> bool:
 
 
 def is_lan_prefix(prefix: IPv6Network) -> bool:
-    """Return whether a pool may follow the prefix: a /64 that is global or unique local (RFC 4193)."""
+    """Return whether a pool may use the prefix: a /64 that is global or unique local (RFC 4193)."""
     return prefix.prefixlen == PREFIX_LENGTH and (
         is_global(prefix) or prefix.network_address in _UNIQUE_LOCAL
     )

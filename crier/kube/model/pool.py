@@ -3,11 +3,11 @@
 `PoolObject` is the object as the API has it, `read_pools` turns it into a valid `Pool`, and `PoolIndex` finds
 the pool of an address.
 
-A *dynamic* pool gets addresses from the LAN.  `read_pools` omits them, and `dynamic_pools.py` adds them.
+A *dynamic* pool gets addresses from the LAN: the entry `::200-::250` means these last 64 bits (*suffixes*) in
+the LAN's IPv6 prefix, and `0.0.0.0/32` means DHCP leases.  `read_pools` omits these addresses, and
+`crier/policy/dynamic_pools.py` adds them.
 
-Its entry `::200-::250` means these last 64 bits (*suffixes*) in the LAN's IPv6 prefix, and `0.0.0.0/32` means
-leases from the LAN's DHCP server.  Crier's controller allocates the addresses.  The `...Wire` structs mirror
-the API's JSON, with only the fields that are needed.  A parser appends each error to `problems`, and goes on.
+The `...Wire` structs mirror the needed fields of the API's JSON.  A parser appends each error to `problems`.
 """
 
 from __future__ import annotations
@@ -86,7 +86,7 @@ class PoolObject(Namespaced):
     share_across_namespaces: str = ""
     """Value of the annotation `SHARE_ACROSS_NAMESPACES`, or "" if it is not set."""
     gateways: str = ""
-    """Value of `GATEWAYS_ANNOTATION`.  A mistake in it leaves the pool valid."""
+    """The annotation with the routers for replies to clients.  A mistake in it leaves the pool valid."""
     since: str = field(default="", compare=False)
     """Time of the last change of its spec (RFC 3339).  If pools overlap, the older one wins."""
     spec: _SpecWire
@@ -94,11 +94,11 @@ class PoolObject(Namespaced):
     document: bytes = field(default=b"", compare=False, repr=False)
     """The JSON of the object. The controller needs it to replace the status."""
     has_suffixes: bool = False
-    """True if an entry like `::200-::250` follows the LAN's IPv6 prefix."""
+    """True if an entry like `::200-::250` needs the LAN's IPv6 prefix."""
     max_leases: str = ""
-    """Value of `MAX_LEASES_ANNOTATION`, or ""."""
+    """The annotation that limits the pool's DHCP leases, or ""."""
     max_namespace_leases: str = ""
-    """Value of `MAX_NAMESPACE_LEASES_ANNOTATION`, or ""."""
+    """The annotation that limits the DHCP leases of each namespace, or ""."""
 
     @property
     def uses_dhcp(self) -> bool:
@@ -263,7 +263,7 @@ class PoolIndex:
 
     @property
     def lan_prefixes(self) -> set[IPv6Network]:
-        """The IPv6 prefixes that pools follow."""
+        """The LANs' IPv6 prefixes that the pools with suffixes use at present."""
         return {pool.prefix for pool in self.pools.values() if pool.prefix is not None}
 
     def pool_with_suffix_of(self, address: Address) -> Pool | None:

@@ -54,7 +54,7 @@ _ONLY_IN_METALLB: Final = re.compile(
     | NetworkPolicy/(default-deny|controller) | CustomResourceDefinition/addresspools\.metallb\.io""",
     re.VERBOSE,
 )
-"""The objects that only MetalLB ships."""
+"""MetalLB's own objects that Crier's chart, its manifests or both lack."""
 _FRR_K8S_STATE: Final = frozenset({"FRRNodeState", "BGPSessionState", "FRRConfiguration"})
 """The kinds that FRR-K8s or the speakers write at run time."""
 
@@ -93,9 +93,7 @@ def find_deletions(snapshot: Snapshot, tool: Tool, *, has_chart: bool, keeps_frr
 def _list_pruned(
     snapshot: Snapshot, tool: Tool, *, has_chart: bool, keeps_frr_k8s: bool
 ) -> Iterator[Deletion]:
-    """Yield the members of the release that Crier does not replace, and the custom resources of
-    deleted CRDs.
-    """
+    """Yield the members of the release that Crier does not replace, and the instances of deleted CRDs."""
     replaced = _IN_CHART if has_chart else _IN_MANIFESTS
     for member in snapshot.inventory.members:
         meta, short_name = member.metadata, _shorten(member, snapshot)
@@ -120,7 +118,7 @@ def _shorten(member: Member, snapshot: Snapshot) -> str:
 
     In the release `lb`, the Deployment `lb-metallb-controller` becomes "Deployment/controller".  An
     object of another namespace gives "", which no pattern matches.  The workloads' ServiceAccounts can have
-    any name, so they get the name `controller` or `speaker`.
+    any name, so both get the name of the main workload, which is `controller` if there is one.
     """
     meta, workload = member.metadata, snapshot.main_workload
     assert workload is not None

@@ -32,8 +32,7 @@ class Announced(Struct, frozen=True):
 
     addresses: tuple[str, ...]
     interfaces: tuple[str, ...]
-    """The interfaces that the L2Advertisements name, and those that respond if they have patterns; empty
-    means all."""
+    """Those that the L2Advertisements name, or that match their patterns and respond; empty means all."""
     why: str = ""
     """Why this node has begun to respond for one of the addresses."""
 
@@ -89,7 +88,7 @@ class _LocalState(NamedTuple):
     without_interface: tuple[str, ...] = ()
     """The addresses that this node owns although it has none of their interfaces."""
     stand_in_for: str = ""
-    """The node for whose speaker this speaker stands in (proxy ARP), if it does not announce the Service."""
+    """The owner for which this speaker does proxy ARP, because the owner's own speaker is down."""
     interfaces: tuple[str, ...] | None = None
     """The interfaces for ServiceL2Status; None if this speaker writes none."""
     refusal: UsedByNode | Limit | None = None
@@ -125,7 +124,7 @@ class AnnouncedServices:
         the data plane has applied it.
         """
         has_newest_plan = dataplane.vips is not None and dataplane.vips.generation == generation
-        self.is_current = has_newest_plan and dataplane.may_respond
+        self.is_current = has_newest_plan and dataplane.may_respond  # False while it still joins gossip
         if not has_newest_plan:
             return []
         statuses = dataplane.vip_statuses
@@ -213,7 +212,7 @@ def _read_state(plan: L2Plan, statuses: tuple[VipStatus, ...], key: str) -> _Loc
         return _UNINVOLVED
     # An address has several statuses if Services with different candidates share it.
     vips = [vip for address in sorted(planned.addresses) for vip in find_entries(statuses, address)]
-    owned = [vip for vip in vips if key in vip.announces]
+    owned = [vip for vip in vips if key in vip.announces]  # those that this node owns for this Service
     responding = [vip for vip in owned if not vip.missing_interfaces]
     without_interface = tuple(vip.address for vip in owned if vip.missing_interfaces)
     interfaces = _interfaces(plan.selections[planned.selection_index].interfaces, responding)

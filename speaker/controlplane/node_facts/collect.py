@@ -1,5 +1,4 @@
-"""Collects the facts that this speaker publishes about its node: addresses, subnets, gateways and API
-servers.
+"""Collects what this speaker publishes about its node: addresses, subnets, gateways and API servers.
 
 The controller reads them from the node's Lease, and gives none of these addresses to a Service.  Earlier
 versions of Crier read them from annotations of the ConfigurationState instead.
@@ -75,7 +74,8 @@ class FactCollector:
         return (parse_address(entry.address) for entry in (node.addresses if node is not None else ()))
 
     def as_legacy_annotations(self, *, is_needed: bool) -> Annotations | None:
-        """Return the facts as annotations of the ConfigurationState; None while they are not known.
+        """Return the facts as annotations of the ConfigurationState; None while they are not known, or the
+        speaker still joins gossip.
 
         Only older speakers and controllers need them there.  If none runs, each value is None, which removes
         the annotation.  `is_needed` is True if the caller already knows of such a program.
@@ -91,10 +91,8 @@ class FactCollector:
         return facts if is_needed else dict.fromkeys(facts)
 
     def find_vips_to_verify(self, plan: L2Plan) -> tuple[str, ...]:
-        """Return the VIPs that Leases list as addresses of other hosts, and that this speaker must verify by
-        ARP.
-        """
-        # One node's word must not silence a VIP, so another speaker checks it.  Skip this node's own.
+        """Return the VIPs to verify by ARP, because a Lease lists them as addresses of nodes or hosts."""
+        # No speaker announces such a VIP once a second speaker confirms it.  Skip this node's own addresses.
         claimed = (
             str(address)
             for address, user in self._watches.claimed_addresses.items()

@@ -68,9 +68,7 @@ class Documents:
         self._started_at = trio.current_time()
 
     def handlers(self) -> dict[str, Handler]:
-        """Return the handler of each path.  `Queried` has one for requests without a query, and one for the
-        rest.
-        """
+        """Return the handler of each path.  `Queried` takes two: for requests without and with a query."""
         return {
             "/status": Queried(self._status, self._status_with_query),
             "/why": Queried(lambda: self._why({}), self._why_with_query),
@@ -87,6 +85,7 @@ class Documents:
     def _status(self, view: str = "", connections: dict[str, int] | None = None) -> Response:
         uptime = round(trio.current_time() - self._started_at, 3)
         mistakes = [Mistake(each.text, each.kind, each.name) for each in self._bgp.faults[:MAX_MISTAKES]]
+        # A new configuration waits while its pools lack the address of an announced Service.
         if waiting := self._planner.config.why_waiting:
             mistakes.append(Mistake(waiting))
         head = SpeakerDocument(
@@ -97,7 +96,7 @@ class Documents:
             bgp=tuple(self._bgp.sessions),
             mistakes=tuple(mistakes),
             kube_proxy=self._kube_proxy.status,
-            # The status of connection persistence; that feature adds its other fields below.
+            # About keeping connections alive when a VIP moves.  `add_status` fills in the other fields.
             keeping=KeepingStatus(connections=connections),
             desired_state=DesiredStateStatus(self._sender.generation),
         )
@@ -123,7 +122,7 @@ class Documents:
         return self._status(query.get("view", ""), connections)
 
     def _why(self, query: Mapping[str, str], tried: tuple[Connection, ...] = ()) -> Response:
-        condition = self._planner.condition
+        condition = self._planner.condition  # says why the newest configuration is not in use
         config_state = (condition.message or "in use") if condition else "not seen yet"
         head = WhyDocument(self._dataplane.hello.node, config_state, connections=tried)
         return Response.long_json(self._take_snapshot().why(head, self._bgp.routes, query))

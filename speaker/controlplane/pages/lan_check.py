@@ -40,7 +40,7 @@ RESOLVE_ATTEMPTS: Final = 3
 RESOLVE_TIMEOUT: Final = 0.3
 SYN_TIMEOUT: Final = 1.0
 SERVE_HERE_TTL: Final = 9
-"""The TTL that tells the BPF program of `--balance` to serve a SYN on its own node, and not forward it."""
+"""With `--balance`, nodes pass new connections on to each other, but not a SYN with this TTL."""
 
 
 class LanCheck:
@@ -51,7 +51,7 @@ class LanCheck:
     ) -> None:
         self._why, self._api, self._dataplane, self._plan, self._balance = why, api, dataplane, plan, balance
         self._one_at_a_time = trio.Lock()
-        self.handler = Queried(why.page, self._handle)
+        self.handler = Queried(why.page, self._handle)  # for requests without and with a query
 
     async def _handle(self, query: Mapping[str, str]) -> Response:
         if "to" not in query:
@@ -130,7 +130,6 @@ async def send_test_syns(
     results: list[LanConnection] = []
 
     async def check(interface: str, address: str, hops: Mapping[LanConnection, str]) -> None:
-        # With --balance, a usual TTL would let the node pass the SYN on, perhaps to this node.
         ttl = SERVE_HERE_TTL if balance else USUAL_TTL
         results.extend(await connect(interface, address, hops, ttl, timeout=timeout))
 

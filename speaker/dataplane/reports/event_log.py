@@ -37,7 +37,7 @@ class EventLog:
         self._wakeup = Wakeup()
 
     def report(self, what: str, subject: str, why: str, mac: str = "") -> None:
-        """Queue an event: its name, the VIP, member or interface that it is about, and the reason."""
+        """Queue the event `what` about a VIP, member or interface.  `mac`: the other host in a conflict."""
         if len(self._waiting) == MAX_WAITING:
             self._outbox.lost_event_count += 1
         self._waiting.append(DataPlaneEvent(time.time(), what, subject, why, mac))

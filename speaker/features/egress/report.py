@@ -36,7 +36,7 @@ class Facts(NamedTuple):
     problems: Mapping[str, tuple[EgressProblem, ...]]
     """By the Service's `namespace/name`."""
     verdicts: Mapping[Address, ReplyVerdict] = {}
-    """For each VIP, what conntrack shows about the replies to its flows."""
+    """For each VIP, the networks that reply to its flows and the servers that do not, from conntrack."""
     exhaustion_drops: Mapping[Address, int] = {}
     """For each VIP, the packets that were dropped because no source port was free."""
     now: float = 0.0
@@ -49,6 +49,7 @@ def describe(facts: Facts) -> EgressStatus:
 
 
 def _describe_service(key: str, selected: SelectedPods, facts: Facts) -> EgressService:
+    """Describe the pods that should get SNAT.  They wait until they have an IP and the node has ports."""
     addresses = selected.source.addresses if selected.with_snat else ()
     has_ports = bool(addresses) and all(each in facts.ports for each in addresses)
     sending = {pod.name for pod in selected.with_snat if pod.addresses and has_ports}
@@ -68,7 +69,7 @@ def _describe_address(address: Address, facts: Facts) -> EgressAddress:
         address=str(address),
         ports=ports.total,
         used_ports=facts.used_ports.get(address, 0),
-        # True if flows keep their pods' source ports, which needs this node to be the VIP's only sender.
+        # True if flows keep their pods' source ports, because no other node sends from the VIP.
         keeps_source_ports=bool(ports.preserved),
         reply_age=None if verdict.replied_at is None else int(facts.now - verdict.replied_at),
         replying=tuple(map(str, verdict.replying[:MAX_SUBJECTS])),

@@ -39,7 +39,7 @@ REVIEW_INTERVAL: Final = 2.0
 """Longest time in seconds between two rounds while VIPs wait.  Also the shortest between two scans of
 conntrack, and so the time for which an idle VIP has had no client."""
 SHORT_INTERVAL: Final = 0.05
-"""Seconds between two rounds while a report waits for its ServiceL2Status, or the watch for a write."""
+"""Seconds between two rounds while a ServiceL2Status is missing, or does not show its report yet."""
 MAX_SHORT_INTERVALS: Final = 20
 """Number of such rounds after each change.  Without the API server, the wait would not end."""
 SCAN_PAUSE_FACTOR: Final = 50
@@ -71,7 +71,7 @@ class HandoverReporter:
         self._handovers = SafeHandovers(context.settings.node_name)
         self._idle_vips = IdleVips()
         self._idle_times: Mapping[Handover, str] = {}
-        """The handovers whose VIPs were idle in the last scan, each with the time to report."""
+        """The handovers whose VIPs were idle in the last scan, each with the time to report (RFC 3339)."""
         self._next_scan_at = -math.inf
         self._successors: Mapping[str, str] = {}
         """What the data plane has got last."""
@@ -198,4 +198,4 @@ class HandoverReporter:
             FAILED_TARGETS_ANNOTATION: ",".join(report.failed_targets),
         }
         if not await statuses.annotate(self._context, status, annotations):
-            await trio.sleep(REVIEW_INTERVAL)  # delays the next round
+            await trio.sleep(REVIEW_INTERVAL)  # the write has failed, so delay the next round

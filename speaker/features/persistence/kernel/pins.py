@@ -1,4 +1,4 @@
-"""Pins the flow tables of connection persistence in a bpffs, so that the next speaker can reuse them.
+"""Pins the BPF maps that keep connections alive when a VIP moves, so that a restarted speaker reuses them.
 
 Without the capability SYS_ADMIN, a process has no other way to the maps of a program that it has not loaded.
 A node may have no bpffs.  Then all functions do nothing, and the next speaker reads the flows from conntrack.
