@@ -1,4 +1,7 @@
-"""Settings of the controller, with MetalLB's flags and environment variables."""
+"""Settings of the controller, with MetalLB's flags and environment variables.
+
+`needs` names the flag without which a setting has no effect; `NEVER` marks a setting that is always ignored.
+"""
 
 from __future__ import annotations
 
@@ -100,5 +103,5 @@ class Settings(CommonSettings):
 
 
 def parse(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
-    """Read the controller's settings.  See `flags.parse`."""
+    """Read the controller's settings.  Raises SettingsError, and SystemExit after `--help`."""
     return flags.parse(Settings, PROGRAM, argv, environ)

@@ -66,7 +66,7 @@ class Network:
     slow: dict[str, float] = field(default_factory=dict)
     """Additional delay of datagrams to a host, in seconds, by host name."""
     lossy: dict[tuple[str, str], float] = field(default_factory=dict)
-    """Probability of loss on single links (sender, receiver).  It replaces `loss`."""
+    """Probability of loss on single links (sender, receiver).  It replaces `loss`, except for ICMP."""
 
 
 @dataclass(slots=True, eq=False)
@@ -184,6 +184,7 @@ class Simulation:
             self._by_address.pop(old.address[0])
         self.hosts[name] = host
         self._by_address[address] = name
+        # The incarnation grows with time, so that members ignore old messages about a restarted one.
         self._perform(host, core.start(self.now + clock, incarnation=1 + int(self.now)))
         return host
 
@@ -263,7 +264,6 @@ class Simulation:
         return True
 
     def at(self, seconds: float, action: Callable[[], None]) -> None:
-        """Call `action` after some seconds."""
         self._at(self.now + seconds, action)
 
     # -------------------------------------------------------------------------------------- details
@@ -367,7 +367,7 @@ class Simulation:
         self._perform(host, host.core.handle_packet(datagram.messages, datagram.source, now))
 
     def _ping_hosts(self, host: Host) -> None:
-        """Do the same as `HostPings`, again and again."""
+        """Send the ICMP pings that are due, pass the results to the core, and schedule the next call."""
         if not host.running or not host.monitor.addresses:
             return
         if self.now < host.frozen_until:
@@ -381,7 +381,7 @@ class Simulation:
                 self._perform(host, host.core.host_reported(report, now))
             for address in due:
                 self._ping_host(host, address)
-            # Most replies come before anything else happens.
+            # Take the replies that arrive before the next pings now, ahead of their time.
             self._receive_echo_replies(host, monitor.due_at - host.clock)
         self._at(max(monitor.due_at - host.clock, self.now + 1e-6), partial(self._ping_hosts, host))
 

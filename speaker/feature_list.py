@@ -55,7 +55,7 @@ class FeatureEntry(NamedTuple):
 def _has_gateways(situation: Situation) -> bool:
     """Return whether a pool has gateways, or an earlier speaker has left routing rules for one.
 
-    With the annotation `crier.dev/gateways`, replies leave through the gateway from which the request came.
+    With the annotation `crier.dev/gateways`, replies from the pool's VIPs leave through the router it names.
     """
     if any(pool.gateways for pool in situation.pools):
         return True

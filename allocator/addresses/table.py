@@ -3,7 +3,7 @@
 `reconcile.py` changes the table, and `choose.py` searches it.  An address is in use if it is
 
 - *assigned*: a Service has it.  Further Services may share it (`sharing.py`).
-- *reserved* for the Service that lost it a few minutes ago (`former.py`).
+- *reserved* for the Service that lost it a few minutes ago.  If *exclusively*, no other Service can get it.
 - *pending release*: a Service has lost it, but it is still in that Service's status in the API.
 - *avoided*, because a node or another host has it, or may have it (`avoided.py`).
 
@@ -42,10 +42,8 @@ from crier.policy.other_hosts import AddressUser
 MAX_RESERVATIONS: Final = 10_000
 """Largest number of reservations.  This limits the memory for Services that were deleted recently."""
 MAX_REUSE_RISK: Final = Risk.EXTERNAL_IP
-"""The highest risk at which a Service still gets its former address back, or shares an assigned one.
-
-A `Risk` says how likely it is that something outside this table uses the address.
-"""
+"""The highest risk at which a Service still gets its former address back, or shares an assigned one: the
+address is in a podCIDR or in spec.externalIPs, but no host is known to have it."""
 
 
 class AssignmentError(ValueError):
@@ -105,7 +103,6 @@ class AllocationTable:
         return self._assignments.get(service)
 
     def services_with(self, address: Address) -> tuple[str, ...]:
-        """Return the Services that have the address."""
         return self._holders.services_with(address)
 
     def usage(self, pool: str) -> Usage:
@@ -283,11 +280,12 @@ class AllocationTable:
             if conflict := self.explain_sharing_conflict(address, service, ports, assignment.sharing_key):
                 raise AssignmentError(conflict)
         self.release(service)
+        # In a pool that shares addresses only within a namespace, the namespace is a part of the key.
         key = self._holders.add_namespace_to_key(assignment.addresses[0], service, assignment.sharing_key)
         assignment = assignment if key == assignment.sharing_key else replace(assignment, sharing_key=key)
         self._assignments[service] = assignment
         for address in assignment.addresses:
-            if self._holders.add(address, assignment):
+            if self._holders.add(address, assignment):  # the first holder
                 self._update_range(address, in_use_change=1)
 
     def release(self, service: str) -> Assignment | None:
@@ -295,7 +293,7 @@ class AllocationTable:
         assignment = self._assignments.pop(service, None)
         if assignment is not None:
             for address in assignment.addresses:
-                if self._holders.remove(address, assignment):
+                if self._holders.remove(address, assignment):  # the last holder
                     self._update_range(address, in_use_change=-1)
         return assignment
 
@@ -306,7 +304,7 @@ class AllocationTable:
     def configure_in_steps(self, pools: Iterable[Pool]) -> Steps[tuple[Assignment, ...]]:
         """Replace the pools.  An assignment moves to the pool that has all its addresses now.
 
-        If the LAN has changed a pool's addresses, assignments and reservations follow (`renumber.py`).
+        If a DHCP lease or the LAN's IPv6 prefix has changed, assignments and reservations are renumbered.
 
         Returns:
             The assignments that were removed, because no pool allows them any more.
@@ -491,7 +489,7 @@ class AllocationTable:
 
 
 def _list_avoided(ranges: Iterable[AddressRange], below: Risk) -> Iterator[Address]:
-    """Return the avoided addresses in the ranges whose risk is below `below`, the lowest risk first."""
+    """Return the avoided addresses in the ranges whose risk is below `below`, by risk, then oldest first."""
     avoided = sorted(
         (reason.risk, reason.since, number, address_range)
         for address_range in ranges

@@ -104,13 +104,12 @@ class NodeChooser:
         """Return the node for a Service with these addresses from this pool.
 
         The `requested` node wins if it is a candidate.  Next comes `pod_node`, the node of all its pods.
-
-        `requested` and `pod_node` may be "".  `vip_counts`: the number of VIPs on each node.
+        Both may be "".  `vip_counts`: the number of VIPs on each node.
         """
         selection = self._select_nodes(service, pool)
         if selection is None:
             return NodeChoice()
-        # With the policy Cluster, no node is excluded for the lack of a pod.
+        # Use the policy Cluster and no endpoints, so that no node is excluded for the lack of a pod.
         anywhere = (
             replace(service, external_traffic_policy="Cluster") if service.has_local_policy else service
         )
@@ -123,7 +122,7 @@ class NodeChooser:
         # If none of the preferred nodes is usable at present, one of them still gets the VIP.
         allowed = preferred.usable or preferred.nodes
         options = [name for name in decision.candidates if name in allowed]
-        # Of several nodes with the same number of VIPs, `min` returns the first one in MetalLB's order.
+        # Of nodes with equally many VIPs, `min` takes the first candidate, by MetalLB's election hash.
         node = pod_node if pod_node in options else min(options, key=vip_counts.__getitem__)
         if not requested:
             return NodeChoice(node)
@@ -156,7 +155,7 @@ class NodeChooser:
         # For 192.0.2.10, only the nodes with an interface in 192.0.2.0/24 count, if nodes have that subnet.
         vip_subnets = selection.subnets.find_zones(map(parse_address, addresses))
         in_subnet = selection.restrict_to_subnets(vip_subnets)
-        drained = selection.find_drained_nodes(addresses)
+        drained = selection.find_drained_nodes(addresses)  # `crier drain` has told them to give up these VIPs
         # `preferredNodeSelectors` groups the nodes into tiers, the best first.
         for tier in in_subnet.tiers:
             if nodes := tier.difference(drained):
@@ -175,6 +174,7 @@ class NodeChooser:
         if not ads:
             return None
         if ads not in self._selections:
+            # The IPv6 prefixes that pools have taken from the LAN's router advertisements.
             prefixes = self.configuration.pools.lan_prefixes if self.configuration else ()
             # The third argument is the caller's own node, and the controller has none.
             selection = select_nodes(ads, self.nodes, "", self._options, self._subnets, prefixes)

@@ -80,8 +80,7 @@ class WriteQueue:
         self._refused: set[str] = set()
         """Busy Services whose write the API has refused, for example because of a policy."""
         self._awaited_versions: dict[str, str] = {}
-        """Services that stay busy after their write, until the watch delivers this resourceVersion; "": any
-        version."""
+        """Services that stay busy after their write, until the watch delivers this version; "": any."""
         self._finished: set[str] = set()
         self._restores = 0
         self._to_write, self._writes = trio.open_memory_channel[_Attempt](inf)
@@ -151,7 +150,7 @@ class WriteQueue:
         """Return `Stale` if the write is based on an old version of the Service, else None."""
         service = self._services.get(write.service)
         if service is None:
-            return Stale("")
+            return Stale("")  # deleted: there is no version to wait for
         if (service.uid, service.resource_version) != (write.uid, write.resource_version):
             return Stale(service.resource_version)
         return None
@@ -159,6 +158,7 @@ class WriteQueue:
     def _record_failure(self, attempt: _Attempt, problem: ApiError) -> None:
         service = attempt.write.service
         log.warning("service_not_written", service=service, error=problem, attempt=attempt.number)
+        # A conflict with a newer version arrives as `Stale`, so this Conflict is an admission webhook's.
         if isinstance(problem, Conflict | Forbidden | Invalid):
             if service not in self._refused:
                 self._on_refused(service, problem)
@@ -197,5 +197,5 @@ class WriteQueue:
 
 def is_at_least(version: str, other: str) -> bool:
     """Return whether a resourceVersion is at least as new as another one of the same object."""
-    first, second = version_number(version), version_number(other)
+    first, second = version_number(version), version_number(other)  # 0 if it is not a number
     return first >= second if first and second else version == other

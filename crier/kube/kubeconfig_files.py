@@ -1,4 +1,4 @@
-"""Reads kubeconfig files as kubectl does, in the forms in which editors and other programs write them.
+"""Reads kubeconfig files as kubectl does: YAML or JSON, in UTF-8 or UTF-16.
 
 `kubeconfig.py` passes the result to the official Kubernetes client.  That client's `ConfigNode` wraps a part
 of the configuration together with the path of its file, against which relative paths are resolved.
@@ -95,7 +95,7 @@ class Files:
 
 
 def _without_file(entry: dict[str, Any]) -> dict[str, Any]:
-    """Return the entry of a user without `tokenFile`, which the official client reads only once."""
+    """Return a user without `tokenFile`.  The official client would read it only once, so Crier reads it."""
     user = entry.get("user") or {}
     return {**entry, "user": {name: value for name, value in user.items() if name != "tokenFile"}}
 

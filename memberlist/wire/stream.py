@@ -4,8 +4,8 @@ The side that has opened the connection sends its label first, if it has one:
 
     f4 length label
 
-Then follows the message in one of these forms.  The content of an encrypted message has the second or third
-form, the content of a compressed message the third one:
+Then follows the message in one of these layouts.  The content of an encrypted message has the second or third
+layout, the content of a compressed message the third one:
 
     0a length:u32 payload                     encrypted
     09 map {Algo, Buf}                        compressed
@@ -84,7 +84,7 @@ def encode_in_steps(
     data = yield from _encode_plain(message)
     if wire.compress:
         data = yield from deflate_in_steps(data)
-    if wire.keyring and wire.verify_outgoing:
+    if wire.keyring and wire.verify_outgoing:  # despite its name, this setting means "encrypt"
         version = wire.keyring.version(wire.encryption_version, form)
         # Format version 0 adds 29 bytes (version, nonce and tag), and pads the text to a multiple of 16.
         size = len(data) + (wire.encryption_overhead if version else 29 + 16 - len(data) % 16)
@@ -257,7 +257,7 @@ class _Buffer:
         self._whole = whole
         """True if no more bytes will come.  Reading beyond the end is an error then."""
         self.form = -1
-        """See `Reader.form`."""
+        """The form of the key that has decrypted the message; -1 if none has."""
 
     def append(self, data: bytes) -> None:
         assert isinstance(self._data, bytearray)

@@ -149,9 +149,9 @@ class Feature:
     # ------------------------------------------------------------------------------------------------ queries
 
     def find_pool_resolver(self) -> ResolvePools | None:
-        """Return a function that adds addresses to the pools; None while these addresses are unknown.
+        """Return a function that adds addresses from the LAN, such as DHCP leases, to the pools.
 
-        The configuration is not used meanwhile.  Call `Context.replan` when the result changes.
+        None while they are unknown, which holds back the configuration.  Call `Context.replan` on a change.
         """
         return keep_pools
 

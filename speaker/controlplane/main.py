@@ -57,12 +57,13 @@ async def run(settings: Settings, fd: int) -> None:
 
 def main() -> None:
     """Run the control plane, in a fork of the data plane or as `python -m speaker.controlplane`."""
-    heap.limit_growth()
+    heap.limit_growth()  # one malloc arena for all threads, which saves memory
     # Only the data plane needs CAP_PERFMON, to load its BPF program, and drops it afterwards.  But outside a
     # pod, a root process regains it with each exec.
     capabilities.drop(Capability.PERFMON)
     settings = speaker_settings.parse_or_exit()
     logs.configure(settings.log_level, blocking=False)
+    # Log the settings without effect.  Parse them again, without the values that are derived from others.
     warn_of_mistakes(speaker_settings.parse_as_given(sys.argv[1:], os.environ), os.environ)
     if settings.dataplane_fd is None:
         sys.stderr.write(
@@ -72,7 +73,7 @@ def main() -> None:
     # Ctrl-C reaches all processes of a terminal, but only the data plane decides when this process stops
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGQUIT, signal.SIG_IGN)
-    freeze_after_slow_collections()
+    freeze_after_slow_collections()  # so that the garbage collector skips the many copies of API objects
     failed = False
     try:
         trio.run(run, settings, settings.dataplane_fd)

@@ -35,7 +35,7 @@ class Command(Enum):
     READ_FRAME_COUNTER = auto()
     """Pass the number of received frames to `handle_frame_count`.  It shows whether this node is cut off."""
     READ_LINKS = auto()
-    """Call `DataPlaneCore.set_links`, because an interface that had failed has worked for long enough."""
+    """Read the interfaces again, because one that had failed has worked for a second, and is usable."""
     CHECKPOINT = auto()
     """Let other tasks run before the next effect."""
 
@@ -65,7 +65,7 @@ class ResolveNode(Struct, frozen=True):
 
 
 class SendSelfCheck(Struct, frozen=True):
-    """Send an ARP request for a VIP, to see who replies.  If it has left, call `handle_self_check_sent`."""
+    """Send an ARP request for a VIP, to see who replies.  Once it is sent, call `handle_self_check_sent`."""
 
     query: Query
 
@@ -74,7 +74,7 @@ class SetPacketFilter(Struct, frozen=True):
     """Let the kernel drop all frames that are neither about VIPs nor replies to ARP pings."""
 
     vip_blocks: Mapping[int, AbstractSet[int]]
-    """The numbers of the small, aligned address ranges that contain VIPs, by the address length in bytes."""
+    """The blocks of 8 addresses with VIPs, each as its last 32 bits // 8, by the address length in bytes."""
     pinged_nodes: frozenset[bytes]
     """The IP addresses of the nodes that get a `ResolveNode`."""
 

@@ -1,7 +1,7 @@
 """Decodes the admission webhooks that the API server calls for MetalLB's custom resources.
 
-MetalLB's controller serves such webhooks, and their configuration has had several names.  Crier's does not
-by default, so a configuration that is left over blocks every change of a pool.
+MetalLB's controller serves such webhooks, and their configuration has had several names.  Crier's default
+manifests turn the webhooks off, so a configuration that is left over blocks every change of a pool.
 
 The `...Wire` structs mirror the API's JSON, with only the fields that are needed.
 """

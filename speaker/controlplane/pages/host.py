@@ -35,7 +35,7 @@ NODE_SYSCTLS: Final = (
     "net.core.rmem_max",
     "net.ipv6.conf.all.forwarding",
 )
-"""Settings for the whole node.  Only the host's network namespace has the first ones."""
+"""Settings for the whole node.  Only the host's network namespace has `gc_thresh*`."""
 CHECKS_TIMEOUT: Final = 4.0
 """Longest time in seconds for all checks.  The server ends a request after 5 s."""
 NEIGHBOR_READ_TIMEOUT: Final = 0.5
@@ -77,7 +77,7 @@ async def document(
     neighbours = path_check.SharedNeighbours()
 
     async def add_excluded() -> None:
-        """Read the patterns of the interfaces on which the speaker must not announce."""
+        """Read the interfaces on which not to announce.  A child parses them, as PyYAML takes memory."""
         nonlocal exclude_problem
         try:
             excluded.extend(await trio.to_thread.run_sync(read_patterns_in_child, settings.exclude_l2_file))
@@ -113,7 +113,7 @@ async def document(
         kube_proxy=kube_proxy,
         gossip=tuple(replace(port, mac=neighbours.macs.get(port.address, "")) for port in ports),
         routes=tuple(routes),
-        realtime_refused=settings.realtime and not is_realtime(os.getppid()),
+        realtime_refused=settings.realtime and not is_realtime(os.getppid()),  # the parent is the data plane
         kernel=read_numbers({name: _SYS / name.replace(".", "/") for name in NODE_SYSCTLS}),
         rp_filter_drops=drops,
         time=unix_time(),  # last: `crier` compares it with its own clock when the response arrives
@@ -172,6 +172,7 @@ async def _check_speaker(
             lost_size = await path_check.find_lost_packet_size(member.address)
             return
         await read_kernel_tables()
+        # Any other port will do, because a refusal is a reply, too.
         node_answers = "refused" in tcp_error or await path_check.replies_to_tcp(
             member.address, settings.metrics_port or path_check.CLOSED_PORT
         )
@@ -254,7 +255,6 @@ def count_rp_filter_drops(statistics: Path = Path("/proc/self/net/netstat")) -> 
 
 
 def is_realtime(pid: int) -> bool:
-    """Return True if the process has a real-time priority (SCHED_FIFO)."""
     with suppress(OSError):
         return os.sched_getscheduler(pid) & ~os.SCHED_RESET_ON_FORK == os.SCHED_FIFO
     return False

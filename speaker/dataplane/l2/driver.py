@@ -1,12 +1,9 @@
 """Reads frames from the interfaces, and sends ARP and NDP replies and gratuitous ARP.
 
-For an ARP request, `_handle_frames` reads the frame and sends the reply that `respond.respond_arp` builds.
-After a takeover, `schedule_gratuitous` queues the gratuitous ARP, and `flush_gratuitous` sends it.
-
 `Layer2` has the state and builds the frames; this driver owns the sockets.  "Gratuitous ARP" includes the
 unsolicited neighbor advertisement of IPv6.  An *ARP ping* is a unicast request for another node's own
 address, which shows whether its kernel runs.  An argument `interfaces` has names or patterns; None means all
-interfaces.
+interfaces.  `IPV4` and `IPV6` are the lengths of addresses in bytes.
 """
 
 from __future__ import annotations
@@ -69,7 +66,8 @@ _ROUTE_PROBES: Final = 8
 """Number of addresses in a subnet whose routes are read.  The first ones can be addresses of this node."""
 
 OnUsed = Callable[[bytes, bytes, Use], None]
-"""Called when another sender uses a VIP, with the VIP, the MAC address and the kind of use."""
+"""Called when another sender uses a VIP, with the VIP, the MAC address, and whether the sender has
+announced the VIP, replied for it, or probed for it."""
 
 OnNodeReplied = Callable[[bytes, bytes, str], None]
 """Called when another node replies to an ARP ping, with the IP address, the MAC address and the interface."""
@@ -146,7 +144,7 @@ class Layer2Driver:
     def start_responding(
         self, address: bytes, interfaces: Interfaces, owner: Mapping[str, bytes] | None = None
     ) -> None:
-        """Respond for a VIP; see `Layer2.start_responding`.
+        """Respond for a VIP on these interfaces.  If this node owns it already, announce it on added ones.
 
         `owner`: if this speaker does proxy ARP for another node, that node's MAC address on each local
         interface.
@@ -158,10 +156,9 @@ class Layer2Driver:
         self._apply(self.layer2.stop_responding(address))
 
     def reply_to_pending(self) -> None:
-        """Reply to the requests that have arrived, before a peer's message makes this speaker stop
-        responding.
+        """Reply to the waiting requests, before a peer's message makes this speaker stop responding.
 
-        That peer may have read the same requests just before it started to respond.
+        That peer may have read and ignored them just before it took over, so they would get no reply at all.
         """
         for sockets in tuple(self._sockets.values()):
             for sock, respond in ((sockets.arp, respond_arp), (sockets.ndp, respond_ndp)):
@@ -178,7 +175,7 @@ class Layer2Driver:
         self.layer2.stop_gratuitous(address)
 
     def schedule_gratuitous(self, address: bytes, rounds: int | None) -> None:
-        """Schedule `rounds` transmissions of a VIP's gratuitous ARP; None: the full series of a takeover."""
+        """Schedule `rounds` transmissions of a VIP's gratuitous ARP; None: all seven of a takeover."""
         self.layer2.schedule_gratuitous(address, rounds, trio.current_time())
         self._gratuitous_due.set()
 
@@ -240,7 +237,7 @@ class Layer2Driver:
         return sent
 
     def flush_gratuitous(self) -> int:
-        """Send the gratuitous ARP that is due, for at most `MAX_SENDS` VIPs.  Return the number of attempts.
+        """Send at most `MAX_SENDS` due transmissions of gratuitous ARP.  Return the number of attempts.
 
         Frames that do not fit into a socket's buffer wait for the next call.
         """
@@ -318,6 +315,7 @@ class Layer2Driver:
         """
         interfaces = self._table.subnets(routes)
         in_subnets = {name for names in interfaces.values() for name in names}
+        # An interface that had failed is usable only after it has worked for a second.
         ipv4 = {name for name in in_subnets if self.carrier.is_usable(name, now, IPV4)}
         ipv6 = {name for name in in_subnets if self.carrier.is_usable(name, now, IPV6)}
         for subnet, names in interfaces.items():

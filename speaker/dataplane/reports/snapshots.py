@@ -2,10 +2,7 @@
 
 The data plane and the control plane are the two processes of a speaker.  A *snapshot* is the complete present
 state of one kind.  The *query results* come from the self-checks, which send ARP requests for VIPs and see
-who replies.
-
-The *desired state* is the list of VIPs that the speaker's control plane process sends.  Its *generation* is
-its serial number.
+who replies.  A *generation* is the serial number of the list of VIPs that the control plane has sent.
 """
 
 from __future__ import annotations
@@ -62,7 +59,6 @@ from speaker.ipc.sorted_vips import is_worth_sending_changes
 log = logs.get(__name__)
 
 HEALTH_INTERVAL: Final = 2.0
-"""Seconds between two reports of the data plane's health."""
 COUNTERS_EVERY: Final = 3
 """Number of health reports between two reports of changed counters and query results."""
 VIPS_EVERY: Final = 30
@@ -89,7 +85,7 @@ class VipReport:
         self._encoded: dict[str, tuple[VipStatus, msgspec.Raw]] = {}
 
     async def make(self, generation: int) -> EncodedVipStatuses:
-        """Return the state of every VIP in this generation of the desired state, sorted by address."""
+        """Return the state of every VIP in this generation, sorted by address."""
         epoch = time.time() - trio.current_time()
         if abs(epoch - self._epoch) > 1:  # the machine's clock was set
             self._epoch = epoch
@@ -146,7 +142,7 @@ class VipReport:
             answered_by=answered_by,
             answered_at=0.0 if answered_at is None else round(self._epoch + answered_at, 1),
             anomaly=anomaly,
-            # No other node replies on this LAN either, so the missing reply proves nothing.
+            # True if the self-check got no reply, but no other node replies on this LAN either.
             is_isolated=monitor is not None and monitor.is_isolated(vip.address),
             # The owner, if its speaker is down and this speaker does proxy ARP for it.
             stand_in_for=vip.stand_in_for or "",
@@ -167,6 +163,7 @@ class VipReport:
         """Return the MAC address of another host that has used the VIP recently; "" if there is none."""
         if trio.current_time() - vip.claimed_at >= CLAIM_LIFETIME or self._macs.is_speaker(vip.claimed_by):
             return ""
+        # If a later self-check got replies, but none from that host, the host no longer has the VIP.
         if self._monitor.got_replies_only_from_others(vip.address, vip.claimed_by, vip.claimed_at):
             return ""
         return vip.claimed_by
@@ -225,7 +222,7 @@ class StatusReports:
                 self.outbox.request_snapshot("vip_changes")
 
     def report_all_vips(self) -> None:
-        """Report every VIP again, because something has changed that no decision about a VIP shows."""
+        """Report every VIP again, after a change that is not tracked by VIP, such as a new interface."""
         self._needs_all_vips = True
         self.outbox.request_snapshot("vips")
 
@@ -284,7 +281,7 @@ class StatusReports:
         )
 
     async def _vips(self) -> VipChanges | EncodedVipStatuses:
-        """Return the VIPs about which `Ownership` has decided since the last report, or all VIPs."""
+        """Return the VIPs whose state may have changed; all VIPs if many have, or if the list is short."""
         # This is the set itself, so `clear` marks its VIPs as reported.
         decided = self._ownership.unreported_vips
         total = len(self._ownership.addresses())
@@ -316,7 +313,7 @@ class StatusReports:
             uptime=trio.current_time() - self._started_at,
             loop_late_max=self.latency.take_worst(),
             loop_late_p99=self.latency.p99(),
-            health=self._gossip.health if self._gossip is not None else 0,
+            health=self._gossip.health if self._gossip is not None else 0,  # Lifeguard's score; 0 is healthy
             events_lost=self.outbox.lost_event_count,
             gossip=_gossip_status(self._gossip.statistics()) if self._gossip is not None else None,
             failover_time=self._own.failover_time,

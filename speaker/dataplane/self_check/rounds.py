@@ -99,6 +99,7 @@ class SelfChecks:
         self._check_moved(now)
         if not self._ownership.may_respond:
             return []
+        # In a large cluster, each speaker sends fewer queries.
         speakers = len(self._ownership.peers.reachable or ()) or 1
         chosen = self.monitor.choose_vips_to_query(
             self._ownership.addresses(), now, speakers, self._ownership.is_witness
@@ -176,6 +177,7 @@ class SelfChecks:
         entries = self._ownership.desired_entries(address)
         candidates = next((entry.candidates for entry in entries if owner in entry.candidates), ())
         own_entries = [entry for entry in entries if self._ownership.me in entry.candidates]
+        # The query uses the interfaces on which this node would respond for the VIP.
         interfaces = self._ownership.select_interfaces(own_entries or entries)
         # A control is needed after an unanswered query, or if `OwnNodeTests` has asked for one.
         if not self.monitor.needs_control(address):

@@ -66,8 +66,6 @@ CATCH_ALL_RELEASE_TIMEOUT: Final = 3.0
 
 
 class _PeerClaims(NamedTuple):
-    """A summary of the other nodes' claims."""
-
     live: int
     """The number of other nodes with a claim that are not dead."""
     taken: Blocks
@@ -100,13 +98,14 @@ class PortBlockClaimer:
         self.reserve: Blocks = 0
         """The part of `blocks_for_new_flows` that only bursts use."""
         self.used_ports = 0
-        """The number of source ports in which the last scan has found flows."""
+        """The number of source ports with flows in the last scan."""
         self._flows_before: int | None = None
         """The flows to the busiest destination in the last scan."""
         self._demand = 0
         """The number of blocks that the flows need."""
         self._unpropagated = NewBlocks()
-        """The held blocks that some other node may not know yet."""
+        """The held blocks that some other node may not know yet, so that it would forward their replies
+        wrongly: for half a second, and further while a speaker that has missed the claim restarts."""
         self._may_have_flows: Blocks = claim.held
         """The blocks that must not be released: they had flows in the last scan, or were used since."""
         self._used_since_scan: Blocks = 0
@@ -165,8 +164,8 @@ class PortBlockClaimer:
             self._use(0)
             missing = self._release(self._find_unclaimed(peers))
         elif peers.live:
-            # A reserve can wait.  The holder of the `CATCH_ALL` may have flows in any block, and if this
-            # node's speaker restarts too, its successor cannot tell which blocks the restarting nodes know.
+            # Claim no reserve while a holder of `CATCH_ALL` may have flows in any block, or peers restart: if
+            # this speaker restarted too, the next one could not tell which blocks those peers know.
             may_add_reserve = not restarting and not peers.taken & CATCH_ALL
             missing = self._plan_shared(peers, self._count_wanted(peers, may_add_reserve), now)
             missing |= self._release(self._find_unclaimed(peers))
@@ -195,7 +194,7 @@ class PortBlockClaimer:
         """
         serial, held, requested = self.claim
         if requested and own is not None and (own.serial, own.requested) == (serial, requested):
-            if self.blocks_for_new_flows & UNPRIVILEGED:  # otherwise, new ports are better than none
+            if self.blocks_for_new_flows & UNPRIVILEGED:  # only a node with other blocks can afford to wait
                 self._unpropagated.add(requested, now)
             granted = requested & ~peers.taken
             held, requested = held | granted, 0
@@ -265,7 +264,8 @@ class PortBlockClaimer:
         return _take(free, count, self._rng.choice(list(list_blocks(free))))
 
     def _find_unclaimed(self, peers: _PeerClaims) -> Blocks:
-        """Return the blocks with flows that only `CATCH_ALL` covers, once a scan has found them all."""
+        """Return the blocks with flows that only `CATCH_ALL` covers."""
+        # `_may_have_flows` has `CATCH_ALL` until a whole scan has run since new flows could get any port.
         if not self.claim.held & CATCH_ALL or self._may_have_flows & CATCH_ALL:
             return 0
         return self._may_have_flows & ~(self.claim.held | peers.taken)

@@ -4,11 +4,10 @@ Egress SNAT gives the pods of a Service the Service's VIP as their source addres
 
 - which destinations lie outside the cluster, and so get SNAT (`find_boundary`);
 - which VIP each pod gets (`find_pod_snats`);
-- which source ports SNAT uses (`list_source_ports`).  Each node claims blocks of 256 ports.  The only node
-  with pods has `CATCH_ALL` instead, and then preserves the pods' own ports.
+- which source ports SNAT uses (`list_source_ports`).  Each node claims blocks of 256 ports, as a bitmask.
+  The only node with pods has all unclaimed blocks (`CATCH_ALL`), and then preserves the pods' own ports.
 
-`Blocks` is a bitmask of such blocks, and `CATCH_ALL` means all unclaimed ones.  A `Source` is a Service with
-egress SNAT, with its VIPs and its parsed annotations (`request`).
+A `Source` is a Service with egress SNAT, with its VIPs and its parsed annotations (`request`).
 """
 
 from __future__ import annotations
@@ -52,6 +51,7 @@ def find_boundary(
         parse_valid_addresses(ip for node in nodes for ip in (*node.internal_ips, *node.external_ips))
     )
     inside = frozenset((*map(ip_network, addresses), *find_pod_ranges(nodes)))
+    # The addresses through which Calico routes to each node's pods.
     plugin_next_hops = parse_valid_addresses(ip for node in nodes for ip in node.pod_next_hops)
     next_hops = addresses.union(lan_addresses, plugin_next_hops).difference(parse_valid_addresses(gateways))
     return ClusterBoundary(
@@ -66,6 +66,7 @@ def find_pod_snats(pods: NodePods, ports: Mapping[Address, SourcePorts]) -> dict
         for key, each in pods.of_services.items()
         for version in (4, 6)
     }
+    # A pod without a `source` belongs to no Service with egress SNAT.
     chosen = ((pod, source.service.key) for pod, source in pods.by_address.items() if source)
     return {pod: pod_snat for pod, key in chosen if (pod_snat := of_services[key, pod.version]) is not None}
 

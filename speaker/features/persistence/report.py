@@ -23,13 +23,13 @@ from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.settings import Settings
 
 MAP_OF_FLOW_SET: Final = {
-    "opening": "recent",
-    "mine": "connections",
-    "closing": "recent",
-    "moved": "connections",
-    "streams": "streams",
-    "clients": "clients",
-    "fragments": "fragments",
+    "opening": "recent",  # in the handshake
+    "mine": "connections",  # served by this node
+    "closing": "recent",  # closed, but the last ACK may still come
+    "moved": "connections",  # served by another node
+    "streams": "streams",  # UDP
+    "clients": "clients",  # session affinity
+    "fragments": "fragments",  # fragmented packets that go to another node
 }
 """For each value of the metrics' label `set`, which is a kind of flow, the BPF map that stores such flows."""
 
@@ -63,6 +63,7 @@ class Report:
         manager = self._manager
         if not self._dataplane.hello.membership:
             return "gossip is turned off, so the speaker knows no other node"
+        # `hook_results` says whether the frames of each interface reach the program.
         if problem := manager.error or manager.hook_results.find_problem():
             return problem
         if not self._dataplane.links:
@@ -83,8 +84,8 @@ class Report:
 
     def _find_missing_shares(self) -> tuple[str, tuple[str, ...]]:
         """Return why some nodes get no new flows, and their names."""
-        if self._dataplane.can_serve() is False:
-            # The value is the reason, in words, why this node cannot serve.
+        if self._dataplane.can_serve() is False:  # as after a failure of kube-proxy; None means unknown
+            # The value is the reason, in words.
             return self._dataplane.availability.check_serving(self._dataplane.hello.node).value, ()
         if refusing := tuple(self._manager.paths.find_nodes_refusing_syns()):
             return f"a connection that it passes on to {short_list(refusing)} gets no answer", refusing

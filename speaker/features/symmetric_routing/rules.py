@@ -2,7 +2,7 @@
 
 Replies from a pool's VIPs must leave by the pool's gateway, a *return path*. conntrack remembers the gateway
 in the flow's mark, the table copies it to each packet's fwmark, and a routing rule selects the gateway's
-routing table by that.  `marks.py` defines the values.  The chains, in the order of a packet:
+routing table by that.  The chains, in the order of a packet:
 
     admit      before other programs: a packet that arrives for a pool gets the gateway's mark, so that it
                passes their reverse-path filters
@@ -15,9 +15,11 @@ Any program may set any conntrack mark.  So a flow counts as Crier's only if it 
 gateway's pools.  A packet of any other flow keeps its mark, and no rule touches a bit outside the mask.
 
 An nftables rule is a byte string: `+` joins its encoded expressions, the matches first and the action last.
-A packet's mark has the gateway's number and a `RoutingMode`: GATEWAY and HAIRPIN use the gateway's table, and
-MAIN_FIRST the main table except for its default route.  A conntrack mark has the number and a `FlowKind`:
-SYMMETRIC if the main table would reply by the same interface, ASYMMETRIC if not, and EGRESS for a pod's SNAT.
+
+A mark has the gateway's number (in `gateway_mask`) and two more bits.  In a packet they are a `RoutingMode`:
+GATEWAY uses the gateway's table unless the packet has come from the gateway's network, HAIRPIN even then, and
+MAIN_FIRST the main table except for its default route.  In conntrack they are a `FlowKind`: SYMMETRIC if the
+main table would reply by the same interface, ASYMMETRIC if not, and EGRESS for a pod's SNAT.
 """
 
 from __future__ import annotations
@@ -125,8 +127,6 @@ def build_table(paths: Iterable[ReturnPath], node_addresses: Collection[Address]
 
 
 class _PathRules:
-    """Builds the matches and the chains of one return path."""
-
     def __init__(self, path: ReturnPath, node_addresses: Iterable[Address], marks: Marks) -> None:
         self._path, self._marks = path, marks
         version = path.uplink.gateway.version
@@ -190,6 +190,8 @@ class _PathRules:
             nft.ct_direction(reply=True) + nft.goto(f"reply-{self.name}"),
             # The main table leads back to this client by the same interface, so rp_filter needs no mark.
             self._has_arrived + self._is_flow_kind(FlowKind.SYMMETRIC) + set_own_bits(0),
+            # The request leaves by this interface again, so with GATEWAY, rp_filter's reverse look-up would
+            # seem to come from the gateway's network, and skip the gateway's table.
             self._has_arrived
             + to_other_node
             + set_own_bits(self._marks.encode(number, RoutingMode.MAIN_FIRST)),
@@ -207,6 +209,7 @@ class _PathRules:
         """Return the rules that give a reply to a client the routing mode for its kind of flow."""
         return (
             nft.ct_direction(reply=False) + nft.ACCEPT,
+            # A reply that arrives by the gateway's interface comes from a pod on another node.
             self._is_flow_kind(FlowKind.ASYMMETRIC)
             + self._has_arrived
             + self._mark_packet(RoutingMode.HAIRPIN),

@@ -76,6 +76,7 @@ class GrowingTable:
         if self._second is not None or (slot := self._overflow.get(self._slot)) is None:
             return
         if (fd := pins.find(self._pin_dir, self._name)) is not None:
+            # A map of maps takes a file descriptor in `put`, but returns the map's ID in `get`.
             if (found := Map(fd)).id == int.from_bytes(slot, "little"):
                 self._second = found
                 return
@@ -196,7 +197,6 @@ class FlowTables:
         by_port = Counter[tuple[bytes, bytes, int]]()
         has_adopted = False
         for key, flags in self._list_own_connections():
-            # Only conntrack knows whether an adopted connection is still open.
             if flags & _ADOPTED:
                 has_adopted = True
             elif flags not in _CLOSED_FLAGS:
@@ -219,14 +219,14 @@ class FlowTables:
                         yield FlowKey._make(key), flow.flags
 
     def _list_still_tracked(self) -> Iterator[FlowKey]:
-        """Yield the adopted connections that are open.  The program does not see the end of a local pod's."""
+        """Yield the adopted connections that are still open, which only conntrack knows."""
         for key, _ in conntrack.find_flows(self._maps["vips"].read().keys()):
             flow = self.connections.find(key.pack())
             if flow is not None and flow.flags & _ADOPTED:
                 yield key
 
     def _is_gone(self, key: PortKey) -> bool:
-        """Return whether a port needs a pod on this node, and has none any more."""
+        """Return whether a port has externalTrafficPolicy Local, and no pod on this node any more."""
         value = self._maps["ports"].get(key.pack())
         return value is not None and bool(Port.unpack(value).flags & PortFlag.GONE)
 
