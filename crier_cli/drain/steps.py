@@ -290,13 +290,15 @@ async def count_connections(command: Command, speaker: Speaker, timeout: float) 
 async def _check_on_lan(command: Command, group: AddressGroup) -> str:
     """Check with ARP or NDP that exactly one host has each VIP, if --lan is given.
 
-    Return the error, or "".  A VIP for which no request could be sent (`problem`) passes.
+    Return the error, or "".  A VIP for which no request could be sent passes with a warning.
     """
     interface: str | None = command.options.lan
     if not interface:
         return ""
     for resolution in await address_query.resolve_all(interface, group.addresses):
-        if not resolution.problem and len(resolution.macs) != 1:
+        if resolution.problem:
+            command.say(f"warning: --lan: {resolution.address} is not checked: {resolution.problem}")
+        elif len(resolution.macs) != 1:
             return f"on the LAN, {', '.join(resolution.macs) or 'no host'} answers for {resolution.address}"
     return ""
 

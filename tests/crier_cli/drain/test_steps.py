@@ -17,6 +17,7 @@ from crier.inspect.cluster import Speaker
 from crier.inspect.objects import ProgramPod
 from crier.inspect.pod_client import Unreachable
 from crier.inspect.speaker_documents import SpeakerDocument, SpeakerVip
+from crier_cli.common import address_query
 from crier_cli.drain import steps
 from tests.crier_cli.builders import pod
 
@@ -40,3 +41,19 @@ async def test_a_speaker_pod_that_waits_for_a_node_stops_no_drain(autojump_clock
         partial(steps.check_owner, command, speakers, group, not_on="iris1"), 9
     )
     assert (result.names, result.fault) == ("iris2", "")
+
+
+async def test_a_check_on_the_lan_that_cannot_be_made_is_a_warning(monkeypatch) -> None:
+    async def fetch(*_: object) -> SpeakerDocument:
+        return SpeakerDocument("iris2", vips=(SpeakerVip(WEB, owner="iris2", answering=True),))
+
+    async def resolve_all(*_: object) -> list[address_query.Answer]:
+        return [address_query.Answer(WEB, (), "scapy is not installed")]
+
+    monkeypatch.setattr(address_query, "resolve_all", resolve_all)
+    warnings: list[str] = []
+    options = SimpleNamespace(lan="eth0")
+    command: Any = SimpleNamespace(pods=SimpleNamespace(fetch=fetch), options=options, say=warnings.append)
+    group = AddressGroup((WEB,), ("default/web",))
+    result = await steps.check_owner(command, [Speaker(pod("iris2"))], group, not_on="iris1")
+    assert (result.fault, warnings) == ("", [f"warning: --lan: {WEB} is not checked: scapy is not installed"])
