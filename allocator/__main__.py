@@ -12,12 +12,13 @@ from crier.ops.settings.flags import SettingsError, exit_with_usage_error
 
 
 def main() -> int:
-    """Run the controller.  See `allocator.main.main`."""
+    """Run the controller, and return its exit status."""
     try:
         settings = parse(sys.argv[1:], os.environ)
     except SettingsError as problem:
         exit_with_usage_error(PROGRAM, problem)
-    heap.limit_growth()
+    heap.limit_growth()  # makes all threads share one malloc arena, so it must precede the first thread
+    # On a busy node the import takes many seconds.  With the port open, a probe waits instead of failing.
     early_port.listen(settings.health_host, settings.health_port)
     from allocator.main import main as run
 

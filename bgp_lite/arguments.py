@@ -18,7 +18,10 @@ class Field(Protocol[Given, Stored]):
 
 
 def default(value: object) -> Any:
-    """Return the default value of a `Field`.  A required one needs `default(field())`."""
+    """Return the value as `Any`, so that type checkers accept it as the default of a `Field`.
+
+    `default(dataclasses.field())` declares a required `Field`.
+    """
     return value
 
 

@@ -237,5 +237,5 @@ class Session:
             diagnostic=self.local_diag,
             poll=self._polling and not final,
             final=final,
-            independent=True,
+            independent=True,  # the C bit: this BFD does not share the fate of the control plane
         )

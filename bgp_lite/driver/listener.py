@@ -44,7 +44,7 @@ class Listener:
         if not isinstance(port, int) or not 0 <= port <= 65535:
             raise UsageError(f"port: {port!r} is not in 0..65535")
         self._drivers: dict[str, Driver] = {}
-        """By the address of the peer."""
+        """By the peer's address in `canonical` form, in which a link-local one ends with `%interface`."""
         self._pending: dict[str, anyio.CancelScope] = {}
         """The scope of each peer's newest connection.  It ends when the peer's OPEN has arrived."""
         self._sockets: list[socket.socket] = []
@@ -139,7 +139,7 @@ class Listener:
 async def _receive_open(driver: Driver, stream: Connection) -> bool:
     """Wait for the peer's OPEN.  Return False if the connection must be closed."""
     config = driver.session.config
-    options.tune(stream.socket, config)
+    options.tune(stream.socket, config)  # TCP timeouts, keepalives, TTL and priority
     # This NOTIFICATION is sent if no OPEN comes in time.
     refusal, framer = Notification(Code.HOLD_TIMER, 0), Framer()
     try:
@@ -164,7 +164,7 @@ def _listen(address: str, port: int) -> socket.socket:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if family is socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-        options.set_ttl(sock)
+        options.set_ttl(sock)  # 255, or a peer with TTL security would drop the SYN-ACK
         sock.bind((address, port))
         sock.listen(BACKLOG)
         return sock

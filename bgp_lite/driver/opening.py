@@ -26,9 +26,11 @@ async def open_session(
     """Run a session with a router until the `async with` block ends.  It connects again if it fails.
 
     `changed` is called when the state of the session changes.  At the end, the router withdraws the routes.
-    With `restart_time`, it keeps them until this program is back or that time has passed.  Call `Driver.stop`
-    first if the router must do something else.  The router removes the routes of an earlier start after the
-    first `Driver.wait_sent`, at the latest after `FIRST_ROUTES`.
+    To end with another NOTIFICATION, or to drain the traffic, call `Driver.stop` inside the block.
+
+    With `config.restart_time` (graceful restart), the router keeps the routes until this program is back or
+    that time has passed.  It removes those that the program has not announced again by its first call of
+    `Driver.wait_sent`, or within `FIRST_ROUTES`.
     """
     session = _run_session(Driver(Session(config, rng=random.SystemRandom()), changed))
     if hasattr(anyio.lowlevel.current_token().native_token, "create_task"):  # it is a loop of asyncio

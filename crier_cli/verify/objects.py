@@ -61,11 +61,11 @@ class Target:
 
 
 def choose_targets(cluster: ClusterState, only: Collection[str]) -> tuple[list[Target], list[Finding]]:
-    """Return a target for each pool and address family, and a check for each pool that cannot be tested.
+    """Return a target for each pool and address family, and a finding for each pool that cannot be tested.
 
     `only`: the names of the pools to test; without a name, all of them.
     """
-    valid = read_pools(cluster.pools.values())[0]
+    valid = read_pools(cluster.pools.values())[0]  # [1] has the errors of the invalid pools
     pools = [each for each in valid if not only or each.name in only]
     checks = _check_pools(cluster, only)
     if not pools and not checks:
@@ -114,10 +114,7 @@ def choose_name() -> str:
 
 
 def is_left_over(created: str | None, now: float) -> bool:
-    """Return whether a test namespace is so old that its run has ended.
-
-    If its age is unknown, return False.
-    """
+    """Return whether a test namespace is so old that its run has ended; False if its age is unknown."""
     try:
         return now - parse_time(created or "") >= LIFETIME
     except (ValueError, OverflowError):
@@ -125,9 +122,7 @@ def is_left_over(created: str | None, now: float) -> bool:
 
 
 def is_test_namespace(namespace: str) -> bool:
-    """Return whether `crier verify` can have chosen this name.  Its label alone is no proof: anyone can set
-    it.
-    """
+    """Return whether `crier verify` can have chosen this name.  A label is no proof: anyone can set it."""
     return _NAMESPACE.fullmatch(namespace) is not None
 
 
@@ -162,15 +157,14 @@ def network_policy() -> dict[str, Any]:
 
 
 def backend_pod(node: str, image: str) -> dict[str, Any]:
+    # `crier.cli._verify` only starts `crier_cli.verify`.  Images of earlier releases have only that name.
     return _pod(BACKEND, node, image, ["crier.cli._verify.backend", str(BACKEND_PORT)], lan=False)
 
 
 def client_pod(
     node: str, image: str, addresses: Iterable[str], interval: float, *, lan: bool
 ) -> dict[str, Any]:
-    """Return the client pod for a node.  With `lan`, it has hostNetwork and NET_RAW, and also tests over the
-    LAN.
-    """
+    """Return a node's client pod.  With `lan`, it also sends ARP or NDP requests every `interval` seconds."""
     arguments = ["crier.cli._verify.client", *(["--lan"] if lan else []), f"{interval:g}", *addresses]
     return _pod(client_name(node), node, image, arguments, lan=lan)
 

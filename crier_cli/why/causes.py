@@ -37,10 +37,10 @@ def rank(finding: Finding) -> tuple[bool, ...]:
 
 
 def find_cause(step: Finding, findings: Sequence[Finding]) -> Finding:
-    """Return the most basic of the cluster's findings that can explain a failed step, or else the step
-    itself.
+    """Return the most basic of the cluster's findings that can explain a failed step, or else the step.
 
-    If that finding is only a guess, the result has the step's own text, and mentions the guess.
+    If that finding is only a guess, and not about a dead node, the result has the step's own text.  The guess
+    then replaces the step's list of usual `causes`.
     """
     cause = min((each for each in findings if _can_explain(each, step)), key=rank, default=step)
     if cause is not step and cause.grade == "possible" and not cause.symptom & Symptom.NODE_DOWN:
@@ -50,7 +50,7 @@ def find_cause(step: Finding, findings: Sequence[Finding]) -> Finding:
 
 
 def _can_explain(finding: Finding, step: Finding) -> bool:
-    """Return whether a finding explains a step's symptom.
+    """Return whether a finding explains the symptom of a step with an error or a warning (`is_problem`).
 
     A fault of nodes explains a failed connection only if one of these nodes took part in the connection.
     """

@@ -41,9 +41,8 @@ class HttpEndpoints:
 
     async def serve_http(self) -> None:
         """Serve all paths on the health port, until cancelled.  If the port is in use, keep trying."""
-        # In a new cluster, /healthz waits up to `KEY_TIMEOUT` for the controller to create the Secret with
-        # the key that encrypts gossip.  The kubelet refreshes the Secret's volume when the startup probe
-        # succeeds, and then not for up to 90 s.
+        # In a new cluster, /healthz responds only once the Secret with the gossip key exists, or after
+        # `KEY_TIMEOUT`.  So a request may take that much longer.
         timeout = KEY_TIMEOUT + REQUEST_TIMEOUT
         await serve_once_port_is_free(
             self._handlers, PROBES_HOST, self._context.settings.health_port, timeout
@@ -53,11 +52,11 @@ class HttpEndpoints:
         """Serve the public paths on the metrics port, until cancelled."""
         settings, api = self._context.settings, self._context.api
         handlers = {path: self._handlers[path] for path in PUBLIC_PATHS}
-        # A `Queried` is a handler that also takes query parameters.  `LanCheck` adds one to `/why`, which
-        # tests a Service with SYNs to other nodes.  That must need authentication, so plain HTTP lacks it.
+        # `LanCheck` adds a query parameter to `/why` (a `Queried` handler) that tests a Service with SYNs to
+        # other nodes.  Only authenticated clients may send packets that way, so plain HTTP lacks it.
+        why = cast("Queried", handlers["/why"])
         # `plan` has each Service's addresses.  With `--balance`, nodes pass connections on to each other, so
         # the SYNs get a special TTL that keeps them on the tested node.
-        why = cast("Queried", handlers["/why"])
         handlers["/why"] = LanCheck(
             why, api, self._context.dataplane, lambda: self._planner.plan, balance=settings.balance
         ).handler

@@ -7,8 +7,8 @@ Its main use is the address of the Kubernetes API server.  Start with `main.py`.
   highest rank.  So it never preempts the owner, even if its service crashes again and again (`election.py`).
 - If all checks fail, the machine whose check failed last keeps the VIP.  A failing machine gossips a rank
   behind all healthy machines, so this needs no further messages.
-- A machine that reaches no majority responds for no VIP.  The data plane enforces this itself, because it
-  must decide at the moment when it loses its peers.
+- A machine that reaches no majority responds for no VIP.  The data plane, the process that gossips and
+  replies to ARP, enforces this itself, because it must decide at the moment when it loses its peers.
 - A speaker that stops loses its VIPs, unlike in a cluster, because nothing runs the check any more.
 - The kernel must accept packets for the VIP, which kube-proxy arranges for Services.  The owner puts the
   address on `lo` with a lifetime of 3 s, and extends it every second.  So the kernel itself removes it after
@@ -16,13 +16,13 @@ Its main use is the address of the Kubernetes API server.  Start with `main.py`.
 - The address is not on the LAN interface, where the kernel would reply to ARP requests after the speaker has
   failed.  With `arp_ignore=1` and `arp_announce=2`, ARP messages never contain addresses of `lo`.
 - The address is not on `lo` of every machine, because local programs would always reach their own API server.
-  Without one, `kubeadm join` would fail.
+  `kubeadm join` would fail, because the joining machine has no API server yet.
 - Connections are reset when the VIP leaves a machine that still works.  Otherwise their clients would wait
   for a timeout.
 - Running requests finish if only the speaker stops.  After the new owner's gratuitous ARP, clients send all
   packets to the new owner, whose kernel would reset connections that it does not know.  So for 2 s it
   forwards these packets to the old owner (`old_connections.py`).
 
-The DaemonSet's speaker counts an address with a limited lifetime on `lo` as an address of the node.  So no
-Service gets it.
+If the machine also runs a speaker for Services, that one counts an address with a limited lifetime on `lo` as
+an address of the node.  So no Service gets the VIP.
 """

@@ -35,7 +35,7 @@ MAX_AGE: Final = 2.0
 SPEAKER_TIMEOUT: Final = 3.0
 """Longest wait in seconds for a speaker's response, so that a dead speaker delays the page little."""
 API_TIMEOUT: Final = 0.9 * REQUEST_TIMEOUT
-"""Longest wait in seconds for the state of the cluster, from the request or from a pod's last response."""
+"""Longest wait in seconds for the state of the cluster.  It starts again when a request to a pod ends."""
 COUNT_INTERVAL: Final = 15.0
 """Least time in seconds between two counts of connections.  A million of them cost a speaker seconds."""
 COUNT_TIMEOUT: Final = 1.0
@@ -48,7 +48,7 @@ OPTIONS: Final = ReadOptions(
             "events", "leases",
         }
     ),
-    summary=True,
+    summary=True,  # only the Events of Services, and few annotations and labels
 )  # fmt: skip
 """The kinds of objects to read for the page.  The controller's role allows no others."""
 
@@ -64,7 +64,7 @@ class StatusPage:
         self._api = api
         self._namespace = namespace
         self._version = version
-        self._pods = PodClient(api, namespace, Via.NODE, SPEAKER_TIMEOUT)
+        self._pods = PodClient(api, namespace, Via.NODE, SPEAKER_TIMEOUT)  # not by the API server's proxy
         self._pods.on_progress = self._extend_deadlines
         self._request_scopes: set[trio.CancelScope] = set()
         self._lock = trio.Lock()
@@ -112,7 +112,7 @@ class StatusPage:
         return problem
 
     def _extend_deadlines(self) -> None:
-        """Give the waiting requests more time, because a speaker has responded."""
+        """Give the waiting requests more time, because a request to a pod has ended."""
         for scope in self._request_scopes:
             scope.deadline = trio.current_time() + API_TIMEOUT
 
@@ -155,6 +155,7 @@ class StatusPage:
             with suppress(Unreachable):
                 # `keeping` is the part of the speaker's status about connection persistence, which keeps
                 # connections open when a VIP moves, and so tracks them.  `view=own` shortens the document.
+                # After the `#`, it is sent in a header, which older speakers ignore.
                 path = "/status?connections=now#view=own"
                 document = await self._pods.fetch(speaker.pod, path, SpeakerDocument, COUNT_TIMEOUT)
                 if document.keeping.connections is not None:

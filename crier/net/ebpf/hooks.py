@@ -68,7 +68,7 @@ class Hook(Protocol):
         """Return the programs in the order in which they get a frame."""
 
     def attach(self, program: Program, name: str, *, first: bool = True) -> None:
-        """Add a program.  It replaces none."""
+        """Add a program before the others or, without `first`, after them.  Classic tc ignores `first`."""
 
     def detach(self, attached: Attached) -> None:
         """Remove a program that `list_programs` has returned, if it is still there."""
@@ -122,9 +122,7 @@ class Tcx:
 
 
 class ClassicTc:
-    """Attaches BPF programs as filters of a `clsact` qdisc.  Among filters of one priority, the newest runs
-    first.
-    """
+    """Attaches BPF programs as filters of a `clsact` qdisc.  Within one priority, the newest runs first."""
 
     def __init__(self, interface: int, direction: Direction) -> None:
         self._interface = interface

@@ -14,7 +14,7 @@ Go's flag syntax is accepted: `--port 9120`, `--port=9120`, `-port=9120`; a swit
 A flag overrides its environment variable. An empty variable counts as unset.
 
 If a flag is given several times, the last one counts, as in Go. Patches of MetalLB's manifests rely on this:
-they append `--log-level=debug` to the arguments. Other programs refuse it (`parse(repeated=False)`).
+they append `--log-level=debug` to the arguments. With `parse(repeated=False)`, different values are an error.
 """
 
 from __future__ import annotations
@@ -259,9 +259,8 @@ def parse(
 ) -> SettingsType:
     """Read the settings from a command line and environment variables.
 
-    `program` is the program's name for the help text. `argv` does not contain it. With `repeated`, the last
-    of several equal flags counts. Raises SettingsError if a setting is missing or invalid, and SystemExit
-    after `--help` and `--version`.
+    `program` is the program's name for the help text. `argv` does not contain it. Raises SettingsError if a
+    setting is missing or invalid, and SystemExit after `--help` and `--version`.
     """
     flags = declared(settings)
     given, rest = _parser(program, settings.__doc__ or "", flags.values()).parse_known_args(

@@ -105,9 +105,7 @@ class _Steps:
         return values
 
     def _make_kustomization(self) -> dict[str, Any]:
-        """Return the kustomization with the user's settings; {} if Crier's released manifests need
-        no change.
-        """
+        """Return the kustomization with the user's settings; {} if Crier's manifests need no change."""
         patches = make_patches(self._changes)
         # The user has changed the list of interfaces on which nothing is announced.
         if text := self._migration.own_exclusions:
@@ -192,6 +190,7 @@ class _Steps:
                     "helm", "upgrade", migration.release, _CHART, *where, *self._value_files, *force
                 )
             case Tool.FLUX_HELM_RELEASE:
+                # `flux_chart` is the name of the chart that is installed now.
                 chart = _CHART if self._snapshot.related.flux_chart == "crier" else _CHART_FOR_FLUX
                 yield _comment(f"commit {chart}: Flux uninstalls a release whose chart changes its name")
                 source = self._describe_source(chart)
@@ -209,7 +208,7 @@ class _Steps:
     def _delete_webhooks(self) -> Iterator[str]:
         """Yield the commands that delete MetalLB's webhook configurations, unless Helm deletes them."""
         tool, members = self._migration.tool, self._snapshot.inventory.members
-        if WEBHOOKS in self._snapshot.surroundings.unread:
+        if WEBHOOKS in self._snapshot.surroundings.unread:  # they could not be listed
             yield _comment(f"afterwards, delete MetalLB's webhook configuration: {_GUIDE}#afterwards")
         is_helm = tool in (Tool.HELM, Tool.FLUX_HELM_RELEASE)
         pruned = {(each.kind, each.metadata.name) for each in members if is_helm}

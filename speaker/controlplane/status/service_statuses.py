@@ -35,7 +35,7 @@ S = TypeVar("S", ServiceL2Status, ServiceBgpStatus)
 
 
 class PodReference(Struct, frozen=True):
-    """The speaker's Pod, which owns the objects that the speaker writes."""
+    """The speaker's Pod.  If it was not found, `pod` is None, and the objects get no owner."""
 
     name: str
     uid: str
@@ -75,7 +75,7 @@ BGP_STATUS: Final[StatusKind[ServiceBgpStatus]] = StatusKind(
     lambda status: status.peers,
     lambda peers: {"peers": list(peers)},
     one_per_service=False,
-    max_create_pause=1.0,
+    max_create_pause=1.0,  # short, because speakers do not delete each other's objects
 )
 
 
@@ -205,8 +205,7 @@ class CreateBackoff:
         self._created[service] = (now, FIRST_CREATE_PAUSE if is_first else min(pause * 2, self._max_pause))
 
     def forget_all_except(self, announced: Iterable[str], now: float) -> None:
-        """Remove the Services that are no longer announced, because no two speakers compete for their
-        objects.
+        """Forget the Services that this node no longer announces: it does not compete for their objects.
 
         The first pause still counts, for a VIP that comes and goes all the time.
         """

@@ -77,7 +77,7 @@ class _Interface(Struct):
     link: Link
     tables: ReplyTables
     arp: dict[bytes, bytes]
-    """The same as `tables.arp`, but it can be changed."""
+    """For each VIP, the part of its reply that is the same for all requesters.  `tables.arp` is this dict."""
     ndp: dict[bytes, ndp.Template]
     groups: dict[bytes, set[bytes]] = field(default_factory=dict)
     """For each solicited-node multicast group, the addresses that need it."""
@@ -122,6 +122,7 @@ class Layer2:
                     if self._add_reply(interface, address, interfaces, effects):
                         self._announce(link, address, now)
         self._own_macs.clear()
+        # `ports` are the MAC addresses of a bond's ports, which balance-alb puts into ARP messages.
         for interface in self._interfaces.values():
             self._own_macs.update((interface.link.mac, *interface.link.ports))
         return effects
@@ -231,7 +232,7 @@ class Layer2:
             link = interface.link
             if len(address) == _IPV4:
                 sends.append(Transmission(link, address, (arp.probe(link.mac, address, receiver),)))
-            elif link.source:
+            elif link.source:  # the interface's link-local address
                 frame = ndp.solicit(link.mac, link.source, address, receiver)
                 sends.append(Transmission(link, address, (frame,)))
         return sends
@@ -239,7 +240,7 @@ class Layer2:
     def _interfaces_for(self, address: bytes, interfaces: Interfaces) -> Iterable[_Interface]:
         for interface in self._interfaces.values():
             link = interface.link
-            speaks = link.arp if len(address) == _IPV4 else link.ndp
+            speaks = link.arp if len(address) == _IPV4 else link.ndp  # whether it supports the protocol
             if speaks and link.carrier and is_selected(link.name, interfaces):
                 yield interface
 

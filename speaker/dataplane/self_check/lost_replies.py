@@ -10,7 +10,7 @@ they *query* a VIP with an ARP request.  For example, node-2 reports that it get
 3. More than half of the speakers still serve the LAN afterwards.
 
 A node without VIPs gets no queries, so nothing would show that the fault is gone.  So the decision holds
-until the speaker ends, and no VIP flaps.  The node still responds for a VIP until another node does.
+until the speaker ends or calls `forget`.  The node still responds for a VIP until another node does.
 
 A *network ID* is a hash of the interfaces and subnets that a VIP uses, so it identifies the VIP's LAN.
 """
@@ -66,7 +66,7 @@ class LostRepliesTest:
         `speakers`: the running speakers.
         """
         vip = self._ownership.vip_state(address)
-        # Without `tiers`, the speakers elect owners by MetalLB's hash alone, and giving up would move no VIP.
+        # Without `tiers`, the candidates by preference, MetalLB's hash alone elects the owner: no VIP moves.
         # Without `in_subnet`, the nodes do not share the VIP's subnet, so a missing reply proves nothing.
         if vip is None or not (vip.entry.tiers and vip.entry.in_subnet):
             return []
@@ -85,7 +85,7 @@ class LostRepliesTest:
             address, now, self._pick_comparison_vips(vip), {reporter}
         )
         for comparison_vip in suspicion.comparison_vips:
-            self._monitor.check_soon(comparison_vip, now)
+            self._monitor.check_soon(comparison_vip, now)  # queries the VIP
         if not suspicion.comparison_vips:
             # No other node has a VIP to compare with.  A *control* queries other nodes' own addresses.
             self._monitor.check_soon(address, now, with_control=True)
@@ -119,7 +119,7 @@ class LostRepliesTest:
         return ""
 
     def forget(self, network_id: int) -> None:
-        """Undo the decision about a network, because another test has shown that the fault is gone."""
+        """Undo the decision about a network from which this node was cut off, and which it reaches again."""
         self.network_ids = tuple(each for each in self.network_ids if each != network_id)
 
     def _lan_carries_replies(self, suspicion: _Suspicion) -> bool:

@@ -30,11 +30,11 @@ if TYPE_CHECKING:
     from speaker.features.symmetric_routing.plan import ReturnPath
 
 HOOK: Final = Hook("filter", NF_INET_PRE_ROUTING, priority=-90)
-"""After DNAT, and before the chain `steer` of symmetric routing."""
+"""After DNAT, and before symmetric routing's chain that derives fwmarks from conntrack marks."""
 
 
 def find_gateway_path(address: Address | None, paths: Sequence[ReturnPath]) -> ReturnPath | None:
-    """Return the gateway's route for a VIP, preferably one whose subnet contains the VIP; or None."""
+    """Return a path whose pools (`networks`) have the VIP.  Prefer a gateway in the VIP's subnet."""
     if address is None:
         return None
     found = (path for path in paths if any(address in network for network in path.networks))
@@ -70,7 +70,7 @@ def add_gateway_marks(table: Table, wanted: SnatPlan, paths: Sequence[ReturnPath
 
 def _build_mark_rules(pod_snat: PodSnat, path: ReturnPath, marks: Marks) -> Iterator[bytes]:
     """Yield the rules that mark a Service's flows to the destinations that its annotations select."""
-    leaves_by_lan = nft.fib_oifname(source=False) + nft.in_set("lans")
+    leaves_by_lan = nft.fib_oifname(source=False) + nft.in_set("lans")  # by the route without a mark
     # The conntrack mark has the gateway's number, and says that this is an egress flow.
     mark = leaves_by_lan + nft.ct_mark_set(marks.mask, marks.encode(path.number, FlowKind.EGRESS))
     # Symmetric routing marks the later packets, which it recognizes by their SNAT.  The first packet has no

@@ -58,6 +58,7 @@ class ClientWatch:
         self._plan, node = plan, self._context.settings.node_name
         availability = self._context.dataplane.availability
         for change in changes:
+            # `move` is None if the Service's node has stayed the same, or if a user has chosen it.
             move, after = read_move_by_controller(change), change.after
             # After a failover, the controller records the new node too.  But the old one is unreachable and
             # cannot take the VIP back, so that move gets no probation.
@@ -126,6 +127,8 @@ class ClientWatch:
             self._probations[key].note_attempts(of_service)
 
     async def _test_former_owners(self) -> None:
+        """Test the former owners of the Services with failed attempts, unless they have passed already."""
+
         async def test(key: str, probation: Probation) -> None:
             probation.note_test(has_passed=await self._is_way_back_open(key, probation.former_owner))
 
@@ -134,7 +137,7 @@ class ClientWatch:
             for key, probation in due:
                 nursery.start_soon(test, key, probation)
         if due:
-            self._sampler.take()  # these attempts began before the tests
+            self._sampler.take()  # discard: only an attempt that fails after a passed test is reported
 
     async def _is_way_back_open(self, key: str, former_owner: str) -> bool:
         """Return whether the former owner may take the Service back, and accepts a test SYN for it."""
@@ -157,7 +160,7 @@ class ClientWatch:
         for status in own:
             if (clients := reports.get(status.service_key, ())) != status.unanswered:
                 annotations = {UNANSWERED_ANNOTATION: ",".join(clients)}
-                # The former owner's confirmation goes with the report.
+                # When the report is removed, remove the former owner's confirmation too.
                 annotations |= {} if clients else {ANSWERED_BEFORE_ANNOTATION: ""}
                 if not await statuses.annotate(self._context, status, annotations):
                     await trio.sleep(REPLY_TIMEOUT)

@@ -82,6 +82,7 @@ class _TestResult(NamedTuple):
     failures: int = 0
     """The number of failed tests in a row; 0 after a passed one."""
     next_at: float = -inf
+    """When the next test is due; -inf before the first one."""
     ready_nodes: frozenset[str] = frozenset()
     """The nodes with ready pods at the time.  With other pods, a failed test is repeated at once."""
 
@@ -140,7 +141,7 @@ class SafeHandovers:
         if has_node_changed:
             touched.update(address for key in self._placed_here for address in self._shared.addresses(key))
         for group in self._shared.groups(touched):
-            # `now` only ends the time for which a Service avoids a target.  Targets do not matter here.
+            # Any `now` will do: the time affects only the choice of targets, not whether to move.
             if self._find_move(group, now=inf) is None:
                 self.services_to_move -= group
             else:
@@ -215,7 +216,7 @@ class SafeHandovers:
         ready_nodes: frozenset[str],
         now: float,
     ) -> None:
-        """Add the targets of one group to the review, up to the first that has not failed."""
+        """Add a group's targets to the review, up to the first that has not failed too often in a row."""
         for handover in options:
             result = earlier.get(handover)
             if result is None or (result.failures and result.ready_nodes != ready_nodes):

@@ -29,7 +29,7 @@ _AFFECTED_IMAGE: Final = re.compile(r":v?(1\.19\.[0-4])(?![0-9])")
 async def find_dropping_cilium(api: Api) -> str:
     """Return Cilium's version if it would cut a node off; else "".  Raises ApiError.
 
-    Without the permission, which the roles of earlier versions lack, the result is "", too.
+    The result is also "" if the RBAC role of an earlier Crier release forbids reading Cilium's objects.
     """
     for namespace in NAMESPACES:
         with suppress(Forbidden, NotFound, DecodeError):
@@ -42,6 +42,6 @@ async def find_dropping_cilium(api: Api) -> str:
 
 
 def _has_wildcard_entries(settings: Mapping[str, str]) -> bool:
-    """Return whether Cilium writes them for Services without a loadBalancerClass."""
+    """Return whether Cilium writes wildcard entries for Services without a loadBalancerClass."""
     replaces_kube_proxy = settings.get("kube-proxy-replacement", "").lower() == "true"
     return replaces_kube_proxy and settings.get("default-lb-service-ipam", "lbipam") == "lbipam"

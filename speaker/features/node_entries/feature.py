@@ -1,11 +1,10 @@
 """Reports this node's ports, gateways and service proxy while a pool offers a node's own address.
 
-The speaker (Crier's pod on a node) writes the report into an annotation of its Lease.  The controller needs
-the report before it gives a node's address to a Service: the Service must not take a port of the node's
-programs, the address must be no default gateway, IPVS mode would put the address on every node, and some
-versions of Cilium would cut the node off.
-
-A *node entry* is an entry in a pool's addresses that offers a node's own address as a VIP.
+Such an entry in a pool's addresses, like `192.0.2.7/32`, is a *node entry*.  The speaker writes the report
+into an annotation of its Lease.  The controller needs the report before it gives a node's address to a
+Service: the Service must not take a port of the node's programs or of the speakers' gossip, the address must
+be no default gateway, IPVS mode would put the address on every node, and some versions of Cilium would cut
+the node off.
 """
 
 from __future__ import annotations
@@ -56,6 +55,7 @@ class NodeEntries(Feature):
         nursery.start_soon(self._writer.run)
 
     def handle_plan(self, plan: L2Plan, view: ClusterView) -> None:  # noqa: ARG002
+        """Check whether a report is needed, after the speaker has read a change of the cluster."""
         if view.configuration is None:
             return
         needs = pools_offer_node_addresses(view), self._find_offered_addresses(view.configuration.pools)
@@ -64,13 +64,14 @@ class NodeEntries(Feature):
             self._writer.wake()
 
     def _find_offered_addresses(self, pools: PoolIndex) -> list[Address]:
-        """Return all addresses of this node if a pool offers one of them; otherwise none."""
+        """Return all addresses of this node if one of them is a node entry; otherwise none."""
         node = self._cluster.nodes.objects.get(self._node)
         # With all of them, the ports are already known when a pool offers a second address.
         addresses = list_node_addresses(node) if node else []
         return addresses if any(map(pools.lists_as_single_address, addresses)) else []
 
     def handle_node_leases(self) -> None:
+        """Restore the report if a change has left this speaker's Lease with another one."""
         if self._writer.read_published() not in (None, self._writer.report):
             self._writer.wake()
 

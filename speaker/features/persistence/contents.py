@@ -1,7 +1,7 @@
 """Computes the entries that the BPF maps of connection persistence must have.  `writer.py` writes them.
 
-When a packet of an unknown flow arrives for a VIP, the BPF program *searches*: it forwards the packet to the
-other nodes in turn, until one has the flow.  The speaker tells the program all that it needs for that:
+Persistence keeps connections open when a VIP moves.  For a packet of an unknown flow, the BPF program
+*searches*: it forwards the packet to the other nodes in turn, until one has the flow.  It uses these maps:
 
     map             key                        value
     links           an interface's index       the LAN interface that it belongs to, and its MAC address
@@ -86,7 +86,7 @@ class VipInputs(NamedTuple):
     """All that the map `vips` depends on."""
 
     ping_flags: Mapping[str, VipFlag]
-    """Each VIP of the cluster, with the flag that says to whose pings it replies."""
+    """Each VIP of the cluster, with a flag for whose pings get a reply: all, none, or by `ping_ranges`."""
     former_owners: Mapping[str, bytes] = {}
     """For each VIP, the ID of the other node that has announced it last.  A search begins there."""
     settled: AbstractSet[str] = frozenset()
@@ -234,7 +234,8 @@ class WantedContents:
         # Only a VIP whose UDP packets all come to this node can become settled (`VipInputs.settled`).
         if exclusive := owners.own_vips & self._service_facts.udp_vips:
             exclusive = exclusive.difference(bgp_vips, multi_node_vips)
-        # `away`: the node works, but its speaker is down.
+        # `away`: the node works, but its speaker is down.  After a node has joined, no VIP is settled for a
+        # while: that node may have had the VIPs during a partition.
         working = {each.name for each in members if each.reachable or each.away}
         inputs = VipInputs(
             ping_flags=self._service_facts.vips,

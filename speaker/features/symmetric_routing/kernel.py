@@ -1,9 +1,10 @@
 """Writes the routing rules, routes and nftables table of symmetric routing to the kernel.
 
-Each *return path*, a pool's gateway on one interface, has a number, a routing table, and rules that select
-the table by fwmark (`rules.py`).  All of that outlives the speaker.  So before each change, a state file
-records what a later speaker must undo, even with other settings.  Rules and routes of other programs, and of
-another installation of Crier, are never changed.  The methods block, so call them in a thread.
+Symmetric routing makes replies from a pool's VIPs leave by the pool's gateway.  Each *return path*, such a
+gateway on one interface, has a number, a routing table, and rules that select the table by fwmark.  All of
+that outlives the speaker.  So before each change, a state file records what a later speaker must undo, even
+with other settings.  Rules and routes of other programs, and of another installation of Crier, are never
+changed.  The methods block, so call them in a thread.
 """
 
 from __future__ import annotations
@@ -86,8 +87,9 @@ class KernelRouting:
     ) -> None:
         """Install these return paths, and remove all others.
 
-        `numbers`: the number of each gateway, to be stored for the next speaker.  Raises OSError, also if
-        another program uses one of the marks, tables or priorities.
+        `node_addresses`: their flows are not for a Service, even if a pool contains the address.
+        `numbers`: the number of each gateway, to be stored for the next speaker.
+        Raises OSError, also if another program uses one of the marks, tables or priorities.
         """
         before = self.installed
         if not paths and not before.tables and not self._file.exists():
@@ -143,6 +145,7 @@ class KernelRouting:
             raise _conflict(f"the rule priority {rule.priority}", "--return-path-priority")
         if (rule.version, rule.table) in wanted.tables:
             raise _conflict(f"routing table {rule.table}", "--return-path-table")
+        # `user` is a text such as "another program uses fwmark 0x100/0xf00".
         for number, user in find_conflicting_numbers([rule], self._settings.marks).items():
             if number in wanted.numbers.values():
                 raise OSError(errno.EEXIST, f"{user}: set --return-path-mask")
