@@ -173,7 +173,7 @@ class MutantRuns:
             for test in tests:
                 limit = SLOWDOWN * self._durations[test] + GRACE_SECONDS
                 signal.setitimer(signal.ITIMER_PROF, limit)  # of CPU time; the signal ends the process
-                signal.alarm(round(limit * SLOWDOWN))  # for a test that waits
+                signal.setitimer(signal.ITIMER_REAL, 2 * limit)  # for a test that waits
                 if not _passes(self._tests[test]):
                     return
                 yield test
