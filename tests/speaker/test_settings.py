@@ -136,6 +136,7 @@ BAD = [
     ([], {"METALLB_ML_BIND_ADDR": "::", "METALLB_HOST": "node"}, "METALLB_HOST"),
     ([], {"METALLB_NAMESPACE": ""}, "--namespace"),
     (["--port=65536"], {}, "--port"),
+    ([f"--port={9120:024}"], {}, "--port"),  # its first 20 digits are 0
     (["--port", "1_0"], {}, "--port"),
     (["--port="], {}, "--port"),
     (["--health-probe-port=http"], {}, "--health-probe-port"),

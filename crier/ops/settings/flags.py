@@ -148,7 +148,7 @@ def integer(
     def parse(text: str) -> int:
         if not (text.removeprefix("-").isascii() and text.removeprefix("-").isdigit()):
             raise ValueError(f"{text!r} is not a whole number")
-        if not minimum <= (number := int(text[:20])) <= maximum:
+        if len(text) > 20 or not minimum <= (number := int(text)) <= maximum:
             raise ValueError(f"{text} is not in {minimum}..{maximum}")
         return number
 
