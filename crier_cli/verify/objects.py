@@ -77,12 +77,9 @@ def choose_targets(cluster: ClusterState, only: Collection[str]) -> tuple[list[T
     for each in pools:
         # Skip a pool whose `serviceAllocation` would refuse the test's namespace, the namespace's labels
         # ({}), or the Service's labels.
-        if each.allocation and (reason := each.allocation.why_not_allowed(NAMESPACE_PREFIX, {}, LABELS)):
-            checks.append(
-                step_finding(
-                    StepName.POOLS, "skipped", f"pool {each.name} {reason.replace(NAMESPACE_PREFIX, '')}"
-                )
-            )
+        if each.allocation and each.allocation.why_not_allowed(NAMESPACE_PREFIX, {}, LABELS):
+            text = f"pool {each.name} is not tested: its serviceAllocation excludes the test's Service"
+            checks.append(step_finding(StepName.POOLS, "skipped", text))
             continue
         families = sorted(f"IPv{version}" for version in each.versions)
         targets += [Target(each.name, family) for family in families]

@@ -180,7 +180,9 @@ def test_one_target_for_each_pool_and_address_family() -> None:
     }
     targets, checks = objects.choose_targets(cluster(pools=pools), ())
     assert targets == [Target("both", "IPv4"), Target("both", "IPv6")]
-    assert [(check.state, "red" in check.text) for check in checks] == [("skipped", True)]
+    assert [(check.state, check.text) for check in checks] == [
+        ("skipped", "pool red is not tested: its serviceAllocation excludes the test's Service")
+    ]
     for only in (["none"], ["both", "none"]):
         (check,) = objects.choose_targets(cluster(pools=pools), only)[1]
         assert (check.state, check.text) == ("fail", "--pool: there is no pool none")
