@@ -69,7 +69,7 @@ class PingAcked:
 class MonitorHosts:
     """Ping the hosts with these IP addresses, and no others.  Pass the reports to `Core.host_reported`."""
 
-    addresses: Mapping[str, HostTiming]
+    addresses: Mapping[str, HostTiming]  # each with the interval of its pings, and when it counts as silent
 
 
 @dataclass(frozen=True, slots=True)

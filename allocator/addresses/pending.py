@@ -80,7 +80,7 @@ class PendingServices:
             self.awaited_leases[key] = refusal.awaited_lease
         elif refusal is not None:
             self.awaited_leases.pop(key, None)
-        if isinstance(review.request, AddressRequest):
+        if isinstance(review.request, AddressRequest):  # otherwise a text: why its cluster IPs are invalid
             self._requests[key] = review.service, review.request
 
     def explain_refusal(
@@ -91,12 +91,12 @@ class PendingServices:
         if faulty_pools and refusal.reason in _OTHER_POOL_MAY_HELP:
             suffix = f"; not all pools are in use, {_blame(faulty_pools)}"
         key, why = review.service.key, refusal.explain(suffix)
-        # A Service that keeps its address requests only one more: that of the other IP family
-        # (PreferDualStack).
+        # A Service that keeps its address lacks only that of the other IP family (PreferDualStack).
         if isinstance(review.decision, Keep):
             return events.additional_failed(key, why)
         requested_pool = review.request.pool if isinstance(review.request, AddressRequest) else ""
         if refusal.reason is RefusalReason.UNKNOWN_POOL and requested_pool in faulty_pools:
+            # The pool exists, but is invalid.  So the remedy is to edit the pool instead of the Service.
             refusal = replace(refusal, hint="correct the pool", faulty_pool=requested_pool)
         return events.allocation_failed(key, why, refusal.find_remedy(key, self._pool_namespace))
 

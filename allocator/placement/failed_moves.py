@@ -18,7 +18,7 @@ from crier.kube.model.states import ServiceL2Status
 FIRST_AVOIDANCE: Final = 600.0
 """Seconds for which a Service avoids a node after its first failure there.  Each further one doubles that."""
 MAX_AVOIDANCE: Final = 86_400.0
-"""The limit of that time.  A failure is forgotten when its avoidance has been over for as long."""
+"""The limit of that time, a day.  A node's failures are forgotten a day after its avoidance has ended."""
 
 
 def find_node_to_return_to(statuses: Iterable[ServiceL2Status], placed_on: str) -> str:
@@ -28,7 +28,7 @@ def find_node_to_return_to(statuses: Iterable[ServiceL2Status], placed_on: str) 
 
 
 def find_avoided_nodes(services: Iterable[Service]) -> dict[str, float]:
-    """Return each node that one of these Services has avoided, with the Unix time at which that ends."""
+    """Return each node that one of these Services has avoided, with the latest end of that as Unix time."""
     entries = (each for service in services for each in service.avoided_nodes)
     return {each.name: each.until for each in sorted(entries, key=lambda each: each.until)}
 

@@ -76,10 +76,10 @@ def reconstruct_moves(
 def _read_starts(events: Iterable[Event], owners: Mapping[str, str]) -> list[Move]:
     """Return each time that a node began to announce a Service, the oldest first."""
     starts: list[tuple[int, Move]] = []  # each with the resource version of its Event
-    last_second: dict[str, str] = {}
+    last_second: dict[str, str] = {}  # the time of the newest start of each Service (`event.about`)
     for event in events:
         announced = read_announcement(event) if event.reason == BEGAN else None
-        if announced is None:
+        if announced is None:  # it is another Event, or names no node
             continue
         last_second[event.about] = max(last_second.get(event.about, ""), event.first, event.last)
         for at in {event.first, event.last} - {""}:

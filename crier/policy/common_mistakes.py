@@ -2,9 +2,10 @@
 
 The controller reports the results as Events, and `crier doctor` and `crier check` print them.
 
-`DECLARED` has the valid annotations of Services, and `ON_ANY_KIND` those of all kinds.  `CRIER_EQUIVALENTS`
-maps the annotations of other load balancers to Crier's.  `find_replacing_field` returns the field of the spec
-that replaces a cloud provider's annotation.  Egress is the SNAT of a Service's pods to its address.
+`DECLARED` has the valid annotations of Services, and `ON_ANY_KIND` those of all kinds.  `BY_LOWER_CASE` finds
+one by its name without the prefix.  `CRIER_EQUIVALENTS` maps the annotations of other load balancers to
+Crier's.  `find_replacing_field` returns the field of the spec that replaces a cloud provider's annotation.
+Egress is the SNAT of a Service's pods to its address, and the text `NO_EFFECT` says that it does not apply.
 """
 
 from __future__ import annotations
@@ -123,7 +124,7 @@ def explain_useless_on_node_address(
 ) -> Iterator[str]:
     """Yield a warning for each annotation that cannot apply, because the Service has a node's own address.
 
-    Speakers do not touch such an address.  `entries`: the nodes' addresses that pools offer.
+    The node's kernel serves that address without Crier.  `entries`: the nodes' addresses that pools offer.
     """
     addresses, annotations = tuple(addresses), service.annotations
     own = [each for each in addresses if each in entries]
@@ -219,9 +220,7 @@ def find_labels_meant_as_annotations(service: Service, pools: Iterable[Pool]) ->
 
 
 def shared_across_namespaces(services: Iterable[Service]) -> dict[Address, tuple[str, ...]]:
-    """Return the addresses that Services of different namespaces share, each with the keys of its
-    Services.
-    """
+    """Return the addresses that Services of different namespaces share, each with the Services' keys."""
     services_by_address: dict[Address, list[Service]] = {}
     for service in services:
         for text in service.ingress_ips if service.is_load_balancer else ():

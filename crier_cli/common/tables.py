@@ -19,7 +19,7 @@ from crier.kube.model.timestamps import parse_time
 from crier.ops.text import format_age, short_list
 from crier_cli.common.output import Styled, Table
 
-# colour only repeats the meaning of the word, because some readers cannot see it
+# `TONES` maps a state to one of these keys.  Colour only repeats the word, because not everyone can see it.
 STYLES: Final = {"good": "green", "warn": "yellow", "bad": "bold red", "info": "cyan", "plain": "dim"}
 BAR_WIDTH: Final = 10
 
@@ -30,7 +30,6 @@ def colour_state(word: str) -> Styled:
 
 
 def comma_list(items: Iterable[str], nothing: str = "-") -> str:
-    """Join texts with commas.  Return `nothing` if there are none."""
     return ", ".join(items) or nothing
 
 
@@ -59,11 +58,14 @@ def nodes_table(nodes: Iterable[NodeLine], *, details: bool = False) -> Table:
 
 
 def pools_table(pools: Iterable[PoolLine]) -> Table:
-    """Return a table with a row for each address family of each pool."""
+    """Return a table with a row for each address family of each pool.
+
+    If a pool gets its addresses from the LAN, `origin` names the DHCP server or the IPv6 prefix.
+    """
     table = Table("POOL", "FAMILY", "USED", "", "ASSIGNED", "FREE", "ADDRESSES", "AUTO", title="Pools")
     for pool in pools:
         automatic = "yes" if pool.auto_assign else "no"
-        if not pool.families:
+        if not pool.families:  # the controller has not counted its addresses yet
             table.add_row(pool.name, "-", "-", "", "-", "-", comma_list(pool.addresses), automatic)
         for family in pool.families:
             table.add_row(

@@ -1,7 +1,8 @@
 """Creates and deletes the namespace of `crier verify` with its Services and pods, and reads the pods' logs.
 
 The test has a Service for each pool and address family (a target), one backend pod, and a client pod on each
-node, which connects to the Services' addresses (VIPs).  `objects.py` builds these objects.
+node, which connects to the Services' addresses (VIPs).  `objects.py` builds these objects.  The namespace is
+`privileged`, so that Pod Security admission allows clients with hostNetwork.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ class Stage:
             for meta in map(decode_meta, page.items):
                 if not objects.is_test_namespace(meta.name):
                     continue
-                if not objects.is_left_over(meta.creation_timestamp, time.time()):
+                if not objects.is_left_over(meta.creation_timestamp, time.time()):  # under 5 minutes old
                     self._say(
                         f"another run may still use the namespace {meta.name}; if there is none, delete it: "
                         f"kubectl delete namespace {meta.name}"
@@ -91,9 +92,7 @@ class Stage:
     async def create_services(
         self, targets: Iterable[Target], lb_class: str
     ) -> tuple[list[Target], list[str]]:
-        """Create a Service for each target.  Return the targets that got one, and the reason for each of the
-        rest.
-        """
+        """Create a Service for each target.  Return the targets that got one, and why the others did not."""
         created, refused = [], []
         for target in targets:
             try:
@@ -126,14 +125,14 @@ class Stage:
     async def start_pods(self, images: Mapping[str, str], addresses: tuple[str, ...]) -> None:
         """Start the backend on the first node, and a client on each node.  `images`: each node's image."""
         first, image = next(iter(images.items()))
-        with suppress(Forbidden, NotFound):  # most clusters need none
+        with suppress(Forbidden, NotFound):  # only a cluster that denies all by default needs the policy
             await self._create(NETWORK_POLICIES, objects.network_policy())
         await self._create_pod(objects.backend_pod(first, image))
+        # The seconds between a client's ARP or NDP requests, which grow with the clients and the addresses.
         interval = objects.request_interval(len(images), len(addresses))
         may_use_lan = True
         for node, image in images.items():
-            # Try a pod with hostNetwork, which can also test over the LAN.  After one refusal, use normal
-            # pods.
+            # A pod with hostNetwork can also test over the LAN.  After one refusal, use normal pods.
             if may_use_lan:
                 try:
                     await self._create_pod(objects.client_pod(node, image, addresses, interval, lan=True))

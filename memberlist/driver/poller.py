@@ -1,6 +1,6 @@
 """Lets a member's main task wait until a UDP packet arrives or its next deadline passes.
 
-With the fast failure detector, an idle member wakes up about 40 times a second, which takes nearly all of its
+To detect failures fast, an idle gossip member wakes up about 40 times a second, which takes nearly all of its
 CPU time.  On Linux, a kernel timer makes this a third cheaper than the event loop's own deadlines.
 """
 
@@ -35,7 +35,7 @@ class KernelTimer:
         self._setting = _Setting()
         self._at = 0.0
         self._offset = clock()() - time.monotonic()
-        """The event loop's clock minus the kernel's monotonic clock."""
+        """The event loop's clock minus the kernel's monotonic clock.  `clock()` returns a function."""
 
     def set(self, at: float) -> None:
         """Replace the deadline.  `at` is a time on the event loop's clock."""
@@ -133,7 +133,7 @@ class _Setting(ctypes.Structure):
 
 
 _libc: Final = ctypes.CDLL(None, use_errno=True)
-# Without this call, or if `long` is not `time_t`, `ScopePoller` is used.
+# `_Setting` assumes that `time_t` is a `long`, which is certain only on 64-bit systems.
 _create = getattr(_libc, "timerfd_create", None) if ctypes.sizeof(ctypes.c_long) == 8 else None
 if _create is not None:
     _set = _libc.timerfd_settime

@@ -11,7 +11,7 @@ So the local member
 3. leaves with this low incarnation,
 4. returns with its own port and the next incarnation.
 
-Members that have not accepted the forged message have a newer incarnation than steps 1 to 3, and ignore them.
+Members that have ignored the forged message ignore step 1 likewise, and steps 2 and 3 as outdated.
 """
 
 from __future__ import annotations

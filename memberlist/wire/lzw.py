@@ -73,7 +73,7 @@ def _codes(data: bytes) -> Steps[list[int]]:
                 else:
                     table[extended] = highest
         emit(code)
-        if highest + 1 == _LAST_CODE:
+        if highest + 1 == _LAST_CODE:  # Go counts the last code like the others, so it can fill the table
             emit(_CLEAR)
     codes.append(_END)
     return codes
@@ -82,7 +82,7 @@ def _codes(data: bytes) -> Steps[list[int]]:
 def _runs(count: int) -> Iterator[tuple[int, int, int]]:
     """Split `count` codes into runs of the same width.  Yield start, end and width in bits of each run.
 
-    The width grows with the table.  A clear code empties the table and resets the width.
+    The width grows with the table.  `_codes` clears the table only when it is full, so the widths repeat.
     """
     start, stop = 0, 1  # the first clear code
     yield start, stop, _MIN_WIDTH

@@ -9,7 +9,7 @@ The fields have the names and the order of those in Go, where `sender` is called
 An *incarnation* is a counter that only the member itself raises; the higher one wins, so the member *refutes*
 a suspicion by raising it.  A *push/pull* is an exchange of whole member lists over TCP.  The types of the
 fields, such as `U32` and `Text`, say how Go encodes them.  The `source_` fields of a ping name its sender,
-and where the ack must go.
+and where the ack must go.  `meta` is the application's metadata about a member.
 """
 
 from __future__ import annotations

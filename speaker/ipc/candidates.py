@@ -21,7 +21,7 @@ def add_candidates(
 ) -> Vip | None:
     """Return the VIP with its candidates, or None if it has none.  Raises IndexError if its group is missing.
 
-    `order`: at least all nodes, in MetalLB's order: by the hash of their name and the address `vip.hashed`.
+    `order`: at least all nodes, by MetalLB's hash of their name and `vip.hashed`, the Services' first VIP.
     """
     group = cluster.groups[vip.group]
     # The node that the controller has chosen comes first in its tier.  "" if it chose none, or a deleted one.

@@ -25,6 +25,7 @@ def shorten_to_changes(
     # Send everything if many VIPs have changed, or if the list is short anyway.
     if not is_worth_sending_changes(len(changed), len(vips)):
         return after
+    # An address may have several entries.  A changed address without any is removed by the data plane.
     entries = tuple(entry for address in changed for entry in find_entries(vips, address))
     return DesiredStateChanges(after.generation, before.generation, tuple(changed), entries)
 

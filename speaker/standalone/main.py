@@ -46,7 +46,8 @@ ADDRESS_INTERVAL: Final = 1.0
 async def serve(settings: Settings, vips: Sequence[VipSettings], keyring: Keyring) -> bool:
     """Run until a stop signal.  Return True if this machine's address has moved to another interface.
 
-    Then the caller must call it again.  Raises SettingsError if a VIP cannot work in this machine's subnet.
+    `Standalone` then stops this run, and the caller must start another.  Raises SettingsError if a VIP
+    cannot work in this machine's subnet.
     """
     if not keyring:
         log.warning("gossip_not_encrypted", why="no --key-file: any host on the LAN can move the VIPs")
@@ -59,7 +60,7 @@ async def serve(settings: Settings, vips: Sequence[VipSettings], keyring: Keyrin
         me, interface_of_address = own
         interface = settings.interface or interface_of_address
         _check_subnets(vips, interface)
-        if settings.failover_time < DEFAULT_FAILOVER_TIME:
+        if settings.failover_time < DEFAULT_FAILOVER_TIME:  # the data plane falls back to the default itself
             log.warning(
                 "failover_time_not_used",
                 why="--failover-time: without Kubernetes, a move by mistake would end all open connections",
@@ -129,7 +130,6 @@ def _check_subnets(vips: Sequence[VipSettings], interface: str) -> None:
 
 
 async def _gossip(dataplane: DataPlane, scope: trio.CancelScope) -> None:
-    """Take part in gossip until `scope` is cancelled."""
     assert dataplane.gossip is not None
     with scope:
         await dataplane.gossip.run()

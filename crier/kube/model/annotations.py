@@ -148,8 +148,8 @@ _OF_OTHER_LOAD_BALANCER: Final = re.compile(
     | (io\.cilium|(service\.(alpha\.)?)?kubernetes\.io)/(.*-)?(load-?balancer|e?lb)\b""",
     re.VERBOSE | re.IGNORECASE,
 )
-"""Matches the annotations of other load balancers: under their prefixes, under any prefix that says "load
-balancer", and with these words under the prefixes that also have annotations which still work."""
+"""Matches the annotations of other load balancers: by their prefixes, or by "lb" or "load-balancer" in the
+prefix.  `kubernetes.io` and `io.cilium` have other uses, too, so there the name must contain such a word."""
 _FOR_FIELDS: Final = {
     "loadBalancerSourceRanges": re.compile(
         r"source-ranges$|allowed-ip-ranges$|allow-rules$|firewall-acl$|(load-?balancer|lb)-internal$"

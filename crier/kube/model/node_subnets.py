@@ -1,8 +1,8 @@
 """Encodes and decodes the subnets to which each node is connected.
 
 A Service address in such a subnet is announced in layer 2 only by the nodes in that subnet.  Each speaker
-(Crier's pod on a node) publishes its subnets that overlap a pool, in an annotation of its Lease.  An empty
-text means that there is none.  MetalLB's speakers publish nothing.
+(Crier's pod on a node) publishes the subnets of its interfaces to the pools' LANs, in an annotation of its
+Lease.  An empty text means that there is none.  MetalLB's speakers publish nothing.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from crier.kube.model.addresses import Network
 from crier.kube.model.node_addresses import MAX_INTERFACE
 
 MAX_SUBNETS: Final = 256
-"""Limit for the entries in one annotation.  A speaker with more writes no annotation."""
+"""Limit for the entries in one annotation.  With more, the node's subnets count as unknown."""
 
 
 class NodeSubnet(NamedTuple):

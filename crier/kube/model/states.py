@@ -7,7 +7,8 @@ its node announces.
 Older speakers also publish facts about their node in their ConfigurationState, such as its addresses and
 subnets.  So `PublishedFacts` is here, although current speakers use a Lease for that (`node_facts.py`).
 
-A VIP is an address of a Service.  The `...Wire` structs mirror the API's JSON, with only the needed fields.
+A VIP is an address of a Service.  The `...Wire` structs mirror the API's JSON, with only the needed fields;
+`Skipped` stands for the unused spec.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ BGP_SESSIONS_ANNOTATION: Final = "crier.dev/bgp-sessions"
 a BGPPeer has changed (`controlplane/bgp/turns.py`).
 """
 UNKNOWN: Final = "unknown"
-"""Value of `NODE_SUBNETS_ANNOTATION` if the node has too many subnets."""
+"""Value of `NODE_SUBNETS_ANNOTATION` in a Lease if the node has too many subnets.  "" means none."""
 
 # Labels of ServiceL2Status and ServiceBGPStatus
 NODE_LABEL: Final = "metallb.io/node"
@@ -66,6 +67,7 @@ MAX_LISTED: Final = 16
 RECONCILED: Final = "Reconciled"
 CONFIGURATION_ERROR: Final = "ConfigurationError"
 UNKNOWN_ERROR: Final = "UnknownError"
+"""Reason of a condition whose configuration is valid, but cannot be used yet.  So the result stays Valid."""
 ERROR: Final = "configuration error: "
 """Start of the message of a condition with the reason `CONFIGURATION_ERROR`."""
 MAX_MESSAGE: Final = 32768

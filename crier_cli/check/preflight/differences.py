@@ -152,9 +152,7 @@ def _decide(workload: Workload, setting: Setting, *, has_chart: bool) -> Differe
 
 
 def _leave_to_values(sidecar: Difference) -> Difference:
-    """Return the fate of a sidecar that the steps do not print: it stays only if the user's values
-    have it.
-    """
+    """Return the fate of a sidecar that the steps do not print: only the user's Helm values can keep it."""
     if sidecar.is_in_values:
         return replace(sidecar, fate=Fate.KEPT)
     return replace(sidecar, fate=Fate.LOST, why="a sidecar may contain a secret, so the steps print none")
@@ -196,6 +194,7 @@ def _find_why_unusable(setting: Setting, workload: Workload) -> str:
         parsed = flags.parse(kind, workload.component, arguments, environ)
     except SettingsError as problem:
         return "Crier would refuse it" if _may_have_secret(setting) else f"Crier would refuse {problem}"
+    # Ignore the other mistakes, such as "no effect without --flag", because the other flags are missing here.
     return next((each for each in find_mistakes(parsed, {}) if each.endswith("no effect in Crier")), "")
 
 
@@ -221,7 +220,7 @@ def _list_literals(value: object) -> Iterator[str]:
 
 
 def list_changes(differences: Iterable[Difference]) -> Iterator[Setting]:
-    """Yield the settings that the printed kustomization or values must have.  None removes a limit."""
+    """Yield the settings that the printed kustomization or values must have.  A limit of None is removed."""
     for each in differences:
         if each.fate in (Fate.CARRIED, Fate.ADDED):
             yield each.setting
@@ -244,6 +243,7 @@ def report_differences(workload: Workload, differences: Sequence[Difference]) ->
             case Fate.ADDED:
                 yield ClusterFinding("warning", title, cause, "use the steps below, which add it")
             case Fate.RELAXED if each.setting.key == "limits.memory":
+                # In the Helm values, the limit is an error: the plain commands would apply it to Crier.
                 fix = f"use the steps below, which raise the limit to {MEMORY_LIMIT}"
                 yield ClusterFinding("error" if each.is_in_values else "warning", title, cause, fix)
             case Fate.RELAXED:

@@ -8,7 +8,7 @@ predicted: `with_script` and `with_guide`.
 A speaker is MetalLB's or Crier's pod on a node, which announces the addresses.  `migration.differences` has
 the user's own settings of the controller and of the speakers.  A setup (`MetallbSetup`, `SpeakerSetup`) says
 on which nodes the speakers run, and with which flags.  `MetallbSpeakers` and `CrierSpeakers` compute from it
-which nodes announce a Service.
+which nodes announce a Service.  `migration.release` is the name of the Helm release; "" for manifests.
 """
 
 from __future__ import annotations
@@ -75,8 +75,8 @@ class Preflight:
 
 
 def compute_preflight(snapshot: Snapshot, lb_class: str | None) -> Preflight:
-    """Return the preflight's result.  `lb_class`: the class that Crier will serve; None for MetalLB's."""
-    if lb_class is None:
+    """Return the preflight's result.  `lb_class`: the loadBalancerClass that Crier will serve."""
+    if lb_class is None:  # use that of MetalLB's controller, or else of its speakers
         lb_class = (
             read_flag_value(snapshot.main_workload.arguments, "lb-class") if snapshot.main_workload else ""
         )
@@ -114,6 +114,7 @@ def compute_preflight(snapshot: Snapshot, lb_class: str | None) -> Preflight:
 
 
 def _find_unread(snapshot: Snapshot) -> set[str]:
+    """Return the kinds that could not be read: webhooks, other programs' objects, and those of a release."""
     webhooks = snapshot.surroundings.unread.keys() & {WEBHOOKS}
     return {*snapshot.related.unread, *snapshot.inventory.unread, *webhooks}
 
@@ -135,8 +136,7 @@ def _predict_speaker_setups(
         return (SpeakerSetup(metallb.nodes, ServiceOptions(lb_class)),) * 2
     differences, nodes = migration.differences["speaker"], snapshot.configuration.nodes
     return (
-        # The steps keep each setting that `survives`.  The plain commands keep only those in the user's Helm
-        # values.
+        # The plain commands keep only the settings in the user's Helm values.
         SpeakerSetup.read([each.setting for each in differences if each.survives], nodes),
         SpeakerSetup.read([each.setting for each in differences if each.is_in_values], nodes),
     )
@@ -214,5 +214,5 @@ def _list_not_checked(snapshot: Snapshot, migration: Migration) -> Iterator[str]
     yield from _ONLY_SPEAKERS_KNOW
     if migration.release:
         yield "your Helm values; the chart checks them before it changes anything"
-    if snapshot.peers_crd is None:
+    if snapshot.peers_crd is None:  # the BGPPeer CRD, whose field managers can block an apply, is unreadable
         yield "whether the CRDs need the step in docs/migrating.md#prepare"

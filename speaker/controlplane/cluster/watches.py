@@ -68,11 +68,11 @@ class Listeners(Struct, frozen=True):
 
     plan: Callable[[], None]
     """Called after a change of any object that the plans depend on."""
-    speakers: Callable[[], None]
+    speakers: Callable[[], None]  # their Pods
     l2_statuses: Callable[[], None]
     bgp_statuses: Callable[[], None]
     config_states: Callable[[], None]
-    node_leases: Callable[[], None]
+    node_leases: Callable[[], None]  # also `api_endpoints`, because this speaker's Lease may need an update
 
 
 class Watches:
@@ -95,7 +95,7 @@ class Watches:
         """The ConfigurationStates of all speakers.  Those of older speakers have facts about their nodes."""
         self.node_leases = Mirror(NodeFacts.decode, keep_changes=True)
         self.api_endpoints = Mirror(EndpointSlice.decode)
-        """The EndpointSlices of the API server's own Service."""
+        """The API server's EndpointSlices.  Speakers publish these addresses in their Leases."""
         self.bgp_peers = Mirror(BgpPeerObject.decode, keep_changes=True)
         self.bgp_advertisements = Mirror(BgpAdvertisementObject.decode)
         self.bfd_profiles = Mirror(BfdProfileObject.decode)
@@ -193,7 +193,7 @@ class Watches:
             if settings.bgp_type is BgpType.FRR:
                 extras = functools.partial(watch_namespace, field_selector=f"metadata.name={EXTRAS}")
                 start(extras, resources.CONFIG_MAPS, self.extras, listeners.plan)
-            if settings.membership:
+            if settings.membership:  # gossip is on, and needs the addresses of the other speakers
                 speakers = functools.partial(watch_namespace, label_selector=settings.ml_labels)
                 start(speakers, resources.PODS, self.pods, listeners.speakers)
             async with trio.open_nursery() as first_lists:
@@ -328,7 +328,7 @@ class Watches:
     def speaker_nodes(self) -> frozenset[str]:
         """Return the nodes that have a speaker, also if it has not started yet.
 
-        A ConfigurationState is deleted together with its Pod, so new Pods have none.
+        Pods are watched only with gossip, and a new Pod has no ConfigurationState yet.  So use both.
         """
         pods = {pod.node_name for pod in self.pods.objects.values() if pod.phase not in _ENDED}
         return frozenset(pods.union(state.node for state in self.config_states.objects.values()) - {""})

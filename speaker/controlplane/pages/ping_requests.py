@@ -1,4 +1,4 @@
-"""Asks the data plane to ping the gossip ports of other speakers, for the page `/host`.
+"""Asks the data plane to ping the gossip ports of other speakers, as a test for `crier doctor`.
 
 This class runs in the control plane, which does not load the gossip library.  So it sends each request to the
 data plane, the speaker's other process, and waits for the result.

@@ -35,8 +35,8 @@ from speaker.ipc.messages import NodeAddresses
 
 CONDITION: Final = "configReconcilerValid"
 """The type of the status condition.  This name and the two field managers are MetalLB's."""
-FIELD_MANAGER: Final = "configReconciler"
-RESULT_FIELD_MANAGER: Final = "configurationStateReconciler"
+FIELD_MANAGER: Final = "configReconciler"  # writes the condition
+RESULT_FIELD_MANAGER: Final = "configurationStateReconciler"  # writes the result and the error summary
 
 
 def with_problems(condition: Condition, problems: str) -> Condition:
@@ -54,10 +54,10 @@ def waiting_condition(why: str) -> Condition:
 
 
 def metallb_error_summary(own: Condition | None, bgp: str) -> str:
-    """Return the error summary if MetalLB's differs from the condition's text; "" otherwise.
+    """Return the error summary in MetalLB's words if only BGP objects have errors; "" otherwise.
 
-    MetalLB reports only the first error, and its tests compare the whole text.  `own`: the condition without
-    the errors of BGP objects.  `bgp`: MetalLB's text for the first of them.
+    The condition lists all errors.  MetalLB reports only the first, and its tests compare the whole summary.
+    `own`: the condition without the errors of BGP objects.  `bgp`: MetalLB's text for the first of them.
     """
     return f"{ERROR}{bgp}" if bgp and own and own.status == "True" else ""
 
@@ -65,9 +65,7 @@ def metallb_error_summary(own: Condition | None, bgp: str) -> str:
 def is_current(state: ConfigurationState, condition: Condition, metallb_summary: str = "") -> bool:
     """Return True if the status has this condition, and the result and summary that follow from it.
 
-    `metallb_summary`: the result of `metallb_error_summary`.
-
-    `summarize_conditions` derives the result (valid or invalid) and the error summary from the conditions.
+    The result is Valid or Invalid.  `metallb_summary`, from `metallb_error_summary`, overrides the summary.
     """
     result, summary = summarize_conditions([condition])
     judged = (result.value, metallb_summary or summary)
@@ -84,15 +82,16 @@ def make_annotations(
     """Return the facts about a speaker's node, as values of annotations.
 
     They list the node's own addresses that lie in a pool, the subnets that contain an address of a pool, and
-    the other subnets of the same interfaces.  `in_minority`: True if this speaker reaches no majority of the
-    speakers.  `bgp_sessions`: the BGP sessions that this node is about to reset.
+    the other subnets of the same interfaces, because a node in one of those is on the same LAN.
+    `in_minority`: True if this speaker reaches no majority of the speakers.  `bgp_sessions`: how far this
+    node is in restarting its sessions after a change of a BGPPeer, such as `router=pending`.
     """
     interfaces: dict[Address, str] = {}
     for entry in node.addresses:
         address = parse_address(entry.address)
         if pools.pool_containing(address) is not None:
             interfaces[address] = entry.interface
-    # `LOST` replaces the interface of a subnet in which none works now.
+    # A subnet has no `interface` if none of the node's interfaces in it works now.  It is listed as `LOST`.
     subnets = [NodeSubnet(ip_network(entry.subnet), entry.interface or LOST) for entry in node.subnets]
     with_pools = {subnet.interface for subnet in subnets if pools.overlaps(subnet.network)} - {LOST}
     return PublishedFacts(

@@ -100,7 +100,7 @@ class GratuitousSchedule(Generic[Key]):
             del self._runs[key]
             return
         # Count from the planned time, so that delays do not add up, but keep half of the gap.
-        # `GAPS` is indexed from its end: two rounds are 1.1 s apart, like the last two of a takeover.
+        # `GAPS` is indexed from its end, so a run with fewer than `ROUNDS` rounds skips the short gaps first.
         gap = GAPS[-run.left]
         run.due_at = max(run.due_at + gap, now + gap / 2)
         heapq.heappush(self._repeats, (run.due_at, ticket, key))

@@ -197,4 +197,4 @@ def _respond_to_probe(message: ndp.NeighbourSolicitation, tables: ReplyTables) -
         return Reply(message.target, ndp.unsolicited(tables.mac, message.target, owner))
     if message.target in tables.probed:
         return UsedByOther(message.target, message.ether_source, Use.PROBED)
-    return Drop.NO_SOURCE_LL
+    return Drop.NO_SOURCE_LL  # a probe never has the source link-layer option

@@ -2,7 +2,7 @@
 
 Gossip is the memberlist protocol between speakers.  The *desired state* is the list of VIPs that the
 speaker's control plane process sends.  *Seeds* are the addresses of the speakers to join.  A *push/pull* is
-the exchange of the full state over TCP, which also carries the *records* that name each VIP's owner.
+the exchange of the member lists over TCP, which also carries the speakers' own *state*: each VIP's owner.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ LIST_TIMEOUT: Final = 0.5
 The list comes only when this speaker connects to a seed.  It never does if all seeds have contacted it first.
 """
 MAX_STATES: Final = 16
-"""Largest number of lists of records that wait to be read."""
+"""Largest number of states from push/pulls that wait for `Hooks.merge_state`.  The oldest is dropped."""
 UPDATE_TIMEOUT: Final = 0.1
 """Longest time in seconds to wait until gossip has sent new metadata, before newer metadata replaces it."""
 
@@ -84,7 +84,7 @@ class _GossipDelegate(Delegate):
         self._states: deque[bytes] = deque(maxlen=MAX_STATES)
         self._got_state = Wakeup()
 
-    def node_meta(self, limit: int) -> bytes | None:  # noqa: ARG002 - `metadata` keeps the limit
+    def node_meta(self, limit: int) -> bytes | None:  # noqa: ARG002 - the metadata is never larger
         return self.metadata
 
     def refuse_merge(self, nodes: tuple[Node, ...]) -> str | None:  # noqa: ARG002
@@ -239,7 +239,7 @@ class Gossip:
         while True:
             try:
                 await self._be_member()
-            except ConfigError as problem:
+            except ConfigError as problem:  # also if the address or the port cannot be bound
                 if self.problem != str(problem):
                     log.error("gossip_not_open", error=problem, retry_every=REOPEN_INTERVAL)
                     self.problem = str(problem)
@@ -252,7 +252,7 @@ class Gossip:
                 await trio.sleep(REOPEN_INTERVAL)
 
     async def _be_member(self) -> None:
-        self._metadata_changed = Wakeup()
+        self._metadata_changed = Wakeup()  # forget earlier changes: `open_member` reads the metadata itself
         async with open_member(self._config, delegate=self._delegate) as member:
             self._member, self.problem = member, ""
             host, port = member.address

@@ -1,7 +1,7 @@
 """Finds the TCP and UDP ports on which programs of this node listen, for the node's own addresses.
 
-It reads the socket tables in /proc (proc_net(5)), because the netlink interface for UDP sockets is a kernel
-module that a node may lack.
+A Service may get a node's own address, but not with such a port, or it would cut off a program like sshd.
+The ports come from /proc (proc_net(5)), because a node may lack the kernel's netlink module for UDP sockets.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """The garbage collection of connection persistence: deletes expired flows from the BPF program's tables.
 
 The program tracks which node serves each flow to a VIP, so that connections survive a move of the VIP.  A
-*sweep* is one pass over all flows.  Each table starts small, so a sweep also adds an overflow table once the
-first is half full.
+*sweep* is one pass over all flows.  The table `connections` has the TCP and SCTP flows, and another one those
+of UDP.  Each starts small, and gets an overflow table once it is half full.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ SWEEP_INTERVAL: Final = 30.0
 
 
 async def sweep_regularly(program: PersistenceProgram, tables: FlowTables) -> None:
-    """Sweep the tables every `SWEEP_INTERVAL`, or earlier after many new flows.  Never returns."""
+    """Sweep the tables every `SWEEP_INTERVAL`, or earlier if new flows could fill a table that can grow."""
     while True:
         added = program.read_counters().added
         try:
-            # `sweep` returns the number of connections that remain.
+            # `sweep` grows the table of UDP itself, and returns the number of connections that remain.
             connections = await trio.to_thread.run_sync(tables.sweep)
             if await trio.to_thread.run_sync(tables.connections.grow_if_half_full, connections):
                 log.info("connection_table_grown", connections=connections, limit=tables.full_size)

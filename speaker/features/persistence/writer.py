@@ -71,6 +71,7 @@ class MapWriter:
         self.path_tests = PathTests(self.paths, dataplane, self.wake)
         self.balancer = Balancer(dataplane, self.paths, self.wake) if settings.balance else None
         self._wanted = WantedContents(self.paths, dataplane, replies_to_pings=settings.answer_pings)
+        """The entries that each map must have.  Its `update_*` methods write no map."""
         self._plan: L2Plan | None = None
         self._steering = None if settings.egress else Steering()
         """The entries for `--egress`; None until they are known.  A new program without them would lose the
@@ -109,11 +110,12 @@ class MapWriter:
             self.path_tests.wake()
 
     def _choose_interfaces(self) -> None:
+        """Limit the test frames to the interfaces of the scope, so that they disturb no other network."""
         if self._scope is None:
             return
-        chosen = self._scope.choose_interfaces(link.name for link in self.links)
-        # A BGP peer may send packets on any interface.  Until the API has shown whether this node has one,
-        # also keep the interfaces that the previous speaker used.
+        chosen = self._scope.choose_interfaces(link.name for link in self.links)  # None means all
+        # A BGP peer may send packets on any interface.  Until the API has shown whether this node has one
+        # (`is_waiting_for_bgp`), also keep the interfaces that the previous speaker used.
         if chosen is not None and self._scope.is_waiting_for_bgp:
             chosen |= self._list_earlier_interfaces()
         self.paths.limit_to_interfaces(chosen)

@@ -17,8 +17,8 @@ class RoutingMode(IntEnum):
     """How a marked packet is routed."""
 
     GATEWAY = 0
-    """By the gateway's routing table.  If the packet has arrived from the gateway's network, only rp_filter
-    uses that table, and the packet is routed as usual.
+    """By the gateway's routing table.  But a request that has arrived from the gateway's network is routed
+    as usual, to its pod.  Its mark only makes rp_filter look up the way back in the gateway's table.
     """
     MAIN_FIRST = 1
     """By the main table, in which the gateway replaces the default route."""
@@ -34,9 +34,7 @@ class FlowKind(IntEnum):
     ASYMMETRIC = 0
     """A client's connection whose replies the main table would send out of another interface."""
     SYMMETRIC = 1
-    """A client's connection for which the main table has the right interface, and perhaps a better router
-    there.
-    """
+    """A client's connection for which the main table has the right interface.  Replies get `MAIN_FIRST`."""
     EGRESS = 2
     """A pod's connection that egress SNAT has given an address of the gateway's pool."""
 

@@ -2,7 +2,8 @@
 
 With `crier.dev/gateways`, replies from a pool's VIPs leave by the pool's gateway.  An *uplink* is such a
 gateway on one interface of this node.  It becomes a *return path* when it replies to ARP or NDP and has a
-number, which identifies it in fwmarks and selects its routing table.  Does no I/O.
+number, which identifies it in fwmarks and selects its routing table.  A `Gateway` is a router's address with
+its subnet (`network`), such as 192.0.2.1/24.  Does no I/O.
 """
 
 from __future__ import annotations
@@ -206,4 +207,4 @@ class ReturnPathPlanner:
             return "no_reply"
         if uplink.key in self.numbers:
             return "active"
-        return "mark_conflict" if self._taken else "no_mark"
+        return "mark_conflict" if self._taken else "no_mark"  # no number is left for it

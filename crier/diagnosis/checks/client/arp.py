@@ -3,7 +3,7 @@
 On the VIP's LAN, `crier why` sends ARP requests or neighbor solicitations.  Exactly one node should reply:
 the VIP's owner.  The faults are no reply, several replies, a reply from a foreign host, and a neighbor table
 that still had the previous owner.  Each result is a `Finding`, which is printed as one line (a step) under
-the name in `check`; `step_finding` makes a simple one.
+the name in `check`: `LAN`, or `HERE` for a test that proves nothing.  `step_finding` makes a simple one.
 
 `location.doubt` is the reason why a failure from this machine proves nothing, such as a router in between; it
 is "" on the nodes' LAN.  Most findings have the grade `possible`: the test shows only a `symptom`, for which
@@ -33,7 +33,7 @@ IGNORES_NDP: Final = "/proc/sys/net/ipv6/conf/{}/drop_unsolicited_na"
 
 
 def check_neighbor_entry(cluster: ClusterState, vip: VipLine, local: LocalProbe) -> Iterator[Finding]:
-    """Report a stale neighbor entry: this machine has missed the gratuitous ARP of a failover."""
+    """Report a missed gratuitous ARP: `known_mac`, the neighbor entry from before the test, is stale."""
     if not _had_old_mac(cluster, vip, local):
         return
     who = short_list(_find_nodes_with_mac(cluster, local.known_mac)) or "a former owner"

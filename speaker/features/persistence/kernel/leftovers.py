@@ -1,7 +1,7 @@
-"""Removes the BPF programs, pins and nftables tables that earlier speakers have left in the kernel.
+"""Removes the BPF programs, bpffs pins and nftables tables that earlier speakers have left in the kernel.
 
-It touches only those of one *installation* of Crier: one namespace and loadBalancerClass.  The functions
-block, so call them in a thread.
+Apart from `_TABLES`, it touches only those of one *installation* of Crier: one namespace and
+loadBalancerClass.  The functions block, so call them in a thread.
 
 The BPF program of connection persistence and the nftables table of egress SNAT outlive the speaker, so that
 traffic flows during a restart.  The *state file* on the node lists the programs' IDs and their interfaces.

@@ -61,7 +61,7 @@ Shares: TypeAlias = Mapping[Port, Share]
 
 
 class Table(NamedTuple):
-    """The ID and the size of a table of shares."""
+    """Identifies a table of shares."""
 
     id: bytes
     rows: int
@@ -73,7 +73,7 @@ class Tables:
     def __init__(self) -> None:
         self.of_ports: dict[Port, Table] = {}
         self.nodes_losing_rows: set[bytes] = set()
-        """The nodes that have lost a row with the last change, but still serve its open connections."""
+        """The nodes that have just lost a row.  A search for the node of an open flow asks them first."""
         self._blocks: dict[Table, Entries] = {}
         """The entries of the map `shares` for each table.  One entry, a *block*, holds 16 rows."""
         self._first_nodes: dict[Table, list[bytes]] = {}
@@ -117,7 +117,10 @@ class Tables:
 
 
 def _list_sharing(shares: Shares) -> Entries:
-    """Return the map `sharing`, which lists the nodes of each table that has session affinity."""
+    """Return the map `sharing`, which lists the nodes of each table that has session affinity.
+
+    The BPF program keeps a known client on its node only while that node is listed.
+    """
     sticky = {share.weights.table: share.weights for share in shares.values() if share.sticky}
     keys = (SharingKey(table, node_id(node)).pack() for table in sticky for node, _ in sticky[table])
     return dict.fromkeys(islice(keys, MAX_SHARING), b"")
