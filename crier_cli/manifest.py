@@ -187,7 +187,7 @@ def _container(
 def systemd_unit(program: str, flags: Sequence[str], settings: Settings, vips: str) -> str:
     """Return a systemd unit that runs the speaker with these flags.
 
-    The program, a check or a file may be in a home directory, for example if pipx installed Crier.
+    Home directories stay readable: the program, a check or a file may be there, for example with pipx.
     """
     command = " ".join(_quote(word) for word in (program, *flags))
     capabilities = "CAP_NET_ADMIN CAP_NET_RAW CAP_SYS_NICE"

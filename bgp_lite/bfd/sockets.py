@@ -5,6 +5,8 @@ the one whose addresses fit best.  So each session here has a socket that receiv
 
 If another program has a session between the same two addresses, the sessions would end each other, because a
 router has only one for them.  `Guard` notices this without taking a packet.
+
+`open_socket` closes its socket only if the `with` block fails.
 """
 
 from __future__ import annotations
@@ -51,6 +53,7 @@ class Peer:
     """The peer of a session, and the way to reach it."""
 
     address: Field[AddressLike, str] = default(field())
+    """Required.  Like `local`, it may be given as an `ipaddress` object, and is stored as text."""
     local: Field[AddressLike | None, str | None] = default(None)
     """Local address of the session.  If None, the kernel chooses it."""
     device: str | None = None
@@ -121,7 +124,7 @@ class Sockets:
     local: str
     """This end's address."""
     interface_index: int
-    """See `Peer`."""
+    """The interface to which the sockets are bound, or 0."""
 
     @classmethod
     def open(cls, peer: Peer, *, echo: bool, rng: random.Random) -> Sockets:
@@ -145,7 +148,7 @@ class Sockets:
 
 def _open_sender(peer: Peer, rng: random.Random) -> socket.socket:
     with open_socket(peer.family, socket.SOCK_DGRAM, device=peer.device) as sock:
-        set_ttl(sock)
+        set_ttl(sock)  # 255 (RFC 5881 §5)
         set_high_priority(sock)
         # 6 is the highest priority in this host's queues that needs no capability.
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_PRIORITY, 6)

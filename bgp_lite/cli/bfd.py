@@ -59,6 +59,7 @@ def run(arguments: argparse.Namespace) -> int:
 async def _bfd(peers: list[Peer], profile: Profile, report: Report) -> int:
     driver = Driver(
         rng=random.SystemRandom(),
+        # Called when the reason why a session does not work has changed.
         explained=lambda running: report_problem(report, running.peer.address, running),
     )
 

@@ -101,6 +101,8 @@ def _from_text(file: io.BufferedReader, *, has_name: bool) -> Iterator[dict[str,
     def is_whole(data: bytes) -> bool:
         return not any("error" in message for message in decode(data))
 
+    # `is_whole` tells where a packet of several lines ends.  With `has_name`, a file that does not begin with
+    # hex digits raises PcapError.
     for packet_or_error in hexdump.read(file, is_whole, has_name=has_name):
         if isinstance(packet_or_error, str):
             yield {"error": packet_or_error}

@@ -134,17 +134,17 @@ class Driver:
     async def stop(self, cease: Cease | None, text: str = "", *, graceful: float = 0.0) -> None:
         """Stop the session, and wait until its connection is closed.
 
-        `cease` and `text` are passed to `Session.stop`.  If `graceful` is not 0, the router is first asked to
-        prefer other paths (RFC 8326).  After `graceful` seconds all routes are withdrawn, and the session is
-        stopped.  `session.rib.wanted` can be changed meanwhile, and stays as it is.  A second call with a
-        shorter time ends the first one earlier.
+        `cease` and `text` make the NOTIFICATION.  With `cease` None, none is sent, so a router with graceful
+        restart keeps the routes.  Otherwise the router is first asked to prefer other paths for `graceful`
+        seconds (RFC 8326), and then all routes are withdrawn.  They stay in `session.rib.wanted`, which can
+        be changed meanwhile.  A second call with a shorter time ends the first one earlier.
         """
         check_stop(cease, text)
         check_seconds("graceful", graceful)
         if graceful > 0 and cease is not None and self.session.state is State.ESTABLISHED:
             await self._drain(graceful)
         self.perform(self.session.stop(self._now(), cease, text))
-        self.session.rib.export(Export.NORMAL)
+        self.session.rib.export(Export.NORMAL)  # undo `_drain`, for the next start
         while self._stream is not None or self._adopted is not None:
             await self._progress.wait()
 
@@ -200,7 +200,6 @@ class Driver:
                     tasks.start_soon(self._router_finder.run)
                 self.perform(self.session.start(self._now()))
         finally:
-            # Without a NOTIFICATION, because only then a router with graceful restart keeps the routes.
             for stream in (self._stream, self._adopted):
                 if stream is not None:
                     stream.close()
@@ -285,8 +284,8 @@ class Driver:
     def _hears_waiting_bfd(self) -> bool:
         """Return True if the router seems to refuse BGP because it waits for BFD, as some versions of FRR do.
 
-        The first refused connection starts a listener for BFD packets, which needs CAP_NET_RAW.  Later calls
-        read it.
+        The router refuses by closing the connection in the state OPEN_SENT.  The first refusal starts a
+        listener for BFD packets, which needs CAP_NET_RAW.  Later calls read it.
         """
         if self.session.state is not State.OPEN_SENT or self.peer_address is None:
             self._stop_listening()
@@ -322,7 +321,7 @@ class Driver:
                 assert self._router_finder is not None
                 return self._router_finder.problem or f"no router advertisement heard at {config.interface}"
             if self._router_finder is not None:
-                self._router_finder.lost()
+                self._router_finder.lost()  # forget this address, and search again
             return connect_failed(config, _describe_peer(config, peer), None)
         except OSError as problem:
             if self._router_finder is not None and problem.errno == errno.EHOSTUNREACH:
@@ -453,7 +452,7 @@ def _list_host_addresses() -> list[addresses.Address]:
 
 
 def is_distant(stream: Connection) -> bool:
-    """Return True if the router is not on one of this host's networks."""
+    """Return True if the router is not on one of this host's networks.  Only error texts use that."""
     router = ipaddress.ip_address(peer_address(stream).partition("%")[0])
     host_addresses = _list_host_addresses()
     return bool(host_addresses) and not addresses.on_link(router, host_addresses)

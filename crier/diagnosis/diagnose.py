@@ -1,12 +1,12 @@
 """Runs all checks of a cluster, and links each finding that is only an effect to the finding of its cause.
 
 For example, "no ARP reply for this address" is an effect of "this node is down" if both concern the same
-node.  A finding names what it concerns in `subjects`, its own `symptom`, and the symptoms that it `explains`.
-The subcommands of `crier` and the status page all call `diagnose`, and select from its result.
+node.  The subcommands of `crier` and the status page all call `diagnose`, and select from its result.
 
-Subjects are the nodes, addresses, Services and BGP peers that a finding concerns.  Its `suspects` are further
-places where its cause can be.  The grade `possible` marks a finding whose cause is only a guess.  `symptom`
-and `explains` are bit flags.  A `Survey` is the cluster's state with the tables that all checks share.
+A finding has its own `symptom`, and `explains` others; both are bit flags.  Its `subjects` are the nodes,
+addresses, Services and BGP peers that it concerns, and its `suspects` are further places where its cause can
+be.  The grade `possible` says that the cause is only a guess.  A `Survey` is the cluster's state with the
+tables that all checks share.
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ def diagnose(cluster: ClusterState | Survey) -> tuple[Finding, ...]:
 
 def _by_importance(finding: Finding) -> tuple[int, bool, int]:
     return (
-        get_args(Severity).index(finding.severity),
+        get_args(Severity).index(finding.severity),  # `error` is first
         finding.is_effect,
         -len(finding.subject_names("Address")),
     )
@@ -94,8 +94,7 @@ def _link_effects_to_causes(findings: Sequence[Finding]) -> list[Finding]:
     causes_by_subject = _index_causes(findings)
     linked = list(findings)
     # Findings can form a chain: A causes B, and B causes C.  A must get the addresses and Services of both.
-    # So the findings that explain nothing (C) are linked first, and B passes their subjects on to A
-    # afterwards.
+    # So link the findings that explain nothing (C) first.  B then passes their subjects on to A.
     for index, effect in sorted(enumerate(findings), key=lambda pair: bool(pair[1].explains)):
         causes = _find_causes(effect, findings, causes_by_subject)
         if _is_explained(effect, causes):
@@ -158,7 +157,7 @@ def _add_effect(cause: Finding, effect: Finding) -> Finding:
 
 
 def _make_effect(effect: Finding, cause: Finding) -> Finding:
-    """Return the finding marked as an effect, with the remedy and the grade of its cause."""
+    """Return the finding as an effect, with its cause's remedy and grade, and no guesses of its own."""
     link = "see also" if cause.grade == "possible" else "the cause"
     return replace(
         effect,

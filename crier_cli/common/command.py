@@ -109,7 +109,7 @@ class _Format(argparse.Action):
     def __call__(self, _: Any, options: argparse.Namespace, value: Any, __: Any = None) -> None:
         options.json, options.yaml = value != "wide", value == "yaml"
         if value == "wide":
-            options.all = True
+            options.all = True  # `status`, `why` and `simulate` then print all details
 
 
 def usual_namespace() -> str:
@@ -218,7 +218,7 @@ class Command:
 
 def print_document(kind: str, document: object, *, as_yaml: bool) -> None:
     """Print a dataclass with `apiVersion` and `kind`, as JSON or YAML."""
-    fields = msgspec.to_builtins(document, enc_hook=tuple)
+    fields = msgspec.to_builtins(document, enc_hook=tuple)  # an unknown type must be iterable
     Output(sys.stdout).print_document({"apiVersion": VERSION, "kind": kind, **fields}, as_yaml=as_yaml)
 
 

@@ -138,12 +138,11 @@ async def check_announced(
             raise speaker_unreachable(node, errors.get(node, "there is none"))
         return documents[node]
 
-    # `/why` says to which peers the speaker intends to announce each Service, or else why to none
-    # (`objection`).
+    # `/why` has the peers to which the speaker intends to announce each Service, or else an `objection`.
     services = (await fetch("/why", WhyDocument)).services
     placements = [services[key].bgp for key in group.services if key in services]
     peers = {peer for placement in placements for peer in placement.peers}
-    # The speaker has not seen yet that the label which excludes the node was removed.
+    # A drain labels the Node as excluded from load balancers.  The speaker has not seen the label go yet.
     if any(placement.objection == NotRouted.EXCLUDED.text for placement in placements):
         return CheckResult(fault=f"{node} does not know yet that it may announce the address")
     if not peers:
@@ -173,7 +172,7 @@ def _check_routes(
         announcement = _find_announcement(address, routes_by_prefix, drained)
         if shut_down := announcement.graceful_shutdown:
             return CheckResult(fault=f"{_join(shut_down)} is still asked to prefer other nodes for {address}")
-        missing -= announcement.peers
+        missing -= announcement.peers  # one address is enough: a peer need not get all of the group
     fault = f"{', '.join(group.addresses)} is not yet announced to {_join(missing)}" if missing else ""
     return CheckResult(_join(planned), fault)
 

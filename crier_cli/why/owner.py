@@ -1,11 +1,10 @@
 """Says for `crier why` why a Service's addresses are on their present node (the owner).  Does no I/O.
 
 A typical line is "node-1: the controller placed the addresses there; the node is cordoned, and the addresses
-move to node-2 as soon as that resets nothing".  Its first half says how the owner was chosen.  Normally
-Crier's controller or a user writes a node into the Service's annotation `crier.dev/node`.  The speakers
-(Crier's pods on the nodes) obey that if the node is one of the Service's best candidates, and works.  In
-MetalLB's mode, a hash chooses instead.  The second half appears if the controller wants to move the
-addresses.
+move to node-2 as soon as that resets nothing", that is, no TCP connection.  Its first half says how the owner
+was chosen.  Normally Crier's controller or a user writes a node into the Service's annotation
+`crier.dev/node`.  The speakers (Crier's pods on the nodes) obey that if the node is one of the Service's best
+candidates, and works.  In MetalLB's mode, a hash chooses instead.  The second half is about a planned move.
 
 `election` repeats the speakers' election, and `decision` is its result for this Service.  `decision.tiers`,
 the sizes of the groups of equally preferred candidates, is empty if the hash chooses.
@@ -108,7 +107,7 @@ class OwnerExplainer:
         if due.why_not:
             return f"; {reason}, but {due.why_not}"
         vip_counts = Counter(self._election.owners.values())
-        target = due.move.rank_targets(vip_counts)[0]
+        target = due.move.rank_targets(vip_counts)[0]  # prefers a ready pod, then the fewest addresses
         verb = "follow" if due.move.reason is MoveReason.PODS else f"move to {target}"
         text = f"; {reason}, and the addresses {verb} as soon as that resets nothing"
         if nodes := short_list(filter(self._lacks_persistence, (self._owner, target))):
@@ -117,6 +116,7 @@ class OwnerExplainer:
         return text
 
     def _describe_stay_on_cordoned_node(self) -> str:
+        """Return why no move is due: all ready pods are on the owner, or a Local Service has none; or ""."""
         node = self._cluster.nodes.get(self._owner)
         if node is None or not node.cordoned or not self._decision.tiers:
             return ""

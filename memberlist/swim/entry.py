@@ -48,7 +48,7 @@ class MemberEntry:
     state: State
     changed_at: float
     unreachable: bool = False
-    """True if the fast failure detector cannot reach the member."""
+    """True if the fast failure detector cannot reach the member.  SWIM declares it dead seconds later."""
     grace_period_until: float = LONG_AGO
     """Before this time, missed pings alone are no reason to suspect the member: it or the local member has
     just been reconnected, and is busy with queued packets.
@@ -60,7 +60,7 @@ class MemberEntry:
     rtt: float = 0.0
     """Smoothed round-trip time of direct probes in seconds (RFC 6298).  0 before the first reply."""
     piggyback_at: float = -1e18
-    """Time of the last reply to this member that also carried broadcasts."""
+    """Time of the last ack to this member with broadcasts.  Frequent pings must not use all of them up."""
     ip_and_port: Address = field(init=False)
     """Address and port for packets to this member."""
 

@@ -33,8 +33,8 @@ def suspicion_timeout(members: int, *, mult: int, probe_interval: float) -> floa
 def confirmations_wanted(members: int, *, mult: int) -> int:
     """Return how many members must confirm a suspicion until its shortest time applies (Lifeguard's k).
 
-    The number is one lower than in hashicorp/memberlist.  There, in a cluster of four, all living members
-    must confirm, and one lost message delays the result by 20 s.
+    The limit `members - 3` leaves one member to spare.  hashicorp/memberlist lacks it: in a cluster of four,
+    all living members must confirm, and one lost message delays the result by 20 s.
     """
     return max(0, min(mult - 2, members - 3))
 

@@ -43,9 +43,7 @@ class ActiveConfig:
         self._objects_in_use: tuple[object, ...] = ()
         """The objects from which `in_use` was made."""
         self._newest: Configuration | None = None
-        """The configuration from the newest objects.  It becomes `in_use` once it has all announced
-        addresses.
-        """
+        """Made from the newest objects.  It becomes `in_use` once it has all announced addresses."""
         self._problems = ""
         self._faulty_pools: frozenset[str] = frozenset()
         """The names of the pools that have errors."""
@@ -74,7 +72,8 @@ class ActiveConfig:
         self.condition, self.why_waiting = make_validity_condition(configstate.CONDITION, self._problems), ""
         if self._newest is not self.in_use:
             if self.in_use is not None and (why := find_service_outside_pools(self._newest, announced)):
-                # If only the addresses from the LAN differ, the controller is renumbering the Services.
+                # Report the wait only after an edit.  With equal objects, a DHCP lease or the IPv6 prefix has
+                # changed, and the controller is renumbering the Services.
                 if objects != self._objects_in_use:
                     waiting = configstate.waiting_condition(why)
                     self.condition = configstate.with_problems(waiting, self._problems)

@@ -78,11 +78,12 @@ class Planner:
         # The view is a snapshot of all objects.  Optional features, such as egress SNAT, may add to it.
         view = features.adjust_view(self._make_view())
         # BGP first: its plan takes less time, and the routers get the routes during the layer 2 plan.
-        if features.may_announce_routes():  # otherwise the routes stay as they are
+        # A feature may hold the routes back, for example until its BPF program is loaded.
+        if features.may_announce_routes():
             self._bgp.replan(view)
         with trio.move_on_after(BGP_HEAD_START):
             await self._bgp.backend.flush()
-        self._bgp.report(view)
+        self._bgp.report(view)  # writes log lines and Events, which can wait
         if self.config.condition is not None:
             self.condition = with_problems(self.config.condition, self._bgp.problems)
         self.plan = self._l2_planner.plan(view)
@@ -99,7 +100,7 @@ class Planner:
         )
 
     def _update_config(self, resolve_pools: ResolvePools | None) -> None:
-        """Use the newest configuration, as far as it is valid."""
+        """Use the newest configuration, as far as it is valid and has all announced addresses."""
         watches, before = self._watches, self.config.in_use
         # Some pools get their addresses at run time, by DHCP or from the LAN's IPv6 prefix.  `resolve_pools`
         # is None until these addresses have been read.  A plan without them would drop their VIPs.

@@ -4,8 +4,8 @@ When the speakers report a node as down, the controller makes its pods unready (
 when the node returns.  But it remembers only the nodes for which it has finished that work.  If it dies, or
 the API fails in the middle, the pods would stay out of their Services until their kubelet notices.
 
-In `Evidence`, `nodes` says for each node whether Kubernetes considers it ready, and `handled` has the nodes
-whose pods this controller knows to have made unready.
+`Evidence` has the speakers' `reports`.  Its `nodes` says for each node whether Kubernetes considers it ready,
+and `handled` has the nodes whose pods this controller knows to have made unready.
 """
 
 from __future__ import annotations
@@ -44,11 +44,7 @@ class ForgottenPods:
         evidence: Callable[[], Evidence],
         restore: Callable[[str, list[ReadyCondition]], Awaitable[None]],
     ) -> None:
-        """Prepare the task.
-
-        `evidence` returns the speakers' reports and the nodes.  `restore` makes pods of a node ready again,
-        and raises ApiError.
-        """
+        """Prepare the task.  `restore` makes a node's forgotten pods ready again, and may raise ApiError."""
         self._api = api
         self._namespace = namespace
         self._evidence = evidence
@@ -67,7 +63,10 @@ class ForgottenPods:
         self._wakeup.set()
 
     async def run(self, may_write: Callable[[], bool]) -> None:
-        """Run until cancelled.  The nodes and the reports must be known."""
+        """Run until cancelled.  The nodes and the reports must be known.
+
+        `may_write` is False while the admission policies that limit Crier's changes of pods have no effect.
+        """
         self._unchecked.update(self._evidence().nodes)
         failures = 0
         while True:

@@ -81,6 +81,6 @@ def check(
         name: the check's name in `crier doctor`.
         ok: what `crier doctor` prints if the function finds nothing.
         needs: the inputs without which the check is skipped: plural names of API resources, `speakers` for
-            the speakers' `/status` documents, and `host_reports` for their `/host` documents.
+            the speakers' `/status` documents, and `hosts` for their `/host` documents.
     """
     return lambda find: DeclaredCheck(name, ok, tuple(needs), find)

@@ -99,6 +99,7 @@ class Tls:
 
 
 async def _load_self_signed(context: ssl.SSLContext, name: str) -> None:
+    # Another process makes the certificate, so that the package `cryptography` takes no memory here.
     command = [sys.executable, "-m", "crier.ops.http.selfsigned", name]
     load_pem(context, (await trio.run_process(command, capture_stdout=True)).stdout)
 

@@ -137,7 +137,7 @@ class Workload:
 
     @property
     def version(self) -> Version | None:
-        """MetalLB's version, from the tag or else from the chart's label; None if it is unknown."""
+        """MetalLB's version, from the tag, or without a tag from the chart's label; None if unknown."""
         found = _RELEASE.match(self.tag or self.metadata.labels.get("app.kubernetes.io/version", ""))
         return tuple(map(int, found.groups())) if found and not self.runs_crier else None
 
@@ -158,7 +158,7 @@ def decode_workload(data: bytes) -> Workload | None:
     for container in template.spec.containers:
         variables = {each.name: None if each.value_from else each.value for each in container.env}
         component = find_component(template.metadata.labels, variables)
-        # Skip sidecars, such as FRR.
+        # `component` is the pod's label, or "" if the pod is not MetalLB's.  Skip sidecars, such as FRR.
         if component in ("controller", "speaker") and container.name.endswith(component):
             return Workload(
                 component,

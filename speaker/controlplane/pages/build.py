@@ -1,5 +1,4 @@
-"""Builds the speaker's JSON documents `/status`, `/why` and `/routes`, which `crier` and the status page
-read.
+"""Builds the speaker's JSON documents `/status`, `/why` and `/routes`, for `crier` and the status page.
 
 Each request gets a `Snapshot` of two sources.  The *plan* has each VIP's *candidates*, the nodes that may own
 it, in *tiers* of equal preference, or the *objection* why a Service has none.  The *data plane*, the
@@ -198,6 +197,7 @@ class Snapshot:
     def _find_bypassed_nodes(self) -> set[str]:
         """Return the nodes that own no VIP, although the controller has placed some there."""
         vips = (vip for vip in self._plan.grouped.vips if vip.address in self._states)
+        # Count only a node that would own the VIP if it worked, because it is in the best tier.
         placed = {vip.placed_on for vip in vips if self._plan.find_candidates(vip).has_placed_node_first}
         return placed - {state.owner for state in self._states.values()}
 
@@ -213,8 +213,7 @@ class Snapshot:
             yield b""
             planned = plan.services[key]
             if planned.addresses and not any(map(plan.find_candidates, planned.vips)):
-                # Services with the same objection and the same rules have the same cause, so compute it only
-                # once.
+                # Services with the same objection and rules have the same cause, so compute it only once.
                 rules = (planned.objection, *((vip.group, vip.only_on, vip.not_on) for vip in planned.vips))
                 if rules not in cause_by_rules:
                     cause_by_rules[rules] = explain_no_candidate(plan.decisions[key], has_bgp=has_bgp)
@@ -238,6 +237,7 @@ class Snapshot:
         state = self._states.get(vip.address) or VipStatus(vip.address, None, False, (), False, 0, 0, 0)
         report = SpeakerVip(
             services=vip.services,
+            # Empty if the controller has chosen no node, so that a hash alone elects the owner.
             tiers=tuple(map(len, candidates.tiers)) if candidates.placed_on else (),
             has_interface=self._dataplane.availability.has_interface(self._node, group.network_id),
             wanted_interfaces=group.interfaces or (),
@@ -290,6 +290,7 @@ class Snapshot:
 
     def _describe_placement(self, key: str, routes: Routes, *, is_own: bool) -> ServicePlacement:
         decision, routed = self._plan.decisions[key], routes.decisions.get(key)
+        # Why this node has no BGP route, or else why no node has one.
         objection = (routed.objection or routed.root_cause) if routed else None
         owners = {state.owner for state in map(self._states.get, decision.addresses) if state}
         return ServicePlacement(
@@ -324,8 +325,7 @@ def _describe_member(member: MemberStatus, bypassed_nodes: Container[str] = ()) 
 
 
 def _encode_in_pieces(document: msgspec.Struct, brackets: bytes, entries: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield the JSON of a document, with the entries of a list or an object in the place of
-    `_PLACEHOLDER`."""
+    """Yield the JSON of a document, with the entries of a list or an object in place of `_PLACEHOLDER`."""
     before, _, after = msgspec.json.encode(document).partition(bytes(_PLACEHOLDER))
     yield before + brackets[:1]
     for number, entry in enumerate(entries):

@@ -46,8 +46,8 @@ class MacTable(Struct):
     _names: Mapping[bytes, str] = field(default_factory=dict)
     """Names of the speakers, by the MAC addresses that they report."""
     _macs: dict[str, tuple[bytes, ...]] = field(default_factory=dict)
-    """The MAC addresses of each speaker, by its IP address.  Contains dead speakers even after gossip
-    has removed them."""
+    """The MAC addresses of each speaker, by its IP address.  Dead speakers stay, so that the kernel's
+    neighbor entry can be refreshed when gossip tries to reach one again."""
     _reported: frozenset[str] = frozenset()
     """The keys of `_names` as text."""
     _unreported: tuple[MemberMacs, ...] = ()

@@ -58,7 +58,7 @@ class PeerView(Availability):
     def list_shutting_down(self) -> tuple[str, ...]:
         """Return the nodes that have announced their shutdown.
 
-        To leave gossip is not enough: without stand-ins, a speaker also does that for an upgrade.
+        To leave gossip is not enough: a speaker whose node cannot be away does that for an upgrade, too.
         """
         known = (self.members[name] for name in self.leaving if name in self.members)
         return tuple(sorted(node.name for node in known if node.state is State.LEFT))
@@ -70,10 +70,13 @@ class Peers:
     def __init__(
         self, me: str, look_up: Callable[[str], Node | None], stand_in_time: float, *, balances: bool = False
     ) -> None:
-        """Start without peers.  `look_up` returns a member as gossip knows it.  `balances`: `--balance`."""
+        """Start without peers.  `look_up` returns a member as gossip knows it.
+
+        `stand_in_time`: the most seconds for which a node may be away.  `balances`: `--balance`.
+        """
         self._me, self._look_up, self._balances = me, look_up, balances
         self.away_nodes = AwayNodes(me, stand_in_time)
-        self.view = PeerView(frozenset({me}))
+        self.view = PeerView(frozenset({me}))  # `reachable`: the nodes whose speakers run
         self.is_outdated = False
         """True if `refresh` must be called soon."""
         self.leaving: AbstractSet[str] = frozenset()
@@ -85,9 +88,7 @@ class Peers:
         self.find_interface: Callable[[bytes], str | None] = lambda _: None
         """Returns this node's interface in the subnet of an address, or None."""
         self._replying_macs: Mapping[str, Mapping[str, bytes]] = {}
-        """When `view` was made: for each away node, the local interfaces on which it replied, and its MAC
-        address there.
-        """
+        """Like `view.away_macs`, but only with the interfaces on which each node has really replied."""
         self._changed: set[str] = set()
         self._gone: set[str] = set()
         """Members that are dead or have left.  Gossip removes them without an event."""
@@ -112,7 +113,6 @@ class Peers:
         """
 
     def mark_member_changed(self, name: str) -> None:
-        """Note that gossip has news about a member."""
         self._changed.add(name)
         self.is_outdated = True
 
@@ -141,9 +141,7 @@ class Peers:
         return pings
 
     def replies_only_on_other_lans(self, name: str, interfaces: Interfaces) -> bool:
-        """Return whether an away node's kernel is silent on `interfaces`, and counts as present there only
-        because of `_assume_macs`.
-        """
+        """Return whether an away node is silent on `interfaces`, and only `_assume_macs` puts it there."""
         present = {each for each in self.view.away_macs.get(name, ()) if is_selected(each, interfaces)}
         return bool(present) and present.isdisjoint(self._replying_macs[name])
 

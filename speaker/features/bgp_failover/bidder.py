@@ -72,7 +72,7 @@ class Bidder:
     """Follows the other speakers, and derives this speaker's MED and the bid that it publishes."""
 
     def __init__(self, earlier: MedBid) -> None:
-        """Start from the bid that an earlier control plane of this speaker has published."""
+        """Start from the bid that this speaker has published before its BGP process restarted."""
         self.bid = earlier
         self.med: int | None = None
         """The MED of the routes; None for none."""
@@ -87,10 +87,9 @@ class Bidder:
         """`lowest` before its last fall, and the time from which all running speakers have the new value."""
 
     def update(self, peers: int, speakers: Mapping[str, Speaker], stale_time: float, now: float) -> None:
-        """Decide again.
+        """Update `med` and `bid`.
 
-        `peers`: the hash of the BGPPeers to which this speaker can send a MED; 0 for none.  `stale_time`: the
-        seconds for which routers keep a dead node's routes.
+        `peers`: this speaker's hash for its bid.  `stale_time`: how long routers keep a dead node's routes.
         """
         self._follow(speakers, stale_time, now)
         working = sum(each.state in (State.RUNNING, State.AWAY) for each in speakers.values())
@@ -165,6 +164,7 @@ class Bidder:
         self.blocking_nodes = tuple(sorted((*unready, *stale)))
         is_in_effect = not self.blocking_nodes
         # A speaker that starts on the small side of a partition must not win all traffic by sending no MED.
+        # It has never seen a bid of the lost speakers, so all values in `stale` are None.
         has_started_cut_off = not has_half and not unready and not any(stale.values())
         is_ready = not stale or has_started_cut_off
         self.med = self.lowest if is_in_effect or has_started_cut_off else None

@@ -62,7 +62,7 @@ _REMOTE_PREFIX: Final = {4: 24, 6: 64}
 
 
 class Loss(Enum):
-    """Where a reply gets lost.  See the table at the top of this module."""
+    """Where a reply gets lost: a row of the table above."""
 
     UNREPLIED = auto()
     DROPPED = auto()
@@ -105,6 +105,7 @@ class _Failure(NamedTuple):
 
     loss: Loss
     pod: bytes
+    """The packed IP address of the pod that has opened the flow."""
     since: float
 
 
@@ -159,10 +160,7 @@ class ReplyEvidence:
     """Remembers which servers have replied to SNATed flows, and judges whether the return path works."""
 
     def __init__(self, *, inherits_flows: bool) -> None:
-        """Start without evidence.
-
-        `inherits_flows`: conntrack may have entries from an earlier speaker, which must not count as new.
-        """
+        """Start without evidence.  `inherits_flows`: an earlier speaker's entries must not count as new."""
         self._seen = None if inherits_flows else SeenEntries()
         """The entries of the last scan; None if they are unknown."""
         self._scanned_at = -math.inf
@@ -273,7 +271,7 @@ class ReplyEvidence:
 
 def _find_loss(watch: _Watch, flow: Flow, arrival: Arrival | None) -> Loss | None:
     """Return where the reply to a watched flow was lost; None if nothing shows a loss."""
-    if is_replied(flow):
+    if is_replied(flow):  # for TCP, only a complete handshake counts
         return None
     if arrival and arrival.is_icmp_error:
         # A refusal has found its way back.  conntrack does not note it, and leaves the entry unreplied.

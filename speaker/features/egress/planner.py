@@ -83,8 +83,7 @@ class EgressPlanner:
     ) -> None:
         """Update the claims and the usable ports of all VIPs.
 
-        `dead`: the nodes whose claims are void.  `restarting`: the nodes that cannot learn of a new claim
-        now.
+        `dead`: the nodes whose claims are void.  `restarting`: those whose speakers would miss a new claim.
         """
         wanted = dict.fromkeys(self.pods.list_snat_vips())
         for address in wanted:
@@ -118,7 +117,7 @@ class EgressPlanner:
         Otherwise they are deleted: each would hold its port for up to a day, and the VIP may go to another
         Service.
         """
-        source = self.pods.by_address.get(pod)
+        source = self.pods.by_address.get(pod)  # the pod's Service with egress
         if source is not None and address in source.addresses:
             return True
         # A typing error in the Service's annotations must not end the open flows of a pod that still runs.
@@ -153,6 +152,6 @@ class EgressPlanner:
         )
 
     def plan_steering(self, sources: Sources, dead: AbstractSet[str]) -> Steering:
-        """Return the entries of the BPF maps.  `sources` may be newer than `self.sources`."""
+        """Return the entries of the BPF maps.  `sources`: the newest; `self.sources` waits for the pods."""
         sending = (pod for pod, pod_snat in self.pod_snats.items() if pod_snat.address is not None)
         return plan_steering(sources, self.claims, dead, sending)

@@ -52,7 +52,7 @@ class FormerOwner:
 
     def handle_changes(self, changes: Iterable[ServiceChange]) -> None:
         for change in changes:
-            move = read_move_by_controller(change)
+            move = read_move_by_controller(change)  # None also for a user's choice, which is never undone
             has_left_this_node = move is not None and move.old_node == self._context.settings.node_name
             if has_left_this_node and change.after is not None:
                 self._departed[change.key] = _Departed(
@@ -77,6 +77,7 @@ class FormerOwner:
             await trio.sleep(max(POLL_INTERVAL, PAUSE_FACTOR * (trio.current_time() - started_at)))
 
     def _list_new_reports(self) -> list[ServiceL2Status]:
+        """Return the statuses with new clients, unless they have the confirmation `answered_before_by`."""
         return [
             status
             for status in self._context.cluster.l2_statuses.objects.values()

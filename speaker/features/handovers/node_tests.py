@@ -45,7 +45,8 @@ class NodeTest(NamedTuple):
 
 def choose_test(plan: L2Plan, services: Sequence[PlannedService], node: str) -> NodeTest:
     """Return the test of a node for Services that share an address."""
-    # A Service is testable if it has a TCP port and no source ranges.  The policy Local is preferred.
+    # A testable Service has a TCP port, and no source ranges that could block this node.  The policy Local is
+    # preferred, because it also tests the node's own pod.
     if service := move_tests.choose_testable_service(each.service for each in services if each.vips):
         planned = plan.services[service.key]
         # A terminating pod may have closed its port already.  Then a reset shows that the way works.

@@ -29,7 +29,7 @@ REPLY_DELAY: Final = 0.02
 
 
 class PathTests:
-    """The task that sends the test frames of `Paths`, and passes the replies back to it."""
+    """The task that does the I/O for `Paths`."""
 
     def __init__(self, paths: Paths, dataplane: DataPlaneState, changed: Callable[[], None]) -> None:
         """Create an idle task.  `changed` is called when the paths have changed."""
@@ -64,7 +64,7 @@ class PathTests:
 
     def _send_tests(self, program: PersistenceProgram, probes: ProbeSocket) -> bool:
         """Send the tests that are due.  Return whether there were any."""
-        # An interface that receives no frames at all shows that the silence may be this node's own fault.
+        # While an interface receives no frames at all, `Paths` blames this node, and declares no peer dead.
         frames = {
             link.index: count_received({link.name}) for link in self._paths.find_links_with_silent_paths()
         }
@@ -80,7 +80,8 @@ class PathTests:
         if not self._expected:
             return
         replies = program.read_replies()
-        # These peers run a version of the program that can confirm that it has a UDP flow.
+        # A newer BPF program can confirm that a forwarded UDP datagram belongs to one of its node's flows.
+        # Its reply to a test says so.
         confirming = {number for number, reply in replies.items() if reply is Answer.CONFIRMS}
         # `handle_replies` returns the SYNs that were accepted.  End each half-open connection with a reset.
         for test in self._paths.handle_replies(replies, trio.current_time(), confirming):

@@ -25,7 +25,7 @@ class PodFailover(Feature):
     async def start(self, nursery: trio.Nursery) -> None:
         async def start_when_nodes_are_known() -> None:
             await self._knows_nodes.wait()
-            # One task connects to the nodes that gossip has lost, and the other writes the silent ones.
+            # One task connects to the nodes that gossip has lost.  The other reports those that stay silent.
             nursery.start_soon(self.writer.probe_nodes)
             nursery.start_soon(self.writer.run)
 
@@ -33,7 +33,7 @@ class PodFailover(Feature):
 
     def handle_plan(self, plan: L2Plan, view: ClusterView) -> None:  # noqa: ARG002
         self._knows_nodes.set()
-        self.writer.wake()  # the report names this node's UID
+        self.writer.wake()  # this node's UID may be new, and the Lease has it as its owner reference
 
     def handle_members(self) -> None:
         self.writer.update()
