@@ -88,9 +88,9 @@ class RouteDecision:
     """Sorted names of the peers, including peers without an established session."""
     advertisement_conflicts: tuple[str, ...] = ()
     """The errors of the BGPAdvertisements that are not used for a route, because older ones contradict."""
-    is_local: bool = field(default=False, compare=False)
+    is_local: bool = False
     """True if this node announces no route, although the Service is `Local` and has an endpoint here."""
-    root_cause: Obstacle | NotRouted | None = field(default=None, compare=False)
+    root_cause: Obstacle | NotRouted | None = None
     """The root cause to fix if no node announces the Service; None if only other nodes can know it."""
 
 

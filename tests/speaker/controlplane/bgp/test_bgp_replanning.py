@@ -1,0 +1,114 @@
+"""Tests that a route planner which follows the cluster's changes has the routes of one that starts anew.
+
+The planner runs on node a.  `INPUTS` lists the possible values of everything that it reads, and a history
+changes one input at a time.  `peer` and `ad` build a BGPPeer (`tor`) and a BGPAdvertisement, and `bgp` the
+configuration of node a from them.  The Services `web` and `shop` may share an address or an aggregate.
+"""
+
+from __future__ import annotations
+
+import random
+from dataclasses import replace
+from ipaddress import ip_address
+
+from crier.election.candidates import ServiceOptions
+from crier.policy.node_addresses import NodeAddress
+from speaker.controlplane.bgp.alternatives import Alternatives
+from speaker.controlplane.bgp.announced_services import AnnouncedByBgp
+from speaker.controlplane.bgp.config import BgpObjects
+from speaker.controlplane.bgp.routes import RoutePlanner, Routes, diff_route_tables
+from speaker.controlplane.bgp.substitutes import NO_SUBSTITUTES, Substitutes
+from tests.speaker.controlplane.bgp.builders import ME, WEB4, WEB6, ad, bgp, peer
+from tests.speaker.controlplane.builders import (
+    configuration,
+    endpoint,
+    node,
+    on_node,
+    pool_object,
+    service,
+    slice_of,
+    view,
+    with_changes,
+)
+
+NAMES = ("web", "shop")
+HERE, THERE = endpoint("a"), endpoint("b")
+TERMINATING = replace(endpoint("a", ready=False, serving=True), terminating=True)
+NODE_B = Substitutes.read([node("b")], BgpObjects((peer(),), (ad(),)), ServiceOptions())
+ADDRESSES = [(), (WEB4,), (WEB4,), ("10.20.30.2",), ("10.20.30.200", WEB6)]
+GLOBAL_INPUTS = {
+    "node": [ME, node("a", drain=WEB4), node("a", excluded=True), node("a", unavailable=True)],
+    "pools": [configuration(), configuration(pools=[pool_object("default", "10.20.30.0/25")])],
+    "node addresses": [{}, {ip_address(WEB4): NodeAddress("b", "eth0")}],
+    "substitutes": [NO_SUBSTITUTES, NODE_B],
+    "bgp": [
+        bgp(peer(), peer("six", dualStackAddressFamily=True), ad(localPref=7)),
+        bgp(peer(), ad(aggregationLength=24, communities=["1:1"])),
+        bgp(peer(), peer("y"), ad("x", communities=["1:2"]), ad("z", peers=["y"], aggregationLength=25)),
+        bgp(peer(), ad(nodeSelectors=on_node("b"))),
+        bgp(),
+        None,
+    ],
+}
+"""The inputs whose change may plan all routes anew.  The first value of each is the usual one."""
+INPUTS = {
+    **{name: [None, *(service(name, *ips, local=local) for ips in ADDRESSES for local in (False, True))]
+       for name in NAMES},
+    **{f"pods of {name}": [(HERE, THERE), (HERE,), (THERE,), (TERMINATING, THERE), ()] for name in NAMES},
+    "is cordoned": [False, True],
+    "alternatives": [Alternatives(staying=NODE_B), Alternatives(staying=NODE_B, resetting=NODE_B)],
+    "with new pod": [set(), {"default/web"}],
+}  # fmt: skip
+
+
+def make_view(inputs):
+    me = replace(inputs["node"], cordoned=inputs["is cordoned"])
+    services = [inputs[name] for name in NAMES if inputs[name]]
+    slices = [slice_of(name, *inputs[f"pods of {name}"]) for name in NAMES]
+    snapshot = view(services, slices, [me], inputs["pools"])
+    return replace(snapshot, node_addresses=inputs["node addresses"])
+
+
+def plan(planner, snapshot, inputs):
+    with_new_pod = inputs["with new pod"] & snapshot.services.keys()
+    return planner.plan(
+        snapshot, inputs["bgp"], inputs["substitutes"], lambda: inputs["alternatives"], with_new_pod
+    )
+
+
+def make_history(steps=1200):
+    """Yield the name of each changed input, and all inputs.  The global ones are mostly the usual ones."""
+    rng = random.Random(1)
+    usual = {name: values[0] for name, values in GLOBAL_INPUTS.items()}
+    inputs = usual | {name: values[0] for name, values in INPUTS.items()}
+    for step in range(steps):
+        name, values = rng.choice(list((INPUTS if step % 5 else GLOBAL_INPUTS).items()))
+        is_restored = name in usual and name != "bgp" and inputs[name] != usual[name]
+        inputs = inputs | {name: usual[name] if is_restored else rng.choice(values)}
+        yield name, inputs
+
+
+def test_each_plan_of_a_history_equals_a_plan_from_scratch():
+    """So do the routes that the peers get from the differences, and the Services that count as announced."""
+    planner, announced, snapshot, last = RoutePlanner("a", ServiceOptions()), AnnouncedByBgp(), None, Routes()
+    for changed, inputs in make_history():
+        snapshot = with_changes(make_view(inputs), snapshot)
+        routes = plan(planner, snapshot, inputs)
+        fresh = plan(RoutePlanner("a", ServiceOptions()), snapshot, inputs)
+        assert routes == fresh, changed
+        assert all(
+            each.root_cause == fresh.decisions[key].root_cause for key, each in routes.decisions.items()
+        )
+        assert plan(planner, snapshot, inputs) is routes, "nothing has changed"
+        if changed.startswith("pods") and routes == last:
+            assert routes.decisions is last.decisions, "most changes of pods must cost no copy"
+        for name, table in routes.by_peer.items():
+            before = last.by_peer.get(name, {})
+            received = {**before, **diff_route_tables(before, table)}
+            assert {prefix: path for prefix, path in received.items() if path is not None} == table
+            assert changed in GLOBAL_INPUTS or (table is before) == (table == before)
+        announced.update(routes, snapshot.services)
+        assert announced.announced == {
+            key: snapshot.services[key].ingress_ips for key, each in routes.decisions.items() if each.peers
+        }
+        last = routes
