@@ -180,6 +180,8 @@ class Turns:
         not_blocked = waiting - self.why_held.keys()
         self._pending = {name: self._pending.get(name, now) for name in not_blocked}
         if not not_blocked:
+            # A node that has missed its turn gets a new one at the next change, although its states recur.
+            self._current_turn, self._passed_over = ("", {}), {}
             return
         if why := self._reason_to_wait(confirmed, now):
             self.why_held |= dict.fromkeys(not_blocked, why)

@@ -16,14 +16,20 @@ from collections.abc import Callable
 from dataclasses import replace
 from ipaddress import ip_address
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from crier.kube.model.bfdprofile import BfdProfile
 from crier.kube.model.bgppeer import BgpPeer
 from speaker.controlplane.bgp.turns import (
+    ANNOTATION_TIMEOUT,
+    CHANGING,
     FAILED,
+    PENDING,
     RECHECK_INTERVAL,
+    SESSION_TIMEOUT,
+    START_DELAY,
     TURN_TIMEOUT,
     Turns,
     format_annotation,
@@ -87,6 +93,7 @@ class Cluster:
             confirmed=annotations[node.name],
             now=self.now,
         )
+        assert node.turns.is_busy == bool(node.turns.states or node.turns.why_held)
         # In this simulation, any change but that of `connect_time` takes the session down.
         before = {peer.name: peer for peer in node.peers}
         for peer in chosen:
@@ -122,7 +129,7 @@ def test_one_session_after_the_other_is_renewed(delays: list[float]) -> None:
 
 def test_what_the_router_does_not_notice_waits_for_nobody() -> None:
     cluster = Cluster()
-    cluster.edit(bfd=BfdProfile(name="fast"), password_secret="tor")
+    cluster.edit(bfd=BfdProfile(name="fast"), password_secret="tor", keepalive_time=7)
     cluster.run(RECHECK_INTERVAL)
     assert len(cluster.have(password_secret="tor")) == 4
 
@@ -131,7 +138,7 @@ def test_a_setting_that_the_router_refuses_costs_one_session() -> None:
     cluster = Cluster()
     cluster.accepts = lambda peer: peer.peer_asn == 65000
     cluster.edit(peer_asn=65001)
-    cluster.run(300)
+    cluster.run(3 * TURN_TIMEOUT)
     assert cluster.have(peer_asn=65001) == ["node-0"]
     assert cluster.nodes[2].turns.why_held == {
         "tor": "the session of node-0 did not come up with the new ones"
@@ -166,6 +173,69 @@ def test_a_node_that_hangs_is_passed_over() -> None:
     cluster.run(2 * TURN_TIMEOUT + 10)
     assert cluster.have(hold_time=30) == ["node-1", "node-3"]
     assert cluster.most_down == 1
+
+
+def test_a_node_that_was_passed_over_has_its_turn_at_the_next_change() -> None:
+    cluster = Cluster(count=2)
+    cluster.edit(hold_time=30)
+    cluster.run(0.5)  # all have announced the change
+    cluster.nodes[0].hangs = True
+    cluster.run(TURN_TIMEOUT + 10)
+    cluster.nodes[0].hangs = False
+    cluster.run(10)
+    cluster.edit(hold_time=60)
+    cluster.run(10)
+    assert (len(cluster.have(hold_time=60)), cluster.most_down) == (2, 1)
+
+
+BOTH = {"tor", "spine"}
+RENEWED = (replace(TOR, hold_time=30), replace(SPINE, hold_time=30))
+
+
+def choose(turns, peers, now, up=BOTH, **changed):
+    """By default, no other node renews a session, and the API shows this node's annotation."""
+    inputs = {"others": {}, "confirmed": turns.states} | changed
+    return turns.choose_peer_settings(peers, up=up, now=now, **inputs)
+
+
+@pytest.mark.parametrize(
+    ("together", "inputs", "seconds"),
+    [
+        pytest.param(False, {"confirmed": {}}, ANNOTATION_TIMEOUT, id="its annotation does not appear"),
+        pytest.param(False, {"others": {"c": {"tor": PENDING}}}, START_DELAY, id="c comes later"),
+        pytest.param(False, {"others": {"c": {"tor": CHANGING}}}, START_DELAY + TURN_TIMEOUT, id="c began"),
+        pytest.param(False, {"others": {"a": {"spine": FAILED}}}, START_DELAY, id="another peer failed"),
+        pytest.param(True, {"others": {"a": {"spine": FAILED}}}, None, id="together with a failed peer"),
+        pytest.param(False, {"up": {"spine"}}, 0, id="it is down"),
+        pytest.param(True, {"up": {"spine"}}, START_DELAY, id="together with a session that is up"),
+        pytest.param(True, {"up": set()}, 0, id="all are down"),
+    ],
+)
+def test_how_long_node_b_keeps_the_old_settings_of_tor(together, inputs, seconds):
+    turns = Turns("b", together=together)
+    choose(turns, (TOR, SPINE), 0)
+    renewed = (now for now in range(60) if choose(turns, RENEWED, now, **inputs)[0] != TOR)
+    assert next(renewed, None) == seconds
+
+
+@pytest.mark.parametrize("seconds", [0, SESSION_TIMEOUT + 1], ids=[CHANGING, FAILED])
+def test_a_deleted_peer_holds_up_no_other_node(seconds):
+    turns = Turns("b")
+    for peers, now in (((TOR, SPINE), 0), (RENEWED, 0), (RENEWED, START_DELAY)):
+        choose(turns, peers, now)
+    assert turns.states == dict.fromkeys(BOTH, CHANGING)
+    choose(turns, RENEWED, START_DELAY + seconds, up=())
+    choose(turns, (), START_DELAY + seconds, up=())
+    assert turns.states == {}
+
+
+def test_a_new_session_must_stay_up_for_the_settle_time():
+    turns = Turns("b", settle=3)
+    for peers, now in (((TOR, SPINE), 0), (RENEWED, 0), (RENEWED, 1), (RENEWED, 2)):
+        choose(turns, peers, now)
+    choose(turns, RENEWED, 3, up={"spine"})
+    choose(turns, RENEWED, 5)
+    assert turns.states == {"tor": CHANGING}
 
 
 def test_unknown_parts_of_the_annotation_are_ignored() -> None:
