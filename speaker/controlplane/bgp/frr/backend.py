@@ -387,6 +387,8 @@ class FrrBackend:
 
     def _record_refusals(self, refusals: Sequence[_Refusal], peer_settings: PeerSettings) -> None:
         digests = {neighbor.peer: neighbor.digest for _, neighbor in peer_settings.neighbors}
+        # A refused peer is sent again only with other settings, to which its refusal does not apply.
+        self._refused = {peer: refusal for peer, refusal in self._refused.items() if peer not in digests}
         for refusal in reversed(refusals):  # keep the first refusal of each peer
             if refusal.peer:
                 self._refused[refusal.peer] = replace(refusal, digest=digests.get(refusal.peer, ""))
