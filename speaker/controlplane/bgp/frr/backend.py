@@ -294,15 +294,16 @@ class FrrBackend:
             if trio.current_time() >= retry_at:
                 self._refused.clear()
                 sent = sent_extras = ()
+                retry_at = float("inf")
             if self._applied and not are_same(sent, (self._peer_settings, self._routes, self._meds)):
                 sent = (self._peer_settings, self._routes, self._meds)
                 await self._reconcile(daemons)
-                retry_at = self._find_retry_time()
+                retry_at = min(retry_at, self._find_retry_time())
             if self._applied and not are_same(sent_extras, (self._peer_settings, self._extras.text)):
                 sent_extras = (self._peer_settings, self._extras.text)
                 await self._extras.send(self._peer_settings)
                 self._update_views()
-                retry_at = self._find_retry_time()
+                retry_at = min(retry_at, self._find_retry_time())
             await self._read_states(daemons)
             missing = [name for name in OPTIONAL_DAEMONS if name not in daemons]
             if any(self._paths.socket(name).exists() for name in missing):

@@ -15,7 +15,7 @@ import trio
 
 from crier.kube.model.bfdprofile import BfdProfile
 from speaker.controlplane.bgp.frr import state
-from speaker.controlplane.bgp.frr.backend import POLL_INTERVAL, FrrBackend, FrrPaths
+from speaker.controlplane.bgp.frr.backend import POLL_INTERVAL, RETRY_INTERVAL, FrrBackend, FrrPaths
 from speaker.controlplane.bgp.frr.changes import BFDD, BGPD, ZEBRA, Block
 from speaker.controlplane.bgp.frr.vty import Response, Vty, VtyError
 from tests.speaker.controlplane.bgp.frr.fake import FakeBgpd
@@ -137,6 +137,20 @@ async def test_a_refused_peer_works_as_soon_as_it_is_corrected(frr):
     await frr.apply(peer())
     view = await frr.report(UP)
     assert (view.state, view.last_error) == ("Established", "")
+
+
+@pytest.mark.parametrize(
+    "refused", ["timers", "log-neighbor-changes", "ip forwarding"], ids=["peer", "router", "bgpextras"]
+)
+async def test_a_refused_command_is_tried_again_although_the_routes_keep_changing(frr, refused):
+    frr.refused, frr.extras = refused, "ip forwarding"
+    await frr.apply(peer())
+    await trio.sleep(RETRY_INTERVAL / 2)
+    await frr.apply(peer(), routes={})
+    assert refused in session(frr.backend).last_error
+    frr.refused = "nothing"
+    await trio.sleep(RETRY_INTERVAL / 2 + POLL_INTERVAL)
+    assert (frr.list_routes(), session(frr.backend).last_error) == ({"10.9.0.1": []}, "")
 
 
 @pytest.mark.parametrize(
