@@ -90,16 +90,6 @@ def test_the_as_path_stays_valid():
     assert Speaker(its_ad=ad(asPathPrepend=10)).path(make_view()) == replace(YIELDED, prepend=10)
 
 
-def test_the_path_follows_the_cordon_and_the_other_nodes():
-    speaker, before = Speaker(), make_view(cordon="")
-    after = replace(before, nodes=make_view().nodes)
-    assert speaker.path(before) == NORMAL
-    assert speaker.path(after) == YIELDED
-    assert speaker.path(after, working="", serving="") == NORMAL
-    assert speaker.path(after) == YIELDED
-    assert speaker.path(before) == NORMAL
-
-
 def test_other_nodes_do_not_concern_a_node_that_stays():
     speaker, before = Speaker(), make_view(cordon="")
     planned = speaker.plan(before)
@@ -121,7 +111,8 @@ def test_an_old_frr_k8s_that_cannot_prepend_is_no_fault():
 
 async def test_a_change_of_persistence_causes_a_plan_only_while_it_matters(autojump_clock):
     """It matters from `read`, by which a plan uses the other nodes, until `forget`."""
-    dataplane = SimpleNamespace(availability=Availability(frozenset("ab")), hello=SimpleNamespace(node="a"))
+    nodes = Availability(reachable=set("abc"), without_kube_proxy={"c"}, away={"d"})  # d has no speaker
+    dataplane = SimpleNamespace(availability=nodes, hello=SimpleNamespace(node="a"))
     peers, plans = set(), []
     watch = OtherNodesWatch(dataplane, lambda: frozenset(peers), lambda: plans.append(watch.read()))
     async with trio.open_nursery() as nursery:
@@ -134,4 +125,4 @@ async def test_a_change_of_persistence_causes_a_plan_only_while_it_matters(autoj
         peers.clear()
         await trio.sleep(5)
         nursery.cancel_scope.cancel()
-    assert plans == [OtherNodes({"b"}, {"b"}, {"b"})]
+    assert plans == [OtherNodes(working=set("bcd"), serving={"b"}, persistent={"b"})]

@@ -83,6 +83,8 @@ def test_an_internal_peer_on_another_network_gets_multihop_bfd(monkeypatch: pyte
     assert [session.multihop for session in tracker.wanted([near, far])] == [False, True]
     networks["192.0.2.1"] = False  # a link that goes down does not change the result
     assert [session.multihop for session in tracker.wanted([near, far])] == [False, True]
+    assert not tracker.wanted([peer()])[0].multihop, "an external peer says whether it is multihop"
+    assert tracker.wanted([near])[0].multihop, "a peer that comes back is checked again"
 
 
 def test_a_failure_is_reported_once() -> None:

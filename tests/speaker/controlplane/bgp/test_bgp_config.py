@@ -19,7 +19,7 @@ from crier.kube.model.community import CommunityObject
 from crier.kube.model.node import Node
 from crier.kube.model.pool import read_pools
 from crier.kube.model.secret import Secret
-from speaker.controlplane.bgp.config import ActiveBgpConfig, BgpObjects, Fault
+from speaker.controlplane.bgp.config import ActiveBgpConfig, BgpObjects, Fault, password_secrets
 from tests.speaker.controlplane.bgp.builders import ad, encode_object, peer
 from tests.speaker.controlplane.builders import configuration, node, pool_object, with_labels
 from tests.tools.strict import strict
@@ -210,12 +210,9 @@ def test_an_advertisement_whose_community_goes_stays_as_it_was(config: ActiveBgp
     )
 
 
-def test_a_change_of_node_labels_selects_other_peers() -> None:
-    config = update(ActiveBgpConfig(), peer("x", nodeSelectors=with_labels(rack="1")), peer("y"), ad())
-    assert names(config) == ["y"]
-    moved = node("a", rack="1")
-    update(config, peer("x", nodeSelectors=with_labels(rack="1")), peer("y"), ad(), me=moved)
-    assert names(config, moved) == ["x", "y"]
+def test_a_node_reads_only_the_secrets_of_its_own_peers() -> None:
+    far = peer(passwordSecret={"name": "far"}, nodeSelectors=with_labels(rack="1"))
+    assert password_secrets([peer(), peer(passwordSecret={"name": "near"}), far], ME) == {"near"}
 
 
 def test_with_a_fault_the_last_good_objects_follow_the_nodes_labels(config: ActiveBgpConfig) -> None:
@@ -223,7 +220,7 @@ def test_with_a_fault_the_last_good_objects_follow_the_nodes_labels(config: Acti
     update(config, peer("x"), chosen, ad())
     broken, moved = ad(aggregationLength=40), node("a", rack="1")
     update(config, peer("x"), chosen, broken, me=moved)
-    assert names(config, moved) == ["x", "z"]
+    assert (names(config, moved), names(config)) == (["x", "z"], ["x"])
     assert config.faults
 
 

@@ -2,7 +2,8 @@
 
 The cluster has the nodes iris1 and iris2, the pool 10.20.30.0/24 and an L2Advertisement.  `running` runs the
 control plane of iris1 with a fake data plane, whose `send` reports to it.  `announcing` also creates the
-Service `web` with 10.20.30.2.  `cluster.faults` lets requests to the API fail.
+Service `web` with 10.20.30.2.  `cluster.faults` lets requests to the API fail.  With the fixture `routed`,
+the cluster has the BGPPeer `tor` and a BGPAdvertisement, and the speakers have a `FakeBackend`.
 """
 
 from __future__ import annotations
@@ -13,11 +14,18 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
+import trio
 
 from crier.kube import resources
+from crier.kube.model.annotations import DRAIN_ANNOTATION
+from crier.kube.model.bgppeer import DEFAULT_HOLD_TIME
+from crier.kube.model.node import Node
 from lab.api.faults import FaultRule
+from speaker.controlplane.bgp.backend import SessionView
+from speaker.controlplane.bgp.native import NativeBackend
+from speaker.controlplane.bgp.turns import START_DELAY
 from speaker.controlplane.cluster import bgp_passwords as passwords
-from speaker.ipc.messages import BfdPeer, BfdStatus, BfdStatuses, Members, MemberStatus
+from speaker.ipc.messages import BfdPeer, BfdStatus, BfdStatuses, Members, MemberStatus, NodeAddresses
 from tests.speaker.controlplane.lab import SPACE, Cluster, announcing, open_cluster, running
 from tests.tools.waiting import until
 
@@ -30,6 +38,30 @@ async def cluster(virtual_clock: None) -> AsyncIterator[Cluster]:
         yield found
 
 
+class FakeBackend(NativeBackend):
+    """Opens no connection.  After `connect`, each session with the default hold time is established."""
+
+    peers, is_connected = (), False
+
+    def apply(self, peers, routes, node):
+        self.peers = peers
+
+    def connect(self):
+        self.is_connected = True
+        self._changed()
+
+    def sessions(self):
+        up = [each for each in self.peers if self.is_connected and each.hold_time == DEFAULT_HOLD_TIME]
+        return [SessionView(peer=each.name, state="Established") for each in up]
+
+
+@pytest.fixture
+async def routed(cluster, monkeypatch):
+    monkeypatch.setattr("speaker.controlplane.bgp.controller.NativeBackend", FakeBackend)
+    await cluster.make(resources.BGP_PEERS, "tor", SPACE, spec=peer_spec())
+    await cluster.make(resources.BGP_ADVERTISEMENTS, "all", SPACE, spec={})
+
+
 def peer_spec(**more: Any) -> dict[str, Any]:
     # No router listens at this port, so the session fails.
     return {"myASN": 64500, "peerASN": 65000, "peerAddress": HERE, "peerPort": 1, "connectTime": "1s", **more}
@@ -38,6 +70,12 @@ def peer_spec(**more: Any) -> dict[str, Any]:
 async def state(cluster: Cluster) -> dict[str, Any]:
     found = await cluster.get_object(resources.CONFIGURATION_STATES, "speaker-iris1", SPACE)
     return dict((found or {}).get("status", {}))
+
+
+async def list_events(cluster: Cluster) -> list[tuple[str, str, int]]:
+    """Return the object, reason and count of each Event in Crier's namespace."""
+    events = await cluster.list_objects(resources.EVENTS, SPACE)
+    return [(each["involvedObject"]["name"], each["reason"], each["count"]) for each in events]
 
 
 async def make_secret(cluster: Cluster, name: str) -> None:
@@ -160,10 +198,8 @@ async def test_an_invalid_peer_is_in_state_events_and_metrics(cluster: Cluster) 
         await until(lambda: state(cluster), lambda found: found.get("result") == "Valid")
 
 
-async def test_a_label_that_makes_advertisements_contradict_is_reported(cluster: Cluster) -> None:
+async def test_a_label_that_makes_advertisements_contradict_is_reported(cluster, routed):
     await cluster.make_service("web", "10.20.30.2")
-    await cluster.make(resources.BGP_PEERS, "router", SPACE, spec=peer_spec())
-    await cluster.make(resources.BGP_ADVERTISEMENTS, "all", SPACE, spec={})
     gold = {"localPref": 500, "serviceSelectors": [{"matchLabels": {"tier": "gold"}}]}
     await cluster.make(resources.BGP_ADVERTISEMENTS, "gold", SPACE, spec=gold)
     async with running(cluster) as speaker:
@@ -176,9 +212,10 @@ async def test_a_label_that_makes_advertisements_contradict_is_reported(cluster:
             assert found["result"] == result
             assert ("all has 0 for Service default/web" in found.get("errorSummary", "")) is (tier == "gold")
             assert list(speaker.program.bgp.announced) == ["default/web"]
+            assert await list_events(cluster) == [("gold", "configurationError", 1)]
 
 
-async def test_routes_follow_whether_this_node_can_serve(cluster: Cluster) -> None:
+async def test_routes_follow_whether_this_node_can_serve(cluster, routed):
     async def report(**results: bool) -> bool:
         members = (
             MemberStatus("iris1", "", 0, "alive", reachable=True, **results),
@@ -188,11 +225,68 @@ async def test_routes_follow_whether_this_node_can_serve(cluster: Cluster) -> No
         await cluster.rest()
         return bool(speaker.program.bgp.announced)
 
-    await cluster.make(resources.BGP_PEERS, "tor", SPACE, spec=peer_spec())
-    await cluster.make(resources.BGP_ADVERTISEMENTS, "all", SPACE, spec={})
     async with announcing(cluster) as speaker:
         await until(lambda: speaker.program.bgp.announced)
         assert await report(lacks_kube_proxy=True), "not known yet"
         assert not await report(lacks_kube_proxy=True, kube_proxy_failed=True)
         assert not await report(lacks_kube_proxy=True), "not known again"
         assert await report()
+
+
+async def test_a_service_gets_its_event_when_a_session_carries_its_route(cluster, routed):
+    async def list_assigned():
+        await cluster.rest()
+        return [name for name, _, message, _ in await cluster.events() if '"bgp"' in message]
+
+    async with announcing(cluster) as speaker:
+        bgp = speaker.program.bgp
+        assert await list_assigned() == []
+        assert bgp.peers_by_announced_service() == {"default/web": ("tor",)}
+        assert (bgp.has_peers(Node(name="iris1")), bgp.has_peers(None)) == (True, False)
+        bgp.backend.connect()
+        assert await list_assigned() == ["web"]
+        await cluster.make_service("mail", "10.20.30.3")
+        assert sorted(await list_assigned()) == ["mail", "web"]
+        await cluster.api.delete(resources.BGP_PEERS, "tor", namespace=SPACE)
+        await until(lambda: bgp.has_peers(Node(name="iris1")) is False)
+
+
+async def test_echo_mode_and_an_invalid_drain_are_reported_once(cluster, routed, caplog):
+    for name, has_echo in (("echo", True), ("plain", False)):
+        await cluster.make(resources.BFD_PROFILES, name, SPACE, spec={"echoMode": has_echo})
+        await cluster.make(resources.BGP_PEERS, name, SPACE, spec=peer_spec(bfdProfile=name, vrf=name))
+    async with running(cluster):
+        for drain in ("what", "what,10.20.30.2", None):
+            annotations = {DRAIN_ANNOTATION: drain}
+            await cluster.api.patch(resources.NODES, "iris1", {"metadata": {"annotations": annotations}})
+            await cluster.rest()
+        assert caplog.messages.count("drain_not_understood") == 1
+        assert [(name, count) for name, _, count in await list_events(cluster)] == [("echo", 1)]
+
+
+@pytest.mark.parametrize(
+    ("ready", "is_reachable", "waits"),
+    [("True", True, True), ("False", True, False), ("True", False, False)],
+    ids=["iris1 is healthy", "iris1 is not ready", "iris1 is not reachable"],
+)
+async def test_a_session_is_renewed_after_those_of_healthy_nodes(cluster, routed, ready, is_reachable, waits):
+    """iris1 is the first by name, and its new session does not come up."""
+    await cluster.set_status(
+        resources.NODES, "iris1", None, {"conditions": [{"type": "Ready", "status": ready}]}
+    )
+    async with running(cluster) as iris1, running(cluster, node="iris2") as iris2:
+        members = (MemberStatus("iris1", "", 0, "alive", reachable=is_reachable),)
+        await iris2.dataplane.send(Members(members, joined=True))
+        for speaker in (iris1, iris2):
+            await speaker.dataplane.send(NodeAddresses(()))  # before that, a speaker publishes nothing
+        backends = [speaker.program.bgp.backend for speaker in (iris1, iris2)]
+        await until(lambda: all(backend.peers for backend in backends))
+        for backend in backends:
+            backend.connect()
+        await cluster.api.patch(resources.BGP_PEERS, "tor", {"spec": {"holdTime": "30s"}}, namespace=SPACE)
+        await trio.sleep(3 * START_DELAY)
+        assert [backend.peers[0].hold_time for backend in backends] == [
+            30,
+            DEFAULT_HOLD_TIME if waits else 30,
+        ]
+        assert [view.held for view in iris2.program.bgp.sessions] == ["it is the turn of iris1"] * waits

@@ -7,38 +7,39 @@ returns the changes for the log, and `take_sent` the Services that now get their
 
 from __future__ import annotations
 
+import pytest
+
 from crier.ops.metrics import Registry
 from speaker.controlplane.bgp import metrics
 from speaker.controlplane.bgp.announced_services import AnnouncedByBgp
 from speaker.controlplane.bgp.backend import SessionView
 from speaker.controlplane.bgp.routes import NotRouted, RouteDecision, Routes
-from speaker.controlplane.l2.announced_services import Assigned, Withdrawn
+from speaker.controlplane.l2.announced_services import Assigned
 from tests.speaker.controlplane.builders import service
 
 WEB = "default/web"
 
 
-def test_each_assignment_and_withdrawal_is_reported_once() -> None:
-    reporter = AnnouncedByBgp()
-    here = {WEB: service("web", "10.20.30.1")}
-    good = Routes({}, {WEB: RouteDecision(WEB, peers=("x",))})
-    assert reporter.update(good, here) == [Assigned(WEB, ("10.20.30.1",))]
-    assert reporter.update(good, here) == []
-    moved = Routes({}, {WEB: RouteDecision(WEB, peers=("x",))})
-    assert [type(change) for change in reporter.update(moved, {WEB: service("web", "10.20.30.2")})] == [
-        Withdrawn,
-        Assigned,
+@pytest.mark.parametrize(
+    ("decision", "reason"),
+    [
+        (RouteDecision(WEB, peers=("x",)), "loadBalancerIPChanged"),
+        (RouteDecision(WEB, NotRouted.NO_ENDPOINT), "noEndpoints"),
+        (RouteDecision(WEB, root_cause=NotRouted.OTHER_PEERS), "otherPeers"),
+        (RouteDecision(WEB), "noPeer"),
+        (None, "serviceDeleted"),
+    ],
+)
+def test_an_assignment_and_its_withdrawal_are_reported_once(decision, reason):
+    reporter, here = AnnouncedByBgp(), {WEB: service("web", "10.20.30.1")}
+    assert reporter.update(Routes({}, {WEB: RouteDecision(WEB, peers=("x",))}), here) == [
+        Assigned(WEB, ("10.20.30.1",))
     ]
-    bad = Routes({}, {WEB: RouteDecision(WEB, NotRouted.NO_ENDPOINT)})
-    (change,) = reporter.update(bad, here)
-    assert isinstance(change, Withdrawn)
-    assert (change.reason, change.addresses) == ("noEndpoints", ("10.20.30.2",))
-    assert reporter.update(Routes(), {}) == []
-    assert reporter.update(Routes({}, {WEB: RouteDecision(WEB)}), here) == [], "it has no peer"
-    reporter.update(good, here)
-    (change,) = reporter.update(Routes(), {})
-    assert isinstance(change, Withdrawn)
-    assert change.reason == "serviceDeleted"
+    assert reporter.update(Routes({}, {WEB: RouteDecision(WEB, peers=("x", "y"))}), here) == []
+    routes = Routes({}, {WEB: decision} if decision else {})
+    withdrawn, *assigned = reporter.update(routes, {WEB: service("web", "10.20.30.2")})
+    assert (withdrawn.reason, withdrawn.addresses) == (reason, ("10.20.30.1",))
+    assert len(reporter.take_sent([SessionView(peer="x", state="Established")])) == len(assigned)
 
 
 def test_the_event_waits_for_a_session_that_carries_the_route() -> None:

@@ -13,12 +13,13 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from ipaddress import IPv4Address, ip_address
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import trio
 
 from bgp_lite.prefix import Family, Prefix, parse_prefix
-from bgp_lite.wire.attributes import GRACEFUL_SHUTDOWN, Path
+from bgp_lite.wire.attributes import GRACEFUL_SHUTDOWN, Attribute, Path
 from bgp_lite.wire.codec import KEEPALIVE, Framer, decode, encode
 from bgp_lite.wire.messages import Capabilities, GracefulRestart, Keepalive, Notification, Open, Update
 from crier.kube.model.bfdprofile import BfdProfile
@@ -38,6 +39,7 @@ WEB, DB = parse_prefix("198.51.100.1/32"), parse_prefix("198.51.100.2/32")
 NODE = Node(name="a")
 SHUTDOWN, PEER_DECONFIGURED, CONFIGURATION_CHANGE, BFD_DOWN = (6, 2), (6, 3), (6, 6), (6, 10)
 """Code and subcode of the Cease notifications."""
+MED = Attribute.MULTI_EXIT_DISC
 WEB_ROUTE: dict[Prefix, Path] = {WEB: Path()}
 
 
@@ -83,6 +85,10 @@ class Router:
                 routes = (routes | set(message.announced)) - set(message.withdrawn)
         return routes
 
+    def meds(self) -> list[int]:
+        updates = [each for heard in self.connections for each in heard if isinstance(each, Update)]
+        return [int.from_bytes(each.value) for one in updates for each in one.attributes if each.type == MED]
+
     def notification(self, connection: int) -> tuple[int, int] | None:
         for message in self.connections[connection]:
             if isinstance(message, Notification):
@@ -91,8 +97,8 @@ class Router:
 
 
 @asynccontextmanager
-async def running() -> AsyncIterator[tuple[NativeBackend, Router]]:
-    backend, router = NativeBackend(rng=random.Random(1)), Router()
+async def running(changed=lambda: None) -> AsyncIterator[tuple[NativeBackend, Router]]:
+    backend, router = NativeBackend(changed=changed, rng=random.Random(1)), Router()
     async with trio.open_nursery() as nursery:
         await nursery.start(router.run)
         nursery.start_soon(backend.run)
@@ -130,6 +136,24 @@ async def test_flush_waits_for_the_updates_but_not_for_a_session_that_is_down(mo
         backend.apply([here], {"tor": {DB: Path()}}, NODE)
         await backend.flush()
         assert set(backend.announced_routes()["tor"]) == {DB}
+
+
+async def test_each_med_reaches_the_router_and_each_change_the_listener() -> None:
+    async with running(changed := Mock()) as (backend, router):
+        backend.set_meds({"tor": 7})
+        backend.apply([peer(port=router.port, bfd=BfdProfile(name="fast"))], {"tor": WEB_ROUTE}, NODE)
+        assert (changed.call_count, backend.sessions()[0].bfd) == (1, "Down")
+        created = backend.sessions()[0].since
+        await until(lambda: router.meds() == [7])
+        backend.set_meds({"tor": 8})
+        await until(lambda: router.meds() == [7, 8])
+        assert backend.unnumbered_peer_address("tor") == "127.0.0.1"
+        changed.reset_mock()
+        for _ in range(2):
+            backend.handle_bfd(BfdChange("tor", "Up", failed=False, counters={}))
+        (view,) = backend.sessions()
+        assert (changed.call_count, view.bfd, view.state) == (1, "Up", "Established")
+        assert view.since != created
 
 
 async def test_a_changed_peer_gets_a_new_session() -> None:
@@ -176,14 +200,17 @@ async def test_a_change_that_the_router_does_not_notice_keeps_the_session(change
         assert backend.sessions()[0].since == since
 
 
-async def test_with_graceful_restart_a_changed_peer_keeps_its_routes() -> None:
+@pytest.mark.parametrize(
+    ("change", "notification"), [({"hold_time": 30}, None), ({"local_asn": 64999}, CONFIGURATION_CHANGE)]
+)
+async def test_with_graceful_restart_the_routes_stay_while_the_as_number_does(change, notification):
     async with running() as (backend, router):
         before = peer(port=router.port, graceful_restart=True)
         backend.apply([before], {"tor": WEB_ROUTE}, NODE)
         await until(lambda: router.prefixes() == {WEB})
-        backend.apply([replace(before, hold_time=30)], {"tor": WEB_ROUTE}, NODE)
+        backend.apply([replace(before, **change)], {"tor": WEB_ROUTE}, NODE)
         await until(lambda: len(router.connections) == 2 and router.prefixes() == {WEB})
-        assert router.notification(0) is None
+        assert router.notification(0) == notification
 
 
 async def test_a_removed_peer_gets_a_notification() -> None:
@@ -209,6 +236,13 @@ async def test_close_drains_then_withdraws_then_sends_cease() -> None:
         assert (gone.announced, gone.withdrawn) == ((), (WEB,))
         backend.apply([peer(port=router.port)], {"tor": WEB_ROUTE}, NODE)  # too late
         assert len(router.connections) == 1
+
+
+@pytest.mark.parametrize("has_graceful_restart", [False, True])
+def test_only_the_first_session_with_graceful_restart_reports_a_restart(has_graceful_restart: bool) -> None:
+    tor = peer(graceful_restart=has_graceful_restart)
+    assert peer_config(tor, "a", restarted=True).restarted == has_graceful_restart
+    assert not peer_config(tor, "a", restarted=False).restarted
 
 
 async def test_cancellation_closes_without_a_notification() -> None:
@@ -251,6 +285,7 @@ async def test_bfd_ends_the_session_and_it_tries_again() -> None:
         backend.handle_bfd(BfdChange("tor", "Down", failed=True, counters={}))
         await until(lambda: len(router.connections) == 2 and router.prefixes() == {WEB})
         assert router.notification(0) == BFD_DOWN
+        assert "BFD" in backend.sessions()[0].last_error
         backend.handle_bfd(BfdChange("removed", "Down", failed=True, counters={}))  # no such peer
 
 
@@ -302,3 +337,5 @@ def test_the_router_id_is_the_address_of_the_session() -> None:
     assert router_id(peer(), "a") == "127.0.0.1"
     assert router_id(peer(source=ip_address("127.0.0.7")), "a") == "127.0.0.7"
     assert router_id(peer(address=ip_address("::1")), "a") == "127.0.0.1"  # of the same interface
+    assert router_id(peer(address=None, interface="lo"), "a") == "127.0.0.1"
+    assert router_id(peer(source=ip_address("2001:db8::1")), "a") == router_id_from_name("a")

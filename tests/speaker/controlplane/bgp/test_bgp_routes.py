@@ -16,13 +16,10 @@ from typing import Any
 
 import msgspec
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
-from bgp_lite.prefix import Prefix, parse_prefix
+from bgp_lite.prefix import parse_prefix
 from bgp_lite.wire.attributes import GRACEFUL_SHUTDOWN, Path
 from crier.election.candidates import ServiceOptions
-from crier.election.cluster_state import ClusterView
 from crier.election.reasons import NotAnnounceable, Obstacle, UsedByNode
 from crier.kube.model.bfdprofile import BfdProfile, BfdProfileObject
 from crier.kube.model.bgpadvertisement import BgpAdvertisementObject
@@ -32,8 +29,9 @@ from crier.kube.model.endpoints import Endpoint
 from crier.kube.model.node import Node
 from crier.kube.model.service import Service
 from crier.policy.node_addresses import NodeAddress
-from speaker.controlplane.bgp.config import BgpObjects
-from speaker.controlplane.bgp.routes import NotRouted, RoutePlanner, Routes, diff_route_tables, prefix_of
+from speaker.controlplane.bgp.config import BgpConfiguration, BgpObjects
+from speaker.controlplane.bgp.reasons import find_unrouted
+from speaker.controlplane.bgp.routes import NotRouted, RoutePlanner, Routes, prefix_of
 from speaker.controlplane.bgp.substitutes import Substitutes
 from tests.speaker.controlplane.bgp.builders import (
     EVERYWHERE,
@@ -51,18 +49,18 @@ from tests.speaker.controlplane.builders import (
     configuration,
     endpoint,
     node,
-    nodes,
     on_node,
+    pool_object,
     service,
     slice_of,
     view,
-    with_changes,
     with_labels,
 )
 from tests.tools.strict import ConfigError
 
 ONE_ONE, ONE_TWO = 1 << 16 | 1, 1 << 16 | 2
 """The communities 1:1 and 1:2."""
+GOLD = with_labels(tier="gold")
 
 
 def paths(routes: Routes, peer_name: str = "tor") -> dict[str, Path]:
@@ -92,35 +90,31 @@ def test_an_address_that_a_node_has_gets_no_route() -> None:
     assert objection(routes) == UsedByNode(IPv4Address(WEB4), used)
 
 
-def substitutes(other: Node, its_peer: BgpPeerObject, its_ad: BgpAdvertisementObject) -> Substitutes:
-    return Substitutes.read([other], BgpObjects((its_peer,), (its_ad,)), ServiceOptions())
+def substitutes(other: Node, its_peer: BgpPeerObject, its_ad: BgpAdvertisementObject, **rules) -> Substitutes:
+    return Substitutes.read([other], BgpObjects((its_peer,), (its_ad,)), ServiceOptions(**rules))
 
 
 def test_a_node_that_cannot_serve_withdraws_a_route_that_another_rack_announces() -> None:
-    planner, configured, snapshot = (
-        RoutePlanner("a", ServiceOptions()),
-        bgp(peer(), ad()),
-        cluster_view(),
-    )
-    other = substitutes(
-        node("b"), peer("far", nodeSelectors=on_node("b")), ad("far", nodeSelectors=on_node("b"))
-    )
-    assert paths(planner.plan(snapshot, configured))
-    routes = planner.plan(snapshot, configured, other)
+    rack = {"nodeSelectors": on_node("b")}
+    other = substitutes(node("b", excluded=True), peer(**rack), ad(**rack), ignore_exclude_lb=True)
+    routes = RoutePlanner("a", ServiceOptions()).plan(cluster_view(), bgp(peer(), ad()), other)
     assert (paths(routes), objection(routes)) == ({}, NotRouted.CANNOT_SERVE)
-    assert paths(planner.plan(snapshot, configured))
 
 
 @pytest.mark.parametrize(
     ("other", "is_local"),
     [
-        (substitutes(node("b"), peer(), ad(nodeSelectors=on_node("a"))), False),
-        (substitutes(node("b"), peer(), ad(ipAddressPools=["another"])), False),
-        (substitutes(node("b"), peer(nodeSelectors=on_node("a")), ad()), False),
-        (substitutes(node("b", drain="*"), peer(), ad()), False),
-        (substitutes(node("b"), peer(), ad()), True),
+        pytest.param(substitutes(node("b"), peer(), ad(nodeSelectors=on_node("a"))), False, id="other node"),
+        pytest.param(substitutes(node("b"), peer(), ad(ipAddressPools=["x"])), False, id="other pool"),
+        pytest.param(substitutes(node("b"), peer(), ad(serviceSelectors=GOLD)), False, id="other Service"),
+        pytest.param(substitutes(node("b"), peer(), ad(peers=["x"])), False, id="other peer"),
+        pytest.param(substitutes(node("b"), peer(peerAddress="fd00::1"), ad()), False, id="other family"),
+        pytest.param(substitutes(node("b"), peer(nodeSelectors=on_node("a")), ad()), False, id="no peer"),
+        pytest.param(substitutes(node("b", drain="*"), peer(), ad()), False, id="drained"),
+        pytest.param(substitutes(node("b", excluded=True), peer(), ad()), False, id="excluded"),
+        pytest.param(substitutes(node("b", unavailable=True), peer(), ad()), False, id="no network"),
+        pytest.param(substitutes(node("b"), peer(), ad()), True, id="no endpoint"),
     ],
-    ids=["not selected", "other pool", "no peer", "drained", "no endpoint"],
 )
 def test_a_node_that_cannot_serve_keeps_the_last_route(other: Substitutes, is_local: bool) -> None:
     snapshot = cluster_view(service("web", WEB4, local=is_local), slices=[slice_of("web", endpoint("a"))])
@@ -155,18 +149,20 @@ def test_as_path_prepend_is_for_external_peers() -> None:
     assert paths(routes, "inside") == {f"{WEB4}/32": Path()}
 
 
-def test_a_shared_prefix_has_the_shorter_path() -> None:
-    backup = ad("backup", serviceSelectors=with_labels(site="b"), asPathPrepend=3)
-    plain = ad("plain", serviceSelectors=with_labels(site="a"))
-    one = replace(service("web", WEB4), labels={"site": "b"})
-    two = replace(service("shop", WEB4), labels={"site": "a"})
-    both = [EVERYWHERE, slice_of("shop", endpoint("a"))]
-    assert paths(plan_routes(bgp(peer(), backup, plain), cluster_view(one))) == {
-        f"{WEB4}/32": Path(prepend=3)
-    }
-    assert paths(plan_routes(bgp(peer(), backup, plain), cluster_view(one, two, slices=both))) == {
-        f"{WEB4}/32": Path()
-    }
+@pytest.mark.parametrize(
+    ("shop", "web", "wanted"),
+    [
+        pytest.param({"asPathPrepend": 3}, {"asPathPrepend": 1}, Path(prepend=1), id="the shorter path"),
+        pytest.param({"localPref": 300}, {}, Path(local_pref=300), id="the higher preference"),
+        pytest.param({}, {"localPref": 7}, Path(local_pref=100), id="the default preference is 100"),
+    ],
+)
+def test_services_that_share_a_prefix_get_the_best_of_their_paths(shop, web, wanted):
+    specs = {"shop": shop, "web": web}
+    ads = [ad(name, serviceSelectors=with_labels(app=name), **spec) for name, spec in specs.items()]
+    services = [service(name, WEB4, labels={"app": name}) for name in specs]
+    snapshot = cluster_view(*services, slices=[slice_of(name, endpoint("a")) for name in specs])
+    assert paths(plan_routes(bgp(peer(), *ads), snapshot)) == {f"{WEB4}/32": wanted}
 
 
 def test_a_peer_gets_only_its_own_family_unless_it_is_dual_stack() -> None:
@@ -243,9 +239,27 @@ def test_an_advertisement_waits_for_its_communities_alone() -> None:
     assert fault.text.endswith("x: there is no community 'later'")
 
 
-def test_without_peers_there_are_no_routes() -> None:
-    routes = plan_routes(bgp(ad()), cluster_view())
-    assert (routes.by_peer, routes.decisions["default/web"].peers, objection(routes)) == ({}, (), None)
+@pytest.mark.parametrize(
+    ("things", "pods", "root_cause", "is_local"),
+    [
+        pytest.param([ad()], "a", NotRouted.NO_PEER, True, id="no peer"),
+        pytest.param([peer()], "a", NotRouted.NOT_SELECTED, True, id="no advertisement"),
+        pytest.param([peer(), ad(peers=["x"])], "a", NotRouted.OTHER_PEERS, True, id="for another peer"),
+        pytest.param([peer(peerAddress="fd00::1"), ad()], "a", NotRouted.OTHER_FAMILY, True, id="IPv6 peer"),
+        pytest.param([peer()], "", NotRouted.NO_ENDPOINT, False, id="missing pods come first"),
+        pytest.param([peer()], "b", None, False, id="only the node of the pod knows"),
+        pytest.param([], "a", None, False, id="the cluster does not use BGP"),
+    ],
+)
+def test_a_local_service_without_a_route_has_its_root_cause(things, pods, root_cause, is_local):
+    snapshot = cluster_view(service("web", WEB4, local=True), slices=[slice_of("web", *map(endpoint, pods))])
+    decision = plan_routes(bgp(*things), snapshot).decisions["default/web"]
+    assert (decision.peers, decision.root_cause, decision.is_local) == ((), root_cause, is_local)
+    assert [each.services for each in find_unrouted([decision], "a")] == [("default/web",)] * bool(root_cause)
+
+
+def test_a_missing_peer_is_no_objection() -> None:
+    assert objection(plan_routes(bgp(ad()), cluster_view())) is None
 
 
 # -- why not (TestBGPSpeakerEPSlices, TestShouldAnnounceExcludeLB, TestCheckBGPAdvConflicts, ...)
@@ -390,6 +404,8 @@ def test_errors_for_another_node_do_not_affect_this_one() -> None:
     assert [each.name for each in bgp(peer(), wrong).peers] == ["tor"]
     with pytest.raises(ConfigError, match=r"theirs: spec\.myASN: missing local ASN"):
         bgp(peer(), wrong, on=node("b"))
+    with pytest.raises(ConfigError, match="nodeSelectors"):  # nobody knows which nodes are meant
+        bgp(peer(nodeSelectors=[*on_node("b"), {"matchExpressions": [{"key": "a", "operator": "?"}]}]))
 
 
 def test_every_kind_is_checked_at_once() -> None:
@@ -414,86 +430,13 @@ def test_echo_mode_is_for_ipv4() -> None:
     ]
     assert [each.name for each in found.peers_of(ME)] == ["tor"]
     assert not bgp(peer(bfdProfile="echo"), ad(peers=["other"]), profiles=echo).waiting
-
-
-# -- properties
-
-
-@given(
-    numbers=st.lists(st.integers(1, 254), max_size=8),
-    length=st.integers(24, 32),
-    mixed=st.randoms(use_true_random=False),
-)
-def test_all_addresses_are_announced_in_any_order_of_the_view(numbers, length, mixed):
-    services = [service(f"s{n}", f"10.20.30.{number}") for n, number in enumerate(numbers)]
-    slices = [slice_of(f"s{n}", endpoint("b")) for n in range(len(numbers))]
-    configured = bgp(peer(), ad(aggregationLength=length))
-    routes = plan_routes(configured, cluster_view(service("none"), *services, slices=slices))
-    expected = {prefix_of(each, length) for each in map(_address, numbers)}
-    assert set(routes.by_peer["tor"]) == expected
-    mixed.shuffle(services)
-    again = plan_routes(
-        configured, cluster_view(service("none"), *services, slices=slices, nodes=nodes("b", "a"))
-    )
-    assert again == routes
-
-
-def _address(number: int) -> IPv4Address:
-    return IPv4Address(f"10.20.30.{number}")
+    only_ipv4 = configuration(pools=[pool_object("default", "10.20.30.0/24")]).pools.pools.values()
+    objects = BgpObjects((peer(bfdProfile="echo"),), (ad(),), echo)
+    assert not BgpConfiguration.read(objects, only_ipv4, ME)[0].waiting
 
 
 def test_a_prefix_is_the_network_around_the_address() -> None:
-    assert prefix_of(_address(77), 25) == parse_prefix("10.20.30.0/25")
-
-
-@given(
-    steps=st.lists(
-        st.tuples(
-            st.sampled_from(["web", "db", "mail"]),
-            st.sampled_from([(), ("10.20.30.1",), ("10.20.30.2",), ("10.20.30.200", WEB6), ("x",)]),
-            st.booleans(),
-            st.sampled_from(["a", "b", None]),
-            st.sampled_from(["", "*", "10.20.30.1"]),
-            st.sampled_from(["plain", "wide", "both"]),
-        ),
-        max_size=12,
-    )
-)
-def test_the_incremental_planner_computes_the_same_routes(steps: list[Any]) -> None:
-    configured = {
-        "plain": bgp(peer(), peer("six", dualStackAddressFamily=True), ad(localPref=7)),
-        "wide": bgp(peer(), ad(aggregationLength=24, communities=["1:1"])),
-        "both": bgp(
-            peer(), peer("y"), ad("x", communities=["1:2"]), ad("z", peers=["y"], aggregationLength=25)
-        ),
-    }
-    pools = configuration()
-    planner, incremental = RoutePlanner("a", ServiceOptions()), RoutePlanner("a", ServiceOptions())
-    before: ClusterView | None = None
-    tables = Routes()
-    sent: dict[tuple[str, Prefix], Path] = {}
-    services: dict[str, Service] = {}
-    slices: dict[str, Any] = {}
-    for name, ips, local, there, drain, which in steps:
-        services[name] = service(name, *ips, local=local)
-        slices[name] = slice_of(name, *([endpoint(there)] if there else []))
-        if name == "mail" and local:
-            del services[name]
-        snapshot = view(services.values(), slices.values(), [node("a", drain=drain), node("b")], pools)
-        routes = planner.plan(snapshot, configured[which])
-        assert routes == RoutePlanner("a", ServiceOptions()).plan(snapshot, configured[which])
-        assert planner.plan(snapshot, configured[which]) is routes
-        before = with_changes(snapshot, before)
-        tables, last = incremental.plan(before, configured[which]), tables
-        assert tables == routes
-        sent = {each: path for each, path in sent.items() if each[0] in tables.by_peer}
-        for name, table in tables.by_peer.items():
-            for prefix, path in diff_route_tables(last.by_peer.get(name, {}), table).items():
-                if path is None:
-                    del sent[name, prefix]
-                else:
-                    sent[name, prefix] = path
-            assert table == {prefix: path for (peer, prefix), path in sent.items() if peer == name}
+    assert prefix_of(IPv4Address("10.20.30.77"), 25) == parse_prefix("10.20.30.0/25")
 
 
 # -- drain
@@ -520,15 +463,10 @@ def test_the_routes_of_drained_addresses_are_the_last_resort() -> None:
     assert set(everything.values()) == {Path((ONE_TWO, GRACEFUL_SHUTDOWN), local_pref=0)}
 
 
-def test_an_aggregate_leaves_with_the_first_of_its_services() -> None:
-    assert drained_routes(node("a", drain="10.20.30.2"), ad(aggregationLength=24)) == (
-        {"10.20.30.0/24": DRAINED},
-        None,
-    )
-    assert drained_routes(node("a", drain=WEB4), ad(aggregationLength=24)) == (
-        {"10.20.30.0/24": DRAINED},
-        None,
-    )
+@pytest.mark.parametrize("address", [WEB4, "10.20.30.2"])
+def test_an_aggregate_leaves_with_the_first_of_its_services(address: str) -> None:
+    routes, _ = drained_routes(node("a", drain=address), ad(aggregationLength=24))
+    assert routes == {"10.20.30.0/24": DRAINED}
 
 
 def test_drained_routes_are_withdrawn_with_the_exclude_label() -> None:

@@ -29,6 +29,7 @@ from speaker.controlplane.bgp.frr.changes import (
     entry_numbers,
     predict_running_config,
     render_file,
+    resend_commands,
     set_lines,
 )
 from speaker.controlplane.bgp.frr.render import Neighbor, profile_lines, render_peers, without_password
@@ -76,6 +77,7 @@ def test_a_session_stays_if_frr_can_change_it(before, after, stays):
     running = predict_running_config(RunningConfig(), old)
     lines = [line for block in diff_config(running, new) if block.daemon == BGPD for line in block.lines]
     assert ("no neighbor 10.9.0.1" not in lines) == stays
+    assert ("neighbor 10.9.0.1 remote-as 65000" not in lines) == stays
     assert lines[-1].endswith(neighbor(peer(**after)).description)
     assert diff_config(predict_running_config(running, new), new) == []
 
@@ -167,6 +169,7 @@ def test_the_router_id_is_set_only_if_it_is_given_or_the_node_has_no_ipv4() -> N
     given = render_peers([peer(router_id=ip_address("1.2.3.4"))], NODE)
     assert "bgp router-id 1.2.3.4" in given.routers[""].lines
     assert not any("router-id" in line for line in render_peers([peer()], NODE).routers[""].lines)
+    assert not any("router-id" in line for line in render_peers([peer()], Node(name="a")).routers[""].lines)
     only_six = Node(name="node-1", internal_ips=("fd09::2",))
     assert (
         "bgp router-id 95.28.242.19" in render_peers([peer()], only_six).routers[""].lines
@@ -232,6 +235,7 @@ def test_each_attribute_of_a_path_becomes_a_set_line() -> None:
         (Path(local_pref=200), Path(), 0, 1),
         (Path(communities=(0xFFFFFF02,)), Path(communities=(0xFFFFFF02,)), 0, 2),  # no-advertise
         (Path(prepend=1), Path(prepend=1), 0, 2),
+        (Path(next_hop=bytes(4)), Path(next_hop=bytes(4)), 0, 2),
         (Path(), Path(), 0, 0),
     ],
 )
@@ -246,7 +250,7 @@ def test_common_attributes_are_set_once_for_all_peers(one, other, classes, entri
 
 def test_entries_keep_their_numbers_and_take_free_ones() -> None:
     # From {sequence number: tag} and the wanted tags.  Only the tag 20 exists already.
-    assert entry_numbers({1: 10, 2: 20, 5: 0}, {20: (), 30: (), 40: ()}) == {2: 20, 3: 30, 4: 40}
+    assert entry_numbers({1: 10, 2: 20, 5: 0, 6: 20}, {20: (), 30: (), 40: ()}) == {2: 20, 3: 30, 4: 40}
 
 
 def test_one_more_prefix_is_one_command() -> None:
@@ -267,31 +271,42 @@ def test_one_more_prefix_is_one_command() -> None:
     assert diff_config(running, before) == []
 
 
-def test_configuration_of_other_owners_stays() -> None:
-    text = """
-router bgp 65001
- neighbor 10.9.0.50 remote-as 65050
- neighbor 10.9.0.50 description theirs
- !
- address-family ipv4 unicast
-  network 198.51.100.0/24
-  network 198.51.101.0/24 route-map theirs
- exit-address-family
-exit
-router bgp 65009 vrf blue
- neighbor 10.9.0.51 remote-as 65051
-exit
-route-map theirs permit 10
- set tag 7
-exit
-"""
-    running = parse_bgpd(text)
-    for wanted in (build_config(render_peers([], NODE), {}), build_config(render_peers([peer()], NODE), {})):
-        said = [
-            line for block in diff_config(running, wanted) for line in (*block.section_commands, *block.lines)
-        ]
-        assert not any(word in line for line in said for word in ("10.9.0.5", "theirs", "198.51", "blue"))
-        assert not any(line.startswith("no router") for line in said)
+THEIRS = " neighbor 10.9.0.50 remote-as 65050\n neighbor 10.9.0.50 description theirs\n"
+OUR_NEIGHBOR = " neighbor 10.9.0.1 remote-as 65000\n neighbor 10.9.0.1 description crier tor 0\n"
+OUR_NETWORK = "  network 203.0.113.9/32 route-map crier-class-7\n"
+
+
+@pytest.mark.parametrize(
+    ("section", "peers", "removed"),
+    [
+        pytest.param("  network 198.51.101.0/24 route-map theirs\n", [], [], id="only their prefix"),
+        pytest.param(THEIRS, [peer()], [], id="their neighbor beside ours"),
+        pytest.param(THEIRS + OUR_NEIGHBOR + OUR_NETWORK, [], ["neighbor", "network"], id="shared"),
+        pytest.param(OUR_NEIGHBOR, [], ["neighbor", "router"], id="only our neighbor"),
+        pytest.param(OUR_NETWORK, [], ["router"], id="only our prefix"),
+        pytest.param(OUR_NEIGHBOR, [peer(address="10.9.0.3")], ["neighbor"], id="another address"),
+        pytest.param(THEIRS, [peer(my_asn=65002)], ["router"], id="another AS number needs a new section"),
+    ],
+)
+def test_configuration_of_other_owners_stays(section, peers, removed):
+    running = parse_bgpd(f"router bgp 65001\n{section}exit\nroute-map theirs permit 10\n set tag 7\nexit\n")
+    wanted = build_config(render_peers(peers, NODE), {})
+    commands = [line.split() for block in diff_config(running, wanted) for line in block.lines]
+    assert [words[1] for words in commands if words[0] == "no" and words[1] != "bgp"] == removed
+    for router in predict_running_config(running, wanted).routers.values():
+        assert ("10.9.0.50" in router.neighbors) == (THEIRS in section and "router" not in removed)
+
+
+def test_a_med_and_a_bfd_profile_are_sent_once_and_removed_again() -> None:
+    peers, routes = [peer(vrf="red", bfd=FAST), peer("b", "10.9.0.3")], {"tor": {PREFIXES[0]: Path()}}
+    with_med = build_config(render_peers(peers, NODE), routes, {"tor": 5})
+    running = parse_bgpd(render_file(diff_config(RunningConfig(), with_med)))
+    assert resend_commands(running, with_med) == []
+    without = build_config(render_peers([peer(vrf="red")], NODE), routes)
+    assert resend_commands(running, without) == ["clear bgp vrf red ipv4 unicast 10.9.0.1 soft out"]
+    commands = render_file(diff_config(predict_running_config(running, with_med), without))
+    assert " no set metric\n" in commands
+    assert commands.endswith("bfd\n no profile crier-bfd-fast\nexit\n")
 
 
 def test_a_rendered_file_is_parsed_as_the_same_configuration() -> None:
@@ -372,4 +387,6 @@ def test_no_router_gets_wrong_routes_during_a_change(history):
         running = predict_running_config(running, wanted)
         assert diff_config(running, wanted) == []
         assert diff_config(parse_bgpd(bgpd.running_config()), wanted) == []
+        assert bgpd.routers.keys() == {each.vrf for each in peers}, "no unused section stays"
+        assert bool(bgpd.maps) == bool(peers)
         before = after

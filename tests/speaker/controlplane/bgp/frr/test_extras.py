@@ -58,13 +58,13 @@ FLAT = """\
 ip prefix-list near seq 5 permit 10.0.0.0/8 le 32
 route-map near-only permit 10
 match ip address prefix-list near
-exit
 router bgp 65001
 neighbor 10.9.0.1 ttl-security hops 1
 address-family ipv4 unicast
 neighbor 10.9.0.1 route-map near-only in
 exit-address-family
-exit
+
+end
 ip prefix-list far seq 5 deny any
 """
 
@@ -107,10 +107,21 @@ def test_old_lines_are_removed_in_reverse_order_without_criers() -> None:
     assert not any("remote-as" in line.text for line in ours), "what nobody touched is not said again"
 
 
-def test_lines_of_crier_that_were_overwritten_are_restored() -> None:
-    old = parse("router bgp 65001\n neighbor 10.9.0.1 timers 1 3\n neighbor 10.9.0.1 port 179\n")
-    assert removal_lines(old, (), BASE) == (Line((ROUTER,), "no neighbor 10.9.0.1 timers 1 3"),)
-    assert Line((ROUTER,), "neighbor 10.9.0.1 timers 30 90") in restored_lines(old, (), BASE)
+@pytest.mark.parametrize(
+    ("line", "is_removed", "restored"),
+    [
+        pytest.param("neighbor 10.9.0.1 timers 1 3", True, "neighbor 10.9.0.1 timers 30 90", id="replaced"),
+        pytest.param("neighbor 10.9.0.1 port 179", False, "neighbor 10.9.0.1 port 179", id="also Crier's"),
+        pytest.param("no neighbor 10.9.0.1 port 179", False, "neighbor 10.9.0.1 port 179", id="a removal"),
+        pytest.param("neighbor 10.9.0.7 route-map x in", True, None, id="the operator's own neighbor"),
+        pytest.param("vrf red", True, None, id="it only looks like a section"),
+    ],
+)
+def test_lines_of_crier_that_were_overwritten_are_restored(line, is_removed, restored):
+    old = parse(f"{ROUTER}\n {line}\n")
+    assert removal_lines(old, (), BASE) == (Line((ROUTER,), f"no {line}"),) * is_removed
+    of_neighbors = [each.text for each in restored_lines(old, (), BASE) if each.text.startswith("neighbor")]
+    assert next(iter(of_neighbors), None) == restored
 
 
 def test_a_route_map_with_metallbs_name_is_attached_to_its_peer() -> None:

@@ -15,6 +15,7 @@ from contextlib import suppress
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -30,7 +31,7 @@ from crier.kube.resources import Resource
 from lab.api.faults import FaultRule
 from speaker.controlplane.bgp.backend import SessionView
 from speaker.controlplane.bgp.frr import k8sdocument as document
-from speaker.controlplane.bgp.frr.k8s import FrrK8sBackend
+from speaker.controlplane.bgp.frr.k8s import WRITE_INTERVAL, FrrK8sBackend
 from speaker.controlplane.bgp.frr.k8sdocument import BGP_SESSION_STATES, FRR_CONFIGURATIONS, FRR_NODE_STATES
 from tests.speaker.controlplane import lab
 from tests.speaker.controlplane.bgp.frr.rig import NODE, paths, peer
@@ -111,17 +112,6 @@ def test_the_local_as_number_of_a_peer_leaves_that_of_the_router() -> None:
     assert (found["asn"], found["neighbors"][0]["localASN"]) == (65001, 65009)
 
 
-def test_a_secret_is_referred_to_if_frr_k8s_can_read_it() -> None:
-    peers = [peer(password=b"geheim", password_secret="tor-password")]
-
-    def neighbor(*, secrets: bool) -> dict[str, Any]:
-        found = document.build_spec(peers, {}, "node-2", secrets=secrets)["bgp"]["routers"][0]["neighbors"][0]
-        return {key: value for key, value in found.items() if "password" in key}
-
-    assert neighbor(secrets=True) == {"passwordSecret": {"name": "tor-password"}}
-    assert neighbor(secrets=False) == {"password": "geheim"}
-
-
 @pytest.mark.parametrize(
     ("decode", "fields"),
     [
@@ -167,7 +157,7 @@ class Cluster(lab.Cluster):
 
 
 @pytest.fixture
-async def cluster() -> AsyncIterator[Cluster]:
+async def cluster(virtual_clock) -> AsyncIterator[Cluster]:
     async with open_embedded(metallb_crds=False) as server:
         found = Cluster(server)
         await found.make(resources.NAMESPACES, SPACE)
@@ -215,9 +205,7 @@ async def test_one_object_has_all_peers_and_routes(cluster: Cluster, nursery: tr
 
 
 @pytest.mark.parametrize("is_leaving", [False, True])
-async def test_peers_with_graceful_restart_outlive_the_speaker_unless_its_node_leaves(
-    cluster: Cluster, nursery: trio.Nursery, is_leaving: bool
-) -> None:
+async def test_peers_with_graceful_restart_outlive_the_speaker_unless_it_leaves(cluster, nursery, is_leaving):
     backend = FrrK8sBackend(cluster.api, "node-2", SPACE)
     nursery.start_soon(backend.run)
     peers = [peer("tor", graceful_restart=True), peer("two", "10.9.0.3")]
@@ -226,6 +214,8 @@ async def test_peers_with_graceful_restart_outlive_the_speaker_unless_its_node_l
     await cluster.wait_for_neighbors("10.9.0.1", "10.9.0.3")
     backend.apply(peers, routes, dataclasses.replace(NODE, leaving=is_leaving))
     await backend.close()
+    backend.apply(peers, {}, NODE)  # too late
+    await trio.sleep(2 * WRITE_INTERVAL)
     await FrrK8sBackend(cluster.api, "node-2", SPACE).close()  # a successor that ends before its first plan
     left = await cluster.configuration()
     assert (left is None) == is_leaving
@@ -234,24 +224,36 @@ async def test_peers_with_graceful_restart_outlive_the_speaker_unless_its_node_l
         assert router["prefixes"] == ["203.0.113.9/32"]
 
 
-async def test_the_object_selects_the_node_by_its_host_name(cluster: Cluster, nursery: trio.Nursery) -> None:
+async def test_the_object_follows_the_routes_and_the_host_name(cluster, nursery):
     backend = FrrK8sBackend(cluster.api, "node-2", SPACE)
     nursery.start_soon(backend.run)
-    labels = {document.HOSTNAME: "worker"}
-    backend.apply([peer()], {}, dataclasses.replace(NODE, labels=labels))
-    await cluster.wait_for_neighbors("10.9.0.1")
-    assert (await cluster.configuration() or {})["spec"]["nodeSelector"] == {"matchLabels": labels}
+    web, worker = {"tor": paths("203.0.113.9/32")}, {document.HOSTNAME: "worker"}
+    steps = [([], {}, {}), ([peer()], {}, {}), ([peer()], web, {}), ([peer()], web, worker)]
+    for peers, routes, labels in steps:
+        backend.apply(peers, routes, dataclasses.replace(NODE, labels=labels))
+        await trio.sleep(2 * WRITE_INTERVAL)
+        wanted = document.build_spec(peers, routes, labels.get(document.HOSTNAME, "node-2"), secrets=True)
+        assert (await cluster.configuration())["spec"] == wanted
 
 
-async def test_with_passthrough_frr_k8s_gets_the_name_of_a_secret(cluster, nursery):
-    backend = FrrK8sBackend(cluster.api, "node-2", SPACE, own_namespace="other", secret_passthrough=True)
+@pytest.mark.parametrize(
+    ("options", "wanted"),
+    [
+        pytest.param({}, {"passwordSecret": {"name": "tor"}}, id="the same namespace"),
+        pytest.param({"own_namespace": "other"}, {"password": "geheim"}, id="another namespace"),
+        pytest.param(
+            {"own_namespace": "other", "secret_passthrough": True},
+            {"passwordSecret": {"name": "tor"}},
+            id="passthrough",
+        ),
+    ],
+)
+async def test_a_secret_is_referred_to_if_frr_k8s_can_read_it(cluster, nursery, options, wanted):
+    backend = FrrK8sBackend(cluster.api, "node-2", SPACE, **options)
     nursery.start_soon(backend.run)
-    backend.apply([peer(password_secret="tor-password")], {}, NODE)
-    await cluster.wait_for_neighbors("10.9.0.1")
-    made = await cluster.configuration()
-    assert made is not None
-    (neighbor,) = made["spec"]["bgp"]["routers"][0]["neighbors"]
-    assert neighbor["passwordSecret"] == {"name": "tor-password"}
+    backend.apply([peer(password=b"geheim", password_secret="tor")], {}, NODE)
+    (neighbor,) = (await until(cluster.configuration))["spec"]["bgp"]["routers"][0]["neighbors"]
+    assert {key: value for key, value in neighbor.items() if "password" in key} == wanted
 
 
 async def test_a_write_under_way_does_not_outlive_the_speaker(cluster, nursery):
@@ -268,12 +270,15 @@ async def test_a_write_under_way_does_not_outlive_the_speaker(cluster, nursery):
 
 
 async def test_the_state_of_sessions_is_that_of_frr_k8s(cluster: Cluster, nursery: trio.Nursery) -> None:
-    backend = FrrK8sBackend(cluster.api, "node-2", SPACE, pause=0.05, wall=lambda: 1000.0)
+    changed = Mock()
+    backend = FrrK8sBackend(cluster.api, "node-2", SPACE, changed=changed, wall=trio.current_time)
     nursery.start_soon(backend.run)
     peers = [
         peer("bad", "10.9.0.7", local_asn=65009, peer_asn="internal"),
         peer("six", "fd09::1", bfd=BfdProfile(name="b")),
         peer("tor"),
+        peer("twin"),
+        peer("far", "10.9.0.8", port=20000),
     ]
     backend.apply(peers, {"tor": paths("203.0.113.9/32")}, NODE)
     await cluster.wait_for_neighbors("fd09::1", "10.9.0.1")
@@ -283,10 +288,17 @@ async def test_the_state_of_sessions_is_that_of_frr_k8s(cluster: Cluster, nurser
     await cluster.report_session(
         "two", peer="fd09-0000-0000-0000-0000-0000-0000-0001", bgpStatus="Active", bfdStatus="down"
     )
-    await wait_for_session(backend, "tor", state="Established", sent=1, bfd="", last_error="", since=1000.0)
+    await wait_for_session(backend, "tor", state="Established", sent=1, bfd="", last_error="")
+    since = view(backend).since
     await wait_for_session(backend, "six", state="Active", sent=0, bfd="Down", last_error="")
     await cluster.report_session("two", bgpStatus="Established", bfdStatus="up")
     await wait_for_session(backend, "six", state="Established", bfd="Up")
+    assert view(backend, "twin").state == "Idle", "it is refused, and the session is that of tor"
+    assert view(backend).since == since
+    changed.reset_mock()
+    await cluster.report_session("one", bgpStatus="Clearing")
+    await wait_for_session(backend, "tor", state="Idle")
+    assert (view(backend).since > since, changed.call_count) == (True, 1)
 
 
 async def test_an_older_frr_k8s_does_not_get_what_it_would_drop(cluster, nursery, monkeypatch):
@@ -312,6 +324,9 @@ async def test_an_older_frr_k8s_does_not_get_what_it_would_drop(cluster, nursery
     await wait_for_session(
         backend, "tor", last_error="asPathPrepend has no effect: update FRR-K8s to 0.0.27 or newer"
     )
+    monkeypatch.setattr(Api, "_request", request)  # FRR-K8s is updated
+    backend.apply([peer("own", "10.9.0.7", local_asn=65008)], {}, NODE)
+    await cluster.wait_for_neighbors("10.9.0.7")
 
 
 async def test_errors_of_frr_k8s_are_reported(cluster: Cluster, nursery: trio.Nursery) -> None:

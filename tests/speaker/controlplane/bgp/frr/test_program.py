@@ -24,6 +24,7 @@ from speaker.controlplane.bgp.native import NativeBackend
 from tests.bgp_lite.rig import Bird, rig
 from tests.speaker.controlplane.bgp.frr import rig as frr
 from tests.speaker.controlplane.lab import SPACE, Cluster, open_cluster, running
+from tests.tools.virtual import on_virtual_clock
 from tests.tools.waiting import PATIENCE, until
 
 CRDS = Resource(
@@ -83,6 +84,7 @@ async def test_frr_sends_each_new_med(cluster: Cluster, tmp_path: Path) -> None:
                 await until(bird.routes, lambda routes, med=wanted: f"BGP.med: {med}\n" in routes)
 
 
+@on_virtual_clock
 async def test_a_service_reaches_frr_k8s(cluster: Cluster) -> None:
     for crd in yaml.safe_load_all((Path(__file__).parent / "frrk8s-crds.yaml").read_text()):
         await cluster.api.create(CRDS, crd)

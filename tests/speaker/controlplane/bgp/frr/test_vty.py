@@ -8,8 +8,8 @@ commands.
 from __future__ import annotations
 
 import json
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -65,24 +65,16 @@ def test_the_reason_of_an_error_is_one_line() -> None:
 Serve = Callable[[trio.SocketStream], Awaitable[None]]
 
 
-class Daemon:
-    """Opens a vty socket.  `serve` replies to the commands."""
-
-    def __init__(self, home: Path, serve: Serve, name: str = "bgpd") -> None:
-        self.path, self._serve = home / f"{name}.vty", serve
-
-    async def __aenter__(self) -> Path:
-        sock = trio.socket.socket(trio.socket.AF_UNIX)
-        await sock.bind(str(self.path))
-        sock.listen()
-        self._manager = trio.open_nursery()
-        self._nursery = await self._manager.__aenter__()
-        self._nursery.start_soon(trio.serve_listeners, self._serve, [trio.SocketListener(sock)])
-        return self.path
-
-    async def __aexit__(self, *_: object) -> None:
-        self._nursery.cancel_scope.cancel()
-        await self._manager.__aexit__(None, None, None)
+@asynccontextmanager
+async def daemon(home: Path, serve: Serve, name: str = "bgpd") -> AsyncIterator[Path]:
+    """Open a vty socket.  `serve` replies to the commands."""
+    path, sock = home / f"{name}.vty", trio.socket.socket(trio.socket.AF_UNIX)
+    await sock.bind(str(path))
+    sock.listen()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(trio.serve_listeners, serve, [trio.SocketListener(sock)])
+        yield path
+        nursery.cancel_scope.cancel()
 
 
 async def echo_commands(stream: trio.SocketStream) -> None:
@@ -95,7 +87,7 @@ async def echo_commands(stream: trio.SocketStream) -> None:
 
 
 async def test_many_commands_get_their_replies_in_order(tmp_path: Path) -> None:
-    async with Daemon(tmp_path, echo_commands) as path:
+    async with daemon(tmp_path, echo_commands) as path:
         vty = await Vty.open(path)
         commands = [f"{'no ' if number % 3 == 0 else ''}network {number}" for number in range(2000)]
         responses = await vty.execute_many(commands)
@@ -115,16 +107,12 @@ async def like_mgmtd(stream: trio.SocketStream) -> None:
 
 
 async def test_mgmtd_gets_one_command_after_the_other(tmp_path: Path) -> None:
-    async with Daemon(tmp_path, like_mgmtd, "mgmtd") as path:
+    async with daemon(tmp_path, like_mgmtd, "mgmtd") as path:
         vty = await Vty.open(path)
         commands = ["end", "configure terminal", "ip prefix-list ours permit 10.20.0.0/16"]
         with trio.fail_after(TIMEOUT / 2):
             assert [response.text for response in await vty.execute_many(commands)] == commands
         await vty.aclose()
-
-
-async def silent(stream: trio.SocketStream) -> None:
-    await trio.sleep_forever()
 
 
 async def closes(stream: trio.SocketStream) -> None:
@@ -153,7 +141,7 @@ async def garbled(stream: trio.SocketStream) -> None:
     ],
 )
 async def test_a_daemon_that_violates_the_protocol_causes_a_vty_error(tmp_path, serve, why):
-    async with Daemon(tmp_path, serve) as path:
+    async with daemon(tmp_path, serve) as path:
         with pytest.raises(VtyError, match=why):
             await Vty.open(path)
 
@@ -198,6 +186,19 @@ def test_state_and_counters_of_a_session_are_decoded() -> None:
     assert (found.counters["updates_total"], found.counters["total_received"]) == (169, 7)
     assert neighbor_state(bgpState="Clearing").state == "Idle"
     assert neighbor_state(bgpState="Active").established_at is None
+    assert neighbor_state(bgpTimerUpEstablishedEpoch=0).established_at is None
+    only_ipv6 = {"multiprotocolExtensions": {"ipv6Unicast": {"advertisedAndReceived": True}}}
+    assert (found.versions, neighbor_state(neighborCapabilities=only_ipv6).versions) == ((4,), (6,))
+    assert neighbor_state(lastResetDueTo="No route").error == "", "it never went down"
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [{"bgpState": 1}, {"messageStats": []}, *({"connectionsDropped": each} for each in ("1", True, 1 << 64))],
+)
+def test_a_field_of_a_wrong_type_raises_bad_state(fields: dict[str, Any]) -> None:
+    with pytest.raises(BadState):
+        neighbor_state(**fields)
 
 
 def test_the_reason_for_the_end_of_a_session_is_decoded() -> None:
