@@ -17,12 +17,11 @@ default:
     until the host is silent            2 ms     3.7 ms      22 ms               0.46 s
     silent host, until suspected        3 ms       9 ms      56 ms               1.96 s
     silent process, until suspected   160 ms     160 ms     160 ms               3.2 s
-    longest pause that is learned     100 ms     200 ms       1 s                20 s
+    limit for a repeated pause        100 ms     200 ms       1 s                20 s
 
 There are three exceptions to this scaling:
 
-- A long T sends as many pings as the default.  So it tolerates a pause of nearly T, and not only of half of
-  it.
+- A long T pings as often as the default.  So it tolerates a pause of nearly T, and not only of half of it.
 - A short T applies only if the host is silent.  A healthy process may need more than a few milliseconds.
 - T is at least ten round trips.  Otherwise each ping would be repeated before its reply can arrive.
 """
@@ -38,9 +37,9 @@ MAX_FAILOVER_TIME: Final = 10.0
 WATCH_INTERVALS: Final = 1.25
 """The failover time in watch intervals, if only `Config.watch_interval` is set."""
 ROUND_TRIPS: Final = 10
-"""The least failover time, in measured round-trip times.  This raises it at most to the default."""
+"""The least failover time, in measured round trips.  Slow round trips raise it at most to the default."""
 MIN_HOST_SILENCE: Final = 0.002
-"""Seconds.  The shortest failover time applies up to a round trip of 1.5 ms, which must not look silent."""
+"""Least `silent_after`, in seconds.  It exceeds 1.5 ms, the longest round trip with which T stays 10 ms."""
 VOTING_TIME: Final = 0.004
 """Seconds from the first suspicion until the application has acted on the decisive vote."""
 
@@ -99,8 +98,8 @@ class Timing:
     silent_process: Check
     """Only the member is silent.  With the default, a process that hangs for 150 ms replies in time."""
     ended_connection: Check
-    """The member's kernel has closed the idle TCP connection.  A paused host closes none, so a
-    long failover time is no reason to wait."""
+    """The member's kernel has closed the idle TCP connection that each watcher holds to it, as after a crash.
+    A paused host closes none, so a long failover time is no reason to wait."""
     missed_after: float
     """From an unanswered ping until extra pings follow, if only the member is silent."""
     indirect_after: float
@@ -108,7 +107,7 @@ class Timing:
     isolated_after: float
     """From the indirect pings until a watcher that receives no packet at all considers itself isolated."""
     longest_pause: float
-    """Limit for the time that a member gets because it has paused before."""
+    """A member that has paused and come back gets more time at its next silence, but at most this."""
     is_tight: bool
     """True if the failover time is shorter than the default.  Then the CPU time of each packet counts."""
     is_extended: bool = False

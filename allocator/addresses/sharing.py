@@ -1,8 +1,11 @@
 """Indexes the assignments by address, and decides whether a further Service may share an address.
 
-Services share an address if their sharing keys match (annotation `metallb.io/allow-shared-ip`) and they use
-different ports.  The *holders* of an address are the Services that have it.  Thousands can share one, so no
-check visits them all.  Only `AllocationTable` uses this index, and it builds a new one when the pools change.
+Services share an address if they use different ports, and their sharing keys match.  Such keys have the same
+`group`: the annotation `metallb.io/allow-shared-ip`, and the namespace if the pool shares only within one.
+With externalTrafficPolicy Local, the selectors must be equal too, unless both have `crier.dev/share-local`.
+
+The *holders* of an address are the Services that have it.  Thousands can share one, so no check visits them
+all.  `AllocationTable` builds a new index when the pools change.
 """
 
 from __future__ import annotations
@@ -28,7 +31,7 @@ MAX_PORT_SETS: Final = 64
 
 @dataclass(slots=True)
 class _SharedAddresses:
-    """The addresses of one IP version whose holders have the same sharing key."""
+    """The addresses of one IP version whose holders' sharing keys have the same `group`."""
 
     numbers: list[int] = field(default_factory=list)
     """The addresses as numbers, sorted."""

@@ -100,7 +100,7 @@ class OverwriteDetector:
         return name in self._shared
 
     def end_sharing(self) -> set[str]:
-        """Let the next writes remove what other clients have written.  Return the objects."""
+        """Stop keeping foreign addresses, as their load balancer may be gone by now.  Return the objects."""
         shared, self._shared = self._shared, set()
         return shared
 

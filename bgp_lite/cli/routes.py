@@ -1,4 +1,4 @@
-"""The routes of `announce`: reads their texts, and announces those whose service works.
+"""Parses the routes of the subcommand `announce`, and announces those whose service works.
 
 A *service* is a health check, a file whose existence disables routes, or both.  These two lines share one,
 and both routes are withdrawn when the check fails:
@@ -97,8 +97,8 @@ class Routes:
     ) -> None:
         """Start without routes.  `ribs` has the routes to send, one table for each router.
 
-        `base` has the communities of every route.  `check` and `disable_file` are the default options.
-        `start` is called for a service whose check does not run yet.
+        A `Path` is a route's BGP attributes; `base` has the communities of every route.  `check` and
+        `disable_file` are the default options.  `start` is called for a service whose check does not run yet.
         """
         self._ribs, self._base, self._start = ribs, base, start
         self._defaults = {"check": [check], "disable-file": [disable_file]}

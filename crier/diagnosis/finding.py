@@ -37,10 +37,7 @@ def make_subjects(kind: Kind, *names: str) -> tuple[Subject, ...]:
 
 
 class Symptom(Flag):
-    """The visible effect of a fault.
-
-    One check observes the symptom, and another check may know its cause.
-    """
+    """The visible effect of a fault.  One check observes it, and another check may know its cause."""
 
     NONE = 0
     NO_ADDRESS = auto()
@@ -73,7 +70,7 @@ class Finding:
     """A result of a check.  Its texts are for people: no code depends on their words."""
 
     severity: Severity
-    """`error`, `warning`, `hint` or `note`; for a check that has found nothing, `ok` or `skipped`."""
+    """`error`, `warning`, `hint` (could be better), `note` (needs no action), `ok` or `skipped`."""
     text: str
     remedy: Remedy = Remedy()
     subjects: tuple[Subject, ...] = ()
@@ -138,6 +135,7 @@ class Finding:
 
     @property
     def state(self) -> State:
+        """The severity as printed: `fail`, `warn` (also for a hint), `ok` (also a note) or `skipped`."""
         return STATE_OF_SEVERITY[self.severity]
 
     def with_remedy_for(self, subjects: Container[Subject]) -> Finding:

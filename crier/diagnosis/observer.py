@@ -68,6 +68,7 @@ class _Observer:
         """The nodes whose ARP or NDP packets pass in neither direction on some LAN."""
         self._routers, self._nodes_without_speaker = cluster.routers, cluster.nodes_without_speaker
         self._arp_proxies = cluster.arp_proxies
+        """The MAC addresses of routers that do proxy ARP for the nodes.  Their replies are no conflict."""
         self._planned_peers = planned_peers(cluster.bgp_statuses)
         """For each Service and node, the BGP peers to which the node should announce the Service."""
         # Says from the state of the BGP sessions whether these routes were really sent.
@@ -179,6 +180,7 @@ def is_off_subnet(cluster: ClusterState, address: str) -> bool:
     }
     subnets = {each for each in direct if not each.endswith(("/0", "/32", "/128"))}
     vips = {vip.address for each in cluster.speaker_reports.values() for vip in each.vips if vip.answering}
+    # `gateway_subnets` come from the pools' annotation `crier.dev/gateways`; nodes need no address in them.
     return address in vips and bool(subnets) and not is_within(address, subnets | cluster.gateway_subnets)
 
 
@@ -198,7 +200,7 @@ def _read_reports(cluster: ClusterState) -> dict[str, dict[str, SpeakerVip]]:
         if speaker.document is None:
             continue
         document, why = speaker.document, speaker.why or WhyDocument(speaker.node)
-        # The reports in `/why` follow newer self-checks, so they overwrite those in `/status`.
+        # The reports for `crier why` have newer self-checks, so they overwrite those in the `document`.
         from_status = _correct_clock_skew(document.vips, document.time, cluster.read_at)
         for report in (*from_status, *_correct_clock_skew(why.vips, why.time, cluster.read_at)):
             # `claimed_by` is the MAC address of a foreign host that also replies for the VIP.  Speakers learn

@@ -46,8 +46,9 @@ _VALUE_TESTS: Final[Mapping[str, tuple[Callable[[str], object], str]]] = {
         lambda text: text.replace(",", " ").split(),
         "a router, such as 192.0.2.1/24",
     ),
-    names.SHARE_ACROSS_NAMESPACES: (str.strip, '"false"'),
+    names.SHARE_ACROSS_NAMESPACES: (str.strip, '"false"'),  # any other bad value makes the pool invalid
     names.GOSSIP_FAILOVER_ANNOTATION: (lambda text: parse_switch(text) is not None, '"true"'),
+    # The second result of `parse_drain` is an error text.
     names.DRAIN_ANNOTATION: (lambda text: text.strip() and not parse_drain(text)[1], '"*", or IP addresses'),
 }
 """For each annotation whose bad values are silently ignored: a test of the value, and what to write."""
@@ -78,8 +79,9 @@ def find_useless_annotations(document: Fields, lb_class: str) -> Iterator[Remark
 def _check_name(kind: str, path: str, key: str) -> tuple[str, str] | None:
     """Return what is wrong with a key in this place, and the fix; None if nothing is."""
     declared = names.ON_ANY_KIND.get(key)
-    if path == "metadata.labels":  # A Service's labels are checked later, because a pool may select by them.
-        # Report an annotation that is on the right kind of object, but among its labels.
+    if path == "metadata.labels":
+        # Report an annotation that is on the right kind of object, but among its labels.  A pool may select
+        # Services by their labels, so `services.py`, which knows the pools, checks these.
         is_misplaced = declared and declared.kind == kind != "Service"
         return ("has no effect as a label", f"move it to {_ANNOTATIONS}") if is_misplaced else None
     if declared is None:

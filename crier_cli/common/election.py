@@ -140,6 +140,7 @@ class Election:
     def _explain_refusal(self, group: Iterable[ServiceDecision], owner: str, node: str) -> str:
         """Return why the VIPs of some Services do not move from their owner to a node; "" if they may."""
         for decision in group:
+            # After an earlier move to such a node, the clients got no replies.
             for avoided in self.view.services[decision.service].avoided_nodes:
                 if avoided.name == node and self.at < avoided.until:
                     return f"a move there was undone, and it is avoided until {format_time(avoided.until)}"
@@ -149,7 +150,7 @@ class Election:
                 return exclusion.text
             if node not in preferred:
                 return "preferredNodeSelectors prefers other nodes"
-            if self.view.nodes[node].leaving:
+            if self.view.nodes[node].leaving:  # cordoned, being deleted, or not ready
                 return "it is cordoned" if self.view.nodes[node].cordoned else "it is not ready"
             if obstacle := self.why_cannot_serve(decision, node):
                 return obstacle
@@ -163,8 +164,6 @@ class Election:
 
     def why_cannot_serve(self, decision: ServiceDecision, node: str) -> str:
         """Return why the candidate `node` cannot serve a Service at the moment; "" if it can."""
-        # `check_serving` returns an enum whose value is the reason as a text, and "" for a node that can
-        # serve.
         return self.speakers.check_serving(node, decision.network_id).value
 
     def explain_unable_candidates(self, decision: ServiceDecision) -> str:
@@ -255,7 +254,7 @@ def _plan(view: ClusterView, options: ServiceOptions, *, has_egress: bool) -> L2
 
 
 def _mark_nodes_without_speaker(cluster: ClusterState, speakers: Availability) -> Mapping[str, Node]:
-    """Return the nodes.  One that has no speaker pod, and that gossip does not reach, is no candidate."""
+    """Mark the nodes that have no speaker pod, and that gossip does not reach, as no candidates."""
     with_pod = {speaker.node for speaker in cluster.speakers}
     # No speaker pod was found at all, which says nothing about single nodes.
     if not with_pod:

@@ -108,7 +108,7 @@ class Verifier:
         self.checks += findings.check_speakers(cluster)
         targets, checks = objects.choose_targets(cluster, self.command.options.pool)
         self.checks += checks
-        # For each node with a working speaker, the image that the node has already pulled.
+        # For each node whose speaker has sent its status (`document`), the image that the node has already.
         images = {
             speaker.node: speaker.pod.image
             for speaker in cluster.speakers
@@ -118,6 +118,7 @@ class Verifier:
         if not targets or not images:
             return
         await stage.create()
+        # The API refuses a Service of an address family that the cluster lacks.
         targets, refused = await stage.create_services(targets, cluster.speaker_flag("lb-class"))
         self.checks += [step_finding(StepName.ADDRESS, "skipped", text) for text in refused]
         vips = await stage.wait_for_addresses(targets, ADDRESS_TIMEOUT)
@@ -149,7 +150,7 @@ class Verifier:
 
     async def _check(self, stage: Stage, vips: tuple[CheckedVip, ...]) -> list[Finding]:
         """Read the clients' reports and the cluster once, and return the results of all checks."""
-        if reason := await stage.explain_backend():
+        if reason := await stage.explain_backend():  # why the backend pod does not run
             return [findings.check_backend(reason)]  # without it, all other checks fail, too
         clients = await stage.read_clients()
         checks = list(findings.check_clients(clients))

@@ -68,9 +68,7 @@ class CheckedVip:
 
 
 def check_speakers(cluster: ClusterState) -> Iterator[Finding]:
-    """Check that each speaker responds and reaches all other speakers, and that balancing works if
-    it is on.
-    """
+    """Check that each speaker responds and reaches all others, and that balancing works if it is on."""
     # `crier status` reports no fault for a speaker that is restarting or has just started.  This test must
     # prove that all speakers work, so such a speaker is an error here.
     survey = Survey(cluster)
@@ -187,7 +185,10 @@ def check_lan(vip: CheckedVip, clients: Sequence[Client], owner: str) -> Finding
 def _evaluate_lan_reports(
     vip: CheckedVip, reports: Mapping[str, VipReport], nodes_by_mac: Mapping[str, str], owner: str
 ) -> Finding:
-    """Return the result of the clients' attempts over the LAN.  `reports` are by the client's node."""
+    """Return the result of the clients' attempts over the LAN.
+
+    `reports` are by the client's node.  A report's `macs` are the hosts that have replied to ARP or NDP.
+    """
     hosts = sorted({nodes_by_mac.get(mac, mac) for report in reports.values() for mac in report.macs})
     without_arp_reply = [node for node, report in reports.items() if not report.macs]
     without_syn_ack = [node for node, report in reports.items() if not report.connected]
@@ -247,7 +248,7 @@ def _find_serving(vip: CheckedVip, clients: Sequence[Client], nodes_by_mac: Mapp
 
 
 def node_names(clients: Sequence[Client]) -> Mapping[str, str]:
-    """Return the node of each MAC address."""
+    """Return the node of each MAC address from which a client sends."""
     return {mac: client.node for client in clients if client.reports for mac in client.reports[-1].macs}
 
 
@@ -257,7 +258,7 @@ def check_bgp(vip: CheckedVip, cluster: ClusterState, routes: Announcements) -> 
     # Each speaker says to which peers it should announce the Service, or else why to none (`objection`).
     placements = {node: plan.bgp for node, plan in cluster.placements_by_speaker(key).items()}
     received = {node: routes.announcement_by(vip.address, node).peers for node in placements}
-    for node, placement in placements.items():
+    for node, placement in placements.items():  # `routes.errors` has the nodes whose routes are unknown
         if node not in routes.errors and (lacking := set(placement.peers) - received[node]):
             text = f"{vip}: {node} should announce it to {short_list(sorted(lacking))}, and has not"
             return step_finding(

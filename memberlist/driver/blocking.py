@@ -35,9 +35,9 @@ Ts = TypeVarTuple("Ts")
 def open_blocking_member(
     config: Config, *, delegate: Delegate | None = None, rng: random.Random | None = None
 ) -> Iterator[BlockingMember]:
-    """Do the same as `open_member`, for a program without an event loop.
+    """Run a member in a thread of its own until the `with` block ends.  It is alone until `join`.
 
-    The member runs in a thread of its own.  This thread also calls the delegate and the observers.
+    Call `leave` before the end, or the other members report a crash.
     """
     with start_blocking_portal(name="memberlist") as portal:
         try:
@@ -159,7 +159,7 @@ class BlockingMember:
                 event = self._wait(events.__anext__)
             except UsageError:
                 raise
-            except (StopAsyncIteration, MemberlistError):  # the block has ended
+            except (StopAsyncIteration, MemberlistError):  # the member's `with` block has ended
                 # Yield the events that were still waiting.
                 rest = events.take()
                 if rest is None:

@@ -81,7 +81,7 @@ class Reconnector:
         """The errors that were logged already, by address."""
 
     def replace(self, seeds: Iterable[str], default_port: int, *, name_required: bool = False) -> None:
-        """Replace all seeds.  Each one is `[name/]host[:port]`.  Raises JoinError for an invalid one."""
+        """Replace all seeds, each `[name/]host[:port]`; the name is unused.  Raises JoinError if invalid."""
         pairs = [parse_join(text, default_port, name_required=name_required) for text in seeds]
         self._seeds = {pair: self._seeds.get(pair) or _seed(*pair) for pair in pairs[:MAX_SEEDS]}
         for memory in (self._failures, self._not_before):
@@ -129,7 +129,7 @@ class Reconnector:
         return [seed for seed in due if not seed.addresses or not members.issuperset(seed.addresses)]
 
     async def _look_up(self, seed: _Seed) -> None:
-        seed.look_up_at = NEVER
+        seed.look_up_at = NEVER  # no second look-up while this one runs
         try:
             seed.addresses = tuple(await self._resolve(seed.host, seed.port))
         except JoinError as problem:

@@ -77,7 +77,7 @@ class Disseminator:
         changes = self._table.leave(now)
         if changes:
             me = self._table.me
-            self.send_urgently(Dead(me.incarnation, me.name, me.name), now)
+            self.send_urgently(Dead(me.incarnation, me.name, me.name), now)  # about oneself, it means "left"
         return self._apply_with_token(changes, now)
 
     def send_urgently(self, message: Alive | Dead, now: float) -> None:
@@ -105,7 +105,7 @@ class Disseminator:
         for change in changes:
             match change:
                 case Broadcast(name, message):
-                    # A member that only observes spreads no accusation of its own.
+                    # A tool that only observes the cluster (`observe`) spreads no suspicion of its own.
                     if not (self._config.observe and self._table.accuses(message)):
                         self._queue.queue(name, codec.encode(message), token)
                     if isinstance(message, Alive) and self._on_alive is not None:
@@ -118,9 +118,9 @@ class Disseminator:
                 case Unrefutable(incarnation):
                     log.warning("incarnation_forged", extra={"incarnation": incarnation})
                     self._reset.start(incarnation, self._table.me.alive_message(), now)
-                case NotifySuspect(member, message):
+                case NotifySuspect(member, message):  # tell the suspect, so that it can refute
                     if not self._config.observe:
-                        # Protocol version 5 accepts a checksum.
+                        # The last argument adds a checksum, which needs protocol version 5.
                         effects.append(SendPacket(member.ip_and_port, (message,), member.speaks_protocol(5)))
                 case _:
                     effects.append(Notify(change))
@@ -153,7 +153,10 @@ class Disseminator:
 
     @property
     def _needs_round_of_gossip(self) -> bool:
-        """A round also reports a broadcast as finished whose last copy has left with a ping or an ack."""
+        """True if broadcasts wait to be sent, or to be reported as finished.
+
+        The last copy of a broadcast may have left piggybacked on a ping, and the next round reports that.
+        """
         return self._piggyback.waiting or bool(self._unfinished_tokens)
 
     def send_direct_messages(self, now: float) -> list[Effect]:

@@ -7,9 +7,8 @@ A new vote first goes to a few members only: to the other watchers or, if it is 
 members that must act on the failure.  The rest of the cluster gets it 10 ms later, so that those packets do
 not delay the failover.
 
-A *watch interval* is the time between two regular pings.
-`Suspected` is the watcher's record of one suspect: when the vote is next sent, and how often it went to all
-members.
+A *watch interval* is the time between two regular pings, 80 ms by default.  `Suspected` is the watcher's
+record of one suspect: when the vote is next sent, and how often it went to all members.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ from memberlist.wire import codec
 from memberlist.wire.messages import Suspect
 
 TELL_ALL_AFTER: Final = 0.125
-"""Watch intervals (10 ms by default) between the vote to a few members and the same vote to all."""
+"""Watch intervals between the vote to a few members and the same vote to all."""
 REPEAT_AFTER: Final = (1.0, 2.0, 4.0)
 """Watch intervals between the first repetitions of a vote, which make up for lost packets."""
 
@@ -75,7 +74,8 @@ class VoteSender:
         """Send the vote to all members, and schedule its repetition."""
         interval, rounds_sent = self._config.watch_interval, state.votes_sent
         later_interval = REPEAT_INTERVAL
-        if member.unreachable:  # the votes have sufficed, and SWIM needs longer in a larger cluster
+        # The votes go on until SWIM declares the member dead, which takes longer in a large cluster.
+        if member.unreachable:
             later_interval *= max(1, len(self._table.members) / MAX_REPEATED)
         state.vote_at = now + (
             REPEAT_AFTER[rounds_sent] * interval if rounds_sent < len(REPEAT_AFTER) else later_interval

@@ -13,7 +13,8 @@ lets `Ownership` decide about the first batch of VIPs.  `_emit` yields `StartRes
 `Command.FLUSH_GRATUITOUS` sends the queued frames.  Further ticks handle the remaining batches.
 
 Terms:
-- An *effect* is an instruction for I/O.  A *checkpoint* is the effect that lets other tasks run.
+- An *effect* is an instruction for I/O.  A *checkpoint* lets other tasks run, and a `Snapshot` sends a part
+  of the state to the control plane.
 - The *desired state* is the list of VIPs that the speaker's control plane process sends.  Its *generation* is
   its serial number.
 - A VIP's *record* is a versioned value in gossip that names its owner.  `Ownership` decides with the records.
@@ -21,7 +22,7 @@ Terms:
   pings* to the node's own addresses show whether it works.
 - A *self-check* is an ARP request for a VIP, which shows who really replies.
 - The *metadata* is what this speaker tells all peers about its node, such as failed interfaces.
-- The *BPF program* does connection persistence: it keeps connections alive when a VIP moves.
+- The *BPF program* keeps connections alive when a VIP moves, by forwarding their packets to the old node.
 """
 
 from __future__ import annotations
@@ -129,7 +130,7 @@ class DataPlaneCore:
             rng=fast_rng,
         )
         self.leaves_gossip = False
-        """True if the driver must announce that this member leaves.  `stop` sets it."""
+        """True if the driver must announce that this member leaves."""
         self._followed_view = self.peers.view
         """The last *view*, a snapshot of which nodes work, that `_follow_view` has handled."""
         self._pinged_nodes: frozenset[bytes] = frozenset()
@@ -181,7 +182,7 @@ class DataPlaneCore:
         if effects := self.self_checks.evaluate(now):
             yield from self._emit(effects, now)
             yield from self._publish_metadata(now)
-        if self.self_checks.finish_requests(now):
+        if self.self_checks.finish_requests(now):  # a self-check that was asked for has its result
             yield Snapshot.VIP_CHANGES
         queries = self.self_checks.choose_queries(self.own.interfaces.subnets, now)
         yield from self._update_pinged_nodes()  # first, or the packet filter would drop the replies
@@ -202,9 +203,9 @@ class DataPlaneCore:
     def stop(self, now: float) -> Effects:
         """Hand all VIPs over to peers.  The process may exit when `ownership.is_responding` is False.
 
-        If the node is leaving too, other nodes take the VIPs over.  If only this speaker stops, the node
-        keeps its traffic: peers stand in, and respond with this node's MAC address.  In that case this
-        speaker does not leave gossip, so that its peers treat it as after a crash.
+        If the node is *leaving* (cordoned, shut down or not ready), other nodes take the VIPs over.
+        Otherwise the node keeps its traffic: peers stand in, and respond with this node's MAC address.  Then
+        this speaker does not leave gossip, so that its peers treat it as after a crash.
         """
         is_leaving = self._settings.node_name in self.peers.leaving
         node_stays = self.peers.away_nodes.are_stand_ins_possible and not is_leaving
@@ -218,7 +219,7 @@ class DataPlaneCore:
         """Apply a new desired state.  Yields checkpoints."""
         old_blocks, blocks = self.desired.blocks, state.blocks
         self.desired, self.peer_protocol.vip_text_by_bytes = state, state.vip_text_by_bytes
-        if blocks != old_blocks:
+        if blocks != old_blocks:  # the packet filter passes VIPs in blocks of 8 addresses
             yield SetPacketFilter(blocks, self._pinged_nodes)
         # The metadata lists the networks of VIPs on which this node has no working interface.  While the VIPs
         # are applied in batches, the list must cover old and new VIPs.  If it covered only the new ones, a
@@ -315,15 +316,17 @@ class DataPlaneCore:
     def handle_gossip_event(self, event: Event, now: float, unix_time: float) -> Effects:
         """Handle an event of memberlist.  Raises BadPeerMessage if it is an invalid message."""
         # Report the event before its consequences: the time between them is the duration of a takeover.
-        if isinstance(event, UserMessage | Lagged):
+        if isinstance(event, UserMessage | Lagged):  # `Lagged`: events were dropped
             yield from self._reply_to_pending()
         elif isinstance(event, Conflict):
             yield ReportEvent("name_conflict", event.node.name, "another member uses this name")
         elif what := _MEMBER_EVENTS.get(type(event)):
             yield ReportEvent(what, event.node.name, f"{event.node.address}:{event.node.port}")
         yield from self._emit(self.peer_protocol.handle(event, now, unix_time), now)
+        # A peer misses gossip's pings, and the takeover waits for ARP pings to its node.  With a failover
+        # time below the default, these cannot wait for `tick`.
         if isinstance(event, Silent) and self.failover.is_short:
-            yield from self._ping_nodes(now)  # the takeover waits for these pings, so do not wait for `tick`
+            yield from self._ping_nodes(now)
 
     def merge_state(self, state: bytes, clock: Callable[[], float], unix_time: float) -> Effects:
         """Handle the records of a push/pull.  Yields checkpoints.  Raises BadPeerMessage."""
@@ -354,7 +357,7 @@ class DataPlaneCore:
         self.self_checks.monitor.note_query_sent(query, now)
 
     def handle_frame_count(self, frames: int, now: float) -> None:
-        """Handle the number of frames that this node has received from the LANs with VIPs."""
+        """Handle the count of received frames.  If it stalls after a peer's loss, this node seems cut off."""
         self.ownership.handle_frame_count(frames, now)
 
     def set_node_addresses(
@@ -410,6 +413,7 @@ class DataPlaneCore:
     def _emit(self, effects: Sequence[OwnershipEffect], now: float) -> Effects:
         """Yield the effects of a decision and all that follows from it, the most urgent first."""
         if self.peers.view is not self._followed_view:
+            # The BPF program must learn first which nodes have failed.
             yield MarkNodesLost(self._followed_view.working_nodes - self.peers.view.working_nodes)
             yield Snapshot.MEMBERS  # before the VIPs, whose entries in the BPF maps refer to the members
         yield from self._report_decisions()
@@ -454,9 +458,9 @@ class DataPlaneCore:
         self._followed_view = view
         self._update_failover_time()
         if view.macs is not before.macs:
-            yield SetMemberMacs(view.macs.values())
+            yield SetMemberMacs(view.macs.values())  # to tell speakers' frames from those of other hosts
         yield from self._update_pinged_nodes()
-        for name in sorted(view.away - before.away):
+        for name in sorted(view.away - before.away):  # a switch may drop the replies of the stand-in
             self.self_checks.check_vip_of_away_node(name, now)
 
     def _update_pinged_nodes(self) -> Effects:

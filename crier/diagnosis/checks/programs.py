@@ -7,8 +7,8 @@ the other speakers' ARP or NDP requests.  It keeps its addresses then, as in a r
 Each function with `@check` is one check of `crier doctor`, and yields a finding for each fault.  `ok` is its
 text for success, and `needs` names the API objects without which it is skipped.
 
-`survey.nodes` has a summary of each
-node, in which `responding` says that its speaker has responded to `crier`.  A VIP is an address of a Service.
+A pod's `document` is its status report, or None if it has not responded to `crier`.  `survey.nodes` has a
+summary of each node, with `responding` for its speaker.  A VIP is an address of a Service.
 
 A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
 it) or `possible` (only a symptom was observed).  A finding with a `symptom` counts as the effect of another
@@ -73,6 +73,7 @@ def _explain_no_leader(survey: Survey) -> Finding:
             kubectl(survey.cluster.namespace, "describe", "deployments,replicasets"),
         )
         return Finding("error", "there is no controller pod", remedy, grade="seen")
+    # `waiting_for` has the pods of controllers outside the leader election, such as MetalLB's.
     if other_controllers := sorted(
         {pod for each in controllers if each.document for pod in each.document.waiting_for}
     ):
@@ -267,9 +268,8 @@ def lateness(survey: Survey) -> Iterator[Finding]:
 def kube_proxies(survey: Survey) -> Iterator[Finding]:
     """Report nodes whose kube-proxy does not work, by its health port, which each speaker polls."""
     has_kube_proxy = survey.cluster.has_kube_proxy
-    # `state` is the result of the last poll, and its time.  `problem` is a text such as "does not answer", or
-    # "" if kube-proxy works or the poll was over a minute ago.
-    # `kube_proxy_fault` makes it a finding, with the restart command of the Kubernetes distribution.  Without
+    # `problem` is a text such as "does not answer", or "" if kube-proxy works or the last poll was over a
+    # minute ago.  The remedy is the restart command of the Kubernetes distribution.  Without
     # `has_kube_proxy`, a network plugin may serve the port, so the finding is only a warning.
     faults = (
         (node, kube_proxy_fault(node, problem, survey.cluster.distribution, has_kube_proxy=has_kube_proxy))

@@ -117,7 +117,7 @@ class Map:
         return cls(call(Command.MAP_CREATE, attributes))
 
     def _call(self, command: Command, key: bytes | None, value: Buffer | None, flags: int = 0) -> bool:
-        """Run a command for one entry.  Return False if the entry is missing, or if a new one exists."""
+        """Run a command for one entry.  Return False if it is missing, or exists despite `_IF_NEW`."""
         key_buffer = None if key is None else _copy(key, self.key_size)
         addresses = [0 if each is None else ctypes.addressof(each) for each in (key_buffer, value)]
         try:

@@ -2,7 +2,8 @@
 
 The Lease has (`crier/kube/model/node_facts.py`):
 
-- the node's addresses, subnets and gateways, and whether its speaker reaches a majority of the speakers;
+- the *facts*: the node's addresses and subnets, and whether its speaker reaches a majority of the speakers;
+- *other hosts*: the node's gateways, and the API servers;
 - *former* addresses, which the node had in the last ten minutes;
 - *taken* addresses, for which another host has replied to an ARP probe;
 - *confirmed* addresses: VIPs that another node's Lease lists as that node's address or gateway, and for which
@@ -221,7 +222,7 @@ class NodeLeaseWriter(Writer):
         try:
             raw = await self._api.get(resources.LEASES, CONTROLLER_LEASE, namespace=self._namespace)
             self._has_old_controller = not Lease.decode(raw).reads_node_facts
-        except (NotFound, DecodeError):  # there is no leader election, or another program's
+        except (NotFound, DecodeError):  # no leader election, or the Lease is another program's
             self._has_old_controller = False
         self._controller_read_at = trio.current_time()
 
@@ -239,6 +240,7 @@ class NodeLeaseWriter(Writer):
         other_hosts = self._facts.describe_other_hosts()
         taken, macs = self._collect_taken(existing, now), self.node_macs.nodes
         wanted = (dict(facts), former, confirmed, other_hosts, taken, macs)
+        # After a refusal, write even without a change: only a successful write ends `_is_forbidden`.
         if existing is None or _list_written_fields(existing) != wanted or self._is_forbidden:
             log.info("node_record_changed", addresses=facts[NODE_ADDRESSES_ANNOTATION], former=len(former))
             lease = facts_document(

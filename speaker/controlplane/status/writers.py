@@ -84,6 +84,7 @@ class ServiceStatusWriter(Writer, Generic[S]):
         self._stand_in_nodes: Mapping[str, str] = {}
         self._objects: ObjectsByService[S] = ObjectsByService()
         self._create_backoff = CreateBackoff(kind.max_create_pause)
+        """In a partition, two speakers announce a Service, and keep deleting each other's object."""
         self._due: set[str] = set()
         """Services to check.  Only those that changed, because a cluster may have 10,000 Services."""
         self._retry_at: dict[str, float] = {}
@@ -224,6 +225,7 @@ class ConfigurationStateWriter(Writer):
             log.debug("configuration_state_exists_already")
 
     async def _write_status(self, name: str, condition: Condition) -> None:
+        """Write the condition, then the result and the error summary, which have another field manager."""
         kind = resources.CONFIGURATION_STATES
         await self._api.apply(
             kind,

@@ -8,10 +8,12 @@ Egress SNAT gives pods their Service's VIP as source.  That can fail in two ways
 - The network plugin sends a pod's packets past netfilter, so they get no SNAT.  The BPF program notes such
   packets, and the pod then counts as *bypassing*.
 
-A *doubt* is a network from which this node's routes suggest no way back to the VIP.  The `ClusterBoundary`
-tells the destinations that get SNAT from those in the cluster.  The planner's `claimers` are keyed by the
-VIPs for which this node reserves source ports, and its `pod_snats` by the pods that get SNAT.  `problems.py`
-words the results.
+All nodes SNAT to the same VIP, each with its own source ports.  The BPF program of the node that gets a reply
+forwards it to the node that has the port.  The planner's `claimers` are keyed by the VIPs for which this node
+reserves ports, and its `pod_snats` by the pods that get SNAT.
+
+A *doubt* is a network from which this node's routes suggest no way back to the VIP; a completed handshake
+*disproves* it.  The `ClusterBoundary` tells the destinations that get SNAT from those in the cluster.
 """
 
 from __future__ import annotations
@@ -69,7 +71,7 @@ class EgressMonitor:
     ) -> None:
         self._node, self._planner, self._dataplane = node, planner, dataplane
         self._manager, self._record = manager, record
-        self._evidence = ReplyEvidence(inherits_flows=True)
+        self._evidence = ReplyEvidence(inherits_flows=True)  # an earlier speaker's flows are not new
         self._problems = LastingProblems()
         self._bypassing: frozenset[Address] = frozenset()
         self._verdicts: dict[Address, ReplyVerdict] = {}
@@ -113,7 +115,7 @@ class EgressMonitor:
     ) -> None:
         """Update the problems, and record an Event for each new one.
 
-        `doubts`: for each Service, the networks that may have no route back to its VIP.
+        `kernel_error`: why the nftables table could not be written, or "".  `doubts` are by Service.
         """
         self._exhausted = exhausted
         await self._update_verdicts(
@@ -137,7 +139,7 @@ class EgressMonitor:
             with suppress(OSError):
                 alive += parse_valid_addresses(await trio.to_thread.run_sync(list_neighbours))
         self.reset_if_idle()
-        self._evidence.forget(
+        self._evidence.forget(  # old observations, other VIPs, and failures that no longer get SNAT
             planner.claimers,
             lambda pod, to: is_snated(planner.pod_snats.get(pod), boundary, to),
             time.monotonic(),
@@ -153,7 +155,7 @@ class EgressMonitor:
     def _read_state(self, kernel_error: str, doubts: Mapping[str, tuple[DoubtfulNetwork, ...]]) -> NodeState:
         planner, manager = self._planner, self._manager
         running = [each for each in self._dataplane.member_statuses if each.reachable]
-        # Without a working local BPF program, no test frame returns from any node.
+        # Test frames probe the path to each node.  Without a working local BPF program, none returns.
         running_names = (each.name for each in running)
         unreached = manager.paths.find_unreached_nodes() if manager.is_program_working else running_names
         return NodeState(

@@ -2,8 +2,9 @@
 
 `client_watch.py` uses it for the VIPs that have just moved to this node, to see whether clients get replies.
 
-The packet sockets see a packet after the BPF program, which has forwarded those of other nodes' flows, and
-before the firewall.  So an attempt that the firewall drops is seen, although it leaves no conntrack entry.
+The packet sockets see a packet before the firewall.  So an attempt that the firewall drops is seen, although
+it leaves no conntrack entry.  They miss the flows that other nodes still serve, which Crier's BPF program has
+forwarded there.
 """
 
 from __future__ import annotations

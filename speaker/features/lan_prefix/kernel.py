@@ -1,7 +1,7 @@
 """Reads the IPv6 addresses and routes of an interface from the kernel, and sends router solicitations.
 
-A pool such as `::200-::250` has only the host part of its VIPs, and follows the LAN's /64 prefix.  From the
-addresses and routes, `find_prefixes` tells the prefixes that a router has advertised from static ones.
+A pool such as `::200-::250` has only the host part of its VIPs, and takes the LAN's current /64 prefix.  From
+the addresses and routes, `find_prefixes` tells the prefixes that a router has advertised from static ones.
 """
 
 from __future__ import annotations
@@ -44,9 +44,10 @@ class PrefixReader:
     def read(self) -> InterfacePrefixes:
         """Return the present prefixes.  Raises OSError and BadNetlink."""
         before, self._routes = self._routes, {}
+        # An advertised prefix's route has the protocol `kernel`, or `ra` if a network manager has added it.
         for protocol in (_RTPROT_KERNEL, _RTPROT_RA):
             for prefix in self._read_routes(protocol):
-                since = before[prefix].since if prefix in before else time.monotonic()
+                since = before[prefix].since if prefix in before else time.monotonic()  # first seen
                 self._routes[prefix] = OnLinkRoute(protocol == _RTPROT_RA, since)
         return find_prefixes(self._read_addresses(), self._routes)
 
@@ -54,6 +55,7 @@ class PrefixReader:
         wanted = rtnetlink.encode_address_filter(socket.AF_INET6, self._index)
         for message in netlink.read_table(netlink.ROUTING, rtnetlink.GETADDR, wanted, _is_ipv6, MAX_ENTRIES):
             if (seen := rtnetlink.decode_address(message.body)) is not None:
+                # On a point-to-point link, the connected prefix is that of the other end, `peer`.
                 yield InterfaceAddress(
                     IPv6Network((seen.peer or seen.address, PREFIX_LENGTH), strict=False),
                     seen.prefix,

@@ -1,12 +1,13 @@
 """Encodes and sends the frames with which connection persistence tests its paths to other nodes.
 
-There are two kinds: a test of the path itself, which the peer's BPF program returns, and with `--balance` a
+A BPF program forwards a VIP's packets to the peer that has their connection, and with `--balance` also new
+connections.  A *path* is their way from an interface of this node to a peer's MAC address.
+
+There are two tests: a frame for the path itself, which the peer's BPF program returns, and with `--balance` a
 SYN for a Service, which the peer's kernel accepts.  The frame's TTL, a `Signal`, tells the peer's program
 what to do: TEST means return it, as TESTED.  The local BPF program records the replies.
 
-A *path* leads from an interface of this node to a peer's MAC address, and carries the packets of connections
-that the peer serves.  A `Probe` describes one test (without a `port`: of the path), and the reply repeats its
-number in the TCP acknowledgment.
+A `Probe` describes one test (without a `port`: of the path).  The reply has its number as TCP acknowledgment.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from speaker.ipc.messages import InterfaceAddress
 SOURCE: Final = socket.inet_aton("192.0.0.8")
 """The address for senders without one (RFC 7600)."""
 TARGET: Final = socket.inet_aton("198.51.100.0")
-"""The program treats it as a VIP, so paths are known before any Service exists. No host has it (RFC 5737)."""
+"""The BPF program treats it as a VIP, so paths are known before any Service.  No host has it (RFC 5737)."""
 _DISCARD: Final = 9
 """The TCP port of the discard service."""
 _ETHER_TYPES: Final = {4: b"\x08\x00", 16: b"\x86\xdd"}
@@ -46,7 +47,7 @@ def find_source(addresses: Sequence[InterfaceAddress], interface: str, vip: str)
 def encode(probe: Probe, addresses: Sequence[InterfaceAddress], *, ends: bool = False) -> tuple[bytes, bytes]:
     """Return the EtherType and the packet of a test.  `ends`: the reset after an accepted SYN.
 
-    The connection is never complete, so the pod's program does not see it.  The test of a path is a reset,
+    The connection is never complete, so the pod's server does not see it.  The test of a path is a reset,
     because no host replies to one.
     """
     if probe.port is None:
@@ -61,7 +62,7 @@ def encode(probe: Probe, addresses: Sequence[InterfaceAddress], *, ends: bool = 
 
 
 def encode_own_test(mac: bytes, number: int) -> bytes:
-    """Return a frame that looks like the reply to a test, for the interface with this MAC address."""
+    """Return a fake reply to a test.  Injected on an interface, it tests that the BPF program sees it."""
     return mac + mac + _ETHER_TYPES[4] + _encode_reset(number, Signal.TESTED)
 
 
@@ -89,7 +90,7 @@ class ProbeSocket:
         kind, packet = encode(probe, addresses, ends=ends)
         with suppress(OSError):  # the test is repeated
             if probe.port is not None and not ends:
-                # A node that would lose a client's large packets must get no share.
+                # A node that would lose a client's large packets must get no new connections.
                 packet = packet.ljust(self._read_mtu(probe.link.name), b"\0")
             self._socket.sendto(packet, (probe.link.name, int.from_bytes(kind), 0, 0, probe.mac))
 
