@@ -92,7 +92,8 @@ class OverwriteDetector:
                 self._shared.add(name)
             elif last.undone >= MAX_UNDONE:  # the other client accepts no shared status
                 self._shared.discard(name)
-                last.retry_at = now + min(MAX_PAUSE, FIRST_PAUSE * 2 ** (last.undone - MAX_UNDONE))
+                doublings = min(last.undone - MAX_UNDONE, 16)  # the limit keeps the power from overflowing
+                last.retry_at = now + min(MAX_PAUSE, FIRST_PAUSE * 2**doublings)
         return Pause(last.retry_at, last.undone, is_new) if now < last.retry_at else None
 
     def keeps_foreign_addresses(self, name: str) -> bool:

@@ -205,3 +205,12 @@ async def test_a_fight_about_the_configuration_state_ends(open_any_cluster: Open
             await cluster.add_pool(name, addresses)
             await until(lambda name=name: cluster.pool_counters(name) == unused)
         assert cluster.configuration_state()["result"] == "Unknown", "it wrote only the other statuses"
+
+
+def test_the_pause_stays_at_its_limit_after_days_of_undone_writes() -> None:
+    detector, now = OverwriteDetector(), 0.0
+    for _ in range(2000):
+        if pause := detector.find_pause(*WRITE, now):
+            seconds, now = pause.until - now, pause.until
+        detector.record_write(*WRITE, now)
+    assert seconds == MAX_PAUSE
