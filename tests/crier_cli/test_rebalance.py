@@ -35,7 +35,7 @@ from tests.crier_cli.builders import cluster
 
 
 async def test_a_service_that_was_deleted_meanwhile_does_not_stop_the_others() -> None:
-    """A cluster in which a pipeline creates and deletes Services changes during each run."""
+    """The API server has neither of the two Services."""
     options: Any = Namespace(move_timeout=0.0, lan=None)
     text = io.StringIO()
     async with open_cluster() as api_server:
@@ -54,7 +54,7 @@ async def test_a_service_that_was_deleted_meanwhile_does_not_stop_the_others() -
 async def test_no_vip_moves_to_the_node_that_its_annotation_still_names(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: object
 ) -> None:
-    """The same annotation again would move nothing.  The node has lost only some of its VIPs."""
+    """Writing the same annotation again would move nothing."""
     services = {f"s{number}": (f"10.20.30.{number}",) for number in range(1, 7)}
     owners = dict(zip(services, ["iris1", "iris2", "iris2", "iris2", "iris3", "iris3"], strict=True))
     # Three VIPs have failed over from iris1 to iris2, but their annotations still name iris1.
@@ -63,7 +63,7 @@ async def test_no_vip_moves_to_the_node_that_its_annotation_still_names(
         placed={name: node.replace("2", "1") for name, node in owners.items()},
         owners={services[name][0]: node for name, node in owners.items()},
     )
-    # `_plan` reads the cluster until the annotations have followed.  In its second call, they never do.
+    # `_plan` polls until the controller has changed them to iris2.  In the second call, that never happens.
     states = [early, early, settled := cluster(services, placed=owners)]
 
     async def read_cluster(*_: object) -> object:
@@ -94,7 +94,7 @@ class Speakers:
         )
 
     async def fetch(self, pod: Any, path: str, *_: object) -> LanDocument | SpeakerDocument:
-        if path.startswith("/why"):
+        if path.startswith("/why"):  # a request to send test SYNs through the node `to`
             (target,) = parse_qs(path.partition("#")[0])["to"]
             sent = 3 if target in self._accepted else 0
             return LanDocument(

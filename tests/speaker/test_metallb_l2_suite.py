@@ -1,10 +1,11 @@
 """Repeats cases of MetalLB's L2 end-to-end suite with a running control plane.
 
-The cluster has the nodes iris1 and iris2, the pool 10.20.30.0/24 and an L2Advertisement.  `running` runs the
-control plane of iris1 with a fake data plane, whose `send` reports to it.  `announcing` also creates the
-Service `web` with 10.20.30.2.  `wait_for_vips` waits until the desired state has exactly these VIPs, and
-confirms it.  A VIP's *candidates* are the nodes that may own it, in order.  `wait_for_l2_statuses` waits for
-exactly these (node, Service) pairs as ServiceL2Status objects.
+The cluster has the nodes iris1 and iris2, the pool `default` (10.20.30.0/24) and the L2Advertisement `all`.
+`make_service` adds the EndpointSlice NAME-1, too.  `running` runs the control plane of iris1 with a fake data
+plane.  `announcing` also creates the Service `web` with `IP`.  The *desired state* is what the control plane
+sends to the data plane: the VIPs with their *candidates*, the nodes that may own them, best first.
+`wait_for_vips` waits until it has exactly these VIPs.  After `confirm_state`, the owner writes its Event and
+its ServiceL2Status; `wait_for_l2_statuses` waits for exactly these (node, Service) pairs.
 """
 
 from __future__ import annotations
@@ -77,9 +78,6 @@ def interfaces(speaker: Speaker) -> tuple[str, ...] | None:
     return speaker.dataplane.desired_state.vips[0].interfaces
 
 
-# ---------------------------------------------------------------------------------------- node selectors
-
-
 async def test_a_node_becomes_a_candidate_when_the_selector_matches_it(cluster: Cluster) -> None:
     await advertise(cluster, "all", nodeSelectors=[{"matchLabels": {"announces": "yes"}}])
     await cluster.make_service("web", IP)
@@ -116,13 +114,10 @@ async def test_the_vip_moves_away_and_returns_to_the_same_node(cluster: Cluster,
         await wait_for_events(cluster, assigned_event("web", count=2), assigned_event("web", "iris2"))
 
 
-# ------------------------------------------------------------------------------------- interface selector
-
-
 async def test_the_interfaces_follow_the_advertisement(cluster: Cluster) -> None:
     await advertise(cluster, "all", interfaces=["eth0"])
     async with announcing(cluster) as speaker:
-        network_ids = set()
+        network_ids = set()  # nodes name a VIP's network by this hash when they gossip about failed links
         for names in (["eth0"], ["eth1"], ["eth0", "eth1"], None):
             await advertise(cluster, "all", interfaces=names)
             expected = None if names is None else tuple(names)
@@ -131,11 +126,7 @@ async def test_the_interfaces_follow_the_advertisement(cluster: Cluster) -> None
         assert len(network_ids) == 4, "a different hash for each list"
 
 
-# --------------------------------------------------------------------------------------- service selector
-
-
 async def test_only_services_matching_both_pool_and_service_selectors_are_announced(cluster: Cluster) -> None:
-    """Changed labels withdraw and restore the announcement."""
     await cluster.make_pool("second", "10.20.31.0/24")
     await advertise(cluster, "all", ipAddressPools=["default"], serviceSelectors=tier("front"))
     await cluster.make_service("web", IP)
@@ -150,9 +141,6 @@ async def test_only_services_matching_both_pool_and_service_selectors_are_announ
         await speaker.wait_for_vips()
         await label(cluster, "web", tier="front")
         await speaker.wait_for_vips(IP)
-
-
-# --------------------------------------------------------------------------------------------- the service
 
 
 async def test_external_traffic_policy_local_follows_the_endpoints(cluster: Cluster) -> None:

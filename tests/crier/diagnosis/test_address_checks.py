@@ -1,11 +1,11 @@
 """Tests the checks of the VIPs on the LAN: other hosts, routes and subnets.
 
-`cluster()` is a healthy cluster with the nodes iris1 to iris3 and the Service default/web with 10.20.30.1.
-That address is `WEB`.  `with_host` changes what a speaker reports about its node.  `doctor_checks` returns
-the results of `crier doctor`.  `only_problem` and `worst_states` select them by the check's name.
-`only_problem` asserts that the check has one result, a warning or failure with advice.  `answered_by` lists
-who has replied to a speaker's ARP request for a VIP, and `claimed_by` is a host that has sent ARP from it.
-`vip_lines` are the rows of `crier status`.
+`cluster()` is a healthy cluster with the nodes iris1 to iris3, the pool 10.20.30.0/24 and the Service
+default/web with 10.20.30.1 (`WEB`).  `with_host` changes what a speaker reports about its node.
+`doctor_checks` returns the results of `crier doctor`; `only_problem` and `worst_states` select them by the
+check's name.  `only_problem` asserts a single result, a warning or failure with advice.  Speakers *query* a
+VIP by ARP: `answered_by` lists who has replied, and `anomaly` names a fault that repeats.  `claimed_by` is a
+host that has sent ARP from the VIP.  `vip_lines` are the rows of `crier status`.
 """
 
 from __future__ import annotations
@@ -101,7 +101,7 @@ def test_another_host_may_be_a_router_or_another_cluster() -> None:
 
 @pytest.mark.parametrize("hosts", [(MAC,), ("iris1", MAC)])
 def test_one_reply_of_another_host_is_enough(hosts: tuple[str, ...]) -> None:
-    """A speaker reports an anomaly only after the second query, and `crier doctor` lets it send one."""
+    """A speaker reports an anomaly only after the second query, but `crier doctor` triggers only one."""
     check = only_problem(doctor_checks(with_report(cluster(), answered_by=hosts)), "duplicates")
     assert (check.state, check.text) == ("fail", f"{WEB}: host {MAC}: it uses addresses of Services")
     assert "remove the address from the pool" in check.advice

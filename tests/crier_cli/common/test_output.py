@@ -130,7 +130,7 @@ def test_a_reader_that_stops_causes_no_error(stage: Stage, arguments: str) -> No
 @pytest.mark.system
 @EMBEDDED
 def test_streams_that_are_closed_or_full(stage: Stage) -> None:
-    done = run_shell("crier status >&-; echo $?", stage)
+    done = run_shell("crier status >&-; echo $?", stage)  # `WRONG` is for the cluster, not the stream
     assert (done.stdout, done.stderr) == (f"{Exit.WRONG.value}\n", "")
     done = run_shell("crier status --json >/dev/full; echo $?", stage)
     assert done.stdout == f"{Exit.WRONG.value}\n"
@@ -144,7 +144,7 @@ def test_streams_that_are_closed_or_full(stage: Stage) -> None:
 )  # fmt: skip
 @pytest.mark.variants
 def test_a_full_disk_causes_no_traceback(arguments: str, status: Exit) -> None:
-    """A text that argparse prints is written only at the end.  An error for the user is more important."""
+    """argparse's help is buffered, so its write fails only at exit.  A usage error keeps its own status."""
     with Path("/dev/full").open("wb") as full:
         command = [str(CRIER), *arguments.split()]
         done = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, text=True, check=False)

@@ -1,9 +1,9 @@
 """Tests what `crier why` says about a VIP that should leave its node.
 
-The VIP of `web` is on iris1, one of three nodes; `endpoint(node)` is a pod.  `CASES` maps a part of the
-expected text to the cluster.  `keeping` is connection persistence, without which a move waits.  `explain`
-computes the steps of `crier why`.  In `with_failed_tests`, test connections through a node have failed.  In
-`with_avoided_node`, an earlier move there was undone.
+The VIP of `web` is on iris1, one of three nodes; `endpoint(node)` is a pod.  A VIP leaves a cordoned node,
+preferably for one with a ready pod, and it follows its pods if all are on one other node.  `CASES` maps a
+part of the expected text to the cluster.  `keeping` is connection persistence, without which a move waits
+until no connection is open.  `explain` computes the steps of `crier why`.
 """
 
 from __future__ import annotations

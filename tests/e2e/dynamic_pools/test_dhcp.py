@@ -1,9 +1,9 @@
 """Runs a pool that gets its addresses from real DHCP servers, and rolls a cluster with dynamic pools back.
 
-`open_home(n)` runs Crier on n nodes, beside a client and a home router.  `wait_until_served` waits until a
-Service has the address and the client gets a response there.  `fetch` returns the node that responds, and
-`messages` the texts of Events.  The pool entry 0.0.0.0/32 means "ask DHCP".  The server at 172.30.0.1 offers
-.120 to .149.
+`open_home(n)` runs Crier on n nodes, beside an HTTP client and a home router.  `wait_until_served` waits
+until a Service has the address and responds there.  `fetch` returns the node that responds, and `messages`
+the texts of Events.  The pool entry 0.0.0.0/32 means "ask DHCP", and one speaker is the DHCP client.  The
+server at 172.30.0.1 offers .120 to .149; `count_acks` counts since its last start.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ async def test_a_service_keeps_its_lease_until_it_is_deleted(kind):
         await home.cluster.start_controller()
         await server.stop()
         await server.start()
-        for node in reversed(home.lan.nodes):  # a rolling upgrade, after which node-1 is the client again
+        for node in reversed(home.lan.nodes):  # a rolling upgrade; node-1 ends as the DHCP client
             await home.replace_speaker(node)
         await wait_for_renewal(server, address)
 
@@ -74,7 +74,7 @@ async def test_a_service_keeps_its_lease_until_it_is_deleted(kind):
         home.process("api").send(signal.SIGCONT)
 
         assert set(re.findall(r"172\.30\.0\.\d+", home.messages("shop", "IPAllocated"))) == {address}
-        assert not home.messages("shop", "ClearAssignment")
+        assert not home.messages("shop", "ClearAssignment")  # the Event for a withdrawn address
         assert home.addresses("shop") == [address]
         home.api.delete(home.path("service/shop"))
         await until(lambda: server.has_released(address, lease["mac"]))
@@ -92,7 +92,7 @@ async def test_a_lease_outlasts_a_server_that_is_down_and_forgets_and_ends_with_
         await home.wait_until_served("shop", address)
 
         await server.stop()
-        await home.replace_speaker("node-1")  # it renews at once
+        await home.replace_speaker("node-1")  # the new speaker renews at once
         home.create_service("late", "IPv4")
         await until(lambda: "no DHCP server replies" in home.messages("late", "AllocationFailed"))
         await until(lambda: "no DHCP server replies" in home.messages("shop", "LeaseNotRenewed"))
@@ -101,7 +101,7 @@ async def test_a_lease_outlasts_a_server_that_is_down_and_forgets_and_ends_with_
             assert "not renewed: no DHCP server replies" in home.crier(*words)
         home.api.delete(home.path("service/late"))  # a server without leases may give it the other address
 
-        await server.start(forgets=True)
+        await server.start(forgets=True)  # without its lease file
         await wait_for_renewal(server, address)
         await home.wait_until_served("shop", address)
 
@@ -128,7 +128,7 @@ async def test_a_server_on_the_node_of_the_client_grants_and_releases_a_lease(ki
 async def test_a_service_skips_each_address_of_another_host():
     async with open_home(2) as home:
         for number in (120, 121):
-            home.lan.plug_in(f"printer-{number}", number)
+            home.lan.plug_in(f"printer-{number}", number)  # a host at 172.30.0.NUMBER
         await DhcpServer(home, "kea").start()  # it does not ping an address before it offers it
         home.create_pool("0.0.0.0/32")
         home.create_service("shop", "IPv4")
@@ -142,7 +142,7 @@ async def test_a_rollback_takes_no_address_of_another_host(tmp_path):
             netns.set_sysctls(home.lan.host(name).netns, {"ipv6/conf/eth0/accept_ra": 2})
         start_radvd(home, "2001:db8:1::")
         await DhcpServer(home, "dnsmasq").start()
-        home.create_pool("0.0.0.0/32", "::200-::250")
+        home.create_pool("0.0.0.0/32", "::200-::250")  # host parts in the prefix that radvd advertises
         services = {"one": "IPv4", "two": "IPv4", "six": "IPv6"}
         for name, family in services.items():
             home.create_service(name, family)
@@ -166,7 +166,7 @@ async def test_a_rollback_takes_no_address_of_another_host(tmp_path):
         # This release has no dynamic pools, so it takes both entries for ordinary addresses.
         await replace_programs(releases.programs("a0bf7c2", tmp_path))
         await until(list_addresses, lambda found: found == ["0.0.0.0", "::200"])
-        fixed = {*home.addresses("web"), *home.addresses("web6")}
+        fixed = {*home.addresses("web"), *home.addresses("web6")}  # the lab's Services, from a static pool
         await until(list_announced, lambda found: fixed <= found <= {*fixed, "0.0.0.0", "::200"})
         assert all(map(home.fetch, fixed))
 

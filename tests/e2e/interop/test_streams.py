@@ -1,7 +1,9 @@
 """Tests TCP messages between our library and real members of hashicorp/memberlist.
 
 The test itself plays our side with the codec, and connects in both directions.  `go` is the version of the
-real member, and `wire` one combination of encryption key and label.
+real member, and `wire` one combination of encryption key and label.  A `PushPull` exchanges the member lists,
+whose entries have name, address, port, metadata, incarnation and state.  `peer.call` gives the real member a
+command, and `peer.expect` waits until it reports an event.
 """
 
 from __future__ import annotations
@@ -36,6 +38,7 @@ async def test_streams_with_a_real_member(programs: Programs, go: str, wire: Wir
 
 
 async def we_dial(peer: Peer, wrapping: Wrapping) -> None:
+    # The real member does not add a member that has left, so its reply lists only itself.
     me = PushNodeState("ours", octets("127.0.0.1"), PORT, None, 1, State.LEFT)
     answer = await ask(peer, wrapping, PushPull(join=True, nodes=(me,), user_state=b"our state"))
     assert answer == PushPull(join=True, nodes=(as_listed(peer),), user_state=STATE)
@@ -45,7 +48,7 @@ async def we_dial(peer: Peer, wrapping: Wrapping) -> None:
     assert await ask(peer, wrapping, Ping(8, "somebody else")) is None
     assert await ask(peer, wrapping, User(b"reliable " * 9999)) is None
     await peer.expect("user", payload=(b"reliable " * 9999).hex(), within=MESSAGE_SECONDS)
-    if wrapping.keyring:
+    if wrapping.keyring:  # an unencrypted ping gets an encrypted error
         answer = await ask(peer, Wrapping(label=wrapping.label), Ping(9, peer.name), read=wrapping)
         assert isinstance(answer, Error)
 

@@ -58,5 +58,6 @@ def test_egress(tmp_path: Path) -> None:
     report = run_demo(tmp_path, *WITH_KUBE_PROXY, "--services", "web", "--scenario", "egress")
     (scenario,) = report["scenarios"]
     off, back = scenario["outgoing"], scenario["afterwards"]["outgoing"]  # power-off, and return
+    # All 100 new connections from the pods to a server outside have the Service's VIP as their source.
     assert off["sources"] == back["sources"] == {"172.30.0.200": 100}
     assert (back["connections_open"], back["connections_reset"]) == (100, 0)

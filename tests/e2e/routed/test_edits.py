@@ -52,7 +52,7 @@ def interval(stage: Stage) -> set[int]:
 
 def test_edits_that_change_nothing_for_the_router_keep_all_sessions(stage: Stage) -> None:
     announce_web_service(stage)
-    before, log = connections(stage), stage.frr.watch_fib("edits")
+    before, log = connections(stage), stage.frr.watch_fib("edits")  # records changes of kernel routes
     for kind, name, spec in IN_PLACE:
         stage.change(kind, name, **spec)
         if "receiveInterval" in spec:
@@ -78,16 +78,16 @@ def test_other_edits_renew_one_session_after_the_other(stage: Stage) -> None:
     assert paths <= {2, 3}  # at most one of the three next hops was missing at a time
 
 
-def test_a_wrong_edit_ends_one_session_and_a_dead_speaker_stops_nobody(stage: Stage) -> None:
+def test_a_wrong_edit_ends_one_session_and_a_dead_speaker_delays_no_edit(stage: Stage) -> None:
     announce_web_service(stage)
-    stage.change("BGPPeer", "frr", myASN=64777)
-    why = "the session of node-1 did not come up with the new ones"
+    stage.change("BGPPeer", "frr", myASN=64777)  # the router expects `NODES_AS`
+    why = "the session of node-1 did not come up with the new ones"  # the new settings
     wait_until(lambda: stage.session("node-3", "frr").get("held"), lambda found: found == why)
     assert stage.frr.fib()[WEB] == stage.at("node-2", "node-3")
     stage.change("BGPPeer", "frr", myASN=NODES_AS)
     stage.hops(stage.frr, WEB, stage.addresses)
     speaker = stage.processes.all["speaker-node-1"]
-    speaker.expected = True
+    speaker.expected = True  # the lab does not report its death as a crash
     speaker.popen.kill()
     stage.hops(stage.frr, WEB, stage.at("node-2", "node-3"))
     try:

@@ -1,6 +1,6 @@
 """Tests lists and watches on each kind of API server.
 
-Each test runs against the lab's imitation (`lab.api`) and a real kube-apiserver, so both must behave alike.
+Each test runs against the lab's imitation (`embedded`) and a real kube-apiserver, so both must behave alike.
 """
 
 from __future__ import annotations

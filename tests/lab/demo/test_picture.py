@@ -2,6 +2,8 @@
 
 `draw` renders the terminal's live view, with a timeline for each node.  `ending` writes the final summary,
 and `Recording` an animated SVG.  A `Segment` has a start, an end, and the nodes that replied in between.
+The *owner* answers ARP for the VIP (a full block), and a node with a pod *serves* it (half a block).  `STORY`
+lists the demo's five default scenarios.  `CpuTime` is (idle, total).
 """
 
 from __future__ import annotations
@@ -29,7 +31,8 @@ from lab.demo.wire import Frame, describe, pick
 from memberlist.wire.packet import Wire
 
 VIP = "fd00:c71e:7::200"
-# An outage of 62 ms, requests that failed for 358 ms, 33 of 100 connections reset, an ARP gap of 61 ms.
+# An outage of 62 ms, requests that failed for 358 ms, 33 of 100 connections reset, an ARP gap of 61 ms, and a
+# move from node-1 to node-10.
 RESULT = VipResult(
     "default/web", VIP, 62, 9, 1, 9, 1, 358, 100, 33, 61, 0, 60, ("node-1",), ("node-10",), True
 )
@@ -87,11 +90,12 @@ def test_nothing_is_cut_off(width: int, height: int, nodes: int, systems: list[s
 
 
 def test_the_ending_numbers_all_events():
-    # Five scenarios, and the end of the drain.
+    # The sixth event is the end of the drain.
     assert [line.plain[0] for line in ending.summarize_story({"Crier": _report()})] == list("123456")
 
 
 def test_without_bpf_a_move_shows_the_new_owner_instead_of_reset_connections():
+    """Only the BPF program keeps connections across a move."""
     (moved, *_) = ending.summarize_story({"Crier": _report()}, has_bpf=False)
     assert moved.plain.split(":")[1].strip() == "62 ms outage, the address moved to node-10"
     assert any("33 (no BPF)" in line for line in draw([replace(_scene(), has_bpf=False)], 80, 24))
@@ -130,12 +134,13 @@ def test_a_datagram_that_icmp_quotes_is_no_answer() -> None:
     assert describe(redirect, {ether.dst: "client"}, Wire(None), 7946) is None
 
 
-def test_a_pod_serves_until_its_answers_pause() -> None:
+def test_a_pod_serves_until_its_answers_pause_for_longer_than_the_given_gap() -> None:
     answers = [Segment(at, at + 1, (node,)) for at, node in enumerate("ababbba")]
     assert join_by_node(answers, 1) == [Segment(0, 3, ("a",)), Segment(6, 7, ("a",)), Segment(1, 6, ("b",))]
 
 
 def test_metallb_is_not_steady_before_a_vip_is_back() -> None:
+    """MetalLB returns a VIP to its first owner (`homes`) once that is among the healthy nodes (the set)."""
     snapshot, homes = _scene().snapshot, {VIP: "node-1"}
     assert find_misplaced_vip(snapshot, homes, frozenset({"node-2"})) is None
     assert find_misplaced_vip(snapshot, homes, frozenset({"node-1"})) == f"{VIP} has not moved to node-1 yet"
@@ -145,6 +150,8 @@ def test_the_recording_has_each_piece_once_with_its_times() -> None:
     recording = Recording()
     for at, word in enumerate(["<one>", "<one>", "two"]):
         recording.add(at * 5, [Text("title  ██"), Text(word)])
+    # `keyTimes`: the start, and when the text appears and disappears, as fractions of the whole 20 s.  The
+    # last picture stays for 10 s.
     groups = ElementTree.fromstring(recording.render()).findall("{*}g")
     assert {group[0].get("keyTimes"): "".join(group.itertext()) for group in groups} == {
         "0.0000;0.0000;0.5000": "<one>",
@@ -174,6 +181,7 @@ def test_the_frames_of_a_failover_are_picked(claim: object) -> None:
         packet = Ether(bytes(Ether(src=macs[source], dst=macs[target]) / payload))
         packet.time = at
         frames.append(describe(packet, {mac: name for name, mac in macs.items()}, Wire(None), 7946))
+    # The dead node's last reply, the first ping to it after that, the takeover, and the heir's first reply.
     picked = [(frame.at, frame.kind) for frame in pick(frames, "dead")]
     assert picked == [(2, "answer"), (4, "check"), (6, "gratuitous"), (7, "answer")]
     assert pick(frames[:6], "dead") == []

@@ -2,7 +2,9 @@
 
 The demo waits before and after each fault until the lab is steady.  `find_problem` gets a snapshot of the
 speakers' `/status` and of the client's view, and the nodes that should be alive.  It returns why the lab is
-not steady yet, or None.  `keeping` has the nodes with connection persistence.
+not steady yet, or None.  A speaker lists in `keeping` the nodes that keep connections when a VIP moves, and
+in `balancing` those to which it passes connections on.  `fails_over` says for each BGP session whether the
+router learns quickly of a dead node.  `good_since` is the time since which no UDP probe was lost.
 """
 
 from __future__ import annotations
@@ -56,6 +58,7 @@ def _result(
         requests=_summary(sent=20, lost=4, last_lost_at=100.45),
         arp_requests=_summary(outage=0.21, shared=0.02),
         connections=ConnectionCounts(open=100, reset=99),
+        # Gratuitous ARP as (time, node).  The first from the new owner after the event counts: 250 ms.
         announcements=((99.9, "node-2"), (100.2, "node-1"), (100.25, "node-2"), (101.3, "node-2")),
     )
     return vip_result(VIP, record, event_at=100.0, before=(before,), after=after)
@@ -164,13 +167,14 @@ def test_an_outage_is_visible_and_its_length_written() -> None:
         [Mark(10.0, "power off", {"172.30.0.200": 200.0}, {"172.30.0.200": 99})], 0.0, 20.0,
     )  # fmt: skip
     assert ">200 ms, 99 reset</text>" in picture
-    assert ">1</text>" in picture
+    assert ">1</text>" in picture  # the event's number
     reds = [part for part in picture.splitlines() if timeline.DOWN in part and "<rect" in part]
     assert len(reds) == 3, "in the legend, in the overview and magnified"
 
 
 @pytest.mark.parametrize(("change_at", "span"), [(10.1, 1.0), (13.0, 3.6), (19.9, 10.0), (None, 1.0)])
 def test_the_magnified_part_shows_the_change(change_at: float | None, span: float) -> None:
+    """The part spans 1.2 times the time from the event to the change, but 1 to 10 s."""
     changes = [Segment(0, 30, ("node-1",))]
     if change_at is not None:
         changes = [Segment(0, change_at, ("node-1",)), Segment(change_at, 30, ("node-2",))]
@@ -290,7 +294,7 @@ def test_the_lab_is_not_steady_while_a_dead_node_answers() -> None:
 def test_behind_a_router_all_running_nodes_get_packets(
     owners: tuple[str, ...], bfd: tuple[str, ...], live: frozenset[str], complaint: str | None
 ) -> None:
-    """There, ARP answers and the owners that speakers report have no effect."""
+    """`owners` are the router's next hops.  The owner that speakers report has no effect."""
     speakers = {
         node: _status(node, reach=live, owner="", fails_over=tuple(each == "Up" for each in bfd))
         if node in live

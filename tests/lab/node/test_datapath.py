@@ -1,7 +1,8 @@
 """Tests the lab's imitation of kube-proxy: its plan, its rules, and where real packets go.
 
 `plan` turns Services and EndpointSlices into frontends (a port of a VIP with its backends), and `render`
-these into nftables rules.  `lost_backends` names the UDP ports whose conntrack entries need a check.
+these into nftables rules.  `lost_backends` maps the UDP ports whose conntrack entries may be stale to their
+*current* backends.  `delete_udp_flows` deletes the entries that lead elsewhere, and returns their number.
 """
 
 from __future__ import annotations
@@ -108,13 +109,13 @@ def test_the_order_of_the_slices_does_not_change_the_plan(slices: list[dict[str,
 
 def test_nothing_planned_is_still_a_whole_ruleset() -> None:
     assert "dnat to" not in render([])
-    assert render([]).count("delete table") == 2
+    assert render([]).count("delete table") == 2  # IPv4 and IPv6
 
 
 def test_packets_for_a_frontend_without_backends_are_dropped() -> None:
     ruleset = render([Frontend(VIP4, "tcp", 80, ())])
     assert "dnat to" not in ruleset
-    assert ruleset.count(f"ip daddr {{ {VIP4} }} drop") == 2
+    assert ruleset.count(f"ip daddr {{ {VIP4} }} drop") == 2  # in the hooks forward and output
 
 
 def test_lost_backends_lists_udp_ports_that_are_new_or_have_lost_a_backend() -> None:
@@ -186,10 +187,6 @@ def test_several_backends_share(network: tuple[Lan, Processes], vip: IPv4Address
 def test_snat_applies_only_to_a_backend_on_another_node(
     network: tuple[Lan, Processes], node: str, source: str
 ) -> None:
-    """A backend on the same node sees the client's address.
-
-    One on another node sees the forwarding node's.
-    """
     lan, _ = network
     here, there, client = lan.nodes["node-1"], lan.nodes[node], lan.client
     fronts = [Frontend(VIP4, "udp", 8000, (Backend(there.ipv4, 9999),))]

@@ -1,8 +1,8 @@
 """Tests gossip between members that derive different AES keys from one secret, as MetalLB's versions do.
 
 These keys are the *forms* 0 (MetalLB 0.14 to 0.16.1), 1 (later) and 2 (`SHORT`, the weaker AES-128 key of
-0.13).  `Keyring.metallb(secret)`, which Crier uses, knows all of them, and `Keyring([key])` only one.  A ring
-encrypts with its primary key; `forms` counts that key's forms, and `open` returns the text and its form.
+0.13).  `metallb_key(secret)` and `Keyring.metallb(secret)` have all of them, and a plain key only one.  A
+ring encrypts with its primary key; `forms` counts that key's forms, and `open` returns the text and its form.
 `PeerForms.record(peer, form, now)` notes the form of a received packet, and `choose(peer, now)` returns the
 forms in which to send: `FIRST` is form 0 alone, and `ALL` is one packet in form 0 and one in form 1.
 
@@ -53,7 +53,7 @@ def test_the_start_of_a_passphrase_is_no_key() -> None:
         Keyring.metallb(passphrase).decrypt(payload, aad=b"")
 
 
-def test_both_forms_of_a_key_come_and_go_together() -> None:
+def test_all_forms_of_a_key_come_and_go_together() -> None:
     ring, old = Keyring([metallb_key(b"old")]), Keyring([hashlib.sha256(b"old").digest()])
     payload = old.encrypt(b"text", aad=b"", nonce=NONCE)
     ring.add(metallb_key(SECRET))
@@ -67,7 +67,7 @@ def test_both_forms_of_a_key_come_and_go_together() -> None:
 
 
 def test_a_large_message_in_the_second_form_is_read() -> None:
-    """The key of a large message is checked before the message is complete."""
+    """Above `MAX_UNCHECKED` bytes, the key is checked on the first bytes, before the rest is read."""
     # A list of 2,000 members, each with name, address, port, metadata, incarnation, state and versions.
     nodes = tuple(PushNodeState(f"node{n}", bytes(4), 7946, None, n, 0, b"\1\5\2\0\0\0") for n in range(2000))
     message = PushPull(join=True, nodes=nodes)

@@ -24,7 +24,7 @@ from tests.memberlist.wire.samples import encode_plain
 from tests.memberlist.wire.vectors import PACKETS, STREAMS, VECTORS, Vector, inner_messages, name_of
 
 BODIES = [vector for vector in VECTORS if vector["kind"] == "codec" and "inner_len" not in vector["decoded"]]
-DEFLATED = [vector for vector in VECTORS if "inner_len" in vector["decoded"]]
+DEFLATED = [vector for vector in VECTORS if "inner_len" in vector["decoded"]]  # the uncompressed length
 PAYLOADS = [vector for vector in VECTORS if vector["kind"].startswith("encrypted-payload")]
 
 
@@ -60,7 +60,7 @@ def test_tcp_streams_are_decoded_and_encoded_as_recorded(vector: Vector) -> None
     dialling = vector["kind"] == "tcp-stream-c2s"  # client to server; only this side sends the label
     wire = wire_of(vector)
     for step in (1, 7, 1 << 20):
-        reader = stream.Reader(wire, accepted=dialling)
+        reader = stream.Reader(wire, accepted=dialling)  # the reader is at the connection's other end
         pieces = [data[at : at + step] for at in range(0, len(data), step)]
         assert [reader.feed(piece) for piece in pieces[:-1]] == [None] * (len(pieces) - 1)
         message = reader.feed(pieces[-1])
@@ -90,7 +90,7 @@ def test_single_structs_are_decoded_and_encoded_as_recorded(vector: Vector) -> N
     data = bytes.fromhex(vector["hex"])
     kind = vector["name"].removeprefix("codec ").split(".")[0]
     if kind == "compound":  # its parts are no messages
-        parts, lost = packet.parts_of(data)
+        parts, lost = packet.parts_of(data)  # `lost`: the number of truncated parts
         assert ([part.hex() for part in parts], lost) == (vector["decoded"]["parts"], 0)
         return
     layout = HEADERS.get(kind)

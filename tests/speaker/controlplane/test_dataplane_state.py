@@ -2,7 +2,8 @@
 
 `dataplane_state(me, *vips, dead=...)` has the reports on one of the nodes a, b and c.  `checked_vip(owner,
 *hosts)` is a VIP for which these hosts have replied to ARP.  All speakers see a problem, so
-`should_report_vip` and `should_report_node` choose which of them write an Event.
+`should_report_vip` and `should_report_node` choose which of them write an Event.  `membership=False` turns
+gossip off.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ def test_the_owner_and_the_next_candidate_report(me: str, dead: str, tells: bool
 
 
 def test_changes_replace_the_state_of_single_vips() -> None:
-    other, removed = "192.0.2.2", "192.0.2.3"
+    other, removed = "192.0.2.2", "192.0.2.3"  # `removed` is not in the state, so its change is ignored
     reported = dataplane_state("a", checked_vip("a"), checked_vip("b", address=other))
     reported.store_report(
         VipChanges((checked_vip("b", "b", address=other), checked_vip("b", address=removed)))
@@ -58,6 +59,7 @@ def test_a_speaker_knows_whether_it_reaches_most_others() -> None:
 
 def test_one_member_that_knows_no_placements_makes_all_elect_as_metallb_does() -> None:
     """Crier's controller places each VIP on a node.  MetalLB's speakers choose the owner by a hash."""
+    # The argument of `has_metallb_election` has the names of the cluster's nodes.
     ours = dataplane_state("a").member_statuses
     theirs = MemberStatus("d", "10.0.0.1", 7946, "alive", reachable=True, metallb_election=True)
     hello = hello_of("a", generation=1)

@@ -1,7 +1,8 @@
 """Tests that objects with mistakes change nothing for the Services that do not depend on them.
 
 The controller and the speakers are restarted in between, so they know only what the API stores.
-`SimulatedCluster` holds the Services, lets the allocator decide, and lists its `writes`.
+`SimulatedCluster` holds the Services, lets the allocator decide, and lists its `writes`.  Mistakes have a
+later creation time than the `WORKING` objects, because the older object wins a conflict.
 """
 
 from __future__ import annotations
@@ -78,7 +79,7 @@ MISTAKES: Final[list[tuple[str, dict[str, Any]]]] = [
         "IPAddressPool",
         {"addresses": ["10.9.0.0/24"], "serviceAllocation": {"serviceSelectors": WRONG_SELECTORS}},
     ),
-    ("L2Advertisement", {"interfaces": ["^eth0$"]}),
+    ("L2Advertisement", {"interfaces": ["^eth0$"]}),  # only the wildcards * and ? are allowed
     ("L2Advertisement", {"interfaces": "eth0"}),
     ("L2Advertisement", {"nodeSelectors": WRONG_SELECTORS}),
     ("L2Advertisement", {"ipAddressPools": ["lan", "lan"]}),
@@ -139,7 +140,7 @@ class Speaker:
         self.bgp = ActiveBgpConfig()
 
     def decide(self, store: Store, services: Iterable[Any]) -> dict[str, Any]:
-        """Return the candidates and the routes of each Service."""
+        """Return the nodes that may announce each Service in layer 2, each peer's routes, and the peers."""
         errors = {
             f"{kind} {SPACE}/{name}": text
             for (kind, name), text in store.errors.items()
@@ -196,7 +197,8 @@ def give_pools(controller: Controller, store: Store, cluster: simulated_cluster.
             controller.pools.apply(Change(f"{SPACE}/{name}", None, text))
     for thing in store.of("IPAddressPool"):
         controller.pools.apply(Change(thing.key, thing))
-    run_at_once(controller._read_pools(cluster.now))  # it can need more labels of the Services
+    # A pool that selects by a new label waits until the watches have listed their objects again.
+    run_at_once(controller._read_pools(cluster.now))
     controller.services.is_complete = controller.namespaces.is_complete = True
     run_at_once(controller._read_pools(cluster.now))
     cluster.allocator = controller.allocator
@@ -223,7 +225,7 @@ def test_a_mistake_changes_nothing_for_other_services(added, broken):
     wanted = old.decide(store, cluster.services.values())
     addresses = {name: cluster.ips(name) for name in SERVICES}
     assert all(addresses.values())
-    assert len(wanted) == 3 + 2 * 2 + 1  # three Services, two IPv4 routes for each peer, and "peers"
+    assert len(wanted) == 3 + 2 * 2 + 1  # three Services, two IPv4 routes for each IPv4 peer, and "peers"
     assert not old.problems()
     written = len(cluster.writes)
     for number, ((kind, spec), prefix, new_controller, new_speaker) in enumerate(added):
@@ -236,7 +238,7 @@ def test_a_mistake_changes_nothing_for_other_services(added, broken):
         speaker = Speaker() if new_speaker else old
         assert speaker.decide(store, cluster.services.values()) == wanted
         assert name in speaker.problems()
-        assert not speaker.config.why_unusable
+        assert not speaker.config.why_unusable  # set if no pool or no L2Advertisement is left
     if broken:
         store.put("IPAddressPool", "office", {"addresses": ["198.51.100.1-6"]}, since="2026-03-01T00:00:00Z")
         give_pools(start_controller(), store, cluster)

@@ -1,9 +1,9 @@
 """Tests how often the speaker asks this node's kube-proxy, and what it concludes.
 
 It asks /healthz every 10 s (`IDLE_INTERVAL`), and every 2 s (`CHECK_INTERVAL`) after a failure.  After
-`MAX_FAILURES`, kube-proxy no longer `works`.  If it has worked before, it `has_failed` only after 30 s, which
-moves the VIPs.  After a second failure, it must work for at least 60 s.  A `Reply` is (state, body).  On a
-node that is being deleted, /healthz fails and /livez works.
+`MAX_FAILURES` (5), kube-proxy no longer `works`, and the node gets no new VIPs.  Once it `has_failed`, the
+node also loses its VIPs; that takes 30 s if it has worked before.  After a second failure, it must work for
+at least 60 s.  A `Reply` is (state, body).  On a node that is being deleted, /healthz fails and /livez works.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from speaker.ipc.messages import KubeProxyState
 
 
 async def test_few_queries_while_kube_proxy_works_and_a_failure_is_known_soon(monkeypatch, autojump_clock):
-    """Each query takes processor time, also on nodes that do not balance."""
+    """Each query takes processor time."""
     state, asked = "works", []
 
     async def http_get(host, port, path):
@@ -59,6 +59,7 @@ PENDING = f"{SYNC}endpoint_changes_pending 0\n{SYNC}last_queued_timestamp_second
     ids=["zero", "no series", "synced", "with labels", "no metrics", "other metrics", "cut off"],
 )
 async def test_a_healthy_kube_proxy_works_unless_its_metrics_show_no_sync(monkeypatch, metrics, has_rules):
+    """/healthz succeeds before kube-proxy has written rules.  Foreign or incomplete metrics prove nothing."""
     paths, reported = [], []
 
     async def http_get(host, port, path):
@@ -78,12 +79,12 @@ async def test_a_healthy_kube_proxy_works_unless_its_metrics_show_no_sync(monkey
 
 
 @pytest.mark.parametrize(("livez", "warnings"), [("works", 0), ("unhealthy", 1)])
-async def test_a_node_that_is_being_deleted_gets_no_connections_and_no_warning(monkeypatch, livez, warnings):
+async def test_a_node_that_is_being_deleted_gets_no_vips_and_no_warning(monkeypatch, livez, warnings):
     async def http_get(host, port, path):
         return Reply(livez if path == "/livez" else "unhealthy")
 
     monkeypatch.setattr(kube_proxy, "http_get", http_get)
-    recorded = []
+    recorded = []  # Kubernetes Events
     watch = KubeProxyWatch("a", recorded.append)
     for _ in range(MAX_FAILURES):
         await watch.check()

@@ -3,9 +3,10 @@
 `lan` makes network namespaces on a bridge, and `dataplane` runs the real program in one of them.
 `set_vips(*vips("a"))` gives it the VIPs `V4` and `V6` with the candidate a.  `vip` and `events` return its
 reports.  `arping` asks once and `wait_for_arp` until a host replies; both return the MAC addresses.  A
-`Prober` sends ARP requests without a pause.  The control plane is a fake.  A new VIP is announced in `ROUNDS`
-rounds, each with an ARP request and an ARP reply for IPv4, or one advertisement for IPv6.
-`wait_for_gratuitous` returns `ALL_GRATUITOUS` if it has seen all three.
+`Prober` sends ARP requests without a pause.  The control plane is a fake child process, and
+`controlplane()` waits for its PID.  A new VIP is announced in `ROUNDS` rounds, each with an ARP request and
+an ARP reply for IPv4, or one advertisement for IPv6.  `wait_for_gratuitous` returns `ALL_GRATUITOUS` if it
+has seen all three.
 """
 
 from __future__ import annotations
@@ -82,7 +83,7 @@ def test_a_request_causes_a_report_about_its_vip_alone(pair: tuple[Station, Stat
     def announced() -> bool:
         vips = [running.vip(vip) for vip in (V4, V6)]
         return [vip["gratuitous_sent"] for vip in vips] == [2 * ROUNDS, ROUNDS] and all(
-            # Set by the speaker's first own ARP request for the VIP.
+            # Set by the first self-check, in which the speaker itself asks the LAN for the VIP.
             vip["answered_by"]
             for vip in vips
         )
@@ -93,7 +94,7 @@ def test_a_request_causes_a_report_about_its_vip_alone(pair: tuple[Station, Stat
             [vip["address"] for vip in vips] for vips in reports if any(v["responses_sent"] for v in vips)
         ]
 
-    wait_until(announced)  # all announcements and the first check are reported
+    wait_until(announced)  # until then, both VIPs cause reports
     wait_for_arp(client)
     assert wait_until(answered)[0] == [V4]
 
@@ -139,7 +140,7 @@ def test_an_interface_added_later_responds_and_announces(pair: tuple[Station, St
     assert wait_for_arp(client, answers=2) == {a.mac(), "02:00:00:00:0a:01"}
     assert "ff02::1:ff00:100" in a.ip("maddr", "show", "dev", "eth1")  # the solicited-node group of V6
     a.ip("link", "del", "eth1")
-    wait_until(lambda: running.vip(V4)["interfaces"] == ["eth0"])  # the interface is gone
+    wait_until(lambda: running.vip(V4)["interfaces"] == ["eth0"])
     assert wait_for_arp(client) == {a.mac()}
     assert wait_until(lambda: running.events("interface_removed"))[-1]["subject"] == "eth1"
     assert not running.events("conflict"), "our own announcements, heard on our other interface, are none"
@@ -186,7 +187,7 @@ def test_frames_of_a_vlan_are_ignored(pair: tuple[Station, Station, DataPlane], 
             return any(frame.dst == mac and frame[ARP].psrc == V4 for frame in replies)
 
         if vlan == 0:
-            wait_until(answered)  # a reply
+            wait_until(answered)
         else:
             assert not answered()
 
@@ -203,6 +204,7 @@ def test_replies_go_on_without_a_control_plane(pair: tuple[Station, Station, Dat
     assert second != first
     wait_until(lambda: running.reports(Hello)[-1]["controlplane_starts"] == 2)
     hello = running.reports(Hello)[-1]
+    # Generation 1: the VIPs of the first `set_vips` are still in use.
     assert (hello["node"], hello["generation"], hello["protocol"]) == ("a", 1, PROTOCOL)
     assert wait_for_arp(client) == {a.mac()}
     assert len(running.events("took_over")) == 2  # no VIP was announced anew
@@ -259,23 +261,17 @@ def test_a_full_log_pipe_does_not_block_the_data_plane(tmp_path: Path) -> None:
     with lan(["client", "a"]) as (client, a), dataplane(a, tmp_path / "a", stdout=subprocess.PIPE) as running:
         many = [{"address": f"10.77.{n >> 8}.{n & 255}", "candidates": ("a",)} for n in range(256, 3256)]
         running.set_vips(*many, *vips("a"))  # one log line for each, and the pipe is not read
-        wait_until(lambda: answered(running) == 3002)  # all get replies
+        wait_until(lambda: answered(running) == 3002)
         assert wait_for_arp(client) == {a.mac()}
         running.set_vips(*vips("a"))
-        wait_until(lambda: answered(running) == 2)  # the others are gone
+        wait_until(lambda: answered(running) == 2)
         assert wait_for_arp(client) == {a.mac()}
-
-
-# ------------------------------------------------------------------------------------------- two and more
 
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[tuple[Station, dict[str, DataPlane]]]:
-    """Yield a client and three joined nodes a, b, c, which are candidates in this order.
-
-    No node keeps a VIP without its speaker.
-    """
-    with three_nodes(tmp_path, stand_in_time=0) as nodes:
+    """Yield a client and three joined nodes a, b, c, which are candidates in this order."""
+    with three_nodes(tmp_path, stand_in_time=0) as nodes:  # the VIPs of a dead speaker move at once
         yield nodes
 
 
@@ -300,7 +296,7 @@ def test_a_leaving_node_responds_until_the_next_one_does(
     assert not unanswered, "a answered until b did"
     assert {who for _, who in prober.replies} == {mac["a"], mac["b"]}
     assert "b answers" in nodes["a"].log.read_text()
-    wait_until(lambda: "took_over" in event_names())  # b reports it
+    wait_until(lambda: "took_over" in event_names())
     assert event_names().index("member_left") < event_names().index("took_over"), (
         "the duration of a take-over is measured between them"
     )
@@ -325,8 +321,8 @@ def test_the_next_node_takes_over_after_a_crash_and_hands_back_after_the_return(
     with client.packet_socket() as sock:
         nodes["a"].start()
         assert wait_for_gratuitous(sock, mac["a"]) == ALL_GRATUITOUS
-    wait_until(lambda: not nodes["b"].vip(V4)["answering"])  # b stopped
-    wait_until(lambda: not nodes["b"].vip(V6)["answering"])  # b stopped
+    wait_until(lambda: not nodes["b"].vip(V4)["answering"])
+    wait_until(lambda: not nodes["b"].vip(V6)["answering"])
     assert wait_for_arp(client) == {mac["a"]}
     assert wait_for_ndp(client) == mac["a"]
 
@@ -371,7 +367,7 @@ def test_a_healed_partition_ends_with_one_owner(cluster: tuple[Station, dict[str
     with client.packet_socket() as sock:
         subprocess.run(["ip", "-n", bridge, "link", "set", "a-eth0", "master", "br0"], check=True)
         assert wait_for_gratuitous(sock, mac["a"]) == ALL_GRATUITOUS
-    wait_until(lambda: arping(client) == {mac["a"]})  # only the better one responds
+    wait_until(lambda: arping(client) == {mac["a"]})  # only the first candidate responds
 
 
 def test_a_flood_of_requests_makes_no_member_look_dead(
@@ -392,7 +388,7 @@ def test_a_flood_of_requests_makes_no_member_look_dead(
         assert reachable_members(node) == {"a", "b", "c"}
         assert not node.events("member_died")
     # on a machine that starves it the owner may be passed over for a moment, but not for good
-    wait_until(lambda: arping(client) == {nodes["a"].station.mac()})  # the owner alone responds
+    wait_until(lambda: arping(client) == {nodes["a"].station.mac()})
 
 
 @pytest.mark.parametrize(
@@ -437,7 +433,7 @@ def test_the_speaker_waits_for_a_taken_gossip_port_before_it_responds(tmp_path: 
                 assert holder.stdout.readline()
                 with dataplane(a, tmp_path / "a", gossip=True) as running:
                     running.set_vips(*vips("a"))
-                    wait_until(lambda: "gossip_not_open" in running.log.read_text())  # it says so
+                    wait_until(lambda: "gossip_not_open" in running.log.read_text())
                     assert arping(client) == set()
                     holder.kill()
                     running.until_responding(V4)

@@ -2,6 +2,7 @@
 
 `derive` hashes the file's secret, without comments and blanks.  Earlier versions used the file's first 32
 bytes, which stay as a second *form* of the key.  That form is guessable unless the file `begins_with_secret`.
+`metallb_key` makes the earlier key; `bytes` of it drops the further form that later MetalLB versions use.
 """
 
 from __future__ import annotations
@@ -20,6 +21,8 @@ COMMENT = b"# secret of the database VIP, keep it private\n"
 
 
 class AllKeyForms(Delegate):
+    """Lets a member send each packet in one form only, instead of once in each."""
+
     def decrypts_all_forms(self, node: Node) -> bool:
         return True
 
@@ -66,7 +69,7 @@ async def test_earlier_versions_stay_in_the_cluster(theirs: bytes, ours: bytes) 
 def test_a_comment_before_the_secret_is_noticed() -> None:
     assert not begins_with_secret(COMMENT + LONG)
     assert begins_with_secret(LONG + b"\n" + COMMENT)
-    assert begins_with_secret(b"\xef\xbb\xbf#secret")
+    assert begins_with_secret(b"\xef\xbb\xbf#secret")  # if a file has only comments, they are the secret
 
 
 def test_random_bytes_have_no_comments() -> None:

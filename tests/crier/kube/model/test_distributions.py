@@ -1,7 +1,8 @@
 """Tests how the distribution of a node is recognized.
 
 A distribution of Kubernetes, such as K3s, decides the commands in Crier's advice; kubeadm is the default.
-Talos lists the labels that it restores after a removal in the annotation `OWNED`.
+Talos lists the labels that it restores after a removal in the annotation `OWNED`.  `EXCLUDE_LABEL` is
+node.kubernetes.io/exclude-from-external-load-balancers.
 """
 
 import json
@@ -47,6 +48,6 @@ def test_talos_restores_only_its_own_labels(owned, is_restored):
 
 
 @pytest.mark.parametrize("distribution", DISTRIBUTIONS, ids=lambda each: each.name)
-def test_the_guide_has_steps_for_each_row(distribution):
+def test_the_guide_has_a_section_for_each_distribution(distribution):
     text = (CHECKOUT / GUIDE).read_text()
     assert any(distribution.name in line for line in text.splitlines() if line.startswith("## "))

@@ -22,6 +22,7 @@ def test_the_annotation_is_sorted_and_read_back() -> None:
 def test_the_annotation_is_bounded_in_both_directions() -> None:
     many = [NodeSubnet(ip_network((number << 8, 24)), "eth0") for number in range(1, MAX_SUBNETS + 2)]
     assert len(parse_annotation(format_annotation(many[1:]) or "")) == MAX_SUBNETS
+    # The node would seem not to be connected to a subnet that is left out, and get no VIP of it.
     assert format_annotation(many) is None, "an incomplete list would exclude the node"
     text = ",".join(f"{network}={interface}" for network, interface in many)
     assert len(parse_annotation(text)) == MAX_SUBNETS

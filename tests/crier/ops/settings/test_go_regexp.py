@@ -46,7 +46,8 @@ def test_a_pattern_selects_what_it_selects_in_go(pattern: str, selected: list[st
 @pytest.mark.parametrize(
     "pattern", ["(", ")", "(?i))(", "[", "[]", "*", "[[:foo:]]", "[b-a]", "(?z)", r"\p{Greek}"]
 )
-def test_an_invalid_pattern_is_named(pattern: str) -> None:
+def test_an_invalid_pattern_is_refused(pattern: str) -> None:
+    """The last pattern is valid in Go, but Unicode scripts are not supported."""
     with pytest.raises(ValueError, match=r"is not a regular expression|only categories"):
         go_regexp.compile_pattern(pattern)
 

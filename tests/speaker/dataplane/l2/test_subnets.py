@@ -6,8 +6,7 @@ preferred interface of the smallest subnet around the VIP responds.  `in_subnet`
 report such a subnet.  If not, it may be private to this node, so the interfaces outside of it respond, too.
 
 `has_working_interface(address, allowed)` says whether the preferred interface works.  Both take `lan`, the
-subnets that the nodes report for the VIP's LAN, best first.  The last test runs a real data plane in a
-network namespace.
+subnets that the nodes report for the VIP's LAN, best first.
 """
 
 from __future__ import annotations
@@ -73,7 +72,7 @@ NODE = subnets(
         ("192.0.2.9", None, False, {"eth0", "bond0", "eth9"}),  # perhaps no other node is in this subnet
         ("192.0.2.9", {"bond0"}, False, {"bond0"}),
         ("2001:db8::9", None, True, {"eth0"}),
-        ("10.1.0.9", None, True, {"bond0"}),  # as the kernel's route
+        ("10.1.0.9", None, True, {"bond0"}),  # the longest prefix
         ("10.2.0.9", None, True, {"eth1"}),
         ("203.0.113.9", None, True, set()),  # this node is not on the VIP's LAN
         ("203.0.113.9", None, False, None),  # no subnet gives a hint
@@ -102,7 +101,8 @@ def test_another_subnet_on_the_vips_lan_shows_the_interface() -> None:
     vip, lan = ip_address("203.0.113.9").packed, (subnet("203.0.113.0/24"), subnet("10.0.0.0/8"))
     assert NODE.select_interfaces(vip, None, in_subnet=True, lan=lan) == frozenset({"eth1"})
     assert NODE.has_working_interface(vip, None, lan)
-    # `lost`: the subnets in which the node had an address before, and on which interfaces.
+    # `lost`: the node has lost its address in the VIP's subnet on this interface.  Then 10.0.0.0/8, which
+    # eth1 has, counts only if that is the same interface: another one may lead to another LAN.
     assert replace(NODE, lost={lan[0]: ("eth1",)}).has_working_interface(vip, None, lan), (
         "it is still on this LAN"
     )

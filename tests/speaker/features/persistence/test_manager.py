@@ -1,15 +1,16 @@
 """Tests how the control plane attaches, replaces and removes the BPF program, in the real kernel.
 
-The fixture `cluster` has a client and the nodes a, b and c in network namespaces, with the real program.
-`move` lets the client send to another node, at first a.  `connect` opens a connection to the IPv4 and the
-IPv6 VIP.  `serving_nodes` sends a byte on each, and returns the node that gets it or "reset".  The speakers
-run on node a, on a virtual clock.  `speaker.sent` has their messages to the data plane, and `take_over` waits
-until the new program is active.  `WAITING` makes the data plane take no VIP yet.  `join` reports the gossip
-members.  `node.speaker` loads a new program, and `node.control_plane` goes on with the loaded one.
+The program *keeps* connections when a VIP moves: the new owner asks the other nodes which one has a
+connection, and forwards its packets there.  With `--balance`, a node also serves new connections for other
+nodes (`spreads`).  A *path* to a peer counts once a test frame has returned; `silence` drops the frames for a
+node.  A *spare* is the copy of a datagram that the speaker resends if a peer loses the original.
 
-A *path* to a peer counts once a test frame has returned; `silence` drops the frames for a node.  A *spare* is
-the copy of a datagram that the speaker resends if a peer loses the original.  The metrics call persistence
-"keep".
+The fixture `cluster` has a client and the nodes a, b and c in network namespaces, with the real program.
+`move` lets the client send to another node, at first a.  `connect(n)` opens n connections to both `VIPS`.
+`serving_nodes` sends a byte on each, and returns the node that gets it or "reset".  The speakers run on node
+a, on a virtual clock.  `speaker.sent` has their messages to the data plane, which takes no VIP while
+`WAITING`.  `node.speaker` loads a new program, and `node.control_plane` goes on with the loaded one.  The
+fixture's own program on a is detached, and plays a network plugin's in some tests.
 """
 
 from __future__ import annotations
@@ -192,7 +193,7 @@ def on_node_a(test):
 
         monkeypatch.setattr(trio.to_thread, "run_sync", call)  # a worker thread would stay in the namespace
         monkeypatch.setattr(memory, "choose_sizes", lambda _: SMALL)
-        monkeypatch.setenv(loader.VARIABLE, '""')
+        monkeypatch.setenv(loader.VARIABLE, '""')  # JSON: the program's descriptors, or why there are none
         cluster["a"].detach()
         with open_bpffs() as bpffs:
             node = Node(cluster, tmp_path, bpffs, monkeypatch)
@@ -205,7 +206,7 @@ def on_node_a(test):
                 netns.nft(node.station.namespace, "flush ruleset")
                 cluster["a"].inside(flush_conntrack)
 
-    del run.__wrapped__
+    del run.__wrapped__  # so that pytest finds the fixtures in the signature of `run`
     return pytest.mark.usefixtures("hook")(run)
 
 
@@ -243,7 +244,7 @@ async def test_a_node_without_a_path_waits_only_for_a_moment_and_says_so(node, c
 
 
 @on_node_a
-async def test_a_node_gets_shares_only_while_it_can_serve(node, cluster):
+async def test_a_node_serves_for_other_nodes_only_while_its_kube_proxy_works(node, cluster):
     async with node.speaker("--balance") as speaker:
         for own, spreads in (({}, True), ({"lacks_kube_proxy": True, "kube_proxy_failed": True}, False)):
             speaker.join(**own)
@@ -279,12 +280,13 @@ async def test_the_next_speaker_finds_the_flows_in_a_bpffs_without_conntrack(nod
 
 @on_node_a
 async def test_the_next_speaker_finds_the_flows_in_conntrack_without_a_bpffs(node, cluster):
-    netns.nft(node.station.namespace, TRACKING)
+    netns.nft(node.station.namespace, TRACKING)  # a rule that turns conntrack on
     await check_upgrade(node, cluster)
 
 
 @on_node_a
-async def test_beside_the_tables_of_its_predecessor_a_speaker_adopts_only_the_flows_that_fit(node, cluster):
+async def test_beside_the_maps_of_its_predecessor_a_speaker_adopts_only_the_flows_that_fit(node, cluster):
+    """The old BPF maps count against the pod's memory limit, so the other flows wait until those are gone."""
     netns.nft(node.station.namespace, TRACKING)
     async with node.speaker() as first:
         await first.take_over()
@@ -324,7 +326,7 @@ async def test_a_new_control_plane_goes_on_with_the_program_also_without_the_api
 
 
 @on_node_a
-async def test_the_tables_of_earlier_releases_go_after_the_takeover_and_no_others(node, cluster):
+async def test_the_nftables_of_earlier_releases_go_after_the_takeover_and_no_others(node, cluster):
     netns.nft(node.station.namespace, f"{OLD_TABLES}; add table inet firewall")
     async with node.speaker() as speaker:
         await trio.sleep(2.0)
@@ -334,7 +336,8 @@ async def test_the_tables_of_earlier_releases_go_after_the_takeover_and_no_other
 
 
 @on_node_a
-async def test_at_rest_no_map_but_the_lease_and_the_tests_is_written(node, cluster):
+async def test_at_rest_only_three_maps_are_written(node, cluster):
+    """The program stops working if its `lease` is not renewed.  `tests` has the numbers of test frames."""
     async with node.speaker() as speaker:
         await speaker.take_over()
         await trio.sleep(5.0)
@@ -363,7 +366,7 @@ async def test_a_program_that_is_removed_is_attached_again(node, cluster):
 
 
 @on_node_a
-async def test_a_new_classic_filter_is_overtaken_at_once(node, cluster):
+async def test_the_program_gets_ahead_of_a_new_tc_filter_at_once(node, cluster):
     async with node.speaker("--bpf-hook=tc") as speaker:
         await speaker.take_over()
         await trio.sleep(0.5)
@@ -390,6 +393,7 @@ async def test_the_commands_of_the_manual_limit_incoming_traffic_beside_the_prog
 
 @on_node_a
 async def test_a_drain_ends_no_udp_flow_beside_a_plugin_that_may_hide_the_replies(node, cluster):
+    """With the flag `DRAINED`, the program lets a UDP flow leave the node if it sees no replies."""
     async with node.speaker() as speaker:
 
         def is_drained():
@@ -410,7 +414,7 @@ async def test_a_drain_ends_no_udp_flow_beside_a_plugin_that_may_hide_the_replie
 
 
 @on_node_a
-async def test_a_node_says_that_the_older_qdisc_hides_the_egress(node, cluster):
+async def test_a_node_says_that_an_ingress_qdisc_has_no_egress_hook(node, cluster):
     node.station.run("sh", "-c", "tc qdisc del dev eth0 clsact; tc qdisc add dev eth0 ingress")
     try:
         async with node.speaker("--bpf-hook=tc") as speaker:
@@ -507,7 +511,7 @@ async def test_a_program_that_cannot_be_attached_delays_nothing(node, cluster):
 
 @on_node_a
 async def test_a_node_says_that_it_keeps_connections_only_after_a_test(node, cluster):
-    node.monkeypatch.setattr(PersistenceProgram, "inject", lambda *_: None)
+    node.monkeypatch.setattr(PersistenceProgram, "inject", lambda *_: None)  # sends no test frame
     async with node.speaker() as speaker:
         speaker.join()
         await trio.sleep(lifecycle.START_TIMEOUT + 1.0)

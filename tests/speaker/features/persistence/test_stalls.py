@@ -43,7 +43,7 @@ class Stream:
         self.lan["b"].change_flows(
             "streams",
             lambda flow: flow._replace(
-                # `next_byte` is a time for UDP
+                # for UDP, `next_byte` is the time of the first datagram without a reply
                 expires=max(0, flow.expires - seconds),
                 next_byte=max(0, flow.next_byte - seconds),
             ),
@@ -86,11 +86,12 @@ def test_a_flow_that_needs_no_replies_leaves_only_a_drained_node(lan, replies, d
     lan["b"].write_vips(scope=TrafficScope(drained=frozenset(drained)))
     assert stream.try_for(9, owner="b") == "b"
     if replies == "rarely":
-        stream.reply()
+        stream.reply()  # a reply after a stall shows that the flow is normally silent
     assert stream.try_for(9) == end
 
 
-# For earlier connections: whether the program has seen the server's packets.
+# For earlier connections: whether the program has seen the server's packets.  If it has seen none or has
+# missed some, a network plugin may send replies past it, so their absence proves nothing.
 @pytest.mark.parametrize("seen", [[], [True, False]], ids=["all", "some"])
 def test_a_drained_node_keeps_its_flows_if_a_plugin_hides_replies(lan, seen):
     for sees_server in seen:
@@ -103,6 +104,7 @@ def test_a_drained_node_keeps_its_flows_if_a_plugin_hides_replies(lan, seen):
 @pytest.mark.parametrize("rounds", [2000, 30_000])
 @pytest.mark.variants
 def test_the_servers_fin_is_not_lost_while_another_cpu_gets_the_clients_acks(lan, rounds):
+    """Both directions update the same entry.  `run` passes a frame through a BPF program."""
     connection, node = lan.connect(VIPS[0]), lan["a"]
     ingress, egress = node.program.copies[0]
     ack = make_frame(ip_to(VIPS[0]) / connection.segment(), MACS["a"])
