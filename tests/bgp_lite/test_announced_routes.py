@@ -44,8 +44,6 @@ BASE = Path((parse_community("no-export"),))  # type: ignore[arg-type]
 
 
 class Table:
-    """The routes of one announcer."""
-
     def __init__(self, check: str = "", disable_file: str = "") -> None:
         self.rib = AdjRibOut()
         self.services: list[Service] = []
@@ -197,7 +195,7 @@ def test_the_command_follows_a_port_and_a_file(tmp_path: FilePath) -> None:
 async def test_routes_are_hidden_from_the_garbage_collector_before_bfd_has_found_its_router(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A collection over many routes would delay BFD's packets."""
+    """A long collection delays BFD's packets.  With `interface`, the router's address is not known yet."""
 
     async def stdin() -> AsyncIterator[str]:
         yield "\n"
@@ -236,6 +234,7 @@ async def test_passwords_and_routes_are_read_in_any_encoding_and_with_any_line_e
     encoding: str, end: str, tmp_path: FilePath, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file = tmp_path / "file"
+    # A file's only line is the password, even if it begins with "#".
     for text, password in ((f"# router{end}pass word{end}{end}", b"pass word"), (f"#1{end}", b"#1")):
         file.write_bytes(text.encode(encoding))
         assert read_password(file) == password
@@ -261,9 +260,7 @@ async def test_passwords_and_routes_are_read_in_any_encoding_and_with_any_line_e
 async def test_the_end_of_rib_waits_for_the_input_and_its_checks(
     line: str, stays_open: int, complete_at: int, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The line comes after 10 s, and a check takes 2 s.  An open stdin gets 5 s more, or 120 s without
-    routes.
-    """
+    """The line comes at 10 s; a check takes 2 s.  An open stdin gets 5 s more, or 120 s without routes."""
 
     async def stdin() -> AsyncIterator[str]:
         await trio.sleep(10)
@@ -292,6 +289,7 @@ async def test_the_end_of_rib_waits_for_the_input_and_its_checks(
 
 
 def test_the_command_waits_for_the_network_but_not_for_each_router(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The default router ID is the source address.  A session without one borrows that of another."""
     pauses: list[float] = []
 
     def source_address(peer: str, *_: object) -> str:

@@ -7,7 +7,7 @@ in a router's kernel, and `routers.has` waits until that route contains a text.
 
 An `Announcer` is a process of `bgp_lite announce`.  `say` writes lines to its stdin ("+ PREFIX" announces),
 `states` lists its sessions' states so far, and `whys` the reasons that it has printed.  `to` builds its flags
-for some routers.
+for some routers.  Its AS is 65001; `wait_up(n)` waits until sessions have come up n times in total.
 """
 
 from __future__ import annotations
@@ -225,8 +225,7 @@ def test_sessions_come_up_only_with_the_right_md5_password(
         four.wait_up(3)
         six.wait_up(3)
         assert routers.frr.neighbor(address(KEYS))["bgpState"] == "Established"
-        # FRR is not configured for IPv6 next hops of IPv4 routes, so it gets the IPv4 address of the
-        # interface.
+        # FRR is not configured for IPv6 next hops of IPv4 routes, so it gets the interface's IPv4 address.
         six.say("+ 203.0.113.22")
         wait_until(lambda: "via 10.9.0.22" in routers.line("frr", "203.0.113.22"))
         wait_until(lambda: "via inet6 fd09::22" in routers.line("bird", "203.0.113.22"))
@@ -308,7 +307,6 @@ DETECTION = 1.0
 
 
 def bfd_process(started: ExitStack, routers: Routers, host: int, *peers: str) -> None:
-    """Run BFD in a separate process."""
     command = [sys.executable, "-m", "bgp_lite", "bfd", "--source", address(host)]
     command += [word for peer in peers for word in ("--peer", peer)]
     # The routers have 50 ms x 3, so our longer intervals apply in both directions.
@@ -517,10 +515,7 @@ def test_a_session_uses_its_device(routers: Routers, started: ExitStack) -> None
 
 
 def test_bird_ends_with_the_wanted_routes_after_random_changes(routers: Routers, started: ExitStack) -> None:
-    """BIRD resets the session, requests a refresh and stops reading.  It ends with the wanted routes.
-
-    `test_model` does the same with a model of a router, some thousand times.
-    """
+    """Between the changes, BIRD requests a refresh, stops reading, and resets the session."""
     bird = routers.bird
     rng = random.Random(20)
     announcer = announce(started, routers, OTHER, *to(BIRD, source=address(OTHER), hold=30))

@@ -31,7 +31,7 @@ from tests.tools.waiting import eventually
 
 pytestmark = pytest.mark.system
 WORKS = "It works from this machine, and clients got replies in the last minute."
-"""The Services have UDP, too.  The lab's prober is their client."""
+"""The conclusion of `crier why` on the client.  The clients that got replies are `lab.prober`."""
 CRIER: Final = Path(sys.executable).parent / "crier"
 COMMAND_SECONDS: Final = 180.0
 PAGE: Final = "http://127.0.0.1:17472/"
@@ -45,10 +45,7 @@ async def run(*command: str, **environment: str) -> subprocess.CompletedProcess[
 
 
 async def crier(lab: Lab, *arguments: str, status: int | None = 0) -> dict[str, Any]:
-    """Run a `crier` command in this process, because starting Python takes longer than the command.
-
-    Return its JSON document.  `status`: the expected exit status; if None, 0, 1 and 6 are accepted.
-    """
+    """Run `crier` in this process, which is faster.  Check its exit `status`, and return its JSON."""
 
     def call() -> tuple[int, str, str]:
         out, err = io.StringIO(), io.StringIO()
@@ -64,7 +61,7 @@ async def crier(lab: Lab, *arguments: str, status: int | None = 0) -> dict[str, 
 
 @pytest.mark.alone
 async def test_a_drain_loses_no_packet() -> None:
-    async with open_lab(services="web,voice,web6", quiet=False) as lab:
+    async with open_lab(services="web,voice,web6", quiet=False) as lab:  # probes at the full rate
         victim = next(iter((await lab.prober.state()).values())).owners[0]
         assert await _drain_and_undrain(lab, victim) == {}, f"{victim} was drained"
 
@@ -191,6 +188,7 @@ async def _check_page(lab: Lab, victim: str) -> None:
     for address in await lab.prober.state():
         assert address in text
     assert re.search(r'data-head="Connections"[^>]*>\d', text), "the nodes that run have counted them"
+    # The page shows an alert if a reload fails.  The console has script errors and violations of the CSP.
     assert 'role="alert"' not in text, "it could renew itself"
     complaints = [line for line in dump.stderr.decode().splitlines() if "CONSOLE" in line]
     assert complaints == [], "neither the policy nor the script has anything to say"

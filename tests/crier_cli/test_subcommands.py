@@ -201,7 +201,7 @@ def test_a_support_bundle_has_no_secrets(stage: Stage, tmp_path: Path) -> None:
     everything = b"\n".join(contents.values())
     for secret in SECRETS:
         assert secret.encode() not in everything, secret
-    for part in SECRETS[2].split("."):
+    for part in SECRETS[2].split("."):  # a JWT
         assert part.encode() not in everything
     peer = json.loads(contents["objects/bgppeers.json"])[0]
     assert peer["spec"]["password"] == "(removed)"

@@ -3,6 +3,9 @@
 `run_demo` asserts that `crier demo` succeeds and leaves nothing, and returns its report (docs/demo.md).  Each
 scenario strikes one `node`, while a client keeps 100 connections open.  `left_of` lists the namespaces, files
 and processes of a run that still exist, and `sweep` removes those of all ended runs.
+
+"stop" and "kill" end the node's speaker, "update" restarts all speakers, "hiccup" cuts the node off for 1 s,
+and "return" boots it after "power-off".  `afterwards` has the results of undoing a fault; `vips` lists both.
 """
 
 from __future__ import annotations

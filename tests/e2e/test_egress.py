@@ -4,7 +4,8 @@
 `open_calls` opens TCP and UDP flows from them to a server outside.  `check` asserts that the server replies
 and sees the VIP as the source, and returns the address and port that it sees for each flow.  `source` returns
 the address that a server sees on a new flow.  `move` gives the VIPs to a node; `settle` waits until they have
-one owner, and returns it.  `NARROW_SERVER` has a small path MTU.
+one owner, and returns it.  `NARROW_SERVER` has a small path MTU.  `switch_on` only turns egress on.
+`wait_for` waits until the speaker lists a pod under "pods" (it has SNAT) or "waiting" (not yet).
 """
 
 from __future__ import annotations
@@ -29,8 +30,8 @@ pytestmark = pytest.mark.system
 
 CLUSTER_IPS = ("10.96.0.1", "fd00:96::1")
 CUT = 2.0  # seconds for which a node is cut off
-FIRST_WITH_EGRESS = "4121519"  # the commit of that release
-HOLD_BACK_TIME = float(os.environ.get("CRIER_HOLD_BACK_TIME", "4"))
+FIRST_WITH_EGRESS = "4121519"  # the commit of the first release with egress
+HOLD_BACK_TIME = float(os.environ.get("CRIER_HOLD_BACK_TIME", "4"))  # seconds without the owner's speaker
 
 
 @pytest.fixture(scope="module")
@@ -95,13 +96,13 @@ def test_a_pod_that_connects_before_the_api_has_its_address_waits(lab):
     for pod in pods:
         lab.wait_for(pod, "waiting")
         wait_until(lambda pod=pod: lab.has_rules(pod.node))
-        lab.pods.plug_in(pod)
+        lab.pods.plug_in(pod)  # now it can send
     calls = lab.open_calls(pods)
     for call in calls:
         if call.protocol == "UDP":
             call.send()
     for pod in pods:
-        lab.pods.report(pod)
+        lab.pods.report(pod)  # writes its addresses to the API
     lab.check(calls)
 
 
@@ -275,7 +276,7 @@ def test_a_rolling_upgrade_and_a_rollback_end_no_connection(lab, tmp_path):
             lab.settle()
             lab.wait_for(pod, "pods")
             assert lab.check(list(answers)) == answers
-            for _ in range(300):  # after a burst, the next flows get ports of the reserve
+            for _ in range(300):  # so that the next flows get the source ports that are reserved for bursts
                 with Call(pod, SERVER[0], "UDP") as call:
                     call.send()
             answers |= lab.check(lab.open_calls([pod], 3))
@@ -283,6 +284,7 @@ def test_a_rolling_upgrade_and_a_rollback_end_no_connection(lab, tmp_path):
 
 @pytest.mark.parametrize("release", [FIRST_WITH_EGRESS, pytest.param("a0bf7c2", marks=pytest.mark.long)])
 def test_new_connections_work_while_the_owners_new_speaker_is_held_back(lab, release, tmp_path):
+    """The other nodes, upgraded from an old commit, must keep to the source ports that the owner knows."""
     new = lab.cluster.programs
     lab.cleanup.callback(setattr, lab.cluster, "programs", new)
     lab.cluster.programs = releases.programs(release, tmp_path)

@@ -1,7 +1,8 @@
 """Tests that `--failover-time` sets the timeouts after which the speakers take each other for dead.
 
 The timeouts are read from `/status`.  A short time applies only to a node that owns a VIP, and only while all
-speakers have connection persistence, which `CRIER_REMOVE_BPF` ends.
+speakers have connection persistence, which `CRIER_REMOVE_BPF` ends.  Otherwise the default, 100 ms, applies.
+Of two speakers' different settings, the longer one applies between them.
 """
 
 import pytest
@@ -16,7 +17,7 @@ pytestmark = pytest.mark.system
 
 
 async def read_timeouts(cluster):
-    """Return the owner, and for each watcher and watched node the timeout without learned pauses."""
+    """Return the owner, and the timeouts by (watcher, watched), less what late replies have added."""
     owners, timeouts = [], {}
     for name in cluster.lan.nodes:
         status = await cluster.status(name)

@@ -1,6 +1,6 @@
 """Checks the dashboard with the types in Grafana's Go module (grafana-foundation-sdk).
 
-Grafana does not run.
+Grafana does not run.  `dashboard_reader` is a program that decodes a dashboard with these types.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ def read(dashboard_reader: Path, document: dict[str, Any], directory: Path) -> s
 def test_grafanas_types_accept_the_dashboard(dashboard_reader: Path, tmp_path: Path) -> None:
     document = json.loads(DASHBOARD.read_text(encoding="utf-8"))
     assert read(dashboard_reader, document, tmp_path) == ""
+    # The check does reach the options and queries of each panel: it finds an unknown field there.
     for panel in document["panels"]:
         for place in (panel.get("options"), *panel.get("targets", ())):
             if place is None:

@@ -1,8 +1,8 @@
 """Tests `Broadcasts`, the queue of messages to gossip, which has at most one message about each member.
 
 `take(overhead, limit, transmit_limit)` returns the messages for one packet of `limit` bytes, in which each
-costs its length and `overhead`.  A message leaves the queue after `transmit_limit` packets, and `finished`
-then returns its token, a number that the caller of `queue` has chosen.  `prune(n)` keeps n messages.
+costs its length and `overhead`.  A message leaves the queue after `transmit_limit` packets, or when it is
+replaced or pruned.  `finished` then returns its token, a number that the caller of `queue` has chosen.
 """
 
 import pytest
@@ -57,7 +57,7 @@ def test_a_message_too_large_for_a_packet_blocks_no_other() -> None:
     assert queue.take(2, 300, 9) == [bytes(200), bytes(10)]
 
 
-def test_prune_keeps_what_was_sent_least() -> None:
+def test_prune_keeps_the_newest_of_equal_messages() -> None:
     queue = Broadcasts()
     for number in range(3):
         queue.queue(f"n{number}", b"%d" % number, token=number)

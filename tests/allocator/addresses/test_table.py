@@ -206,16 +206,19 @@ def test_the_best_address_depends_only_on_the_present_facts() -> None:
         if step % 10 == 0:
             pods = ip_network(rng.choice(["192.0.2.0/30", "192.0.2.2/31", "10.244.0.0/24"]))
             table.set_pod_ranges({pods: "node-1"})
+        # Avoid most an external IP, then a pod range, then a lost address that is still in a status.
         ranks = {ip: (ip in roles["external"], ip in pods, ip in roles["releasing"]) for ip in addresses[1:8]}
         ranks = {ip: rank for ip, rank in ranks.items() if ip not in roles["assigned"] + roles["cluster"]}
         assert ranks[table.find_best_address("p", 4, "new", NO_PORTS, NO_KEY)] == min(ranks.values())
-        host = table.describe_address_of_host(table.pools.pools["p"])
+        host = table.describe_address_of_host(table.pools.pools["p"])  # one that no Service can get, or ""
         assert not host or ("cluster IP" in host and str(addresses[-1]) not in host)
         assert table.usage("p").ipv4 == 2
 
 
 HELD = assignment("a", "192.0.2.1", key=SharingKey("k"))
-RETRIES = {  # a change of a table in which `a` has the address that is reserved for it, and the result
+# A change of a table in which `a` has the address that is reserved for it, and whether a retry may help.
+# `note_if_address_freed` compares a Service's present assignment with the given earlier one.
+RETRIES = {
     "the same assignment": (lambda table: table.note_if_address_freed("a", HELD), False),
     "a new shareable address": (lambda table: table.note_if_address_freed("a", None), True),
     "a new unshared address": (lambda table: table.note_if_address_freed("unshared", None), False),
@@ -238,6 +241,7 @@ def test_waiting_services_are_retried_only_after_a_change_that_may_help(change, 
 
 
 def test_the_new_key_of_a_sharer_must_match_only_the_keys_of_the_others() -> None:
+    """`backend` is the pod selector.  Two different ones match only if both keys have `any_backend`."""
     table = AllocationTable(pools(pool("p", "192.0.2.0/24")))
     for name in "ab":
         key = SharingKey("k", backend=name, any_backend=True)

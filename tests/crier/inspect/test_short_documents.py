@@ -88,6 +88,7 @@ class Speakers:
         if asked.node in self.silent:
             raise Unreachable("no answer")
         self.paths.append(path)
+        # The query after "#" travels in a header, which older speakers ignore.
         query = {} if self.are_old else dict(parse_qsl(path.partition("#")[2]))
         snapshot = self._snapshot(asked.node)
         if form is WhyDocument:
@@ -128,6 +129,7 @@ def summarize(state: ClusterState) -> object:
         (lambda *pair: {*pair} == {"n12", "n17"}, ()),
         (lambda *pair: "n13" in pair, ()),
         (lambda me, other: other == "n20" and me >= "n19", ()),
+        # No speaker that is first asked for everything answers.
         (lambda *_: False, [f"n{number:02}" for number in range(FULL_VIEW_SPEAKERS)]),
     ],
     ids=["well", "dead", "pair", "isolated", "minority", "no witness"],

@@ -115,7 +115,7 @@ def test_a_damaged_solicitation_is_decoded_or_raises_bad_frame(data: st.DataObje
 
 
 @given(st.integers(0, 85), st.integers(1, 255))
-def test_a_change_of_any_byte_breaks_the_checksum(at: int, flip: int) -> None:
+def test_a_changed_byte_breaks_the_checksum_or_leaves_the_target_alone(at: int, flip: int) -> None:
     frame = bytearray(bytes(solicitation()))
     before = ndp.decode(bytes(frame))
     frame[at] ^= flip

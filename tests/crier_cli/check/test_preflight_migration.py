@@ -3,7 +3,8 @@
 `preflight(**cluster)` judges a cluster with the nodes n1 and n2 and a stock MetalLB 0.16.1.  `workload(
 *flags, ...)` is its DaemonSet with further settings or metadata, and `running(...)` the cluster with that.
 The annotations `HELM` mark the Helm release `lb`, and `editor(client, field)` an edit by hand.  `related` has
-further facts about the cluster, and `BGP` adds a peer.  The steps are the printed script.
+further facts about the cluster, and `BGP` adds a peer.  The steps are the printed script, and
+`written_file` is the Helm values or the kustomization in it.
 """
 
 import json
@@ -61,7 +62,9 @@ STOCK = {"ports": [{"containerPort": 7946}], "livenessProbe": PROBE, "volumeMoun
 SIDECARS = {"containers": [{"name": "logs"}, {"name": "vault", "args": ["--token=1"]}]}
 SIDECAR_EDITOR = {"manager": "kubectl", "fieldsV1": {"f:containers": {'k:{"name":"vault"}': {}}}}
 CRIER = {"command": ["crier-speaker"]}
-# The arguments of `workload`, and the fate of each setting that is not stock.
+# The arguments of `workload`, and the fate of each setting that is not stock.  KEPT: it stays without a step.
+# CARRIED: the steps print it.  RELAXED: they raise or remove a limit.  DROPPED: Crier cannot use it.
+# LOST: Crier might need it, but the steps cannot carry it over.
 FATES = {
     "stock": ({"container": STOCK, "pod": {"volumes": [KEY, EXCLUSIONS]}}, ""),
     "a null field": ({"container": {"securityContext": None}}, ""),

@@ -5,6 +5,9 @@ cluster with the nodes iris1 to iris3 and the Service default/web, whose address
 the result: its `conclusion` is the first line, and the verdict `partial` means a fault although some
 connections work.  A finding's `subjects` are the objects that it is about.  `local` gives a Service its only
 pod, and `answering` sets the nodes that respond to ARP.
+
+A finding's `grade` says whether its cause was `seen` or is only `possible`.  It can be the cause of another
+finding if it `explains` the `symptom` of that one.  `rank` sorts the most basic cause first.
 """
 
 from __future__ import annotations
@@ -107,8 +110,7 @@ def run_why(state: ClusterState, monkeypatch: pytest.MonkeyPatch) -> tuple[comma
 
     monkeypatch.setattr(command, "_test_service", examine)
     silent = SimpleNamespace(print_result=lambda *_: None, options=SimpleNamespace(all=False))
-    # `show` would print the result, and returns the exit status.
-    return explanation, trio.run(command.show, silent)
+    return explanation, trio.run(command.show, silent)  # `show` returns the exit status
 
 
 def replace_check(
@@ -197,6 +199,7 @@ UNREADY = replace(ON_IRIS1, slices=(slice_of("web", endpoint("iris1"), endpoint(
 ON_PATH = {
     "an effect of another fault": (ON_IRIS1, replace(OF_OWNER, is_effect=True), []),
     "a note stays a note": (ON_IRIS1, replace(OF_OWNER, severity="note"), ["ok"]),
+    # The check `answers` has a step of its own, which is about this Service alone.
     "a warning that a step repeats": (ON_IRIS1, replace(RISK, check="answers"), []),
     "a candidate that may serve": (BALANCED, OF_IRIS2, ["warn"]),
     "a candidate while none serves": (cluster(silent=NODES), OF_IRIS2, ["warn"]),

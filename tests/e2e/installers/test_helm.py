@@ -4,6 +4,7 @@
 address.  `refusal_of` asserts that an action fails and changes nothing, and returns its output.
 `check_workloads` asserts that the workloads equal newly installed ones.  `inject_ca` writes what MetalLB's
 running controller would.  `PREPARE`, `KEEP_FRR_K8S` and similar scripts are from docs/migrating.md.
+`tool.apply` upgrades to values with only the pool `lan`; `tool.migrate` upgrades MetalLB's release to Crier.
 """
 
 import re
@@ -147,8 +148,11 @@ def test_a_migration_with_the_printed_step_and_recreate(site):
     tool.install_metallb(Metallb())
     site.inject_ca()
     run_printed_step(site, site.refusal_of(tool.migrate))
+    # Pod failover needs two controllers, but the Deployment is still MetalLB's.
     too_early = f"upgrade metallb {CHART} --set podFailover.enabled=true"
     assert "migrate with one controller" in site.refusal_of(lambda: tool.helm(too_early))
+    # The first upgrade defers Recreate, which the API server refuses beside the field `rollingUpdate`.
+    # It also copies the roles for the old speakers that still run; the second one removes the copy.
     for strategy, has_old_roles in (("RollingUpdate", True), ("Recreate", False)):
         tool.helm(f"upgrade metallb {CHART} --set controller.strategy.type=Recreate")
         assert [each["spec"]["strategy"]["type"] for each in site.list(WORKLOADS["Deployment"])] == [strategy]
@@ -186,6 +190,7 @@ def test_speakers_take_over_a_kept_frr_k8s_and_can_leave_it_later(site, tool):
     site.run(KEEP_FRR_K8S)
     assert "frrk8s.external: set `true`" in site.refusal_of(tool.migrate)
     tool.migrate(frr_k8s=True)
+    # These values no longer have FRR-K8s, but the running speakers still use it.
     tool.helm(f"upgrade metallb {CHART} --set speaker.updateStrategy.type=OnDelete")
     assert "metallb:speaker-frr-k8s" in site.metadata("uid", *ROLES), (
         "speakers delete their FRRConfigurations"
@@ -218,7 +223,7 @@ def test_helm_4_migrates_a_release_of_helm_3_without_preparation(site):
     tool = Helm4(site)
     tool.migrate()
     site.check_workloads(tool.manifests())
-    assert site.conversion() == "None"
+    assert site.conversion() == "None"  # the CRD of BGPPeer has no conversion webhook
 
 
 def test_a_trial_beside_metallb(site, tool):

@@ -2,7 +2,7 @@
 
 `gather` starts and joins one process for each kind: `go` is a version of hashicorp/memberlist, and "python"
 is our library.  `freeze` stops a process until `thaw`, and `expect` waits for an event.  `departures` lists
-the members that a peer has seen die or leave.
+the members that a peer has seen die or leave.  `in_parallel` runs a test with each version.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ async def test_our_member_refutes_a_go_suspicion(programs: Programs, go: str) ->
         ours.thaw()
         refuted = await witness.expect("refuted", about=ours.name, within=CRASH_SECONDS)
         assert refuted["node"]["incarnation"] > 1
-        # One more probe by each member shows that the suspicion has ended.
+        # Look for a death only after our member has answered two more probes of the Go member.
         mark = theirs.mark()
         await theirs.expect("ping", about=ours.name, since=mark, count=2)
         for peer in (theirs, witness):

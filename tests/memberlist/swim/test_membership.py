@@ -114,7 +114,7 @@ def test_changed_metadata_is_an_update() -> None:
         {"vsn": bytes((5, 1, 2, 0, 0, 0))},
         {"addr": b""},
         {"addr": b"abc"},
-        {"meta": bytes(513)},
+        {"meta": bytes(513)},  # 512 bytes is the limit
         {"node": ""},
         {"incarnation": 0},
     ],
@@ -271,7 +271,7 @@ def test_an_incarnation_that_cannot_be_exceeded_is_not_taken_over() -> None:
             break
         assert effect == Refutation(table.me.alive_message())
     assert effect == Unrefutable(2**32 - 1)
-    assert table.me.incarnation == 1
+    assert table.me.incarnation == 1  # it starts over when no higher number is left
 
 
 def test_the_messages_of_an_incarnation_reset_cause_no_conflict() -> None:
@@ -510,7 +510,6 @@ MESSAGES = st.one_of(
 
 @given(st.lists(st.tuples(MESSAGES, st.floats(0, 5)), max_size=40))
 def test_any_messages_keep_incarnations_growing_and_us_alive(steps: list[tuple[Any, float]]) -> None:
-    """Also check that each suspect has a timeout."""
     table, now = start_table(), 0.0
     for message, wait in steps:
         now += wait
@@ -556,6 +555,7 @@ def test_members_that_join_during_a_round_make_no_member_get_two_probes() -> Non
 
 
 def test_the_counters_for_caches_follow_joins_deaths_and_returns() -> None:
+    """`generation` counts all three; `population` counts only the members that were added."""
     table = start_table()
     counters = [(table.generation, table.population)]
     for handle, message in ((table.alive, alive()), (table.dead, Dead(1, "x", "y")), (table.alive, alive(2))):
@@ -585,7 +585,7 @@ def test_old_messages_about_us_cause_no_refutation_but_another_address_is_a_conf
     table = start_table()
     table.update(b"new")
     assert table.alive(alive(1, "me", ME), 0.0) == []
-    for message in (alive(1, "me", X), alive(2, "me", ME, port=detour_port(7946))):
+    for message in (alive(1, "me", X), alive(2, "me", ME, port=detour_port(7946))):  # the port of a reset
         assert [type(event) for event in table.alive(message, 0.0)] == [Conflict]
 
 

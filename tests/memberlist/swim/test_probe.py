@@ -136,7 +136,7 @@ def test_a_failed_probe_does_not_delay_the_next_one() -> None:
 def test_a_suspect_gets_the_suspicion_with_the_ping() -> None:
     core = add_members(start_core(), "x")
     core.handle_packet([Suspect(1, "x", "y")], SENDER, 0.0)
-    core.broadcasts.prune(0)
+    core.broadcasts.prune(0)  # so that no queued gossip rides on the ping
     _, ping, effects = run_until_probe(core)
     assert [m for _, m in sent_messages(effects)] == [ping, Suspect(1, "x", "me")]
 
@@ -146,7 +146,7 @@ def test_a_suspect_answers_with_its_refutation() -> None:
     effects = core.handle_packet([Ping(7, "me"), Suspect(1, "me", "x")], SENDER, 1.0)
     effects += core.handle_packet([Ping(8, "me")], SENDER, 1.0)
     assert ("10.9.9.9", Alive(2, "me", bytes((10, 0, 0, 1)), 7946)) in sent_messages(effects)
-    assert core.health.score == 1
+    assert core.health.score == 1  # having to refute raises the score
 
 
 def test_a_pause_of_our_process_is_not_held_against_the_member() -> None:
@@ -155,11 +155,11 @@ def test_a_pause_of_our_process_is_not_held_against_the_member() -> None:
     core.tick(now + 60.0)
     run_timers(core, now + 60.0, now + 60.45)
     assert core.table.members["x"].state is State.ALIVE
-    assert core.late_count == 1
+    assert core.late_count == 1  # deadlines that were handled late
 
 
 def test_unread_packets_hold_back_the_fast_failure_detector_but_not_swim() -> None:
-    """`drained=False` means that packets still wait in the socket.  So no `Unreachable` is reported."""
+    """`drained=False`: packets wait in the socket.  So that detector, `watch`, reports no `Unreachable`."""
     core, now = add_members(start_core(watch=True), "x"), 0.0
     events: list[Event] = []
     while now < 10.0:
@@ -178,7 +178,7 @@ def test_replies_to_other_probes_do_not_count() -> None:
     core.stream_acked(ping.seq_no + 1, now + 0.5)
     run_timers(core, now + 0.5, now + 1.0)
     assert (core.node(ping.node).state, core.health.score) == (State.SUSPECT, 1)
-    assert (core.prober.started_count, core.prober.failed_count) == (2, 1)
+    assert (core.prober.started_count, core.prober.failed_count) == (2, 1)  # the next probe has begun
 
 
 def test_only_direct_acks_measure_the_round_trip_time() -> None:
@@ -193,7 +193,7 @@ def test_only_direct_acks_measure_the_round_trip_time() -> None:
 def test_the_probe_of_a_member_that_has_left_ends_and_no_suspect_is_asked_to_help() -> None:
     core = add_members(start_core(), "x", "y", "z")
     now, ping, _ = run_until_probe(core)
-    core.handle_packet([Dead(1, ping.node, ping.node)], SENDER, now)
+    core.handle_packet([Dead(1, ping.node, ping.node)], SENDER, now)  # the member leaves
     assert find_sent(IndirectPing, run_timers(core, now, now + 0.9)) == []
     now, ping, _ = run_until_probe(core)
     core.handle_packet([Suspect(1, name, "a") for name in "xyz" if name != ping.node], SENDER, now)

@@ -26,7 +26,7 @@ from crier.ops.http.server import Guard, Handler, Queried, Request, Response
 from tests.tools.virtual.steady import on_steady_clock
 from tests.tools.waiting import PATIENCE, eventually
 
-pytestmark = on_steady_clock
+pytestmark = on_steady_clock  # a clock that skips the pauses of a busy machine
 
 
 def fail() -> Response:

@@ -1,4 +1,4 @@
-"""The data plane tells the control plane when it may respond for VIPs."""
+"""Tests `joined`: the data plane may respond for VIPs once it reaches a peer, or after `JOIN_TIMEOUT`."""
 
 from __future__ import annotations
 

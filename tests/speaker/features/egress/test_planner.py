@@ -4,7 +4,7 @@
 `planner_for(sources_of(*services), *pods, b=claim)` is the planner of node a after it has got its ports.  A
 node's claim of source ports reads VIP=SERIAL/HELD/REQUESTED, with a hexadecimal bit for each block of 256
 ports.  `list_problems` returns (Service, kind, subjects).  The *steering* tells the VIP's owner to which node
-it forwards the replies for each port.
+it forwards the replies for each port.  `to` limits the destinations; `needs_table` means that a pod has SNAT.
 """
 
 from __future__ import annotations
@@ -64,12 +64,12 @@ def test_only_living_pods_of_the_service_send():
     assert not planner_for(sources_of(service(to="nonsense")), *pods).needs_table
 
 
-def test_the_newest_pod_has_an_ip_address_that_two_name():
+def test_of_two_pods_with_the_same_ip_address_the_newer_one_counts():
     pods = pod("new", POD, app="web", created="2"), pod("old", POD, created="1")
     assert list_sources(planner_for(sources_of(service()), *pods)) == {}
 
 
-@pytest.mark.parametrize("addresses", [(), ("203.0.113.9",)])
+@pytest.mark.parametrize("addresses", [(), ("203.0.113.9",)])  # none, or one outside the pools
 def test_pods_wait_for_an_address_of_a_pool(addresses):
     assert list_sources(planner_for(sources_of(service(addresses=addresses)), pod("mail", POD))) == {
         POD: None
@@ -101,7 +101,7 @@ def test_a_pod_keeps_the_udp_ports_of_all_its_services_and_of_no_other():
     assert list_problems(planner) == []
 
 
-def test_a_typing_error_ends_no_open_flow():
+def test_an_invalid_destination_ends_no_open_flow():
     pods = [pod("mail", POD)]
     planner = planner_for(sources_of(service()), *pods)
     wrong = sources_of(service(to="192.0.2.0/33"))
@@ -135,6 +135,7 @@ def test_an_administrator_limits_the_pools():
 
 @pytest.mark.parametrize("others", [{}, {"b": f"{VIP}=1/{(1 << 248) - 1:x}/0"}])
 def test_no_flow_gets_the_port_of_a_service_with_the_same_address(others):
+    """Node a is alone, or b leaves it only the ports from 63488 on.  A pod's own port may be `preserved`."""
     closed = {25, 40000, 64000, 64001}
     neighbor = service("web", ports=[("TCP", port) for port in closed - {25}], egress=False)
     ports = planner_for(sources_of(service(), neighbor), pod("mail", POD), **others).ports[VIP]
@@ -156,15 +157,13 @@ def test_only_the_single_node_with_pods_gets_the_replies_for_the_udp_port_of_the
 
 def test_faults_of_the_network_count_if_they_last_and_concern_the_owner():
     planner = planner_for(sources_of(service()), pod("mail", POD))
-    # Node b owns the VIPs.  `unreached` nodes have no layer 2 path to a; `not_forwarding` ones pass no
-    # replies on.
+    # `unreached` nodes have no layer 2 path to a; `not_forwarding` ones pass no replies on.
     owners = dict.fromkeys(VIPS, "b")
     assert list_problems(planner, owners=owners, unreached={"b", "c"}) == [("default/mail", "no_path", "b")]
     assert list_problems(planner, PROBLEM_GRACE_PERIOD - 1, owners=owners, unreached={"b"}) == []
     assert list_problems(planner, owners=owners, not_forwarding={"c"}) == []
-    assert list_problems(planner, not_forwarding={"a", "c"}) == [
-        ("default/mail", "not_passed_on", "c")
-    ]  # BGP
+    # Without an owner, as with BGP, replies may arrive at any other node.
+    assert list_problems(planner, not_forwarding={"a", "c"}) == [("default/mail", "not_passed_on", "c")]
     assert list_problems(planner, kernel_error="no such file") == [("default/mail", "no_rules")]
 
 

@@ -1,7 +1,8 @@
 """Tests the order in which `Balancer` plans the shares and chooses the ports for testing nodes.
 
 With `--balance`, a peer gets a *share* of a port's new connections only while it accepts a test SYN.  So
-`plan`, which returns the shares by port, must also give `paths` the ports for these tests.
+`plan`, which returns the shares by port, must also give `paths` the ports for these tests.  This is node
+a; `serves` says that it may take new connections itself.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from speaker.features.persistence.balancer import Balancer
 from tests.speaker.controlplane.builders import ad_object, endpoint, node, pool_object, service, slice_of
 
 
-async def test_the_first_plan_may_already_have_services() -> None:
+async def test_the_first_plan_already_gives_a_peer_its_test_port() -> None:
     view = ClusterView(
         {"default/web": replace(service("web", "10.20.30.1"), ports=(ServicePort("TCP", 80),))},
         {"default/web": (slice_of("web", endpoint("a"), endpoint("b")),)},

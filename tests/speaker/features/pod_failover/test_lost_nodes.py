@@ -94,7 +94,7 @@ def test_a_node_without_a_speaker_is_asked_again() -> None:
         now = core.next_deadline()
         (probe,) = core.take_due_probes(now)
         count += 1
-    assert count < 25
+    assert count < 25  # about 20: one every 0.1 s for 2 s
     core.handle_result(probe, ConnectResult.REFUSED, now, TIME)
     assert core.down_since == {}
     (probe,) = core.take_due_probes(now + REPEAT_INTERVAL)
@@ -103,7 +103,7 @@ def test_a_node_without_a_speaker_is_asked_again() -> None:
 
 
 def test_a_stopped_speaker_gets_few_connections() -> None:
-    """It accepts none, so that each one stays in its queue."""
+    """The kernel accepts them into the listen queue.  A full queue drops SYNs, which looks like silence."""
     core = after_first_reply()
     probe, now, count = lose_speaker_b(core), 1.0, 1
     while now < 600:
