@@ -52,7 +52,7 @@ def test_a_session_comes_up() -> None:
     ]
     states = [effect.new for effect in router.effects if isinstance(effect, Changed)]
     assert states == [State.CONNECT, State.OPEN_SENT, State.OPEN_CONFIRM, State.ESTABLISHED]
-    assert router.session.synced
+    assert router.session.synced  # nothing is left to send
 
 
 def test_the_hold_timer_ends_the_session_with_a_silent_peer() -> None:
@@ -135,7 +135,7 @@ def test_the_send_hold_timer_ends_the_session_with_a_peer_that_does_not_read() -
     session.connected(0, LOCAL)
     assert session.next_octets(0)
     session.received(encode(ROUTER_OPEN) + encode(Keepalive()), 0)
-    assert session.next_octets(1)  # this write never ends
+    assert session.next_octets(1)  # a write lasts until the next call, so this one never ends
     now = 1.0
     while session.state is State.ESTABLISHED and now < 100:
         now += 1
@@ -419,7 +419,7 @@ def test_a_session_can_be_stopped_after_any_bytes(chunks: list[bytes]) -> None:
     ],
 )
 def test_bad_settings_name_their_field(field: str, value: object) -> None:
-    named = "peer" if field == "interface" else field  # both are given: the one contradicts the other
+    named = "peer" if field == "interface" else field  # `OUR_CONFIG` has a peer, which excludes an interface
     with pytest.raises(UsageError, match=f"^{named}: "):
         replace(OUR_CONFIG, **{field: value})  # type: ignore[arg-type]
 

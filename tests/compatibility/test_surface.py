@@ -27,7 +27,7 @@ def test_nothing_is_missing(release: Path, today: set[str]) -> None:
     before = {line for line in release.read_text("utf-8").splitlines() if not line.startswith("needs ")}
     gone = before - today
     texts = surface.texts() if gone else set()
-    # The source may now build a reason or a route in a way that `surface()` misses, so its text suffices.
+    # `surface()` may miss a reason or a route, so it suffices that `texts`, all string literals, have it.
     events_and_routes = {
         line for line in gone if line.startswith(("Event ", "crier-controller /", "crier-speaker /"))
     }

@@ -39,7 +39,7 @@ async def test_layer_2_connections_survive_moves_silences_and_changes_of_the_set
         for vip in client.vips:
             netns.run("ip", "netns", "exec", cluster.lan.client.netns, "ping", "-c1", "-w60", vip)
 
-        cluster.kubelet.drain(first, True)
+        cluster.kubelet.drain(first, True)  # moves the node's VIPs, not its pods
         second = await client.settle(without=first)
         client.check()
         await client.connect(5, [second])
@@ -54,14 +54,14 @@ async def test_layer_2_connections_survive_moves_silences_and_changes_of_the_set
         cluster.lan.heal(second)
         client.receive()
 
-        cluster.settings = replace(cluster.settings, balance=True)
+        cluster.settings = replace(cluster.settings, balance=True)  # the owner spreads new connections
         await update(client)
         await client.connect(5, cluster.lan.nodes)
         cluster.settings = replace(cluster.settings, balance=False)
         await update(client, CRIER_KEEP_CONNECTIONS="false")
         for host in cluster.lan.nodes.values():
             tables = netns.run("ip", "netns", "exec", host.netns, "nft", "list", "tables").splitlines()
-            assert {table.split()[-1] for table in tables} == {datapath.TABLE}
+            assert {table.split()[-1] for table in tables} == {datapath.TABLE}  # only the lab's kube-proxy
 
 
 async def test_connections_outlive_the_speaker_of_a_cordoned_node_and_are_reset_at_its_power_off():
@@ -89,7 +89,7 @@ async def test_connections_outlive_the_speaker_of_a_cordoned_node_and_are_reset_
 
 
 @pytest.mark.parametrize("hook", ["auto", "tc"])
-async def test_the_step_before_an_uninstallation_leaves_nothing(hook):
+async def test_remove_bpf_leaves_no_program_state_file_or_pinned_map(hook):
     async with open_client(("IPv4",), bpffs=True) as client:
         cluster, node = client.cluster, "node-1"
         files = cluster.host_files(node)

@@ -1,4 +1,4 @@
-"""Serves a dual-stack Service on a node's own addresses with the real programs, and then rolls them back.
+"""Serves a dual-stack Service on a node's own addresses with the real programs, also after a rollback.
 
 A pool may list a node's own address.  No speaker announces it, and a Service must not take a port that the
 node uses.  `stage.addresses` reads a Service's status, and `stage.serves` tries it from the client.
@@ -58,7 +58,7 @@ async def check_served_by_node(stage: Stage, addresses: list[str]) -> None:
 async def replace_controller(stage: Stage) -> None:
     """Restart the controller, and wait until the new one has given a Service an address."""
     controller = stage.process("controller")
-    controller.expected = True
+    controller.expected = True  # the lab must not report its end
     controller.send(signal.SIGTERM)
     await controller.wait(PATIENCE)
     await stage.cluster.start_controller()
@@ -107,7 +107,7 @@ async def test_a_service_on_the_addresses_of_a_node(tmp_path: Path) -> None:
 
 async def test_a_plugin_that_would_cut_the_node_off_is_named(kube_programs: KubePrograms) -> None:
     """The API server is real, so the speaker has only the permissions of its role."""
-    plugin = PluginSettings(drops_other_ports=True)
+    plugin = PluginSettings(drops_other_ports=True)  # like Cilium: drops a VIP's ports that no Service has
     settings = ClusterSettings(2, parse_services("dual"), kube=kube_programs, plugin=plugin)
     cluster = Cluster(run_directory.create(), settings)
     try:

@@ -70,7 +70,7 @@ async def test_only_a_dead_node_loses_its_pods() -> None:
         other = lan.nodes["node-2"].ipv4
         await drop(lab, "node-1", f"input ip saddr {other}", f"output ip daddr {other}")
         await drop(lab, "node-3", f"output tcp dport {API_PORT}")
-        lan.lose("node-2", 0.2)
+        lan.lose("node-2", 0.2)  # a fifth of its frames
         await trio.sleep(DURATION)
         lan.heal("node-2")
         await lab.runner.steady()
@@ -80,7 +80,7 @@ async def test_only_a_dead_node_loses_its_pods() -> None:
         await trio.sleep(DURATION)
         api.send(signal.SIGCONT)
         controller = cluster.processes.all["controller"]
-        controller.expected = True
+        controller.expected = True  # the lab must not report its end
         controller.kill_tree()
         await controller.wait(PATIENCE)
         await cluster.start_controller()

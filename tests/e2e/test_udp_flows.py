@@ -1,4 +1,9 @@
-"""Lets long UDP flows go on through a whole cluster while addresses move and speakers are replaced."""
+"""Lets long UDP flows go on through a whole cluster while addresses move and speakers are replaced.
+
+Connection persistence (`keeps`, `keeping`) forwards a flow to its former node after a move.  A new speaker
+finds the flows in pinned BPF maps if the node has a bpffs, and otherwise in conntrack.  `drain` moves a
+node's VIPs, not its pods.
+"""
 
 from __future__ import annotations
 

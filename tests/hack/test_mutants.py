@@ -1,4 +1,8 @@
-"""Runs `make mutants` in a small repository, whose tests miss three of the mistakes that it plants."""
+"""Runs `make mutants` in a small repository, whose tests miss three of the mistakes that it plants.
+
+With "the tests pass", a mistake changes the effect of its line in some test; with "no test has this case", in
+none.  Without paths, only the lines that differ from HEAD get mistakes.
+"""
 
 import os
 import subprocess

@@ -1,4 +1,4 @@
-"""The steps of hack/rootfs.py that need no downloads."""
+"""Tests `prune` of hack/rootfs.py, which deletes unneeded files from the root of the container image."""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Tests the files that `make image` writes for `kubectl apply -f`, and the chart's hint."""
+"""Tests the files that `make image` writes for `kubectl apply -f`, and the chart's hint.
+
+crier.yaml is crier-base.yaml with pod failover, for which the controller needs the permission to patch the
+status of pods.  An admission policy limits that permission, and needs Kubernetes 1.30.  The chart's notes
+suggest pod failover if it is off.
+"""
 
 from __future__ import annotations
 
@@ -44,6 +49,7 @@ def test_the_readme_installs_pod_failover(dist: Path) -> None:
             "--pod-failover"
             in find(documents, kind, name)["spec"]["template"]["spec"]["containers"][0]["args"]
         )
+    # With the budget, `kubectl drain` of a cluster's only node would never end.
     assert names(documents) == names(kustomize("pod-failover")) - {("PodDisruptionBudget", "controller")}
 
 

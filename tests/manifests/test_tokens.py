@@ -1,6 +1,6 @@
 """Tests what a stolen token of a speaker or of the controller can do on a real API server.
 
-docs/security.md has the table of these rights.
+Besides RBAC, an admission policy limits a speaker to the objects of the node that its token names.
 """
 
 from __future__ import annotations
@@ -163,7 +163,7 @@ def test_a_long_name_gives_the_same_rights(stolen: Stolen, size: int) -> None:
 
 
 def test_a_speaker_may_write_the_l2_status_of_another_node(stolen: Stolen) -> None:
-    """A speaker stands in for a node whose speaker is away."""
+    """While a node's speaker is down, another speaker replies to ARP for it, and writes its status."""
     path = SERVICE_L2_STATUSES.path(SYSTEM)
     stolen.speaker.call("POST", path, body=make_status(SERVICE_L2_STATUSES, OTHER))
     stolen.speaker.call("DELETE", f"{path}/x-{OTHER}")
@@ -192,7 +192,7 @@ TOO_MUCH: tuple[dict[str, Any], ...] = (
 
 
 def test_the_controller_gives_speakers_no_right_that_it_lacks(stolen: Stolen) -> None:
-    """Both tokens may be on the same node."""
+    """The controller writes the speakers' Role for BGP passwords.  Both tokens may be on the same node."""
     role, merge = ROLES.path(SYSTEM, "speaker-bgp-passwords"), PatchType.MERGE.value
     stolen.controller.call("PATCH", role, body={"rules": [PASSWORDS]}, content_type=merge)
     for rule in TOO_MUCH:

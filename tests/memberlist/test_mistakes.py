@@ -90,7 +90,7 @@ async def test_a_wrong_argument_is_refused_and_changes_nothing() -> None:
             if inspect.isawaitable(result):
                 await result
             else:
-                next(iter(result))  # the events of a script are a generator
+                next(iter(result))  # `BlockingMember.events` is a generator
 
         for method, arguments, why in CALLS:
             with pytest.raises(UsageError, match=re.escape(why)):

@@ -1,8 +1,10 @@
 """Tests the allocator with pools whose addresses come from the LAN: DHCP leases and IPv6 suffixes.
 
 `use` gives a `SimulatedCluster` its pools, with the LAN's prefix and each Service's lease, and allocates.
-`lb(family, ip=, pool=, share=)` is the Service `s`, with the address, pool and sharing key that it requests.
-A new address is *untried* until its ARP probe has passed, and *taken* if another host has replied.
+The entry 0.0.0.0/32 makes a pool use DHCP.  `lb(family, *status, ip=, pool=, share=)` is the Service `s`,
+with its present addresses, and the address, pool and sharing key that it requests.  A new address is
+*untried* during its *trial*, an ARP probe, and *taken* if another host has replied.  `awaited_leases` has the
+pool and the DHCP client for which each Service waits.
 """
 
 from dataclasses import replace
@@ -120,6 +122,7 @@ def test_only_a_new_address_of_a_lease_gets_a_trial(is_probed):
 def test_the_trial_of_a_taken_lease_is_suspended_until_the_host_leaves_or_dhcp_gives_up(host_leaves):
     cluster = SimulatedCluster().put(lb())
     allocator, trials = cluster.allocator, cluster.allocator.trials
+    # The last argument has the taken addresses.  The Service then waits for another address from DHCP.
     allocator.set_suspect_addresses({}, {}, {ip_address(LEASE): Taken("02:00:00:00:00:09", cluster.now)})
     use(cluster, DHCP, s=LEASE)
     assert (trials.is_suspended(S), trials.is_suspended(key("other"))) == (True, False)
@@ -130,7 +133,7 @@ def test_the_trial_of_a_taken_lease_is_suspended_until_the_host_leaves_or_dhcp_g
     assert (cluster.settle().untried("s"), trials.is_suspended(S)) == ((LEASE,) if host_leaves else (), False)
 
 
-def test_a_reservation_follows_the_lease():
+def test_the_address_reserved_for_a_deleted_service_follows_its_lease():
     cluster = use(SimulatedCluster().put(lb()), DHCP, s=LEASE).delete("s").settle()
     assert use(cluster, DHCP, s=NEXT).allocator.table.reservation(S).addresses == (ip_address(NEXT),)
 
@@ -138,5 +141,6 @@ def test_a_reservation_follows_the_lease():
 def test_a_service_keeps_addresses_outside_its_pool_only_while_the_prefix_is_unknown():
     before, after = (pool("lan", f"{address}/32", "::200-::250") for address in (LEASE, NEXT))
     cluster = use(SimulatedCluster().put(lb("dual")), before, prefix=PREFIX)
+    # After this period, a Service normally loses an address that is in no pool.
     assert use(cluster, before).wait(POOL_REMOVAL_GRACE_PERIOD).ips("s") == (LEASE, "2001:db8::200")
     assert use(cluster, after, prefix=PREFIX).wait(POOL_REMOVAL_GRACE_PERIOD).ips("s")[0] == NEXT

@@ -1,12 +1,12 @@
 """Tests on which nodes the controller places Services, and when the annotation follows a VIP.
 
 `World` runs the controller's placement with the nodes node-1 to node-5, and no speakers.  `allocate` creates
-a Service and returns its node, the annotation `crier.dev/node`; `node_of` reads it later.  `wait(seconds)`
-and `run_pass` let the controller decide and write, at most `limit` Services and none of `blocked`.
+a Service and returns its node, the annotation `crier.dev/node`; `annotated` and `placed_on` preset it.
+`wait(seconds)` and `run_pass` let the controller decide and write, at most `limit` Services and none of
+`blocked`.  `lose_writes` is like `wait`, but returns the writes instead of applying them.
 `report_owner(service, *nodes)` says which nodes announce a VIP.  The annotation follows a VIP that has been
 on another node for `SETTLE_DELAY` (3 s), or longer in special cases.  `configure(*nodes, **spec)` sets the
-nodes and the L2Advertisement, and `node(name, **labels)` builds a node.  `sort_by_metallb_hash` is MetalLB's
-order of nodes.  `lose_writes(seconds)` is like `wait`, but returns the writes instead of applying them.
+nodes and the L2Advertisement, or none with `announced=False`.  A running speaker has a ConfigurationState.
 """
 
 from __future__ import annotations
@@ -75,10 +75,8 @@ def test_only_healthy_nodes_that_may_announce_the_vip_get_one() -> None:
     world.configure(
         node("other"),
         node("second", zone="x"),
-        node("excluded", excluded=True, **gold),
-        # An administrator has moved all VIPs off this node.  `excluded` is Kubernetes' label against load
-        # balancers.
-        node("drained", drain="*", **gold),
+        node("excluded", excluded=True, **gold),  # Kubernetes' label against load balancers
+        node("drained", drain="*", **gold),  # an administrator has moved all VIPs off it
         replace(node("cordoned", **gold), leaving=True),
         node("good", **gold),
         nodeSelectors=selected,
@@ -166,7 +164,7 @@ def test_the_first_speaker_of_a_booting_cluster_does_not_keep_all_vips(world: Wo
     for number in range(5):
         world.allocate(f"s{number}", f"10.20.30.{number}")
     before = world.count_per_node()
-    # The first speaker reaches only a minority of the speakers, so `MINORITY_DELAY` (60 s) applies.
+    # A speaker that reaches only a `minority` of the speakers must keep a VIP for `MINORITY_DELAY` (60 s).
     world.set_nodes(*map(node, NODES), minority=NODES[0])
     for number in range(5):
         world.report_owner(f"s{number}", NODES[0])
@@ -219,7 +217,7 @@ def test_without_annotations_services_get_the_nodes_that_have_them(world: World)
     ],
 )
 def test_a_vip_returns_to_a_node_that_had_no_speaker_for_a_moment(taint: Taint, delay: float) -> None:
-    """An administrator has kept the speaker away with a taint."""
+    """If a taint keeps the speaker away, the annotation waits for `TAINT_DELAY` (60 s)."""
     world = World()
     world.configure(replace(node("a"), taints=(taint,)), node("b"))
     world.allocate("web", "10.20.30.1", annotated="a")
@@ -230,7 +228,7 @@ def test_a_vip_returns_to_a_node_that_had_no_speaker_for_a_moment(taint: Taint, 
     assert world.node_of("web") == "b"
 
 
-def test_a_busy_service_follows_later(world: World) -> None:
+def test_the_annotation_of_a_blocked_service_follows_later(world: World) -> None:
     before = world.allocate("web", "10.20.30.1")
     first, second = [name for name in NODES if name != before][:2]
     world.report_owner("web", first)
@@ -300,7 +298,7 @@ def test_a_node_counts_its_own_vips_from_their_planned_write_on(world: World) ->
     world.put(service("inner", "10.20.30.1", type="ClusterIP", placed_on="node-1"))
     world.allocate("web", "10.20.30.2")
     world.put(service("web", "10.20.30.2", "192.0.2.1"))  # another load balancer has added the second
-    world.report_owner("web", "node-2")
+    world.report_owner("web", "node-2")  # `put` has removed the annotation, so this node counts
     write = replace(world.writes[0], service="default/new", addresses=("10.20.30.3",))
     world.placement.add_node_to_write(write, service("new", placed_on="node-3"))
     assert +world.placement.vips.counts == {"node-2": 1, "node-3": 1}
@@ -320,7 +318,7 @@ def test_an_edit_to_an_unknown_node_is_undone_soon_even_if_a_write_is_lost(world
         world.annotate("web", "typo")
     assert "node-1" not in [write.node for write in world.lose_writes()]
     assert [write.node for write in world.lose_writes(SETTLE_DELAY)] == ["node-1"]
-    world.annotate("web", "typo")
+    world.annotate("web", "typo")  # the controller sees that its write had no effect
     world.run_pass()
     assert (world.node_of("web"), world.events) == ("node-1", ["NodeRefused"])
 
@@ -339,7 +337,7 @@ def test_a_sharer_that_has_changed_meanwhile_does_not_follow(world: World, share
     assert [write.service for write in world.lose_writes(SETTLE_DELAY)] == ["default/web"]
 
 
-def test_a_late_node_is_chosen_once_and_not_for_an_announced_vip() -> None:
+def test_the_first_l2_advertisement_places_only_unannounced_vips_and_only_once() -> None:
     world = World()
     world.configure(announced=False)
     for number, name in enumerate(("announced", "silent")):
@@ -353,6 +351,6 @@ def test_a_late_node_is_chosen_once_and_not_for_an_announced_vip() -> None:
 def test_the_pods_of_a_service_are_those_of_its_present_slices() -> None:
     index, pods = EndpointIndex(), PodNodes.of([])
     summaries = {"a": SliceSummary("web", pods), "b": SliceSummary("web", pods), "c": SliceSummary("", pods)}
-    assert index.update("abc", summaries) == {"web"}
+    assert index.update("abc", summaries) == {"web"}  # slice keys in, affected Services out
     assert [index.update(key, {}) for key in "ab"] == [{"web"}, {"web"}]
-    assert count_references(index) == count_references(EndpointIndex())
+    assert count_references(index) == count_references(EndpointIndex())  # no memory leak

@@ -7,8 +7,7 @@ and `run_pass` let the controller decide and write, at most `limit` Services and
 reset no connection.  `set_pods` replaces a Service's pods.  `unanswered` lists clients without a reply, and
 `answered_before_by` the node that served them before the move.  `is_pinned_by_user` marks a user's choice.
 Normally a VIP follows its pods after `SINGLE_POD_DELAY`, or `REPLICAS_DELAY` if there are several.  After a
-move among replicas, the *hold-down* raises this to `HOLD_DOWN_DELAY`.  `local` is externalTrafficPolicy
-Local.
+move among replicas, the *hold-down* raises this to `HOLD_DOWN_DELAY`.  `local`: the traffic policy Local.
 """
 
 from __future__ import annotations
@@ -195,6 +194,7 @@ def test_the_speaker_may_choose_a_less_preferred_node_for_an_urgent_move() -> No
 
 def test_a_change_of_nodes_reviews_only_the_vips_of_a_newly_cordoned_node() -> None:
     def count_reviews(*nodes) -> int:
+        """Return for how many VIPs the controller checks whether they must move; it yields after each."""
         world.set_nodes(*nodes)
         return len(list(world.placement.plan_moves(world.services, set(), world.now, knows_pods=True)))
 
@@ -216,7 +216,7 @@ def test_a_deleted_service_leaves_nothing_behind(state: str) -> None:
         world.allocate(name, VIP, annotated="node-1")
         if state == "displaced":
             world.report_owner(name, "node-2")
-        elif state == "wrong mark":
+        elif state == "wrong mark":  # the annotation that marks the node as Crier's choice is outdated
             world.annotate(name, "node-2")
             world.run_pass()
             world.annotate(name, "node-3")
@@ -228,5 +228,5 @@ def test_a_deleted_service_leaves_nothing_behind(state: str) -> None:
         world.placement.observe(f"default/{name}", None, world.now)
         world.report_owner(name)
         world.placement.read_slices([f"default/{name}"], {})
-        sizes.append(count_references(world.placement))
+        sizes.append(count_references(world.placement))  # a measure of its memory
     assert len(set(sizes)) == 1

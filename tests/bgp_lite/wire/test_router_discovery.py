@@ -29,7 +29,7 @@ from bgp_lite.wire.router_discovery import (
 
 MAC = bytes.fromhex("02c71e070011")
 ROUTER = "fe80::1"
-# An advertisement of FRR 8.4.4: lifetime 1800 s, its MAC address, and a reachable time.
+# An advertisement of FRR 8.4.4: lifetime 1800 s, no reachable or retransmission time, and its MAC address.
 FRR = bytes.fromhex("8600 0000 4000 0708 00000000 00000000 0101 02aabbccddee".replace(" ", ""))
 
 

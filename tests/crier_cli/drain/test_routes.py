@@ -52,7 +52,7 @@ def stub_speakers(answers: dict[str, list[Reply]]) -> tuple[Command, tuple[Speak
     """Return a command and its speakers, which give these answers one after the other and repeat the last."""
 
     async def fetch(pod: str, path: str, form: type, timeout: float) -> RoutesDocument:
-        assert (path.partition("#")[0], form) == ("/routes", RoutesDocument)
+        assert (path.partition("#")[0], form) == ("/routes", RoutesDocument)  # a query follows the "#"
         await trio.lowlevel.checkpoint()
         reply = answers[pod].pop(0) if len(answers[pod]) > 1 else answers[pod][0]
         if isinstance(reply, str):
@@ -196,7 +196,7 @@ def stub_node_a(
 async def wait_for_return(
     command: Command, speakers: tuple[Speaker, ...], timeout: float, drained: tuple[str, ...] = ()
 ) -> CheckResult:
-    """Wait until the node `a` announces the group as before a drain."""
+    """Wait until the node `a` announces `WEB` as before a drain.  `drained`: addresses that return later."""
     return await wait_for_check(
         partial(routes.check_announced, command, speakers, GROUP, "a", drained), timeout
     )

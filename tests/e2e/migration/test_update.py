@@ -3,9 +3,9 @@
 While versions mix, all VIPs move between nodes of both versions, and a node of each fails and returns.  After
 each change, one node answers for each VIP.  A VIP that need not move has no second owner at any time, and
 keeps its connections.
-`stage.owners()` waits until one node answers ARP or NDP for each VIP, and returns these nodes by address.
-`stage.records(since)` is what the client has measured.  `label` sets or removes the label that excludes a
-node from load balancers.  `change_controller` asserts that the new controller changes no address.
+`stage.owners(nodes)` waits until one of the nodes answers ARP or NDP for each VIP, and returns the owners by
+address.  `stage.records(since)` is what the client has measured.  `label` sets or removes the label that
+excludes a node from load balancers.  `change_controller` asserts that the new controller changes no address.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ async def settle(stage: Stage) -> dict[str, str]:
                 service = api.request("GET", f"/api/v1/namespaces/{NAMESPACE}/services/{vip.service.name}")
                 assert service["metadata"].get("annotations", {}).get(NODE) == owners[vip.address]
     with trio.fail_after(PATIENCE):
-        await stage.prober.connected()
+        await stage.prober.connected()  # the client's long connections are open
     return owners
 
 
@@ -98,7 +98,7 @@ async def test_an_update_and_a_rollback_disturb_no_vip_that_need_not_move(
             await settle(stage)
             for address, record in (await stage.records(since)).items():
                 where = f"{what}: {address} at {owners[address]}: {record}"
-                assert record.probes.recovered, where
+                assert record.probes.recovered, where  # the client's last request got a reply
                 if stays(owners[address]):
                     assert record.arp_requests.responders == (owners[address],), (
                         f"another node answered; {where}"

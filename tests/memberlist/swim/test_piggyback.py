@@ -7,6 +7,7 @@ each sent message of a type.  `sent_messages` does so for all types.  The number
 `Dead` is the member's incarnation, the version of its state; `Dead(1, "x", "y")` means that y declares x
 dead, and `Dead(1, "x", "x")` that x leaves.  A `Delegate` has the application's hooks.  A *broadcast* is a
 queued message for all members, which gossip sends every 0.2 s; `broadcasts.prune(0)` empties the queue.
+`probe_interval=0` turns pings off, which would carry broadcasts too.
 """
 
 from itertools import pairwise
@@ -24,10 +25,11 @@ from memberlist.wire.messages import VSN, Ack, Alive, Dead, PacketMessage, Ping,
 from tests.memberlist.one_core import SENDER, add_members, find_sent, run_timers, sent_messages, start_core
 
 
-def test_a_broadcast_goes_to_three_members_in_each_round_until_it_was_sent_often_enough() -> None:
+def test_a_broadcast_is_sent_a_limited_number_of_times() -> None:
     core = add_members(start_core(probe_interval=0), "a", "b", "c", "d", "e")
     core.handle_packet([Alive(2, "a", bytes((10, 0, 0, 2)), 7946)], SENDER, 1.0)
     effects = run_timers(core, 1.0, 10.0)
+    # `retransmit_mult` is 4, and 7 is the number of members plus one.
     assert len(find_sent(Alive, effects)) == 4, "4 * ceil(log10(7)) transmissions"
     assert core.next_deadline() > 10.0, "and nothing to wake up for"
 
@@ -85,7 +87,7 @@ def test_user_messages_reach_delegate_and_observers() -> None:
     core = start_core(Inbox())
     effects = core.handle_packet([User(b"one"), User(b"two")], SENDER, 1.0)
     assert effects == [Notify(UserMessage(b"one")), Notify(UserMessage(b"two"))], "in their order"
-    assert core.serve(User(b"three"), 1.0) == (None, [Notify(UserMessage(b"three"))])
+    assert core.serve(User(b"three"), 1.0) == (None, [Notify(UserMessage(b"three"))])  # by TCP; no reply
     assert received == [b"one", b"two", b"three"]
 
 

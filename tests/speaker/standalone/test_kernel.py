@@ -88,7 +88,7 @@ def test_the_kernel_accepts_vips_and_resets_their_connections() -> None:
             serving.stdin.flush()
             assert calling.stdout.read() == "reset\nreset\n"
             assert serving.wait(PATIENCE) == 0
-        assert "dynamic" not in server.ip("address", "show", "dev", "lo")
+        assert "dynamic" not in server.ip("address", "show", "dev", "lo")  # no address with a lifetime
 
 
 LOST_SETTINGS = """
@@ -119,6 +119,7 @@ assert settings() == [1, 2], settings()
 
 
 def test_the_arp_settings_are_set_again_when_they_are_lost() -> None:
+    """`AcceptedVips.run` checks them once a second, and must survive while the interface is missing."""
     with lan(["server"]) as (server,):
         subprocess.run(server.command(sys.executable, "-c", LOST_SETTINGS), check=True, timeout=PATIENCE)
 

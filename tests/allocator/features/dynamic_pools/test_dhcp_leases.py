@@ -4,7 +4,7 @@ The controller lists a lease for each Service.  A speaker, played by the tests, 
 grants.  A new address is *untried* until its *trial* ends: if a host replies to the ARP probe meanwhile, the
 controller declines the address.  `add`, `report` and `run_passes` return each Service's addresses.
 `service(name, family)` is a LoadBalancer.  As in RFC 5227, at most `MAX_CONFLICTS` (10) addresses are
-declined freely within `CONFLICT_LIFETIME` (a day).
+declined freely within `CONFLICT_LIFETIME` (a day).  `dhcp.next_at` is the time of the next timer.
 """
 
 from __future__ import annotations
@@ -139,7 +139,7 @@ def test_the_identity_never_changes_because_users_reserve_addresses_for_it():
     cluster = DhcpCluster()
     cluster.add(service("web"))
     lease = cluster.leases["default/web"]
-    # Both derive from the Service's name; the MAC address is a hash.
+    # Both derive from the Service's name; the MAC address is a hash with the cluster's ID.
     assert (lease.mac, lease.host_name) == ("02:c3:ef:71:b0:49", "web-default-crier")
 
 
@@ -255,6 +255,7 @@ def test_each_further_address_gets_a_trial_and_stays_untried_until_it_is_replace
     assert cluster.report("web", "192.0.2.53") == {"web": ("192.0.2.53",)}
     cluster.end_trials()
     assert not cluster.reply_to_probe("192.0.2.53")
+    # A later change of the lease's address starts a trial again.
     assert cluster.count_declines("web", [60]) == 1, "the server has refused the old address"
 
 
@@ -415,7 +416,7 @@ def test_a_lease_outlives_a_pool_that_is_missing_while_the_service_has_its_addre
     cluster = DhcpCluster()
     cluster.add(service("web"))
     cluster.report("web", "192.0.2.50")
-    cluster.dhcp.update(Allocator(), cluster.services, [], cluster_id="", now=cluster.now)
+    cluster.dhcp.update(Allocator(), cluster.services, [], cluster_id="", now=cluster.now)  # no pools
     assert not cluster.leases["default/web"].is_released
     moved = {"default/web": replace(cluster.services["default/web"], ingress_ips=("192.0.2.99",))}
     cluster.dhcp.update(Allocator(), moved, [], cluster_id="", now=cluster.now)

@@ -31,16 +31,17 @@ def read_pods(**pods):
 
 def test_a_pod_that_is_still_starting_has_no_condition_to_change():
     (pod,) = read_pods(starting=({}, None), running=({}, [{"type": "Initialized"}, READY]))
-    assert (pod.pod, pod.index, pod.uid) == ("running", 1, "")
+    assert (pod.pod, pod.index, pod.uid) == ("running", 1, "")  # 1 is the position of the condition Ready
 
 
 @pytest.mark.parametrize(("status", "expected"), [("False", True), ("True", False)])
 def test_a_pod_is_no_longer_criers_work_when_it_is_ready_with_the_old_reason(status, expected):
-    (pod,) = read_pods(web=({}, [{**READY, "status": status, "reason": REASON}]))
+    (pod,) = read_pods(web=({}, [{**READY, "status": status, "reason": REASON}]))  # Crier's own reason
     assert pod.is_unready_by_crier is expected
 
 
 def test_the_pods_behind_a_load_balancer_come_first():
+    # A pod with more than `MAX_LABELS` counts as having none.
     too_many = {"app": "web", **{f"label-{number}": "" for number in range(MAX_LABELS)}}
     pods = read_pods(
         database=({"app": "database"}, [READY]),

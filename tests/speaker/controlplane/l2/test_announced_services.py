@@ -1,9 +1,11 @@
 """Tests which Services a node announces, and the changes that it reports.
 
-The numbers 6 to 10 are generations of the desired state: a report of the data plane counts only for the plan
-with its generation.  `view` builds what a control plane knows of the cluster.  In a VIP's status, `announces`
-names the Services for which this node is the owner.  `Announced` is (addresses, interfaces), and `Withdrawn`
-(Service, addresses, MetalLB's reason, text).  `no_successor`: no other node can take over.
+The numbers 1 to 10 are generations of the desired state: a report (*snapshot*) of the data plane counts only
+for the plan with its generation.  `is_current`: such a report has come, and the speaker has joined gossip.
+`view` builds what a control plane knows of the cluster.  In a VIP's status, `announces` names the Services
+for which this node is the owner.  `Announced` is (addresses, interfaces), and `Withdrawn` (Service,
+addresses, MetalLB's reason, text).  `no_successor`: no other node can take over.  A speaker *stands in* with
+proxy ARP for a node whose speaker is down.
 """
 
 from __future__ import annotations
@@ -64,12 +66,10 @@ class Node:
 
 
 def owned_here(address: str, *, missing: bool = False) -> VipStatus:
-    """Return the status of a VIP that this node owns."""
     return vip_status(address, ME, answering=True, missing_interfaces=missing, announces=("default/web",))
 
 
 def owned_elsewhere(address: str, *, answering: bool = False) -> VipStatus:
-    """Return the status of a VIP that another node owns."""
     return vip_status(address, OTHER, answering=answering)
 
 
@@ -228,7 +228,7 @@ def test_a_service_that_no_speaker_announces_is_reported_once(monkeypatch) -> No
     assert node.update(used, 7) == [AddressUsedByNode("default/web", refusal)]
     assert node.update(used, 7) == []
     assert node.update(planned("10.20.30.2"), 7) == []
-    monkeypatch.setattr(vip_room, "ROOM", 0)
+    monkeypatch.setattr(vip_room, "ROOM", 0)  # the bytes for VIPs in the message to the data plane
     assert node.update(planned("10.20.30.2"), 7) == [LeftOut("default/web")]
 
 

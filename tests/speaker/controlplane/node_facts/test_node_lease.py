@@ -28,7 +28,7 @@ CLAIM = NodeFacts(node="thief", node_addresses=f"{VIP}=eth0")
 
 
 def status(owner: str, *answered_by: str, anomaly: str = "answered_twice") -> VipStatus:
-    """Return the VIP's status: its owner, and the nodes that have replied to this speaker's ARP request."""
+    """Return the VIP's status: its owner, who replied to this speaker's ARP request, and what was wrong."""
     found = vip_status(str(VIP), owner)
     return msgspec.structs.replace(found, answered_by=answered_by, anomaly=anomaly)
 
@@ -69,7 +69,7 @@ def test_invalid_entries_of_a_lease_are_ignored(text: str) -> None:
     assert NodeFacts.decode(msgspec.json.encode({"metadata": meta})).former == {}
 
 
-def test_one_speaker_alone_silences_no_vip() -> None:
+def test_the_claim_of_one_speaker_alone_does_not_count() -> None:
     """A stolen token can claim any address, and confirm its own claim."""
     selfish = NodeFacts(node="thief", node_addresses=f"{VIP}=eth0", confirmed=frozenset({VIP}))
     assert find_confirmed_addresses([Node(name="thief")], [selfish, NodeFacts(node="b")]) == {}
@@ -95,7 +95,7 @@ def test_one_speaker_alone_silences_no_vip() -> None:
 def test_a_claim_is_confirmed_if_the_node_replies_on_the_lan(vips, is_confirmed):
     found = find_confirmed("b", [CLAIM, NodeFacts(node="b")], vips)
     assert found == (frozenset({VIP}) if is_confirmed else frozenset())
-    # then no speaker responds for it, and the queries end
+    # No speaker checks a confirmed address again, so it stays confirmed until the claim is gone.
     assert find_confirmed("b", [CLAIM, NodeFacts(node="b", confirmed=found)], []) == found
     assert find_confirmed("b", [NodeFacts(node="b", confirmed=found)], []) == frozenset()
 

@@ -36,7 +36,7 @@ async def test_the_data_plane_learns_whether_an_address_is_untried() -> None:
             await speaker.wait_for_vips(VIP)
 
             def read_flags() -> list[bool]:
-                state = speaker.dataplane.desired_state
+                state = speaker.dataplane.desired_state  # lists VIPs one by one, or `grouped`
                 return [vip.untried for vip in (*state.vips, *list_vips(state.grouped))]
 
             for text, is_untried in ((f"2001:db8::1,{VIP}", True), (OTHER, False)):
@@ -50,7 +50,7 @@ async def test_a_taken_address_stays_published_after_a_restart() -> None:
     async with open_cluster() as cluster:
         for address, expected in ((VIP, {VIP: MAC}), (OTHER, {VIP: MAC, OTHER: MAC})):
             async with running(cluster) as speaker:
-                await speaker.dataplane.send(NodeAddresses(()))
+                await speaker.dataplane.send(NodeAddresses(()))  # the speaker writes no Lease before this
                 await speaker.dataplane.send(DataPlaneEvent(0.0, "conflict", "10.20.30.9", "", MAC))
                 await speaker.dataplane.send(DataPlaneEvent(0.0, "taken", address, "", MAC))
                 await until(partial(published, cluster), expected.__eq__)

@@ -36,6 +36,7 @@ def test_routes_of_both_families_are_reported_without_link_local_ones() -> None:
 
 
 def test_a_default_route_stands_for_the_routes_of_a_cni() -> None:
+    """If more than 64 routes have a gateway, those that a default route covers are left out."""
     pods = [route(f"10.244.{number}.0/24", "192.0.2.1") for number in range(200)]
     selected = select_routes([DEFAULT, ATTACHED, *pods], {})
     assert [each.network for each in selected] == ["0.0.0.0/0", "192.0.2.0/24"]

@@ -1,9 +1,10 @@
 """Changes of interfaces and addresses that the kernel reports in unusual ways.
 
-`link_seen` builds the netlink message for an interface, by default eth0 with the index 2 and a carrier.
-`link_table` returns a `LinkTable` that has handled such messages; its `list_usable_links` interfaces can
-announce VIPs.  The last tests run scripts in a network namespace.  `AddressSeen` is (interface index,
-address, flags, prefix length, other end), and `AddressGone` the same without flags.
+`link_seen` builds the netlink message for an interface, by default eth0 with the index 2 and a carrier;
+`lower` is a VLAN's parent.  `link_table` returns a `LinkTable` that has handled such messages.
+`list_usable_links` returns the interfaces that can announce VIPs.  `AddressSeen` is (interface index,
+address, flags, prefix length, other end), and `AddressGone` the same without flags.  A `LinkFollower` fills
+the table from netlink: `ask` requests a dump, and `synced` says that it is complete.
 """
 
 from __future__ import annotations

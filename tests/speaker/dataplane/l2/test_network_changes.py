@@ -1,9 +1,9 @@
 """Changes the networks of random nodes, and checks that a connected node responds for each VIP afterwards.
 
 Three nodes are on two LANs.  Their reports to the API, the plans of all speakers and the choice of the
-interfaces are those of the real programs.  `tests/e2e/long/network_changes.py` does the same on real
-networks.  `ad_object()` is an L2Advertisement without selectors.  A planned `Vip` has its `candidates`, the
-`subnets` of its LAN, and a `network_id` for this LAN; `in_subnet` says that several nodes report its subnet.
+interfaces are those of the real programs.  `ad_object()` is an L2Advertisement without selectors.  A planned
+`Vip` has its `candidates`, in `tiers` of equal preference, the `subnets` of its LAN, and a `network_id` for
+this LAN; `in_subnet` says that several nodes report its subnet.  As a set of interfaces, None means all.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ class Station:
     found: Subnets = field(default_factory=Subnets)
 
     def update(self, now: float, lans: AbstractSet[Subnet]) -> None:
-        """Do what `Layer2Driver.update_links` does."""
+        """Read the interfaces into `found`, as a speaker does.  `lans`: the subnets with VIPs."""
         links = [
             Link(n, name, bytes(6), True, ndp=name not in self.without_ipv6, carrier=name not in self.down)
             for n, name in enumerate(sorted(self.subnets))
@@ -85,10 +85,11 @@ class Station:
         new = find_lost(self.found.interfaces, interfaces)
         lost |= {each: former for each, former in new.items() if each in lans}
         names = frozenset(self.subnets)
+        # The sets: interfaces that work, that work only for IPv4, and all.
         self.found = Subnets(interfaces, ipv4 | ipv6, ipv4 - ipv6, names, lost)
 
     def has_failed(self, vip: Vip, now: float) -> bool:
-        """Do what `Layer2Driver.has_failed` does."""
+        """Return whether no interface works for the VIP.  Without a `network_id`, IPv4 decides."""
         address = ip_address(vip.address).packed
         if vip.in_subnet:
             return not self.found.has_working_interface(address, None, parse_subnets(vip.subnets))

@@ -181,8 +181,7 @@ def test_a_gratuitous_arp_of_another_sender_is_reported(op: int, target: str) ->
     outcome = respond_arp(bytes(request(target, op=op, ip=target, sender=STRANGER)), tables())
     assert isinstance(outcome, UsedByOther)
     assert (outcome.address, outcome.mac) == (packed(target), packed(STRANGER))
-    # like any request, a gratuitous one gets a reply where this node responds, so its sender learns of
-    # the conflict
+    # A gratuitous request gets a reply where this node responds, so its sender learns of the conflict.
     assert (outcome.reply is not None) is (op == 1 and target == VIP4)
 
 
@@ -248,13 +247,13 @@ SEEDS = [request(), request(op=2, ip=VIP4), solicit(), solicit(to=OWN_MAC, desti
 
 
 @given(st.binary(max_size=1514))
-def test_any_frame_gets_a_response(frame: bytes) -> None:
+def test_no_frame_causes_an_exception(frame: bytes) -> None:
     for handle in HANDLERS:
         assert isinstance(handle(frame, tables()), Drop | Reply | UsedByOther)
 
 
 @given(st.sampled_from(SEEDS), st.integers(0, 2**32))
-def test_any_damaged_frame_gets_a_response(packet: Packet, seed: int) -> None:
+def test_a_damaged_frame_causes_no_exception_and_no_wrong_reply(packet: Packet, seed: int) -> None:
     rng = random.Random(seed)
     frame = bytearray(bytes(packet))
     for _ in range(rng.randrange(4)):

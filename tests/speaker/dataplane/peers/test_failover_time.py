@@ -1,11 +1,11 @@
 """Tests which failover time a speaker applies to each other node.
 
-Each speaker publishes its `--failover-time` by gossip.  `for_member` returns None for the default, 0.1 s.  A
-shorter time causes false alarms and costs CPU.  So it needs connection persistence on all speakers
-(`persistent`), and applies only to nodes with VIPs.  The range is 0.01 to 10 s.
+Each speaker publishes its `--failover-time`, 0.01 to 10 s, by gossip.  `for_member` returns None for the
+default, 0.1 s.  A shorter time causes false alarms and costs CPU.  So it is `in_use` only if all speakers
+have connection persistence (`persistent`), and applies only to nodes with VIPs.
 
-In gossip's `Timing`, ARP pings (*queries*) to a node start after `host.silent_after`.  At
-`silent_host.timeout`, the peers that watch the node suspect it, and vote.
+A node gets three ARP pings (`FIRST_PINGS`) from `host.silent_after` on.  At `silent_host.timeout`, the peers
+that watch the node suspect it, and vote for `VOTING_TIME`.
 """
 
 import pytest
@@ -72,13 +72,13 @@ def test_a_published_time_outside_the_range_counts_as_its_end() -> None:
 
 
 @pytest.mark.parametrize("setting", [0.02, 0.035, 0.1, 1.0, 10.0])
-def test_the_first_queries_to_a_silent_node_end_before_gossip_suspects_it(setting: float) -> None:
-    timing = Timing.derive(setting, 0.08)
+def test_the_first_arp_pings_to_a_silent_node_end_before_gossip_suspects_it(setting: float) -> None:
+    timing = Timing.derive(setting, 0.08)  # the default interval of the watchers' pings
     queries = FIRST_PINGS * speaker(setting).derive_arp_ping_times().first_interval
     assert timing.host.silent_after + queries < timing.silent_host.timeout
 
 
-def test_with_the_shortest_time_the_first_queries_end_while_the_watchers_vote() -> None:
+def test_with_the_shortest_time_the_first_arp_pings_end_while_the_watchers_vote() -> None:
     """Shorter intervals would leave a kernel too little time to reply."""
     timing = Timing.derive(0.01, 0.08)
     queries = FIRST_PINGS * speaker(0.01).derive_arp_ping_times().first_interval

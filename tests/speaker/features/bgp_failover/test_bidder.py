@@ -1,14 +1,14 @@
 """Tests the MED with which a speaker announces its routes, for BGP failover by gossip.
 
 When a node dies, the others *outbid* it: they lower their MED, so that its stale routes lose at the router.
-Each publishes its `MedBid` by gossip: a hash of its BGPPeers, the MED, and whether its routes have it.  An
-`AWAY` node works without its speaker.  test_search.py covers the common cases.  A `STOPPED` speaker has said
-that it stops, and an `UNKNOWN` one is not in gossip.  A *view* has the states of the other speakers.  The
-lowest MED wins, a missing one counts as 0, and the first is `FIRST_MED`.  Routers keep stale routes for
-`STALE_TIME`.
+Each publishes its `MedBid` by gossip: a hash of its BGPPeers, the MED, and whether its routes have it.  A
+*view* has the states of the other speakers: an `AWAY` node works without its speaker, a `STOPPED` speaker has
+said that it stops, and an `UNKNOWN` one is not in gossip.  The lowest MED wins, and the first is `FIRST_MED`.
+A route without MED counts as 0, so no speaker sends one while a router may have such a route from the
+`blocking_nodes`.  Routers keep stale routes for `STALE_TIME`.
 
-In a large cluster, a `Publisher` delays each change of the bid by its node's place in the order of names;
-`update` returns whether to publish now.  Failures within `EPISODE`, 2 s, count as one.
+In a large cluster, a `Publisher` delays a changed bid: readiness by `TURN` for each node with an earlier
+name, and a new MED by at most 0.5 s.  Failures within `EPISODE`, 2 s, count as one.
 """
 
 from __future__ import annotations

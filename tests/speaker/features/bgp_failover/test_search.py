@@ -1,11 +1,15 @@
 """Searches all cases of one or two faults: failover by gossip must never be worse than none.
 
-Speakers lower the MED of their routes when a node dies, so that its stale routes lose.  A `World` has some
-speakers and a router, which sends traffic to the nodes `in_use`; a node's `route` is its MED there.  `search`
-lets each fault happen at any node and moment, and yields the final states with their stories.  `toggle` turns
-the feature on or off, and `expire` lets the router drop stale routes.  `make_world(size)` is a cluster at
-rest; `peers=0` turns the feature off, and an `old` speaker sends no MED.  `die` ends a node, `stop` only its
-speaker, and `roll_back` starts an old one.  A *bid* is the MED that a speaker publishes by gossip.
+Speakers lower the MED of their routes when a node dies, so that its stale routes lose.  A *bid* is the MED
+that a speaker publishes by gossip.  A `World` has some speakers and a router, which sends traffic to the
+nodes `in_use`; a node's `route` is its MED there.  `make_world(size)` is a cluster at rest; `peers=0` turns
+the feature off, and an `old` speaker sends no MED.  `settle` delivers all messages, and `expire` lets the
+router drop stale routes.
+
+A fault yields each (story, world) that it can cause.  `search` lets the faults happen in order, at any
+moment, and yields the final states.  `die` ends a node, `stop` only its speaker, `come_back` starts either
+again, and `roll_back` starts an old speaker.  `toggle` turns the feature on or off.  With `false_alarm`, one
+speaker takes another for dead.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """Tests which ports of a node count as in use.
 
-A Service on the node's own address must not take them.  `update(ports, now)` gets the result of a scan.  A
-closed port counts for `HOLD_TIME`, and a new UDP port only from its second scan.  `reported`: by the previous
-speaker.
+A Service on the node's own address must not take them.  `ListeningPorts` starts at a time, with the ports
+that the previous speaker has `reported`.  `update(ports, now)` gets the result of a scan.  A closed port
+counts for `HOLD_TIME`.  A UDP port that opens after the first scan may be a client's, and counts only when
+two scans in a row have it.
 """
 
 import socket

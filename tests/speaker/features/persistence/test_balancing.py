@@ -3,8 +3,8 @@
 The fixture `cluster` has a client and the nodes a, b and c in network namespaces, with the real program.
 `move` lets the client send to another node, at first a.  `connect` opens a connection to the IPv4 and the
 IPv6 VIP.  `serving_nodes` sends a byte on each, and returns the node that gets it or "reset".  `udp_flow`
-returns a function that does so with a datagram.  `wire.hops` lists sender, receiver and TTL of the frames
-between nodes; the TTL is a `Signal`.  `TAKE` means "serve this", and `ASK` "serve this if you have its flow".
+returns a function that does so with a datagram, of 10 or the given bytes.  `wire.hops` lists sender, receiver
+and `Signal` of the frames between nodes: `TAKE` is "serve this", and `ASK` "serve this if you have its flow".
 A node *searches* for an unknown flow by asking its peers in turn; `questions` counts that.
 
 A connection's `node` has accepted it.  `sticky` is session affinity.  `set_peers` tells a node which peers
@@ -55,6 +55,7 @@ def test_new_connections_follow_the_shares_and_the_owner_remembers_none(cluster)
     served = Counter(serving_nodes(opened))
     assert served["c"] > 2 * max(served["a"], served["b"]) > 0
     owner = cluster["a"]
+    # The owner's connection table has its own connections, and none of other nodes.
     assert (owner.count_served(), owner.count_forwarded()) == (served["a"], 0)
     traffic = owner.program.read_traffic()
     assert {name: traffic[node_id(name)].connections for name in NODES} == served
@@ -78,7 +79,7 @@ def test_a_flow_gets_the_node_that_the_nftables_rules_of_earlier_releases_gave_i
 
 
 def test_a_small_table_works_beside_a_large_one(cluster, monkeypatch):
-    monkeypatch.setattr(shares, "MAX_ELEMENTS", 1024 + 256)
+    monkeypatch.setattr(shares, "MAX_ELEMENTS", 1024 + 256)  # the rows of all ports' hash tables together
     many = shares.make_weights({f"other-{number}": 1 for number in range(100)})
     set_shares(cluster, {"b": 1, "c": 1})
     wanted = {Port(vip, "TCP", PORT): shares.Share(shares.make_weights({"b": 1, "c": 1})) for vip in VIPS}
@@ -151,18 +152,18 @@ def test_a_new_owner_sends_a_client_with_affinity_to_the_same_node(cluster, vip)
 
 
 def test_services_that_share_an_address_have_their_own_nodes(cluster):
-    set_shares(cluster, {"b": 1}, of_second={"c": 1})
+    set_shares(cluster, {"b": 1}, of_second={"c": 1})  # the second Service has the next port
     assert nodes_of(cluster.connect() + cluster.connect(port=PORT + 1)) == ["b", "b", "c", "c"]
 
 
 @both_versions
 def test_a_search_after_a_wrong_guess_asks_each_node_twice_at_most(cluster, vip):
-    for guess in "bc":
+    for guess in "bc":  # a search begins with the node that has the share; no node has this connection
         set_shares(cluster, {guess: 1})
         with cluster.watch() as wire:
             hops = trace_search(wire, stray_segment(vip))
         assert ("a", guess, Signal.TAKE) in hops
-        assert 7 <= len(hops) <= 9  # a question and its refusal are two frames
+        assert 7 <= len(hops) <= 9  # three or four questions, their refusals, and `TAKE`
 
 
 @both_versions
@@ -227,7 +228,7 @@ def test_an_icmp_error_follows_the_shares(cluster, vip):
 
 
 @pytest.mark.parametrize("vip", [None, *VIPS])
-def test_only_a_node_that_serves_over_the_real_path_replies_to_a_test(cluster, vip):
+def test_only_a_node_that_serves_over_the_real_path_replies_to_a_probe(cluster, vip):
     """The switch drops frames of node b with a foreign source address."""
     set_shares(cluster, ALL)
     node, port = cluster["a"], vip and Port(vip, "TCP", PORT)
@@ -252,16 +253,16 @@ def test_only_a_node_that_serves_over_the_real_path_replies_to_a_test(cluster, v
             for attempt in eventually():
                 with attempt:
                     assert node.program.find_replied_tests() == {2}
-            node.inside(lambda: [probes.send(test, own, ends=True) for test in tests])
+            node.inside(lambda: [probes.send(test, own, ends=True) for test in tests])  # resets
     finally:
         netns.nft(cluster.client.lan.bridge, "delete table bridge guard")
     for attempt in eventually():
         with attempt:
             assert cluster["c"].station.run("ss", "-Htn", "state", "syn-recv", "dst", own[0].address) == ""
-            assert cluster["c"].read("recent") == {}
+            assert cluster["c"].read("recent") == {}  # the BPF map with unfinished handshakes
 
 
-def test_the_syn_for_a_share_fills_the_mtu(cluster):
+def test_the_syn_of_a_probe_fills_the_mtu(cluster):
     """So a node that would lose a client's large packets gets no share."""
     node = cluster["a"]
     test = Probe(1, node.link, b"\x02nohost"[:6], Port(VIPS[0], "TCP", PORT))

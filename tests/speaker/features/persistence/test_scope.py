@@ -3,7 +3,7 @@
 For connection persistence, a *path* is a peer's MAC address that has returned a test frame.  Tests use only
 the interfaces that get packets for VIPs; None means all.  `has_routers` says that the node has BGP peers,
 which may send on any interface, and is None while that is unknown.  The state file has the previous speaker's
-paths.
+paths.  A node is *drained* of the VIPs that an administrator has moved off it.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ def test_a_node_is_drained_of_some_vips_or_of_all(drain, drained):
 
 @pytest.mark.parametrize(("has_routers", "keeps_path"), [(True, True), (False, False)])
 def test_a_new_speaker_keeps_its_paths_until_it_knows_the_bgp_peers(tmp_path, has_routers, keeps_path):
-    """The first plan does not wait for them.  Without them, a routed cluster seems to use no interface."""
+    """Without BGP peers and L2Advertisements, no interface is used, and the paths are dropped."""
     link, state_file = LanLink(2, "eth0", b"a:eth0"), StateFile(tmp_path / "state.json")
     path = KnownPath(link.index, node_id("b"), b"b:eth0", serves=False)
     state_file.update(paths=(path,))
