@@ -14,12 +14,10 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from bgp_lite.prefix import parse_prefix
 from bgp_lite.wire.attributes import GRACEFUL_SHUTDOWN, Path
 from crier.election.candidates import ServiceOptions
 from speaker.controlplane.bgp.alternatives import Alternatives, OtherNodes, OtherNodesWatch
 from speaker.controlplane.bgp.config import BgpObjects
-from speaker.controlplane.bgp.frr.k8sdocument import PREPEND, explain_ignored_setting
 from speaker.controlplane.bgp.routes import RoutePlanner
 from speaker.ipc.availability import Availability
 from tests.speaker.controlplane.bgp.builders import WEB4, ad, bgp, cluster_view, peer
@@ -103,10 +101,6 @@ def test_a_shared_address_stays_while_one_service_needs_the_node():
     speaker, view = Speaker(), cluster_view(*services, slices=slices, nodes=make_view().nodes.values())
     assert speaker.path(view) == NORMAL
     assert speaker.path(replace(view, services={"default/web": services[0]})) == YIELDED
-
-
-def test_an_old_frr_k8s_that_cannot_prepend_is_no_fault():
-    assert not explain_ignored_setting({parse_prefix(f"{WEB4}/32"): YIELDED}, {PREPEND})
 
 
 async def test_a_change_of_persistence_causes_a_plan_only_while_it_matters(autojump_clock):

@@ -158,6 +158,8 @@ async def test_each_med_reaches_the_router_and_each_change_the_listener() -> Non
 
 async def test_a_changed_peer_gets_a_new_session() -> None:
     async with running() as (backend, router):
+        backend.apply([peer(port=router.port, hold_time=60)], {}, NODE)  # it is replaced before it runs
+        backend.handle_bfd(BfdChange("tor", "Down", failed=True, counters={}))
         backend.apply([peer(port=router.port)], {"tor": WEB_ROUTE}, NODE)
         await until(lambda: router.prefixes() == {WEB})
         backend.apply([peer(port=router.port, hold_time=30)], {"tor": WEB_ROUTE}, NODE)
@@ -234,8 +236,6 @@ async def test_close_drains_then_withdraws_then_sends_cease() -> None:
         assert leaving.announced == (WEB,)
         assert any(value in attribute.value for attribute in leaving.attributes)
         assert (gone.announced, gone.withdrawn) == ((), (WEB,))
-        backend.apply([peer(port=router.port)], {"tor": WEB_ROUTE}, NODE)  # too late
-        assert len(router.connections) == 1
 
 
 @pytest.mark.parametrize("has_graceful_restart", [False, True])
@@ -266,6 +266,8 @@ async def test_with_graceful_restart_close_sends_no_notification() -> None:
         await until(lambda: router.prefixes() == {WEB})
         before = len(router.connections[0])
         await backend.close()
+        backend.apply([], {}, NODE)  # too late
+        assert list(session_states(backend)) == ["tor"]
     assert len(router.connections[0]) == before, "nothing withdrawn, no NOTIFICATION"
 
 

@@ -4,6 +4,7 @@ The control plane of node iris1 runs with a BGPPeer.  iris2 is another healthy n
 check of the Service gives `kube_proxy.state`: "unhealthy" (no pod), "works", or "absent" (nothing listens).
 """
 
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -11,8 +12,10 @@ import trio
 
 from crier.kube import resources
 from crier.net import kube_proxy as kube_proxy_client
-from speaker.controlplane.bgp.new_pods import MAX_WAIT
+from speaker.controlplane.bgp.new_pods import MAX_WAIT, NewPods
 from speaker.ipc.messages import Members, MemberStatus
+from tests.speaker.controlplane.bgp.builders import cluster_view
+from tests.speaker.controlplane.builders import endpoint, service, slice_of
 from tests.speaker.controlplane.lab import SPACE, open_cluster, running
 
 NODE_ADDRESS, HEALTH_CHECK_PORT = "192.0.2.1", 30123
@@ -96,13 +99,23 @@ async def test_the_only_route_does_not_wait(cluster, speaker):
     assert await is_announced(speaker)
 
 
-async def test_only_the_first_pod_on_the_node_waits(cluster, speaker, kube_proxy):
-    kube_proxy.state = "works"
-    await set_pods(cluster, "iris1", "iris2")
-    assert await is_announced(speaker)
-    kube_proxy.state = "unhealthy"
-    await set_pods(cluster, "iris1", "iris1", "iris2")
-    assert await is_announced(speaker)
+@pytest.mark.parametrize(
+    ("pods", "changed", "waits"),
+    [
+        pytest.param(["b", "ab"], {}, True, id="the first pod"),
+        pytest.param(["ab", "aab"], {}, False, id="a second pod"),
+        pytest.param(["b", "ab", "b"], {}, False, id="the pod has gone"),
+        pytest.param(["b", "ab", "ab"], {"external_traffic_policy": "Cluster"}, False, id="no longer Local"),
+        pytest.param(["b", "ab"], {"health_check_node_port": 0}, False, id="no health check"),
+    ],
+)
+async def test_only_the_first_pod_on_the_node_waits(pods, changed, waits):
+    """`pods`: their nodes in each state of the cluster, as node a sees it.  The last one has `changed`."""
+    new_pods = NewPods("a", replan=lambda: None)
+    web = replace(service("web", local=True), health_check_node_port=HEALTH_CHECK_PORT)
+    for nodes, each in zip(pods, [web] * (len(pods) - 1) + [replace(web, **changed)], strict=True):
+        waiting = new_pods.find_waiting(cluster_view(each, slices=[slice_of("web", *map(endpoint, nodes))]))
+    assert bool(waiting) == waits
 
 
 async def test_a_service_may_be_deleted_while_it_waits(cluster, speaker):

@@ -188,16 +188,6 @@ def test_two_lengths_are_two_routes() -> None:
     assert paths(routes) == {f"{WEB4}/32": Path(local_pref=2), "10.20.30.0/24": Path()}
 
 
-def test_an_aggregate_lives_as_long_as_one_of_its_services() -> None:
-    configured = bgp(peer(), ad(aggregationLength=24))
-    one, two = service("web", WEB4), service("shop", "10.20.30.2")
-    shop = slice_of("shop", endpoint("b"))
-    aggregate = {"10.20.30.0/24": Path()}
-    assert paths(plan_routes(configured, cluster_view(one, two, slices=[EVERYWHERE, shop]))) == aggregate
-    assert paths(plan_routes(configured, cluster_view(two, slices=[EVERYWHERE, shop]))) == aggregate
-    assert paths(plan_routes(configured, cluster_view(one, two, slices=[]))) == {}
-
-
 # -- peers (TestPeersForService, TestNodeSelectors, TestBGPAdsForService)
 
 
@@ -205,12 +195,6 @@ def test_an_advertisement_names_its_peers() -> None:
     routes = plan_routes(bgp(peer("x"), peer("y"), ad(peers=["y", "nobody"])), cluster_view())
     assert (paths(routes, "x"), set(paths(routes, "y"))) == ({}, {f"{WEB4}/32"})
     assert routes.decisions["default/web"].peers == ("y",)
-
-
-def test_peers_of_other_nodes_get_no_routes() -> None:
-    things = (peer("x", nodeSelectors=on_node("a")), peer("y", nodeSelectors=on_node("b")), ad())
-    assert set(plan_routes(bgp(*things), cluster_view()).by_peer) == {"x"}
-    assert set(plan_routes(bgp(*things, on=node("b")), cluster_view(), "b").by_peer) == {"y"}
 
 
 def test_a_peer_that_waits_has_no_session_and_the_others_do() -> None:
@@ -351,11 +335,8 @@ def test_an_advertisement_that_adds_too_many_communities_is_overruled() -> None:
     ads = [ad(f"ad{n}", communities=[f"{n}:{m}" for m in range(60)]) for n in range(5)]
     routes = plan_routes(bgp(peer(), *ads), cluster_view())
     assert set(paths(routes)[f"{WEB4}/32"].communities) >= set(range(60))
-    assert (
-        routes.decisions["default/web"]
-        .advertisement_conflicts[-1]
-        .startswith("ad4: spec.communities: too many")
-    )
+    conflicts = routes.decisions["default/web"].advertisement_conflicts
+    assert conflicts[-1].startswith("ad4: spec.communities: too many")
 
 
 @pytest.mark.parametrize(

@@ -272,6 +272,7 @@ def test_one_more_prefix_is_one_command() -> None:
 
 
 THEIRS = " neighbor 10.9.0.50 remote-as 65050\n neighbor 10.9.0.50 description theirs\n"
+THEIR_MAP = "route-map theirs permit 10\n match tag 1\n set tag 7\n set metric 1\nexit\n"
 OUR_NEIGHBOR = " neighbor 10.9.0.1 remote-as 65000\n neighbor 10.9.0.1 description crier tor 0\n"
 OUR_NETWORK = "  network 203.0.113.9/32 route-map crier-class-7\n"
 
@@ -289,7 +290,7 @@ OUR_NETWORK = "  network 203.0.113.9/32 route-map crier-class-7\n"
     ],
 )
 def test_configuration_of_other_owners_stays(section, peers, removed):
-    running = parse_bgpd(f"router bgp 65001\n{section}exit\nroute-map theirs permit 10\n set tag 7\nexit\n")
+    running = parse_bgpd(f"router bgp 65001\n{section}exit\n{THEIR_MAP}")
     wanted = build_config(render_peers(peers, NODE), {})
     commands = [line.split() for block in diff_config(running, wanted) for line in block.lines]
     assert [words[1] for words in commands if words[0] == "no" and words[1] != "bgp"] == removed
@@ -325,6 +326,7 @@ exit
     running = parse_bgpd(text)
     assert running.routers[""].networks == {"203.0.113.9/32": number}
     assert diff_config(running, wanted) == []
+    assert parse_bgpd(text.replace("set tag", "set weight")).classes == set(), "it is incomplete"
 
 
 # ------------------------------------------------------------------------------------- the model

@@ -10,10 +10,8 @@ overwritten.  A `Line` is (enclosing sections, text).
 from __future__ import annotations
 
 from ipaddress import ip_address
-from pathlib import Path
 
 import pytest
-import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -155,9 +153,7 @@ router bgp 65001
 
 @pytest.mark.netns
 @pytest.mark.system
-async def test_incoming_routes_are_accepted_while_the_text_allows_it(
-    tmp_path: Path, nursery: trio.Nursery
-) -> None:
+async def test_incoming_routes_are_accepted_while_the_text_allows_it(tmp_path, nursery):
     """FRR accepts routes as long as the text allows it.  The session and Crier's own lines do not change."""
     with rig(tmp_path) as lan:
         router, node_frr = Frr(lan, 1, peers=ANNOUNCES), Speaker(lan)
@@ -207,9 +203,7 @@ async def test_incoming_routes_are_accepted_while_the_text_allows_it(
 
 @pytest.mark.netns
 @pytest.mark.system
-async def test_without_sockets_the_extra_lines_come_and_go_by_the_file(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery
-) -> None:
+async def test_without_sockets_the_extra_lines_come_and_go_by_the_file(tmp_path, monkeypatch, nursery):
     with rig(tmp_path) as lan:
         bird, node_frr = Bird(lan, 1), Speaker(lan)
         node_frr.install_vtysh(tmp_path / "bin", monkeypatch)

@@ -21,6 +21,7 @@ import pytest
 import trio
 import yaml
 
+from bgp_lite.wire.attributes import GRACEFUL_SHUTDOWN
 from bgp_lite.wire.attributes import Path as RoutePath
 from crier.kube import resources
 from crier.kube.client import Api
@@ -107,9 +108,19 @@ def test_every_field_of_peers_and_routes_reaches_the_object() -> None:
     assert found == yaml.safe_load(EVERY_FIELD)
 
 
-def test_the_local_as_number_of_a_peer_leaves_that_of_the_router() -> None:
-    found = document.build_spec([peer(local_asn=65009)], {}, "node-2", secrets=True)["bgp"]["routers"][0]
-    assert (found["asn"], found["neighbors"][0]["localASN"]) == (65001, 65009)
+@pytest.mark.parametrize(("local_asn", "written"), [(65009, 65009), (65001, None)])
+def test_the_local_as_number_of_a_peer_leaves_that_of_the_router(local_asn, written):
+    tor = peer(local_asn=local_asn, connect_time=None, password=b"geheim")
+    (router,) = document.build_spec([tor], {}, "node-2", secrets=True)["bgp"]["routers"]
+    (neighbor,) = router["neighbors"]
+    assert (router["asn"], neighbor.get("localASN")) == (65001, written)
+    assert (neighbor["connectTime"], neighbor["password"]) == ("30s", "geheim")
+
+
+def test_only_a_users_prepend_that_frr_k8s_lacks_is_a_fault() -> None:
+    cordoned = paths("203.0.113.9/32", path=RoutePath((GRACEFUL_SHUTDOWN,), prepend=1))
+    assert not document.explain_ignored_setting(cordoned, {document.PREPEND})
+    assert not document.explain_ignored_setting(paths("203.0.113.9/32", path=RoutePath(prepend=1)), set())
 
 
 @pytest.mark.parametrize(
@@ -284,9 +295,9 @@ async def test_the_state_of_sessions_is_that_of_frr_k8s(cluster: Cluster, nurser
     await cluster.wait_for_neighbors("fd09::1", "10.9.0.1")
     assert "has not reported this session yet" in view(backend).last_error
     assert "another AS number than spec.myASN" in view(backend, "bad").last_error
-    await cluster.report_session("one", peer="10.9.0.1", vrf="", bgpStatus="Established", bfdStatus="N/A")
+    await cluster.report_session("one", peer="10.9.0.1", vrf="default", bgpStatus="Established")
     await cluster.report_session(
-        "two", peer="fd09-0000-0000-0000-0000-0000-0000-0001", bgpStatus="Active", bfdStatus="down"
+        "two", peer="fd09-0000-0000-0000-0000-0000-0000-0001", bgpStatus="Active", bfdStatus="N/A"
     )
     await wait_for_session(backend, "tor", state="Established", sent=1, bfd="", last_error="")
     since = view(backend).since
@@ -330,7 +341,8 @@ async def test_an_older_frr_k8s_does_not_get_what_it_would_drop(cluster, nursery
 
 
 async def test_errors_of_frr_k8s_are_reported(cluster: Cluster, nursery: trio.Nursery) -> None:
-    status = {"lastConversionResult": "failed: peer\n x", "runningConfig": "password geheim"}
+    status = {"lastConversionResult": "success", "lastReloadResult": "failed: peer\n x"}
+    status["runningConfig"] = "password geheim"
     await cluster.make(FRR_NODE_STATES, "node-2", status=status)
     backend = FrrK8sBackend(cluster.api, "node-2", SPACE)
     nursery.start_soon(backend.run)

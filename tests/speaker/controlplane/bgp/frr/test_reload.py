@@ -16,6 +16,7 @@ import pytest
 import trio
 
 from speaker.controlplane.bgp.frr.backend import FrrBackend, FrrPaths
+from speaker.controlplane.bgp.frr.reload import Reload
 from tests.speaker.controlplane.bgp.frr.rig import apply, paths, peer, session
 from tests.tools.waiting import PATIENCE, until
 
@@ -57,6 +58,12 @@ async def test_the_reloader_gets_the_whole_file_and_a_signal(frr: FrrPaths, nurs
         assert "203.0.113.9/32" not in text
         (frr.config_file.parent / ".status").write_text("1795444598 failure\n")
         await wait_for_error(backend, "FRR's reloader could not apply the configuration")
+
+
+@pytest.mark.parametrize("status", ["1795444598 success\n", "17954"], ids=["success", "half written"])
+def test_only_a_failure_of_the_reloader_is_an_error(frr: FrrPaths, status: str) -> None:
+    frr.config_file.with_name(".status").write_text(status)
+    assert Reload(frr.config_file, frr.reloader_pid_file).read_error() == ""
 
 
 async def test_vtysh_gets_only_the_changes(frr: FrrPaths, nursery: trio.Nursery) -> None:

@@ -218,15 +218,10 @@ def test_the_reason_for_the_end_of_a_session_is_decoded() -> None:
 
 
 def test_a_notification_from_the_router_is_explained() -> None:
-    error = neighbor_state(
-        localAs=65001,
-        connectionsDropped=1,
-        lastResetDueTo="BGP Notification received",
-        lastErrorCodeSubcode="0202",
-    ).error
-    assert "Bad Peer AS (2/2). Likely cause: it expects another AS number than 65001 from this node" in str(
-        error
-    )
+    fields = {"localAs": 65001, "connectionsDropped": 1, "lastErrorCodeSubcode": "0202"}
+    error = neighbor_state(**fields, lastResetDueTo="BGP Notification received").error
+    assert "Bad Peer AS (2/2). Likely cause: it expects another AS number than 65001 from" in str(error)
+    assert neighbor_state(**fields, lastResetDueTo="No route").error == "No route", "the code is an old one"
 
 
 def test_bfd_sessions_are_found_by_address_and_by_interface() -> None:
