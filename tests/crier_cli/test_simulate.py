@@ -1,12 +1,14 @@
 """Tests `crier simulate`, which predicts where the VIPs go if a node fails, is drained or is cordoned.
 
 `cluster()` is a healthy cluster with the nodes iris1 to iris3 and the Service default/web with 10.20.30.1.
-`placed` sets a Service's node.  `local` gives it the policy Local and a pod on only that node.  A `Shift` has
-a Service's node `before` and `after`, and the node to which the controller moves it `later`, towards its pods
-or off a cordoned node.  `dead` stops speakers, `drains` moves all ("*") or some VIPs off a node, and `owners`
-overrides a VIP's node.  A VIP's `candidates` are the nodes that may have it, best first.  In a node's faults,
-0 is the ID of the VIP's network.  `bgp_statuses` lets nodes announce `web` by BGP, and `explain` is the
-result of `crier why`.
+`placed` sets the annotation with a Service's node, and `owners` the node that really has a VIP.  `local`
+gives a Service the policy Local and a pod on only that node.  `dead` speakers are stopped, and `silent` ones
+only do not answer `crier`.  `drains` moves all ("*") or some VIPs off a node.  `bgp_statuses` lets nodes
+announce `web` by BGP.
+
+A `Shift` has a Service's node `before` and `after`, and the node to which the controller moves it `later`,
+towards its pods or off a cordoned node.  A VIP's `candidates` are the nodes that may have it, best first.  In
+a node's faults, 0 is the ID of the VIP's network.  `explain` is the result of `crier why`.
 """
 
 from __future__ import annotations
@@ -185,6 +187,7 @@ def test_an_address_later_follows_the_pods_that_remain() -> None:
 
 
 def test_an_address_does_not_end_on_a_cordoned_or_avoided_node() -> None:
+    """A Service avoids a node for a while after a move to that node was undone."""
     state = cluster(placed={"web": "iris1"})
     (shift,) = simulate(state, "drain", "iris1").shifts
     third = next(name for name in NODES if name not in ("iris1", shift.after))

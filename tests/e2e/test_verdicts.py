@@ -2,7 +2,8 @@
 
 `search.examine` wires a cluster as the `Topology` says, makes real connections, and compares them with `crier
 why`.  `false_verdicts` lists the disagreements.  `conclusions[0]` is what `why` says about a Service for
-clients, and `conclusions[1]` about one whose pods send from its address (egress).
+clients, and `conclusions[1]` about one whose pods send from its address (egress).  `workload` concerns only
+the latter's pods, which call a server on each LAN; *dead ends* are a server that is down, and one-way UDP.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ pytestmark = [pytest.mark.system, pytest.mark.timeout(400)]
 
 
 def test_a_plugin_that_drops_the_replies_is_named():
+    """Like Cilium, it drops packets for a VIP's other ports.  The remedy is a setting of Cilium."""
     topology = Topology(platform=Platform(plugin="ebpf-dropping"))
     with open_search(topology.platform) as search:
         result = search.examine(topology)
@@ -26,6 +28,7 @@ def test_a_plugin_that_drops_the_replies_is_named():
 
 
 def test_a_storage_lan_is_named_and_its_exemption_ends_the_fault():
+    """LAN 2 (10.52.0.0/24) has no router.  To an exempt LAN, pods do not send from the VIP on LAN 1."""
     broken = Topology(platform=Platform(), lans=2, pod_lan=2, workload="calls-and-dead-ends")
     with open_search(broken.platform) as search:
         before, after = search.examine(broken), search.examine(replace(broken, exempt_lans=(2,)))

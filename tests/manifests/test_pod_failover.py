@@ -201,6 +201,7 @@ def test_other_accounts_may_still_change_pods(accounts: Accounts, web: Object) -
 
 
 def report(api: Api, speaker: str) -> NodeReport:
+    """Write the Lease of the node `speaker`, which says since when node-9 is down."""
     body = report_document(speaker, f"uid-{speaker}", {"node-9": 1e9 + 0.5}, 1e9)
     path, query = LEASES.path(SYSTEM, PREFIX + speaker), {"fieldManager": "test", "force": "true"}
     answer = api.call("PATCH", path, query=query, body=body, content_type=PatchType.APPLY.value)
@@ -231,6 +232,7 @@ def test_a_speaker_reports_only_for_its_own_node(accounts: Accounts) -> None:
 async def test_the_controller_has_all_permissions_that_it_needs(accounts: Accounts, web: Object) -> None:
     """The task runs with the controller's token, and takes the pod of a dead node out of its Services."""
     rest = accounts.kube.rest
+    # The controller takes the number of speakers from their DaemonSet.  Three of four will report.
     speakers = f"/apis/apps/v1/namespaces/{SYSTEM}/daemonsets/speaker/status"
     counts = ("desiredNumberScheduled", "currentNumberScheduled", "numberReady")
     rest.merge(speakers, {"status": {**dict.fromkeys(counts, 4), "numberMisscheduled": 0}})
@@ -248,7 +250,7 @@ async def test_the_controller_has_all_permissions_that_it_needs(accounts: Accoun
 
     async with trio.open_nursery() as nursery:
         failover = PodFailover(accounts.controller, settings)
-        nursery.start_soon(failover.run, FixedElection())
+        nursery.start_soon(failover.run, FixedElection())  # this controller is the leader
         now = time.time()
         for name in others:
             lease = report_document(name, f"uid-{name}", {NODE: now}, now)

@@ -7,9 +7,11 @@ votes against nobody.
 
 `first_reports(simulation, Event)` has the time of the first such event for each pair (reporter, subject).
 `all_agree` is true if each running member reaches exactly the running ones.  `crash` turns a host off,
-`freeze` stops a process for some seconds, and `jump` sets its clock forward.  `lateness` delays all timers.
-`view(name)` is a member's table of members, and `wait_until_unreachable` returns the seconds after which each
-member reports a failure.  A *push/pull* is the exchange of whole member lists over TCP.
+`freeze` stops a process for some seconds, and `jump` sets its clock forward.  `lateness` delays all timers,
+and `ping_hosts` adds ICMP pings.  `view(name)` is a member's table of members, and `wait_until_unreachable`
+returns the seconds after which each member reports a failure.  A *push/pull* is the exchange of whole member
+lists over TCP.  A host's `core` is its protocol logic, whose output `_perform` sends, and its `clock` is the
+offset from the simulation's time.
 
 CRIER_SEEDS=n runs each test with n seeds.  A failure shows its seed, which repeats the same run.
 """
@@ -189,7 +191,7 @@ def test_a_watcher_that_was_paused_suspects_no_member(seed: int) -> None:
     simulation.run(5.0)
     accused = {subject for _, subject in first_reports(simulation, Unreachable)}
     assert accused == set()
-    assert simulation.hosts["n1"].core.late_count > 0
+    assert simulation.hosts["n1"].core.late_count > 0  # it has noticed that it missed a deadline
 
 
 @for_each_seed
@@ -415,8 +417,7 @@ def test_a_returning_member_does_not_make_others_unreachable(seed: int, tenths: 
 def test_a_repeated_dead_message_leaves_a_member_that_replies_reachable() -> None:
     simulation = start_cluster(0, 3)
     host = simulation.hosts["n1"]
-    # n0 declares n2 dead.
-    dead = Dead(host.core.table.members["n2"].incarnation, "n2", "n0")
+    dead = Dead(host.core.table.members["n2"].incarnation, "n2", "n0")  # n0 declares n2 dead
     for _ in range(2):
         host.core.handle_packet([dead], simulation.hosts["n0"].address, simulation.now + host.clock)
     assert simulation.view("n1")["n2"].reachable
@@ -467,7 +468,6 @@ def test_a_restarted_member_is_taken_back(seed: int, away: float) -> None:
 @pytest.mark.parametrize("away", [0.05, 0.4, 2.0, 20.0])
 @pytest.mark.variants
 def test_a_member_returns_from_another_address(seed: int, away: float) -> None:
-    """This happens if a machine gets a new address after a crash."""
     simulation = start_cluster(seed, 5)
     simulation.crash("n2")
     simulation.run(away)

@@ -141,6 +141,10 @@ def test_a_refusal_is_reported_once() -> None:
 
 @pytest.mark.parametrize(("held", "named"), [("192.0.2.1", ""), ("192.0.2.0", "x")], ids=["same", "invalid"])
 def test_a_restart_ignores_no_external_address_that_is_in_use_or_overruled(held, named) -> None:
+    """At its start, the controller ignores spec.externalIPs if the field would move a Service.
+
+    Here it would not: the Service has that address, or the invalid loadBalancerIP takes precedence.
+    """
     cluster = simulate([ONE], service("s", "v4", held, load_balancer_ip=named, external_ips=("192.0.2.1",)))
     cluster.settle().change("s", type="ClusterIP").wait(RESERVATION_DURATION)
     assert cluster.change("s", type="LoadBalancer", load_balancer_ip="").settle().ips("s") == ("192.0.2.1",)
@@ -158,13 +162,13 @@ def test_deleted_services_leave_nothing_behind() -> None:
     for number in range(3):
         names = [f"{kind}-{number}" for kind in ("sharing", "alone", "waiting")]
         for name, family in zip(names, ("v4", "v4", "v6"), strict=True):
-            cluster.allocator.trials.note_announced(f"default/{name}", addresses=())
+            cluster.allocator.trials.note_announced(f"default/{name}", addresses=())  # more to forget
             cluster.put(service(name, family, external_ips=(f"10.0.0.{number}",)))
         cluster.annotate(names[0], share=names[0]).settle()
         for name in names:
             cluster.delete(name)
         sizes.append(count_references(cluster.wait(RESERVATION_DURATION).allocator))
-    assert len(set(sizes)) == 1
+    assert len(set(sizes)) == 1  # the allocator's memory does not grow
 
 
 def test_the_external_address_of_another_service_is_chosen_last() -> None:

@@ -2,10 +2,10 @@
 
 iris1 has the VIP of `web`, and iris2 and iris3 send SYNs to it over the LAN. *This machine* is the one on
 which `crier` runs.  `with_host` changes what a speaker reports about its node.  `with_packet_loss` drops 20%.
-`explain` is the result; `healthy` means that it has found no fault.  A `LanConnection(target_node, ...)`
-counts SYNs, and a `LocalProbe` has those of this machine.  `ClientPath.judge(syns_by_sender, local_probe,
-client_flows)` returns only the steps about these tests.  In `cloned_nodes`, iris2 and iris3 have one MAC
-address.
+`explain` is the result; `healthy` means that it has found no fault, and the `grade` "possible" that the cause
+is a guess.  A `LanConnection(target_node, ...)` counts SYNs, and a `LocalProbe` has those of this machine.
+`ClientPath.judge(syns_by_sender, local_probe, client_flows)` returns only the steps about these tests.  In
+`cloned_nodes`, iris2 and iris3 have one MAC address.
 """
 
 from __future__ import annotations
@@ -112,7 +112,7 @@ def test_this_machine_finds_a_firewall_that_admits_only_the_cluster() -> None:
 
 
 def test_no_firewall_is_said_to_admit_clients_if_this_machine_fails_too() -> None:
-    assert "admits clients" in why(0, 0).conclusion
+    assert "admits clients" in why(0, 0).conclusion  # one guess is a firewall that blocks only nodes
     assert "admits clients" not in why(0, 0, here=0).conclusion
 
 
@@ -126,6 +126,7 @@ def test_source_ranges_may_keep_the_nodes_out() -> None:
 
 
 def test_the_owner_is_not_blamed_for_the_answers_of_another_host() -> None:
+    """The health "conflict" means that another host uses the VIP."""
     (vip,) = vip_lines(STATE)
     path = ClientPath(STATE, STATE.services["default/web"], replace(vip, health="conflict"))
     (refused,) = path.judge({"iris2": [LanConnection("iris1", VIP, 80, sent=3, refused=3)]}, None, {}).steps

@@ -5,7 +5,9 @@ iris1, one of three nodes, has the address `WEB` of the Service.  Proof is a con
 which always succeed here, prove nothing.  `with_host` changes what a speaker reports about its node.
 `explain` computes the result, whose `conclusion` is the first line.  Its verdict is `works`, `unconfirmed`
 (no fault, but no proof), `partial` (a fault, but some connections work) or `broken`.  `with_why` sets a
-speaker's own test connections, and `local` a Service's only pod.
+speaker's own test connections, and `local` a Service's only pod.  A location's `doubt` says why a failed test
+from there proves nothing.  An "active" `GatewayStatus` means that the nodes send a pool's replies to that
+router.
 """
 
 from __future__ import annotations
@@ -135,8 +137,7 @@ def test_a_pool_in_no_subnet_is_the_first_line() -> None:
         assert find_location(state, far, WEB, "10.20.31.9").doubt
 
 
-def test_a_gateway_gives_the_nodes_its_subnet() -> None:
-    """A gateway in the pool's annotation gives the nodes a route back to the VIP's subnet."""
+def test_a_gateway_of_the_pool_gives_the_nodes_a_route_to_its_subnet() -> None:
     state = change_documents(
         off_subnet()[0], gateways=(GatewayStatus("default", "10.20.30.254/24", "eth2", "active"),)
     )

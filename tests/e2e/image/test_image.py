@@ -124,17 +124,17 @@ def test_python_packages_are_pinned_with_hashes(image: Path) -> None:
     del installed["crier-lb"]
     assert installed == pinned
     assert pinned.items() <= packages("constraints.txt").items(), "run `make hashes`"
+    # The image's programs do not import scapy, whose licence is the GPL.
     required = {*CONFIG["options"]["install_requires"].lower().split()} - {"scapy"}
     assert required <= pinned.keys(), "run `make hashes`"
 
 
-def test_the_image_does_not_contain_the_lab(image: Path) -> None:
-    """The image holds neither the lab nor the packages that only the lab and the tests need."""
+def test_the_image_has_neither_the_lab_nor_packages_for_the_lab_and_the_tests(image: Path) -> None:
     extras = {name.lower() for group in CONFIG["options.extras_require"].values() for name in group.split()}
     installed = {
         distribution.metadata["Name"].lower() for distribution in distributions(path=[str(image / SITE)])
     }
-    assert "blessed" in extras
+    assert "blessed" in extras  # any one of them, to show that the list was read
     assert not {*extras, "scapy"} & installed
     assert not (image / SITE / "lab").exists()
     done = inside(image, "/usr/bin/crier", "demo")
@@ -164,6 +164,7 @@ def test_the_bill_of_materials_is_complete(image: Path) -> None:
 
 
 def test_the_bill_of_materials_and_the_guide_name_each_changed_file(image: Path) -> None:
+    """The build empties the `__init__.py` of some third-party packages (`EMPTIED`)."""
     components = json.loads((image / "usr/share/crier/sbom.cdx.json").read_bytes())["components"]
     properties = [(each["name"], each["value"]) for part in components for each in part.get("properties", ())]
     changed = {path for name, path in properties if name == "crier:changed"}

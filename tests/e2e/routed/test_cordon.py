@@ -1,8 +1,7 @@
 """Tests that routers send no new connections to a cordoned node.
 
 `stage` has three speakers and two real routers.  `hops` waits until a router's kernel has exactly these next
-hops: `stage.addresses` (all nodes) or `stage.at(...)`.  `serving` sends requests through a router, and
-returns the nodes that answered.
+hops.  `serving` sends a number of requests through a router, and returns the nodes that answered.
 """
 
 from __future__ import annotations
@@ -30,14 +29,15 @@ def test_routers_avoid_a_cordoned_node_unless_all_are_cordoned(stage: Stage) -> 
         for router in stage.routers:
             stage.hops(router, WEB, stage.at(*nodes))
 
-    stage.peers()
+    stage.peers()  # a BGPPeer for each router
     stage.make("BGPAdvertisement", "ad")
-    stage.service("web", WEB, local=True)
+    stage.service("web", WEB, local=True)  # the policy Local, with a pod on each node
     wait_for_next_hops(*stage.lan.nodes)
     try:
         cordon(stage, "node-1")
         wait_for_next_hops("node-2", "node-3")
         assert "node-1" not in stage.serving(WEB, 12)
+        # Both commands check the node's routes, and must succeed although routers already avoid these.
         for verb in ("drain", "undrain"):
             assert main([verb, "node-1", "--kubeconfig", str(stage.outside)]) == 0
         cordon(stage, *stage.lan.nodes)

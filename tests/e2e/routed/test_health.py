@@ -2,7 +2,7 @@
 
 `stage` has speakers on node-1 to node-3, and a real FRR router, which `stage.frr.do` configures.  `make`
 creates a resource from its spec, and `towards` is the spec of a BGPPeer.  `hops` waits until the router has a
-route through the given nodes.
+route through the given nodes.  A VIP's health is "unanswered" if no router has its route.
 """
 
 from __future__ import annotations
@@ -116,6 +116,8 @@ def test_bfd_that_never_comes_up_is_reported(stage: Stage) -> None:
 
 
 def test_doctor_and_why_warn_of_slow_failover_until_gossip_failover_is_on(stage: Stage) -> None:
+    """Gossip failover is an annotation of a BGPPeer: when a node dies, the others lower their MED."""
+
     def list_states() -> list[str]:
         checks, steps = crier(stage, "doctor")["checks"], crier(stage, "why", "web")["steps"]
         return [each["state"] for each in (*checks, *steps) if "bgp-failover" in each.values()]

@@ -32,7 +32,7 @@ def test_without_keepalived_the_error_names_the_package(
 async def test_the_address_moves_when_its_owner_loses_power(tmp_path: Path, advert_interval) -> None:
     run = run_directory.create(tmp_path)
     try:
-        peer = Keepalived(run, 2, advert_interval)
+        peer = Keepalived(run, 2, advert_interval)  # two nodes; node-1 has the higher priority
         await peer.start(lambda text: None)
         assert await peer.addresses() == {keepalived.SERVICE.name: [str(VIP)]}
         client = peer.lan.client

@@ -351,7 +351,7 @@ def test_applying_again_changes_nothing(kube: Kube) -> None:
         "jsonpath={range .items[*]}{.metadata.name} {.metadata.resourceVersion} {end}",
     )
     before = kube.kubectl(*shown)
-    assert before.count("metallb.io") == 9
+    assert before.count("metallb.io") == 9  # `KINDS` and ConfigurationState
     install_crds(kube)
     assert kube.kubectl(*shown) == before
 

@@ -27,8 +27,6 @@ def with_default_timing(*addresses: str) -> dict[str, HostTiming]:
 
 
 class Reports:
-    """Waits for reports."""
-
     def __init__(self) -> None:
         self._send, self._receive = trio.open_memory_channel[HostReport](100)
 
@@ -139,7 +137,7 @@ async def test_pings_begin_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.parametrize("thread_ends_first", [True, False])
 async def test_no_descriptor_is_used_after_it_was_closed(thread_ends_first: bool) -> None:
-    """Its number may belong to another file by then."""
+    """Its number may belong to another file by then.  Here, a use would raise OSError."""
     before = set(threading.enumerate())
     try:
         pings = HostPings(("127.0.0.1", 1), Reports().add)

@@ -4,7 +4,7 @@ Firewalls often rate-limit pings.  So a host counts as responsive only after a *
 to all of them, and each silence doubles that time.  The first probation takes 0.5 s.  By default, a host is
 pinged every 40 ms (`INTERVAL`), a lost ping is repeated after 8 ms, and the host is silent after 22 ms.
 `FAST` has the times for a failover time of 20 ms, with a ping every 7 ms.  `tick(now)` is due at `due_at`,
-and returns the hosts to ping and the reports.
+and returns the hosts to ping and the reports.  A report's `since` is the time of the first unanswered ping.
 """
 
 import itertools
@@ -108,7 +108,7 @@ def test_a_host_that_never_answers_is_not_reported_and_gets_few_pings() -> None:
         return False
 
     assert run(monitor, 1000.0, count_and_drop) == []
-    assert len(pings) < 1.1 * 1000.0 / IDLE_INTERVAL
+    assert len(pings) < 1.1 * 1000.0 / IDLE_INTERVAL  # about one a second
 
 
 @pytest.mark.parametrize("burst", [1, 5, 100])

@@ -174,6 +174,7 @@ def test_an_unknown_encryption_version_is_a_wrong_setting() -> None:
 
 
 def test_the_error_names_both_failed_readings() -> None:
+    # Without `verify_incoming`, plain text is tried, too.  1 is an encryption version, and a message type.
     with pytest.raises(DecodeError, match=r"no installed keys.*; and as plain text: INDIRECT_PING"):
         Wire(make_keyring(), verify_incoming=False).open(b"\x01" + b"\xc1" * 40)
 
@@ -240,7 +241,7 @@ def test_many_messages_are_split_and_invalid_compounds_are_not_sent() -> None:
 
 
 def test_valid_parts_of_a_compound_are_used() -> None:
-    """One part is of an unknown type, one is empty and one is cut off.  The others are valid."""
+    """The invalid parts are of an unknown type, empty, or cut off."""
     whole = packet.compound([NACK, b"\x63?", codec.encode(Ack(1))])
     assert PLAIN.open(whole) == [Nack(8), Ack(1)]
     assert PLAIN.open(b"\x07\x03\x00\x00\x00\x09\x00\x09" + NACK + NACK[:5]) == [Nack(8)]
@@ -314,7 +315,7 @@ def test_all_layers_of_a_packet_together_inflate_to_a_limit() -> None:
     assert PLAIN.open(packet.compound([half, half])) == [User(bytes(MAX_INFLATED // 2 - 1))] * 2
     opened = PLAIN.examine(packet.compound([half, half, half]))
     assert len(opened.messages) == 2
-    assert opened.problems == ["inflates to more than 0 bytes"]
+    assert opened.problems == ["inflates to more than 0 bytes"]  # the first two have used up the limit
 
 
 def test_the_number_of_messages_has_a_bound() -> None:
@@ -336,7 +337,7 @@ CRASHES_GO = {
     "compound with an empty part": b"\x07\x01\x00\x00",
     "crc of nothing": with_checksum(b""),
     "crc of compress of nothing": with_checksum(deflate(b"")),
-    **{
+    **{  # an alive message whose field Vsn lacks some of its 6 bytes
         f"versions of {size} bytes": b"\x04\x81\xa3Vsn" + bytes((0xA0 | size,)) + bytes(size)
         for size in range(1, 6)
     },

@@ -62,7 +62,7 @@ async def test_messages_can_arrive_byte_by_byte() -> None:
         (messages.encode(HELLO)[:-1], DataPlaneGone),
         (b"\xff\xff\xff\xff", MessageError),  # too long a frame
         (b"\x00\x00\x00\x01\xc1", MessageError),  # no MessagePack
-        (messages.encode(Seeds(())), MessageError),
+        (messages.encode(Seeds(())), MessageError),  # only the control plane sends it
         (messages.encode(Members((), joined=True)), MessageError),
         (messages.encode(Hello(messages.PROTOCOL + 1, "iris1", 0, True, 1)), MessageError),
     ],
@@ -140,14 +140,14 @@ async def test_a_message_that_is_too_long_ends_nothing(monkeypatch: pytest.Monke
         nursery.cancel_scope.cancel()
 
 
-def test_ten_thousand_vips_of_services_with_local_endpoints_fit() -> None:
+def test_ten_thousand_vips_with_their_own_lists_of_nodes_fit_into_one_frame() -> None:
     nodes = tuple(f"ip-10-0-100-{number}.eu-central-1.compute.internal" for number in range(50))
     vips = tuple(GroupedVip(f"10.0.{n >> 8}.{n & 255}", (), 0, "", only_on=nodes) for n in range(10_000))
-    messages.encode(DesiredState(1, (), grouped=GroupedVips(vips=vips)))
+    messages.encode(DesiredState(1, (), grouped=GroupedVips(vips=vips)))  # raises if it is too long
 
 
 async def test_messages_are_sent_in_the_order_of_the_calls() -> None:
-    """The data plane must know that it must wait before the desired state lets it take a VIP."""
+    """The data plane must learn that its BPF program is not ready before a desired state gives it a VIP."""
     ours, theirs = trio.testing.memory_stream_pair()
     link = DataPlaneConnection(theirs)
     wait = ConnectionRules(ready=False, keeps=False, spreads=False)

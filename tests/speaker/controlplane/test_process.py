@@ -108,6 +108,7 @@ def test_it_ends_when_the_dataplane_closes_the_socket() -> None:
 
 
 def test_it_exits_with_0_on_sigterm_even_after_sigint_and_sigquit() -> None:
+    """Ctrl-C reaches all processes of a terminal, but only the data plane may stop the control plane."""
     with working_controlplane() as child:
         child.process.send_signal(signal.SIGINT)
         child.process.send_signal(signal.SIGQUIT)

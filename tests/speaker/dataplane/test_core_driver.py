@@ -3,6 +3,7 @@
 The simulation of whole clusters drives the core itself, and so skips this code.  Here the data plane of node
 a runs on a virtual clock, with a fake gossip and without interfaces.  Its peer b owns the VIP.  A takeover is
 provisional until the counter of received frames shows that this node is not the one that is cut off.
+A node whose speaker has stopped keeps its VIPs for `stand_in_time`, while a peer does proxy ARP for it.
 """
 
 from __future__ import annotations
@@ -34,8 +35,6 @@ META = metadata.encode(
 
 
 class FakeGossip:
-    """Takes the place of `Gossip`.  A test reports events with it, and reads what was published."""
-
     def __init__(self, config, *, joined, on_event, **other_callbacks) -> None:
         alive = {"state": State.ALIVE, "reachable": True, "incarnation": 1, "changed_at": 0.0}
         self.members = {"b": Node("b", "192.0.2.102", 7946, meta=META, **alive)}
@@ -91,7 +90,7 @@ async def test_a_takeover_pings_the_lost_node_sends_gratuitous_arp_and_reads_the
     lost = plane.gossip.members["b"] = replace(plane.gossip.members["b"], reachable=False)
     plane.gossip.report_event(Unreachable(lost))
     await trio.sleep(0.1)
-    assert arp_pings == [(ADDRESS, MAC)] * FIRST_PINGS
+    assert arp_pings == [(ADDRESS, MAC)] * FIRST_PINGS  # does its kernel still reply?
     assert plane.ownership.owns(VIP)
     assert announced == [VIP]
 

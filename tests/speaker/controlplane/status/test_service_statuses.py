@@ -38,7 +38,6 @@ WEB = "default/web"
 
 
 def common(name: str, node: str, pod: str) -> dict[str, Any]:
-    """Return the fields that both kinds have."""
     written = {"service_key": WEB, "node": node, "status_service_key": WEB, "owner_uids": (pod,)}
     return {"namespace": "metallb-system", "name": name, "uid": f"uid-{name}", "node_label": node, **written}
 
@@ -87,6 +86,7 @@ def test_an_object_with_other_details_or_another_owner_is_updated() -> None:
     unwritten = replace(l2(), node="", status_service_key="")
     for status in (unwritten, l2(interfaces=("eth1",)), l2(interfaces=("eth0",), pod="old")):
         assert l2_action(("eth0",), status) == Update(status)
+    # A speaker that has not found its own Pod (None) accepts any owner.
     assert next_action(L2_STATUS, ("eth0",), [l2(interfaces=("eth0",), pod="old")], NODE, None) is None
     assert bgp_action(("x", "y"), bgp()) == Update(bgp())
 
@@ -185,6 +185,7 @@ def test_a_vip_that_returns_often_gets_its_object_as_soon_as_the_first_time() ->
 
 
 def test_the_backoff_forgets_services_that_are_no_longer_announced() -> None:
+    """`forget_all_except` takes the announced Services and the time.  It never cuts the first pause short."""
     pauses = CreateBackoff(1.0)
     pauses.record_created(WEB, 0.0)
     pauses.forget_all_except([], FIRST_CREATE_PAUSE / 2)

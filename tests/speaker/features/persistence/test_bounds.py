@@ -2,7 +2,9 @@
 
 `OfflineLan` carries frames between the real BPF programs of the nodes a, b and c, without a network.  It
 returns a trace with the `hops` between nodes, and the place where the packet ends.  A node *searches* for an
-unknown flow by forwarding the packet to its peers in turn, with a `Signal` such as ASK or NO as its TTL.
+unknown flow by forwarding the packet to its peers in turn, with a `Signal` as its TTL: ASK in a first
+round that begins at a guess, ASK_LAST in a second, NO as the reply, and TAKE for "serve this".  A
+`stray_segment` belongs to no connection.
 """
 
 from __future__ import annotations
@@ -38,7 +40,7 @@ from tests.speaker.features.persistence.programs import NODES, PORT, VIPS
 
 pytestmark = pytest.mark.root
 MOST_FRAMES = 2 * (2 * Bound.MAX_ASKED + 1) + 1
-"""An ASK and its NO for the first guess, two such pairs for each node of the search order, and one TAKE."""
+"""A question and its NO for the guess, and in both rounds for up to `MAX_ASKED` nodes; then one TAKE."""
 IDS = [node_id(name) for name in (*NODES, "d")]
 TABLE = b"shares!!"
 
@@ -115,7 +117,7 @@ def test_the_frames_for_one_packet_are_bounded_whatever_the_maps_contain(offline
 
 @pytest.mark.parametrize("vip", VIPS)
 def test_a_search_ends_at_a_booting_node_that_routes_the_frame_back(offline_nodes, vip):
-    """Its kernel lowers the TTL by one, which turns ASK_LAST into NO."""
+    """It has no program yet.  Its kernel lowers the TTL by one, which turns ASK_LAST into NO."""
     lan = OfflineLan(offline_nodes)
     lan.reset()
     # A connection may be on a silent node, so a asks c, too, and resets nothing without its reply.

@@ -8,13 +8,14 @@ the real BPF programs of the nodes a, b and c, and carries frames between them w
 belongs to no connection.
 
 The UDP tests use `cluster`, the same nodes in network namespaces.  A *spare* is the copy of a datagram that
-the speaker holds during a search, and resends in case a node has lost the original.
+the speaker holds during a search, and resends in case a node has lost the original; `rescued` counts such
+losses.  With `confirm`, a peer that serves a datagram replies with a *yes* (`TESTED`).  `speaker_until=0`
+tells the program that its speaker is down.
 
-`silent` loses the frames for these nodes.  `ASK_LAST` is the question on the way through the whole list, and
-a *yes* is the `TESTED` with which a peer confirms a datagram.  `offset` is relative to the next expected
-byte, so a SYN has -1.  A large segment that a node has *swallowed* makes the search go on at the second
-repeat, and end after five repeats and 10 s; `since - 11` lets that time pass.  `recent` has the handshakes,
-and `streams` the UDP flows.  `speaker_until=0` tells the program that its speaker is down.
+`silent` and `silence` lose the frames for these nodes.  `ASK_LAST` is the question in a search's last round.
+`offset` is relative to the next expected byte, so a SYN has -1.  A node with a small MTU *swallows* a large
+segment, and sends no NO.  The search then goes on at the second repeat, and ends after five repeats and 10 s;
+`since - 11` lets that time pass.  The map `recent` has the handshakes, and `streams` the UDP flows.
 """
 
 from __future__ import annotations
@@ -86,6 +87,7 @@ def test_a_connection_of_a_silent_node_is_searched_for_once(lan):
     set_search_order(lan, "bc")
     assert connection.send().ends_at == "b"
     set_search_order(lan, "bc", silent="b")
+    # Each packet ends at b.  Only the first one also goes to c and back.
     assert [len(connection.send(silent="b").hops) for _ in range(3)] == [3, 1, 1]
 
 
@@ -162,7 +164,7 @@ def test_repeated_keepalives_cause_no_search(lan):
 
 @pytest.mark.parametrize("listens", [False, True])
 def test_a_no_goes_to_an_address_at_which_the_sender_receives(lan, listens):
-    """A bond in the mode balance-tlb sends from its second port, but accepts nothing there."""
+    """A bond in the mode balance-tlb sends from its second port, but may accept nothing there."""
     second = b"\x02port2"
     members = lan["b"].program.maps["members"].read() | {second: node_id("a")}
     lan["b"].program.write({"members": members, "listening": {second: b""} if listens else {}})
@@ -310,7 +312,7 @@ def test_a_forged_yes_or_spare_has_no_effect(cluster, spares_of_a):
         wire.send(ip_to(VIPS[0], Signal.TESTED) / datagram, source=cluster["b"].mac)
         wire.send(ip_to(VIPS[0], Signal.NO_LAST) / datagram, source=cluster["a"].mac)
     spares_of_a.assert_nothing_else_arrives(VIPS[0])
-    assert len(cluster["a"].read("streams")) == 1
+    assert len(cluster["a"].read("streams")) == 1  # only the flow that the line above has begun
 
 
 @pytest.mark.parametrize("why", ["an earlier release", "no speaker"])

@@ -9,11 +9,12 @@ or NO.  `lan.connect(vip, node)` opens a connection, whose `send` takes TCP flag
 no connection.  `receive` and `transmit` run one program on ingress and egress; the first returns its verdict
 and the frame.
 
-`TAKE` means "serve this", and `ASK_LAST` and `NO_LAST` belong to the way through the whole list.  A peer
+`TAKE` means "serve this".  A search first asks a guess (ASK), then all peers (`ASK_LAST`, `NO_LAST`).  A peer
 returns a `TEST` frame as `TESTED`.  The verdict `GO_ON` passes a frame to the next program, and `SKIP_PLUGIN`
 straight to the kernel.  `limit_rate` takes (per second, at once).  A VIP is *settled* if this node has had it
 for so long that no other has its UDP flows.  The *lease* is the time until which the program works without a
-speaker, and the *predecessor* the previous speaker's program, which runs after it.
+speaker, and the *predecessor* the previous speaker's program, which runs after it.  `PORT` and the next port
+have UDP Services, and 77 has none.  `transmit` by default sends a packet as if the node had routed it.
 """
 
 from __future__ import annotations
@@ -217,7 +218,7 @@ def test_later_packets_go_to_the_node_at_once_and_a_wrong_memory_corrects_itself
 @pytest.mark.parametrize("ttl", [1, *Signal])
 @both_versions
 def test_a_client_cannot_send_signals(lan, vip, ttl):
-    """An ASK may also come from a node that this one does not know yet.  So it gets no reset."""
+    """A question (CONFIRM is that for UDP) may come from a node that is still unknown: it gets no reset."""
     packet = stray_segment(vip, ttl=ttl)
     end = "dropped" if ttl in (Signal.ASK, Signal.ASK_LAST, Signal.CONFIRM) else "a"
     assert lan.send(packet) == (end, [], make_frame(packet, MACS["a"]))
@@ -239,7 +240,7 @@ def test_a_forged_frame_does_not_take_a_connection_from_its_node(lan, ttl, flags
 def test_in_a_flood_of_stray_packets_the_own_kernel_gets_them(lan):
     opened = lan.connect(IPV4)
     lan["a"].configure(questions=limit_rate(ONCE_A_DAY, 3))
-    # Two frames for each question.
+    # Two frames for each question, until the three are used up.  Then the limit ends each search.
     assert [len(lan.send(stray_segment(IPV4)).hops) for _ in range(4)] == [4, 2, 0, 0]
     assert lan["a"].counters.not_asked == 3
     assert opened.send().ends_at == lan.connect(IPV4).node == "a"
@@ -258,7 +259,7 @@ def test_a_test_frame_returns_and_only_an_expected_reply_is_noted(lan):
 
 @both_versions
 def test_only_the_reply_to_a_test_is_taken_from_the_syn_acks_of_a_vip(lan, vip):
-    lan["a"].set_shares({"b": 1})
+    lan["a"].set_shares({"b": 1})  # balance all new flows to b
     lan["a"].program.expect_reply(1)
     # Test SYNs come from the ports from 0xFF00 on, and the acknowledgment has the test's number.
     ends = [lan.send(ip_from(vip) / TCP(sport=PORT, dport=0xFF01, flags="SA", ack=n)).ends_at for n in (1, 2)]
@@ -328,7 +329,7 @@ def test_a_busy_udp_port_harms_no_other(lan):
     lan.send(call, "b")
     lan["a"].configure(udp_port=limit_rate(ONCE_A_DAY, 6), questions=limit_rate(ONCE_A_DAY, 12))
     assert {lan.send(ip_to(IPV4) / UDP(sport=port, dport=PORT)).ends_at for port in range(1, 50)} == {"a"}
-    assert len(lan["a"].read("streams")) == 2
+    assert len(lan["a"].read("streams")) == 2  # stored UDP flows; each costs the port 3 of its 6 events
     assert [lan.send(call).ends_at, opened.send().ends_at] == ["b", "b"]
 
 
@@ -338,7 +339,7 @@ def test_a_busy_udp_port_harms_no_other(lan):
 @both_versions
 def test_a_vip_replies_to_pings_if_the_speaker_says_so(lan, vip):
     assert lan.send(ip_to(vip) / echo(vip)).ends_at == "a"
-    lan["a"].services.vips[vip] = VipFlag.PINGS
+    lan["a"].services.vips[vip] = VipFlag.PINGS  # `write_vips` passes it to the program
     lan["a"].configure(pings=limit_rate(ONCE_A_DAY, 2))
     lan["a"].write_vips()
     trace = lan.send(ip_to(vip, 50) / echo(vip))
@@ -387,6 +388,7 @@ def test_a_node_routes_to_a_vip_that_it_does_not_announce_until_the_packet_comes
 def test_the_owner_routes_a_packet_to_another_lan(lan, vip):
     syn = TCP(sport=next(PORTS), dport=77)
     lan.send(ip_to(vip) / syn)
+    # The packet has arrived on `NO_INTERFACE`.  From now on, the program's hook is on another interface.
     lan["a"].program.write({"links": {index_key(1): Link(NO_INTERFACE + 1, MACS["a"]).pack()}})
     assert lan["a"].transmit(ip_to(vip, 63) / syn) == GO_ON
 
@@ -398,6 +400,7 @@ def test_a_packet_that_the_node_has_translated_to_a_vip_leaves(lan, vip):
 
 
 def test_a_test_frame_is_not_routed_on(lan):
+    """Test frames go to `probes.TARGET`, which the program treats as a VIP."""
     header = IP(src="192.0.0.8", dst=".".join(map(str, probes.TARGET)))
     assert to_16_bytes(probes.TARGET) in lan["a"].program.maps["vips"].read()
     verdicts = []

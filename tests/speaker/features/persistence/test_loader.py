@@ -2,6 +2,7 @@
 
 `LoadedProgram` loads it in this process, and `open_bpffs` gives a BPF file system for its pinned maps.  A
 loaded program has a *lease*, which `renew_lease` prolongs; without it, the program does nothing.
+`SMALL` has small sizes for the maps.  A map keeps its `id` only if the next load reuses it.
 """
 
 from __future__ import annotations
@@ -76,7 +77,7 @@ def prepare(directory, *capabilities):
 @pytest.mark.root
 def test_perfmon_goes_with_the_load_and_only_the_control_plane_uses_the_others(tmp_path):
     found = prepare(tmp_path, "bpf", "net_admin", "perfmon")
-    assert "connections" in found["result"][0]
+    assert "connections" in found["result"][0]  # the descriptors of the maps, by name
     assert found["own"] == [[], ["NET_ADMIN", "BPF"]]
     assert found["fork"] == found["child"] == [["NET_ADMIN", "BPF"]] * 2
     assert list(tmp_path.iterdir()) == [], "it is no bpffs"
@@ -114,7 +115,7 @@ def test_pinned_flows_are_used_only_if_their_program_has_followed_them_until_now
 
 
 @pytest.mark.root
-def test_the_maps_of_balance_take_no_memory_without_it_and_come_with_it():
+def test_the_maps_for_the_balance_flag_have_their_full_size_only_with_that_flag():
     with open_bpffs() as bpffs, ExitStack() as stack:
 
         def load(*, balances):
@@ -154,7 +155,7 @@ def test_the_memory_for_a_flow_follows_its_structures():
 
 
 @pytest.mark.root
-def test_the_planners_know_the_sizes_of_the_maps():
+def test_the_limits_in_python_equal_the_sizes_of_the_maps():
     known = {
         "vips": contents.MAX_VIPS,
         "links": contents.MAX_HOOKS,
@@ -170,7 +171,7 @@ def test_the_planners_know_the_sizes_of_the_maps():
         assert {name: loaded.program.maps[name].max_entries for name in known} == known
 
 
-def test_the_program_has_the_blocks_of_ports_that_the_leases_name():
+def test_the_program_and_the_kubernetes_leases_divide_the_egress_ports_into_the_same_blocks():
     in_leases = egress_ports.PORTS_IN_BLOCK, egress_ports.BLOCK_COUNT
     assert in_leases == (layout.Bound.PORTS_IN_BLOCK, layout.Bound.PORT_BLOCKS)
 

@@ -1,13 +1,15 @@
 """Tests that open connections stay with their node when the VIP moves.
 
 The fixture `cluster` has a client and the nodes a, b and c in network namespaces, with the real program.
-`move` lets the client send to another node, at first a.  `connect` opens a connection to the IPv4 and the
-IPv6 VIP.  `serving_nodes` sends a byte on each, and returns the node that gets it or "reset".  A node
-*searches* for an unknown flow by forwarding its packet to the peers in turn.  `wire.hops` lists sender,
-receiver and TTL of these frames; the TTL is a `Signal`.  A `stray_segment` belongs to no connection.
-`trace_search` sends one, waits for its reset, and returns the hops.  `set_peers` tells a node its peers and
-which are `silent`, and `silence` really drops their frames.  `questions` counts the frames of searches.  No
-node accepts the `IDLE_VIPS`.
+`move` lets the client send to another node, at first a.  `connect(n)` opens n connections each to the IPv4
+and the IPv6 VIP.  `serving_nodes` sends a byte on each, and returns the node that gets it or "reset".
+`udp_flow` returns a function that does the same with a datagram.  No node accepts the `IDLE_VIPS`.
+
+A node *searches* for an unknown flow by forwarding its packet to the peers in turn; `questions` counts these
+frames.  `wire.hops` lists sender, receiver and TTL of each frame between nodes.  The TTL is a `Signal`, such
+as ASK_LAST (a question) or TAKE ("serve this").  `trace_search` sends a `stray_segment`, which belongs to no
+connection, and waits for its reset.  `set_peers` tells a node its peers and which are `silent`, and `silence`
+really drops their frames.
 """
 
 from __future__ import annotations
@@ -156,7 +158,7 @@ def test_a_frame_for_another_mac_address_is_not_passed_on(cluster, receiver):
 
 @both_versions
 def test_no_frame_circles_among_nodes_that_disagree(cluster, vip):
-    """Each knows only the next one, and gives it all shares."""
+    """Each knows only the next one, and balances all new flows to it."""
     for name, following in zip("abc", "bca", strict=True):
         cluster[name].set_peers([cluster[following]])
         cluster[name].set_shares({following: 1})
@@ -172,7 +174,7 @@ def test_no_frame_circles_among_nodes_that_disagree(cluster, vip):
     ("tag", "is_kept"), [(b"\xa0\0", True), (b"\xa0\x07", False)], ids=["priority", "VLAN"]
 )
 @both_versions
-def test_a_frame_with_only_a_priority_is_kept_and_one_of_a_vlan_is_left_to_its_interface(
+def test_a_frame_with_only_a_priority_tag_causes_a_search_but_one_of_a_vlan_does_not(
     cluster, vip, tag, is_kept
 ):
     tagged = stray_segment(vip)
@@ -181,7 +183,7 @@ def test_a_frame_with_only_a_priority_is_kept_and_one_of_a_vlan_is_left_to_its_i
         trace_search(wire, stray_segment(vip))
         for attempt in eventually():
             with attempt:
-                assert len(wire.hops(tagged)) == (4 if is_kept else 0)
+                assert len(wire.hops(tagged)) == (4 if is_kept else 0)  # to b and c, and back
 
 
 def test_in_a_large_cluster_the_former_owner_is_asked_although_the_list_lacks_it(cluster):
@@ -194,7 +196,7 @@ def test_in_a_large_cluster_the_former_owner_is_asked_although_the_list_lacks_it
 
 def test_flows_that_are_older_than_the_program_are_adopted_and_counted_until_they_end(cluster):
     node = cluster["a"]
-    netns.nft(node.station.namespace, TRACKING)
+    netns.nft(node.station.namespace, TRACKING)  # turns conntrack on, with the table `proxy`
     opened, send = cluster.connect(2), cluster.udp_flow(VIPS[0])
     send()
     cluster.start()  # the programs forget all flows
@@ -250,6 +252,7 @@ def receive_routed(wire, vip):
 
 @pytest.mark.parametrize("vip", IDLE_VIPS)
 def test_a_packet_that_no_service_takes_does_not_return_to_the_lan(cluster, router, vip):
+    """The packet for `other`, which is no VIP, is sent second, and must be the first to return."""
     other = vip.replace("201", "202")
     with cluster.watch() as wire:
         for address in (vip, other):
