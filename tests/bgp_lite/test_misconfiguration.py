@@ -1,8 +1,8 @@
 """Tests that `announce` names the cause and the remedy if a router's configuration has a mistake.
 
-The routers run in network namespaces at 10.9.0.3, .4 and .5.  Each test starts `bgp_lite announce` on the
-host for which they have one mistake, gives it 500 routes with `say`, and waits until its events have the
-expected text for each router.
+The routers run in network namespaces at 10.9.0.3, .4 and .5.  Each test starts `bgp_lite announce` with AS
+65001 on the host for which they have one mistake.  `say` gives it 500 routes, enough to fill large packets.
+Its events must have the expected text for each router.
 """
 
 from __future__ import annotations

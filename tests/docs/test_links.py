@@ -32,7 +32,7 @@ def test_programs_and_manifests_name_pages_and_sections_that_exist() -> None:
         for constant, page in re.findall(r'^(\w+): Final = "(docs/[\w-]+\.md)"', text, re.MULTILINE):
             text = text.replace(f"{{{constant}}}", page)
         links.update(re.findall(r"(docs/[\w-]+\.md)(?:#([\w-]+))?", text))
-    assert ("docs/migrating.md", "flux") in links
+    assert ("docs/migrating.md", "flux") in links  # a known link, to show that the search finds links
     for page, anchor in links:
         assert anchor in {"", *find_anchors(CHECKOUT / page)}, page
 

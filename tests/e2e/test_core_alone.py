@@ -1,6 +1,6 @@
 """Runs real speakers from a copy of the source in which the optional features' folders are deleted.
 
-`stage.owners()` waits until one node answers ARP for each VIP, and returns these nodes by address.
+`stage.owners(nodes)` waits until one of the nodes answers ARP for each VIP, and returns the owners by VIP.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.system
 @pytest.fixture
 def core_alone(tmp_path):
     shutil.copytree(releases.ROOT / "speaker", tmp_path / "speaker")
-    shutil.copy(releases.ROOT / "setup.cfg", tmp_path)
+    shutil.copy(releases.ROOT / "setup.cfg", tmp_path)  # `programs_in` makes commands of its entry points
     for folder in (tmp_path / "speaker/features").glob("*/"):
         shutil.rmtree(folder)
     return releases.programs_in(tmp_path)

@@ -1,8 +1,9 @@
 """Checks in a whole cluster that a VIP leaves a healthy node only for a reason, and harms no client.
 
 The controller chooses a VIP's node, and writes it into `NODE_ANNOTATION`.  Before a move, the owner tests the
-target; afterwards it watches whether clients are still answered.  The speakers report the results in
-annotations of the ServiceL2Status (`read_report`).  Persistence lets connections survive a move.
+target.  Afterwards, the new owner lists the clients that get no replies, and the move is undone if the former
+owner has answered one of them.  The speakers report this in annotations of the ServiceL2Status
+(`read_report`).  Persistence lets connections survive a move.
 """
 
 from __future__ import annotations
@@ -111,7 +112,7 @@ def find_server(connection: HTTPConnection) -> str:
 @asynccontextmanager
 async def open_web(*, has_persistence: bool = True) -> AsyncIterator[Web]:
     async with open_cluster(nodes=3, has_persistence=has_persistence) as cluster:
-        cluster.lan.limit_frames()
+        cluster.lan.limit_frames()  # so that a forwarding loop cannot overload this machine
         web = Web(cluster, (await cluster.addresses())["web"][0])
         await until(lambda: web.find_owner() == web.read_annotation(NODE_ANNOTATION) and web.try_request())
         web.first = web.read_annotation(NODE_ANNOTATION)
@@ -182,7 +183,7 @@ async def test_a_vip_does_not_move_to_a_node_that_fails_a_test_and_returns_if_it
         await trio.sleep(5 * POLL_INTERVAL)
         assert (web.find_owner(), web.read_report(ANSWERED_BEFORE_ANNOTATION)) == (web.second, "")
 
-        await until(web.try_request)
+        await until(web.try_request)  # the real client fails until the move is undone
         await until(lambda: web.find_owner() == web.first)
         assert web.read_annotation(AVOIDED_NODES_ANNOTATION).startswith(f"{web.second}=")
         await until(lambda: web.list_events("MoveUndone"))

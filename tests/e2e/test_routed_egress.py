@@ -1,8 +1,8 @@
-"""Pods send from the address of their Service behind a BGP router, which gives answers to all nodes.
+"""Pods send from the VIPs of their Service behind a BGP router, which spreads the replies over all nodes.
 
-`start_pods` turns egress on for the Service `mail`, and starts its pods.  `open_calls` opens TCP and UDP
-flows from them to a server outside.  `check` asserts that the server replies and sees the VIP as the source,
-and returns the address and port that it sees for each flow.
+`settle` waits until the three nodes can pass packets to each other.  `start_pods` turns egress on for the
+dual-stack Service `mail`, and starts its pods.  `open_calls` opens so many TCP and UDP flows from each to a
+server outside.  `check` asserts that the server replies and sees the VIP, and returns each flow's source.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Tests hack/chart_flags.py: a chart value gets the limits of the flag with its name, or is reported."""
+"""Tests hack/chart_flags.py: a Helm value gets the limits of the flag with its name, as a JSON schema."""
 
 import pytest
 
@@ -22,5 +22,5 @@ def test_a_value_with_the_name_of_a_flag_gets_its_limits(path, default, schema):
 
 @pytest.mark.parametrize("template", ["- --probe-time={{ .x }}", "- name: CRIER_PROBE_TIME"])
 @pytest.mark.parametrize(("path", "unchecked"), [("speaker.probeTime", []), ("speaker.x", ["--probe-time"])])
-def test_a_value_with_another_name_is_noticed(template, path, unchecked):
+def test_a_flag_that_a_template_sets_is_reported_unless_a_value_has_its_name(template, path, unchecked):
     assert CHART_FLAGS.find_unchecked(template, CHART_FLAGS.find_flags([path])) == unchecked

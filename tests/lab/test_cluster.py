@@ -22,6 +22,7 @@ from tests.tools.waiting import PATIENCE, wait_until
 
 @pytest.mark.netns
 def test_a_machines_own_settings_are_hidden_from_the_lab(tmp_path: Path) -> None:
+    """`hiding` returns a command prefix that mounts an empty directory over an existing one."""
     (tmp_path / "excludel2.yaml").write_text("mine", encoding="utf-8")
     shown = subprocess.run(
         [*hiding(tmp_path), "ls", str(tmp_path)], capture_output=True, text=True, check=True
@@ -89,7 +90,7 @@ def test_an_unreachable_api_is_one_error() -> None:
     with pytest.raises(RestError, match=r"GET /api/v1/nodes: .*refused"):
         Rest("http://127.0.0.1:1").get("/api/v1/nodes")
     with pytest.raises(LabError, match="API server 'https://x'"):
-        Rest("https://x")
+        Rest("https://x")  # it lacks a port and TLS settings
 
 
 def test_the_secret_is_mounted_for_its_owner_only(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

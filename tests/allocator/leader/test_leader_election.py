@@ -5,7 +5,7 @@ A `LeaseCandidate` does no I/O.  `tick(now)` returns the request to send, `ReadL
 stored.  The `Fence` blocks the writes of a controller that does not lead.  Times are seconds.  The leader
 renews the Lease every `RENEW_INTERVAL` (2), and stops `RENEW_DEADLINE` (10) after it sent its last successful
 renewal.  Others read the Lease every `RETRY_PERIOD` (0.5), and take it when it has been unchanged for
-`LEASE_DURATION` (15).  `next_deadline()` says when `tick` is due.
+`LEASE_DURATION` (15), even if the Lease names a shorter `duration`.  `next_deadline()` says when to `tick`.
 """
 
 from __future__ import annotations

@@ -58,7 +58,7 @@ def test_a_new_vip_gets_the_node_of_its_pods_with_its_address(world: World, stat
     for number in range(2, 9):
         world.set_pods(f"s{number}", node_1=state, node_2="terminating")
         assert world.allocate(f"s{number}", f"10.20.30.{number}") == "node-1"
-    world.set_pods("spread", node_1=state, node_2=state)
+    world.set_pods("spread", node_1=state, node_2=state)  # no single node: the one with the fewest VIPs wins
     assert world.allocate("spread", "10.20.30.9") != "node-1"
 
 
@@ -182,9 +182,7 @@ def test_the_hold_down_ends_when_the_pods_have_stayed_on_one_node(world: World) 
 
 
 def test_the_annotation_of_a_user_wins(world: World) -> None:
-    world.put(
-        replace(world.services["default/web"], is_pinned_by_user=True)
-    )  # a user has written the annotation
+    world.put(replace(world.services["default/web"], is_pinned_by_user=True))
     reschedule(world, node_2="ready")
     world.wait(10_000.0)
     assert world.node_of("web") == "node-1"
@@ -327,6 +325,7 @@ def test_only_a_new_address_is_unused_although_it_has_pods(world: World, address
 
 
 def test_neither_a_short_surge_nor_a_failed_probe_extends_the_delay(world: World) -> None:
+    """In a rolling update, two pods may be ready for `MAX_SURGE_TIME` before they count as replicas."""
     reschedule(world, node_1="ready", node_2="ready")
     world.wait(MAX_SURGE_TIME)
     for state in ("ready", "unready", "ready"):

@@ -4,10 +4,10 @@
 Its argument `dead` stops speakers, and `silent` makes them unreachable for `crier` only.  `with_host` changes
 what a speaker reports about its node.  `change_documents` changes the `/status` of all speakers; a function
 gets the node's name.  `with_gossip_ports` sets the result of each (sender, target) test of a gossip port.
-`doctor_checks` returns the results of `crier doctor`.  `only_problem` and `worst_states` select them by the
-check's name.  `overview` is what `crier status` shows.  A `PortCheck(node, address, port)` is one such test;
-its `tcp` and `udp` are errors, and `node_answers` says whether the node replies on any port.  `only_problem`
-asserts that the check has one result, with advice.
+A `PortCheck(target, address, port)` is one such test; its `tcp` and `udp` are errors, and `node_answers` says
+whether the node replies on any port.  `doctor_checks` returns the results of `crier doctor`, and
+`worst_states` the worst by check.  `only_problem` returns a check's only result, which must be a warning or
+failure with advice.  `overview` is what `crier status` shows.
 """
 
 from __future__ import annotations

@@ -34,7 +34,7 @@ def test_a_failed_test_is_a_warning() -> None:
 
 
 def test_the_failed_test_of_a_dead_service_is_not_blamed_on_the_node() -> None:
-    # Two nodes respond for the VIP; or its only pod is terminating.
+    # The Service is broken anyway: two nodes respond for its VIP, or its only pod is terminating.
     unanswered = cluster(placed={"web": "iris1"}, answering={"10.20.30.1": ("iris1", "iris2")})
     terminating = replace(cluster(), slices=(slice_of("web", endpoint("iris1", ready=False, serving=True)),))
     for state in (unanswered, terminating):

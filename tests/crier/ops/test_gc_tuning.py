@@ -1,7 +1,7 @@
 """Tests the tuning of Python's garbage collector, which keeps its pauses short.
 
 After a full collection that takes longer than `limit` seconds, `gc.freeze` exempts the survivors from later
-ones.  `collect_regularly(seconds)` collects at an interval.  `gc.collect(1)` is a young collection.
+ones.  `gc.collect(1)` is a young collection.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class Cycle:
 
 
 async def test_a_cycle_is_freed_at_the_next_interval(autojump_clock: trio.testing.MockClock) -> None:
-    gc.collect(1)  # what is left of it counts as new
+    gc.collect(1)  # `collect_regularly` skips its turn unless a young collection has run since a full one
     cycle = weakref.ref(Cycle())
     async with trio.open_nursery() as nursery:
         nursery.start_soon(collect_regularly, 2.0)

@@ -1,12 +1,12 @@
 """Tests that `crier why` judges a Service by its test connections, and not only by the faults it finds.
 
 `cluster()` is a healthy cluster with the nodes iris1 to iris3 and the Service default/web with 10.20.30.1.
-`placed` sets a Service's node.  `answering` sets the nodes that respond to ARP for it.  A `LanConnection`
-counts the SYNs that were sent to a node, and those that it accepted; a `LocalProbe` has those from *this
-machine*, on which `crier` runs.  A `Connection` is a test by the VIP's own node.  `explain(state, service,
-syns_by_node, local_probes)` is the result; `healthy` means that it has found no fault.  An `Answer` has the
-MAC addresses that replied to this machine's ARP request, and the node of each, or "".  `with_host` and
-`with_why` change what a speaker reports about its node and its own tests.
+`placed` sets a Service's node, `local` that of its only pod, with the policy Local, and `answering` the nodes
+that respond to ARP.  A `LanConnection` counts the SYNs sent to a node, and those that it accepted; a
+`LocalProbe` has those from *this machine*, on which `crier` runs.  A `Connection` is a test by the VIP's own
+node.  `explain(state, service, syns_by_node, local_probes)` is the result; `healthy` means no fault.  An
+`Answer` has the MAC addresses that replied to this machine's ARP request, and the node of each, or "".
+`with_host` and `with_why` change what a speaker reports about its node and its own tests.
 """
 
 from __future__ import annotations
@@ -137,7 +137,7 @@ def test_speakers_may_exclude_a_node_without_a_speaker_before_gossip_does() -> N
 
 @pytest.mark.parametrize("answers_for_nodes", [True, False])
 def test_the_router_of_a_private_vlan_is_no_conflict(answers_for_nodes: bool) -> None:
-    """There, the router replies to ARP for all hosts, also for the other nodes."""
+    """There, the router replies to all ARP requests, so iris1 has its MAC address even for iris2."""
     router = "02:00:00:00:00:99"
     routes = KernelRoute("10.20.30.0/24", "eth0"), KernelRoute("0.0.0.0/0", "eth0", "10.20.30.254", router)
     other_node = PortCheck("iris2", mac=router if answers_for_nodes else "")

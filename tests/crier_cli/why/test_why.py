@@ -2,11 +2,11 @@
 
 `cluster()` is a healthy cluster with the nodes iris1 to iris3 and the Service default/web with 10.20.30.1.
 `placed` sets a Service's node.  `local` gives it the policy Local and a pod on only that node, `drains`
-drains nodes, and `dead` stops speakers.  `with_host` changes what a speaker reports about its node.  A
-`WhyDocument` is a speaker's own view, with its test connections.  `explain(state, service, syns_by_node,
-local_probes)` computes the result; `healthy` means that it has found no fault.  A node's `rank` is its place
-among the candidates for the VIP, and its `objection` says why it is none.  `change_documents` and
-`change_vips` change the speakers' reports.  `network_policy()` admits nothing.
+drains nodes, and `silent` speakers do not answer `crier`.  `with_host` changes what a speaker reports about
+its node, and `with_why` its view of a Service, with its test connections.  `explain(state, service,
+syns_by_node, local_probes)` computes the result; `healthy` means no fault.  A node's `rank` is its place
+among the candidates for the VIP, its `objection` says why it is none, and `answers` refers to ARP.
+`change_documents` and `change_vips` change the speakers' reports.  `network_policy()` admits nothing.
 """
 
 from __future__ import annotations
@@ -178,6 +178,7 @@ def test_faults_of_its_node_count_although_the_nodes_reach_it() -> None:
     web = state.services["default/web"]
     owner = explain(state, web).owner
     other = next(name for name in state.nodes if name != owner)
+    # Strict rp_filter on a node with two LANs, which has dropped 3 packets.
     strict = {"interfaces": TWO_NETWORKS, "sysctls": {"all": {"rp_filter": 1}}, "rp_filter_drops": 3}
     assert explain(with_host(state, other, **strict), web).steps == explain(state, web).steps
     explanation = explain(with_host(state, owner, **strict), web)
@@ -284,6 +285,7 @@ def test_a_healthy_service_takes_ten_lines_and_the_verdict_is_first() -> None:
         LocalProbe(each, here, connections=(LanConnection("", each, 80, sent=3, accepted=3),))
         for each in addresses
     ]
+    # Each speaker reports why its connections would not survive a move.
     hinted = change_documents(
         state, keeping=lambda node: KeepingStatus(enabled=True, problem=f"a reason of {node}")
     )

@@ -2,7 +2,8 @@
 
 `go` is a version of hashicorp/memberlist; "python" (trio), "asyncio" and "blocking" are our drivers.
 `everything` asserts that all members join, exchange messages, metadata and state, and notice when one leaves,
-crashes or returns.  `watch` turns our fast failure detector on.
+crashes or returns.  `watch` turns our fast failure detector on.  `in_parallel` parametrizes a test: it runs
+for each `wire` (encryption and label), with the versions in `MODULE_FILES` in turn.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from tests.e2e.interop.story import everything
 
 @in_parallel(wire=WIRES, in_turn={"go": MODULE_FILES})
 async def test_mixed_cluster(programs: Programs, go: str, wire: Wire) -> None:
-    # MetalLB's version with our speakers' settings, and the newest with upstream's.
+    # MetalLB's version, 0.5.1, with our speakers' settings, and the newest with upstream's.
     async with open_cluster(programs, {**wire.start, "watch": go == "0.5.1", "logs": True}) as cluster:
         await everything(cluster, [go, "blocking", "asyncio", "python"])
 

@@ -138,11 +138,12 @@ def test_the_history_is_bounded_and_has_no_holes(limit: int, writes: int, start:
         assert revision < store.revision - limit, "what fits is kept"
     else:
         assert [change.revision for change in changes] == list(range(revision + 1, store.revision + 1))
-        assert len(changes) <= 2 * limit
+        assert len(changes) <= 2 * limit  # the log drops old changes in batches
 
 
 def test_only_revisions_before_a_compaction_are_forgotten() -> None:
-    log = ChangeLog(10, 0)
+    """`position(revision)` is where a watch from that revision starts, and `forget` is a compaction."""
+    log = ChangeLog(10, 0)  # its size, and the revision before its first change
     assert log.position(0) == log.end == 0
     log.forget(7)
     with pytest.raises(Forgotten):

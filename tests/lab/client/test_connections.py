@@ -1,4 +1,8 @@
-"""Tests the long-lived TCP connections of the lab's client against a server on loopback."""
+"""Tests the long-lived TCP connections of the lab's client against a server on loopback.
+
+`send(now)` never blocks: it sends a few bytes, or goes on opening the connection.  `at(time)` returns the
+lifetime of the connection that was open then.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +17,7 @@ from lab.client.connections import Connection, Lifetime
 RESET = struct.pack("ii", 1, 0)
 """SO_LINGER: close() sends RST."""
 ENOUGH = 1_000_000
-"""Most sends until a receiver without a reader is full."""
+"""More sends than it takes to fill the buffer of a server that does not read."""
 
 
 @pytest.fixture

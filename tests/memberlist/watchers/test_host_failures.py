@@ -93,7 +93,7 @@ def test_those_that_need_a_vote_get_it_first(seed: int) -> None:
     )
     silent = detector_2._watched["n1"]
     assert voters(vote_against_n1(detector_2, now)) == {must_act[0]: [watcher_2, watcher_1]}
-    assert now < silent.state.vote_at < now + 0.02
+    assert now < silent.state.vote_at < now + 0.02  # the time at which `send_to_all` is due
     assert voters(detector_2._vote_sender.send_to_all(silent.member, silent.state, now)) == {
         name: [watcher_2, watcher_1] for name in others | {watcher_1, watcher_3}
     }
@@ -133,7 +133,8 @@ def test_all_watchers_notice_at_the_same_time_that_a_process_hangs(seed: int, si
 
 
 @for_each_seed
-def test_without_a_connection_the_host_refuses_the_pings(seed: int) -> None:
+def test_without_a_connection_the_next_ping_shows_the_end_of_a_process(seed: int) -> None:
+    """Watchers then ping the member every 0.24 s, and its host's kernel refuses the packet."""
     simulation = start_with_host_pings(seed, 5)
     for host in simulation.hosts.values():
         for address in host.connections:
@@ -150,7 +151,7 @@ def test_without_a_connection_the_host_refuses_the_pings(seed: int) -> None:
 
 @for_each_seed
 def test_watchers_drop_their_connection_to_an_unreachable_member(seed: int) -> None:
-    """After its return, a new one may not be possible.  Then it must get as many pings as before."""
+    """A connection makes their pings rarer, but a new one may be impossible after the member's return."""
     simulation = start_with_host_pings(seed, 5)
     simulation.freeze("n1", 9.0)
     simulation.run(3.0)

@@ -2,7 +2,7 @@
 
 `update` takes the pools, the L2Advertisements, the errors of undecodable objects, and the announced Services.
 `in_use.ads_by_pool` has the L2Advertisements of each pool, and `condition` goes into the ConfigurationState.
-`why_unusable` is the reason why the speaker is not ready.  `ad_object()` selects all pools.
+`why_unusable` is the reason why the speaker is not ready.  `ad_object()` is "ad", for all pools.
 """
 
 from __future__ import annotations
@@ -32,7 +32,6 @@ def test_the_first_valid_configuration_is_used() -> None:
 
 
 def pools(config: ActiveConfig) -> dict[str, list[str]]:
-    """Return the networks of each pool in use."""
     assert config.in_use is not None
     return {name: [str(each) for each in pool.networks] for name, pool in config.in_use.pools.pools.items()}
 
@@ -168,7 +167,8 @@ def test_a_configuration_without_a_valid_pool_or_advertisement_is_unusable() -> 
         assert bool(config.why_unusable) is (things[0] == [TYPO]), "the previous advertisement is in use"
 
 
-def test_a_service_that_a_restart_would_end_is_found() -> None:
+def test_a_speaker_that_starts_with_an_invalid_pool_names_a_service_that_it_cannot_announce() -> None:
+    """`find_lost_service` returns an error for a Service from an invalid pool, if no pool has its address."""
     from_pool = {"metallb.io/ip-allocated-from-pool": "q"}
     kept = replace(service("kept", "10.20.30.1"), annotations=from_pool)
     lost = replace(service("lost", "192.168.1.240"), annotations=from_pool)
@@ -195,7 +195,7 @@ def test_a_new_cluster_without_pools_and_one_with_bgp_only_are_usable() -> None:
     assert not config.why_unusable
 
 
-def test_a_new_prefix_of_the_lan_is_no_error_while_the_services_follow() -> None:
+def test_a_new_prefix_of_the_lan_waits_without_an_error_until_the_services_are_renumbered() -> None:
     # The pool has only host parts.  `resolve_pools` adds the LAN's present prefix.
     config, suffixes = ActiveConfig(), [pool_object("p", "::200-::250")]
     old = partial(resolve_pools, DynamicState({"p": IPv6Network("2001:db8:1::/64")}))

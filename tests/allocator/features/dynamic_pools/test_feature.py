@@ -1,8 +1,9 @@
 """Tests that a running controller gives out the addresses of pools that get them from the LAN.
 
-The entry `0.0.0.0/32` means DHCP.  The controller keeps its *decision* about such pools in a Lease.
-The entry `::200-::250` means these suffixes in the LAN's /64.  `open_cluster` starts an in-process API
-server.  Its `ips(name)` reads a Service's status, and `rest()` waits until the controller is idle.
+The entry `0.0.0.0/32` means DHCP, and `::200-::250` these suffixes in the LAN's /64.  A Kubernetes Lease has
+the controller's *decision*: each pool's prefix, and the DHCP `leases` that speakers shall request.
+`open_cluster` starts an in-process API server.  Its `ips(name)` reads a Service's status, and `rest()` waits
+until the controller is idle.
 """
 
 from __future__ import annotations
@@ -51,7 +52,6 @@ async def test_a_service_keeps_its_suffix_in_each_prefix_that_a_speaker_reports(
 
 
 async def read_state(cluster: Cluster) -> DynamicState:
-    """Return the controller's decision when it is idle."""
     await cluster.rest()
     return StateLease.decode(await cluster.api.get(LEASES, STATE_LEASE, namespace=SYSTEM)).state
 

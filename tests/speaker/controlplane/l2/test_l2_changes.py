@@ -56,6 +56,7 @@ def describe(l2_plan):
         pytest.param({"pods": "b"}, "web", id="a pod"),
         pytest.param({"nodes": "ac"}, "web", id="the node of a pod"),
         pytest.param({"nodes": "ab"}, "mail", id="the chosen node"),
+        # These two change the plan's lists of nodes, but no Service's entry.
         pytest.param({"nodes": "abcd"}, "", id="a node that no Service names"),
         pytest.param({"special_node": cordoned("b")}, "", id="a cordon"),
         pytest.param({"special_node": node("b", drain=WEB)}, "web", id="a drain"),
@@ -84,6 +85,7 @@ def test_equal_objects_and_services_of_another_class_leave_the_plan_as_it_is():
 
 @pytest.mark.parametrize("plans_between", [1, HISTORY_LENGTH + 1])
 def test_the_changes_since_any_earlier_plan_are_known(plans_between):
+    """A plan records only the last `HISTORY_LENGTH` steps.  Beyond these, all Services are compared."""
     planner = L2Planner("a", ServiceOptions())
     first = planner.plan(build_view())
     for number in range(plans_between + 1):
@@ -100,7 +102,7 @@ def test_the_chosen_node_is_the_first_candidate_wherever_the_hash_puts_it():
 def test_a_service_outside_the_pools_keeps_its_address_for_the_status():
     l2_plan = plan(build_view(web=service("web", "203.0.113.1")), "a", ServiceOptions())
     assert l2_plan.decisions["default/web"].addresses == ("203.0.113.1",)
-    assert [vip.untried for vip in l2_plan.vips] == [False]
+    assert [vip.untried for vip in l2_plan.vips] == [False]  # only mail has a VIP, and keeps it in a conflict
 
 
 def test_the_planner_lists_all_services_only_if_it_does_not_know_the_changes():

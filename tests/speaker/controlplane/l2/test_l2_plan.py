@@ -73,7 +73,7 @@ endpoints = st.lists(
 )
 random_services = st.lists(
     st.builds(
-        # A planner remembers an annotation that a client removes.  Another age makes it another Service.
+        # A planner remembers a Service's `placed_on` after its removal, unless `created` changes, too.
         lambda name, ips, local, labels, type_, placed_on: replace(
             service(name, *ips, local=local, labels=labels, type=type_, placed_on=placed_on),
             created=placed_on,
@@ -201,8 +201,9 @@ def test_the_order_of_the_objects_does_not_change_the_plan(world: ClusterView, r
 
 @settings(max_examples=50)
 @given(st.lists(views(), min_size=1, max_size=6))
-def test_a_planner_with_known_decisions_makes_the_same_plan(worlds: list[ClusterView]) -> None:
-    """The planner sees several clusters in turn, which have some objects in common."""
+def test_a_planner_that_has_planned_before_makes_the_same_plan_as_a_new_one(
+    worlds: list[ClusterView],
+) -> None:
     planner = L2Planner("a", ServiceOptions())
     for world in worlds:
         for mixed in (world, replace(world, configuration=worlds[0].configuration), worlds[0]):
@@ -292,7 +293,7 @@ def test_the_vips_match_the_decisions(world: ClusterView) -> None:
 
 @given(views())
 def test_a_vip_in_a_subnet_belongs_to_the_nodes_there(world: ClusterView) -> None:
-    """The test searches all subnets for each VIP."""
+    """The subnets of an excluded node count only if it is drained, because then it will return."""
     configured = world.configuration.ads_by_pool.values() if world.configuration else ()
     if world.metallb_election or any(ad.interfaces or ad.node_selectors for ads in configured for ad in ads):
         return  # other tests cover this
@@ -342,7 +343,7 @@ def test_the_random_clusters_cover_all_decisions() -> None:
 
 
 @given(views())
-def test_the_candidates_without_a_list_are_those_of_the_list(world: ClusterView) -> None:
+def test_the_compact_form_has_the_same_candidates_as_the_full_one(world: ClusterView) -> None:
     made = plan(world, "a", ServiceOptions())
     found = [each for each in map(made.find_candidates, made.grouped.vips) if each]
     for candidates, vip in zip(found, made.vips, strict=True):

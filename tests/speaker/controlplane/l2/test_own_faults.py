@@ -31,7 +31,7 @@ def list_faults(member, *, candidates="ab", interfaces=None):
         MemberStatus("b", "192.0.2.2", 7946, "alive", reachable=True),
     )
     state = DataPlaneState(hello_of("a"), Members(members, joined=True))
-    subnets = ((SUBNET, "eth0"), (SUBNET, ""), ("198.51.100.0/24", "eth1"))
+    subnets = ((SUBNET, "eth0"), (SUBNET, ""), ("198.51.100.0/24", "eth1"))  # "": none works in SUBNET
     state.store_report(NodeAddresses((), tuple(InterfaceSubnet(*each) for each in subnets)))
     group = NodeGroup((frozenset(candidates),), interfaces, NETWORK, (SUBNET,))
     return list_own_faults(state, GroupedVips(frozenset("ab"), (group,), (GroupedVip(VIP, (), 0, VIP),)))

@@ -73,7 +73,7 @@ def test_the_number_of_remembered_interfaces_is_bounded() -> None:
     for number in range(3 * MAX_KNOWN):
         carrier.update([ETH0, replace(ETH1, name=f"pod{number}")], float(number))
     assert len(carrier._works_since) <= MAX_KNOWN
-    carrier.update([], 1e6)
+    carrier.update([], 1e6)  # eth0 counts as lost only if the names of the pods have not displaced it
     assert carrier.have_all_failed(frozenset({"eth0"}), 1e6), "what stayed is not forgotten for what went"
 
 
@@ -131,10 +131,10 @@ def test_a_tunnel_counts_on_a_node_that_has_nothing_else() -> None:
 async def test_ipv6_returns_also_if_it_settles_while_the_speaker_handles_ipv4(autojump_clock, monkeypatch):
     """After `ip link set up`, the link-local address comes a moment later than the carrier."""
     plane = DataPlane(DataPlaneSettings("a"), Config.local(name="a"), Excluded(()))
-    monkeypatch.setattr(plane.l2, "_open", lambda link: False)
+    monkeypatch.setattr(plane.l2, "_open", lambda link: False)  # open no sockets
 
     def read_routes_slowly():
-        autojump_clock.jump(0.002)
+        autojump_clock.jump(0.002)  # IPv6 settles 1 ms after IPv4, and so during this call
         return {}, frozenset()
 
     def report(*messages: LinkSeen | LinkGone | AddressSeen) -> None:

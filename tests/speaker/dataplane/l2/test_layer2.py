@@ -1,7 +1,8 @@
 """Tests on which interfaces `Layer2` replies for a VIP, sends gratuitous ARP and joins multicast groups.
 
-The last argument is the time, and None means all interfaces or all rounds.  A `Link` is (index, name, MAC
-address).  `pop_due_gratuitous` lists two frames for IPv4, a request and a reply, and one for IPv6.
+Floats are the time.  `start_responding` takes interfaces, and `schedule_gratuitous` a number of rounds; None
+means all.  A `Link` is (index, name, MAC address).  `pop_due_gratuitous(now, limit)` lists two frames for
+IPv4, a request and a reply, and one for IPv6.
 """
 
 from __future__ import annotations
@@ -39,7 +40,6 @@ def due(core: Layer2, now: float) -> list[tuple[str, bytes, int]]:
 
 
 def take_over(core: Layer2, address: bytes, now: float, interfaces: Interfaces = None) -> None:
-    """Perform the two effects of a takeover: `StartResponding` and `AnnounceTakeover`."""
     core.start_responding(address, interfaces, now)
     core.schedule_gratuitous(address, None, now)
 

@@ -8,7 +8,8 @@ takes the peers, the nodes that leave the cluster, and the time.
 30 ms apart, and six lost ones mean death.  An away node's *stand-in* does proxy ARP for it, for at most
 `stand_in_time` seconds.  A `Target` is a node's (IP address, MAC address), and a `Peer` starts with (name,
 targets, reachable).  `stands_in=False` is a speaker of MetalLB, which would take the VIPs anyway.  A peer can
-report an away node in `away_nodes` or by `handle_away_report`.
+report an away node in `away_nodes` or by `handle_away_report`, which returns whether the report is news.
+`handle_silent_speaker` starts pings after one lost gossip ping, and returns whether to tell the others.
 """
 
 from __future__ import annotations
@@ -31,7 +32,6 @@ from speaker.dataplane.peers.away_nodes import (
 
 B = Target(b"\x0a\x00\x00\x02", b"bbbbbb")
 DETECTION_TIME = MAX_LOST_PINGS * ArpPingTimes().interval + 0.02
-"""Seconds after which a dead node must be known."""
 
 
 def peers(
@@ -247,7 +247,7 @@ def test_a_reply_counts_only_from_the_mac_address_that_gossip_names() -> None:
 
 @given(st.floats(ArpPingTimes().late * 1.1, 60.0))
 def test_a_pause_of_this_process_does_not_make_a_node_look_dead(pause: float) -> None:
-    """The replies wait in the socket, and are read after the first timers."""
+    """A timer that is overdue by more than `late` decides nothing, as replies may wait in the socket."""
     nodes = away_nodes(1000.0)
     nodes.update(peers(reachable=False), frozenset(), 1.0)
     run_pings(nodes, 1.0, 2.0, replies)
@@ -258,7 +258,7 @@ def test_a_pause_of_this_process_does_not_make_a_node_look_dead(pause: float) ->
     assert "b" in nodes.macs_by_away_node
 
 
-def test_a_lost_ping_causes_few_arp_pings() -> None:
+def test_a_lost_gossip_ping_causes_few_arp_pings() -> None:
     nodes = away_nodes()
     nodes.handle_silent_speaker("b", 1.0)
     assert 0 < run_pings(nodes, 1.0, 60.0, replies) <= MAX_EARLY_PINGS
@@ -296,13 +296,13 @@ def test_new_times_count_from_the_next_ping() -> None:
     run_pings(nodes, 1.0, 2.0, replies)
     nodes.times = ArpPingTimes(interval=1.0, retry_interval=0.5)
     assert run_pings(nodes, 2.0, 12.0, replies) == 10
-    run_pings(nodes, 12.0, 15.0, is_silent)
+    run_pings(nodes, 12.0, 15.0, is_silent)  # too short for six lost pings, 0.5 s apart
     assert "b" in nodes.macs_by_away_node
     run_pings(nodes, 15.0, 16.1, is_silent)
     assert nodes.macs_by_away_node == {}
 
 
-def test_a_node_that_has_failed_is_believed_again_after_a_speaker_returns() -> None:
+def test_a_report_about_a_failed_node_counts_again_after_any_speaker_joins() -> None:
     """It may have been on the other side of a partition."""
     nodes = away_nodes()
     nodes.update(peers(reachable=False), frozenset(), 1.0)

@@ -129,6 +129,7 @@ class Network:
         return self.inside(lambda: self.stale.delete_stale(lambda: self.plan))
 
     def scan(self):
+        """Count the SNATed flows of each VIP in conntrack, and delete those of pods that have gone."""
         return self.inside(lambda: flows.scan(self.planner.claimers, self.planner.may_keep_flows))
 
     def nft(self, *words):
@@ -200,6 +201,7 @@ def test_connections_and_pings_get_ports_of_the_node(network, version):
     assert ping.recv(99)
 
     usage = network.inside(lambda: flows.scan([vip]))[vip]
+    # The node's port ranges, without its reserve for bursts.  The Service's own ports split them.
     ranges = set(network.planner.ports[vip].assignable) - set(network.planner.ports[vip].reserve)
     assert {address for address, _ in seen} == {VIPS[version]}
     assert usage.ports >= {port for _, port in seen}
@@ -332,7 +334,7 @@ def test_a_large_table_is_one_transaction(network):
 
 
 @both_versions
-def test_a_route_by_any_address_of_a_node_gets_no_snat(network, version):
+def test_a_route_by_an_address_that_only_the_speaker_of_a_node_publishes_gets_no_snat(network, version):
     def publish():
         link = LanLink(socket.if_nametoindex("eth0"), "eth0", b"")
         return describe_lan_addresses(
@@ -348,7 +350,7 @@ def test_a_route_by_any_address_of_a_node_gets_no_snat(network, version):
     assert network.send_on(early, target)[0] == NODES[version]
 
 
-def test_the_default_route_of_the_pods_decides_whether_replies_are_doubtful(network):
+def test_replies_are_in_doubt_if_the_default_route_of_the_pods_avoids_the_interface_of_the_vip(network):
     def list_doubts():
         (found,) = network.inside(
             lambda: find_doubts(network.planner.pods, network.networks.boundary)

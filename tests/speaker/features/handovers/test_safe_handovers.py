@@ -60,7 +60,6 @@ class NodeA:
     def put_service(
         self, name="web", address=VIP, *, ready="", terminating="", local=False, **fields
     ) -> None:
-        """Add or replace a Service with pods on these nodes, one letter for each."""
         made = replace(service(name, address, local=local, placed_on="a"), **{"tcp_ports": (80,), **fields})
         pods = [*map(endpoint, ready), *(endpoint(on, ready=False, serving=True) for on in terminating)]
         self.change(
@@ -167,7 +166,7 @@ def test_a_passed_test_does_not_count_for_ever(a: NodeA) -> None:
     assert a.run_tests(failing="b", seconds=RETEST_INTERVAL).passed == []
 
 
-def test_an_eviction_repeats_only_the_tests_that_have_failed(a: NodeA) -> None:
+def test_a_change_of_the_ready_pods_repeats_only_the_tests_that_have_failed(a: NodeA) -> None:
     a.put_service(ready="abc")
     a.cordon()
     a.run_tests(failing="b")
@@ -184,8 +183,8 @@ def test_even_a_pinned_vip_has_the_node_of_its_pods_as_its_successor(a: NodeA) -
     assert a.review().successors == {VIP: "c"}
 
 
-def test_a_report_of_idle_vips_is_renewed_ever_more_rarely() -> None:
-    """The report's time is renewed after a quarter of the idle period, and at least every 60 s."""
+def test_the_report_that_a_vip_has_no_connections_is_renewed_ever_more_rarely() -> None:
+    """`update_idle_times` returns its timestamp, renewed after a quarter of the idle time, or after 60 s."""
     handovers = SafeHandovers("a")
     times = [handovers.update_idle_times([TO_B], float(now))[TO_B] for now in range(0, 3600, 2)]
     assert len(set(times[:4])) == 4
@@ -224,6 +223,7 @@ def test_another_service_tests_the_target_of_one_to_which_no_node_can_connect(a:
 async def test_a_target_is_not_blamed_for_a_port_that_is_closed_through_this_node_too(
     a: NodeA, monkeypatch: pytest.MonkeyPatch, local: bool, own_outcome, may_move: bool
 ) -> None:
+    """Node b refuses the SYNs.  `own_outcome` is the error of a connection through node a, if any."""
     a.put_service(ready="b", local=local)
     test = choose_test(a.handovers.plan, [a.handovers.plan.services[WEB]], "b")
     refusals = [replace_field(each, sent=3, refused=3) for each in test.targets]

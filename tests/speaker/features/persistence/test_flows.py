@@ -1,11 +1,12 @@
 """Tests how long the BPF program tracks a flow, and what happens when its tables are full.
 
 The fixture `lan` has the real BPF programs of the nodes a, b and c, and carries frames between them without a
-network.  `send(packet, node)`, by default to a, returns (ends_at, hops, frame): `ends_at` is the node that
-serves the packet, and `hops` has receiver and TTL of each frame between nodes, where the TTL is a `Signal`
-such as ASK or NO.  `lan.connect(vip, node)` opens a connection, whose `send` takes TCP flags and a node.
-With `silent`, `send` loses the frames for these nodes, and `set_peers` tells a node of that.  The maps
-`connections`, `streams` and `recent` hold TCP, UDP, and connections that begin or have ended.
+network.  `send(packet, node="a", sender="client")` returns (ends_at, hops, frame): the node that serves the
+packet, and the frames between nodes.  A node asks its peers who has an unknown flow; the TTL of such frames
+is a `Signal`.  `lan.connect(vip)` opens a connection to a, whose `send` takes TCP flags, a node and an
+`offset` of the sequence number.  With `silent`, `send` loses the frames for these nodes, and `set_peers`
+tells a node of that.  The maps `connections`, `streams` and `recent` hold TCP, UDP, and connections that
+begin or have ended.  `count_served` counts a node's own connections, also those that are no longer open.
 
 `opened.reply` sends a segment of the server; `sees_server=False` is a network plugin that hides these.  A
 `stray_segment` belongs to no connection.  A connection waits 5 s for a silent node or pod, and tests move
@@ -171,7 +172,7 @@ def test_an_expired_flow_is_not_claimed_and_a_sweep_deletes_it(lan):
         lan["a"].change_flows(table, lambda flow: flow._replace(expires=1))
     new = lan.connect(VIP)
     assert [old.send("A", "b").ends_at, new.send("A", "b").ends_at] == ["b", "a"]
-    assert lan["a"].tables.sweep() == 1
+    assert lan["a"].tables.sweep() == 1  # the connections that remain
     assert (lan["a"].count_served(), lan["a"].read("streams")) == (1, {})
 
 
@@ -179,8 +180,7 @@ def test_without_a_speaker_the_program_finds_a_dead_node_by_itself(lan):
     opened, node = lan.connect(VIP), lan["b"]
     key = PeerKey(node_id("a"), NO_INTERFACE).pack()
 
-    # The program tests a peer itself.  `last_test=0` makes the next test due, and `first_test=0` ends the
-    # wait.
+    # `last_test=0` makes the program's next test of the peer due, and `first_test=0` ends the wait.
     def repeat(**earlier):
         peer = Peer.unpack(node.program.maps["peers"].get(key))
         node.program.maps["peers"].put(key, peer._replace(**earlier).pack())
@@ -189,11 +189,11 @@ def test_without_a_speaker_the_program_finds_a_dead_node_by_itself(lan):
     node.configure(connection_wait=3600)
     assert [repeat(last_test=0) for _ in range(4)] == ["lost"] * 4
     assert Peer.unpack(node.program.maps["peers"].get(key)).unanswered == 0, "that is the speaker's job"
-    node.configure(speaker_until=0)
+    node.configure(speaker_until=0)  # the speaker's heartbeat has expired
     assert [repeat(last_test=0) for _ in range(4)] == ["lost"] * 4
     node.configure(connection_wait=5)
     assert repeat(first_test=0) == "b"
-    assert lan.send(stray_segment(VIP, ttl=Signal.TESTED), "b", "a").ends_at == "dropped"
+    assert lan.send(stray_segment(VIP, ttl=Signal.TESTED), "b", "a").ends_at == "dropped"  # a's test reply
     assert lan.connect(VIP).send("A", "b").ends_at == "a", "any frame shows that the node lives"
 
 
@@ -249,6 +249,7 @@ def test_full_tables_leave_the_speaker_its_part_of_the_memory_limit(limit):
 
 @pytest.mark.parametrize("limit", [160 * MIB, 256 * MIB, 512 * MIB])
 def test_a_restart_beside_full_tables_leaves_room_for_a_speaker_that_starts(limit):
+    """The previous speaker's tables count against the limit while the new one loads flows into its own."""
     flows = sum(memory.choose_sizes(limit)) + memory.count_flows_beside_predecessor(limit)
     assert limit - memory.ENTRY * flows >= 110 * MIB
 
