@@ -104,21 +104,22 @@ def test_a_node_that_cannot_serve_withdraws_a_route_that_another_rack_announces(
 @pytest.mark.parametrize(
     ("other", "is_local"),
     [
-        pytest.param(substitutes(node("b"), peer(), ad(nodeSelectors=on_node("a"))), False, id="other node"),
-        pytest.param(substitutes(node("b"), peer(), ad(ipAddressPools=["x"])), False, id="other pool"),
-        pytest.param(substitutes(node("b"), peer(), ad(serviceSelectors=GOLD)), False, id="other Service"),
-        pytest.param(substitutes(node("b"), peer(), ad(peers=["x"])), False, id="other peer"),
-        pytest.param(substitutes(node("b"), peer(peerAddress="fd00::1"), ad()), False, id="other family"),
-        pytest.param(substitutes(node("b"), peer(nodeSelectors=on_node("a")), ad()), False, id="no peer"),
-        pytest.param(substitutes(node("b", drain="*"), peer(), ad()), False, id="drained"),
-        pytest.param(substitutes(node("b", excluded=True), peer(), ad()), False, id="excluded"),
-        pytest.param(substitutes(node("b", unavailable=True), peer(), ad()), False, id="no network"),
-        pytest.param(substitutes(node("b"), peer(), ad()), True, id="no endpoint"),
+        pytest.param((node("b"), peer(), ad(nodeSelectors=on_node("a"))), False, id="other node"),
+        pytest.param((node("b"), peer(), ad(ipAddressPools=["x"])), False, id="other pool"),
+        pytest.param((node("b"), peer(), ad(serviceSelectors=GOLD)), False, id="other Service"),
+        pytest.param((node("b"), peer(), ad(peers=["x"])), False, id="other peer"),
+        pytest.param((node("b"), peer(peerAddress="fd00::1"), ad()), False, id="other family"),
+        pytest.param((node("b"), peer(nodeSelectors=on_node("a")), ad()), False, id="no peer"),
+        pytest.param((node("b", drain="*"), peer(), ad()), False, id="drained"),
+        pytest.param((node("b", excluded=True), peer(), ad()), False, id="excluded"),
+        pytest.param((node("b", unavailable=True), peer(), ad()), False, id="no network"),
+        pytest.param((node("b"), peer(), ad()), True, id="no endpoint"),
     ],
 )
-def test_a_node_that_cannot_serve_keeps_the_last_route(other: Substitutes, is_local: bool) -> None:
+def test_a_node_that_cannot_serve_keeps_the_last_route(other, is_local):
+    """`other`: the only other node, with its BGPPeer and BGPAdvertisement."""
     snapshot = cluster_view(service("web", WEB4, local=is_local), slices=[slice_of("web", endpoint("a"))])
-    assert paths(RoutePlanner("a", ServiceOptions()).plan(snapshot, bgp(peer(), ad()), other))
+    assert paths(RoutePlanner("a", ServiceOptions()).plan(snapshot, bgp(peer(), ad()), substitutes(*other)))
 
 
 def test_without_bgp_a_change_of_the_node_plans_no_route_again() -> None:
@@ -308,7 +309,7 @@ def test_an_unavailable_or_excluded_node_announces_nothing(me, rules, wanted):
         (False, [endpoint("b")], None),
         (False, [endpoint("b", ready=False)], NotRouted.NO_ENDPOINT),
         (False, [endpoint("b", ready=False, serving=True)], None),
-        (False, [endpoint("b", ready=None)], None),
+        (False, [endpoint("b", ready=None, serving=False)], None),
         (False, [endpoint("b", ready=False), endpoint("b")], None),
         (False, [Endpoint((), "a")], NotRouted.NO_ENDPOINT),  # it has no address
         (True, [endpoint("a")], None),

@@ -33,6 +33,7 @@ from speaker.controlplane.bgp.turns import (
     TURN_TIMEOUT,
     Turns,
     format_annotation,
+    needs_new_session,
     parse_annotation,
 )
 
@@ -129,9 +130,14 @@ def test_one_session_after_the_other_is_renewed(delays: list[float]) -> None:
 
 def test_what_the_router_does_not_notice_waits_for_nobody() -> None:
     cluster = Cluster()
-    cluster.edit(bfd=BfdProfile(name="fast"), password_secret="tor", keepalive_time=7)
+    cluster.edit(bfd=BfdProfile(name="fast"), password_secret="tor")
     cluster.run(RECHECK_INTERVAL)
     assert len(cluster.have(password_secret="tor")) == 4
+
+
+def test_bfd_begins_in_a_running_session_but_its_end_needs_a_new_one() -> None:
+    with_bfd = replace(TOR, bfd=BfdProfile(name="fast"), keepalive_time=7)
+    assert (needs_new_session(TOR, with_bfd), needs_new_session(with_bfd, TOR)) == (False, True)
 
 
 def test_a_setting_that_the_router_refuses_costs_one_session() -> None:
