@@ -64,7 +64,7 @@ def test_the_unit_can_start_a_program_in_a_home_directory(
     program: str, needs_capability: bool, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """`pipx install` puts the program there."""
-    monkeypatch.setattr(sys, "executable", "/usr/bin/python3")
+    monkeypatch.setattr(sys, "executable", "/usr/bin/python3")  # a Python in /home needs the capability too
     assert manifest.main(["systemd", f"--program={program}", "--state-dir=/root/crier", *FLAGS]) == Exit.OK
     unit = capsys.readouterr().out
     assert "\nProtectHome=read-only\n" in unit
@@ -73,7 +73,7 @@ def test_the_unit_can_start_a_program_in_a_home_directory(
     assert ("CAP_DAC_READ_SEARCH" in unit) == needs_capability
 
 
-def test_a_long_dash_before_a_flag(capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_en_dash_before_a_flag_counts_as_two_hyphens(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["manifest", "systemd", *(flag.replace("--", "\u2013") for flag in FLAGS)]) == Exit.OK
     assert f" {' '.join(FLAGS)} " in capsys.readouterr().out
 
@@ -117,8 +117,8 @@ def test_a_flag_that_cannot_work_is_refused(
     assert said in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("flags", [FLAGS, FLAGS[1:]])
-def test_a_file_of_vips_leaves_the_api_server_its_check(
+@pytest.mark.parametrize("flags", [FLAGS, FLAGS[1:]])  # with and without --vip
+def test_the_api_server_is_checked_by_default_if_a_vip_of_the_file_has_no_check(
     flags: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "vips").write_text("- address: 192.0.2.20")

@@ -1,9 +1,10 @@
 """Keeps connections open beside an eBPF network plugin, which takes the packets before netfilter sees them.
 
 No kube-proxy runs.  Without the speaker's program in front of it, the plugin resets each connection whose
-packets reach another node (tests/lab/node/test_plugin.py).
-`client.connect(n, nodes)` opens at least n connections to each VIP, until each of these nodes serves one.
-`check` (`send`, then `receive`) asserts that each open connection still gets a response from the same node.
+packets reach another node.  `PluginSettings` has the plugin's hook, whether it attaches before or after the
+speaker, and whether it serves kube-proxy's `health` port.  `--balance` spreads new connections over all
+nodes.  `client.connect(n, nodes)` opens at least n connections to each VIP, until each of these nodes serves
+one.  `check` (`send`, then `receive`) asserts that each connection still gets a response from the same node.
 """
 
 from __future__ import annotations
@@ -66,7 +67,7 @@ async def connect(client: Client) -> str:
 
 async def drain(client: Client) -> None:
     owner = await connect(client)
-    client.cluster.kubelet.drain(owner, True)
+    client.cluster.kubelet.drain(owner, True)  # as `crier drain`: only the VIPs move, not the pods
     await settle(client, without=owner)
     client.check()
     client.cluster.kubelet.drain(owner, False)

@@ -3,7 +3,7 @@
 `start_pods` turns egress on for the Service `mail`, and starts its pods.  `open_calls` opens TCP and UDP
 flows from them to a server outside.  `check` asserts that the server replies and sees the VIP as the source,
 and returns the address and port that it sees for each flow.  In `/status`, `replying` lists the networks from
-which replies have come.
+which replies have come: here the server's.
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ def test_old_conntrack_entries_hide_no_bypass():
                 seen.port.to_bytes(2),
                 PORT.to_bytes(2),
             )
+            # The speaker reports a bypass for a packet that `is_tracked` does not find in conntrack.
             sent = FlowKey(*ends, PROTOCOLS[call.protocol])
             assert netns.inside(node, lambda sent=sent: is_tracked(sent))
         for attempt in eventually():

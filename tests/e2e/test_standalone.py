@@ -1,7 +1,8 @@
 """Tests three machines that share a VIP without Kubernetes: faults, mistakes, and what a client sees.
 
 `lab.speakers.start` runs a standalone speaker with `VIP4` and the other machines as its peers.  A candidate
-is a machine that may take the VIP; `CHECK` makes that depend on its web server.
+is a machine that may take the VIP; `CHECK` makes that depend on its web server.  A `silent` cut drops all
+frames but keeps the carrier.  A machine that has once reached a majority takes no VIP without one.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ MAX_MEMORY = 45 * 1024
 
 
 class Machines:
-    """Three machines with a web server each.  The test starts the speakers."""
+    """Three machines with a web server each.  The test starts the speakers, whose HTTP port is 17473."""
 
     def __init__(self, run: run_directory.Run) -> None:
         self.lan = Lan(run, len(NODES))
@@ -58,7 +59,7 @@ class Machines:
         self.processes.start(f"web-{node}", command, namespace=self.host(node).netns)
 
     def end(self, name: str, number: signal.Signals = signal.SIGKILL) -> None:
-        self.processes.all[name].expected = True
+        self.processes.all[name].expected = True  # its end is no error
         self.processes.all[name].send(number)
 
     def holders(self, vip: IPv4Address | IPv6Address = VIP4) -> list[str]:
@@ -66,7 +67,6 @@ class Machines:
         return [node for node, pid in self._anchors.items() if accepts(pid, vip)]
 
     async def until(self, condition: Callable[[], bool], why: str) -> None:
-        """Wait for a condition.  A failure shows the logs."""
         async for attempt in eventually():
             with attempt:
                 assert condition(), f"never happened: {why}; the VIP is at {self.holders()}\n{self.logs()}"
@@ -152,6 +152,7 @@ async def test_the_vip_moves_to_a_machine_that_works() -> None:
             before = lab.holders()[0]
             lab.speakers.signal(before, number)
             after = await lab.until_held(*{*NODES} - {before})
+            # The new owner forwards open connections to the previous one.
             forwards = "old_connections_forwarded" in lab.log(after)
             assert forwards is (number == signal.SIGTERM), "only if the old machine can finish its requests"
             lab.speakers.start(before, CHECK)

@@ -22,5 +22,6 @@ def test_a_falling_background_load_does_not_distort_the_cost_of_a_change(
     def step(change: Callable[[], float] = lambda: 0.0) -> float:
         return next(background) + change()
 
+    # In each of 5 rounds, it compares steps with a change to the steps without one before and after them.
     cost, _ = runpy.run_path(str(BENCHMARK))["measure_case"](step, [lambda: 0.008] * 2, 5)
     assert cost == pytest.approx(0.008)

@@ -2,6 +2,8 @@
 
 hack/tests.py runs a part of the suite: `test`, `extended` or `system`.  It repeats a failed system test, and
 calls it unsteady if it then passes.  The guard fails other tests that start a real program such as helm.
+`test` runs only a test's first seeds, small `size`s, a tenth of its examples (at least 10), and the first of
+its `variants`; `extended` runs the rest.
 """
 
 from __future__ import annotations
@@ -195,4 +197,5 @@ def test_no_file_imports_from_a_test_module() -> None:
 
 
 def test_each_path_that_shares_a_server_exists():
+    """`TOGETHER` has the path prefixes of tests that one worker must run together."""
     assert [start for start in TOGETHER if not any(ROOT.glob(f"{start}*"))] == []

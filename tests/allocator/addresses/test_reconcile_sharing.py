@@ -2,10 +2,10 @@
 
 `simulate(pools, *services)` gives the allocator a simulated API server.  `put`, `change`, `annotate`,
 `delete` and `set_pools` edit its objects.  `settle` reconciles and writes until nothing changes, and `wait`
-also lets seconds pass.  `reconcile` only plans the writes, and `finish_write` applies one.
+also lets seconds pass.  `reconcile` only plans the writes (`under_way`), and `finish_write` applies one.
 `service(name, family, *ips)` is a LoadBalancer with these addresses in its status, which `cluster.ips(name)`
-reads.  Policies are compatible if both are Cluster, or both are Local with the same pod selector.  The Event
-ClearAssignment reports a lost address.
+reads.  Traffic policies are compatible if both are Cluster, or both are Local with the same pod selector.
+The Event ClearAssignment reports a lost address.
 """
 
 from __future__ import annotations
@@ -152,7 +152,7 @@ def test_a_waiting_service_gets_the_address_after_the_key_changes() -> None:
     cluster = simulate([ONE_ADDRESS], sharer("a", 80, key="")).settle()
     cluster.put(sharer("b", 443)).settle()
     assert cluster.ips("b") == ()
-    cluster.annotate("a", share="k").settle()
+    cluster.annotate("a", share="k").settle()  # sets the sharing key
     assert cluster.ips("b") == ("192.0.2.0",)
 
 
@@ -174,7 +174,7 @@ def test_two_services_that_change_together_keep_sharing() -> None:
 
 
 def test_an_address_leaves_one_status_before_it_enters_another() -> None:
-    """Two Services exchange their addresses.  At no time is an address in both statuses."""
+    """Two Services exchange their addresses."""
     cluster = simulate([TWO_ADDRESSES], service("default/a"), service("default/b")).settle()
 
     def watch(now: SimulatedCluster) -> None:
@@ -189,9 +189,6 @@ def test_an_address_leaves_one_status_before_it_enters_another() -> None:
             cluster.finish_write(name)
             watch(cluster)
     assert (cluster.ips("a"), cluster.ips("b")) == (("192.0.2.1",), ("192.0.2.0",))
-
-
-# ------------------------------------------------------------------ several namespaces
 
 
 @pytest.mark.parametrize("changed", ["web/owner", "tenant/guest"])
@@ -274,16 +271,14 @@ def test_a_pool_can_forbid_sharing_across_namespaces() -> None:
         cluster.set_pools(pair("no"))
 
 
-# ----------------------------------------------------------------------- nodes' addresses
-
-
 def test_no_service_gets_an_address_of_a_node() -> None:
     cluster = simulate([pool("p", "192.0.2.0/30")], service("default/a"), sharer("default/b", 80)).settle()
     addresses = {
         ip_address("192.0.2.1"): NodeAddress("n1", "eth0"),
         ip_address("192.0.2.2"): NodeAddress("n2"),
     }
-    cluster.allocator.trials.end_all_except("default/b", ())  # as if announced; an unused address is replaced
+    # Pretend that a node has announced b's address.  Until then, the allocator would replace it.
+    cluster.allocator.trials.end_all_except("default/b", ())
     cluster.allocator.set_node_addresses(addresses)
     cluster.put(
         service("default/new"),
@@ -316,7 +311,8 @@ def test_a_waiting_service_learns_that_its_address_has_left_the_node(later: Node
     assert why in cluster.settle().event_messages("AllocationFailed")[-1]
 
 
-def test_external_addresses_of_nodes_are_no_request() -> None:
+def test_a_nodes_address_in_external_ips_is_no_request() -> None:
+    """Any other address of the pool in spec.externalIPs would be a request for that address."""
     cluster = simulate([TWO_ADDRESSES], service("default/web"))
     cluster.allocator.set_node_addresses({ip_address("192.0.2.1"): NodeAddress("n1")})
     cluster.settle()
@@ -365,6 +361,7 @@ def test_if_both_change_into_a_conflict_the_first_holder_keeps_the_address(first
 
 @pytest.mark.parametrize(("role", "api_ports"), [(Role.API_SERVER, {6443}), (Role.GATEWAY, set())])
 def test_a_waiting_service_shares_the_address_of_the_api_server_but_of_no_other_host(role, api_ports) -> None:
+    """A Service with the API server's port may have its address, and only then may others share it."""
     cluster, wanted = simulate([ONE_ADDRESS]), "192.0.2.0"
     cluster.allocator.set_node_addresses({ip_address(wanted): OtherHost(role, ports=frozenset(api_ports))})
     cluster.put(sharer("web", 80, load_balancer_ip=wanted)).settle()
@@ -376,6 +373,6 @@ def test_a_waiting_service_shares_the_address_of_the_api_server_but_of_no_other_
 @pytest.mark.parametrize("had", ["192.0.2.1", "192.0.2.2"], ids=["of a node", "ordinary"])
 def test_a_recreated_service_gets_the_address_of_a_node_only_if_it_had_it(had: str) -> None:
     cluster, own = simulate([pool("lan", "192.0.2.0/30")], service("s", "v4", had)), ip_address("192.0.2.1")
-    cluster.allocator.set_node_entries({own: NodeEntry(own, "node-1")})
+    cluster.allocator.set_node_entries({own: NodeEntry(own, "node-1")})  # offered, but as the last choice
     assert cluster.settle().delete("s").settle().put(service("s")).settle().ips("s") == (had,)
-    assert cluster.wait(RESERVATION_DURATION).ips("s") == (had,)
+    assert cluster.wait(RESERVATION_DURATION).ips("s") == (had,)  # how long a lost address stays reserved

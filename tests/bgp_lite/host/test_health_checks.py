@@ -1,8 +1,8 @@
 """Tests the health checks on which routes can depend: URLs, TCP ports and commands.
 
 `run_once(check, timeout)` returns "" after a success, otherwise the reason.  `repeat` runs a check regularly,
-and reports a result after `rise` successes or `fall` failures in a row.  `on_both_loops` runs a test with
-trio and with asyncio.
+and reports each result once there are `rise` successes (default 1) or `fall` failures (default 2) in a row.
+`on_both_loops` runs a test with trio and asyncio.  `PATIENCE` is a timeout that only a failing test reaches.
 """
 
 from __future__ import annotations
@@ -176,7 +176,7 @@ def test_a_command_for_a_shell_is_refused(text: str, syntax: str) -> None:
         ("/usr/bin/systemctl is-active web*", "web*"),
     ],
 )
-def test_special_characters_are_accepted_where_no_shell_is_missing(text: str, last: str) -> None:
+def test_special_characters_are_accepted_if_quoted_or_meant_literally(text: str, last: str) -> None:
     check = parse_check(text)
     assert isinstance(check, CommandCheck)
     assert check.command[-1] == last
@@ -203,7 +203,7 @@ async def test_a_first_failure_is_retried_soon_and_only_the_second_is_reported(
     check: Callable[[], Awaitable[str]] = run
     with trio.move_on_after(7):
         await repeat(check, 1.0, lambda reason: reports.append((trio.current_time() - began, reason)))
-    # A first failure is retried after a quarter of the interval, and is not reported itself.
+    # A first failure is retried after a quarter of the interval.
     assert reports[:6] == [(0, ""), (1, ""), (2.25, ""), (3.5, "refused"), (4.5, "refused"), (5.5, "")]
 
 

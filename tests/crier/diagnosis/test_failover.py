@@ -1,9 +1,9 @@
 """Tests that `crier status` says when a failover takes longer than `--failover-time`.
 
-A very short time is used only if all three nodes of `cluster()` keep connections across a move.  Speakers
-also wait longer for a node whose replies they have seen pause (`times_for_pauses`).  Times are in seconds.
-`failover_time` is the flag, `failover_time_in_use` the time that applies, and `uptime` the speaker's age; it
-gets 30 s to start keeping connections.  `overview` is what `crier status` shows.
+A time below the default of 0.1 s causes more false failovers.  So it is used only if all three `NODES` keep
+connections open when a VIP moves (`keeping`), for which a new speaker gets 30 s (`uptime`).  `failover_time`
+is the flag, and `failover_time_in_use` the time that applies.  `times_for_pauses` has the seconds that a
+speaker adds to the timeout of each node whose replies were late.  `overview` is what `crier status` shows.
 """
 
 from dataclasses import replace
@@ -43,14 +43,14 @@ def test_a_speaker_that_has_just_started_gets_time_to_keep_connections() -> None
     assert not hints(with_speakers(failover_time=0.02, failover_time_in_use=0.1, uptime=2.0), "failover")
 
 
-def test_learned_pauses_get_one_hint_with_the_longest_delay() -> None:
+def test_late_replies_get_one_hint_with_the_longest_delay() -> None:
     (hint,) = hints(with_speakers(times_for_pauses={NODES[0]: 0.01, NODES[1]: 0.39}), "failover")
     assert hint.startswith(NODES[1])
     assert "390 ms" in hint
 
 
-def test_the_hint_names_the_watcher_because_it_may_have_been_cut_off_itself() -> None:
-    """Only the speaker of the first node has seen the pauses."""
+def test_the_hint_names_the_reporting_speaker_because_it_may_have_been_cut_off_itself() -> None:
+    """Only the speaker of the first node has got late replies."""
     seeing, others = with_speakers(times_for_pauses={NODES[1]: 0.39}), with_speakers()
     state = replace(others, speakers=(seeing.speakers[0], *others.speakers[1:]))
     (hint,) = hints(state, "failover")

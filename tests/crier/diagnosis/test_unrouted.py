@@ -97,11 +97,12 @@ def test_older_speakers_name_no_cause_so_there_is_no_fix() -> None:
 def test_a_refused_object_is_the_cause_of_what_it_leaves_out(
     kind: str, fix: Fix, pools: list[str], is_cause: bool
 ) -> None:
-    """It is the cause only if its kind fits the reason, and it selects the Service's pool, `default`."""
+    """It must be of a kind that the fix says to create, and select the Service's pool `default`, or all."""
     state = unannounced((HinderedServices("nothing selects it", services=("default/web",), fix=fix.name),))
     state = replace(state, bgp_advertisements=(ad("wide", ipAddressPools=pools),))
     state = change_documents(state, mistakes=(Mistake("wide: spec.field: is wrong", kind, "wide"),))
     explanation = explain(state, state.services["default/web"])
     assert (f"Crier refuses {kind} wide: spec.field" in explanation.conclusion) == is_cause
     assert explanation.command.endswith(f"edit {kind.lower()} wide") == is_cause
+    # `crier why` lists a refused object even if it is not the cause, unless it is only for other pools.
     assert ("configuration" in {step.step for step in explanation.steps}) == (pools != ["another"])

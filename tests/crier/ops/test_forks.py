@@ -1,4 +1,4 @@
-"""Tests that a fork returns its result, and changes nothing in its parent."""
+"""Tests that a fork returns its result as JSON through a pipe, and changes nothing in its parent."""
 
 import os
 from concurrent.futures import ThreadPoolExecutor

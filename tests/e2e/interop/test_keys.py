@@ -1,7 +1,8 @@
 """Tests that the encryption key of a cluster can be changed while its members send messages.
 
 `gather` starts and joins one process for each kind: `go` is a version of hashicorp/memberlist, and "python"
-is our library.  `departures` lists the members that a peer has seen die or leave.
+is our library.  `in_parallel` runs the test with each version.  `departures` lists the members that a peer
+has seen die or leave.  `peer.expect` waits for events, such as "ping" for a finished probe.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ async def test_key_rotation_under_load(programs: Programs, go: str) -> None:
             assert departures(peer) == []
             assert not [event for event in peer.seen("log") if "decrypt" in event["line"]]
             assert (await peer.call("stats")).get("packets_dropped", 0) == 0
-        outsider = await cluster.start(go, "holds the old key only")
+        outsider = await cluster.start(go, "holds the old key only")  # the text is its name
         for peer in peers:
             with pytest.raises(PeerError, match=r"decrypt|EOF|closed"):
                 await outsider.call("join", addresses=[peer.address])

@@ -1,9 +1,10 @@
 """Moves a cluster from MetalLB to Crier and back, node by node, as docs/migrating.md describes.
 
 Meanwhile a client sends probes.  MetalLB's programs are the real ones, built from its Go module.
-`stage.owners()` waits until one node answers ARP or NDP for each VIP, and returns these nodes by address.
-`stage.records(since)` is what the client has measured.  `label` sets or removes the label that excludes a
-node from load balancers.  `change_controller` asserts that the new controller changes no address.
+`stage.owners()` waits until one node (of the given ones) answers ARP or NDP for each VIP, and returns these
+nodes by address.  `stage.records(since)` is what the client has measured.  `label` sets or removes the label
+that excludes a node from load balancers.  `kubelet.addresses()` has the addresses in each Service's status,
+and `change_controller` asserts that the new controller changes none.
 """
 
 from __future__ import annotations
@@ -57,7 +58,7 @@ async def replace_aside(stage: Stage, node: str, programs: Programs, owners: dic
     await others_have_all(stage, node, owners)
     await cluster.stop_speaker(node)
     cluster.programs = programs
-    await stage.start_speaker(node)
+    await stage.start_speaker(node)  # also waits until all speakers know each other
     await label(stage, node, None)
     await stage.owners_become(owners)
 
@@ -66,7 +67,6 @@ WAYS = (replace, replace_aside)
 
 
 async def others_have_all(stage: Stage, node: str, owners: dict[str, str]) -> None:
-    """Wait until the other nodes serve the VIPs of this node."""
     check_others(node, owners, await stage.owners(frozenset(stage.cluster.lan.nodes) - {node}))
 
 
@@ -98,7 +98,7 @@ async def test_vips_keep_their_addresses_and_owners_from_metallb_to_crier_and_ba
                         f"two for {record.arp_requests.shared * 1000:.0f} ms, "
                         f"{record.probes.lost} of {record.probes.sent} probes lost"
                     )
-                    assert record.probes.recovered
+                    assert record.probes.recovered  # the last probe got a reply
                     assert kubelet.addresses() == addresses
             await change_controller(stage, programs, addresses)
             assert await stage.owners() == owners
@@ -143,7 +143,10 @@ def list_manifests(version: str, directory: Path) -> tuple[Path, ...]:
 async def test_connections_are_reset_twice_at_most_and_survive_the_way_back(
     version: str, kube_programs: KubePrograms, progress: Callable[[str], None], tmp_path: Path
 ) -> None:
-    """On the way back, the BPF programs of Crier's speakers are still on the nodes."""
+    """A VIP moves away and back while its node's speaker is replaced, and each move can reset connections.
+
+    On the way back, Crier's BPF programs are still on the nodes, and forward packets to the previous owner.
+    """
     theirs, manifests = metallb.programs(progress, version), list_manifests(version, tmp_path)
     settings = ClusterSettings(3, SERVICES, programs=theirs, kube=kube_programs, manifests=manifests)
     async with open_stage(settings) as stage:

@@ -2,8 +2,8 @@
 
 `stage` has speakers on node-1 to node-3, and the routers FRR (eBGP) and BIRD (iBGP).  `hops` waits until a
 router's kernel has exactly these next hops: `stage.addresses` (all nodes) or `stage.at(...)`.  `known` lists
-all paths that a router has received.  `set_gossip_failover` annotates a BGPPeer, so that the speakers report
-a dead node by the MED of their own routes.
+all paths that a router has received.  `set_gossip_failover` annotates a BGPPeer: the speakers then lower the
+MED of their routes when gossip finds a node dead, so that the dead node's route is no longer a best path.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def wait_for_hops(stage: Stage, wanted: frozenset[str]) -> None:
 
 
 def announce_with_gossip_failover(stage: Stage) -> None:
-    """FRR has eBGP and BIRD iBGP.  The hold time is longer than any wait of the tests."""
+    """Announce a Service without BFD, and with a hold time that is longer than any wait of the tests."""
     for router in stage.routers:
         router.configure(stage.neighbours(bfd=None))
     stage.peers(dualStackAddressFamily=True, holdTime="180s")
@@ -57,10 +57,10 @@ def test_routers_drop_a_dead_node_while_its_sessions_are_up(stage: Stage) -> Non
         wait_for_hops(stage, stage.addresses - stage.at(NODE))
         for router in stage.routers:
             assert {route.next_hop for route in router.known(f"{WEB}/32")} == stage.addresses
-        assert NODE not in stage.serving(WEB, 10)
+        assert NODE not in stage.serving(WEB, 10)  # the nodes that answer 10 requests
     finally:
         for router in stage.routers:
-            stage.forget(router, NODE, bfd=None)
+            stage.forget(router, NODE, bfd=None)  # ends the old session, which would block a new one
         stage.power_on(NODE)
     wait_for_meds(stage, are_sent=True)
     wait_for_hops(stage, stage.addresses)
@@ -73,7 +73,7 @@ def test_routers_drop_a_dead_node_while_its_sessions_are_up(stage: Stage) -> Non
 
 def test_all_nodes_share_the_traffic_after_a_rollback_and_an_upgrade(stage: Stage, tmp_path: Path) -> None:
     """The older speaker sends no MED, so it would get all the traffic if the others kept theirs."""
-    older_speaker = releases.programs("8b94687", tmp_path).speaker
+    older_speaker = releases.programs("8b94687", tmp_path).speaker  # a commit without this feature
     announce_with_gossip_failover(stage)
 
     stage.stop_speaker(NODE)

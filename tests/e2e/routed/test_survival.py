@@ -1,10 +1,10 @@
 """Tests the routes when a control plane, a speaker or a node ends, with and without graceful restart.
 
-`stage` has speakers on node-1 to node-3, and the routers FRR (eBGP) and BIRD (iBGP).  `hops` waits until a
-router's kernel has exactly these next hops: `stage.addresses` (all nodes) or `stage.at(...)`.  `peers`
-creates a BGPPeer for each router.  `session` reads a speaker's `/status`.  `watch_fib` logs each change of a
-router's kernel routes.  A speaker has two processes: the control plane runs BGP, and the data plane runs BFD
-and restarts the control plane.
+`stage` has speakers on node-1 to node-3, and the routers FRR (eBGP, 172.30.0.120) and BIRD (iBGP).  `hops`
+waits until a router's kernel has exactly these next hops: `stage.addresses` (all nodes) or `stage.at(...)`.
+`peers` creates a BGPPeer for each router.  `session` reads a speaker's `/status`.  `watch_fib` logs each
+change of a router's kernel routes.  A speaker has two processes: the control plane runs BGP, and the data
+plane runs BFD and restarts the control plane.  The end of a process is an error unless it is `expected`.
 """
 
 from __future__ import annotations
@@ -47,7 +47,6 @@ def bfd_up(stage: Stage) -> None:
 
 
 def session_fields(stage: Stage, node: str, field: str) -> list[Any]:
-    """Return one field of a node's two sessions."""
     return [stage.session(node, peer).get(field) for peer in ("frr", "bird")]
 
 
@@ -127,7 +126,7 @@ def test_a_node_without_power_is_gone_by_bfd(stage: Stage) -> None:
         stage.lan.power_off(victim)
         for router in stage.routers:
             stage.hops(router, WEB, others)  # long before the hold time of 90 s is over: it was BFD
-        assert "" not in stage.served_by(WEB, 12)
+        assert "" not in stage.served_by(WEB, 12)  # each of 12 requests gets a reply
     finally:
         stage.lan.power_on(victim)
         stage.start_node(victim)
@@ -195,6 +194,7 @@ def test_a_router_that_ends_bfd_on_purpose_keeps_its_session(stage: Stage) -> No
 
 
 def test_the_profile_reaches_the_router_and_echo_is_warned_of(stage: Stage) -> None:
+    # Echo mode beside a pool with IPv6 addresses is a configuration error, so the pool gets only IPv4.
     stage.delete("IPAddressPool", "pool")
     stage.make("IPAddressPool", "pool", addresses=["198.51.100.0/24"])
     try:
@@ -223,7 +223,7 @@ def test_the_profile_reaches_the_router_and_echo_is_warned_of(stage: Stage) -> N
 
 
 def test_a_stopped_speaker_drains_then_withdraws_then_ends_the_session(stage: Stage) -> None:
-    """The speaker asks for other paths, then withdraws the routes, then ends the session."""
+    """To drain, it marks its routes as a last resort with the community GRACEFUL_SHUTDOWN."""
     announce_web_service(stage, bfd=PATIENT)
     capture = stage.run.directory / "goodbye.pcap"
     command = ["tcpdump", "-Z", "root", "--immediate-mode", "-U", "-n", "-i", "eth0", "-w", str(capture)]
@@ -247,11 +247,7 @@ def test_a_stopped_speaker_drains_then_withdraws_then_ends_the_session(stage: St
 
 
 def test_a_speaker_that_is_restarted_keeps_its_routes_with_graceful_restart(stage: Stage) -> None:
-    """The speaker stops and starts again as in a rolling update, and no route changes.
-
-    The test checks only FRR.  BIRD removes the routes when the BFD session ends, in spite of graceful
-    restart.
-    """
+    """Only FRR keeps them.  BIRD removes them when the BFD session ends, in spite of graceful restart."""
     announce_web_service(stage, bfd=PATIENT, enableGracefulRestart=True)
     log = stage.frr.watch_fib("pod")
     stage.stop_speaker(NODE)

@@ -1,4 +1,8 @@
-"""Tests how the programs of a real API server are found or built; a script stands in for the Go compiler."""
+"""Tests how the programs of a real API server are found or built; a script stands in for the Go compiler.
+
+`programs(report_progress)` returns the paths of etcd, kube-apiserver, kubectl and, if there is one,
+kube-proxy.  Without an installed server, it builds all but etcd (`BUILT`) into `cache_directory()`.
+"""
 
 from __future__ import annotations
 
@@ -56,6 +60,8 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 @pytest.fixture
 def go(machine: Path) -> Callable[..., Path]:
+    """Return a function that installs `go`.  A build runs the shell code `fail`, and `go mod` `fetch`."""
+
     def put(fail: str = "", fetch: str = "true") -> Path:
         return executable(machine / "bin" / "go", COMPILER.format(fail=fail, fetch=fetch))
 

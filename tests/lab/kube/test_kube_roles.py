@@ -3,7 +3,8 @@
 Controller and control planes run on a real API server, each with its service account.  A missing permission
 fails the test that needs it.  The last test finds permissions that no test has used.
 `running` starts a speaker's real control plane with a simulated data plane, which reports the owners of its
-VIPs at `confirm_state`.  `refusals` reads the forbidden requests from the audit log.
+VIPs at `confirm_state`.  `refusals` reads the forbidden requests from the audit log.  The fixture `accounts`
+installs the roles.  `until` polls for a true result, or one that its second argument accepts, and returns it.
 """
 
 from __future__ import annotations
@@ -132,7 +133,7 @@ async def test_the_controller_gives_addresses_and_reports(kube: Kube, furnished:
         await until(allocation_messages, lambda found: 'Assigned IP ["203.0.113.0"]' in found)
 
         def document() -> Any:
-            # controllers wait for speakers that do not exist here, so the wait is cut off
+            # The page waits for speakers, which do not run here, so the server may close the connection.
             with suppress(http.client.RemoteDisconnected):
                 return json.loads(running.ask("/page.json"))
 
@@ -234,9 +235,8 @@ async def test_speakers_may_read_exactly_the_secrets_that_peers_refer_to(
         rest.create(peers, peer)
         await until(readable, lambda names: names == ["tor"])
         async with control_planes(kube) as speakers:
-            for (
-                speaker
-            ) in speakers:  # both, because a request that is still being sent would be refused later
+            # Wait for both, because a request that is still being sent would be refused later.
+            for speaker in speakers:
                 passwords = speaker.program.watches.passwords
                 await until(partial(has_read, passwords, b"tor"))
         rest.delete(f"{peers}/tor")
@@ -292,14 +292,12 @@ def web_statuses(rest: Rest) -> list[tuple[str, list[str]]]:
 
 
 def speaker_states(rest: Rest) -> list[str | None]:
-    """Return `status.result` of each speaker's ConfigurationState."""
     listed = rest.request("GET", f"{METALLB}/configurationstates")["items"]
     results = {thing["metadata"]["name"]: thing.get("status", {}).get("result") for thing in listed}
     return [results.get(f"speaker-{node}") for node in NODES]
 
 
 def announcements(rest: Rest) -> list[str]:
-    """Return the messages of all `nodeAssigned` events."""
     events = rest.request("GET", "/api/v1/namespaces/default/events")["items"]
     return [event["message"] for event in events if event["reason"] == "nodeAssigned"]
 
@@ -313,10 +311,10 @@ async def test_control_planes_write_and_delete_their_statuses(kube: Kube) -> Non
         for speaker in speakers:
             await until(partial(has, speaker, "203.0.113.3"))
             await speaker.dataplane.confirm_state()
-            await speaker.dataplane.send(NodeAddresses(()))
+            await speaker.dataplane.send(NodeAddresses(()))  # no subnets, for the annotation below
         (vip,) = [v for v in speakers[0].dataplane.desired_state.vips if v.address == "203.0.113.3"]
         assert sorted(vip.candidates) == sorted(NODES)
-        owner = vip.candidates[0]
+        owner = vip.candidates[0]  # the first reachable candidate announces
         await until(statuses, lambda result: result == [(owner, [f"speaker-{owner}"])])
         await until(partial(speaker_states, rest), lambda result: result == ["Valid", "Valid"])
         leases = f"/apis/coordination.k8s.io/v1/namespaces/{SYSTEM}/leases"
@@ -390,7 +388,6 @@ def test_forbidden_requests(
 def may(
     kube: Kube, account: str, verb: str, group: str, resource: str, namespace: str, name: str = ""
 ) -> bool:
-    """Return True if the API server allows an account this action."""
     plural, _, subresource = resource.partition("/")
     attributes = {"verb": verb, "group": group, "resource": plural, "namespace": namespace, "name": name}
     review = {
@@ -427,7 +424,7 @@ IDLE: Final = {
         "patch servicebgpstatuses.metallb.io/status",
         # readers of metrics; a test above checks the controller's
         *("create tokenreviews.authentication.k8s.io", "create subjectaccessreviews.authorization.k8s.io"),
-        # a Secret that another controller made gets its owner
+        # to add the owner reference to an object that an earlier speaker has created
         *(f"patch {kind}.metallb.io" for kind in ("servicel2statuses", "configurationstates")),
         "patch events",  # when the same event occurs again
         "create leases.coordination.k8s.io",  # for server-side apply of a new Lease

@@ -1,9 +1,11 @@
 """Tests that each exception of the chaos test's checker is documented, and excuses no more than it says.
 
-A `Story` invents one flow on the nodes A, B and C; times are seconds.  `exchange(at, node)` is a request that
-the node serves.  `send`, `lose` and `reset` take the VIP's owner, then hops as (sender, receiver, TTL).
-`act` is an event; `fail` also silences the node.  `judge` returns the broken guarantees (`HarmKind`), and the
-names of the exceptions in docs/persistence-internals.md that excuse harm.  `found` is its expected result.
+A `Story` invents one flow to a VIP on the nodes A, B and C; times are seconds.  `exchange(at, node)` is a
+request that the node serves.  `send` (no reply), `lose` and `reset` take the node that has the VIP, its
+*owner*.  An owner that does not know the flow *searches*: it passes the packet on, in hops (sender, receiver,
+TTL).  `act`, `fail` and `restart` are events of a node, with begin and end; `fail` also silences the node.
+`judge` returns the broken guarantees (`HarmKind`: a connection ENDED, a packet was LOST, a UDP flow MOVED to
+another pod), and the names of the exceptions that excuse harm.  `found` is its expected result.
 """
 
 from __future__ import annotations
@@ -43,6 +45,7 @@ def test_the_manual_names_each_exception_and_no_other(title, limits):
     ],
 )
 def test_a_reset_is_excused_just_after_the_owners_plugin_has_added_a_tc_filter(hook, node, at, found):
+    """A network plugin that restarts (PROXY) runs ahead of Crier for up to 2 s, but not with tcx."""
     story = Story("TCP", plugin=True, hook=hook)
     story.exchange(9, A)
     story.act(Kind.PROXY, node, 10, 11)
@@ -63,6 +66,7 @@ def test_a_udp_flow_may_return_only_to_a_node_that_it_has_left(node, found):
 
 @pytest.mark.parametrize(("fails", "found"), [(True, "former-node"), (False, HarmKind.LOST)])
 def test_a_former_node_may_have_chosen_the_pod_of_a_failed_node(fails, found):
+    """A may still send the flow to the pod on C, because with `any_pod` a node also uses others' pods."""
     story = Story("UDP", any_pod=True)
     story.exchange(9, A)
     if fails:
@@ -89,6 +93,7 @@ def test_a_segment_may_be_lost_only_if_the_asked_node_has_failed(failed, found):
     ("restarts", "at", "found"), [(B, 10, "no-spare"), (A, 10, HarmKind.LOST), (B, 2, HarmKind.LOST)]
 )
 def test_a_datagram_may_be_lost_at_a_failed_node_while_the_owners_speaker_restarts(restarts, at, found):
+    """At other times, the owner keeps a spare copy of the datagram, and sends it again."""
     story = Story("UDP")
     story.exchange(9, A)
     story.restart(Kind.UPGRADE, restarts, at, at + 2)
@@ -156,7 +161,7 @@ def test_a_udp_flow_may_move_if_a_node_fails_while_a_speaker_of_the_flow_restart
 
 
 @pytest.mark.parametrize(("tries", "found"), [(3, ["repeat"]), (6, [HarmKind.LOST, "repeat"])])
-def test_a_search_must_pass_a_node_with_a_smaller_mtu(tries, found):
+def test_a_node_with_a_smaller_mtu_may_lose_a_segment_only_four_times(tries, found):
     story = Story("TCP", small_node=C)
     story.exchange(9, A)
     for number in range(tries):

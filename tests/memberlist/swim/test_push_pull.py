@@ -1,4 +1,4 @@
-"""Tests the exchange of member lists (push/pull), join, leave, and members that only observe.
+"""Tests the exchange of member lists (push/pull), join, leave, and observers, which only forward gossip.
 
 `start_core` returns the protocol of the member "me" at 10.0.0.1, without I/O.  `add_members` lets it know
 others, at 10.0.0.2 and so on.  Packets come from `SENDER`, 10.9.9.9.  `run_timers(core, start, end)` lets
@@ -7,7 +7,8 @@ each sent message of a type.  `sent_messages` does so for all types.  `core.serv
 and `core.merge` its reply.  `vsn` has the lowest, highest and current version of the protocol, then the same
 for the application.  Each member's current version must lie in the ranges of all others; "me" has (1, 5, 2,
 0, 0, 0).  `leave` returns a token, and `BroadcastFinished(token)` says that the message was gossiped often
-enough.  `Dead(1, "x", "y")` means that y declares x dead, and `Dead(1, "x", "x")` that x leaves.
+enough.  `Dead(1, "x", "y")` means that y declares x dead, likewise `Suspect`; `Dead(1, "x", "x")` that x
+leaves.  An interval of 0 turns its timer off.
 """
 
 import random
@@ -100,7 +101,7 @@ def test_incompatible_versions_are_refused_by_both_sides(vsn: tuple[int, ...], f
     assert set(client.table.members) == set(server.table.members) == expected
 
 
-def test_tcp_pings_are_answered_by_name() -> None:
+def test_a_tcp_ping_is_answered_only_if_it_names_this_member() -> None:
     core = start_core()
     assert core.serve(Ping(5, "me"), 1.0) == (Ack(5), [])
     assert core.serve(Ping(5, "other"), 1.0) == (None, [])
@@ -163,6 +164,7 @@ def test_members_that_start_together_probe_at_different_times() -> None:
     ],
 )
 def test_a_peer_with_the_own_name_is_refused(entries, is_duplicate) -> None:
+    """`entries` are the names and addresses in the list that `PEER` sends to "me", which is at `OWN`."""
     remote = PushPull(
         True, tuple(PushNodeState(*entry, 7946, None, 1, State.ALIVE, VSN) for entry in entries), b""
     )

@@ -120,10 +120,10 @@ def test_slow_replies_during_the_start_do_not_delay_the_first_failover(seed: int
 
     # A round trip of 4 ms stretches the failover time to 40 ms, until faster replies are measured.
     simulation.network.latency = (0.002, 0.002)
-    simulation.run(0.52)  # the times are reviewed twice a second
+    simulation.run(0.52)  # the timeouts are recomputed twice a second
     simulation.network.latency = (0.0001, 0.0003)
     simulation.run(0.3)
-    assert find_longest_timeout() < 0.005
+    assert find_longest_timeout() < 0.005  # the silence until a vote, which is only a part of the 10 ms
 
 
 def test_a_slow_network_is_not_measured_again_and_again() -> None:
@@ -149,4 +149,6 @@ def test_the_application_can_change_the_time_of_one_member(seed: int) -> None:
     simulation.run(5.0)
     assert not first_reports(simulation, Unreachable)
     simulation.crash("n1")
-    assert max(wait_until_unreachable(simulation, "n1")) < 0.035
+    assert (
+        max(wait_until_unreachable(simulation, "n1")) < 0.035
+    )  # 20 ms, and 15 ms for the votes to reach all

@@ -4,7 +4,7 @@
 or an error.  `measure` returns where a MessagePack object ends, or None if it is incomplete.  The type bytes
 used here are 0x02 for an ack, 0x04 for alive and 0x0b for a nack.  In MessagePack, 0x8N begins a map of N
 pairs, 0x9N an array, and 0xaN a text of N bytes; 0xdc to 0xdf are long arrays and maps, and 0xc1 is invalid.
-A `StructCodec` encodes one Go struct.  `Vsn` has six version bytes.
+A `StructCodec` encodes one Go struct.  `Vsn` has six version bytes, and `Meta` at most 512 bytes.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ def test_decode_reverses_encode_for_node_states(state: PushNodeState) -> None:
 
 
 @given(PACKET_MESSAGES)
-def test_encoded_keys_ascend_and_use_old_types_only(message: PacketMessage) -> None:
+def test_encoded_keys_ascend_and_the_newer_types_bin_and_str8_are_not_used(message: PacketMessage) -> None:
     data = codec.encode(message)
     if isinstance(message, User):
         return
@@ -289,7 +289,7 @@ def test_many_items_are_refused_before_they_come() -> None:
     with pytest.raises(DecodeError, match="items"):
         measure(b"\xdd" + struct.pack("!I", MAX_ELEMENTS + 1))
     with pytest.raises(DecodeError, match="items"):
-        measure(b"\xdc\x00\x80" * 40)
+        measure(b"\xdc\x00\x80" * 40)  # nested arrays of 128 items, together more than `MAX_ELEMENTS`
     assert (
         measure(b"\xdc" + struct.pack("!H", MAX_ELEMENTS - 1) + bytes(MAX_ELEMENTS - 1)) == MAX_ELEMENTS + 2
     )

@@ -87,7 +87,6 @@ def test_the_page_shows_the_cluster() -> None:
 
 
 def test_a_hint_is_not_a_problem() -> None:
-    # severity, subject, text
     hint, warning = Problem("info", "VIPs", "are uneven"), Problem("warning", "iris1", "is slow")
     page = html.page(replace(overview_with_a_move(), problems=(hint,)), "1")
     assert re.findall(r"no problems|(?:Problems|Hints) <small>\d", page) == ["no problems", "Hints <small>1"]
@@ -161,7 +160,7 @@ def test_text_from_the_cluster_is_escaped(one: str, two: str, three: str) -> Non
 
 def with_texts(usual: Overview, one: str, two: str, three: str) -> Overview:
     """Return the overview with one of these texts in each field that comes from the cluster."""
-    # The order of the fields does not matter: each text field gets one of the texts.
+    # The added characters keep a field from being empty, and two keys from being equal.
     vip = VipLine(
         one, (two,), three, (two,), one, (two,), (three,), (three,), (one,), (two,), "conflict", f"!{three}",
         {f"{one}1": 0.5, f"{two}2": 0.5},
@@ -281,9 +280,9 @@ async def test_the_leader_does_not_read_the_services_again() -> None:
     async with open_cluster() as cluster:
         await cluster.make(resources.SERVICE_ACCOUNTS, "crier-viewer", "metallb-system")
         web = service("web", "10.20.30.1")
-        page = StatusPage(cluster.api, "metallb-system", "1", lambda: {web.key: web})
+        page = StatusPage(cluster.api, "metallb-system", "1", lambda: {web.key: web})  # the leader's cache
         assert b"10.20.30.1" in (await page.document()).body
-        assert "list services" not in cluster.faults.counted
+        assert "list services" not in cluster.faults.counted  # the requests so far
 
 
 async def test_without_an_api_the_page_reports_an_error() -> None:
@@ -311,7 +310,7 @@ async def test_an_api_server_that_hangs_delays_the_page_only_for_some_seconds(
     monkeypatch.setattr(page, "_read_cluster", trio.sleep_forever)
     began = trio.current_time()
     answer = await page.show()
-    assert trio.current_time() - began < REQUEST_TIMEOUT
+    assert trio.current_time() - began < REQUEST_TIMEOUT  # after which the HTTP server gives up
     assert (answer.status, answer.content_type) == (503, "text/html; charset=utf-8")
     assert "has not answered within" in answer.body.decode()
 
@@ -368,8 +367,7 @@ async def test_the_events_of_others_cost_little(monkeypatch: pytest.MonkeyPatch)
             )
         pods = PodClient(cluster.api, "metallb-system", Via.NODE, 1.0)
         found = await ClusterReader(cluster.api, "metallb-system", pods).read(OPTIONS)
-        # Only the 20 Events of the speakers count.  Their messages are cut, and an incomplete list is
-        # reported.
+        # Only the speakers' 20 Events count.  Messages are cut, and an incomplete list is reported.
         assert 3 <= len(found.events) <= 20
         assert max(len(event.message) for event in found.events) <= 2048
         assert {event.component for event in found.events} == {"metallb-speaker"}

@@ -1,10 +1,10 @@
 """Tests for which failed nodes the controller makes the pods unready: each rule, and simulated histories.
 
 Each speaker reports the nodes that it finds to be down, and a majority of all speakers must agree.  In a
-large cluster only 30 speakers are *chosen* to report each node.  `handled` are the nodes whose pods are
-already unready.  By default the nodes are a to f, and the reports say that f is down.  `decide` returns the
-nodes whose pods to `make_unready` or `make_ready`, and those that it has `refused`, with the reason.
-`Evidence.nodes` says which nodes Kubernetes considers ready.
+large cluster each speaker reports only 30 nodes (it is `chosen`), and 20 such reports suffice.  `Evidence`
+also has the number of `speakers` that should run, which `nodes` Kubernetes considers ready, and those whose
+pods are already unready (`handled`).  `decide` returns the nodes whose pods to `make_unready` or
+`make_ready`, those that it has `refused` with the reason, and when to decide again (`again_at`).
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ NAMES: Final = ("a", "b", "c", "d", "e", "f")
 
 
 def evidence(*reporters: str, down: tuple[str, ...] = ("f",), at: float = NOW, **changes: Any) -> Evidence:
-    """Return the evidence of a cluster with six nodes, of which these report others as down."""
+    """Return the evidence of the nodes a to f, of which `reporters` report the nodes `down`."""
     reported = Evidence(
         reports={name: dict.fromkeys(down, at) for name in reporters},
         speakers=len(NAMES),
@@ -57,7 +57,7 @@ def test_a_majority_of_all_speakers_must_report_the_node() -> None:
 def cut_off(count: int, side: set[str], *, are_older_speakers: bool = False) -> Evidence:
     """Return the reports of the speakers on one side of a partition about the nodes on the other."""
     names = frozenset(f"n{number}" for number in range(count))
-    # `choose_nodes_to_report` returns the nodes that a speaker reports.  Older speakers report all.
+    # Speakers of older releases report all nodes, as do those of a small cluster (None).
     watched = {
         name: names if are_older_speakers else choose_nodes_to_report(name, names) or names for name in side
     }
@@ -126,6 +126,7 @@ def test_nodes_that_kubernetes_knows_to_be_down_are_left_to_kubernetes() -> None
 def test_at_most_a_third_of_the_nodes_may_be_down() -> None:
     reporters = ("a", "b", "c", "d")
     assert unready_nodes(evidence(*reporters, down=("e", "f"))) == ("e", "f")
+    # c has no vote about itself, so its three reports are a majority only of five speakers.
     decision = decide(evidence(*reporters, down=("c", "e", "f"), speakers=5), MAX_DOWN, NOW)
     assert decision.make_unready == {}
     assert decision.refused.keys() == {"c", "e", "f"}
@@ -166,12 +167,9 @@ def test_pods_return_when_most_speakers_reach_the_node() -> None:
     assert decide(old, MAX_DOWN, NOW).make_ready == (), "an old report is not a sign of life"
 
 
-# ----------------------------------------------------------------------------------- whole histories
-
-
 @dataclass
 class Node:
-    """A node with its speaker.  `core` checks each peer that gossip has lost with a TCP connection."""
+    """A node with its speaker.  `core` probes by TCP each peer that gossip has lost; only timeouts count."""
 
     core: LostNodes
     powered: bool = True

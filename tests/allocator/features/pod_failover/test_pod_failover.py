@@ -5,7 +5,7 @@ The API server runs in this process, with the nodes a to d and two pods on d (`D
 nodes withdraws the reports.  `until_ready` waits for the condition Ready of each pod on d.  `cluster.rest()`
 waits until the controller has nothing left to do.  `DyingTransport` simulates a kill at its N-th request,
 which still takes effect if `applied`.  `FixedElection` says whether this replica leads.  `failover.handled`
-has the nodes whose pods the controller has made unready, and `describe_down_nodes()` explains each dead node.
+has the nodes whose pods the controller has made unready.  A *hiccup* is a node's short failure.
 The controller acts only while admission policies limit its right to patch pods.  `problem` says why it cannot
 act, and `why_inactive` why this cluster does not support it.  A report counts for `REPORT_LIFETIME`, and only
 with others of about the same time (`MAX_TIME_DIFFERENCE`).
@@ -122,7 +122,6 @@ async def create_policies(api: Api) -> None:
 
 @asynccontextmanager
 async def open_world() -> AsyncIterator[World]:
-    """Start a cluster with four nodes, and two pods on the one that will fail."""
     async with open_cluster() as cluster, trio.open_nursery() as nursery:
         world = World(cluster, Mirror(msgspec.json.decode))
         await create_policies(cluster.api)
@@ -307,10 +306,7 @@ async def test_another_controller_finishes_the_work_of_a_killed_one(applied: boo
 @on_virtual_clock
 @pytest.mark.variants
 async def test_all_pods_are_back_after_a_hiccup_during_which_the_controller_dies(applied: bool) -> None:
-    """It is killed at each of its requests in turn, and the next one starts when no report is left.
-
-    No kubelet helps.
-    """
+    """It is killed at each of its requests in turn, and the next one starts when no report is left."""
     async with open_world() as world:
         left_unready = 0
         for fatal_request in itertools.count(1):
@@ -326,7 +322,7 @@ async def test_all_pods_are_back_after_a_hiccup_during_which_the_controller_dies
                 await world.until_ready("True", "True")
             if not transport.died.is_set():
                 break
-        assert left_unready > 2
+        assert left_unready > 2  # some kills have really left work to the next controller
 
 
 async def leave_pods_unready(world: World) -> None:
@@ -404,8 +400,7 @@ async def test_a_controller_with_a_late_watch_does_not_undo_the_work_of_another(
         await world.cluster.rest()
         await leave_pods_unready(world)
         assert not late._reports.objects
-        # Make it look for pods that an earlier controller has left unready.
-        late._forgotten.check_later(DEAD)  # as at its start
+        late._forgotten.check_later(DEAD)  # as at its start: look for pods that another has left unready
         await world.cluster.rest()
         assert await world.read_ready(DEAD) == ["False", "False"]
 
@@ -503,7 +498,7 @@ async def test_a_dead_api_server_does_not_stop_the_failover() -> None:
 )
 @on_virtual_clock
 async def test_only_a_longer_failure_of_the_api_counts(seconds: float, counts: bool) -> None:
-    """`failed_at` is the time of the API's last outage.  After one, the controller waits before it acts."""
+    """`failed_at` is the time of the API's last outage.  A quick success afterwards resets it to -inf."""
     now = 1e9
     async with open_cluster() as cluster:
         transport = ObservedTransport(Interrupted(cluster.access, 1), lambda: now)
@@ -536,7 +531,7 @@ async def test_a_short_failure_after_a_long_one_does_not_hide_it() -> None:
 async def test_speakers_without_reports_are_a_problem_before_a_node_fails(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(pod_failover, "REPORT_GRACE_PERIOD", 0.0)
+    monkeypatch.setattr(pod_failover, "REPORT_GRACE_PERIOD", 0.0)  # no time for the speakers to start
     async with open_world() as world, run_failover(world) as failover:
         await world.report(("a", "b"))
         await until(lambda: "2 of 4 speakers write reports" in failover.problem)
@@ -609,7 +604,7 @@ async def test_it_is_inactive_until_kubernetes_has_admission_policies(
 
 @on_virtual_clock
 async def test_no_pod_changes_before_the_admission_policies_exist(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pod_policies, "POLICY_GRACE_PERIOD", -1.0)
+    monkeypatch.setattr(pod_policies, "POLICY_GRACE_PERIOD", -1.0)  # report a missing policy at once
     async with open_world() as world:
         await world.cluster.api.delete(ADMISSION_POLICY_BINDINGS, f"{POLICIES[1]}.{SYSTEM}")
         async with run_failover(world) as failover:
@@ -627,7 +622,7 @@ async def test_no_pod_changes_before_the_admission_policies_exist(monkeypatch: p
 
 @on_virtual_clock
 async def test_no_pod_changes_while_the_policies_have_no_effect(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The controller tries it, at the start and later, and goes on trying."""
+    """The controller checks the policies at its start, and again and again while it runs."""
     monkeypatch.setattr(pod_policies, "POLICY_GRACE_PERIOD", -1.0)
     monkeypatch.setattr(pod_policies, "RECHECK_INTERVAL", 5.0)
     async with open_world() as world:

@@ -1,7 +1,8 @@
 """Identification of speakers by their MAC addresses.
 
 `MemberMacs` is a peer's (name, IP address, MAC addresses from gossip).  MetalLB's speaker, "go", reports
-none.  `identify(mac, now)` returns a sender that is a `speaker`, surely another host, or not `certain`.
+none, so its MAC address is looked up in the ARP table.  `identify(mac, now)` names the `speaker` with that
+address, or says `is_other_host`.  It is not `certain` while a speaker's MAC address is unknown.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ def test_a_speaker_that_joins_later_is_identified(tmp_path: Path) -> None:
     assert not peers.is_speaker("")
     assert peers.macs("10.0.0.2") == (B,)
     assert peers.macs("10.0.0.3") == ()
-    peers.update([])
+    peers.update([])  # the last reported addresses stay
     assert peers.macs("10.0.0.2") == (B,), "gossip has forgotten it"
 
 

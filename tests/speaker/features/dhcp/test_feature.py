@@ -3,6 +3,7 @@
 The feature runs on node b, on a virtual clock.  Its packet socket is one end of a socket pair, and
 `Node.reply` plays the DHCP server at the other end.  The pool `home` uses DHCP on eth0, and the controller
 wants the lease `WANTED` from it.  A speaker's *LAN report* names the pools for which it has an interface.
+Of the running speakers that name a pool, the one with the lowest node name is its client.
 """
 
 import socket
@@ -31,8 +32,6 @@ SUBNETS = (("192.0.2.0/24", "eth0"), ("2001:db8::/64", "eth0"), ("198.51.100.0/2
 
 
 class Node:
-    """The feature, and the parts of the control plane that it reads and reports to."""
-
     def __init__(self, monkeypatch, *, has_gossip=True):
         self.server, self._socket = socket.socketpair(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
         self.socket_error, self.reports = None, []
@@ -48,6 +47,7 @@ class Node:
         )
         self.dynamic_pools = SimpleNamespace(
             pools={"home": (self.pool, ETH0)},
+            # The node has no interface for the pool of the second lease, so it must ignore that lease.
             state=DynamicState(leases=(WANTED, replace(WANTED, pool="elsewhere", revision=9))),
             add_listener=lambda listener: setattr(self, "notify", listener),
             report_leases=self.reports.append,
@@ -121,14 +121,14 @@ async def test_each_new_result_is_reported_once(autojump_clock, start):
     node = await start()
     node.reply(await node.receive(), "offer", "198.51.100.50")  # in the subnet of another interface
     assert await node.receive() is None
-    node.reply(await node.receive(3), "offer")
+    node.reply(await node.receive(3), "offer")  # the DISCOVER is repeated after 4 s
     node.reply(await node.receive(), "ack")
     while not (renewal := await node.receive(3)):
         assert node.results == [(GRANT, "")]
     node.reply(renewal, "ack")
     await node.receive()
     assert len(node.reports) == 1
-    await node.receive(2 * MAX_RENEWAL_INTERVAL)
+    await node.receive(2 * MAX_RENEWAL_INTERVAL)  # the next renewal gets no reply
     assert node.results == [(GRANT, NO_REPLY)]
 
 
@@ -142,7 +142,7 @@ async def test_each_new_result_is_reported_once(autojump_clock, start):
         pytest.param("c", "home", "bc", True, True, id="a speaker with a higher name"),
     ],
 )
-async def test_the_first_running_speaker_on_the_lan_is_the_client(
+async def test_the_running_speaker_with_the_lowest_name_on_the_lan_is_the_client(
     autojump_clock, start, other, its_pool, running, has_gossip, is_client
 ):
     def prepare(node):
@@ -163,13 +163,13 @@ async def test_the_first_running_speaker_on_the_lan_is_the_client(
         pytest.param(lambda node: setattr(node.pool, "uses_dhcp", False), id="a pool of IPv6 suffixes"),
     ],
 )
-async def test_no_client_starts_without_a_need_or_in_doubt(autojump_clock, start, prepare):
+async def test_no_client_starts_without_a_dhcp_pool_or_known_peers(autojump_clock, start, prepare):
     node = await start(prepare)
     assert await node.receive() is None
 
 
 @pytest.mark.parametrize("hook", ["handle_members", "handle_interfaces", "handle_node_leases"])
-async def test_the_client_stops_and_withdraws_its_results_when_an_earlier_speaker_appears(
+async def test_the_client_stops_and_withdraws_its_results_when_a_speaker_with_a_lower_name_appears(
     autojump_clock, start, hook
 ):
     node = await start()
@@ -190,7 +190,7 @@ async def test_the_lease_of_a_deleted_pool_is_released_at_once(autojump_clock, s
     node.pool.uses_dhcp, node.dynamic_pools.pools = False, {}
     node.dynamic_pools.state = DynamicState(leases=(replace(WANTED, revision=2, is_released=True),))
     node.notify()
-    assert (await node.receive()).ciaddr == str(GRANT.address)
+    assert (await node.receive()).ciaddr == str(GRANT.address)  # a RELEASE
     assert node.results == []
 
 

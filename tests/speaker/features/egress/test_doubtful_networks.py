@@ -2,8 +2,8 @@
 
 A network is *doubtful* if pods send to it from the VIP, but its hosts may have no route back.  `service`
 builds a Service with egress from 10.20.30.5; `to` and `except_to` are its annotations for the destinations.
-The *boundary* tells the cluster, which gets no SNAT, from the outside: `find_boundary(nodes, interfaces,
-default gateways)`.  Routes by its `next_hops` lead to pods.
+`find_boundary(nodes, LAN interfaces, default gateways)` tells the cluster, which gets no SNAT, from the
+outside.  Its `next_hops` are the nodes' addresses: a route via one of them leads to pods.
 """
 
 from __future__ import annotations
@@ -31,6 +31,7 @@ def find(subnets, default="eth0", in_layer2=True, **annotations):
 
 
 def test_networks_without_snat_are_not_doubtful():
+    """docker0 is no LAN interface, `PODS` is inside the cluster, and the Service has no IPv6 VIP."""
     assert find({LAN: "eth0", "172.17.0.0/16": "docker0", PODS: "eth1", "fd50::/64": "eth1"}) == []
 
 
@@ -58,12 +59,12 @@ def test_calico_names_the_next_hop_of_a_node_without_a_speaker():
     assert find_boundary([node], ["eth0"], []).next_hops == {ip_address("10.50.0.12")}
 
 
-def test_no_node_can_claim_the_default_gateway():
+def test_the_default_gateway_leads_outside_even_if_a_speaker_publishes_it_as_its_lan_address():
     boundary = find_boundary([], ["eth0"], ["fe80::1"], lan_addresses=[ip_address("fe80::1")])
     assert boundary.next_hops == set()
 
 
-def test_an_unused_pod_range_does_not_hide_the_lan():
+def test_a_pod_range_that_contains_a_node_is_taken_for_the_lan():
     node = Node(name="a", internal_ips=("10.20.30.101",), pod_ranges=(LAN,))
     boundary = find_boundary([node], ["eth0"], [])
     assert boundary.is_outside(ip_address("10.20.30.100"))

@@ -1,9 +1,9 @@
 """Shows when conntrack is scanned, and what counts as port exhaustion.
 
-Egress SNAT scans conntrack to count the source ports in use.  Scans are 5 to 30 s apart, and take 2 % of a
-CPU.  `note_scan` takes (CPU time, size of conntrack), and `is_due` (size of conntrack, this node's ports or
-None).  Growth by an eighth of the ports is a *burst*, whose scans may take 10 %. A *sweep* deletes stale UDP
-entries after each regular scan, and at least every 15 s.
+Egress SNAT scans conntrack to count the source ports in use.  Regular scans are 5 to 30 s apart, and take 2 %
+of a CPU.  `note_scan` takes (CPU time, size of conntrack), and `is_due` (size of conntrack, this node's ports
+or None if it can claim no more).  Growth by an eighth of the ports is a *burst*, whose early scans may take
+10 %.  A *sweep* deletes stale UDP entries after each regular scan, and at least every 15 s.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ def test_a_burst_causes_an_early_scan_on_a_node_that_can_claim_more_ports():
 
 def test_early_scans_skip_the_sweep_but_cannot_starve_it():
     schedule, sweeps = ScanSchedule(), []
-    for now in (*range(20), 24):
+    for now in (*range(20), 24):  # only the first scan and the last are regular
         if schedule.begin_sweep_if_due(now):
             sweeps.append(now)
         schedule.note_scan(0.01, 0, now)
@@ -61,7 +61,8 @@ def test_the_busiest_destination_is_found_among_many_with_bounded_memory():
     ("servers", "failed", "drops"), [([1] * 250, 7, 7), ([1] * 250, 0, 0), (range(250), 7, 0)]
 )
 def test_exhaustion_needs_both_drops_and_a_busy_destination(servers, failed, drops):
-    # The VIP has 256 ports.  The third argument of `update` is conntrack's counter `insert_failed`.
+    # The VIP has 256 ports, and a destination is busy with half of them.  The third argument of `update` is
+    # conntrack's counter `insert_failed`.  `recent` lists a VIP for `REPORT_TIME`, and `drops` is a total.
     exhausted, scan = ExhaustedPorts(), ({VIP: count(servers)}, {VIP: 256})
     exhausted.update(*scan, 100, now=0)
     exhausted.update(*scan, 100 + failed, now=5)

@@ -1,10 +1,10 @@
 """Tests when a new BPF program takes over, and when the node may attract packets.  Needs no kernel.
 
-`take_due_effects` returns messages: `ConnectionRules` tells the data plane whether to wait for the program.
-It is `ready` to take VIPs, `keeps` connections, and `spreads` new ones with `--balance`.  `BecomeReady` lets
-BGP announce.  A new program only learns flows until its *takeover* from the previous speaker's.  `is_tested`:
-a test frame has reached it.  `reaches_all`: each peer has returned one.  `has_nodes`: its maps list the
-peers.  `takes_new`: the node gets its *shares* of new connections.
+The program keeps connections open when a VIP moves.  It only learns flows until its *takeover* from the
+previous speaker's program.  `take_due_effects` returns messages.  `BecomeReady` lets BGP announce, and
+`ConnectionRules` says whether the node is `ready` to take VIPs, `keeps` connections, and `spreads` new ones
+with `--balance`.  `is_tested`: a test frame has reached the program.  `reaches_all`: each peer has returned
+one.  `has_nodes`: its maps list the peers.  `takes_new`: the node gets its share of new connections.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ WITHOUT_KEEPING = ConnectionRules(ready=True, keeps=False, spreads=False)
 
 def start(*, balances: bool = False) -> Lifecycle:
     lifecycle = Lifecycle(is_wanted=True, balances=balances)
-    lifecycle.note_first_interface()
-    lifecycle.note_plan(0.0)
+    lifecycle.note_first_interface()  # from now on, the node waits for the program
+    lifecycle.note_plan(0.0)  # the VIPs are known, and `START_TIMEOUT` begins
     assert lifecycle.take_due_effects(0.0, is_tested=False, has_failed=False) == [WAITING]
     return lifecycle
 
@@ -52,9 +52,9 @@ def test_a_program_takes_over_when_it_can_ask_the_other_nodes():
     assert not lifecycle.may_take_over(1.0 + PATH_TEST_TIMEOUT, reaches_all=True, has_nodes=False)
 
 
-def test_a_new_control_plane_keeps_the_shares_until_the_data_plane_has_judged_the_node():
+def test_a_restarted_control_plane_keeps_its_share_until_it_knows_whether_kube_proxy_works():
     lifecycle = start(balances=True)
-    lifecycle.resume(Mode.ACTIVE, takes_new=True)
+    lifecycle.resume(Mode.ACTIVE, takes_new=True)  # the state of the program that it finds
     lifecycle.note_can_serve(None)
     assert lifecycle.takes_new
     lifecycle.note_can_serve(False)

@@ -1,9 +1,10 @@
 """Tests the hash tables with which `--balance` divides new flows among nodes by their weights.
 
 `assign_rows(weights, size)` returns the rows of a table.  Each names a node, and a second one in case it
-fails.  `make_weights` converts the weights, `find_shares` returns each node's fraction, and `choose_sizes`
-the rows of each table: 1024, unless all together exceed `MAX_ELEMENTS`, which is 256 such tables.  A *search*
-asks peers in turn for an unknown flow.
+fails.  `find_shares` returns each node's fraction.  `choose_sizes` takes the nodes of each table, and returns
+its rows: 1024, unless all together exceed `MAX_ELEMENTS`, which is 256 such tables.  `Tables.list_entries`
+returns the tables as BPF map entries, and notes the `nodes_losing_rows` since its last call.  Those nodes
+keep their open flows, so a *search* for an unknown flow asks them first.
 """
 
 from __future__ import annotations
@@ -78,4 +79,4 @@ def test_a_new_node_among_hundreds_takes_hashes_from_so_few_that_a_search_asks_t
     assert tables.nodes_losing_rows == {
         node_id(old) for (old, _), (new, _) in zip(before, after, strict=True) if old != new
     }
-    assert 0 < len(tables.nodes_losing_rows) < 16
+    assert 0 < len(tables.nodes_losing_rows) < 16  # the new node gets about 1024 / 201 rows

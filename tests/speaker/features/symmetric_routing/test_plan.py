@@ -1,10 +1,9 @@
 """Which gateways a node uses, and on which interfaces.
 
-Each gateway in use gets a *number*, from which its fwmark and its routing table follow.  In `locate`, `bare`
-are interfaces without an address, `named` those of the L2Advertisement, and `elsewhere` other nodes' subnets.
-Its text is a pool's annotation with the gateways.  An *uplink* is a gateway with its interface.
-`ReturnPathPlanner` takes the highest number and the previous speaker's numbers, and `plan` the wanted
-gateways and the uplinks that reply to ARP.  With the mask 0x7C, the number n has the mark n * 0x10.
+Each gateway in use gets a *number*, from which its fwmark and its routing table follow.  An *uplink* is a
+gateway with its interface.  `ReturnPathPlanner` takes the highest number and the previous speaker's numbers,
+and `plan` the wanted gateways and the uplinks that reply to ARP.  A gateway may be silent for
+`GATEWAY_GRACE_PERIOD`.  An unusable gateway is "waiting" for as long, and only then shows the reason.
 """
 
 from ipaddress import ip_network
@@ -23,6 +22,10 @@ SUBNETS = {"10.0.0.0/24": "eth0", "10.1.0.0/24": "vlan1", "fd00:1::/64": "vlan1"
 
 
 def locate(text, *, bare=(), named=(), elsewhere=()):
+    """Locate the gateways of a pool's annotation.
+
+    `bare`: interfaces without an address.  `named`: the L2Advertisement's.  `elsewhere`: others' subnets.
+    """
     pool = pool_object("p", "10.1.0.200/30", "10.2.0.200/30", "fd00:1::200/120")
     config = configuration(ad_object(interfaces=named), pools=[pool])
     links = tuple(LanLink(index, name, b"") for index, name in enumerate(("eth0", "vlan1", *bare)))
@@ -39,11 +42,11 @@ def locate(text, *, bare=(), named=(), elsewhere=()):
         ("10.1.0.1/24,\n fe80::1/64\n", {}, ["vlan1", "vlan1"]),
         ("10.2.0.1/24", {}, [None]),  # wanted, but without an interface
         ("10.2.0.1/24", {"bare": ["vlan2"]}, ["vlan2"]),
-        ("10.2.0.1/24", {"bare": ["vlan2", "vlan3"]}, [None]),
+        ("10.2.0.1/24", {"bare": ["vlan2", "vlan3"]}, [None]),  # ambiguous
         ("10.2.0.1/24", {"bare": ["vlan2", "vlan3"], "named": ["vlan3"]}, ["vlan3"]),
         ("10.2.0.1/24", {"named": ["vlan3"]}, []),  # this node lacks that interface
         ("10.2.0.1/24", {"elsewhere": ["10.2.0.0/24"]}, []),  # the subnet of other nodes only
-        ("10.1.0.1/24 10.2.0.1/24", {}, ["vlan1"]),
+        ("10.1.0.1/24 10.2.0.1/24", {}, ["vlan1"]),  # the second is taken to be for other nodes
     ],
 )
 def test_a_gateway_is_on_the_interface_of_its_subnet_or_the_only_other_one(text, more, interfaces):
@@ -97,10 +100,9 @@ def test_an_uplink_keeps_its_number_and_gives_it_up_only_when_it_is_gone():
 @pytest.mark.parametrize(
     ("fwmark", "fwmask", "mask", "taken"),
     [
-        # KubeSpan.
         (0x40, 0x60, 0x7C, {2, 3, 4, 5, 6, 7}),  # KubeSpan
         (0x40, 0x60, 0x1F, set()),
-        (0x1BD00, 0xFFFF_FFFF, 0x7C, {1, 2}),  # NetBird
+        (0x1BD00, 0xFFFF_FFFF, 0x7C, {1, 2}),  # NetBird, known to set 0x1BD10 and 0x1BD20 too
         (0xCA6C, 0xFFFF_FFFF, 0x7C, {6}),  # wg-quick
         (0x10, 0x10, 0x7C, {1, 3, 5, 7}),
         (0x200, 0xF00, 0x7C, set()),  # Cilium
@@ -109,7 +111,8 @@ def test_an_uplink_keeps_its_number_and_gives_it_up_only_when_it_is_gone():
     ],
 )
 def test_the_marks_that_a_foreign_rule_matches_count_as_taken(fwmark, fwmask, mask, taken):
-    # A rule that tests only some bits of the mask takes each number with one of these bits.
+    # The number n has the mark n * 0x10 in the mask 0x7C, and n * 4 in 0x1F.  A rule takes the number in its
+    # mark.  If it tests only some of the number's bits, it also takes each number with one of these bits.
     assert find_conflicting_numbers([Rule(9, 4, fwmark, fwmask)], Marks(mask)).keys() == taken
 
 
