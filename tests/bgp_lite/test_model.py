@@ -40,7 +40,7 @@ STEPS = ("lose", "connect", "read all", *["refresh", "read one"] * 2, *["change 
 
 @dataclass
 class Router:
-    """A model of a router: the routes that it has received, and the messages that it has not read."""
+    """A model of a router, with the routes that it has received."""
 
     session: Session
     routes: dict[Prefix, tuple[RawAttribute, ...]] = field(default_factory=dict)

@@ -121,7 +121,7 @@ def next_hops(router: Router) -> set[bytes]:
 
 
 def begin_long_update(router: Router) -> None:
-    """Announce `BATCH` + 5 routes with an UPDATE each, and let the session write only the first `BATCH`."""
+    """Add `BATCH` + 5 routes to `ROUTE`, with an UPDATE each, and let the session write only `BATCH`."""
     for number in range(BATCH + 5):
         router.session.rib.announce(parse_prefix(f"198.51.100.{number}"), Path(communities=[number]))
     assert router.session.next_octets(router.now)
@@ -136,6 +136,7 @@ def test_pauses_are_short_in_the_first_minute_and_never_exceed_the_connect_time(
     connect_time: float, early: float
 ) -> None:
     pauses = fail_attempts(Router(replace(OUR_CONFIG, connect_time=connect_time)), 2000)
+    # The first 16 pauses fill the first minute.
     assert 0.75 * early <= max(pauses[:16]) <= early
     assert 0.75 * connect_time <= min(pauses[100:]) < max(pauses[100:]) <= connect_time
 
@@ -194,7 +195,7 @@ def test_a_stopped_session_has_no_timer_and_closes_only_a_connection_that_exists
     assert Close(b"") in router.session.failed(0.0, "refused")
     assert Close(b"") not in router.session.stop(0.0)
     assert router.session.next_deadline() == float("inf")
-    assert router.session.stop(0.0, None) == []
+    assert router.session.stop(0.0, None) == []  # None: without a NOTIFICATION
 
 
 def test_a_passive_session_never_connects() -> None:
@@ -235,7 +236,6 @@ def test_a_router_may_read_nothing_for_twice_the_hold_time(hold_time: int, send_
         router.now = session.next_deadline()
         session.received(encode(Keepalive()), router.now)
         session.tick(router.now)
-    # The least send hold time is `MIN_SEND_HOLD`, 30 s.
     assert router.now == send_hold_time
     assert "send hold timer" in session.last_error
 
@@ -266,7 +266,7 @@ def test_each_message_of_the_handshake_restarts_the_hold_timer(
     ("fields", "stays"),
     [
         ({"peer_as": "external"}, True),
-        ({"hold_time": 90}, True),
+        ({"hold_time": 90}, True),  # the router's 9 s remain the minimum
         ({"keepalive_time": 1}, True),
         ({"source": "10.0.0.2"}, True),
         ({"connect_time": 7}, True),
@@ -508,6 +508,7 @@ def test_messages_after_the_end_of_a_connection_have_no_effect() -> None:
 def test_the_counters_include_all_connections() -> None:
     router = Router()
     router.connect()
+    # A collision: the session closes its own connection with a NOTIFICATION.
     connect_from_router(router, replace(ROUTER_OPEN, router_id=HIGHER_ID), encode(Keepalive()))
     router.send(Notification(6, Cease.ADMIN_RESET))
     wait_for_retry(router)
@@ -533,6 +534,7 @@ def test_the_counters_include_all_connections() -> None:
 
 def test_a_connection_is_refused_if_the_session_stops_before_its_open_arrives() -> None:
     with pytest.raises(PeerError, match="preferred"):
+        # `choose` gets the first message of a connection that the router has opened.
         Router().session.choose(ROUTER_OPEN)
 
 
@@ -585,6 +587,7 @@ def test_a_connection_that_ends_before_the_open_is_explained(
 ) -> None:
     session = Router(replace(OUR_CONFIG, peer="2001:db8::1")).session
     session.start(0.0)
+    # `distant`: the router is in no subnet of this host.  `bfd_awaited`: it runs BFD, which is down.
     session.connected(0.0, {**LOCAL, Family.IPV6: IPV6_HOP}, distant=distant)
     session.lost(0.0, OSError(problem, ""), bfd_awaited=bfd_awaited)
     assert text in session.last_error
@@ -592,6 +595,7 @@ def test_a_connection_that_ends_before_the_open_is_explained(
 
 @pytest.mark.parametrize("seconds", [1, REFUSAL_LASTS + 1])
 def test_a_refusal_of_this_end_explains_the_connections_that_the_router_closes_then(seconds: float) -> None:
+    """After `REFUSAL_LASTS` seconds, the text adds that the reason is an old one."""
     router = Router()
     router.wait(1000)
     router.connect()

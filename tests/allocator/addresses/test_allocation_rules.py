@@ -113,6 +113,7 @@ def test_a_dual_stack_pool_that_was_split_gives_no_grace_period() -> None:
 
 @pytest.mark.parametrize(("name", "foreign"), [("main", ()), ("gone", ("10.0.0.1",))], ids=["shrunk", "two"])
 def test_after_a_restart_only_a_valid_status_of_a_removed_pool_gets_a_grace_period(name, foreign) -> None:
+    # Neither gets one: its pool (`ALLOCATED_FROM`) still exists, or its status has two IPv4 addresses.
     stale = service("a", "v4", OTHER_0, *foreign, annotations={ALLOCATED_FROM: name})
     assert simulate([MAIN], stale).settle().ips("a") == (MAIN_0,)
 
@@ -400,6 +401,7 @@ def test_a_controller_with_a_class_empties_the_status_of_a_former_load_balancer(
 
 
 def test_a_write_of_the_pool_name_leaves_the_status_alone_and_repeats_no_warning() -> None:
+    # The annotation's prefix is deprecated.  The warning comes only with a write that changes the addresses.
     old = service("a", "v6", "2001:DB8::0", annotations={"metallb.universe.tf/address-pool": "main"})
     (write,) = simulate([DUAL], old).reconcile().writes
     assert (write.addresses, write.pool, write.events) == (("2001:DB8::0",), "main", ())
@@ -518,6 +520,9 @@ def test_the_table_refuses_an_address_under_the_name_of_another_pool() -> None:
 
 
 def test_only_an_address_that_becomes_free_causes_new_attempts() -> None:
+    """`take_may_have_free_address` reads and clears the flag that makes waiting Services try again.  An
+    address is *pending release* while it is in the status of a Service that has lost it.
+    """
     table, address = AllocationTable(pools(MAIN)), ip_address(MAIN_0)
     assert table.take_may_have_free_address(), "the pools are new"
     for _ in range(2):

@@ -1,8 +1,10 @@
-"""Tests the *trial* of a new address, in which it is *untried*, and is replaced if another host has it.
+"""Tests the *trial* of a new address: until a node has announced it, it is *untried*, and is replaced if
+another host has it.
 
-`simulate(pools, *services)` gives the allocator a simulated API server, and `settle` allocates.
-`lb(family, *status, ip=, share=)` is the Service `s`.  `suspect` says that a host has replied to an ARP probe
-for addresses (`taken`), or that they lie in a podCIDR.  test_free_addresses.py does this with a controller.
+`simulate(pools, *services)` gives the allocator a simulated API server; `settle` allocates, and `reconcile`
+only plans the writes.  `lb(family, *status, ip=, share=)` is the Service `s`, and `prefer` makes it
+PreferDualStack.  `suspect` says that a host has replied to an ARP probe for addresses (`taken`), or that they
+lie in a podCIDR (`pods`).  `schedule_ends` takes a function that returns the seconds until a trial ends.
 """
 
 from dataclasses import replace
@@ -89,7 +91,7 @@ def test_an_untried_address_stays_if_a_pool_offers_it_as_that_of_a_node():
     assert cluster.settle().ips("s") == (FIRST,)
 
 
-def test_a_trial_goes_on_while_its_pool_is_replaced():
+def test_a_trial_goes_on_while_its_pool_is_deleted_and_created_again():
     cluster = simulate([LAN], lb()).settle()
     table, trials = cluster.allocator.table, cluster.allocator.trials
     trials.schedule_ends([S], lambda _: 1.0, now=0.0)
@@ -99,6 +101,7 @@ def test_a_trial_goes_on_while_its_pool_is_replaced():
 
 
 def test_a_suspended_trial_does_not_end_and_a_new_one_has_all_retries():
+    """A trial is suspended while a DHCP server is asked for another address."""
     trials, addresses = Trials(), (ip_address(FIRST),)
     for _ in range(MAX_RETRIES + 1):
         trials.begin(S, addresses, is_retry=True)

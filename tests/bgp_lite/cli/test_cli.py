@@ -154,7 +154,6 @@ def test_decode_reassembles_the_tcp_stream_of_a_capture(
     stream = fuzz.ROUTERS[0] + encode(Keepalive()) * 3
 
     def segment(start: int, end: int, port: int = 179) -> Ether:
-        # Without the right checksum, and padded as short frames are.
         return ETHER / ip / TCP(sport=port, dport=40000, seq=1000 + start, flags="A") / stream[start:end]
 
     # The last segment belongs to another port, and must be ignored.

@@ -95,10 +95,7 @@ def test_each_finding_names_its_grade() -> None:
     ],
 )
 def test_an_order_is_recognised(remedy: Remedy, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A fixture fails every test that makes a possible finding with an order.
-
-    This tests its `find_order`.
-    """
+    """Test `find_order`, with which a fixture fails any test whose possible finding has an order."""
     monkeypatch.undo()  # turns that fixture off
     assert find_order(Finding("error", "it is silent", remedy, grade="possible"))
     assert not find_order(Finding("error", "it is silent", remedy, grade="seen"))
@@ -111,7 +108,7 @@ def on_all_hosts(state: ClusterState, **fields: Any) -> ClusterState:
 
 
 def heard_by_all(*hosts: str, anomaly: str) -> ClusterState:
-    """Return a cluster in which the other nodes get these answers for the VIP of iris1."""
+    """Return a cluster in which `hosts` reply when the other nodes send ARP requests for iris1's VIP."""
     heard = {"answered_by": hosts, "anomaly": anomaly}
     return change_vips(cluster(placed={"web": "iris1"}), lambda node, _: {} if node == "iris1" else heard)
 
@@ -124,6 +121,7 @@ def test_an_owner_whose_replies_reach_no_node_gets_possible_causes_and_one_comma
     assert finding.tested_from
     assert finding.remedy.command == "tcpdump -eni any arp host 10.20.30.1"
     assert overview(state).problems[0].grade == "possible"
+    # iris1 reaches iris2's gossip port in the VIP's subnet, so its switch port is in the right VLAN.
     gossip = (PortCheck("iris2", "10.20.30.102", 7946),)
     (finding,) = problems(with_host(state, "iris1", routes=(LAN,), gossip=gossip))
     assert "another VLAN" in finding.ruled_out[0], "gossip passes this port"
@@ -131,7 +129,7 @@ def test_an_owner_whose_replies_reach_no_node_gets_possible_causes_and_one_comma
 
 
 def test_the_gateways_own_address_is_no_proxy_arp() -> None:
-    # The host that replies for the VIP is the nodes' gateway, whose own address is the VIP.
+    # The host `MAC` replies for the VIP.  The first dict has the gateways by MAC, so the VIP is its address.
     finding = explain_other_host(MAC, "10.20.30.1", {MAC: "10.20.30.1"}, {}, "metallb-system")
     assert str(finding.remedy) == "remove it from the pool: kubectl -n metallb-system edit ipaddresspools"
 
@@ -216,7 +214,7 @@ def test_the_mtu_of_a_tunnel_is_not_blamed() -> None:
 
 
 def test_a_wrong_clock_of_this_machine_is_no_problem_of_the_cluster() -> None:
-    """All nodes differ from it by the same 90 s."""
+    """All nodes differ by the same 90 s from the machine that runs `crier`."""
     state = cluster()
     assert not problems(replace(state, speakers=tuple(replace(each, skew=90.0) for each in state.speakers)))
 
@@ -234,10 +232,9 @@ def test_only_a_notification_of_the_router_makes_a_bgp_fault_certain() -> None:
     for error, grade in (
         (closed, "possible"),
         (connect_failed(config, "192.0.2.9", None), "possible"),
-        # The NOTIFICATION "Bad Peer AS".
-        (notification_received(Notification(2, 2), asn=64500, local="192.0.2.1"), "seen"),
+        (notification_received(Notification(2, 2), asn=64500, local="192.0.2.1"), "seen"),  # Bad Peer AS
     ):
-        older = SpeakerBgpSession("tor", last_error=str(error))
+        older = SpeakerBgpSession("tor", last_error=str(error))  # an older speaker reports only the text
         for session in (SpeakerBgpSession("tor", error=error), older):
             assert [each.grade for each in problems(change_documents(cluster(), bgp=(session,)))] == [grade]
 

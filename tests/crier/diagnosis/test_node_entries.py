@@ -33,7 +33,8 @@ def server(*addresses, ready=True, **options):
         state,
         pools={"server": POOL},
         nodes={**state.nodes, "iris2": replace(state.nodes["iris2"], internal_ips=(OWN,), ready=ready)},
-        leases=(NodeFacts(node="iris2", node_entry_report="gossip=7946"),),  # the port that it needs
+        # Its speaker reports the ports on which the node's own programs listen.
+        leases=(NodeFacts(node="iris2", node_entry_report="gossip=7946"),),
     )
 
 
@@ -93,7 +94,7 @@ def test_a_pool_of_only_a_node_address_is_meant_to_be_full_and_unadvertised():
     assert is_reported("192.0.2.50")
 
 
-def test_annotations_that_cannot_apply_to_it_get_a_warning_and_no_guess():
+def test_annotations_that_cannot_apply_to_it_get_a_warning():
     def list_warnings(state):
         annotations = {"crier.dev/egress": "true", "crier.dev/node": "iris1", "crier.dev/balance": "true"}
         web = replace(

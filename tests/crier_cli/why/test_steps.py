@@ -73,12 +73,14 @@ FROM_LAN = with_web(replace(HEALTHY, dynamic_pools=DYNAMIC), annotations={ALLOCA
 WAITING, OUTSIDE = cluster({"web": ()}), cluster({"web": ("192.0.2.77",)})
 REQUEST = {"metallb.io/loadBalancerIPs": WEB}
 OVERWRITTEN = event(KEY, "StatusOverwritten", "", "2027-01-15T08:00:00Z")
+# `UNCHECKED` is a ready pod on iris2, although it is not serving.
 TERMINATING, UNCHECKED = endpoint("iris1", ready=False, serving=True), endpoint("iris2", serving=False)
 ROUTED = with_sessions(HEALTHY, **dict.fromkeys(NODES, ESTABLISHED))
 WITH_BGP = replace(HEALTHY, bgp_advertisements=(ad(),))
 # The address has moved from iris2 to iris1.  Then iris3 was a second owner, and another Service has moved.
 STARTS = [(KEY, "iris2"), (KEY, "iris1"), (KEY, "iris3"), ("a/db", "iris3"), ("a/db", "iris1")]
 MOVED = replace(HEALTHY, events=tuple(assigned_event(*each, at=str(at)) for at, each in enumerate(STARTS)))
+# Connection persistence (`keeping`) lets connections survive a move.  It is off by default.
 KEEPING = {"iris1": KeepingStatus(enabled=True), "iris2": KeepingStatus(enabled=True, problem="no BPF")}
 NO_KEEPING_ON_IRIS2 = change_documents(HEALTHY, keeping=lambda node: KEEPING.get(node, KeepingStatus()))
 IRIS2_SILENT, IRIS1_SILENT = (cluster(silent=[node], **ON_IRIS1) for node in ("iris2", "iris1"))
@@ -137,6 +139,7 @@ STEPS = {
     "only its own real move": (MOVED, "node", ["*moved there from iris2 at 1, and stay"]),
     "a hash ignores a cordon": (cordon(cluster(), *NODES), "node", ["*the address chose it"]),
     "a deleted owner": (replace(HEALTHY, nodes={"iris2": HEALTHY.nodes["iris2"]}), "node", ["warn *", "*"]),
+    # The text lists nodes: "without connection persistence on iris2, that is when no connection is open".
     "broken persistence": (with_pods(UNCHECKED, state=NO_KEEPING_ON_IRIS2), "node", ["*ce on iris2, that*"]),
     "unknown persistence": (with_pods(UNCHECKED, state=IRIS2_SILENT), "node", ["*ce on iris1, that*"]),
     "only tests of the address": (with_tests(Connection(WEB, 80), *NOT_TO_WEB), "port", ["*serves port 80"]),
@@ -165,6 +168,7 @@ def flows(*each):
     return {"clients": {"iris1": each}}
 
 
+# `flows` are real clients in iris1's conntrack, and `tests` the SYNs that a speaker sends to another node.
 REPLIED, UNREPLIED = ClientFlows(WEB, "TCP", 80, replied=1), ClientFlows(WEB, "TCP", 80, unreplied=1)
 LOST_SYNS = {"tests": {"iris2": [LanConnection("iris1", WEB, 80, sent=3)]}}
 TO_OTHER_ADDRESS = LanConnection("iris1", "10.20.30.2", 80, sent=3)
@@ -216,4 +220,4 @@ def test_the_short_form_has_the_main_steps_and_a_failed_test_of_this_machine_onc
     result = explain(HEALTHY, HEALTHY.services[KEY], **from_here(accepted=0, doubt="it is far"))
     names = [line.split()[1] for line in printed_lines(result, render) if line.startswith(("ok", "warn"))]
     assert names == ["allocation", "endpoints", "answer", "lan", "here"]
-    assert result.grade == ""
+    assert result.grade == ""  # no fault is named, because `doubt` makes the failed test inconclusive

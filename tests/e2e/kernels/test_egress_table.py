@@ -11,13 +11,15 @@ from tests.e2e.kernels import debian, machine, pytest_guest
 pytestmark = [pytest.mark.system, pytest.mark.timeout(3600)]
 
 TESTS = "tests/speaker/features/egress/test_kernel.py"
-OLDEST, *NEWER = debian.COMMON
+OLDEST, *NEWER = debian.COMMON  # the series with long-term support, and the newest
 QUICK = "not short_connections and not large_table"
 """The two load tests take long in an emulator."""
 
 
 @pytest.fixture(scope="module")
 def pack(tmp_path_factory):
+    """Return a function that builds a RAM disk which runs the selected tests."""
+
     @functools.cache
     def pack_selected(selection):
         return pytest_guest.pack([TESTS, "-k", selection], tmp_path_factory.mktemp("egress"))

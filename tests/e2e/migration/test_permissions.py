@@ -76,4 +76,5 @@ def test_running_speakers_keep_their_permissions(version: str, tmp_path: Path) -
         left = set(rights("speaker", (*running, *applied)))
         assert needed
         lost = {right for right in needed if not any(includes(given, right) for given in left)}
+        # The API group `policy` is that of PodSecurityPolicy, which no longer exists.
         assert not {right for right in lost if right[1] != "policy"}, "from Kubernetes before 1.25"

@@ -1,10 +1,12 @@
 """Tests the routes that real routers get from the speakers: next hops, attributes, selectors and drains.
 
-`stage` has speakers on node-1 to node-3, and the routers FRR (eBGP) and BIRD (iBGP).  `hops` waits until a
-router's kernel has exactly these next hops: `stage.addresses` (all nodes) or `stage.at(...)`.  `make` creates
-a resource from its spec, and `towards` is the spec of a BGPPeer.  `peers` creates a BGPPeer for each router.
-`serving` sends requests through a router, and returns the nodes that answered.  `known` lists all paths that
-a router has received.
+`stage` has speakers on node-1 to node-3, the routers FRR (eBGP) and BIRD (iBGP), and the pool `pool` with
+`WEB`, `WEB6` and `DB`.  `make` creates a resource from its spec, `towards` is the spec of a BGPPeer, and
+`peers` creates one for each router.  `service` has a pod on all `nodes` (default: all), and `assign` replaces
+its addresses.  `up` waits for the sessions, and `hops` until a router's kernel has exactly these next hops:
+`stage.addresses` (all nodes) or `stage.at(...)`.  `known` lists all paths that a router has received.
+`served_by(address, times, port)` returns the node that answers each request, or ""; `serving` retries until
+all are answered.  `document` is a speaker's JSON page, by default `/status`.
 """
 
 from __future__ import annotations
@@ -74,7 +76,6 @@ def test_every_node_is_a_next_hop_and_serves(stage: Stage) -> None:
     assert stage.metric("node-1", "metallb_speaker_announced", 'protocol="bgp"', f'ip="{WEB}"') == 1
     session = stage.session("node-1", "frr")
     assert (session["state"], session["wanted"], session["sent"]) == ("Established", 1, 1)
-    # The end of the Service withdraws everything.
     stage.rest.delete("/api/v1/namespaces/default/services/web")
     for router in stage.routers:
         stage.hops(router, WEB, frozenset())
@@ -140,7 +141,6 @@ def test_attributes_reach_the_right_prefixes_and_change_while_they_run(stage: St
             assert communities(router, "203.0.113.9/32") == {frozenset()}
         assert {route.local_pref for route in stage.bird.known(f"{WEB}/32")} == {300}
         assert {route.local_pref for route in stage.bird.known("203.0.113.9/32")} == {100}
-        # Change the same objects.
         stage.change("BGPAdvertisement", "marked", localPref=50, communities=["1:2"], aggregationLength=26)
         for router in stage.routers:
             stage.hops(router, "198.51.100.0/26", stage.addresses)
@@ -177,7 +177,6 @@ def test_peer_node_and_service_selectors(stage: Stage) -> None:
     stage.hops(stage.bird, WEB, stage.at("node-2"))
     stage.hops(stage.bird, DB, stage.at("node-2"))
     assert DB not in stage.frr.fib()
-    # Change the label of a Service and the selector of an advertisement.
     stage.rest.merge("/api/v1/namespaces/default/services/db", {"metadata": {"labels": {"app": "web"}}})
     stage.hops(stage.frr, DB, stage.addresses)
     stage.change("BGPAdvertisement", "to-bird", nodeSelectors=[{"matchLabels": {"rack": "1"}}])
@@ -194,6 +193,7 @@ def test_peer_node_and_service_selectors(stage: Stage) -> None:
 
 def test_a_peers_node_selector_and_another_as_per_node(stage: Stage) -> None:
     hostname = "kubernetes.io/hostname"
+    # FRR expects node-1, its first neighbor, in another AS.
     first, *others = stage.neighbours()
     stage.frr.configure([*others, type(first)(address=first.address, asn=64999, bfd=(50, 3))])
     stage.make(
@@ -365,7 +365,7 @@ def announced_by_all(stage: Stage) -> None:
     wait_until(lambda: all(each.get("status", {}).get("peers") for each in stage.listed("ServiceBGPStatus")))
 
 
-def test_a_drain_sees_the_routers_prefer_others_and_the_routes_go(stage: Stage) -> None:
+def test_drain_and_undrain_wait_until_the_routes_are_withdrawn_or_announced(stage: Stage) -> None:
     announced_by_all(stage)
     found = drain(stage, "drain", "node-1", 0)
     (moved,) = found["moved"]
@@ -389,7 +389,7 @@ def test_a_node_whose_speaker_is_dead_is_not_undrained(stage: Stage) -> None:
     announced_by_all(stage)
     drain(stage, "drain", "node-1", 0)
     speaker = stage.processes.all["speaker-node-1"]
-    speaker.expected = True
+    speaker.expected = True  # its death is no failure of the test
     speaker.send(signal.SIGKILL)
     speaker.popen.wait(15)
     try:

@@ -2,10 +2,10 @@
 
 The guarantees: a connection ends only if a node that it needs was dead, or silent for over 5 s; a flow on
 healthy nodes loses nothing; at rest, each VIP has one owner that serves it.  A `Story` invents one flow on
-the nodes A, B and C; times are seconds.  `exchange(at, node)` is a request that the node serves.  `send`,
-`lose` and `reset` take the VIP's owner, then hops as (sender, receiver, TTL).  `act` is an event; `fail` also
-silences the node.  `judge` returns the broken guarantees (`HarmKind`), and the names of the exceptions in
-docs/persistence-internals.md that excuse harm.  `found` is its expected result.
+the nodes A, B and C; times are seconds.  `exchange(at, node)` is a request that this node, the *server*,
+passes to a pod.  `send`, `lose` and `reset` take the VIP's owner, then hops as (sender, receiver, TTL).
+`act` is an event that leaves the node's heartbeats alone; `fail` also silences them.  `judge` returns the
+broken guarantees (`HarmKind`), and `found` is its expected result.
 """
 
 from __future__ import annotations
@@ -134,6 +134,7 @@ def test_a_segment_is_lost_if_the_client_repeats_it_without_an_acknowledgement(i
     story = open_flow("TCP")
     story.send(10, A)
     if is_acknowledged:
+        # Copy the first reply.  102 acknowledges the segment just sent, whose sequence number is 101.
         story.history.frames.append(story.history.frames[1]._replace(at=10.1, acknowledged=102))
     story.send(10.2, A)
     assert story.judge() == found
@@ -173,7 +174,7 @@ def test_no_program_may_end_by_itself():
 def test_a_failure_shows_its_seed_its_events_and_the_last_frames():
     story = open_flow("TCP")
     story.fail(C, 10, 11, Kind.PAUSE)
-    story.reset(12, B, (B, C, 12), (C, B, 13))
+    story.reset(12, B, (B, C, 12), (C, B, 13))  # the signals ASK_LAST and NO_LAST
     lines = [" ".join(line.split()) for line in report.describe_failure(story.history, check(story.history))]
     assert lines[0].startswith("seed 7: size 3")
     assert lines[1] == "10.000 to 11.000 pause node-3"
@@ -192,5 +193,6 @@ def test_a_datagram_may_be_lost_with_an_owner_that_still_holds_its_copy(signal, 
     story = open_flow("UDP")
     story.fail(C, 10, 11)
     story.lose(10.1, B, (B, C, signal))
+    # The copy counts until 10.32: 0.12 s, and 0.1 s to pass it on.
     story.fail(B, owner_fails_at, 11)
     assert story.judge() == found

@@ -1,11 +1,11 @@
 """Tests how the checker of the chaos test judges a planned reboot.
 
 Node A reboots at the times of `REBOOT`.  Connections opened a second after the cordon must end only with
-their pod, others must be reset within 2 s of the power-off, and new ones must open.  A `Story` invents one
-flow on the nodes A, B and C; times are seconds.  `exchange(at, node)` is a request that the node serves.
-`send`, `lose` and `reset` take the VIP's owner, then hops as (sender, receiver, TTL).  `act` is an event;
-`fail` also silences the node.  `judge` returns the broken guarantees (`HarmKind`), and the names of the
-exceptions in docs/persistence-internals.md that excuse harm.  `found` is its expected result.
+their pod (else `NEEDS_CORDONED`).  Others must be reset within 2 s of the power-off, or 0.5 s of a later
+request.  New ones must open.  A `Story` invents one flow on the nodes A, B and C; times are seconds.
+`exchange(at, node)` is a request that the node serves.  `send` and `reset` take the VIP's owner, then hops as
+(sender, receiver, TTL).  `act` is an event; `fail` also silences the node.  `judge` returns the broken
+guarantees (`HarmKind`), and the names of the documented exceptions that excuse harm; `found` is expected.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ REBOOT = Reboot(
     begin=8,
     cordoned=10,
     evicted=11,
-    exited=15,
-    stopped=16,
+    exited=15,  # its pods
+    stopped=16,  # its speaker
     off=20,
     on=30,
     booted=31,
@@ -99,6 +99,7 @@ def test_a_segment_that_exceeds_the_mtu_of_a_node_can_get_no_reset(small_node, s
     [(True, 5, ["hidden-replies"]), (True, 2, [HarmKind.MOVED]), (False, 5, [HarmKind.MOVED])],
 )
 def test_a_plugin_can_hide_the_replies_of_the_pod_that_replaces_an_evicted_one(plugin, seconds, found):
+    """An eBPF network plugin hides the replies of B's own pod, so B takes the pod for dead after 5 s."""
     story = reboot_story(5, "UDP")
     story.history.network = Network(plugin=plugin)
     story.exchange(10, B, pod=A)
@@ -108,7 +109,10 @@ def test_a_plugin_can_hide_the_replies_of_the_pod_that_replaces_an_evicted_one(p
 
 
 @pytest.mark.parametrize(("owner_before_cordon", "found"), [(B, ["new-pod"]), (A, [HarmKind.LOST])])
-def test_only_an_open_request_for_the_node_may_be_ahead_of_kube_proxy(owner_before_cordon, found):
+def test_only_a_pending_move_to_the_node_may_be_ahead_of_kube_proxy(owner_before_cordon, found):
+    """The chaos test asks for the VIPs on A before the cordon.  If another flow shows that B kept the VIP,
+    the move happens after the uncordon, when kube-proxy may not know A's new pod yet.
+    """
     story = reboot_story(38)
     story.history.services = {VIP: "local"}
     earlier_request = Frame(REBOOT.cordoned - 1, 1, "client", owner_before_cordon, True, 64, 60)
@@ -171,6 +175,7 @@ def test_a_udp_flow_leaves_an_evicted_pod_and_a_node_that_shuts_down(server, pod
 )
 def test_a_vip_that_a_user_has_just_pinned_may_stay_on_the_cordoned_node(service, at, found):
     story = end_with_the_node(12)
+    # The flow's Service is "cluster".  A pin counts from `REBOOT.begin` until the connection is opened.
     story.history.event_runs.append(EventRun(at, at + 0.1, Event(0.0, Kind.MOVE, A, service=service)))
     assert story.judge() == [found]
 
@@ -195,6 +200,7 @@ def test_a_vip_may_stay_on_the_cordoned_node_if_all_others_are_drained(drained, 
 @pytest.mark.parametrize("fault", ["cut", "upgrade"])
 def test_only_a_second_fault_at_the_same_time_suspends_the_guarantees(fault, at, found):
     story = end_with_the_node(12)
+    # A fault counts from 2 s before the cordon until the connection is opened.
     if fault == "cut":
         story.fail(C, at, at + 0.5)
     else:

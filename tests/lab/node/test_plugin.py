@@ -1,4 +1,8 @@
-"""Sends real traffic through the imitation of an eBPF network plugin."""
+"""Sends real traffic through the lab's imitation of an eBPF network plugin, which replaces kube-proxy.
+
+Its BPF programs translate port 80 of the VIPs to a backend.  The flow table is pinned in the node's bpffs, so
+it survives a restart of the plugin.  A backend replies with the name of its node.
+"""
 
 from __future__ import annotations
 
@@ -59,11 +63,12 @@ class Stage:
             start_backend(processes, node, ["--tcp", "8080=web", "--udp", "8080=web"])
             files = HostFiles(directory / node.name)
             files.create()
+            # This process holds the mount namespace with the bpffs.
             holder = processes.start(f"bpffs-{node.name}", files.mount_command(), namespace=node.netns)
             wait_until(lambda holder=holder: holder.has_logged(MOUNTED))
 
     def start_plugin(self, node: Host, *backends: Host) -> None:
-        """Run a process that attaches the plugin, and ends."""
+        """Start or restart the plugin with these backends.  Its BPF programs outlive the process."""
         lists = VIPS, (node.ipv4, node.ipv6), [each for host in backends for each in (host.ipv4, host.ipv6)]
         command = [
             *seeing_mounts_of(self._processes.all[f"bpffs-{node.name}"].pid),
@@ -132,7 +137,7 @@ def test_flows_keep_their_backend_over_a_restart(hook: str, tmp_path: Path) -> N
         assert [*map(ask, local)] == 2 * [here.name]
         after = netns.inside(here.netns, lambda: list_programs("eth0"))
         assert len(before) == len(after) == 1
-        assert before != after
+        assert before != after  # the IDs of the programs
 
         assert str(stage.client.ipv4) not in inside(there, "ss", "-tn").stdout, "the source is translated"
         assert inside(here, "nft", "list", "ruleset").stdout == ""
@@ -140,7 +145,7 @@ def test_flows_keep_their_backend_over_a_restart(hook: str, tmp_path: Path) -> N
 
 
 def test_a_connection_ends_when_its_packets_reach_another_node(tmp_path: Path) -> None:
-    """This is what a speaker must prevent."""
+    """Show what a speaker must prevent when a VIP moves: the new node does not know the flow."""
     with open_stage(tmp_path, HOOKS[0]) as stage, ExitStack() as stack:
         old, new = stage.nodes
         for node in stage.nodes:

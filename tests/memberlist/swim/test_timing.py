@@ -1,10 +1,8 @@
-"""Tests the timeouts of SWIM and Lifeguard.  `TABLES` has values that hashicorp/memberlist's code has
-computed.
+"""Tests the timeouts of SWIM and Lifeguard.  `TABLES` has results of hashicorp/memberlist's Go code.
 
 A `Suspicion` ends at `due_at`.  Each other member that confirms it moves this time from `longest` towards
-`shortest`, which `wanted` confirmations reach.  The steps are logarithmic.  In a row of `TABLES`, `n` is the
-number of members, but for the remaining time that of the confirmations, of which `k` are wanted.  `mult` is a
-configured factor.
+`shortest` in logarithmic steps, and `wanted` confirmations reach it.  In `TABLES`, `mult` is a configured
+factor, and `n` the number of members; in remainingSuspicionTime, `n` of `k` wanted confirmations have come.
 """
 
 import json

@@ -54,6 +54,7 @@ def test_a_member_that_is_busy_after_its_return_is_not_suspected_again(seed):
 @for_each_seed
 @pytest.mark.usefixtures("long_grace_period")
 def test_a_delay_in_the_grace_period_does_not_lengthen_later_timeouts(seed):
+    """Watchers wait longer for a member that has paused before.  The first freeze must not count."""
     simulation = cut_off_and_reconnect(seed, ping_hosts=False)
     simulation.freeze("n0", 0.6)
     simulation.run(3.0)
@@ -67,7 +68,7 @@ def test_a_delay_in_the_grace_period_does_not_lengthen_later_timeouts(seed):
 @pytest.mark.parametrize(("fault", "seconds"), [("crash", 0.15), ("kill", 0.15), ("hang", 1.2)])
 def test_a_member_that_fails_after_its_return_is_found(seed, fault, seconds):
     simulation = cut_off_and_reconnect(seed)
-    simulation.run(1.2)
+    simulation.run(1.2)  # 0.8 s of the grace period are left, for which only the verdict on a hang waits
     if fault == "hang":
         simulation.freeze("n0", 60.0)
     else:

@@ -22,7 +22,7 @@ from tests.speaker.speaker_simulation import SpeakerSimulation
 
 
 class Cluster(SpeakerSimulation):
-    """Three speakers at rest, with one VIP."""
+    """Three speakers at rest, with one VIP.  `equal`: no node is preferred, so VIPs do not move back."""
 
     def __init__(self, **options) -> None:
         self.effects = []
@@ -49,7 +49,7 @@ def test_a_speaker_that_stops_gets_a_stand_in_without_a_gap() -> None:
 def test_the_speaker_of_a_cordoned_node_hands_its_vips_over_and_leaves_gossip() -> None:
     lan = Cluster()
     lan.leaving = frozenset({lan.owner})
-    lan._configure(lan.speakers[lan.owner])  # the others have not read it yet
+    lan._configure(lan.speakers[lan.owner])  # only this speaker knows of the cordon
     lan.stop(lan.owner)
     lan.run(0.5)
     assert (lan.owners(lan.vip), lan.outages) == ({lan.second}, [])
@@ -110,15 +110,15 @@ def test_the_outage_after_a_power_loss_follows_the_failover_time(failover_time, 
     assert at_least < until - since < 1.2 * failover_time
 
 
-def test_the_pings_to_a_silent_node_wait_for_no_new_view_of_the_peers() -> None:
+def test_a_silent_node_is_pinged_before_the_view_of_the_peers_is_updated() -> None:
     lan = Cluster(failover_time=0.01)
     lan.run(6.0)
     lan.effects.clear()
     lan.power_off(lan.owner)
     lan.run(0.02)
     kinds = [type(effect) for effect in lan.effects]
-    # `ResolveNode` is an ARP ping to the node's own address.
-    assert kinds.index(ResolveNode) < kinds.index(MarkNodesLost)  # which follows each new view
+    # `ResolveNode` is an ARP ping to the node's own address, and `MarkNodesLost` follows each new view.
+    assert kinds.index(ResolveNode) < kinds.index(MarkNodesLost)
 
 
 def test_a_short_failover_time_waits_for_the_bpf_programs_of_all_speakers() -> None:
@@ -142,7 +142,7 @@ def test_the_self_checks_move_all_vips_from_a_node_that_the_lan_does_not_hear(fa
     assert lan.speakers[lan.owner].answering == {}
 
 
-def test_an_away_node_loses_its_vip_if_the_lan_drops_the_replies_of_its_stand_in() -> None:
+def test_a_node_without_a_speaker_loses_its_vip_if_the_lan_drops_the_replies_of_its_stand_in() -> None:
     lan = Cluster(self_check_interval=3600.0)
     lan.run(15.0)
     lan.set_fault(lan.second, Serving.UNHEARD)
@@ -173,8 +173,8 @@ def test_a_user_who_asks_gets_a_new_result_unless_self_checks_are_off(interval: 
     speaker, began = lan.speakers[lan.second], lan.now
     for _ in range(10):
         speaker.core.self_checks.check_on_request([lan.vip, "192.0.2.99"], lan.now)
-        lan._arm(speaker)
+        lan._arm(speaker)  # set its timer to the new deadline
         lan.run(0.2)
     has_result = (speaker.core.self_checks.monitor.evaluated_at(lan.vip) or 0) > began
-    # The result is reported, too.
+    # `VIP_CHANGES` reports the result to the control plane.
     assert has_result == (Snapshot.VIP_CHANGES in lan.effects) == bool(interval)

@@ -88,6 +88,7 @@ def test_the_search_finds_a_mistake_in_the_table(monkeypatch, phase, result, act
     monkeypatch.setitem(ROWS, (phase, result), row._replace(actions=rest))
     with pytest.raises(BrokenPromise, match=f"\n= .*{words}") as found:
         explore(Bounds(3, 2))
+    # `explore` wraps any exception in a `BrokenPromise`.
     assert isinstance(found.value.__cause__, BrokenPromise), "and no exception of the product"
 
 
@@ -125,6 +126,7 @@ def test_the_search_finds_that_the_last_two_nodes_swap_without_the_frame_counter
 def test_the_search_finds_that_a_dead_node_makes_two_halves_minorities(monkeypatch) -> None:
     count_side = partitions.NodeHistory.count_side
 
+    # The mistake: the total of which a side needs the majority includes a node that died earlier.
     def count_the_dead_too(history, speakers, *arguments) -> Connectivity:
         return Connectivity(count_side(history, speakers, *arguments).reached, len(speakers))
 

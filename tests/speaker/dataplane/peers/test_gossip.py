@@ -16,6 +16,8 @@ from tests.tools.waiting import PATIENCE, until
 
 
 class Hooks:
+    """Stands in for the speaker.  Gossip calls `reconnecting` before it tries a silent address again."""
+
     def __init__(self) -> None:
         self.dialled: list[str] = []
         self.states: list[bytes] = []

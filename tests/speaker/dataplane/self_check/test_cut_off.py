@@ -66,6 +66,7 @@ class Lan:
     def _do_round(self, name: str, vlan: str) -> None:
         """Let a speaker read its peers' faults, evaluate its last queries, and send the next ones."""
         speaker = self.speakers[name]
+        # A speaker must know which nodes have given up their VIPs, so that not too many do.
         unheard = {
             (other, network)
             for other, each in self.speakers.items()
@@ -103,6 +104,7 @@ def test_a_node_in_the_wrong_vlan_is_cut_off_until_its_port_is_corrected(owners:
     lan = Lan("abc", owners)
     assert lan.run(90, "abc") == ""
     assert lan.run(90, "a", "bc") == "a"
+    # Older speakers do not know `cut_off_networks`, and read only `faulty_networks`.
     assert lan.speakers["a"].tests.faulty_networks == (NETWORK,), "for older speakers"
     assert lan.run(15, "abc") == ""
     assert lan.speakers["a"].tests.faulty_networks == ()
@@ -136,7 +138,7 @@ def test_speakers_do_not_ask_each_other_for_ever() -> None:
         lan.run(300, *vlans)
         return lan.queries
 
-    assert count_queries(*"abcde") < 20 * count_queries("abcde")
+    assert count_queries(*"abcde") < 20 * count_queries("abcde")  # a VLAN each, against one for all
 
 
 def test_a_port_that_flaps_stays_out_until_it_is_steady() -> None:

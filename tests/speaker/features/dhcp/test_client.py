@@ -2,7 +2,8 @@
 
 The client holds leases for VIPs.  A `WantedLease` is the controller's order: (pool, client, Service, made-up
 MAC address, host name, revision).  Its `Grant` is (address, server, seconds).  A held lease is renewed by a
-REQUEST without a server, then by one that names it, and only then by a DISCOVER.
+REQUEST without a server, then by one that names it, and only then by a DISCOVER.  A lease's `problem` is None
+during its first attempt, and "" after a success.  It `holds` its address unless that was refused or released.
 """
 
 from __future__ import annotations
@@ -121,6 +122,7 @@ def test_a_nak_for_an_offer_does_not_refuse_the_present_address():
 def test_a_server_that_returns_during_a_discover_does_not_move_an_expired_lease():
     lan = Lan(HELD)
     lan.run(7200, silence)
+    # Run until the first DISCOVER of an attempt, so that the server has missed the REQUESTs.
     while lan.run(1, silence) != [DISCOVER] or lan.sent[-2][1].type is DISCOVER:
         pass
     lan.run(60, lambda message: (OFFER, OTHER) if message.type is DISCOVER else (ACK, message.address))
@@ -151,6 +153,7 @@ def test_a_new_lease_does_not_take_the_address_of_one_that_the_server_has_forgot
     lan = Lan(HELD)
     lan.run(10, server(OURS))
     lan.client.set_wanted([HELD, replace(NEW, mac="02:00:00:00:00:02")], lan.now)
+    # The new lease is offered `OURS`.  The client drops this offer, and renews the old lease at once.
     assert lan.run(1, server(OURS)) == [DISCOVER, REQUEST]
     assert lan.sent[-1][1].chaddr == HELD.chaddr
 

@@ -1,4 +1,7 @@
-"""Tests which prefixes count as advertised, with the addresses and routes that network managers add."""
+"""Tests which IPv6 prefixes count as learned from a Router Advertisement (`refreshed`), and which as static.
+
+The reader sees only the addresses and routes that the kernel or a network manager has added.
+"""
 
 from __future__ import annotations
 

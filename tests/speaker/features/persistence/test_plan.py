@@ -227,6 +227,10 @@ def test_flows_must_leave_a_node_only_if_it_lacks_a_needed_pod(local, here, gone
 
 
 def test_a_node_is_tested_with_ports_that_it_would_serve_for_any_client():
+    """A test is a SYN to a VIP through a peer, whose SYN-ACK comes from the VIP.  A switch may let only the
+    VIP's owner send from it, so a test of the owner would prove nothing.
+    """
+
     def find(planned, ip_version=4, owner=None):
         planner = SharePlanner("a")
         planner.plan(planned, frozenset(), frozenset())
@@ -266,6 +270,7 @@ def test_a_node_tests_with_its_own_vips_if_it_has_one():
     ids=["layer 2", "routed", "terminating", "no endpoint", "in no pool"],
 )
 def test_connections_are_kept_for_each_address_of_a_pool(planned, is_kept, is_pinged):
+    # The BPF program keeps the connections of these VIPs across a move.  With `PINGS`, it replies to pings.
     facts = vips.ServiceReader("a", replies_to_pings=True).read(planned).vips
     assert (IP in facts, facts.get(IP) is VipFlag.PINGS) == (is_kept, is_pinged)
     assert not any(vips.ServiceReader("a", replies_to_pings=False).read(planned).vips.values())
