@@ -125,7 +125,6 @@ def test_after_a_restart_only_invalid_objects_are_ignored() -> None:
 
 def test_of_two_conflicting_advertisements_at_the_start_the_first_is_used() -> None:
     config = update(ActiveBgpConfig(), peer(), ad("p", localPref=1), ad("q", localPref=2))
-    assert config.active is not None
     assert [each.name for each in config.active.ads_by_pool["default"]] == ["p"]
     assert "invalid local preference 2" in config.faults[0].text
 
@@ -138,7 +137,6 @@ def test_a_pool_that_an_aggregation_length_does_not_fit_keeps_its_routes() -> No
     config = ActiveBgpConfig()
     old = replace(ad(aggregationLength=24), since="2026-01-01T00:00:00Z")
     config.update(objects(peer(), old, ad("new", aggregationLength=24)), small, ME)
-    assert config.active is not None
     # a /24 is wider than the pool
     assert {each.name: each.length_v4 for each in config.active.ads_by_pool["default"]} == {
         "ad": 32,
@@ -154,7 +152,6 @@ def test_a_pool_that_an_aggregation_length_does_not_fit_keeps_its_routes() -> No
 def test_an_edit_that_contradicts_another_object_has_no_effect(config: ActiveBgpConfig) -> None:
     update(config, peer("x"), ad("p", localPref=1), ad("q", localPref=1))
     update(config, peer("x"), ad("p", localPref=1), ad("q", localPref=2))
-    assert config.active is not None
     assert [each.local_pref for each in config.active.ads_by_pool["default"]] == [1, 1]
     assert "invalid local preference 2" in config.faults[0].text
 
@@ -181,7 +178,6 @@ def test_an_older_object_wins_a_conflict() -> None:
         replace(ad("q", localPref=2), since=since),
     )
     assert names(config) == ["b"]
-    assert config.active is not None
     assert [each.name for each in config.active.ads_by_pool["default"]] == ["q"]
 
 
