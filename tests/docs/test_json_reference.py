@@ -1,4 +1,7 @@
-"""Checks the parts of the JSON reference that hack/json_reference.py cannot read from a class."""
+"""Checks that the generated reference of `crier`'s JSON output matches what the subcommands print.
+
+`REFERENCE.DOCUMENTS` has, for each `kind`, the subcommand and the dataclass whose fields it describes.
+"""
 
 from __future__ import annotations
 
@@ -17,8 +20,7 @@ REFERENCE = import_hack("json_reference")
 
 
 def find_documents() -> Iterator[tuple[str, ast.expr]]:
-    """Yield the kind and the content of each `command.print_document(...)` and
-    `command.print_result(...)`."""
+    """Yield the kind and the content of each call that prints a document, except that of `crier check`."""
     for file in (CHECKOUT / "crier_cli").rglob("*.py"):
         for node in ast.walk(ast.parse(file.read_text(encoding="utf-8"))):
             match node:

@@ -41,7 +41,7 @@ def test_metallbs_manifest_starts_the_speaker() -> None:
     assert settings.bgp_type is BgpType.NATIVE
     assert (settings.health_port, settings.bgp_debounce_ms) == (17472, 3000)
     assert settings.realtime
-    assert settings.ml_watch
+    assert settings.ml_watch  # the fast failure detector
     assert settings.controlplane_command == ()
     assert settings.dataplane_fd is None
 
@@ -63,7 +63,7 @@ def test_every_flag_of_metallb_is_taken() -> None:
     assert (settings.gratuitous_interval, settings.frrk8s_secret_passthrough) == (2147483647, True)
 
 
-def test_only_frr_k8s_reads_passwords_itself() -> None:
+def test_passthrough_leaves_the_bgp_passwords_to_frr_k8s_only_in_that_mode() -> None:
     passthrough = ["--frrk8s-secret-passthrough"]
     assert parse(passthrough, MANIFEST).reads_bgp_passwords
     assert not parse(passthrough, {**MANIFEST, "METALLB_BGP_TYPE": "frr-k8s"}).reads_bgp_passwords
@@ -133,10 +133,11 @@ BAD = [
     ([], {"METALLB_NODE_NAME": "Iris_1"}, "METALLB_NODE_NAME"),
     ([], {"METALLB_NODE_NAME": "a" * 254}, "METALLB_NODE_NAME"),
     ([], {"METALLB_POD_NAME": ""}, "--pod-name"),
+    # With a wildcard address, gossip advertises METALLB_HOST, which must then be an IP address.
     ([], {"METALLB_ML_BIND_ADDR": "::", "METALLB_HOST": "node"}, "METALLB_HOST"),
     ([], {"METALLB_NAMESPACE": ""}, "--namespace"),
     (["--port=65536"], {}, "--port"),
-    ([f"--port={9120:024}"], {}, "--port"),  # its first 20 digits are 0
+    ([f"--port={9120:024}"], {}, "--port"),  # a number may have at most 20 digits
     (["--port", "1_0"], {}, "--port"),
     (["--port="], {}, "--port"),
     (["--health-probe-port=http"], {}, "--health-probe-port"),

@@ -46,8 +46,8 @@ def test_only_the_choice_of_crier_is_marked(world: World) -> None:
     assert (mark(world), world.node_of("web")) == ("", "node-1")
 
 
-def test_the_choice_of_an_earlier_release_gets_its_mark_but_not_against_another_client(world: World) -> None:
-    """If a client keeps removing the mark, the controller gives up after `MAX_WRITES` attempts."""
+def test_a_missing_mark_is_written_at_most_max_writes_times(world: World) -> None:
+    """Earlier releases wrote no mark.  But another client may also keep removing it."""
     marks = []
     for _ in range(MAX_WRITES + 1):
         world.put(without_mark(world.services["default/web"]))
@@ -82,7 +82,7 @@ def test_a_mark_is_written_once_and_only_while_it_is_wrong(world: World, is_pinn
 
 PINNED = replace(service("web", placed_on="node-3"), is_pinned_by_user=True)
 STALE_MARK = {NODE_ANNOTATION: "node-3", CHOSEN_NODE_ANNOTATION: "node-3"}
-WRITES = {  # the Service, the node that announces it, and the written node and mark
+WRITES = {  # the Service (`placed_on`: its annotation), the node that announces it, the written node and mark
     "the same address": (service("web", "10.20.30.1", placed_on="gone"), "", "gone", "gone"),
     "a removed annotation": (service("web", "10.20.30.1"), "", "node-1", "node-1"),
     "a cleared status": (service("web"), "node-4", "node-4", "node-4"),
@@ -93,7 +93,7 @@ WRITES = {  # the Service, the node that announces it, and the written node and 
 
 @pytest.mark.parametrize(("before", "owner", "node", "mark"), WRITES.values(), ids=WRITES)
 def test_a_write_of_addresses_keeps_the_vip_in_place(world: World, before, owner, node, mark) -> None:
-    """`web` was placed on node-1, and its pod is on node-2 now."""
+    """`web` was placed on node-1, and its pod is on node-2 now.  `writes[0]` gives it 10.20.30.1 again."""
     world.set_pods("web", node_2="ready")
     world.report_owner("web", *filter(None, [owner]))
     placed = world.placement.add_node_to_write(world.writes[0], before)

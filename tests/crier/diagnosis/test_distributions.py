@@ -4,6 +4,7 @@
 `with_host` changes what a speaker reports about its node.  `change_documents` changes the `/status` of all
 speakers; a function gets the node's name.  `problems` returns the errors and warnings, except those that
 another one explains.  `EXCLUDE_LABEL` is Kubernetes' label that excludes a node from load balancers.
+`restores_exclude_label` means that the distribution has set it on a node, and would set it again.
 """
 
 import json
@@ -71,7 +72,7 @@ def test_the_labeled_node_is_known_from_the_report(changed_fields):
 
 
 @pytest.mark.parametrize("name", ["kubeadm", "Talos"])
-def test_any_other_label_is_removed(name):
+def test_a_label_that_a_user_has_set_is_removed(name):
     assert advise_on_excluded_nodes(cluster_of(name)).command == f"kubectl label node iris1 {EXCLUDE_LABEL}-"
 
 

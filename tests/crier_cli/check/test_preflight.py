@@ -3,11 +3,13 @@
 `preflight(*services)` judges a cluster with the nodes n1 and n2, the pool `LAN` (192.0.2.1 to .9) and a stock
 MetalLB 0.16.1.  `metallb(*flags, ...)` builds its workloads with other settings of the speaker; the
 annotations `HELM` mark a Helm release.  `members` are the objects of that installation, `instances` those of
-its CRDs, and `written_file` is the values or kustomization file that the steps write. `related` has further
-facts about the cluster.  The result has the `changes` of Services, the nodes that announce each one `before`
-and `after`, the `findings`, the `deletions`, and the `installation` with its `steps`.  A finding is an error
-if the guide's plain commands would do harm, even if the printed steps avoid it.  `service(name, *ips)` has
-these addresses in its status.
+its CRDs, and `written_file` is the values or kustomization file that the steps write.  `BGP` adds the peer
+"tor" and an advertisement, `mode` sets METALLB_BGP_TYPE, and `CHART` has the labels of MetalLB's chart.  In
+managedFields, `INSTALLER` is Helm, and `editor(manager, field)` a later edit of the pod template.
+The result has the `changes` of Services, the nodes that announce each one `before` and `after`, the
+`findings`, the `deletions`, and the `installation` with its `steps`.  A finding is an error if the migration
+guide's plain commands would do harm, even if the printed steps avoid it.  `service(name, *ips)` has these
+addresses in its status.
 """
 
 import json
@@ -263,7 +265,7 @@ def test_tight_limits_are_reported_and_relaxed():
 def test_a_secret_in_a_setting_is_not_printed(own, metadata):
     result = preflight(running=metallb(**own, **metadata))
     assert "hunter2" not in repr(result)
-    is_in_values = metadata and "pod" in own
+    is_in_values = metadata and "pod" in own  # the user's Helm values keep the sidecar, so nothing is lost
     assert is_in_values or any(each.object == "DaemonSet speaker" for each in result.findings)
 
 

@@ -1,11 +1,10 @@
 """MetalLB's real programs allocate and announce, and Crier's take over: no Service may notice.
 
-Crier's speakers get the settings of the preflight's steps, and the preflight must predict both sides.
-CRIER_FIRST_SEED moves the seeds of the long run.
-The preflight is `crier check --cluster`, which prints the commands (steps) of a migration and their effects.
-`generate(seed)` draws nodes, pools and Services.  Its `newcomers` are further Services that each controller
-gets one at a time.  A Service may lose an address or an announcement only in a case that
-docs/compatibility.md describes, so the `find_..._exception` functions return a quotation from that page.
+The *preflight*, `crier check --cluster`, prints the commands (steps) of a migration, and must predict what
+both sides announce.  Crier's speakers get the settings of these steps.  `generate(seed)` draws nodes, pools,
+Services, and perhaps a BGP peer at `PEER`.  Its `newcomers` are further Services that each controller gets
+one at a time.  A Service may lose an address or an announcement only in a case that docs/compatibility.md
+describes.  CRIER_FIRST_SEED moves the seeds of the long run.
 """
 
 import copy
@@ -153,6 +152,7 @@ async def try_service(cluster, service):
 
 
 def selects_no_namespace(generated, addresses):
+    """Return whether the pool of these addresses selects only a label `tier` that no namespace has."""
     for pool in generated.pools:
         allocation = pool["spec"].get("serviceAllocation", {})
         tiers = {each["matchLabels"]["tier"] for each in allocation.get("namespaceSelectors", ())}
@@ -182,6 +182,7 @@ def predict(preflight, side):
     predicted = Observed()
     for each in preflight["announcements"]:
         if each["has_endpoints"]:
+            # With MetalLB, only the first node replies.  For Crier, all candidates are compared.
             nodes = each[side]["layer2"][: 1 if side == "before" else None]
             predicted.layer2 |= {(each["service"], node) for node in nodes}
             for route in each[side]["bgp"]:
@@ -250,7 +251,7 @@ def check_addresses(generated, preflight, before, after, outcomes):
     """`outcomes`: each newcomer, with the addresses that MetalLB and Crier gave it."""
     changed = {key: after[key] for key, each in before.items() if after[key] != addresses_of(each)}
     denied = [(before[key], had) for key in changed if not (had := addresses_of(before[key])) <= after[key]]
-    if not denied:  # otherwise the newcomers have met other clusters
+    if not denied:  # otherwise the two controllers had different free addresses for the newcomers
         denied = [(service, theirs) for service, theirs, ours in outcomes if len(ours) < len(theirs)]
     for service, addresses in denied:
         exception = find_exception(generated, service, addresses, before)

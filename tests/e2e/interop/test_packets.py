@@ -1,7 +1,8 @@
 """Tests that our library can decode all datagrams of real members, and encodes them to the same bytes.
 
 `gather` starts and joins members of hashicorp/memberlist in version `go`.  With `capture`, each reports its
-datagrams.  `wire` is one combination of encryption key and label.
+datagrams.  `wire` is one combination of encryption key and label (the cluster's name in each packet).
+A *mark* is a position in a member's event log; only later events count.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Tests the fast failure detector of all drivers beside a Go member.  It reports a crash before SWIM does.
+"""Tests that our fast failure detector (`watch`) reports a crash ("unreachable") before SWIM does ("leave").
 
-`gather` starts and joins a member of hashicorp/memberlist (`go`) and one for each of our drivers.  The fast
-detector reports "unreachable", and SWIM "leave".  `come_back` restarts the victim.
+`gather` starts and joins a member of hashicorp/memberlist in version `go`, and ours on trio ("python"), on
+asyncio and with the blocking API.  `marks` returns each member's position in its event log.  `come_back`
+restarts the victim.
 """
 
 from __future__ import annotations

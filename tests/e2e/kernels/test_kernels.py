@@ -1,8 +1,8 @@
 """Boots Debian's kernels.  Each must run the BPF program of connection persistence, and log no warning.
 
-`ARGS="tests/e2e/kernels -rP"` shows the verifier's effort on each kernel.
-In the virtual machine, `guest.py` loads the program on two nodes, a and b, opens flows to a, and then sends
-their packets to b.  Its report has `refusal` if the kernel has refused the program.
+The program keeps open flows on their node when a VIP moves.  In the virtual machine, `guest.py` loads it on
+two nodes, a and b, opens flows to a, and then sends their packets to b.  Its report has `refusal` if the
+kernel has refused the program.  pytest's `-rP` shows the verifier's effort on each kernel.
 """
 
 from __future__ import annotations
@@ -87,7 +87,7 @@ def test_a_kernel_that_is_too_old_gets_a_clear_message(debian_kernel, boot):
 
 @pytest.mark.long
 def test_all_other_series_keep_flows(boot, progress):
-    """The mirror decides which series there are."""
+    """Debian's mirror decides which series, such as 6.1, there are.  The last is "newest" in `COMMON`."""
     others = [name for name in debian.list_series()[:-1] if name not in (*debian.COMMON, debian.TOO_OLD)]
     assert others
     failures = []

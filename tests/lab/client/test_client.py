@@ -2,6 +2,9 @@
 
 The client measures outages: it sends UDP probes, HTTP requests and ARP or NDP requests to each VIP, and logs
 which nodes reply to each attempt.  A `Claim` is a frame which says that an IP address is at a MAC address.
+The client rotates the source addresses of its ARP and NDP requests; `source_number` selects one.
+`AttemptLog(0.1)` counts an attempt as lost after 0.1 s, and `decide(now)` finalizes the attempts that are
+due.  A `Segment` is a period in which the same nodes reply.
 """
 
 from __future__ import annotations
@@ -100,7 +103,6 @@ def test_a_summary_never_contradicts_itself(pattern: str) -> None:
 def test_a_log_has_the_same_result_for_any_order_of_answers(
     answers: list[tuple[float, str]], seed: int
 ) -> None:
-    """Answers may arrive in another order than the attempts were sent."""
     log = AttemptLog(0.1)
     events = [(n * 0.005, "sent", n, "") for n in range(len(answers))]
     events += [(n * 0.005 + delay, "answer", n, who) for n, (delay, who) in enumerate(answers)]
@@ -273,6 +275,7 @@ def _serve_locally(hosts: Iterable[Host]) -> None:
 
 
 async def _owned_by(prober: Prober, address: str, *owners: str, green: bool = True) -> None:
+    """Wait until these nodes reply to ARP or NDP for a VIP and, with `green`, its traffic is served."""
     async for attempt in eventually():
         with attempt:
             state = (await prober.state())[address]
@@ -316,13 +319,13 @@ async def test_the_client_measures_a_failover(tmp_path: Path) -> None:
         assert 0 < record.probes.lost < record.probes.sent
         assert record.probes.recovered
         assert record.requests.lost > 0
-        for each in records.values():
+        for each in records.values():  # all long-lived connections ended with the failover
             assert each.connections == ConnectionCounts(open=COUNT, reset=COUNT)
         assert [who for _, who in record.announcements] == ["node-2"]
         assert record.probes.outage > record.arp_requests.outage, (
             "asking found the new owner before the cache learned"
         )
-        assert late.client >= 0
+        assert late.client >= 0  # the longest scheduling delay
         assert late.backend >= 0
         segments = (await prober.segments(0.0))[str(VIP4)]
         served = [s.responders for s in segments.served]

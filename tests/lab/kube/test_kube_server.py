@@ -50,6 +50,7 @@ def test_it_ends_with_its_parent(number: signal.Signals) -> None:
     try:
         assert parent.stdout is not None
         with parent.stdout:
+            # It prints "export KUBECONFIG=FILE", and then the controller's kubeconfig.
             directory = Path(parent.stdout.readline().strip().partition("=")[2]).parent
             assert f"{SYSTEM}-controller" in parent.stdout.readline()
             processes = {pid: start_time(pid) for pid in descendants(parent.pid)}
@@ -70,7 +71,7 @@ def test_it_ends_with_its_parent(number: signal.Signals) -> None:
 
 @pytest.mark.netns
 def test_the_demo_runs_on_a_real_api_server(kube_programs: KubePrograms, tmp_path: Path) -> None:
-    """The programs use real service accounts, and a VIP is still served after its speaker has stopped."""
+    """The programs use real service accounts, and a VIP stays on its node when only the speaker stops."""
     data_path = "lab" if kube_programs.proxy is None else "kube-proxy"
     arguments = ("--nodes", "2", "--services", "web", "--scenario", "stop")
     report = run_demo(tmp_path, "--api", "kube", "--data-path", data_path, *arguments)

@@ -1,7 +1,8 @@
 """Tests the decoder for the frames that the chaos test captures at the switch, with scapy as the reference.
 
 The VIPs are 192.0.2.1 and 2001:db8::1.  A `Frame` has: time, client's port, sender, receiver, whether it goes
-to the VIP, TTL, size, flags (D for data), sequence number, acknowledgement, and the start of a D-SACK.
+to the VIP, TTL, size, flags (D for data), sequence number, acknowledgement, and the start of a D-SACK
+(a SACK block below the acknowledgement).  For UDP, the sequence number is the number in the payload.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Tests the lab's imitation of the EndpointSlice controller, on the imitated and on a real API server."""
+"""Tests the lab's imitation of the EndpointSlice controller, on the imitated and on a real API server.
+
+`plan_hosts(run, 3)[2:]` are node-1 to node-3.  `populate` creates their Nodes, a ready pod on each, and the
+Service with its EndpointSlice.  `SliceWriter.update` copies the pods' states into the slice.
+"""
 
 from __future__ import annotations
 
@@ -53,6 +57,6 @@ def test_the_endpoint_of_an_evicted_pod_terminates_goes_and_returns(
     kubelet.evict("node-2")
     assert read_conditions() == [{"ready": False, "serving": True, "terminating": True}]
     kubelet.remove_evicted("node-2")
-    assert read_conditions() == read_conditions() == []
+    assert read_conditions() == read_conditions() == []  # a second update does not bring it back
     kubelet.replace_evicted("node-2")
     assert read_conditions() == [{"ready": True, "serving": True, "terminating": False}]

@@ -1,6 +1,5 @@
 """Tests `python -m memberlist decode`, which prints the messages in packets that it gets as hex digits.
 
-`cli(*flags, stdin=TEXT)` runs the command with TEXT on stdin and returns its output; `cli.json` parses it.
 `Wire.seal` builds a packet, and `NACK` is an encoded nack with the sequence number 8.  A `Vector` is a packet
 or TCP stream that was recorded from hashicorp/memberlist, with its expected content.  A packet's *layers* are
 its wrappers: the label (the cluster's name), encryption, checksum, compression, and compound (several
@@ -33,7 +32,7 @@ KEY = bytes(range(16))
 
 
 class Cli:
-    """Runs `python -m memberlist decode` with a text as its standard input."""
+    """Runs `python -m memberlist decode` with a text as its standard input, and returns the output."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
         self._monkeypatch = monkeypatch
@@ -181,7 +180,7 @@ def test_keys_are_read_in_several_formats(size: int) -> None:
     key = bytes(range(200, 200 + size))
     plain, url_safe = base64.b64encode(key).decode(), base64.urlsafe_b64encode(key).decode()
     for text in (key.hex(), key.hex().upper(), plain, url_safe, plain.rstrip("="), f" {plain}\n"):
-        assert key in from_text(text)
+        assert key in from_text(text)  # all readings: hex digits can also be valid base64
 
 
 @pytest.mark.parametrize("text", ["", "secret", "73656372657421", "ü" * 22, "secret" * 20, "="])

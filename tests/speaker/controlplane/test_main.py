@@ -136,7 +136,7 @@ async def test_the_dataplane_learns_that_kube_proxy_works(monkeypatch: pytest.Mo
 
 
 async def test_the_startup_probe_waits_for_the_gossip_key(cluster, tmp_path, monkeypatch):
-    """The kubelet fills the Secret's volume after the probe, so the Secret should exist by then."""
+    """The kubelet refreshes the Secret's volume when the probe succeeds, and then up to 90 s later."""
     async with running(cluster, f"--ml-secret-key-path={tmp_path}") as speaker:
         await until(lambda: speaker.dataplane.desired_states)
         answers: list[int] = []
@@ -183,7 +183,7 @@ async def test_after_a_change_of_a_node_the_control_plane_makes_no_lists_of_cand
         assert "vips" not in vars(plan) | vars(speaker.program.planner.plan)  # a cached property
 
 
-async def test_a_speaker_that_starts_before_the_others_reports_it(cluster: Cluster) -> None:
+async def test_a_speaker_that_reaches_no_majority_reports_it(cluster: Cluster) -> None:
     """So the controller does not place all VIPs on its node.  The others have no ConfigurationState yet."""
     async with running(cluster) as speaker:
         await speaker.dataplane.send(NodeAddresses(()))
@@ -245,7 +245,7 @@ async def test_speakers_are_found_by_their_pods(cluster: Cluster) -> None:
 async def test_a_lost_watch_withdraws_no_vip_and_catches_up(cluster: Cluster, forgotten: bool) -> None:
     async with announcing(cluster) as speaker:
         if forgotten:
-            cluster.faults.forget_history()
+            cluster.faults.forget_history()  # the watches get status 410, and must list again
         cluster.faults.drop_watches()
         await cluster.make_service("db", "10.20.30.3")
         await until(lambda: speaker.dataplane.addresses == ("10.20.30.2", "10.20.30.3"))
@@ -391,7 +391,7 @@ async def test_without_a_valid_configuration_the_speaker_is_not_ready(cluster: C
         await speaker.until_ready()
 
 
-async def test_a_removed_pool_waits_for_the_controller(cluster: Cluster) -> None:
+async def test_a_removed_pool_stays_until_its_service_has_another_address(cluster: Cluster) -> None:
     async with announcing(cluster) as speaker:
         await cluster.make_pool("new", "10.20.40.0/24")
         await cluster.api.delete(resources.IP_ADDRESS_POOLS, "default", namespace=SPACE)
@@ -424,7 +424,7 @@ async def test_a_deleted_configuration_state_comes_back(cluster: Cluster) -> Non
         )
 
 
-# ------------------------------------------------------------------------------------- the documents
+# ------------------------------------------------------------------------- labels, status and metrics
 
 
 @on_virtual_clock
@@ -483,7 +483,7 @@ async def test_the_status_document_lists_the_members_and_the_vips(cluster: Clust
         assert vip["owner"] == "iris1"
         assert vip["answering"] is True
         assert vip["candidates"] == ["iris1", "iris2"]
-        assert vip["requests_received"] == 5
+        assert vip["requests_received"] == 5  # as the fake data plane reports
         assert set(document["dataplane"]) >= {
             "pid",
             "uptime",
@@ -493,7 +493,7 @@ async def test_the_status_document_lists_the_members_and_the_vips(cluster: Clust
         }
         assert document["controlplane"]["synced"] is True
         why = json.loads((await speaker.fetch("/why"))[1])
-        assert why["services"]["default/web"]["here"] is None
+        assert why["services"]["default/web"]["here"] is None  # no reason against this node
         assert (await speaker.fetch("/healthz")) == (200, b"ok")
 
 

@@ -3,7 +3,8 @@
 The data plane starts the control plane as a child, and talks to it over a socket pair.  It sends `Hello`
 (protocol, node, generation, gossip enabled, number of starts), and then what is in the `Outbox`: snapshots
 such as the health report "pulse", and events.  The scripts report back in `Seeds`, only because that message
-carries any strings.
+carries any strings.  `_wait_until_hung(socket, has_progress)` returns once the child has, for `HANG_TIMEOUT`
+(25 s), neither read a message nor made progress with its start.
 """
 
 from __future__ import annotations
@@ -31,9 +32,6 @@ from tests.tools.waiting import until
 pytestmark = on_steady_clock
 
 HEALTH = DataPlaneHealth(1.0, 0.0, 0.0, 0, 0)
-
-
-# --------------------------------------------------------------------------------------- real processes
 
 PRELUDE = """
 import os, socket, sys, time

@@ -2,7 +2,7 @@
 
 `lan` makes network namespaces on a bridge, in which the scripts below run.  `forward(interface, vip, old
 owner)` creates an nftables table, which lasts until it is closed.  It forwards the TCP packets whose SYN this
-machine has not seen.  `add_to_loopback` puts a VIP on `lo`.
+machine has not seen.  `add_to_loopback` puts a VIP on `lo` for 3 s, so it is repeated.
 """
 
 from __future__ import annotations
@@ -135,6 +135,7 @@ forward(*arguments).close()
 
 
 def test_an_error_of_the_kernel_is_raised() -> None:
+    """Each `forward` has its own netlink socket, and only the creator of a table may change it."""
     with lan(["a"]) as (a,):
         assert a.run(sys.executable, "-c", TWICE) == "refused\n", "the table belongs to the first socket"
         assert a.run("nft", "list", "ruleset") == ""
@@ -161,6 +162,7 @@ trio.run(main)
 
 
 def test_the_first_takeover_forwards_and_does_not_import_pyroute2() -> None:
+    """The import would take 12 MiB.  `accept(vip, old owner)` calls `forward`."""
     with lan(["a"]) as (a,):
         printed = a.run(sys.executable, "-c", TAKE_OVER).splitlines()
         # Without the log lines: pyroute2 is not imported, and there is one table.

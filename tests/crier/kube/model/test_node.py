@@ -62,7 +62,7 @@ def test_the_number_of_addresses_is_limited() -> None:
 def test_a_node_leaves_if_it_is_cordoned_not_ready_or_deleted(
     fields: dict[str, object], leaving: bool
 ) -> None:
-    """Without its speaker it then keeps no VIP."""
+    """Such a node loses its VIPs as soon as its speaker is down.  Others may keep them during a restart."""
     assert Node.decode(msgspec.json.encode({"metadata": {"name": "a"}, **fields})).leaving is leaving
 
 

@@ -1,7 +1,8 @@
 """A speaker recognizes a node without a speaker by its MAC address.  The other host is a real kernel.
 
 `queue_lookup(mac, now)` registers a host that conflicts with a VIP, and returns whether to look it up.
-`run_lookups(nodes, interfaces)` sends it unicast ARP or NDP requests for the InternalIPs of the nodes.
+`run_lookups(nodes, interfaces)` sends it unicast ARP or NDP requests for the InternalIPs of the nodes.  A
+reply puts the node's name into `nodes`.  No host has the MAC address `PRINTER` or the IP of the node "away".
 """
 
 import pytest
@@ -55,6 +56,7 @@ async def test_forged_addresses_cause_few_queries():
 
 
 def test_the_finding_names_the_node_and_strict_arp():
+    """Without strictARP, kube-proxy in IPVS mode makes a node reply for all VIPs, here 192.0.2.60."""
     finding = explain_other_host(MAC, "192.0.2.60", {}, {MAC: "gpu-1"}, "metallb-system")
     assert finding.about.startswith("node gpu-1")
     assert "strictARP" in str(finding.remedy)

@@ -4,6 +4,8 @@ The cluster has the nodes iris1 and iris2, the pool 10.20.30.0/24 and an L2Adver
 control plane of iris1 with a fake data plane, whose `send` reports to it.  `wait_for_vips` waits until the
 desired state has exactly these VIPs, and confirms it.  A gateway counts if a second speaker reports it too,
 or gets its ARP reply.  Until then it is only `claimed`, which asks the data plane for that ARP request.
+The report `NodeAddresses` makes a speaker publish its Lease; of other than default gateways, only those in a
+pool.
 """
 
 from __future__ import annotations
@@ -49,6 +51,7 @@ async def test_the_address_of_a_gateway_is_not_announced() -> None:
             expected = f"198.51.100.1=gateway,{VIP}=gateway"
             await until(partial(published, cluster, "iris2"), lambda text: text.startswith(expected))
             await cluster.rest()
+            # One Lease is not enough, or an attacker on one node could stop any VIP.
             assert one.dataplane.addresses == (VIP,), "a stolen token could write that"
             await one.dataplane.send(routes)
             for speaker in (one, two):
@@ -66,7 +69,7 @@ async def test_the_gateway_of_one_node_counts_if_it_replies_to_another_one() -> 
             await until(partial(cluster.get_object, resources.LEASES, "speaker-iris1", SPACE))
             await two.dataplane.send(NodeAddresses((), default_gateways=(VIP,)))
             await until(lambda: one.dataplane.desired_state.claimed == (VIP,))
-            hosts = ("02:00:00:00:00:01", "iris1")
+            hosts = ("02:00:00:00:00:01", "iris1")  # the gateway has replied, and the speaker itself
             used = vip_status(VIP, "iris1", answering=True, answered_by=hosts, anomaly="answered_twice")
             await one.dataplane.send(VipStatuses(one.dataplane.desired_state.generation, (used,)))
             for speaker in (one, two):
@@ -122,4 +125,4 @@ def test_the_url_names_the_api_server(url: str, found: set[object]) -> None:
 
 def test_few_speakers_of_a_large_cluster_publish_the_endpoints_of_the_api() -> None:
     nodes = [f"n{number:03}" for number in range(100)]
-    assert [node for node in nodes if should_publish_api_endpoints(node, nodes)] == nodes[:5]
+    assert [node for node in nodes if should_publish_api_endpoints(node, nodes)] == nodes[:5]  # the limit

@@ -77,8 +77,8 @@ BRIDGE_WITH_A_LOOP = (
     ("links", "without_subnet", "with_subnet"),
     [
         ((link_seen(kind="veth", lower=3), link_seen(3, "b", kind="veth", lower=2)), Reach.PODS, Reach.PODS),
-        (VETH_INTO_BRIDGE, Reach.PODS, Reach.PODS),
-        ((*VETH_INTO_BRIDGE, link_seen(5, "d", master=4)), Reach.LAN, Reach.LAN),
+        (VETH_INTO_BRIDGE, Reach.PODS, Reach.PODS),  # the bridge has no other port
+        ((*VETH_INTO_BRIDGE, link_seen(5, "d", master=4)), Reach.LAN, Reach.LAN),  # no kind: a physical port
         ((BRIDGE, link_seen(3, "b", kind="netkit", master=2)), Reach.PODS, Reach.PODS),
         ((BRIDGE, link_seen(3, "b", kind="vxlan", master=2)), Reach.PODS, Reach.TUNNEL),
         ((link_seen(kind="vlan", lower=3), link_seen(3, "b", kind="vxlan")), Reach.PODS, Reach.TUNNEL),
@@ -134,6 +134,7 @@ async def test_the_control_plane_learns_the_ports_of_a_bridge(monkeypatch: pytes
     }
     assert report(LinkGone(10))["br0"] == (200,)
     assert report(*pods)["br0"] == (200, *range(10, 9 + MAX_BRIDGE_PORTS))
+    # Once each for br0, eth1 and the overlay.
     assert len(opened) == 3, "a new port opens no socket again, and announces no VIP"
 
 

@@ -1,9 +1,10 @@
-"""Tests that the program is first at an interface, and leaves all other programs alone.
+"""Tests that the BPF program of connection persistence is first at an interface, and leaves others alone.
 
-`LoadedProgram` loads the BPF program of connection persistence.  Each test gets eth0 of a new network
-namespace, once with tcx and once with classic tc.  `put_first` returns where the program was before.
-`MISSING` and `OVERTAKEN` mean that it is first now, and `BEHIND` that it cannot be.  A state file lists the
-programs of an installation, so that `leftovers` removes only these.
+A network plugin's program would reset connections that it does not know.  `LoadedProgram` loads two *copies*
+of ours, so that one can go to the front before the other is detached.  Each test gets eth0 of a new network
+namespace, with tcx and with classic tc.  `put_first` returns where the program was before.  `MISSING` and
+`OVERTAKEN` mean that it is first now, and `BEHIND` that it cannot be.  A state file lists the programs of an
+installation (one deployment of Crier), so that `leftovers` removes only these.
 """
 
 from __future__ import annotations
