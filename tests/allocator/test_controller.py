@@ -104,7 +104,7 @@ async def test_labels_count_as_soon_as_a_pool_selects_them() -> None:
 
 @on_virtual_clock
 async def test_an_event_explains_why_the_api_server_refuses_a_write() -> None:
-    """For example, a Service has 256 KiB of annotations, so that the controller's own do not fit."""
+    """A 409 for a Service that has not changed counts as a refusal, as by an admission webhook."""
     async with open_cluster() as cluster, open_controller(cluster):
         await cluster.add_pool("one", "192.0.2.0/30")
         cluster.faults.set(FaultRule(verb="update", resource="services/status", status=409, times=3))
@@ -237,6 +237,7 @@ async def test_a_vip_goes_to_its_pod_unless_a_user_has_named_its_node(open_any_c
             assert cluster.node_of("pinned") == chosen
 
             # Another client creates both again, as from a backup.  Now their pods are on the other nodes.
+            # managedFields no longer help, but the controller has marked its own choice by an annotation.
             for name, pod_node in (("late", "pods-2"), ("pinned", avoided)):
                 saved = json.loads(await cluster.api.get(SERVICES, name, namespace="default"))
                 await cluster.api.delete(SERVICES, name, namespace="default")
@@ -305,7 +306,6 @@ async def test_an_outage_is_waited_out() -> None:
         cluster.faults.set_outage(True)
         await until(lambda: not controller.services.connected and not controller.pools.connected)
         await trio.sleep(60)
-        # The controller keeps its last state during the outage.
         assert controller.allocator.table.assignments.keys() == {"default/before"}
         assert "default/before" in controller.services.objects
         cluster.faults.set_outage(False)
@@ -325,7 +325,7 @@ async def test_a_write_that_was_done_but_not_acknowledged_is_not_done_twice() ->
         await cluster.add_service_and_wait("t")
         assert (cluster.ips("s"), cluster.ips("t")) == (["192.0.2.0"], ["192.0.2.1"])
         await cluster.rest()
-        # once more at most, to the version that is gone, when the watch is slower than the second attempt
+        # One write for each Service.  The retry adds one if it comes before the watch shows the first write.
         assert cluster.faults.counted["update services/status"] in (2, 3)
 
 
@@ -369,7 +369,7 @@ async def test_a_hundred_services_get_addresses_with_few_writes_of_the_pool(
             given = [cluster.ips(f"s{number:03}")[0] for number in range(100)]
             assert sorted(given) == sorted(f"192.0.2.{n}" for n in range(100))
             await until(lambda: cluster.pool_counters("one") == {"assigned": (100, 0), "available": (28, 0)})
-            # Gathered, not one write of the counters for each address.
+            # The counters are not written once for each address.
             assert cluster.requests["PUT ipaddresspools status"] <= 25
 
 
@@ -413,6 +413,7 @@ async def test_a_batch_of_writes_ends_when_the_api_does_not_answer() -> None:
         assert [type(outcome) for outcome in outcomes] == [Unavailable] * 3
         assert sent.total() == 1  # the other two writes were not tried
         cluster.faults.set_outage(False)
+        # Each of these writes reads its Service first.
         cluster.faults.set(FaultRule(verb="get", resource="services", status=500, times=1))
         first, *rest = await api.in_thread(partial(write_services, api, writes))
         assert isinstance(first, ApiError), "what is refused is no reason to stop"
@@ -510,7 +511,6 @@ async def test_a_controller_with_a_class_serves_only_that_class(open_any_cluster
 
 
 async def test_a_write_applies_only_to_the_version_of_the_decision(open_any_cluster: OpenCluster) -> None:
-    """The Service changes between the decision and the write."""
     async with open_any_cluster() as cluster:
         await cluster.add_service("s")
         seen = Service.decode(await cluster.api.get(SERVICES, "s", namespace="default"))
@@ -521,11 +521,10 @@ async def test_a_write_applies_only_to_the_version_of_the_decision(open_any_clus
             addresses=("192.0.2.1",),
             pool="one",
         )
-        old = {OLD_ALLOCATED_FROM: "gone"}  # MetalLB 0.16.2 removes it, too
+        old = {OLD_ALLOCATED_FROM: "gone"}  # the annotation's former name; the write removes it
         await cluster.patch_service("s", {"metadata": {"labels": {"a": "b"}, "annotations": old}})
         now = Service.decode(await cluster.api.get(SERVICES, "s", namespace="default"))
         stale = partial(write_service, cluster.api, write)
-        # not written; has the new version
         assert await cluster.api.in_thread(stale) == Stale(now.resource_version)
         again = replace(write, uid=now.uid, resource_version=now.resource_version)
         outcome = await cluster.api.in_thread(partial(write_service, cluster.api, again))
@@ -567,10 +566,7 @@ async def test_the_controller_stops_during_an_outage() -> None:
 
 @on_virtual_clock
 async def test_a_replaced_pool_costs_no_write() -> None:
-    """`kubectl replace --force` deletes the pool and creates it again.
-
-    Addresses outlive their pool by a grace period.
-    """
+    """`kubectl replace --force` deletes the pool and creates it again, within the grace period."""
     async with open_cluster() as cluster, open_controller(cluster) as controller:
         await cluster.add_pool("one", "192.0.2.0/30")
         await cluster.add_service_and_wait("s")

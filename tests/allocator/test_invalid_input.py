@@ -96,7 +96,6 @@ def selector(**fields: Any) -> list[dict[str, Any]]:
     return [fields]
 
 
-# A selector is the same wherever it stands.
 SELECTORS: Final[list[tuple[Any, str, str, str]]] = [
     # selectors, where in them, value as shown, what would be right
     (selector(matchLabels={"-a": "b"}), "[0].matchLabels", "'-a'", "is not a label key"),
@@ -353,7 +352,6 @@ NOT_READ: Final[Mapping[str, str]] = {
     "ServiceL2Status spec": "always empty",
     "ServiceBGPStatus spec": "always empty",
 }
-"""Fields that Crier does not read."""
 
 READERS: Final[Mapping[str, Parse]] = {
     "IPAddressPool": _pool,
@@ -416,10 +414,9 @@ def test_every_field_has_a_row() -> None:
     leaves = {
         f"{kind} {path}"
         for kind, path, _, leaf in FIELDS
-        # of labels and of the values of an expression the message names the list
+        # a message about a label names the whole map
         if leaf and path.startswith("spec.") and not path.endswith("{}")
     }
-    # Each field has a row, or is listed as an exception.
     assert leaves - rows - ANY_VALUE.keys() - NOT_READ.keys() == set()
     assert rows & ANY_VALUE.keys() == set(), "these are no exceptions"
 
@@ -466,7 +463,7 @@ ANNOTATIONS: Final = [
 
 def test_every_annotation_has_a_row() -> None:
     """The sharing key needs no row, because any text is valid."""
-    read = {ADDRESS_POOL: "pool", LOAD_BALANCER_IPS: "ips", ALLOW_SHARED_IP: ""}
+    read = {ADDRESS_POOL: "pool", LOAD_BALANCER_IPS: "ips", ALLOW_SHARED_IP: ""}  # the keywords of `lb`
     rows = {name for given, _ in ANNOTATIONS for name in given}
     assert rows == {name for name in read.values() if name}
     # `list_with_old_prefix` returns the annotations with MetalLB's former prefix that Crier reads.
@@ -505,7 +502,6 @@ def test_an_invalid_request_keeps_the_address(annotations: dict[str, str]) -> No
 
 
 def test_any_text_is_a_sharing_key() -> None:
-    """The two keys only have to be equal."""
     for key in ("\u00e4 b", "x" * 5000, "[]", "null"):
         one = lb("v4", ip="192.0.2.1", share=key)
         cluster = simulate([pool("one", "192.0.2.0/24")], one).settle()

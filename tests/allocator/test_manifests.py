@@ -1,4 +1,4 @@
-"""Tests that the manifests match the controller's flags, names and requests, and MetalLB's names.
+"""Tests that the manifests match the controller's flags, fields and webhooks, and MetalLB's names.
 
 `kustomize(*components)` renders the manifests, and `find(objects, kind, name)` returns one object.
 """
@@ -20,7 +20,6 @@ pytestmark = pytest.mark.system
 
 @pytest.fixture(scope="module")
 def base() -> tuple[Document, ...]:
-    """Return the objects that `kubectl apply -k manifests/base` sends."""
     return kustomize()
 
 
@@ -121,7 +120,6 @@ def test_the_component_ha_runs_two_controllers(base: tuple[Document, ...]) -> No
 
 
 def test_the_component_webhooks_matches_the_server(base: tuple[Document, ...]) -> None:
-    """The component registers exactly the paths that the webhook serves, with MetalLB's names."""
     built = kustomize("webhooks")
     configured = find(built, "ValidatingWebhookConfiguration", "metallb-webhook-configuration")["webhooks"]
     assert {item["clientConfig"]["service"]["path"] for item in configured} == RULES.keys()

@@ -4,8 +4,8 @@
 `with_host` changes what a speaker reports about its node.  `change_documents` changes the `/status` of all
 speakers; a function gets the node's name.  `overview` computes the summary, and `render` prints it.  `page`
 renders the controller's status page from it.  `HinderedServices(why, remedy, about, services)` is a speaker's
-reason not to announce Services.  `answering` sets the nodes that respond to ARP for a VIP, and `AT` is the
-present time.
+reason not to announce Services.  `answering` sets the nodes that respond to ARP for a VIP, `dead` those whose
+speaker is down, and `AT` is the present time.
 """
 
 from __future__ import annotations
@@ -48,7 +48,6 @@ class Terminal(io.StringIO):
 
 
 def shown(summary: Overview, monkeypatch: pytest.MonkeyPatch, *, width: int = 80) -> list[str]:
-    """Return the lines that a terminal shows."""
     monkeypatch.setenv("COLUMNS", str(width))
     stream = Terminal()
     unused: Any = None
@@ -61,7 +60,7 @@ def test_no_problem_is_no_claim_that_routers_accept_the_routes(monkeypatch: pyte
     routed = overview(with_sessions(cluster(), **dict.fromkeys(NODES, ESTABLISHED)))
     assert shown(routed, monkeypatch)[0] == f"No problems found. {limit}"
     assert limit in page(routed, "1")
-    assert "only the owner answers" not in page(routed, "1")
+    assert "only the owner answers" not in page(routed, "1")  # the text for a healthy VIP in layer 2
     assert limit not in page(overview(cluster()), "1")
 
 
@@ -80,8 +79,7 @@ def test_a_thousand_addresses_with_one_cause_fit_on_one_screen(monkeypatch: pyte
     assert lines[-1] == "`crier status --all` lists 1000 VIPs."
 
 
-def test_a_command_is_never_broken(monkeypatch: pytest.MonkeyPatch) -> None:
-    """So people can paste it."""
+def test_a_command_is_never_wrapped_so_people_can_paste_it(monkeypatch: pytest.MonkeyPatch) -> None:
     command = "kubectl -n metallb-system delete pod " + "speaker-of-a-node-with-a-long-name " * 3
     problem = Problem("error", "mtu", "small " * 20, f"restart it: {command}", check="mtu", command=command)
     lines = shown(replace(overview(cluster()), problems=(problem,)), monkeypatch, width=60)
@@ -105,6 +103,7 @@ def test_a_broken_kube_proxy_is_one_problem() -> None:
     state = cluster({f"s{n}": (f"10.20.30.{n}",) for n in range(9)})
     here = [vip.address for vip in overview(state).vips if vip.owner == "iris1"]
     states = {name: KubeProxyStatus("silent" if name == "iris1" else "works", AT) for name in NODES}
+    # A reported mode proves that the cluster uses kube-proxy.  Otherwise the problem is only a warning.
     state = with_host(state, "iris2", kube_proxy="iptables")
     (problem,) = overview(change_documents(state, kube_proxy=states.get)).problems
     assert (problem.severity, problem.about, list(problem.addresses)) == ("error", "iris1", here)
@@ -127,6 +126,7 @@ def test_a_node_without_gossip_is_the_cause_of_its_effects() -> None:
     (problem,) = overview(state).problems
     assert (problem.severity, problem.about) == ("error", "iris1")
     assert "do not reach each other; ruled out: closed ports" in problem.text
+    # Now the probes of the gossip ports show that iris1 has another key than its peers.
     keys = {pair: {"other_key": True} for other in NODES[1:] for pair in (("iris1", other), (other, "iris1"))}
     (better,) = overview(with_gossip_ports(state, keys)).problems
     assert better.check == "gossip-key"
@@ -148,8 +148,7 @@ def test_a_cause_hides_only_the_addresses_that_it_explains() -> None:
 
 
 @pytest.mark.parametrize("skew", [-4000.0, 0.0, 4000.0])
-def test_other_clocks_make_no_answer_old(skew: float) -> None:
-    """The clocks of the nodes agree, and that of the user's machine differs."""
+def test_a_wrong_clock_of_the_user_makes_no_report_outdated(skew: float) -> None:
     state = change_documents(
         with_host(cluster(), "iris2", kube_proxy="iptables"),
         time=AT,
@@ -225,7 +224,7 @@ def test_help_begins_with_what_a_beginner_needs(capsys: pytest.CaptureFixture[st
 
 def test_a_node_with_an_old_and_a_new_pod_responds() -> None:
     state = cluster()
-    for name in ("a-old", "z-old"):
+    for name in ("a-old", "z-old"):  # listed before and after the new pod
         old = Speaker(replace(state.speakers[0].pod, name=name, terminating=True), error="it is gone")
         speakers = sorted((*state.speakers, old), key=lambda speaker: (speaker.node, speaker.pod.name))
         summary = overview(replace(state, speakers=tuple(speakers)))
@@ -238,7 +237,7 @@ def test_a_node_with_an_old_and_a_new_pod_responds() -> None:
 
 
 @pytest.mark.parametrize("width", [200, 100, 60, 40])
-def test_no_address_is_broken(width: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_address_is_wrapped(width: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COLUMNS", str(width))
     stream = Terminal()
     table = Table("VIP", "SERVICE", "OWNER", "NOTE", title="VIPs")

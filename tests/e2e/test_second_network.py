@@ -3,7 +3,8 @@
 The VIPs are in 172.30.0.0/24, but the default route is in 172.31.0.0/24 (the fabric).  So the router's
 firewall drops the replies, until the pool's `crier.dev/gateways` sends them back the way the requests came.
 `lab.open_calls` opens flows from pods with egress to `SERVER`, a host behind the router, and `lab.check`
-asserts that it sees the VIP.  `lab.move` gives a Service's VIPs to a node.
+asserts that it sees the VIP, and returns its replies.  `MAIL` is their Service, and `lab.clear` removes the
+pods.  `lab.move` gives a Service's VIPs to a node, and `lab.settle` waits until one node has them.
 """
 
 from types import SimpleNamespace
@@ -59,6 +60,7 @@ def lab():
 
 
 def set_gateways(lab, value, states):
+    """Annotate the pool, and wait until each speaker reports these states, one for each gateway."""
     patch = {"metadata": {"annotations": {GATEWAYS_ANNOTATION: value}}}
     lab.stage.api.merge(resources.IP_ADDRESS_POOLS.path("metallb-system", "lan"), patch)
     for attempt in eventually():
@@ -137,7 +139,7 @@ def test_the_annotation_makes_routing_symmetric_and_leaves_nothing(lab):
     set_gateways(lab, GATEWAYS, ["active"] * 2)
     # The speaker must restore its rule and its table, which have these numbers by default.
     netns.ip(lab.lan.nodes["node-2"].netns, "rule delete pref 201", "route flush table 7946")
-    set_gateways(lab, "172.30.0.1", ["active"] * 2)
+    set_gateways(lab, "172.30.0.1", ["active"] * 2)  # invalid, so the previous gateways stay
     assert "has no prefix length" in wait_until(lambda: warnings(lab, "InvalidGateways"))[0]
     assert sources(incoming) == {*SERVER}
     lab.check(outgoing)
@@ -149,7 +151,7 @@ def test_the_annotation_makes_routing_symmetric_and_leaves_nothing(lab):
     wait_until(lambda: "default via 172.30.0.1 dev eth0 table 7946" in " ".join(routing_of(lab, "node-1")))
     connect(lab, "echo")
 
-    lab.restart_speaker("node-3", CRIER_REMOVE_BPF="true")
+    lab.restart_speaker("node-3", CRIER_REMOVE_BPF="true")  # to uninstall; removes the routing rules, too
     wait_until(lambda: routing_of(lab, "node-3"), before["node-3"].__eq__)
     lab.restart_speaker("node-3")
     set_gateways(lab, None, [])

@@ -80,7 +80,7 @@ def test_all_hosts_reach_each_other_and_nothing_is_left(tmp_path: Path, nodes: i
 
 
 @pytest.mark.netns
-def test_hosts_have_the_kernels_default_sysctls(tmp_path: Path) -> None:
+def test_hosts_have_the_sysctls_of_a_typical_server(tmp_path: Path) -> None:
     with open_lan(tmp_path) as (lan, _, _):
         node = lan.nodes["node-1"]
         keys = (
@@ -124,7 +124,7 @@ def test_a_lossy_port_loses_some_and_not_all(tmp_path: Path) -> None:
         lan.lose("node-1", 0.5)
         out = inside(lan.client, "ping", "-q", "-c", "200", "-i", "0.005", "-W", "0.2", str(node.ipv4)).stdout
         received = int(out.split(" received")[0].split()[-1])
-        # on average a quarter of the 200 pings is answered; other numbers have a probability below 1e-9
+        # Each direction loses half, so about 50 return.  This fails with a probability below 1e-9.
         assert 15 < received < 95
         lan.lose("node-1", 1.0)
         assert not pings(lan.client, node.ipv4)
@@ -168,6 +168,7 @@ def test_frozen_processes_stand_still_and_go_on(tmp_path: Path) -> None:
 @pytest.mark.netns
 @pytest.mark.system
 def test_a_paused_host_answers_everything_afterwards(tmp_path: Path) -> None:
+    """As in a live migration, the switch holds the host's frames during `pause`."""
     with open_lan(tmp_path, 2, fabric=True) as (lan, _, processes):
         node, other = lan.nodes.values()
         for address in (node.ipv4, node.internal4):

@@ -1,6 +1,7 @@
 """Renders every component with the base, and every variant of the chart.
 
-A real API server checks the resources, and Crier's programs check their flags.
+A real API server checks the resources, and Crier's programs check their flags.  `kustomize` and
+`helm.render` return the objects, and `helm.template` the finished process.
 """
 
 from __future__ import annotations
@@ -140,7 +141,6 @@ def pods(documents: tuple[Document, ...]) -> dict[str, dict[str, Any]]:
 def test_the_api_server_accepts_all_resources(
     kube: Kube, accounts: Accounts, documents: tuple[Document, ...]
 ) -> None:
-    """Validation is strict, so an unknown field or a wrong type is an error."""
     assert accounts.speaker.exists()  # the fixture has created the namespace and the CRDs
     known = [document for document in documents if not document["apiVersion"].startswith(OPERATOR)]
     assert known
@@ -186,6 +186,7 @@ def test_containers_are_confined(documents: tuple[Document, ...]) -> None:
             assert security["capabilities"]["drop"] == ["ALL"]
             assert not security.get("privileged")
             loads_bpf = "BPF" in security["capabilities"].get("add", ())
+            # SELinux denies bpf() to the default type of containers.
             assert security.get("seLinuxOptions") == ({"type": "spc_t"} if loads_bpf else None)
             if component == "controller":
                 assert "add" not in security["capabilities"]
@@ -415,7 +416,7 @@ def test_a_value_turns_failover_by_gossip_on(tmp_path):
     assert peer["spec"] == spec
 
 
-def test_the_examples_in_the_values_give_pools_of_all_three_kinds_without_a_range(tmp_path):
+def test_the_examples_in_the_values_give_pools_with_a_nodes_address_dhcp_and_the_lans_prefix(tmp_path):
     text = (helm.CHART / "values.yaml").read_text(encoding="utf-8")
     examples = [
         yaml.safe_load(line[1:]) for line in text.splitlines() if line.startswith("#   ipAddressPools:")
@@ -540,7 +541,7 @@ def test_the_chart_refuses_wrong_values(values: dict[str, Any], complaint: str, 
     assert complaint in done.stderr
 
 
-def test_the_chart_warns_of_limits_for_metallb(tmp_path: Path) -> None:
+def test_the_chart_warns_of_limits_that_suit_metallb_but_are_too_low_for_crier(tmp_path: Path) -> None:
     small = {"resources": {"limits": {"cpu": "100m", "memory": "100Mi"}}}
     assert helm.template({"speaker": small, "controller": small}, tmp_path).stdout.count("# WARNING") == 4
     done = helm.template({"speaker": {"resources": None}}, tmp_path)
@@ -729,7 +730,6 @@ def test_a_release_of_metallbs_chart_is_replaced_in_place(tmp_path: Path) -> Non
 
 
 def test_the_same_workloads_by_kustomize_and_by_chart(tmp_path: Path) -> None:
-    """Command, flags, security and mounts are the same in both."""
     one, other = pods(kustomize()), pods(helm.render({}, tmp_path))
     for component in ("controller", "speaker"):
         (left,), (right,) = one[component]["containers"], other[component]["containers"]
@@ -752,4 +752,5 @@ def test_the_schema_has_exactly_the_top_level_values() -> None:
     schema = json.loads((helm.CHART / "values.schema.json").read_text(encoding="utf-8"))
     assert schema["additionalProperties"] is False
     of_metallb = {"configInline", "frr-k8s", "psp"}
+    # Helm adds `global` and `enabled` for a subchart.  "USER-SUPPLIED VALUES" heads `helm get values`.
     assert schema["properties"].keys() == {*values, "global", "enabled", "USER-SUPPLIED VALUES", *of_metallb}

@@ -55,7 +55,7 @@ def names_excluded_by(file: Path) -> list[str]:
         (f"{KEY}:\n- ^docker\n-\n", list(NAMES)),  # an empty pattern matches every name
     ],
 )
-@pytest.mark.parametrize("form", ["plain", *map(extended, OTHER_FORMS)])
+@pytest.mark.parametrize("form", ["plain", *map(extended, OTHER_FORMS)])  # `make test` skips `extended`
 def test_the_file_means_what_it_means_in_metallb(tmp_path, text, excluded, form):
     assert names_excluded_by(save(tmp_path, text, form)) == excluded
 
@@ -94,6 +94,7 @@ def test_an_invalid_file_is_one_line_that_names_the_field(tmp_path: Path, text: 
 
 
 def test_a_child_process_reads_the_same_and_sees_each_change(tmp_path: Path) -> None:
+    """The child saves the speaker the memory for PyYAML."""
     file = tmp_path / "excludel2.yaml"
     assert read_patterns_in_child(file) == []
     file.write_text("announcedInterfacesToExclude: [^veth, 7]")

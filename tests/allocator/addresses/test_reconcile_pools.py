@@ -101,12 +101,11 @@ def test_a_restart_changes_nothing() -> None:
 
 
 def test_an_older_service_does_not_take_an_allocated_address() -> None:
-    """The oldest Service has no address.  After a restart it must not get the address of another one."""
     cluster = simulate([SMALL])
     cluster.put(
         service("default/young", "v4", "192.0.2.0", created="2026-05-01"),
         service("default/old", created="2020-01-01"),
-        service("default/greedy", "v4", "198.51.100.1", created="2020-01-01"),
+        service("default/greedy", "v4", "198.51.100.1", created="2020-01-01"),  # needs a new address
     )
     cluster.restart().settle()
     assert cluster.ips("young") == ("192.0.2.0",)
@@ -316,7 +315,7 @@ def test_a_reservation_ends_with_its_service(end: str) -> None:
 
 @pytest.mark.parametrize("text", ["x", "192.0.2.0 until x", "192.0.2.0 until 9999-01-01T00:00:00"])
 def test_a_tenant_cannot_reserve_addresses_with_an_annotation(text: str) -> None:
-    cluster = simulate([SMALL])  # the first pass reads the annotation
+    cluster = simulate([SMALL])  # just started, so it reads the annotation, but ignores an impossible time
     notes = {"crier.dev/former-addresses": text}
     cluster.put(service("default/tenant", created="2026-01-01", annotations=notes))
     cluster.put(service("default/older", created="2020-01-01")).settle()
@@ -345,7 +344,8 @@ def test_a_status_that_another_client_cleared_is_written_again() -> None:
         assert (cluster.ips("b"), cluster.ips("older")) == (("192.0.2.1",), ())
 
 
-def test_faulty_pools_count_from_the_first_valid_one_on() -> None:
+def test_an_event_blames_faulty_pools_only_until_a_pool_has_been_valid() -> None:
+    """In each step, the pool `small` has errors.  The Service waits, because it needs IPv6."""
     cluster = SimulatedCluster().put(service("s", "v6", annotations={"metallb.io/address-pool": "small"}))
     for valid, message in (
         ((), "no pool can be used, because of faults in small"),
@@ -353,5 +353,5 @@ def test_faulty_pools_count_from_the_first_valid_one_on() -> None:
         ((), "no pool is configured"),
     ):
         run_at_once(cluster.allocator.use_pools_in_steps(valid, ["small"], cluster.now))
-        event = cluster.change("s").settle().events[-1]
+        event = cluster.change("s").settle().events[-1]  # reconcile it again
         assert message in event.message + event.remedy.words

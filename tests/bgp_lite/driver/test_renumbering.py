@@ -63,7 +63,7 @@ def test_the_next_hop_follows_the_prefix_of_the_lan(lan: Rig) -> None:
 
 
 def test_a_session_whose_own_address_is_gone_starts_again(lan: Rig) -> None:
-    """The hold time is 90 s, and the router has a neighbor with the new address."""
+    """It must not wait for the hold time of 90 s.  `PEERS` lets the router accept the new address."""
     router, us = Frr(lan, 1, peers=PEERS), lan.host(2)
     announcer = Announcer(lan, us, "--peer", "10.9.0.1")
     announcer.say("+ 203.0.113.9")

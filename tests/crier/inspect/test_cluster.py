@@ -2,8 +2,8 @@
 
 The API and the pods are stubs.  `host(node, dead)` is a speaker's `/host` document, in which the gossip ports
 of the nodes `dead` are silent.  `cluster()` is a healthy cluster with the nodes iris1 to iris3.
-`ClusterReader(api, namespace, pods)` collects each speaker's documents in `_speakers`; "all" requests the
-complete one.  `overview` is what `crier status` shows.
+`ClusterReader(api, namespace, pods)` collects each speaker's documents in `_speakers`; "all" requests
+`/status` with all VIPs.  `overview` is what `crier status` shows.
 """
 
 from __future__ import annotations
@@ -88,7 +88,7 @@ async def test_the_closed_port_of_a_speaker_that_was_just_replaced_is_no_firewal
     async def list_pages(*_: Any, **__: Any) -> Any:
         yield SimpleNamespace(items=())
 
-    silent = {("iris1", "iris2"): {"udp": "no answer"}}
+    silent = {("iris1", "iris2"): {"udp": "no answer"}}  # iris1 has probed the gossip port of iris2
     state = with_gossip_ports(cluster(), silent)
     assert overview(state).problems
     api: Any = SimpleNamespace(list_pages=list_pages)

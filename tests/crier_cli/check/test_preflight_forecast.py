@@ -97,7 +97,8 @@ def test_a_route_needs_an_advertisement_for_the_pool_and_the_service():
 
 
 @pytest.mark.parametrize("cluster", [{}, BGP | {"l2_advertisements": ()}], ids=["layer 2", "BGP"])
-def test_the_speakers_get_the_controllers_class_and_so_drop_their_own(cluster):
+def test_a_service_of_a_class_that_only_metallbs_speakers_have_is_no_longer_announced(cluster):
+    """`metallb(flag)` gives the flag only to the speakers.  Crier takes the class of the controller."""
     web = replace(WEB, load_balancer_class="lan")
     (change,) = preflight(web, running=metallb("--lb-class=lan"), **cluster).changes
     assert NotAnnounceable.OTHER_CLASS.text in change.why
@@ -105,11 +106,13 @@ def test_the_speakers_get_the_controllers_class_and_so_drop_their_own(cluster):
 
 DUAL = replace(WEB, cluster_ips=("10.96.0.9", "fd00::9"), ip_family_policy="PreferDualStack")
 IPV6 = [service(f"s{number}", f"2001:db8::{number:x}", cluster_ips=("fd00::9",)) for number in range(1, 13)]
-NOT_LINUX = {"nodes": (replace(node("n1"), labels={}),)}
+NOT_LINUX = {"nodes": (replace(node("n1"), labels={}),)}  # without kubernetes.io/os, no speaker of Crier runs
+# The Helm release that installed MetalLB also contains a Secret of the user.
 USERS_CHART = {"running": metallb(annotations=HELM), "members": [owned_object("Secret", "mine")]}
 UNREAD = {"surroundings": Surroundings(unread={WEBHOOKS: "forbidden"})}
 ONLY_CONTROLLER = {"running": {"controller": workload(component="controller")}}
-# The Services, the cluster, the exit status, and a part of the output.
+# The Services, the cluster, the exit status, and a part of the output.  `z` would gain an address, and `DUAL`
+# a second one.  An address "" is a host name in the status.
 OUTPUTS = {
     "only LoadBalancers count": ([WEB, service("db", type="ClusterIP")], {}, Exit.OK, "change (1 checked)"),
     "no pods": ([WEB], {}, Exit.OK, "default/web (once it has pods) 192.0.2.1 layer 2 by n"),

@@ -2,10 +2,10 @@
 
 The command creates a namespace with a backend, a Service for each pool and address family (`Target`), and a
 client pod on each node.  A client's `VipReport` counts its ARP queries and connections, and lists the MAC
-addresses that replied.  `cluster()` is a healthy cluster with the nodes iris1 to iris3.  Its `gap` is the
-longest time in seconds without a connection.  With balancing, each node that has a `share` must appear in
-`served_by`.  `explain` is the result of `crier why`.  `VerifyStage` creates and removes the command's
-objects; the fixture `stage` is an API server.
+addresses that replied.  Its `gap` is the longest time in seconds without a connection.  With balancing, each
+node that has a `share` must appear in `served_by`.  `cluster()` is a healthy cluster with the nodes iris1 to
+iris3; the speakers on `silent` nodes time out.  `explain` is the result of `crier why`.  `VerifyStage`
+creates and removes the command's objects; the fixture `stage` is an API server.
 """
 
 from __future__ import annotations
@@ -161,7 +161,7 @@ def test_routes_are_compared_with_the_plan() -> None:
     assert "iris3 should announce it to tor, and has not" in check.text
 
 
-def test_the_gap_is_that_of_a_client_that_can_see_all_owners() -> None:
+def test_the_shortest_gap_of_all_clients_counts() -> None:
     """The old and the new owner do not receive their own queries, so they see longer gaps."""
     before, after = VipReport(gap=9.0), [VipReport(gap=gap) for gap in (8.0, 7.0, 0.2)]
     seen = [

@@ -157,7 +157,7 @@ def test_each_problem_is_one_finding_with_a_remedy(kind: str) -> None:
     )
     assert step.text == f"default/web: on iris2, iris3: {problem.text}"
     assert step.remedy
-    # For these kinds, the cause is only a guess.
+    # `grade` says how certain the cause is.  For these kinds, it is only a guess.
     assert (step.grade == "possible") == (kind in ("no_ports", "no_path", "no_replies", "of_a_newer_speaker"))
     (works,) = [step.text for step in egress_steps(state) if step.state == "ok"]
     assert works.startswith("3 pods" if step.state == "warn" else "1 pod on iris1 sends")
@@ -286,7 +286,7 @@ def test_a_service_between_two_jobs_is_healthy() -> None:
     assert overview(state).healthy
     assert why(state).healthy
     assert "but no pod with app=web runs now, which is normal" in why(state).conclusion
-    assert why(state).grade == ""
+    assert why(state).grade == ""  # there is no fault
     assert egress_steps(state)[0].text.startswith("no speaker reports a pod")
     assert "no address to SNAT" in str(explain(state, replace(state.services["default/web"], ingress_ips=())))
 
@@ -294,7 +294,7 @@ def test_a_service_between_two_jobs_is_healthy() -> None:
 def test_a_drain_counts_outgoing_connections() -> None:
     assert count_outgoing(with_egress(), "iris1") == 33
     older = with_egress(lambda node: sending(node, addresses=(EgressAddress(VIP, ports=4096, used_ports=7),)))
-    assert count_outgoing(older, "iris1") == 7
+    assert count_outgoing(older, "iris1") == 7  # without `connections`, the used ports count
 
 
 @pytest.mark.parametrize(
@@ -305,9 +305,9 @@ def test_a_drain_counts_outgoing_connections() -> None:
 def test_other_nodes_show_whether_a_silent_server_is_down(
     also_silent: tuple[str, ...], gateway: str, words: str
 ) -> None:
-    """iris3 gets no reply from a server.
+    """iris3 gets no reply from a server.  That is its fault, unless the other nodes get none either.
 
-    That is a fault of iris3, unless the other nodes get none either.
+    `gateway` is the state of the pool's gateway on the other nodes; iris3 has none.
     """
     silent, others = EgressAddress(VIP, unreplied=("192.0.2.9",)), change(REPLIED, unreplied=also_silent)
     state = with_egress(lambda node: sending(node, addresses=(silent if node == "iris3" else others,)))

@@ -91,25 +91,20 @@ def check_page(text: str, wanted: Mapping[str, tuple[str, tuple[str, ...]]]) -> 
         for name, inner in re.findall(r"^(\w+)(?:\{(.*)\})? [0-9.e+-]+$", text, re.MULTILINE)
     }
     assert {name: (kinds.get(name), labels.get(name)) for name in wanted} == wanted
-    assert promtool("check", "metrics", stdin=text).returncode in (
-        0,
-        3,
-    )  # 3: promtool's complaints about names, which are MetalLB's
+    # Status 3: promtool complains about names, which are MetalLB's.
+    assert promtool("check", "metrics", stdin=text).returncode in (0, 3)
 
 
 IDLE = ("metallb_bgp_", "crier_speaker_api_errors_total")
 """Metrics that have no data without BGP and without a fault."""
 STARVED = ("crier_speaker_dataplane_loop_late_p99_seconds", "crier_speaker_gossip_health_score")
-"""Metrics of alerts about an overloaded machine.
-
-These alerts may fire, because the test machine may be busy.
-"""
+"""Metrics of alerts about an overloaded machine, which may fire on a busy test machine."""
 
 
 def check_dashboard(pages: Mapping[str, str], directory: Path) -> None:
     """Check that each panel shows data, and that no alert fires on a healthy cluster."""
-    asked = dict(expressions())
-    counts = answers(pages, asked.values(), directory)
+    asked = dict(expressions())  # the PromQL of each alert and dashboard panel, by name
+    counts = answers(pages, asked.values(), directory)  # the number of series that Prometheus returns
     alerts = {rule["alert"] for group in RULES["groups"] for rule in group["rules"]}
     empty = {
         name
@@ -146,7 +141,7 @@ async def until_joined(stage: Stage, node: str) -> None:
 
 
 async def until_keeping(stage: Stage) -> None:
-    """Wait until each speaker has loaded, attached and tested its program with the rights of its pod."""
+    """Wait until each speaker has loaded, attached and tested its BPF program with the rights of its pod."""
     async for attempt in eventually():
         with attempt:
             for node in stage.cluster.lan.nodes:
@@ -163,7 +158,7 @@ async def stop_speaker(stage: Stage, owners: dict[str, str]) -> None:
     """
     leaver = next(iter(owners.values()))
     process = stage.cluster.speaker(leaver)
-    process.expected = True
+    process.expected = True  # the lab must not report this exit as a crash
     process.send(signal.SIGTERM)
     assert await process.wait(PATIENCE) == 0
     assert descendants(process.pid) == []
@@ -202,6 +197,7 @@ async def test_the_base_manifests_run(image: Path, kube_programs: KubePrograms, 
         await trio.to_thread.run_sync(check_dashboard, pages, tmp_path)
         since = time.monotonic()
         await stop_speaker(stage, owners)
+        # `recovered`: the client's last ARP or NDP request got a reply.
         for address, record in (await stage.records(since)).items():
             assert record.arp_requests.recovered, address
 

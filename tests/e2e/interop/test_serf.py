@@ -1,8 +1,8 @@
-"""Tests one of our members with a Serf agent.  It contains a very old memberlist, which also checks versions.
+"""Tests one of our members with a Serf agent, whose very old memberlist also checks the delegate's version.
 
-`CRIER_SERF_SECONDS=60` runs it for a minute.
 `cluster.start("python", ...)` runs our library in a process.  `expect` waits for an event of it, or for a
-line in the log of Serf.  `departures` lists the members that a peer has seen die or leave.
+line in the log of Serf; `since=mark` skips earlier events.  `departures` lists the members that a peer has
+seen die or leave.  `in_parallel` runs the test without and with encryption.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from tests.e2e.interop.stage import Programs, in_parallel
 from tests.tools.waiting import until
 
 STAY_SECONDS: Final = float(os.environ.get("CRIER_SERF_SECONDS", "15"))
-"""Duration of the test in seconds."""
+"""Seconds for which the member must stay without trouble.  It pings Serf once a second."""
 
 SERF_VERSIONS: Final = {"DelegateProtocolMin": 2, "DelegateProtocolMax": 5, "DelegateProtocolVersion": 4}
 OTHER_VERSIONS: Final = dict.fromkeys(SERF_VERSIONS, 0)
@@ -37,7 +37,7 @@ LAN: Final = {"ProbeInterval": "1s", "ProbeTimeout": "500ms", "GossipInterval": 
 
 TROUBLE: Final = ("has failed, no acks", "Failed to", "failed to", "[ERR]")
 LATE: Final = ("Failed UDP ping", "UDP probes failed")
-"""Serf's log line about an answer that takes half a second, as on a busy machine."""
+"""Serf's log lines about an answer that takes half a second, as on a busy machine."""
 
 
 @in_parallel(wire=(PLAIN, Wire("aes256", secret_key=KEY_256)))

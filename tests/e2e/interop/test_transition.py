@@ -2,7 +2,8 @@
 
 Each cluster has real members of hashicorp/memberlist (`go` is its version) and of ours ("python").
 `messages` asserts that each member receives the user messages of all others, and `departures` lists the
-members that one has seen die or leave.
+members that one has seen die or leave.  `in_parallel` runs a test for each value of its arguments, and gives
+the cases the values of `in_turn` in rotation.  `MODULE_FILES` is keyed by the values of `go`.
 """
 
 from __future__ import annotations

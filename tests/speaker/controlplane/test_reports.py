@@ -5,7 +5,8 @@ control plane of iris1 with a fake data plane, whose `send` reports to it.  `ann
 Service `web` with 10.20.30.2.  `wait_for_vips` waits until the desired state has exactly these VIPs, and
 confirms it.  There, the first candidate in `dataplane.reachable` owns a VIP.  `wait_for_l2_statuses` takes
 pairs of node and Service.  `wait_for_events` waits for exactly these (Service, reason, message, count).
-`NodeAddresses` is (addresses, subnets).  A *stand-in* does proxy ARP for a node whose speaker is down.
+`NodeAddresses` is (addresses, subnets), which a speaker publishes in its Lease.  A *stand-in* does proxy ARP
+for a node whose speaker is down.  `cluster.rest()` waits until no object changes any more.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ from tests.tools.waiting import until
 
 
 async def test_the_owner_writes_a_status_and_an_event(cluster: Cluster) -> None:
-    await cluster.make_service("web", "10.20.30.2")  # iris1's
+    await cluster.make_service("web", "10.20.30.2")  # iris1's, by the hash of the address
     await cluster.make_service("db", "10.20.30.1")  # iris2's
     async with running(cluster) as speaker:
         await speaker.wait_for_vips("10.20.30.1", "10.20.30.2")
@@ -66,7 +67,6 @@ async def test_the_owner_writes_a_status_and_an_event(cluster: Cluster) -> None:
         await wait_for_l2_statuses(cluster, {("iris1", "web"), ("iris1", "db")})
         await wait_for_events(cluster, assigned_event("web"), assigned_event("db"))
 
-        # and comes back
         speaker.dataplane.reachable = {"iris1", "iris2"}
         await speaker.dataplane.confirm_state()
         await wait_for_l2_statuses(cluster, {("iris1", "web")})
@@ -175,7 +175,7 @@ async def test_missing_interfaces_and_conflicts_cause_events(cluster: Cluster) -
     await cluster.make_service("web", "10.20.30.2")
     async with running(cluster) as speaker:
         await until(lambda: speaker.dataplane.addresses == ("10.20.30.2",))
-        await speaker.dataplane.confirm_state(missing=["10.20.30.2"])
+        await speaker.dataplane.confirm_state(missing=["10.20.30.2"])  # the node lacks its interfaces
         text = (
             'the interfaces specified by LB IP "10.20.30.2" doesn\'t exist in assigned node "iris1" '
             'with protocol "layer2"'
@@ -184,7 +184,7 @@ async def test_missing_interfaces_and_conflicts_cause_events(cluster: Cluster) -
         await wait_for_events(cluster, failed)
         await speaker.dataplane.confirm_state()
         await wait_for_events(cluster, assigned_event("web"), failed)
-        for _ in range(4):  # one or two are what a healed partition ends with
+        for _ in range(4):  # Events begin with the third: a healed partition causes one or two conflicts
             await speaker.dataplane.report_event("conflict", "10.20.30.2", "heard")
         used = ("web", "addressConflict", 'LB IP "10.20.30.2" is also in use by another host: heard', 2)
         await wait_for_events(cluster, assigned_event("web"), failed, used)
@@ -194,7 +194,7 @@ async def test_missing_interfaces_and_conflicts_cause_events(cluster: Cluster) -
 
 
 async def read_node_lease(cluster: Cluster, node: str) -> dict[str, str]:
-    """Return the annotations of the Lease with the facts about a node."""
+    """Return the annotations of the Lease in which a speaker describes its node."""
     found = await cluster.get_object(resources.LEASES, f"speaker-{node}", SPACE) or {"metadata": {}}
     return dict(found["metadata"].get("annotations", {}))
 
@@ -230,7 +230,7 @@ async def test_a_vip_belongs_to_the_nodes_in_its_subnet(cluster: Cluster) -> Non
 
 
 async def test_an_address_that_a_node_has_is_not_announced(cluster: Cluster) -> None:
-    """One speaker claims that its node has the address, and another one finds it in use there."""
+    """iris2 claims that its node has the address.  iris1 confirms that: both nodes reply to ARP for it."""
     vip = "10.20.30.2"
     await cluster.make_service("web", vip)
     async with running(cluster) as one, running(cluster, node="iris2") as two:
@@ -282,7 +282,7 @@ async def test_a_speaker_corrects_what_others_write_about_its_node(cluster: Clus
         await until(look, lambda found: {**found, former: ""} == before)
 
 
-async def test_older_programs_find_the_facts_in_annotations(cluster: Cluster) -> None:
+async def test_older_programs_find_the_subnets_in_the_configuration_state(cluster: Cluster) -> None:
     lease = {"spec": {"holderIdentity": "controller-0"}, "metadata": {"annotations": {}}}
     facts = {"crier.dev/node-subnets": "10.20.0.0/16=eth1"}
     read = partial(state_annotations, cluster, "iris1")
@@ -295,9 +295,9 @@ async def test_older_programs_find_the_facts_in_annotations(cluster: Cluster) ->
         await until(read, lambda found: found == facts)
         await speaker.dataplane.send(Members((ours, theirs), joined=True))
         await until(read, lambda found: found == {})
-        # an older controller takes the Lease, and keeps no annotation that it does not know
+        # A controller's Lease without annotations shows that the controller is older.
         await cluster.make(resources.LEASES, "crier-controller", SPACE, **lease)
-        speaker.program.reporter.node_lease._controller_read_at = -math.inf
+        speaker.program.reporter.node_lease._controller_read_at = -math.inf  # read that Lease again at once
         speaker.program.reporter.node_lease.wake()
         await until(read, lambda found: found == facts)
 

@@ -116,7 +116,7 @@ def decode_body(body: bytes) -> None:
     if isinstance(message, LazyDesiredState):
         list(DesiredStateDecoder("a").decode(message, DecodedState()))
     else:
-        assert isinstance(message, Seeds)
+        assert isinstance(message, Seeds)  # another valid message of the control plane
 
 
 @given(st.binary(max_size=200))
@@ -166,7 +166,7 @@ NODES = st.frozensets(st.sampled_from("abcde"), max_size=5)
 
 @st.composite
 def clusters(draw: st.DrawFn) -> GroupedVips:
-    """Return groups and VIPs of which some are the same in most clusters."""
+    """Return groups and VIPs from few values, so that consecutive states hit the decoder's cache."""
     nodes = draw(NODES)
     best = draw(NODES) & nodes
     tiers = tuple(filter(None, (best, nodes - best)))
@@ -194,7 +194,7 @@ def test_vips_of_groups_get_the_newest_candidates(states: list[GroupedVips]) -> 
 
 
 def test_with_many_nodes_fewer_vips_are_decoded_at_once() -> None:
-    """The candidates of 32 VIPs and 500 nodes would block the event loop for 20 ms."""
+    """Ranking 500 nodes for a full batch of 32 VIPs would block the event loop for 20 ms."""
     nodes = frozenset(f"node-{number}" for number in range(desired_state_decoder.MAX_RANKED_PER_BATCH))
     vips = tuple(GroupedVip(f"192.0.2.{number}", (), 0, "192.0.2.1") for number in range(9))
     message = encoded(DesiredState(1, (), grouped=GroupedVips(nodes, (NodeGroup((nodes,)),), vips)))

@@ -27,7 +27,7 @@ LAN = 7  # a network ID
 def start() -> DataPlane:
     """Return the data plane of node a, which has no interface."""
     plane = DataPlane(DataPlaneSettings("a"), Config.local(name="a"), Excluded(()))
-    plane.ownership.handle_first_contact(trio.current_time())
+    plane.ownership.handle_first_contact(trio.current_time())  # before that, it may take no VIP
     return plane
 
 
@@ -43,6 +43,7 @@ def published(plane: DataPlane) -> member_metadata.MemberMetadata:
 async def test_a_node_that_has_left_a_subnet_takes_no_vip_while_it_learns_that_it_is_no_candidate(
     autojump_clock: object,
 ) -> None:
+    """The second state clears `unable`.  Node a must not use that moment to take the VIP."""
     plane = start()
     await send(plane, Vip(VIP, (), ("a", "b"), interfaces=None, network_id=LAN, tiers=(2,), in_subnet=True))
     assert published(plane).unable == (LAN,)
@@ -72,6 +73,7 @@ async def test_a_node_says_that_it_never_had_the_interface_of_an_advertisement()
 async def test_a_node_says_that_its_kube_proxy_has_failed_also_by_the_flag_that_older_speakers_read() -> None:
     plane = start()
     await plane.handle(KubeProxyState(works=False, has_failed=True))
+    # `LACKS_KUBE_PROXY` alone means only that the node cannot serve now.
     assert Ability.LACKS_KUBE_PROXY | Ability.KUBE_PROXY_FAILED in Ability(published(plane).abilities)
 
 

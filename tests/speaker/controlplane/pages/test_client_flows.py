@@ -15,13 +15,14 @@ from speaker.controlplane.pages.client_flows import MAX_FLOWS, Flow, sample_port
 from tests.speaker.lan import lan
 
 VIPS = ("10.77.0.200", "fd77::200")
-# The third argument has the addresses of the other node.
+# The last arguments are the addresses of the other node, and of default gateways.
 READ = f"""
 import msgspec
 from speaker.controlplane.pages.client_flows import read_client_flows
 ports = {{("TCP", 80), ("TCP", 81), ("UDP", 53), ("UDP", 514)}}
 print(msgspec.json.encode(read_client_flows({VIPS}, ports, ["10.77.0.3", "fd77::3"], [])).decode())
 """
+# conntrack works only in a namespace with a rule that uses it.
 TRACK = "table inet t { chain c { type filter hook prerouting priority 0; ct state new accept; }; }"
 
 

@@ -2,7 +2,7 @@
 
 `try_connect` and `try_datagram` return an error, "" for success, or None if the attempt shows nothing.  A
 `Connection` is (address, port, the pod's node).  `request_arp_checks` lets the data plane send ARP requests
-for VIPs, and `answered_at` is the time of the last result.
+for VIPs, and waits until their `answered_at`, the time of the last result, is newer than the call.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ async def serve(answer: bytes, use: Callable[[int], Awaitable[None]]) -> None:
     [
         (OK, Reply("works", "iptables")),
         (b"HTTP/1.1 503 Service Unavailable\r\ncontent-length: 0\r\n\r\n", Reply("unhealthy")),
-        (b"SSH-2.0-OpenSSH_9.2\r\n\r\n", Reply("absent")),
+        (b"SSH-2.0-OpenSSH_9.2\r\n\r\n", Reply("absent")),  # another program has the port
         (b"", Reply("silent")),
     ],
 )
@@ -142,7 +142,7 @@ def test_a_node_tries_what_its_kube_proxy_would_use() -> None:
         ),
         ports=(EndpointPort("dns", "UDP", 5353), EndpointPort("http", "TCP", 8080)),
     )  # fmt: skip
-    six = replace(pods, endpoints=(Endpoint(("fd00::1",), "n4"),))
+    six = replace(pods, endpoints=(Endpoint(("fd00::1",), "n4"),))  # ignored: the VIP is IPv4
     address, dns = Connection("192.0.2.200", 80), Connection("192.0.2.200", 53, protocol="UDP")
     near, far = Connection("10.1.1.1", 8080, "n1"), Connection("10.1.2.1", 8080, "n2")
     # Each port of the VIP, and one ready pod on each node, over TCP if possible.

@@ -1,4 +1,7 @@
-"""Tests how flags, variables and MetalLB's file of timings become the configuration of gossip."""
+"""Tests how flags, variables and MetalLB's file of timings become the configuration of gossip.
+
+`watch` turns on Crier's fast failure detector.  The file of timings overrides the LAN or WAN profile.
+"""
 
 from __future__ import annotations
 

@@ -103,7 +103,8 @@ def test_inherited_entries_and_pings_are_no_evidence():
     assert node.scan().replied_at is None
 
 
-# Each acknowledgement sets the timeout in conntrack back to 86400 s.
+# Each acknowledgement sets the timeout in conntrack back to 86400 s.  300 means unacknowledged data, and
+# 86395 no packet since the last scan.
 @pytest.mark.parametrize(("arrives", "timeout"), [(True, 86400), (False, 86400), (True, 300), (True, 86395)])
 def test_an_old_connection_is_evidence_while_its_data_is_acknowledged(arrives, timeout):
     node = Node(inherits_flows=True)
@@ -148,14 +149,14 @@ def test_one_flow_shows_a_drop_that_begins_later_and_a_new_reply_ends_it(node, p
     assert node.list_faults() == [(Loss.DROPPED,)]
     node.open_flows(SERVER, **protocol)
     assert node.list_faults() == [(Loss.DROPPED,)]
-    assert ["defaultLBServiceIPAM=none" in each.text for each in node.events] == [True]
+    assert ["defaultLBServiceIPAM=none" in each.text for each in node.events] == [True]  # advice for Cilium
     node.open_flows("203.0.113.1", **REPLIED | protocol)
     assert node.list_faults() == []
 
 
 def test_neither_a_reset_nor_the_reply_to_an_earlier_flow_shows_a_drop(node):
     flow = node.open_flows(SERVER)
-    node.see_reply(flow)
+    node.see_reply(flow)  # before a scan has found the flow, so it may be for an earlier one
     assert node.list_faults() == []
     node.see_reply(flow, RST)
     assert node.list_faults() == []
@@ -167,7 +168,7 @@ def test_a_handshake_that_stays_half_open_has_not_reached_the_pod(node):
     assert node.scan().replied_at is None
 
 
-def test_a_silent_network_is_named_while_others_reply_until_it_is_exempt(node):
+def test_a_silent_network_is_named_while_others_reply_until_it_is_exempt_from_snat(node):
     node.open_flows("203.0.113.1", "203.0.113.2")
     node.scan(1)
     node.open_flows(SERVER, **REPLIED)
@@ -203,7 +204,7 @@ def test_in_a_doubtful_network_one_server_is_enough_if_it_replies_to_arp(node):
     assert {each.annotation for each in node.events} == {"crier.dev/egress-except=10.50.0.0/16"}
 
 
-def test_a_handshake_ends_a_doubt_for_good(node):
+def test_a_handshake_with_a_doubtful_network_ends_the_doubt_for_good(node):
     node.doubts = (STORAGE,)
     node.open_flows(SERVER, **REPLIED)
     node.scan()

@@ -8,7 +8,8 @@ that it is not silent.
 
 A working path is tested every 10 s, and a missed test is repeated after `RETRY_INTERVAL`, 0.2 s; two misses
 make it silent.  A node that has announced its shutdown is dead within 0.8 s of its power-off.  `hears_lan` is
-False while this node receives no frame at all, and `keeps` says that a speaker has the program.
+False while this node receives no frame at all.  `keeps` says that a speaker has the program, and `balances`
+that it takes new flows from peers.  The BPF map `members` has the node of each MAC address.
 """
 
 from __future__ import annotations
@@ -63,6 +64,7 @@ class Lan:
         self.paths.set_links(self.links)
         self.macs = {name: (mac(name),) for name in self.names}
         self.replying = {(link.index, mac(name)) for link in self.links for name in self.names}
+        # `refused`: the (MAC address, port) pairs that accept no test SYN.
         self.refused, self.sent, self.confirming = set(), [], set()
         self.gossip()
 
@@ -106,6 +108,7 @@ class Lan:
             )
             confirming = {test.number for test in tests if test.mac in self.confirming}
             self.paths.handle_replies([test.number for test in heard], due, confirming)
+            # The entries must not change without a new `version`.
             assert self.paths.version != before[0] or self.map_entries() == before[1]
         self.now = end
 
@@ -159,7 +162,7 @@ def test_a_speaker_without_the_program_gets_no_test():
 
 
 def test_each_interface_finds_its_own_mac_address_of_a_node():
-    """VLANs share one, and an interface without an IP address gives no hint."""
+    """Node b has two.  eth0 and its VLAN reach one, eth1 the other, and eth2 none."""
     vlan, second, third = (
         LanLink(3, "eth0.7", ETH0.mac),
         LanLink(4, "eth1", b"a:eth1"),
@@ -313,7 +316,7 @@ def test_after_a_fault_of_the_switch_a_node_that_shuts_down_gets_the_long_wait_o
 
 @pytest.mark.parametrize("delay", [2.0, 2.5, 3.1])
 def test_a_node_that_dies_long_after_its_speaker_holds_its_clients_up_no_longer_than_any_other(delay):
-    """A verdict after the retransmission at 6.2 s would make them hang for 13 s."""
+    """If it counted as dead only after the retransmission at 6.2 s, the clients would hang for 13 s."""
     lan = Lan()
     lan.run(1.0)
     lan.gossip(unreachable="b")
@@ -334,7 +337,7 @@ def test_in_a_large_cluster_nodes_that_shut_down_cause_few_tests_and_wake_ups(co
         wake_ups.add(due)
         lan.run(due - lan.now)
     assert len(lan.sent) <= 10 * (max(MAX_UNWATCHED_TEST_RATE, count / SHORT_TEST_INTERVAL) + MAX_TEST_RATE)
-    assert len(wake_ups) <= 10 * 6
+    assert len(wake_ups) <= 10 * 6  # per second: 5 for the nodes that shut down, and 1 for all others
     assert lan.measure_death("n0") < (1.0 if count <= 20 else 3.0)
 
 
@@ -351,7 +354,7 @@ def test_a_pause_of_this_process_declares_no_node_dead():
 
 
 def test_a_node_that_hears_nothing_declares_no_node_dead():
-    """It responds for all VIPs when it is back, for a moment, and must not reset their connections."""
+    """Cut off, it has taken all VIPs.  When it is back, it must not reset their connections."""
     lan = Lan()
     lan.run(1.0)
     lan.replying, lan.hears_lan = set(), False
@@ -408,7 +411,7 @@ def test_a_node_has_a_share_only_while_it_accepts_a_syn():
     assert lan.nodes_with("answers") == "bc", "open connections go on"
 
 
-def test_one_broken_service_takes_no_share():
+def test_a_node_keeps_its_share_if_only_one_of_its_services_is_broken():
     lan = Lan(balances=True)
     lan.paths.set_ports({"b": [WEB, DNS]})
     lan.run(1.0)
@@ -435,7 +438,7 @@ def test_in_a_large_cluster_tests_and_searches_stay_bounded():
     lan.sent.clear()
     lan.run(200.0)
     assert 1000 <= len(lan.sent) <= 200 * MAX_TEST_RATE
-    lan.paths.search_first([node_id("n500")], lan.now)
+    lan.paths.search_first([node_id("n500")], lan.now)  # as after it has lost a VIP
     lan.gossip(unreachable=["n7"])
     order = lan.search_order()
     assert (len(order), order[0], order[-1]) == (MAX_ASKED, "n500", "n7")
@@ -448,7 +451,7 @@ def test_in_a_large_cluster_tests_and_searches_stay_bounded():
         max_size=3,
     )
 )
-def test_the_list_has_an_end_whatever_mac_addresses_the_nodes_report(reported):
+def test_the_search_order_has_an_end_whatever_mac_addresses_the_nodes_report(reported):
     lan = Lan(["b", "c", "d"])
     lan.macs = dict(zip(lan.names, map(tuple, reported), strict=True))
     lan.replying.add((ETH0.index, ETH0.mac))
@@ -518,6 +521,7 @@ def test_a_node_looks_for_missing_paths_as_soon_as_its_interface_works_again(sig
     for name in "bc":
         lan.heal(name)
     if sign == "its own state changes":
+        # Any change of its own gossip status counts, here that of its networks without an interface.
         own = MemberStatus("a", "", 0, "alive", reachable=True, unable=(7,), keeps=True)
         lan.paths.set_members(
             [own, MemberStatus("b", "", 0, "alive", reachable=True, keeps=True)], lan.macs, lan.now
