@@ -84,9 +84,7 @@ class RandomCluster:
         ips = [f"10.20.30.{number + (rng.random() < 0.1)}"]
         ips += [f"fc00:f853:ccd:e799::{number}"] if rng.random() < 0.2 else []
         made = service(f"s{number}", *ips, local=rng.random() < 0.5, placed_on=rng.choice(NODES))
-        self.services[number] = replace(
-            made, ports=(ServicePort("p", rng.choice(("TCP", "UDP")), number + 1),)
-        )
+        self.services[number] = replace(made, ports=(ServicePort(rng.choice(("TCP", "UDP")), number + 1),))
 
     def change_one(self):
         rng, number = self.rng, self.rng.randrange(12)

@@ -331,7 +331,6 @@ async def test_unchanged_objects_are_not_written_again(cluster: Cluster) -> None
                 what: count
                 for what, count in cluster.faults.counted.items()
                 if what.split()[0] in ("create", "update", "patch", "delete")
-                and "service" not in what.split()[1:]
             }
 
         await cluster.rest()
