@@ -218,13 +218,13 @@ class AdjRibOut:
     def resend_sorted(self) -> None:
         """Mark all routes to be sent again, in an order that is the same on all hosts.
 
-        If several hosts do that at once, the router gets their routes to a prefix at nearly the same time.
+        If several hosts change their MED at once, the router then prefers one host's route only briefly.
         """
         self.sent = dict.fromkeys(self.sent, _RESEND)
         self._changed = dict.fromkeys(sorted(self.wanted, key=itemgetter(1))) | self._changed
 
     def withheld_families(self) -> set[Family]:
-        """Return the address families of wanted routes that were not sent although no change is pending."""
+        """Return the families of wanted routes that the peer lacks.  Call it when no change is pending."""
         if self._export is Export.WITHDRAWN or len(self.sent) >= len(self.wanted):
             return set()
         return {prefix.family for prefix in self.wanted if prefix not in self.sent}

@@ -17,8 +17,8 @@ from crier.kube.model.egress import ADD_COMPONENT, NO_COMPONENT, NO_EFFECT, Egre
 from crier.kube.model.service import Service
 
 WARNING_GRACE_PERIOD: Final = 30.0
-"""Seconds until a Service gets the warning that no speaker has `--egress`.  Users apply the component and the
-Service together, and the first new speaker needs some time to start."""
+"""Seconds until a Service gets the warning that no speaker has `--egress`.  Users enable the flag and create
+the Service together, and the first new speaker needs some time to start."""
 
 
 class EgressWarnings(PassFeature):
@@ -87,8 +87,7 @@ class EgressWarnings(PassFeature):
             return self._reported.replace_and_list_new(key, [warning])
         if not requests_egress:
             self._forget(key)
-        # Nothing has changed, so an earlier warning stays.
-        elif key in self._requesting:
+        elif key in self._requesting:  # nothing has changed, so an earlier warning stays
             return []
         else:
             self._requesting.add(key)
@@ -97,6 +96,7 @@ class EgressWarnings(PassFeature):
         return self._reported.replace_and_list_new(key, ())
 
     def _is_ours(self, service: Service) -> bool:
+        """Return False for another load balancer's Service.  Other types count, to warn of the wrong type."""
         return not service.is_load_balancer or (service.load_balancer_class or "") == self._context.lb_class
 
     def _forget(self, key: str) -> None:

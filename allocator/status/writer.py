@@ -110,7 +110,7 @@ class ConfigStatusWriter:
     async def _repeat_events(self) -> None:
         while True:
             await trio.sleep(EVENT_REPEAT_INTERVAL)
-            self._reported = ()
+            self._reported = ()  # record all findings again, because the API deletes Events after an hour
             self._wakeup.set()
 
     async def _write_all(self) -> None:
@@ -120,6 +120,7 @@ class ConfigStatusWriter:
         """
         controller = self._controller
         pools = controller.pools.objects.values()
+        # `problems` has the error texts of the invalid pools.
         faults = status_document.pool_findings(controller.problems, pools, self._namespace)
         self._report((*faults, *(self._validate() or ())))
         if controller.allocator.has_valid_pools:
@@ -213,9 +214,7 @@ class ConfigStatusWriter:
         condition = make_validity_condition(
             status_document.CONDITION_TYPE, "; ".join(self._controller.problems)
         )
-        # `summarize_conditions` derives the fields `result` (Valid or Invalid) and `errorSummary` from the
-        # conditions.
-        result, summary = summarize_conditions([condition])
+        result, summary = summarize_conditions([condition])  # `result` is Valid or Invalid
         has_current_condition = condition in existing
         written_result = (state.result, state.error_summary) if state is not None else None
         has_current_result = written_result == (result.value, summary)

@@ -221,10 +221,9 @@ class Driver:
             deadlines = (
                 min(running.session.next_deadline(), running.check_at) for running in self._running.values()
             )
-            # `continue` runs only if the event comes first.  At the deadline, the code below runs.
             with anyio.CancelScope(deadline=min(deadlines, default=float("inf"))):
                 await self._rearm.wait()
-                continue
+                continue  # only if the event comes first; at the deadline, the code below runs
             for running in list(self._running.values()):
                 self._drain(running)
             now = self._now()
@@ -242,7 +241,7 @@ class Driver:
             running.taken = running.taken + 1 if has_other_session else 0
             running.check_at = now + LISTEN
             if running.taken > 1:  # after a restart, the peer may still send packets for the earlier process
-                from bgp_lite import diagnosis  # memory, only if it is needed
+                from bgp_lite import diagnosis  # imported late, to save memory
 
                 problem = diagnosis.bfd_of_another_program(running.peer.address)
             if not has_other_session:
@@ -365,7 +364,8 @@ class Driver:
         elif change.old is State.UP:
             running.check_at = self._now() + CHECK
             if change.new is State.DOWN and self._is_shared(running.peer.port):
-                # Another program may have started a session with the same peer.  Let it have its packets.
+                # Another program may have started a session with this peer.  These sockets would take its
+                # packets, so close them and only listen.
                 self._reopen(running, listen=True)
         running.changed(change)
 

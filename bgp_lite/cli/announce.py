@@ -123,8 +123,7 @@ def run(arguments: argparse.Namespace) -> int:
         _validate_flags(arguments)
         configs = [_config(arguments, peer=peer) for peer in arguments.peer]
         configs += [_config(arguments, interface=name) for name in arguments.interface]
-        # The path attributes that all routes have.
-        base = read_path({"community": arguments.community})
+        base = read_path({"community": arguments.community})  # the path attributes that all routes have
         # Refuse a mistake in a route before anything starts.  This is a dry run, with a throwaway table of
         # routes, no disable file, and no checks started.
         Routes([AdjRibOut()], base, arguments.check, "", lambda _: None).read_options(arguments.prefix)
@@ -206,8 +205,8 @@ class _Peer:
 
     def _bfd_changed(self, change: BfdChanged) -> None:
         report_change(self._report, self.config.name, change)
-        if change.path_failed:
-            self.driver.bfd_down()
+        if change.path_failed:  # False if the router has stopped BFD on purpose
+            self.driver.bfd_down()  # closes the BGP connection, and tries again
 
 
 async def _announce(
@@ -249,7 +248,7 @@ async def _run_sessions(
     """Run the sessions, the health checks, and the commands from stdin."""
 
     def changed(service: Service) -> None:
-        routes.export(service)
+        routes.export(service)  # announces or withdraws its routes
         for peer in peers:
             peer.driver.send_changes()
 
@@ -269,7 +268,8 @@ async def _run_sessions(
         ribs = [peer.session.rib for peer in peers]
         routes = Routes(ribs, base, arguments.check, arguments.disable_file, start)
         routes.read_options(arguments.prefix)
-        with anyio.move_on_after(arguments.check_interval * TIMEOUT):  # so the first `synced` has the routes
+        # Wait for the first results, so that the first `synced` has the routes.  `TIMEOUT` counts intervals.
+        with anyio.move_on_after(arguments.check_interval * TIMEOUT):
             await watcher.wait_decided(routes.services)
         for peer in peers:
             # With graceful restart, hold the end-of-RIB back until `complete` below.
@@ -408,7 +408,7 @@ def _find_without_effect(arguments: argparse.Namespace) -> Iterator[str]:
         ("keepalive", arguments.hold == 0, "with --hold 0"),
     )
     for flag, is_useless, why in conditions:
-        # `given` has the options that the command line names (`parser.py`).
+        # `given` has the options that the command line names, so that defaults cause no warning.
         if is_useless and flag in getattr(arguments, "given", ()):
             yield f"--{flag.replace('_', '-')} has no effect {why}"
     if arguments.restart and arguments.graceful_restart is None:

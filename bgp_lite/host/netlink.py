@@ -77,8 +77,8 @@ def dump(
     `keep` chooses the messages while they arrive, so that the others take no memory.  After `most` of them,
     the rest of the response stays in the socket.
 
-    Repeat the request if the objects change meanwhile, because the response may be incomplete then.  Raises
-    OSError if the kernel refuses the request, and BadNetlink for an invalid response.
+    Repeat the request if the objects change meanwhile.  After `_MAX_DUMPS` tries, accept an incomplete
+    response.  Raises OSError if the kernel refuses the request, and BadNetlink for an invalid response.
     """
     response: list[Message] = []
     for sequence in range(1, _MAX_DUMPS + 1):

@@ -22,12 +22,13 @@ class Candidates(Sequence[str]):
     `group`: the eligible nodes, which many VIPs share.  Within a tier, the nodes are sorted by the hash of
     their name and the address `hashed`, as in MetalLB.  `placed_on`: the controller's choice, which comes
     first in its tier; "" if there is none.  `only_on`: the only nodes with a usable endpoint, or None if
-    endpoints do not matter.  `not_on`: the drained nodes.
+    endpoints do not matter.  `not_on`: the nodes that `crier drain` has told to give this VIP up.
 
     `len` and `in` compute no order.  Iterating costs a hash for each node, and the order is not cached.
     """
 
-    __slots__ = ("group", "hashed", "not_on", "only_on", "placed_on")  # a dataclass is no list in JSON
+    # Not a dataclass: msgspec would encode that as a JSON object, and not as the list of names.
+    __slots__ = ("group", "hashed", "not_on", "only_on", "placed_on")
 
     def __init__(
         self,

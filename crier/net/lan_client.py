@@ -178,7 +178,7 @@ class AddressQuery:
         """MAC address of this machine."""
         source = own_address(interface, address)
         index, target = socket.if_nametoindex(interface), address.packed
-        last = int.from_bytes(target[-4:], "big")
+        last = int.from_bytes(target[-4:], "big")  # the socket filters take ranges of the last 32 bits
         if isinstance(address, IPv4Address):
             self._query = arp.unicast_request(self.mac, source.packed, target, BROADCAST)
             self._socket = bpf.open_socket(interface, ETH_P_ARP, bpf.arp(index, ((last, last),)))

@@ -17,7 +17,8 @@ holds an idle TCP connection to the member, which the kernel closes when the mem
 A watcher that receives no packets at all is *isolated*. It votes against nobody, because its own network may
 have failed, and counts all other members as *lost* until each replies again (`isolation.py`).
 
-README.md, "Watchers", has times and probabilities.
+The *watch interval* is the time between two pings of a watcher.  A member's *failover time* is the longest
+time until all members know that its host has failed; the timeouts scale with it.
 
 The methods return *effects*, which are instructions for I/O.  The *delegate* has the hooks of the
 application.  A *stream* is a TCP connection.
@@ -201,6 +202,7 @@ class FailureDetector:
         # The rest applies only if this packet ends an isolation.
         if not self._isolation.packet_received(now):
             return []
+        # Schedule the votes that the isolation has held back, late enough for healthy members to reply.
         for watched in self._watched.values():
             if isinstance(state := watched.state, Suspected):
                 state.vote_at = min(state.vote_at, self._isolation.first_vote_at(watched.member, now))
@@ -210,7 +212,7 @@ class FailureDetector:
         """Ping the members that have not replied since the local member's isolation."""
         lost = self._isolation.take_lost_to_ping(now)
         for member in lost:
-            self._delegate.reconnecting(member.ip_and_port[0])
+            self._delegate.reconnecting(member.ip_and_port[0])  # it may refresh the kernel's neighbor entry
         self._pings.forget(Purpose.LOST)
         return [self._send_ping(self._new_ping(member, Purpose.LOST, now), member) for member in lost]
 
@@ -239,8 +241,8 @@ class FailureDetector:
         if ping.purpose is Purpose.NETWORK_TEST:
             return []
         watched = self._watched[ping.member]
-        if not ping.was_delayed:  # or a sample near 0 would stay the shortest round-trip time for good
-            if watched.needs_rtt_samples:
+        if not ping.was_delayed:  # if `delay` has moved `sent_at`, the round-trip time would be too short
+            if watched.needs_rtt_samples:  # a few slow acks have raised its failover time
                 self._review_at = now
             watched.add_rtt(now - ping.sent_at)
         self._pings.forget(Purpose.WATCH, ping.member, until=ping.sent_at)
@@ -262,7 +264,7 @@ class FailureDetector:
         return self.packet_received(now) + self._handle_sign_of_life(watched, now)
 
     def host_reported(self, report: HostReport, now: float) -> list[Effect]:
-        """Handle a report about the host of a watched member."""
+        """Handle a report that a member's host replies to ICMP, is silent, or has refused a UDP packet."""
         if report.state is HostState.RESPONSIVE:
             self._responsive_hosts.add(report.address)
         elif report.state is HostState.SILENT:
@@ -449,7 +451,7 @@ class FailureDetector:
         return effects
 
     def _start_indirect_pings(self, watched: WatchedMember, check: IndirectCheck, now: float) -> list[Effect]:
-        self._votes.recount()  # until now the member counted as responsive
+        self._votes.recount()  # votes against the member had no effect while it replied to this watcher
         is_tight = watched.timing.is_tight and watched.has_evidence
         pings = self._ping_indirectly(watched, check, now, is_tight=is_tight)
         return [*pings, Notify(Silent(watched.member.node()))]
@@ -531,7 +533,7 @@ class FailureDetector:
         self._table.generation += 1
         if member.is_dead_or_left:
             return []
-        self._isolation.grant_grace_period(member, now)
+        self._isolation.grant_grace_period(member, now)  # all peers send to it now, so its acks may be late
         reachable = Notify(Reachable(member.node()))
         if self._table.leaving:
             return [reachable]
@@ -549,7 +551,7 @@ class FailureDetector:
         self._reassign_at = NEVER
         self._generation = self._table.generation
         self._votes.recount()
-        if self._config.observe:
+        if self._config.observe:  # a tool that only shows the cluster watches nobody
             return []
         members = self._assigned_members()
         self._watch(members, now)
@@ -597,7 +599,6 @@ class FailureDetector:
                 )
 
     def _stop_watching(self, names: Iterable[str]) -> None:
-        """Stop watching these members."""
         for name in tuple(names):
             self._pings.forget(Purpose.WATCH, name)
             self._pings.forget(Purpose.STREAM, name)

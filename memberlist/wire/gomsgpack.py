@@ -232,6 +232,7 @@ def _bytes_codec(is_valid: Callable[[int], bool], rule: str, *, has_nil: bool = 
     return FieldCodec(encode, decode, nil_when_empty=not has_nil)
 
 
+# A member's lowest, highest and current version, of the protocol and then of the application.
 # hashicorp/memberlist crashes on one to five bytes, and ignores all after the sixth.
 _VERSIONS: Final = _bytes_codec(lambda length: length >= 6, "versions are six")
 
@@ -256,7 +257,7 @@ StateVersions: TypeAlias = Annotated[
 ]
 
 OMITTED_WHEN_EMPTY: Final = True
-"""Marks the type of a field that is not sent if its value is empty."""
+"""Marks a field that is not sent if its value is empty: `Annotated[Text, OMITTED_WHEN_EMPTY]`."""
 
 
 # --- structs ----------------------------------------------------------------------------------------------
@@ -326,8 +327,7 @@ class StructCodec(Generic[T]):
                 fragments.append(encode(value))
             except (ValueError, TypeError) as problem:
                 raise ValueError(f"{type(message).__name__} {key[1:].decode()}: {problem}") from None
-        # Each field has added two fragments, its key and its value.
-        fragments[0] = _MAP_HEADERS[len(fragments) >> 1]
+        fragments[0] = _MAP_HEADERS[len(fragments) >> 1]  # each field has added its key and its value
         return b"".join(fragments)
 
     def describe(self, message: T) -> dict[str, int | bool | str | bytes | None]:

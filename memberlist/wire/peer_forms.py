@@ -15,12 +15,11 @@ from typing import Final
 from memberlist.wire.messages import Address
 
 FORM_CHANGE_GRACE_PERIOD: Final = 60.0
-"""Seconds for which a member gets both forms after its form has changed.  Any host can repeat a recorded
+"""Seconds for which a member gets forms 0 and 1 after its form has changed.  Any host can repeat a recorded
 packet with the address of another member.  This must not silence that member."""
 MAX_PEERS: Final = 16384
 """Largest number of addresses whose form is stored."""
 FIRST: Final = (0,)
-"""Only form 0."""
 ALL: Final = (0, 1)
 """Both AES-256 forms."""
 SHORT: Final = 2
@@ -36,7 +35,7 @@ class PeerForms:
         self._all_forms_until: dict[Address, float] = {}
         """Addresses that have changed their form, and the time until which they get both."""
         self._multi_form_members: set[Address] = set()
-        """The addresses of members that can decrypt all forms."""
+        """The addresses of members whose metadata says that they can decrypt both forms 0 and 1."""
 
     def record(self, peer: Address, form: int, now: float) -> None:
         """Remember that a message from this address was encrypted in this form."""

@@ -4,9 +4,9 @@ It records Kubernetes Events, and runs the writers of the ServiceL2Status, Servi
 ConfigurationState objects and of this node's Lease.
 
 The Lease has the *node facts*: this node's addresses and subnets, and other hosts' addresses.  The *plan*
-lists all VIPs with the nodes that may own them.  The *data plane* is the speaker's other process, which
-replies to ARP, and reports owners and events.  An event's `why` is a text for users, such as "another host
-also announced it".
+lists all VIPs with the nodes that may *own* (announce) them.  The *data plane* is the speaker's other
+process, which replies to ARP, and reports owners and events.  In the events that are reported here,
+`subject` is a VIP, and `why` a text for users.
 """
 
 from __future__ import annotations
@@ -191,8 +191,8 @@ class Reporter:
                 self._record_event(events.stands_in(service, event.subject, self._node, event.why))
 
     def _report_self_check(self, event: DataPlaneEvent) -> None:
-        """Report which hosts have replied to this speaker's ARP request for a VIP."""
-        # Many speakers see the result.  Only the owner and its successor write the Event.
+        """Report the result of this speaker's ARP request for a VIP: no reply, two, a wrong or a good one."""
+        # Many speakers see the result.  Only the owner and the node that would take over write the Event.
         for vip in filter(self._dataplane.should_report_vip, self._planner.plan.find_vips(event.subject)):
             for service in self._watches.find_services(vip.services):
                 self._record_event(

@@ -50,7 +50,7 @@ async def serve(
 ) -> None:
     """Run until a stop signal.  Raises SettingsError, and OSError if layer 2 is not available.
 
-    `first`: a control plane that is already running.
+    `first`: the control plane that was forked at the start, to save time and memory; None if that failed.
     """
     config = _configure_gossip(settings)
     dataplane = DataPlane(
@@ -87,7 +87,7 @@ async def serve(
         # An automatic garbage collection could delay a failover, so collect only on a timer.
         gc_tuning.disable_collector()
         heap.release_free_pages()
-        gc_tuning.freeze_after_slow_collections()
+        gc_tuning.freeze_after_slow_collections()  # later collections skip the surviving objects
         program.start_soon(gc_tuning.collect_regularly, COLLECT_INTERVAL)
         log.info("started", node=settings.node_name, pid=os.getpid())
         await asked_to_stop.wait()
@@ -102,7 +102,7 @@ async def start_tasks(program: trio.Nursery, dataplane: DataPlane) -> None:
     program.start_soon(dataplane.run_timers)
     program.start_soon(dataplane.reports.run)
     program.start_soon(dataplane.reports.events.run)
-    trio.lowlevel.add_instrument(dataplane.reports.latency)
+    trio.lowlevel.add_instrument(dataplane.reports.latency)  # measures how late the event loop runs
 
 
 async def _run_gossip(gossip: Gossip, keyring: Keyring | None, file: Path | None) -> None:
@@ -121,9 +121,9 @@ async def _run_gossip(gossip: Gossip, keyring: Keyring | None, file: Path | None
 
 
 async def _end_without_address(gossip: Gossip) -> None:
-    """Raise OSError if the node has another address now.  The kubelet gives it to the next speaker.
+    """Raise OSError once the node has lost its gossip address.  The restarted speaker gets the new one.
 
-    No handover is possible, and the other speakers have the VIPs already.
+    No handover is possible, and the other speakers have taken over the VIPs already.
     """
     why = f"--ml-bindaddr: {await gossip.wait_for_lost_address()}; start with the node's address"
     log.error("address_lost", why=why)

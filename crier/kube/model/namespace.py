@@ -16,6 +16,7 @@ class Namespace:
 
     name: str
     uid: str = field(default="", compare=False)
+    """Only `decode_selected` sets it. The controller identifies the cluster by the UID of kube-system."""
     labels: Mapping[str, str] = field(default=NO_LABELS)
 
     @classmethod

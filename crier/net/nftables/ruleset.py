@@ -36,7 +36,7 @@ NFT_TABLE_F_OWNER: Final = 2
 NFT_DATA_VERDICT: Final = 0xFFFF_FF00
 NFT_SET_ELEM_INTERVAL_END: Final = 1
 NFTNL_UDATA_SET_KEYBYTEORDER, BYTEORDER_HOST_ENDIAN, BYTEORDER_BIG_ENDIAN = 0, 1, 2
-NFGENMSG: Final = struct.Struct("!BxH")
+NFGENMSG: Final = struct.Struct("!BxH")  # starts each request: address family, version 0, resource ID
 _ELEMENTS_IN_MESSAGE: Final = 128
 """An attribute has at most 64 kB, and an element may name a chain with 255 bytes."""
 
@@ -56,7 +56,7 @@ class SetType(NamedTuple):
     """The properties of a set that cannot change after its creation."""
 
     key_type: int
-    """One of `TYPE_*`.  Only nft(8) reads it and `byteorder`, to print the keys."""
+    """nft(8)'s number for a type such as `ipv4_addr`.  Only nft reads it and `byteorder`, to print keys."""
     key_len: int
     flags: SetFlag = SetFlag(0)
     timeout: int = 0
@@ -97,7 +97,7 @@ class Table(NamedTuple):
 
     sets: Mapping[str, Set]
     chains: Mapping[str, tuple[bytes, ...]]
-    """The rules of each chain."""
+    """The rules of each chain, each as its encoded expressions."""
     hooks: Mapping[str, Hook]
     """By the name of the base chain."""
     flags: int = 0

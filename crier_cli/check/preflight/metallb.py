@@ -73,7 +73,7 @@ class Behavior:
         return not (is_cordoned and self.version == (0, 14, 9))
 
     def list_families(self, peer: BgpPeer) -> frozenset[int]:
-        """Return the IP versions of the routes that a peer gets."""
+        """Return the IP versions of a peer's routes.  With FRR since 0.15, by default that of its address."""
         if self.bgp_type == "native":
             return frozenset({4})
         return frozenset({4, 6}) if self.version < (0, 15, 0) else peer.versions
@@ -137,7 +137,7 @@ class MetallbSpeakers:
         """Return the nodes that announce a Service, in layer 2 and to each BGP peer."""
         # The {} would name addresses of nodes and other hosts, which only Crier refuses to announce.
         located = find_pool_or_obstacle(service, self._configuration, {}, self._behavior.lb_class)
-        if not isinstance(located, tuple):
+        if not isinstance(located, tuple):  # an obstacle, so no node announces it
             return Announcement(service.ingress_ips)
         addresses, pool = located
         nodes = self._find_serving_nodes(service)
@@ -153,7 +153,7 @@ class MetallbSpeakers:
         )
 
     def _find_serving_nodes(self, service: Service) -> frozenset[str]:
-        """Return the nodes that the endpoints allow.  A Service without any counts as running everywhere."""
+        """Return the nodes that the endpoints allow; all without endpoints, which would hide differences."""
         endpoints = [
             endpoint
             for each in self._slices.get(service.key, ())
@@ -165,8 +165,7 @@ class MetallbSpeakers:
         names = {
             each.node_name for each in endpoints if each.ready or self._behavior.counts_terminating_endpoints
         }
-        # With the policy Cluster, one endpoint lets all nodes announce.  With Local, only the endpoints'
-        # nodes may.
+        # With the policy Cluster, one endpoint lets all nodes announce.  With Local, only its own node.
         return frozenset(self._node_labels if names and not service.has_local_policy else names)
 
     def _select_nodes(self, source: Advertisement | BgpPeer) -> frozenset[str]:
@@ -183,8 +182,8 @@ class MetallbSpeakers:
         may_share = not _SHARING_ANNOTATIONS.isdisjoint(service.annotations)
         if may_share and self._behavior.refuses_selected_sharing and any(ad.service_selectors for ad in ads):
             return ()
-        # `preferred` are the weighted `preferredNodeSelectors`.
         order = sort_by_metallb_hash(address, nodes & frozenset[str]().union(*map(self._select_nodes, ads)))
+        # `preferred` are the weighted `preferredNodeSelectors`.
         preferences = [(self._select_nodes(ad), each) for ad in ads for each in ad.preferred]
 
         def sum_weights(node: str) -> int:

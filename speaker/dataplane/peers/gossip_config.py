@@ -64,10 +64,10 @@ def make_config(settings: Settings) -> Config:
         "watch": settings.ml_watch,
         "ping_hosts": settings.ml_watch,
     }
-    if settings.ml_bind_addr.is_unspecified:
+    if settings.ml_bind_addr.is_unspecified:  # other members cannot send to 0.0.0.0; `host` is the node's IP
         from_flags["advertise"] = (settings.host, settings.ml_bind_port)
     timings = _timings(settings.ml_config_file)
-    # The file takes precedence over the flag, and changes the LAN profile.
+    # If the file exists, its values apply on top of the LAN defaults, and --ml-wan-config is ignored.
     profile = Config.wan if settings.ml_wan_config and timings is None else Config.lan
     try:
         return profile(**{**(timings or {}), **from_flags})

@@ -25,8 +25,8 @@ WAIT_INTERVAL: Final = 0.5
 """Seconds between two attempts to read the key file before it exists."""
 USE_AFTER: Final = 180.0
 """Seconds from the first reading of a key until this node encrypts with it.  Kubelets need up to 90 s.  If
-the Secret changes again within that time, a slow node never sees this key.  With twice the time, this node
-sees the next key first, and skips this one.
+the Secret changes again within 90 s, a slow node never gets this key.  After twice that time, this node has
+read the newer key, and so never encrypts with this one.
 """
 FORGET_AFTER: Final = 720.0
 """Seconds for which a replaced key is still accepted."""

@@ -6,8 +6,8 @@ have sessions with these BGPPeers (`Participants`).  A bid is gossip metadata: a
 hash of the BGPPeers to which it is ready to send it (0: not ready).  `Publisher` delays this speaker's own
 bid in a large cluster.
 
-A new MED goes straight to the BGP backend.  No route is planned again, so the time hardly depends on the
-number of Services.
+A route without MED beats all others, so a speaker sends none (`med` is None) while another speaker is not
+ready.  A new MED goes straight to the BGP backend, because planning the routes again would be slow.
 """
 
 from __future__ import annotations
@@ -87,7 +87,7 @@ class BgpFailover(Feature):
         self._update()
 
     def may_announce_routes(self) -> bool:
-        """Hold the first routes back until the MED is known.  A route without MED beats all others."""
+        """Hold the first routes back until the MED is known."""
         return self._bidder is not None
 
     def add_status(self, document: SpeakerDocument) -> SpeakerDocument:
@@ -111,14 +111,15 @@ class BgpFailover(Feature):
         peers = participants.peer_names_hash if takes_part else 0
         if self._bidder is None:
             if not dataplane.knows_members:
-                # The first metadata must say that this speaker is ready, or the others would drop their MED.
+                # Gossip has listed at most some members.  The first bid must say that this speaker is ready,
+                # or the others would drop their MED.
                 if dataplane.members is not None and self._publisher.published.peers != peers:
                     first_bid = MedBid(peers, dataplane.own_med_bid.med or FIRST_MED)
                     self._publisher.publish_if_due(first_bid, speakers={}, now=now)
                     context.send(PublishBid(self._publisher.published))
                 return
-            self._bidder = Bidder(dataplane.own_med_bid)
-            context.replan()
+            self._bidder = Bidder(dataplane.own_med_bid)  # the last bid survives a control plane's restart
+            context.replan()  # `may_announce_routes` is True now
         speakers = participants.list_speakers(
             dataplane.member_statuses, context.cluster.speaker_nodes(), nodes
         )

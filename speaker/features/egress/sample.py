@@ -67,7 +67,7 @@ class SeenEntries:
 
 
 class ScanSample:
-    """The result of one scan, to which `add` adds each flow.  VIPs and pods are packed addresses.
+    """The result of one scan.  VIPs (`Flow.address`) and pods are packed addresses.
 
     Only the thread of the scan may use it, until the scan has ended.
     """

@@ -33,7 +33,7 @@ MAX_TRIES: Final = 3
 
 
 class WrittenPlan(NamedTuple):
-    """The plan that the kernel's table has now."""
+    """The SNAT rules that the nftables table has now."""
 
     snat_plan: SnatPlan
     held: Mapping[Address, Blocks]
@@ -60,6 +60,7 @@ def find_mismatch(
     """
     pod, server, boundary = ip_address(flow.pod), ip_address(flow.server), plan.snat_plan.boundary
     pod_snat = plan.snat_plan.pod_snats.get(pod)
+    # `pod_snat.address` is the VIP; None until it is usable.  `is_to_service`: the destination was DNATed.
     if pod_snat is None or pod_snat.address is None or flow.is_to_service:
         return None
     # SNAT applies if the Service's annotations select the server, and the packet leaves the cluster.

@@ -37,7 +37,7 @@ class ConnectionPersistence(Feature):
             list_bgp_vips=lambda: chain.from_iterable(context.bgp.announced.values()),
             send=context.send,
             record=context.record_event,
-            on_ready=context.replan,
+            on_ready=context.replan,  # releases the routes that `may_announce_routes` has held back
         )
         self._report = Report(context.settings, context.dataplane, self.manager)
 
@@ -50,7 +50,7 @@ class ConnectionPersistence(Feature):
         if view.configuration is not None:
             node = view.nodes.get(self._context.settings.node_name)
             has_routers = self._context.bgp.has_peers(node)
-            # The scope: the interfaces on which packets for VIPs can arrive, and the VIPs that are drained.
+            # The scope: the interfaces that get packets for VIPs, and the VIPs that `crier drain` took away.
             self.manager.set_scope(find_scope(view.configuration, node, has_routers=has_routers))
             self.manager.set_plan(plan)
 

@@ -87,7 +87,7 @@ class HookWatch:
         return bool(has_later_programs) and not any(has_later_programs)
 
     def set_hooks(self, hooks: Mapping[int, LanLink]) -> None:
-        """Set the interfaces to attach to.  The map `links` must have them already."""
+        """Set the interfaces to attach to.  The program's BPF map `links` must describe them already."""
         if hooks != self._hooks:
             self._hooks = hooks
             self._test_at = -math.inf
@@ -141,7 +141,7 @@ class HookWatch:
         self._changed()
 
     def _put_first(self, hooks: Iterable[int], former: Iterable[int]) -> dict[int, Position | OSError]:
-        """Put the program first on `hooks`, and detach it from `former`.  Return what each hook had."""
+        """Put the program first on `hooks`, and detach it from `former`.  FIRST means that it already was."""
         positions: dict[int, Position | OSError] = {}
         for hook in hooks:
             try:

@@ -64,8 +64,8 @@ def _find_mistakes(cluster: ClusterState) -> list[Mistake]:
     }
     mistakes += chain.from_iterable(reported.values())
     if any(each.document for each in cluster.controllers):
-        # Skip the controller's ConfigurationState below.  Its node is "", and its mistakes are those in
-        # pools, which are found above.
+        # A controller has served its `/status`, so it is Crier's.  Skip its ConfigurationState (node "")
+        # below, which has only the mistakes in pools that were found above.
         reported[""] = ()
     # MetalLB and older speakers report their mistakes only in a ConfigurationState.
     legacy_states = (state for state in cluster.states if state.problems and state.node not in reported)
@@ -86,7 +86,7 @@ def explain_refused(mistake: Mistake, namespace: str) -> Finding:
 def may_concern(cluster: ClusterState, mistake: Mistake, pools: Collection[str]) -> bool:
     """Return whether an invalid object can affect a Service whose addresses are in these pools.
 
-    A Service that is in no pool can be affected only by an invalid pool, or by a mistake of unknown kind.
+    A Service in no pool (the name "") can be affected only by an invalid pool, or a mistake of unknown kind.
     """
     if mistake.kind in (POOL, ""):
         return True
@@ -100,8 +100,7 @@ def may_concern(cluster: ClusterState, mistake: Mistake, pools: Collection[str])
     # An advertisement that lists its pools by name affects only these pools.
     if spec and spec.ip_address_pools and not spec.ip_address_pool_selectors:
         return any(name in pools for name in spec.ip_address_pools)
-    # Any other advertisement may select the pool.  The remaining kinds, such as BGPPeer, matter only with
-    # BGP.
+    # Any other advertisement may select the pool.  Other kinds, such as BGPPeer, matter only with BGP.
     return mistake.kind in (LAYER2, BGP) or bool(cluster.bgp_advertisements)
 
 

@@ -73,7 +73,7 @@ def _may_be_routed(cluster: ClusterState, fix: Fix | None) -> bool:
     """
     if cluster.bgp_advertisements:
         return fix in (Fix.ADVERTISE, Fix.ROUTE)
-    return fix is Fix.ROUTE and "bgpadvertisements" in cluster.unread
+    return fix is Fix.ROUTE and "bgpadvertisements" in cluster.unread  # not read, so some may exist
 
 
 def _explain_unrouted(reasons: Mapping[str, HinderedServices]) -> HinderedServices:
@@ -105,13 +105,13 @@ def explain_obstacle(
         slices: the Service's EndpointSlices; None if they were not read.
         refused: the invalid configuration objects, one of which may be the real cause.
     """
+    # `fix` is None if the speaker's own remedy is complete, and needs no command for this Service.
     fix, service = read_fix(group), cluster.services[key]
     symptom = Symptom.NO_ROUTE if fix in BGP_FIXES else Symptom.NONE
     if cause := find_refused_cause(cluster, refused, fix, pool):
         return replace(cause, symptom=symptom)
-    # A Service without a selector and without EndpointSlices has nothing behind it.  But the status page
-    # drops the selectors to save memory, which it marks as unread "annotations".  Then an empty selector
-    # proves nothing.
+    # A Service without a selector and without EndpointSlices has nothing behind it.  But unread "annotations"
+    # mean that the selectors were dropped to save memory, so an empty one proves nothing.
     is_without_selector = not slices and "annotations" not in cluster.unread
     if fix is Fix.START_PODS and slices is not None and (service.selector or is_without_selector):
         return explain_no_ready_pod(service, slices, cluster.nodes)
@@ -169,9 +169,9 @@ def _create_advertisement_command(protocol: str, pool: str, namespace: str) -> s
 
 def _advise_on_restored_label(cluster: ClusterState, labeled_node: str) -> Remedy | None:
     """Return the remedy if the Kubernetes distribution would restore a node's label
-    `exclude-from-external-load-balancers`, so that removing it does not help; else None.
+    `exclude-from-external-load-balancers`, which the speaker advises to remove from `labeled_node`.
 
-    A speaker cannot give this advice itself, because it does not know the names of Crier's workloads.
+    A speaker cannot give this remedy itself, because it does not know the names of Crier's workloads.
     """
     node = cluster.nodes.get(labeled_node)
     if node is None or not node.restores_exclude_label:

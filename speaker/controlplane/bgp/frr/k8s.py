@@ -73,12 +73,13 @@ class FrrK8sBackend:
         """Create a backend that writes to the `namespace` of FRR-K8s.
 
         `own_namespace`: the speaker's namespace, which has the Secrets of the peers; None: `namespace`.
-        `pause`: seconds between writes.
+        `secret_passthrough`: the Secrets are in FRR-K8s's namespace instead.  `pause`: seconds between
+        writes.
         """
         self._api, self._me, self._namespace = api, node, namespace
         self._pause = pause
         self._finds_secrets = secret_passthrough or own_namespace in (None, namespace)
-        """True if FRR-K8s can read the Secrets of the peers."""
+        """True if FRR-K8s can read the peers' Secrets.  Otherwise the spec contains the passwords."""
         self._unsupported_fields: frozenset[str] = frozenset()
         """Fields that this version of FRR-K8s does not have, as far as that is known."""
         self._changed, self._wall = changed, wall
@@ -87,7 +88,7 @@ class FrrK8sBackend:
         self._states: Mirror[SessionState] = Mirror(SessionState.decode)
         self._peers: tuple[BgpPeer, ...] = ()
         self._lasting_peers: tuple[BgpPeer, ...] = ()
-        """The peers whose sessions stay when this speaker stops."""
+        """The peers whose sessions outlive this speaker: with graceful restart, if a next one is expected."""
         self._routes: Routes = {}
         self._conflicts: Mapping[str, str] = {}
         """Why FRR does not support a peer together with the other peers, by the peer's name."""
@@ -147,7 +148,7 @@ class FrrK8sBackend:
         return tuple(self._views.values())
 
     def set_meds(self, meds: Mapping[str, int]) -> None:
-        """Do nothing: see `explain_no_med`."""
+        """Do nothing, because this backend cannot send a MED."""
 
     def explain_no_med(self) -> str:
         return NO_MED_IN_FRR_K8S
@@ -156,7 +157,7 @@ class FrrK8sBackend:
         """Return at once.  FRR sends the routes, and takes much longer than a caller would wait."""
 
     def announced_routes(self) -> None:
-        return None
+        return None  # unknown: FRR-K8s does not report the routes that it has sent
 
     async def run(self) -> None:
         name_selector = f"metadata.name={document.object_name(self._me)}"
@@ -258,8 +259,7 @@ class FrrK8sBackend:
         self._written, self._stored, self._written_at = wanted, StoredConfiguration.decode(raw).spec, now
         log.info("frr_configuration_written", peers=len(self._peers), namespace=self._namespace)
         # The API server silently drops the fields that an older FRR-K8s lacks.  If it has dropped further
-        # ones, write the spec again without the peers that need them, unless a newer spec has arrived
-        # meanwhile.
+        # ones, write the spec again without the peers that need them, unless a newer spec has arrived.
         dropped = document.dropped_fields(wanted, self._stored)
         if dropped > self._unsupported_fields and self._wanted is wanted:
             self._unsupported_fields = dropped
