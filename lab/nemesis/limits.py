@@ -199,17 +199,6 @@ def _leaves_at_shutdown(flow: Flow, request: Frame, harm: Harm, history: History
     )
 
 
-def _has_hidden_replies(flow: Flow, request: Frame, harm: Harm, history: History, _: Health) -> bool:
-    """Return whether a UDP flow has left a node at which the plugin had just given it a local pod."""
-    changes = [change for change in flow.pod_changes if change.at < harm.at]
-    if harm.kind is not HarmKind.MOVED or not history.network.plugin or len(changes) < 2:
-        return False
-    remote, local = changes[-2:]
-    servers = flow.find_servers(local.at)
-    has_become_local = remote.pod not in servers and local.pod in servers
-    return has_become_local and abs(request.at - local.at - history.network.wait) < REACTION_TIME
-
-
 def _precedes_kube_proxy(flow: Flow, request: Frame, harm: Harm, history: History, _: Health) -> bool:
     """Return whether a requested move has led to a node whose first pod is brand new."""
     if harm.kind is not HarmKind.LOST or history.services.get(flow.start.vip) != "local":
@@ -251,7 +240,6 @@ LIMITS: Final[Mapping[str, Callable[[Flow, Frame, Harm, History, Health], bool]]
     "old-program": _has_old_program,
     "lost-path": _has_lost_path,
     "shutdown": _leaves_at_shutdown,
-    "hidden-replies": _has_hidden_replies,
     "new-pod": _precedes_kube_proxy,
 }
 OUTGOING_FLOW_LIMITS: Final = ("booting", "new-filter", "lost-path")

@@ -94,20 +94,6 @@ def test_a_segment_that_exceeds_the_mtu_of_a_node_can_get_no_reset(small_node, s
     assert story.judge() == found
 
 
-@pytest.mark.parametrize(
-    ("plugin", "seconds", "found"),
-    [(True, 5, ["hidden-replies"]), (True, 2, [HarmKind.MOVED]), (False, 5, [HarmKind.MOVED])],
-)
-def test_a_plugin_can_hide_the_replies_of_the_pod_that_replaces_an_evicted_one(plugin, seconds, found):
-    """An eBPF network plugin hides the replies of B's own pod, so B takes the pod for dead after 5 s."""
-    story = reboot_story(5, "UDP")
-    story.history.network = Network(plugin=plugin)
-    story.exchange(10, B, pod=A)
-    story.exchange(12, B, pod=B)
-    story.exchange(12 + seconds, C)
-    assert story.judge() == found
-
-
 @pytest.mark.parametrize(("owner_before_cordon", "found"), [(B, ["new-pod"]), (A, [HarmKind.LOST])])
 def test_only_a_pending_move_to_the_node_may_be_ahead_of_kube_proxy(owner_before_cordon, found):
     """The chaos test asks for the VIPs on A before the cordon.  If another flow shows that B kept the VIP,

@@ -101,6 +101,12 @@ def test_a_drained_node_keeps_its_flows_if_a_plugin_hides_replies(lan, seen):
     assert stream.try_for(9) == "b"
 
 
+def test_a_flow_whose_replies_end_stays_if_a_plugin_hides_replies(lan):
+    """The plugin may have replaced a remote pod, whose replies the program sees, by a local one."""
+    lan.connect(VIPS[0], "b", sees_server=False)
+    assert Stream(lan, VIPS[0]).try_for(9) == "b"
+
+
 @pytest.mark.parametrize("rounds", [2000, 30_000])
 @pytest.mark.variants
 def test_the_servers_fin_is_not_lost_while_another_cpu_gets_the_clients_acks(lan, rounds):

@@ -102,7 +102,8 @@ static __always_inline bool sees_all_answers(const struct frame *frame)
 /* Returns true if a forwarded UDP flow should leave this node, because the pod does not reply.
  *
  * Not each datagram needs a reply.  So a flow leaves only if it has always got one in time, or if the node is
- * drained.
+ * drained.  Silence proves nothing if a network plugin hides replies: it may have given the flow a pod whose replies
+ * it hides.
  */
 static __always_inline bool has_stalled_udp(const struct frame *frame, struct flow *flow)
 {
@@ -117,11 +118,9 @@ static __always_inline bool has_stalled_udp(const struct frame *frame, struct fl
     if (frame->second - flow->next_byte < frame->settings->connection_wait)
         return false;
     set_flags(flow, FLOW_STALLED);
-    if (!is_question(frame->packet.ip.ttl))
+    if (!is_question(frame->packet.ip.ttl) || !sees_all_answers(frame))
         return false;
-    if ((flow->flags & (FLOW_ANSWERED | FLOW_RARELY_ANSWERED)) == FLOW_ANSWERED)
-        return true;
-    return sees_all_answers(frame) && is_drained(frame);
+    return (flow->flags & (FLOW_ANSWERED | FLOW_RARELY_ANSWERED)) == FLOW_ANSWERED || is_drained(frame);
 }
 
 static __always_inline bool follow_client(struct frame *frame, struct flow *flow)
