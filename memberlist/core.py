@@ -75,8 +75,7 @@ LATENESS_THRESHOLD: Final = 0.025
 
 
 class Core:
-    """The state machine of one cluster member: SWIM with Lifeguard and, optionally, the fast failure
-    detector.
+    """The state machine of one member: SWIM with Lifeguard and, optionally, the fast failure detector.
 
     Call `tick` at the time that `next_deadline` returns.  An early call changes nothing.  A late call extends
     the timeouts of all other members by the delay.
@@ -103,11 +102,12 @@ class Core:
         """Adds queued broadcasts to outgoing packets."""
         self.broadcasts = self._piggyback.queue
         self.has_joined = False
-        """True after the first push/pull of a join, in either direction."""
+        """True after the first join, in either direction.  Only set with the fast failure detector."""
         self._log = LimitedLog(log)
         self._seq_no = rng.getrandbits(16)
         self._pings: dict[int, float] = {}
         """The time of each ping that the application has sent, by sequence number."""
+        # The interval 0 means never.  A member that only observes the cluster sends no probes.
         first_probe_at = self._stagger(0 if config.observe else config.probe_interval, now)
         first_gossip_at = self._stagger(config.gossip_interval if config.gossip_nodes else 0, now)
         # The first push/pull happens within the first interval, so that members that have missed the gossip
@@ -150,8 +150,7 @@ class Core:
         self._swim_deadline: float | None = None
         """The cached next deadline of all parts except the fast failure detector; None if it is outdated."""
         self.late_count = 0
-        """Number of deadlines that this process has handled more than `LATENESS_THRESHOLD` seconds too
-        late."""
+        """Number of deadlines for which this process was late."""
         self._lateness = LatenessBudget(now)
         """Limits how often a late process may extend the deadlines of other members."""
 
@@ -184,7 +183,7 @@ class Core:
         return self._disseminator.leave(now)
 
     def broadcast_time(self) -> float:
-        """Return the seconds for `update` and `leave` if each round reaches one member, and a second more."""
+        """Return the default timeout of `update` and `leave`: a round for each transmission, plus 1 s."""
         config = self.config
         rounds = timing.retransmit_limit(len(self.table.members), mult=config.retransmit_mult)
         # Without rounds of gossip, broadcasts travel only with the probes.
@@ -303,11 +302,11 @@ class Core:
         return self.detector.stream_acked(seq_no, now)
 
     def host_reported(self, report: HostReport, now: float) -> list[Effect]:
-        """Handle a report about the host of another member."""
+        """Handle a report that another member's host replies to ICMP, is silent, or has closed its port."""
         return [] if self.detector is None else self.detector.host_reported(report, now)
 
     def connection_changed(self, address: Address, now: float, *, is_open: bool) -> list[Effect]:
-        """Handle the start or the end of the idle TCP connection to another member."""
+        """Handle a change of the idle TCP connection to a member.  Its end suggests that the member died."""
         if self.detector is None:
             return []
         return self.detector.connection_changed(address, now, is_open=is_open)
@@ -364,8 +363,7 @@ class Core:
         return effects
 
     def _on_dead(self, message: Dead, now: float) -> list[Effect]:
-        """Handle a dead message.  If the fast failure detector can reach the member, it only becomes a
-        suspect.
+        """Handle a dead message.  A member that the fast failure detector reaches only becomes a suspect.
 
         A member that was cut off from the network declares all other members dead, and gossips this when it
         returns.  hashicorp/memberlist then takes a healthy member for dead until its refutation comes.
@@ -486,9 +484,9 @@ class Core:
         return prober.start_probe(now, next_probe_at=now + (1 + COALESCING) * interval)
 
     def _extra_probe_timeout(self, member: MemberEntry) -> float:
-        """Return the seconds that a SWIM probe waits longer, because the member has a long failover time.
+        """Return the seconds that a SWIM probe waits longer, so that it is not the stricter detector.
 
-        Otherwise SWIM would suspect the member during a pause that the fast failure detector tolerates.
+        `failover_time` is the time that the fast failure detector may take to find this member's failure.
         """
         if self.detector is None:
             return 0.0

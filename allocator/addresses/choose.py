@@ -104,7 +104,7 @@ class Refusal:
         `service`: the Service, as `namespace/name`.  `namespace`: the namespace of the pools.
         """
         what = self.hint or self.reason.value
-        if self.hint == NO_POOL:
+        if self.hint == NO_POOL:  # there is no pool to edit
             return Remedy(what)
         pool = self.faulty_pool
         return Remedy(
@@ -257,7 +257,7 @@ def _check_node_entries(
     """Return the refusal if one of the addresses is a node's own, and the Service may not get or keep it."""
     for entry in filter(None, map(table.avoided.node_entries.get, addresses)):
         # The obstacle is a port that the node needs, or a danger such as an address that moves between nodes.
-        # Unlike `ports`, `listed_ports` has the ports even if the Service does not share.
+        # `request.ports` would be empty for a Service that shares no address, so use `listed_ports`.
         if obstacle := entry.explain_refusal(request.listed_ports, is_new=is_new):
             # If a Service without ports would be allowed, the ports are the only obstacle.
             is_about_ports = not entry.explain_refusal((), is_new=is_new)
@@ -337,6 +337,7 @@ def _check_new(
     pool = check_existing_addresses(addresses, request, table)
     if isinstance(pool, Refusal):
         return pool
+    # Check the pool again, because an invalid serviceAllocation does refuse new addresses.
     if refusal := _check_pool(pool, request) or _check_node_entries(addresses, request, table, is_new=True):
         return refusal
     for address in addresses:

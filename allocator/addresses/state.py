@@ -46,7 +46,7 @@ class AllocatorState:
         return assignment
 
     def assign_new(self, request: AddressRequest, pool: str, addresses: tuple[Address, ...]) -> None:
-        """Do the same as `assign`, for other addresses than the Service has had so far."""
+        """Assign other addresses than before, and note if waiting Services may now get or share one."""
         before = self.table.assignment_of(request.service)
         self.assign(request, pool, addresses)
         self.table.note_if_address_freed(request.service, before)

@@ -23,7 +23,7 @@ class VipHealth:
     note: str = ""
     """A short text about this VIP for the table of VIPs; "" if there is nothing to say."""
     cause: Finding | None = None
-    """Why the VIP does not work; None if it works.  Causes with the same heading and text are printed as one
+    """Why the VIP does not work; None if it works.  Equal causes of several VIPs are printed as one
     problem.  If the health is unknown, the remedy says how to find out.
     """
     evidence: str = ""
@@ -43,7 +43,8 @@ def unhealthy(health: Health, cause: Finding, note: str = "") -> VipHealth:
 def symptom_finding(text: str, next_step: Remedy, symptom: Symptom = Symptom.NONE, *suspects: str) -> Finding:
     """Return the finding for a symptom whose cause was not observed.
 
-    `next_step` helps to find the cause, and `suspects` are the nodes on which the cause can be.
+    `next_step` helps to find the cause.  If another finding explains `symptom` on one of the `suspects`,
+    which are nodes, this finding is shown as its effect.
     """
     return Finding(
         "error", text, next_step, grade="possible", symptom=symptom, suspects=make_subjects("Node", *suspects)

@@ -2,8 +2,8 @@
 
 Such a move only optimizes, so it happens only if it resets no connection, and if a test has shown that the
 target serves clients.  The speaker that has the VIP checks both (`speaker/features/handovers/`), and the
-controller then moves the VIP (`allocator/placement/`).  `--balance` and BGP take a node's share of the new
-connections away for the same reasons, and the command `crier` explains and predicts moves with this module.
+controller then moves the VIP (`allocator/placement/`).  Where several nodes serve a VIP (BGP, or the flag
+`--balance`), the same rules keep new connections off a node.  The command `crier` predicts moves with them.
 
 For example, `kubectl drain node-1` evicts the only pod of a Service with the policy Cluster and its VIP
 there:
@@ -102,7 +102,7 @@ class Move(NamedTuple):
 def find_move(owner: str, group: Sequence[GroupMember], nodes: Mapping[str, Node], now: float) -> Move | None:
     """Return the move that the VIPs of these Services should make from their owner; None if they should stay.
 
-    `now` is the Unix time.  A user's choice of a node is not considered: see `Service.is_pinned_by_user`.
+    `now` is the Unix time.  The caller must skip the move if a user has pinned a Service to its node.
     """
     if owner not in nodes:
         return None

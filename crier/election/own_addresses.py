@@ -27,6 +27,6 @@ def find_status_addresses_in_pools(service: Service, pools: PoolIndex) -> tuple[
 
 
 def without_foreign_addresses(service: Service, pools: PoolIndex) -> Service:
-    """Return the Service without the addresses of others in its status, if it has own ones."""
+    """Return the Service with only its addresses in pools; unchanged if no pool contains any of them."""
     own = find_status_addresses_in_pools(service, pools)
     return replace(service, ingress_ips=own) if own and own != service.ingress_ips else service

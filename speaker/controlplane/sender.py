@@ -40,8 +40,7 @@ class StateSender:
         self._seeds: tuple[str, ...] = ()
         self.generation = dataplane.hello.generation
         self.desired_state: DesiredState | None = None
-        """The last one that was sent.  While it is None, the data plane uses that of an earlier control
-        plane."""
+        """The last one sent.  While it is None, the data plane uses that of an earlier control plane."""
 
     def send_desired_state(self) -> None:
         """Send the plan if it has changed."""
@@ -50,11 +49,12 @@ class StateSender:
         plan, before = self._planner.plan, self.desired_state
         # `leaving`: cordoned, being deleted, or not ready.
         leaving = tuple(sorted(name for name, node in self._watches.nodes.objects.items() if node.leaving))
+        # `claimed`: VIPs that another speaker reports as a host's own address, which ARP must verify.
         parts = (self._bgp.bfd_peers, leaving, plan.grouped, self._facts.find_vips_to_verify(plan))
         if before is not None and (before.bfd, before.leaving, before.grouped, before.claimed) == parts:
             return
         self.generation += 1
-        # (): no VIP has its own list of candidates, because all are in `plan.grouped`.
+        # (): no VIP lists its own nodes.  All are in `plan.grouped`, where VIPs share the lists of nodes.
         self.desired_state = DesiredState(self.generation, (), *parts)
         self._send(self.desired_state)
         self._on_sent()
@@ -63,12 +63,12 @@ class StateSender:
     def _must_keep_previous_state(self) -> bool:
         """Return whether the plan is incomplete, so that it would end VIPs or BFD sessions that work."""
         config = self._planner.config
-        if config.in_use is None:
+        if config.in_use is None:  # no pools and L2Advertisements have been accepted yet
             return True
         # A restarted control plane has lost the last valid versions of objects that are now invalid.  The
         # data plane still has the VIPs that were made from them.
         is_restarted = self.desired_state is None and self.generation > 0
-        if is_restarted and config.why_unusable:
+        if is_restarted and config.why_unusable:  # errors leave no usable pool, or no L2Advertisement
             return True
         has_bfd_sessions = self._dataplane.bfd is not None and bool(self._dataplane.bfd.peers)
         # Until the BGP configuration is read, the list of BFD peers would be empty.

@@ -12,6 +12,8 @@ Faults of egress do not harm the Service's clients, so the findings explain no o
 `merge_findings` files each under its Service alone: filed under a node, it would also appear in `crier why`
 for that node's other Services.  A finding's `grade` says how sure its cause is: `seen` (it was observed),
 `follows` (the configuration proves it) or `possible` (only a symptom was observed).
+
+`NO_EFFECT` is the text "its pods do not send from its address"; `NO_COMPONENT` says that `--egress` is off.
 """
 
 from __future__ import annotations
@@ -186,10 +188,7 @@ def find_pod_nodes(cluster: ClusterState) -> dict[str, set[str]]:
 
 
 def _find_nodes_without_egress(survey: Survey, egress_services: list[str]) -> Iterator[tuple[str, Finding]]:
-    """Find Services with pods on nodes that have no speaker with `--egress`.
-
-    Older speakers lack the flag.
-    """
+    """Find Services with pods on nodes that have no speaker with `--egress`, as during an update."""
     if not egress_services or not survey.cluster.speaker_reports:
         return
     enabled_nodes = {

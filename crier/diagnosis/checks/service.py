@@ -2,7 +2,7 @@
 
 Some are faults only because the user asks about this Service: a ClusterIP Service is normal, unless one
 expects Crier to serve it.  Others need the election of the Service's node, which only `crier why` repeats.
-So these functions have no `@check`; `crier_cli/why/` calls them, and prints each result as one step.
+So `crier doctor` does not run these functions; `crier why` prints each result as one step.
 
 The speakers, Crier's pods on the nodes, elect one of the Service's candidate nodes as its owner, which gets
 the packets.  `step_finding` takes the printed name, the severity, the text and the remedy.  A finding's

@@ -42,7 +42,7 @@ class OtherHost(Struct, frozen=True):
         return "the API server" if self.role is Role.API_SERVER else "a gateway of the nodes"
 
     def is_api_server_on(self, tcp_ports: Iterable[int]) -> bool:
-        """Return whether this is an API server on one of these ports, and so may be behind their Service."""
+        """Return whether this is an API server on one of a Service's ports.  That Service may front it."""
         return not self.ports.isdisjoint(tcp_ports)
 
 

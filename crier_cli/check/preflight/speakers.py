@@ -109,8 +109,7 @@ class CrierSpeakers:
         )
         self._slices = slices
         """The EndpointSlices of the Services that have a ready or serving pod."""
-        # The planner's node name is "", because it affects only the interfaces in the result, which are not
-        # compared.
+        # The node name "" affects only the interfaces in the result, which are not compared.
         self._with_real_endpoints = plan(replace(self._view, slices=slices), "", setup.options)
         self._with_assumed_endpoints = plan(self._view, "", setup.options)
         planned = self._with_real_endpoints.services.values()
@@ -177,10 +176,10 @@ class CrierSpeakers:
     def _elect(self, key: str, allowed_nodes: frozenset[str] | None) -> tuple[str, ...]:
         """Return the nodes that may respond to ARP or NDP for a Service, best first."""
         layer2 = self._choose_plan(key)
-        if key not in layer2.services:
+        if key not in layer2.services:  # Crier does not serve it
             return ()
         decision = layer2.decisions[key]
-        if isinstance(decision.objection, ServedByNode):  # the node's kernel responds
+        if isinstance(decision.objection, ServedByNode):  # the VIP is a node's own, so its kernel responds
             return tuple(dict.fromkeys(decision.objection.nodes))
         candidates = decision.candidates
         # If Services share an address, only one node can respond for it, so the speakers elect it among the
@@ -208,6 +207,7 @@ class CrierSpeakers:
         if key not in group.decisions:
             return NotAnnounceable.OTHER_CLASS.text
         if (objection := group.decisions[key].objection) is not None:
+            # Word the label exclude-from-external-load-balancers as in layer 2.
             return NodeExclusion.EXCLUDED.text if objection is NotRouted.EXCLUDED else objection.text
         if route.peer not in group.families:
             return f"it would have no session with {route.peer}"

@@ -1,4 +1,4 @@
-"""Delays the route of a `Local` Service until this node's kube-proxy knows the Service's first pod here.
+"""Delays a Service's route (externalTrafficPolicy Local) until kube-proxy knows its first pod on this node.
 
 The speaker and kube-proxy learn of a ready pod separately.  kube-proxy writes its rules up to a second later,
 and much later if its watch hangs after an outage.  Until then it drops the packets that a route attracts.
@@ -49,7 +49,7 @@ class NewPods:
         """Note the new pods in a state of the cluster, and return all Services that wait for kube-proxy."""
         keys = view.changed_services(self._view_number)
         self._view_number = view.number
-        if keys is None:
+        if keys is None:  # the changes are unknown
             keys = view.services.keys() | self._services_without_pod | self._checks.keys()
         for key in keys:
             self._update_service(key, view)
@@ -59,7 +59,7 @@ class NewPods:
         service, had_no_pod = view.services.get(key), key in self._services_without_pod
         self._services_without_pod.discard(key)
         pod_nodes = find_nodes_allowed_by_endpoints(service, view.slices.get(key, ())) if service else None
-        if service is None or pod_nodes is None:
+        if service is None or pod_nodes is None:  # None: nodes need no pod, as with the policy Cluster
             self._checks.pop(key, None)
         elif self._me not in pod_nodes:
             self._checks.pop(key, None)
@@ -80,7 +80,7 @@ class NewPods:
             await trio.sleep(CHECK_INTERVAL)
 
     async def _ask_kube_proxy(self, key: str, check: _HealthCheck) -> None:
-        """End a Service's wait, unless kube-proxy says that it has no pod.  Some plugins lack the port."""
+        """End the wait unless the reply is "no pod".  Some replacements of kube-proxy never reply."""
         states = [(await kube_proxy.http_get(host, check.port, "/")).state for host in check.hosts]
         if self._checks.get(key) is not check:  # the pod has gone meanwhile
             return

@@ -26,7 +26,7 @@ def router_id(peer: BgpPeer, node: str) -> str:
     """
     if peer.router_id is not None:
         return str(peer.router_id)
-    if peer.address is None:
+    if peer.address is None:  # an unnumbered peer, which is configured by its interface
         try:
             index = socket.if_nametoindex(peer.interface)
         except OSError:

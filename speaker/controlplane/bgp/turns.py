@@ -52,10 +52,7 @@ def format_annotation(states: States) -> str:
 
 
 def needs_new_session(old: BgpPeer, new: BgpPeer) -> bool:
-    """Return whether a change of a BGPPeer can end its session.
-
-    If BFD is turned off, many routers end the session, too.
-    """
+    """Return whether a change of a BGPPeer can end its session."""
     return _apply_in_place(old, new) != new
 
 
@@ -66,9 +63,10 @@ def _apply_in_place(old: BgpPeer, new: BgpPeer) -> BgpPeer:
         node_selectors=new.node_selectors,
         connect_time=new.connect_time,
         password_secret=new.password_secret,
-        waiting=new.waiting,
-        bfd=new.bfd or old.bfd,
+        waiting=new.waiting,  # errors about missing BFDProfiles and Secrets
+        bfd=new.bfd or old.bfd,  # if BFD is turned off, many routers end the session
     )
+    # A new keepalive time may not fit the old hold time, so the two change together.
     return replace(changed, keepalive_time=new.keepalive_time) if old.hold_time == new.hold_time else changed
 
 

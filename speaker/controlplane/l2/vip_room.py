@@ -14,7 +14,7 @@ from typing import Final
 from speaker.ipc.messages import MAX_FRAME, GroupedVip
 
 ROOM: Final = MAX_FRAME - 4 * 1024 * 1024
-"""Bytes for the VIPs in one message.  The rest is for the nodes, their groups and the BFD sessions."""
+"""Bytes for the VIPs in one message.  The rest is for the lists of nodes that VIPs share, and for BFD."""
 _OVERHEAD: Final = 32
 """Bytes of an encoded VIP in addition to its texts."""
 _HEAD: Final = 3

@@ -4,9 +4,9 @@ The rules are MetalLB's.  The interface must not be excluded by name, must be up
 bridge, bond or VRF, and must not have the flag NOARP.  ARP needs broadcast, and NDP needs an IPv6 link-local
 address.
 
-`topology.py` says where an interface leads.  A tunnel with a subnet, such as a user's VXLAN, counts as a LAN.
-A pod's veth and a network plugin's overlay lead only to pods.  The speaker responds for VIPs there too, but
-their subnets do not count, and they do not replace an interface that has failed.
+A tunnel with a subnet, such as a user's VXLAN, counts as a LAN.  A pod's veth and a network plugin's overlay
+lead only to pods.  The speaker responds for VIPs there too, but their subnets are ignored, and their carrier
+does not hide the failure of an interface on the LAN.
 """
 
 from __future__ import annotations
@@ -158,7 +158,6 @@ class LinkTable:
         """Number that grows with each change."""
 
     def handle(self, message: NetlinkMessage) -> None:
-        """Apply one netlink message."""
         if self._apply(message):
             self.version += 1
 
@@ -176,7 +175,7 @@ class LinkTable:
                 return self._set_address(message)
             case AddressGone(index, address, prefix, peer):
                 return self._addresses.get(index, {}).pop((address, prefix, peer), None) is not None
-            case RouteChanged():
+            case RouteChanged():  # not stored here, but the caller must read the routes again
                 return True
             case _:
                 return False

@@ -1,7 +1,5 @@
 """The state that the failover state machines of all VIPs share, and that lasts from one event to the next.
 
-`Ownership` creates one `Context`, and passes it to each decision about a VIP.
-
 A VIP's *record* is a versioned value in gossip that names its owner, and the speaker that replies to ARP for
 it.  An *entry* is one `Vip` from the control plane: an address with its *candidates*, the nodes that may own
 it.  An address has several entries if Services with different candidates share it.
@@ -32,6 +30,7 @@ class Context:
     def __init__(self, election: OwnerElection, policy: ConflictPolicy, probe_interval: float) -> None:
         self.election = election
         self.policy = policy
+        """How to react if another host uses a VIP."""
         self.probe_interval = probe_interval
         """Seconds between two ARP probes for a new VIP."""
         self.may_respond = not election.has_gossip
@@ -94,11 +93,12 @@ class Context:
         """Return the interfaces on which this speaker would respond for these entries; None means all."""
         names: Interfaces = frozenset()
         in_subnet = False  # True if several nodes are in the VIP's subnet
-        subnets_on_lan: tuple[str, ...] = ()
+        subnets_on_lan: tuple[str, ...] = ()  # as the nodes report them, the most common first
         for entry in entries:
             names = None if names is None or entry.interfaces is None else names.union(entry.interfaces)
             in_subnet = in_subnet or entry.in_subnet
             subnets_on_lan = subnets_on_lan or entry.subnets
-        # If an L2Advertisement names no interfaces, the subnets decide.
+        # Interfaces that L2Advertisements name (`names`) win.  Otherwise one interface in the VIP's subnet
+        # responds, and without `in_subnet` also all interfaces outside that subnet.
         address, lan = ip_to_bytes(entries[0].address), parse_subnets(subnets_on_lan)
         return self.subnets.select_interfaces(address, names, in_subnet=in_subnet, lan=lan)

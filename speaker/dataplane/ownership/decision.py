@@ -144,7 +144,7 @@ class Facts(msgspec.Struct, kw_only=True, gc=False):
     """The peer to which this speaker can hand the VIP over."""
 
     side: Side = Side.MAJORITY
-    """The size of this speaker's side of a partition, which may have ended a moment ago."""
+    """The size of this speaker's side of a partition, which may have just ended; MAJORITY without one."""
     is_alone: bool = False
     """True if this speaker is alone, or was a moment ago, in a cluster of at least three.  Of two nodes, both
     are equally alone.
@@ -167,7 +167,7 @@ def decide(vip: VipState, facts: Facts, cause: Cause, now: float) -> Decision:
     # A handover ends without the successor's record: it has timed out, or the successor is MetalLB's speaker.
     if cause.trigger is Trigger.LET_GO:
         return Decision(Result.FOLLOW, facts.record.node if facts.responder_runs else vip.owner, cause.why)
-    # This speaker responds, but the highest record says something else.
+    # This speaker responds, for its node or an away one, but the highest record says something else.
     if (facts.record.node, facts.record.speaker) != (vip.stand_in_for or facts.me, facts.me):
         return _resolve_split_brain(vip, facts, now)
     return _decide_while_responding(facts, cause.why)
@@ -217,9 +217,9 @@ def _resume(vip: VipState, facts: Facts, cause: Cause, now: float) -> Decision:
 def _take_turn(vip: VipState, facts: Facts, cause: Cause, now: float) -> Decision:
     """Decide how this speaker starts, when no peer responds or is expected to."""
     respond = _respond_or_stand_in(facts, cause.why)
-    if cause.trigger is Trigger.PROBES_ENDED:
+    if cause.trigger is Trigger.PROBES_ENDED:  # and no other host keeps the address
         return respond
-    if cause.trigger is Trigger.NEW_ADDRESS:
+    if cause.trigger is Trigger.NEW_ADDRESS:  # probably no speaker has responded for it yet
         return Decision(Result.PROBE, respond.owner, cause.why)
     # A change of the members must not take another host's address, or cut the probes short.
     if cause.trigger is Trigger.ADDRESS_IN_USE or isinstance(vip.phase, InUse):
@@ -371,8 +371,8 @@ def _add_election(facts: Facts, context: Context, vip: VipState, desired_node: s
 def _count_turn(election: OwnerElection, vip: VipState, first: str | None) -> int:
     """Return how many speakers get their turn before this speaker: `first`, and all better candidates."""
     running = tuple(islice(election.list_able_to_respond(vip.entry, without=first), WITNESSES))
-    # To test each of 1,000 candidates would be slow.  So a speaker that is not among the first few running
-    # ones counts all candidates before it, also the failed ones.
+    # To test each of 1,000 candidates would be slow.  So a speaker that is not among the first `WITNESSES`
+    # (10) running ones counts all candidates before it, also the failed ones.
     queue = running if election.me in running else vip.entry.candidates
     return 1 + queue.index(election.me)
 

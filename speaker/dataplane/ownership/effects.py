@@ -71,9 +71,7 @@ class SendProbe(Struct, frozen=True):
 
 
 class ResolveVip(Struct, frozen=True):
-    """Send an ARP request for the VIP, to see whether its successor responds.  MetalLB's speaker never says
-    so by gossip.
-    """
+    """Send an ARP request for the VIP, to see whether its successor responds.  MetalLB ignores queries."""
 
     address: str
     interfaces: Interfaces
@@ -98,7 +96,7 @@ class SendRecord(Struct, frozen=True):
 
     address: str
     speaker: str | None = None
-    """None stands for all speakers that keep records."""
+    """None stands for all speakers but MetalLB's and old ones of Crier, which keep no records."""
 
 
 class SendGossip(Struct, frozen=True):

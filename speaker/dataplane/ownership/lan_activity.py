@@ -4,8 +4,7 @@ After a partition, a VIP has two owners, and usually the one whose side had more
 cluster of node-1 and node-2, each was alone.  The counter of received frames decides then: if node-1's switch
 port was blocked, its counter stood still until the partition ended, while that of node-2 grew.
 
-The data plane calls `start` when it loses its last peer, and then `handle_frame_count` at each `due_at`.  The
-*rival* is the other owner.
+The *rival* is the other owner.  The data plane calls `start` when it loses its last peer.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from speaker.dataplane.ownership.timers import NEVER
 MIN_LEAD: Final = 0.25
 """Shortest time in seconds by which the first frame must precede the rival's return.  A later frame may only
 be the end of the partition.  Gossip takes longer to reconnect after a long silence, so the time grows to half
-of the silence, up to `MAX_WAIT`.
+of the silence, up to `MAX_WAIT` (3 s).
 """
 
 
@@ -47,4 +46,4 @@ class LanActivity:
             lead = min(max(silence / 2, MIN_LEAD), MAX_WAIT)
             self.due_at, self.proven_at = NEVER, now + lead
         else:
-            self.due_at = now + find_reading_interval(silence)
+            self.due_at = now + find_reading_interval(silence)  # 0.05 s, and up to 1 s in a long silence

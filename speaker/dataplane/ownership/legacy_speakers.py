@@ -1,4 +1,4 @@
-"""The adapter for legacy speakers, which keep no ownership records: MetalLB's, and the first of Crier.
+"""Adapts to legacy speakers, which keep no ownership records: MetalLB's, and early versions of Crier's.
 
 During an update, they share a cluster with this speaker.  `machine.py` calls `adapt_facts` before each
 decision about a VIP, and `adapt_decision` after it.  This speaker writes the records on their behalf.
@@ -43,7 +43,7 @@ def adapt_facts(election: OwnerElection, vip: VipState, facts: Facts, now: float
         facts.turn = max(facts.turn, 1)
     # `node_stays`: this speaker stops, and expects a peer to do proxy ARP for its node without being asked.
     if facts.node_stays and facts.successor is not None and is_legacy(election, facts.successor):
-        facts.node_stays = False  # a legacy speaker stands in only after a query
+        facts.node_stays = False  # a legacy speaker does that only after a query
     # This speaker has just started, and waits for its peers' records.
     if now < facts.awaits_records_until:
         others = election.list_able_to_respond(vip.entry, without=facts.me)
@@ -58,7 +58,8 @@ def adapt_decision(
     """Keep this speaker from starting while a legacy speaker may respond without a record."""
     # STAND_IN is proxy ARP for a node whose speaker is down.  AWAIT_RECORD is a short wait before a start.
     wants_to_respond = decision.result in (Result.RESPOND, Result.STAND_IN, Result.AWAIT_RECORD)
-    # Every other trigger, such as a handover or the end of ARP probes, already shows that the VIP is free.
+    # CHANGE: of members, candidates or the record, or a timeout.  Every other trigger, such as a handover or
+    # the end of ARP probes, already shows that the VIP is free.
     if vip.is_responding or not wants_to_respond or cause.trigger is not Trigger.CHANGE:
         return decision
     if vip.record is None:
@@ -86,5 +87,5 @@ def _list_unqueried(election: OwnerElection, vip: VipState) -> frozenset[str]:
 
 def find_handover_timeout(election: OwnerElection, successor: str, now: float) -> float:
     """Return the seconds after which a handover ends if the successor never replies to queries."""
-    # A speaker that has just started is reachable before it responds for VIPs.
+    # A speaker that has just started is reachable before it responds for VIPs, so it gets more time.
     return RETURN_TIMEOUT if election.was_missing_recently(successor, now) else HANDOVER_TIMEOUT

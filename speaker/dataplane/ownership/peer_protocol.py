@@ -6,7 +6,8 @@ effects of `Ownership` into messages.
 A VIP's *record* is a versioned value in gossip that names its *owner*, the node that gets the packets, and
 its *responder*, the speaker that replies to ARP for it.  An *ownership query* asks a peer by gossip whether
 it responds for a VIP.  A node is *away* if it works while its speaker is down.  A *push/pull* is gossip's
-exchange of the full state over TCP.  An *effect* is an instruction for I/O.
+exchange of the full state over TCP.  An *effect* is an instruction for I/O.  `peers.view` is a snapshot of
+the peers' states, which `refresh` builds anew.
 """
 
 from __future__ import annotations
@@ -70,14 +71,13 @@ class PeerProtocol:
         """
         match event:
             case UserMessage(payload):
-                # Do not apply the pending changes of the members first.  After a partition, each of 1,000
-                # members returns and sends a message, and a new view of the peers for each would take
-                # seconds.
+                # Do not apply the members' changes first.  After a partition, each of 1,000 members returns
+                # and sends a message, and a new view of the peers for each would take seconds.
                 return self._receive(messages.decode(payload), now, unix_time)
             case Silent(node):
                 # A member has missed pings, and may be declared dead soon.  This node and those that would
                 # take its VIPs start to ping its kernel by ARP now, to know by then whether only the speaker
-                # has failed.
+                # has failed.  The call returns False if no ARP pings are needed.
                 effects = self.apply_member_changes(now)
                 if self._peers.away_nodes.handle_silent_speaker(node.name, now):
                     successors = self._ownership.list_successors(node.name) - {self._me}
@@ -190,7 +190,7 @@ class PeerProtocol:
         """Yield the local effects first, and then the gossip messages, each of which covers many VIPs."""
         # The VIPs to query, by peer and by whether this speaker wants to start responding or to stop.
         queries: dict[tuple[str, bool], list[bytes]] = {}
-        # The records by receiver.  None means all peers that keep records.
+        # The records by receiver.  None means all peers but MetalLB's and old ones, which keep no records.
         records_to_send: dict[str | None, dict[bytes, Record]] = {}
         encoded_messages: list[Effect] = []
         for effect in effects:

@@ -48,7 +48,7 @@ def find_doubtful_networks(
 ) -> tuple[DoubtfulNetwork, ...]:
     """Return the doubtful networks for one Service, without those that get no SNAT.
 
-    `exits`: for each of `list_destinations` that lies behind an outside router, the outgoing interface.
+    `exits`: the outgoing interface for each of `list_destinations` whose next hop is outside the cluster.
     """
     found = (each for address in source.addresses for each in _list_doubts(address, source, boundary, exits))
     return tuple(

@@ -61,7 +61,7 @@ def choose_services(sources: Sources, pods: Iterable[LocalPod]) -> NodePods:
 
 
 def _add_pod(found: NodePods, pod: LocalPod, selecting: list[Source]) -> None:
-    """Record a pod under each Service that selects it.  The first in `selecting` that may be used wins."""
+    """Record a pod under each Service that selects it.  The first (oldest) that may be used wins."""
     chosen: Source | None = None
     for source in selecting:
         key = source.service.key
@@ -71,7 +71,7 @@ def _add_pod(found: NodePods, pod: LocalPod, selecting: list[Source]) -> None:
         elif chosen is None:
             chosen = source
             selected.with_snat.append(pod)
-        elif source.addresses != chosen.addresses:
+        elif source.addresses != chosen.addresses:  # with the same VIPs, the Service loses nothing
             selected.older_services.add(chosen.service.key)
     if not pod.host_network:
         found.by_address |= dict.fromkeys(pod.addresses, chosen)

@@ -5,7 +5,7 @@ the pod may be on any node.  So each node lists the blocks of 256 source ports t
 its Lease.  If node-2 lists the ports 40960 to 41215 of 192.0.2.25, a reply to 192.0.2.25:41000 goes there.
 
 A claim has the blocks that the node *holds*, those that it has only *requested* so far, and a *serial* that
-is higher for a newer claim.  The block `CATCH_ALL` means all blocks that no node has listed.
+is higher for a newer claim.  Blocks are bit masks; the bit `CATCH_ALL` means all that no node has listed.
 """
 
 from __future__ import annotations
@@ -38,13 +38,14 @@ def plan_steering(
     - `senders`: for each VIP, the node of each block of source ports.
     - `ports`: the ports on which Services of these VIPs listen, each with `NO_NODE`, or with the one node
       whose pods may also send from this UDP port.
-    - `untranslated`: the `pods`, this node's pods with SNAT.  The BPF program records in the empty value if a
-      packet leaves with the pod's own address.
+    - `untranslated`: the `pods`, this node's pods with SNAT.  If a packet leaves with the pod's own address,
+      the BPF program writes its flow into the empty value, so that the speaker can report it.
 
     `sources`: the Services with egress SNAT.  `dead`: the nodes that both gossip and the API have lost.
     """
     senders, ports = {}, {}
-    # `sources.ports`: for each VIP with egress, the ports of its Services.  Skip VIPs without any claim.
+    # `sources.ports`: for each VIP with egress, the ports of all its Services; `own_udp_ports`: only those of
+    # the Services with egress.  Skip VIPs without any claim.
     for address in islice(filter(claims.of_address, sources.ports), MAX_ADDRESSES):
         of_nodes, text = claims.of_address(address), str(address)
         senders[to_16_bytes(address.packed)] = _list_nodes(frozenset(of_nodes.items()))

@@ -6,8 +6,6 @@ program starts in standby, adopts the open flows from conntrack, tests the paths
 *takes over*. The speaker renews the program's *lease*, an expiry time, every second, so that the program
 stops by itself some minutes after the last speaker.
 
-`lifecycle.py` decides when each step is due, and `writer.py` fills the maps meanwhile.
-
 A *path* is a peer's MAC address that has returned a test frame.  The *plan* lists all Services and VIPs.  A
 *hook* is an interface to which the program is attached.  The *data plane* is the speaker's parent process,
 which runs ARP, NDP and gossip.
@@ -92,6 +90,7 @@ class ProgramManager:
         )
         self.paths = self._writer.paths
         self.balancer = self._writer.balancer
+        """Spreads new flows over the nodes that take them (`takes_new`); None without `--balance`."""
         self._changed = Wakeup()
         """Wakes the steps of `_run_lifecycle` that wait for something."""
         self.program: PersistenceProgram | None = None
@@ -100,7 +99,6 @@ class ProgramManager:
         self.error: str | None = None
         """The reason why there is no program, or why its maps cannot be written."""
         self._has_interface = False
-        """True once the data plane has reported an interface."""
         self._open_program()
 
     def _open_program(self) -> None:
@@ -114,13 +112,13 @@ class ProgramManager:
             return
         earlier = self.program.read_settings()  # those of the last control plane, if it had the same program
         self._lifecycle.resume(Mode(earlier.mode), takes_new=bool(earlier.takes_new))
-        self.program.forget_all_tests()
+        self.program.forget_all_tests()  # the test frames of the last control plane
 
     def _fail(self, why: str) -> None:
         """Record why the program does not work.  Report it once, if persistence and gossip are turned on."""
         if self._settings.keep_connections and self._dataplane.hello.membership and why != self.error:
             log.warning("connections_not_kept", why=why)
-            if why != loader.NOT_TRIED:
+            if why != loader.NOT_TRIED:  # this control plane runs without a speaker around it
                 self._record(events.connections_not_kept(self._dataplane.hello.node, why))
         self.error = why
 
@@ -263,6 +261,7 @@ class ProgramManager:
 
     def _prepare_attachments(self, program: PersistenceProgram) -> Attachments:
         """Note the ids of the programs before they are attached, so that no crash leaves an unknown one."""
+        # The program is loaded twice, so that it can move to the front of a hook without a gap.
         ids = frozenset(each.id for copy in program.copies for each in copy)
         is_recorded = self._state_file.update(programs=self._state_file.state.programs | ids)
         # The next speaker must find these programs to remove them.  tcx identifies a program only by its id,
@@ -320,7 +319,7 @@ class ProgramManager:
         if (program := self.program) is None:
             return
         lifecycle = self._lifecycle
-        lifecycle.note_can_serve(self._dataplane.can_serve())
+        lifecycle.note_can_serve(self._dataplane.can_serve())  # whether this node's kube-proxy works
         if lifecycle.may_renew(is_attached=self._hooks is not None and self._hooks.is_attached):
             # `stand_in_time`: the seconds for which a node keeps its VIPs without its speaker.
             program.renew_lease(self._list_settings(), self._settings.stand_in_time + LEASE_MARGIN)
@@ -334,5 +333,5 @@ class ProgramManager:
         return make_settings(node, chosen.connection_wait, spreads=chosen.balance)._replace(
             mode=self._lifecycle.mode,
             takes_new=self._lifecycle.takes_new,
-            open_time=conntrack.read_established_timeout(),
+            open_time=conntrack.read_established_timeout(),  # how long an idle TCP flow is remembered
         )

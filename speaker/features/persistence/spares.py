@@ -1,11 +1,10 @@
 """Resends UDP datagrams that connection persistence has lost on their way between nodes.
 
-The BPF program *searches* for an unknown flow by forwarding its packet to the peers in turn.  A peer may drop
-it, and nobody retransmits a datagram.  A BPF program has no timer, so it sends a copy, the *spare*, to this
-process over the loopback interface.  This process returns each spare after `HOLD_TIME`.  The program drops it
-if the search has ended, and otherwise continues the search with it (`kernel/bpf/spares.h`).
-
-The datagram itself never waits for this process.
+Connection persistence is a BPF program that keeps a flow on its node when the VIP moves.  It *searches* for
+an unknown flow by forwarding its packet to the other nodes in turn.  One may drop it, and nobody retransmits
+a datagram.  A BPF program has no timer, so it also sends a copy, the *spare*, to this process over the
+loopback interface.  This process returns each spare after `HOLD_TIME`.  The program drops it if the search
+has ended, and otherwise continues the search with it (`kernel/bpf/spares.h`).
 """
 
 from __future__ import annotations

@@ -44,7 +44,7 @@ REPLY_TIMEOUT: Final = 0.1
 
 
 class Worker:
-    """Runs one round of symmetric routing: resolves the gateways, plans, and writes to the kernel."""
+    """Runs the rounds of symmetric routing."""
 
     def __init__(self, settings: Settings, installation: Installation) -> None:
         first_routing_table = settings.return_path_table
@@ -74,14 +74,15 @@ class Worker:
         `annotations`: each pool's `crier.dev/gateways`, by the name of the pool.  `view`: the cluster's
         nodes, pools and L2Advertisements.  `own`: this node's interfaces and addresses.
         """
-        self._gateways = read_annotations(annotations, self._gateways)
+        self._gateways = read_annotations(annotations, self._gateways)  # after a typo, the old ones stay
         wanted, error = list(self._locate(view, own)), ""
         try:
             replying = await _find_replying({each.uplink for each in wanted if each.uplink})
+            # Skip the numbers whose fwmark is in another program's routing rule.
             self._planner.avoid_numbers(await trio.to_thread.run_sync(self._kernel.read_foreign_marks))
             # The uplinks whose gateway has replied in the last seconds, each with its number.
             paths = self._planner.plan(wanted, replying, trio.current_time())
-            addresses = [ip_address(each.address) for each in own.addresses]
+            addresses = [ip_address(each.address) for each in own.addresses]  # their flows get no mark
             await trio.to_thread.run_sync(self._kernel.write, paths, addresses, self._planner.numbers)
             self.paths = paths
         except OSError as problem:

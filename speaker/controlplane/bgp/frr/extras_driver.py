@@ -64,7 +64,7 @@ class ExtrasDriver:
         return f"{self.text}\n{render_lines(to_blocks(attached_route_maps(self._lines, peer_settings)))}"
 
     def record_sent(self, lines: tuple[Line, ...]) -> None:
-        """Record that FRR has got these lines, for the next `changes`."""
+        """Record that FRR has got these lines in a frr.conf file instead of by `send`."""
         self._sent = lines
 
     async def send(self, peer_settings: PeerSettings) -> None:
@@ -137,7 +137,7 @@ async def _send_section(
                 new = [line for line in lines if line not in present]
                 response_of = dict(zip(new, await vty.execute_many(new), strict=True)) if new else {}
                 responses_of_daemons.append([response_of.get(line, _ALREADY_PRESENT) for line in lines])
-    except ValueError as problem:
+    except ValueError as problem:  # a line is no valid vty command
         return [f"{EXTRAS}: {problem}"]
     faults: list[str] = []
     # Transpose: for each line, the responses of all daemons that could open the section.
