@@ -159,17 +159,18 @@ def test_the_annotation_makes_routing_symmetric_and_leaves_nothing(lab):
 
 
 def test_speakers_of_the_last_release_and_of_now_share_egress_and_gateways(lab, tmp_path):
-    new = lab.cluster.programs
+    old, new = releases.programs(releases.RELEASES[-1], tmp_path), lab.cluster.programs
     set_gateways(lab, GATEWAYS, ["active"] * 2)
     add_service(lab, "mixed", ("TCP", "UDP"), NODES)
     incoming, outgoing = connect(lab, "mixed"), lab.open_calls(lab.start_pods())
     replies = lab.check(outgoing)
     try:
-        for programs in (releases.programs(releases.RELEASES[-1], tmp_path), new):
+        for programs in (old, new):
             lab.cluster.programs = programs
             lab.restart_speaker("node-1")
             set_gateways(lab, GATEWAYS, ["active"] * 2)
             for owner in ("node-1", "node-2"):
+                assert lab.check(outgoing) == replies  # conntrack forgets a UDP flow after 30 idle seconds
                 lab.move(owner, "mixed")
                 lab.move(owner, "mail")
                 assert sources(incoming) == {*SERVER}
