@@ -1,9 +1,7 @@
 """`crier status`: shows all problems with their remedies, then nodes, pools and VIPs (addresses of Services).
 
 `crier.diagnosis.overview` computes the content.  This module prints it, and shortens the long lists of a
-large cluster unless `--all` is given.
-
-Crier's pods are the controller, which allocates the VIPs, and the speakers, one on each node.
+large cluster unless `--all` is given.  The controller allocates the VIPs, and a speaker runs on each node.
 """
 
 from __future__ import annotations
@@ -41,6 +39,7 @@ async def show(command: Command) -> Exit:
     command.print_result("Status", summary, partial(render, everything=command.options.all))
     if not summary.healthy:
         return Exit.WRONG
+    # `PARTIAL`: no error was found, but a speaker did not respond or a resource could not be read.
     return Exit.PARTIAL if has_missing_data(cluster) else Exit.OK
 
 
@@ -80,7 +79,7 @@ def _render_findings(command: Command, title: str, findings: Sequence[Problem]) 
 
 
 def _render_nodes(command: Command, summary: Overview, *, everything: bool) -> list[str]:
-    """Print the nodes, or the unusual ones of many.  Return what was left out."""
+    """Print the nodes; of many, only the faulty, drained or excluded ones.  Return what was left out."""
     nodes = summary.nodes
     hidden = []
     if len(nodes) > MAX_NODES and not everything:

@@ -34,9 +34,9 @@ class AddressRange:
         self.risk = risk
         """The risk of a conflict that all addresses of the range have: it may lie in a node's podCIDR."""
         self.avoided: dict[int, Reason] = {}
-        """The addresses with a higher risk than the range's, such as a node's.  They are never free."""
+        """The addresses with a higher risk than the range's, such as a node's.  The table `take`s them."""
         self.in_use = 0
-        """Number of addresses that Services hold."""
+        """Number of addresses that Services hold.  The table counts them."""
         self._frontier = start
         self._heap: list[int] = []
         self._on_heap: set[int] = set()
@@ -46,7 +46,6 @@ class AddressRange:
         return IPv4Address(number) if self.version == 4 else IPv6Address(number)
 
     def _is_buggy(self, number: int) -> bool:
-        # The last byte is 0 or 255.
         return self.skip_buggy and number & 0xFF in (0x00, 0xFF)
 
     def take(self, number: int) -> None:

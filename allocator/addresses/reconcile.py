@@ -155,7 +155,7 @@ class Allocator:
         self.table.set_node_addresses(node_addresses)
 
     def set_node_entries(self, entries: Mapping[Address, NodeEntry]) -> None:
-        """Replace the nodes' addresses that the present pools offer on purpose, so that Services get them."""
+        """Replace the nodes' own addresses that pools offer on purpose, so that Services may get them."""
         # An address that its node no longer reports stays in the list, marked as dangerous.  Otherwise it
         # would be announced like any other, although another host may have it now.
         entries = keep_lost_entries(self.table.avoided.node_entries, entries, self.table.pools)
@@ -178,7 +178,10 @@ class Allocator:
             self._to_recheck.update(self.table.services_with(address))
 
     def restore_reservations(self, reservations: Iterable[Reservation], now: float) -> None:
-        """Use the reservations of the previous controller.  Call this before the first pass."""
+        """Use the reservations that the previous controller has stored in the Kubernetes Lease.
+
+        Call this before the first pass.
+        """
         self._former.restore_from_lease(reservations, now)
 
     def confirm_write(self, service: str) -> None:
@@ -280,6 +283,7 @@ class Allocator:
                 reviews.append(ServiceReview(service, addresses_in_status(service), old_assignment, request))
             yield
         yield from self._existing.decide_all(reviews, this_pass)
+        # Start a trial if DHCP has given a Service another address, and replace addresses that failed theirs.
         for review in reviews:
             self._new.try_new_lease_address(review)
             self._new.replace_unusable(review)
@@ -315,6 +319,7 @@ class Allocator:
         self.reported_events.replace_and_list_new(key, ())
         self._state.forget_sequence_number(key)  # its place in the order in which Services got addresses
         self._existing.forget(key)
+        # While its addresses are reserved, remember that they were announced.
         self.trials.forget(key, may_return=self.table.reservation(key) is not None)
         self._former.forget(key)
 
@@ -359,6 +364,7 @@ class Allocator:
         return plan_status_write(
             review.service,
             self.table.assignment_of(key),
+            # Values of annotations: the addresses on trial, and those of a deleted pool that stay reserved.
             untried=",".join(map(str, self.trials.untried_addresses(key))),
             former=self._former.format_annotation(key),
             events_after_write=review.events_after_write,

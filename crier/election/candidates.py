@@ -95,11 +95,10 @@ class ServiceDecision(msgspec.Struct, frozen=True, gc=False):
     interfaces: tuple[str, ...] | None = None
     """Names and patterns of the interfaces on which this node would respond; None means all."""
     network_id: int = 0
-    """The network ID of the Service's VIPs; see the module's docstring."""
     in_subnet: tuple[str, ...] = ()
     """The addresses that lie in the subnet of some node's interface."""
     objection: Obstacle | L2Objection | None = None
-    """The reason why no node announces the Service."""
+    """Why no node announces the Service.  An `Obstacle`, such as an address in no pool, stops BGP too."""
     excluded: Exclusions = msgspec.field(default_factory=dict)
 
     def why_not_candidate(self, node: str) -> Obstacle | L2Objection | Exclusion | None:
@@ -120,7 +119,7 @@ class NodeSelection:
     decides."""
     excluded: Exclusions
     interfaces: tuple[str, ...] | None
-    """This field and `network_id` are explained in `ServiceDecision`."""
+    """Names and patterns of the interfaces on which this node would respond; None means all."""
     network_id: int
     draining: Mapping[str, frozenset[str]] = field(default_factory=dict)
     """For each node that is drained of only some VIPs, these VIPs."""
@@ -247,7 +246,8 @@ def decide_candidates(
     """Return the candidates for a Service in election order, and why the other nodes cannot serve it.
 
     `placed_on` is the node that the controller has chosen for the Service, in the annotation
-    `crier.dev/node`.  That node comes first in its tier.  "", or a name that no node has, has no effect.
+    `crier.dev/node`.  That node comes first in its tier.  "", or a name that no node has, selects
+    MetalLB's election, in which the first working candidate always owns the VIP.
     """
     texts = format_unique_addresses(addresses)
     # A subnet that only one node reports may be a network of its containers.  It must not take a working VIP

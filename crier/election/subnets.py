@@ -66,7 +66,7 @@ class SubnetNodes:
     lans: Mapping[Network, tuple[Network, ...]] = field(default_factory=dict)
     """For each subnet all subnets on its LAN, those with the most nodes first."""
     selected: frozenset[str] = frozenset()
-    """The nodes that may announce VIPs at all."""
+    """The nodes that the L2Advertisements select, and that are not excluded or drained of all VIPs."""
     failed: Mapping[Network, frozenset[str]] = field(default_factory=dict)
     """For each subnet, the nodes that have no working interface there now.  They can still be in `nodes`:
     speakers learn by gossip whether an interface works, which is faster than these reports."""
@@ -202,8 +202,8 @@ def combine_reports(
 
     `reports`: the subnets of each node.  `addresses`: the addresses of each node, as Kubernetes knows them.
     `unknown`, `selected`: see `SubnetNodes`.
-    `lan_prefixes`: the IPv6 prefixes that pools follow.  A node without an address in such a prefix ignores
-    router advertisements and has no route to the clients, so its other subnets on the LAN do not count.
+    `lan_prefixes`: the IPv6 prefixes that pools have taken from router advertisements.  A node without an
+    address in one ignores these and has no route to the clients, so its other subnets there do not count.
     """
     reported = _ReportsBySubnet(reports)
     parsed = {node: list(parse_valid_addresses(texts)) for node, texts in addresses.items()}

@@ -34,12 +34,11 @@ from speaker.controlplane.pages import lan_check, path_check
 from speaker.controlplane.pages.kernel_routes import read_routes
 
 SYNS_PER_PORT: Final = 12
-"""Number of raw SYNs for each port.
-
-With `--balance`, each goes to a random node, so a few would miss some.
-"""
+"""Number of raw SYNs for each port.  Speakers with `--balance` pass each SYN to a random node, so fewer
+would miss some nodes."""
 FULLY_TESTED_PORTS: Final = 8
-"""With more ports, each gets fewer SYNs and connections.  macOS lets a program open only 256 sockets."""
+"""With more ports, each gets only `SYNS` (3) raw SYNs, and one connection instead of three.  macOS lets a
+program open only 256 sockets."""
 CONNECT_TIMEOUT: Final = 2.0
 
 T = TypeVar("T")
@@ -48,7 +47,7 @@ T = TypeVar("T")
 async def probe_from_this_machine(
     command: Command, cluster: ClusterState, service: Service
 ) -> tuple[LocalProbe, ...]:
-    """Test each address of a Service.  Raises CliError if the interface of --lan cannot send frames."""
+    """Test each address of a Service.  Raises CliError if `--lan INTERFACE` cannot send raw frames."""
     interface = command.options.lan
     require_raw_socket_on(interface)
     is_in_pod = "KUBERNETES_SERVICE_HOST" in os.environ
@@ -109,11 +108,9 @@ async def _test(
 
 
 async def confirm_with_kernel(test: LocalProbe) -> LocalProbe:
-    """Connect through the kernel to each port that has accepted raw SYNs.  A failure replaces the first
-    result.
+    """Connect through the kernel to each port that has accepted raw SYNs.  A failure replaces that result.
 
-    Raw frames bypass this machine's routes, source address, neighbor table and firewall.  Real clients
-    cannot.
+    Unlike real clients, raw frames bypass this machine's routes, source address, neighbor table and firewall.
     """
     if test.answer is None:  # it has sent no frames
         return test

@@ -56,7 +56,7 @@ def find_roles(
     answering = {node for vip in vips for node in vip.answering}
     reports = cluster.placements_by_speaker(service.key)
     bgp = _BgpRoles(cluster, service, reports)
-    # With `--balance`, each speaker computes shares.  The owner's count, because it spreads the connections.
+    # With `--balance`, each speaker computes shares.  Show the owner's, because it spreads the connections.
     shares = reports[owner].shares if owner in reports else {}
     ranks = {node: rank for rank, node in enumerate(decision.candidates, 1)}
     elected = [*decision.candidates, *sorted(decision.excluded)]
@@ -84,7 +84,7 @@ def may_use_last_valid_config(election: Election, decision: ServiceDecision) -> 
     """Return whether speakers may announce a Service for which `crier` finds no pool or L2Advertisement.
 
     If a user makes such an object invalid, running speakers keep its last valid version.  `crier` sees only
-    the invalid one.
+    the invalid one, leaves it out, and lists its errors in `election.faults`.
     """
     reasons = (NotAnnounceable.NOT_IN_POOL, L2Objection.NO_ADVERTISEMENT)
     return bool(election.faults) and decision.objection in reasons

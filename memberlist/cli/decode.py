@@ -97,7 +97,7 @@ def _keyring(args: argparse.Namespace) -> Keyring | None:
 
 
 def _from_text(file: io.BufferedReader, wire: Wire, args: argparse.Namespace) -> Iterator[Description]:
-    """Decode the packets in a text.  Raises ConfigError or PcapError if it is none, or has no ports."""
+    """Decode the packets in a hex dump.  Raises PcapError if FILE is no dump, ConfigError with `--port`."""
     if args.port is not None:
         raise ConfigError("--port: only a pcap file has ports")
     any_label = args.label is None
@@ -112,6 +112,7 @@ def _from_text(file: io.BufferedReader, wire: Wire, args: argparse.Namespace) ->
     def is_whole(data: bytes) -> bool:
         return not decode(data).keys() & {"error", "problems"}
 
+    # `is_whole` tells the reader whether each line is a packet, or several lines make one.
     for packet_or_error in hexdump.read(file, is_whole, has_name=args.file is not None):
         yield {"error": packet_or_error} if isinstance(packet_or_error, str) else decode(packet_or_error)
 
@@ -157,8 +158,8 @@ def decode_packet(data: bytes, wire: Wire, *, any_label: bool = True) -> Descrip
 def decode_stream(data: bytes, wire: Wire, *, any_label: bool = True) -> Description:
     """Do the same as `decode_packet` for all bytes that one side of a TCP connection has sent."""
     try:
-        # Only the side that has opened the connection sends a label.  Without a label, take it for the
-        # reply.
+        # Only the side that has opened the connection sends a label, so read such bytes as the side that has
+        # `accepted` it.  Bytes without a label are read as the reply.
         dialled = data[:1] == bytes((MessageType.LABEL,))
         reader = Reader(_labelled(wire, data) if any_label else wire, accepted=dialled)
         message = reader.feed(data)

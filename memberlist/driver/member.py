@@ -337,12 +337,13 @@ class Member:
     # -------------------------------------------------------------------------------------- tasks
 
     async def _run(self) -> None:
+        """Handle packets and timers until cancelled.  `open_member` starts this task and `_ping_hosts`."""
         while True:
-            await self._poller.wait()
+            await self._poller.wait()  # until a packet arrives, or the time of `_poller.set`
             self._handle_packets_and_timers()
 
     async def _ping_hosts(self, task_status: TaskStatus[None] = anyio.TASK_STATUS_IGNORED) -> None:
-        """Ping the hosts of the watched members until cancelled."""
+        """Send ICMP echo requests to the hosts of the members that the fast failure detector watches."""
         try:
             pings = HostPings((self._config.bind[0], self.address[1]), self._host_reported)
         except OSError as problem:
@@ -367,6 +368,7 @@ class Member:
         if late > self._late_max:
             self._late_max = late
         # Read all packets first, so that no member is suspected while its reply waits in the socket.
+        # If some remain, `drained=False` makes the core extend the fast failure detector's deadlines.
         drained = self._drain(now)
         self._send_backlog(MAX_BURST)
         self._perform(core.tick(now, drained=drained) if core.next_deadline() <= now else ())
@@ -490,6 +492,7 @@ class Member:
             events.push(event)
 
     def _serve(self, message: StreamMessage) -> StreamMessage | None:
+        """Return the reply to a message on a TCP connection that another member has opened."""
         reply, effects = self._core.serve(message, self._now())
         self._perform(effects)
         return reply
@@ -511,7 +514,7 @@ class Member:
             case PushPull():
                 self._perform(self._core.merge(reply, join=join, now=self._now()))
                 if join:
-                    self._core.check_duplicate_name(reply, to)
+                    self._core.check_duplicate_name(reply, to)  # raises JoinError if the peer has our name
                 return any(node.name != self.name for node in reply.nodes)
             case Error():
                 raise JoinError(f"remote error: {reply.error}")

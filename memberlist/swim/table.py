@@ -98,14 +98,13 @@ class MemberTable:
         self.generation = 0
         """Counts how often a member has become reachable or unreachable, so that caches notice changes."""
         self.population = 0
-        """Counts how often a member was added."""
+        """Counts how often a member was added, likewise for caches."""
 
     @property
     def me(self) -> MemberEntry:
         return self.members[self._config.name]
 
     def others(self) -> Iterable[MemberEntry]:
-        """Yield all members except the local one."""
         return (member for member in self.members.values() if member.name != self._config.name)
 
     # --------------------------------------------------------------------------------------local member
@@ -135,7 +134,6 @@ class MemberTable:
         return self.dead(Dead(self.me.incarnation, self._config.name, self._config.name), now)
 
     def build_ping(self, seq_no: int, target: str) -> Ping:
-        """Return a ping from the local member to the member named `target`."""
         me = self.me
         return Ping(seq_no, target, me.addr, me.port, me.name)
 
@@ -248,6 +246,7 @@ class MemberTable:
         member = self.members.get(message.node)
         if member is None or not is_current(message, member):
             return self._find_unrefutable(message)
+        # Each further accuser shortens the suspect's time, up to a limit.  Pass on only those that count.
         if (suspicion := self._suspicions.get(member.name)) is not None:
             return [Broadcast(message.node, message)] if suspicion.confirm(message.sender, now) else []
         if member.state is not State.ALIVE:
@@ -319,17 +318,14 @@ class MemberTable:
             if suspicion.next_deadline() > now:
                 continue
             member, me = self.members[name], self._config.name
-            if suspicion.notify(now):
+            if suspicion.notify(now):  # False after the last notice
                 effects.append(NotifySuspect(member, Suspect(member.incarnation, name, me)))
             else:
                 effects += self.dead(Dead(member.incarnation, name, me), now)
         return effects
 
     def delay_suspicions(self, seconds: float) -> None:
-        """Give all suspects more time to refute.
-
-        This process did not run for `seconds`, and could not read refutations.
-        """
+        """Give all suspects more time, because this process could not read refutations for `seconds`."""
         for suspicion in self._suspicions.values():
             suspicion.delay(seconds)
 
@@ -339,11 +335,12 @@ class MemberTable:
         shortest = timing.suspicion_timeout(count, mult=config.suspicion_mult, probe_interval=interval)
         return Suspicion(
             sender,
+            # With this many confirmations, the time to refute falls from `longest` to `shortest`.
             wanted=timing.confirmations_wanted(count, mult=config.suspicion_mult),
             shortest=shortest,
             longest=shortest * config.suspicion_max_timeout_mult,
             now=now,
-            notice=min(config.probe_timeout, shortest),
+            notice=min(config.probe_timeout, shortest),  # the suspect is told this long before the end
         )
 
     # -------------------------------------------------------------------------------- choosing members

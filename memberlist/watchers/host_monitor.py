@@ -7,6 +7,9 @@ pings.
 
 Many firewalls rate-limit ICMP.  So the silence of a host counts only after a *probation*: it must have
 replied to all pings for 0.5 s, and for twice as long after each silence.
+
+`HostTiming` follows from the configured failover time.  By default a host is pinged every 40 ms (`interval`),
+again after 8 ms without a reply (`retry_interval`), and is silent after 22 ms without one (`silent_after`).
 """
 
 from __future__ import annotations
@@ -20,21 +23,17 @@ from memberlist.failover_time import DEFAULT_HOST_TIMING, HostTiming
 from memberlist.swim.timing import LONG_AGO, NEVER
 
 PROBATION_TIME: Final = 0.5
-"""Seconds for which a host must reply to all pings before it is reported as responsive.  This time doubles
-with each silence.
-"""
+"""Seconds of a host's first probation."""
 MAX_PROBATION_TIME: Final = 600.0
 """Limit for the probation, in seconds.  After this long without a silence, it is `PROBATION_TIME` again."""
 IDLE_INTERVAL: Final = 1.0
 """Seconds between two pings after a host has not replied for this time, as behind a firewall."""
 MAX_JITTER: Final = DEFAULT_HOST_TIMING.silent_after
-"""A silence of fewer seconds is jitter, and starts no new probation.  Only a short failover time notices such
-a silence, and a short time must not make the failover slower than the default.
+"""A silence of fewer seconds is jitter, and starts no new probation.  Only a failover time below the default
+notices such a silence, and more probations would then make its failovers slower than the default's.
 """
 JITTER_INTERVAL: Final = 0.1
-"""Shortest time in seconds between two silences that count as jitter.  More frequent ones indicate a rate
-limit.
-"""
+"""Shortest time in seconds between two silences that count as jitter.  More of them suggest a rate limit."""
 ROUNDING: Final = 1e-6
 """Seconds that make up for rounding errors.  Otherwise a timeout of exactly four retries may take five."""
 

@@ -133,19 +133,19 @@ class DecodedState:
 
     @property
     def vip_subnets(self) -> set[Subnet]:
-        """The subnets of the LANs with VIPs.  See `Vip.subnets`."""
+        """The subnets on the LANs with VIPs, including those that contain no VIP themselves."""
         return {lan for subnets in {kind.subnets for kind in self.kinds} for lan in parse_subnets(subnets)}
 
 
 class DesiredStateDecoder:
-    """Turns a `LazyDesiredState` into a `DecodedState`, in batches."""
+    """Turns a `LazyDesiredState`, a message whose VIPs are still encoded, into a `DecodedState`."""
 
     def __init__(self, node: str) -> None:
         self._node = node
         self._entry_cache: dict[bytes, _Entry] = {}
         """Each encoded entry and the result.  The next desired state uses them again."""
         self._cluster = LazyGroupedVips()
-        """The previous `LazyDesiredState.grouped`, without the VIPs."""
+        """The nodes and the groups of the previous message."""
         self._ranked_nodes: frozenset[str] = frozenset()
         """The nodes that are in the order of every known entry.  Some may not exist any more."""
 
@@ -238,7 +238,7 @@ def _decode_grouped(
     if not 0 <= vip.group < len(cluster.groups):
         raise MessageError(f"{vip.address}: there is no group {vip.group}")
     if cached is None:
-        # `hashed` is the address that is hashed with each node's name.
+        # `hashed` is the Service's first address, so that all its VIPs get the same order.
         order = sort_by_metallb_hash(vip.hashed, nodes)
     else:
         order = insert_by_metallb_hash(cached.order, vip.hashed, new_nodes) if new_nodes else cached.order

@@ -5,12 +5,12 @@ controller takes that node's pods out of the Services.  Each function with `@che
 doctor`, and yields a finding for each fault.  `ok` is its text for success, and `needs` names the API objects
 without which it is skipped.
 
-`cluster.nodes` has the Node objects of the API, by name.  `survey.nodes` has the rows of the table of
-nodes in `crier status`, which add what the speakers report.
+`cluster.nodes` has the Node objects by name.  `survey.nodes` has the rows of nodes in `crier status`.
 
 A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
 it) or `possible` (only a symptom was observed).  A finding with a `symptom` counts as the effect of another
-finding that `explains` this symptom at the same node, address or Service.
+finding that `explains` this symptom at the same node, address or Service.  `about` is printed before the
+text.
 """
 
 from __future__ import annotations

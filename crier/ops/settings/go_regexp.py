@@ -4,7 +4,7 @@ MetalLB's file of excluded interfaces has such patterns, and they must select th
 does not know POSIX classes such as `[[:alnum:]]`, `\\z`, `\\Q...\\E`, `\\pL`, and flags such as `(?i)` after
 the beginning.  So a pattern is translated: `[[:digit:]]+\\z` becomes the equivalent of `[0-9]+\\Z`.
 
-Flags other than `i` are ignored, because they only matter for texts with several lines.
+Flags other than `i` are ignored, because they do not change whether a text of one line matches.
 """
 
 from __future__ import annotations

@@ -103,6 +103,7 @@ class BgpConfiguration(Struct, frozen=True, eq=False):
         own_ads = [each for each in objects.advertisements if selects_or_invalid(each, node)]
         ads = collect_faults(ADVERTISEMENT, read_bgp_advertisements(own_ads, aliases))
         labels = {node.name: node.labels}
+        # This drops an advertisement that contradicts an older one of the same pool, and reports it.
         attached = collect_faults(ADVERTISEMENT, attach_bgp_advertisements(ads, pools, labels))
         waiting = (*_echo_over_ipv6(peers, attached, pools), *_missing_references(peers, ads))
         return cls(peers, attached, waiting), tuple(faults)
@@ -150,7 +151,6 @@ class BgpConfiguration(Struct, frozen=True, eq=False):
 
 
 def _missing_references(peers: Sequence[BgpPeer], ads: Sequence[BgpAdvertisement]) -> list[Fault]:
-    """Return the references to missing objects."""
     waiting = [
         Fault(PEER, peer.name, text, _EXPLANATION.sub("", text)) for peer in peers for text in peer.waiting
     ]
@@ -232,7 +232,7 @@ def _echo_over_ipv6(
 class ActiveBgpConfig:
     """Keeps the configuration in use, and the errors of the newest objects.
 
-    An object with errors stays in use in its last valid version.  Without one it is left out, alone.
+    An object with errors stays in use in its last valid version.  Without such a version, it is left out.
     """
 
     def __init__(self) -> None:

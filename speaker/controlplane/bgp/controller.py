@@ -8,6 +8,8 @@ of the cluster.  A backend, native or FRR, runs the sessions.  Two rules depend 
 - If this node's kube-proxy is broken, the node cannot *serve*.  It withdraws each route that a healthy node,
   a *substitute*, announces too.
 
+A cordoned node asks the routers to prefer the *alternatives*, the other nodes that announce its routes.
+
 The *data plane* is the speaker's other process.  It runs BFD, and knows by gossip which nodes are reachable
 and can serve.
 """
@@ -85,10 +87,10 @@ class BgpController:
         self._other_nodes, self._new_pods = other_nodes, new_pods
         self._sessions_changed, self._on_renewals_changed = sessions_changed, turns_changed
         self._turn_due = Wakeup()
-        """Wakes `_renew_sessions`."""
         self._turns = Turns(
             self._me,
             settle=SETTLE_TIME[settings.bgp_type],
+            # The FRR backends refuse a mix of old and new settings, so all sessions are renewed at once.
             together=settings.bgp_type is not BgpType.NATIVE,
         )
         self._reads_passwords = settings.reads_bgp_passwords
@@ -99,7 +101,7 @@ class BgpController:
         self._announced = AnnouncedByBgp()
         self._native: NativeBackend | None = None
         """The backend if the speaker itself runs the BGP sessions.  None if FRR runs BGP and BFD."""
-        self._bfd = PeerBfd(lambda _: "")
+        self._bfd = PeerBfd(lambda _: "")  # unused with FRR
         self.backend: BgpBackend
         if settings.bgp_type is BgpType.NATIVE:
             self.backend = self._native = NativeBackend(changed=self._on_sessions, rng=random.SystemRandom())
@@ -107,10 +109,10 @@ class BgpController:
         else:
             from speaker.controlplane.bgp.frr import open_frr  # only if needed, to start faster
 
+            # `extra_lines`: the user's FRR configuration, from the ConfigMap `bgpextras`.
             self.backend = open_frr(settings, api, self._on_sessions, lambda: watches.extra_lines)
         self._node = Node(name=self._me)
         self._configured_peers: tuple[BgpPeer, ...] = ()
-        """The peers of this node as they are configured."""
         self._peers: tuple[BgpPeer, ...] = ()
         """The peers with the settings that their sessions have now: old ones, until this node's turn."""
         self._conflict_faults: tuple[Fault, ...] = ()
@@ -124,7 +126,7 @@ class BgpController:
         """While this node cannot serve: the nodes that can."""
         self.routes = Routes()
         self._announced_to: Mapping[str, tuple[str, ...]] = {}
-        """For each Service, the names of the peers to which this node announces it."""
+        """For each Service, the names of the peers that get its routes."""
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
@@ -158,6 +160,7 @@ class BgpController:
             peers = self._watches.bgp_peers.objects.values()
             self._watches.passwords.watch_only(config.password_secrets(peers, node))
         self._knows_passwords = True
+        # Wait for the passwords, but only for some seconds, so that the other peers get their sessions.
         if configuration is None or not self._watches.passwords.are_read_or_overdue:
             return
         pools = configuration.pools.pools.values()
@@ -183,6 +186,7 @@ class BgpController:
             self._config.active,
             self._find_substitutes(view),
             lambda: self._find_alternatives(view),
+            # `Local` Services whose first pod here is still unknown to kube-proxy.
             with_new_pod=self._new_pods.find_waiting(view) if self._configured_peers else frozenset(),
         )
         if routes is not self.routes:
@@ -228,7 +232,7 @@ class BgpController:
             self._serving_nodes = frozenset()
         else:
             nodes = self._dataplane.availability
-            # `can_serve` is True only if the node's kube-proxy is not in doubt.
+            # A node whose kube-proxy is not confirmed yet gives None, and does not count.
             self._serving_nodes = frozenset(
                 name for name in nodes.reachable or () if nodes.check_serving(name).can_serve
             )
@@ -259,7 +263,7 @@ class BgpController:
             self._configured_peers,
             up={view.peer for view in self.backend.sessions() if view.state == ESTABLISHED},
             others={node: states[node] for node in states if self._is_healthy_other_node(node)},
-            confirmed=states.get(self._me, {}),
+            confirmed=states.get(self._me, {}),  # this node's renewals, as the API has stored them
             now=trio.current_time(),
         )
         if self._turns.states != published:
@@ -349,8 +353,7 @@ class BgpController:
         return next((fault.metallb for fault in self._config.faults if fault.metallb), "")
 
     def peers_by_announced_service(self) -> Mapping[str, tuple[str, ...]] | None:
-        """Return the names of the peers to which this node announces each Service, or None before the first
-        plan."""
+        """Return the peers to which this node announces each Service; None before the first plan."""
         return self._announced_to if self.has_configuration else None
 
     def _report_faults(self) -> None:
@@ -383,7 +386,6 @@ class BgpController:
         return {kind.kind: (kind, mirror) for kind, mirror in self._watches.list_bgp_kinds()}
 
     def _read_objects(self) -> config.BgpObjects:
-        """Return the present BGP objects, and the Secrets with the passwords of peers."""
         watches = self._watches
         return config.BgpObjects(
             tuple(watches.bgp_peers.objects.values()),

@@ -46,9 +46,7 @@ class NativeBackend:
         self._nursery: trio.Nursery | None = None
         self._closing = False
         self._leaving = False
-        """True if no next speaker may start on this node.  Then `close` withdraws the routes, even with
-        graceful restart.
-        """
+        """True if no next speaker may start here.  Then `close` withdraws routes despite graceful restart."""
 
     def apply(self, peers: Sequence[BgpPeer], routes: Mapping[str, PeerRoutes], node: Node) -> None:
         """Start, change and end sessions, so that exactly these peers have one.
@@ -84,11 +82,13 @@ class NativeBackend:
         self._changed()
 
     def set_meds(self, meds: Mapping[str, int]) -> None:
+        """Set the MED of all routes to each peer, by the peer's name.  Other peers get none."""
         self._meds = meds
         for name, session in self._sessions.items():
             session.set_med(meds.get(name))
 
     def explain_no_med(self) -> str:
+        """Return "", because this backend can always change a MED at once."""
         return ""
 
     def _make_session(self, peer: BgpPeer, routes: PeerRoutes, node: Node) -> PeerSession:
@@ -98,6 +98,7 @@ class NativeBackend:
         return PeerSession(peer, routes, node.name, self._rng, self._changed)
 
     async def flush(self) -> None:
+        """Wait until the changes of the last `apply` have left this process."""
         for session in tuple(self._sessions.values()):
             await session.flush()
 
@@ -122,7 +123,6 @@ class NativeBackend:
         return {name: session.sent for name, session in self._sessions.items()}
 
     def handle_bfd(self, change: BfdChange) -> None:
-        """Handle a change of a peer's BFD session."""
         session = self._sessions.get(change.peer)
         if session is not None:
             session.handle_bfd(change)

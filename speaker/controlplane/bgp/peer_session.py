@@ -73,14 +73,12 @@ class PeerSession:
     _scope: trio.CancelScope = field(default_factory=trio.CancelScope)
 
     def successor(self, peer: BgpPeer, routes: PeerRoutes) -> PeerSession:
-        """Return the session that replaces the present one after a change, with its counters and BFD
-        state.
-        """
+        """Return the session that replaces this one after a change, with its counters and BFD state."""
         successor = PeerSession(
             peer, routes, self.node, self.rng, self.changed, restarted=False, predecessor=self
         )
         successor.last_error, successor.earlier_counters = self.last_error, self._counters()
-        successor.bfd = self.bfd  # BFD goes on
+        successor.bfd = self.bfd
         return successor
 
     async def run(self) -> None:
@@ -111,6 +109,7 @@ class PeerSession:
             session = Session(config, rng=self.rng)
             session.rib.replace(self.routes)
             session.set_med(self._med)
+            # The last two callbacks: all routes were sent, and an unnumbered peer's address was found.
             driver = Driver(session, self._on_state, self.changed, self.changed)
             self._session, self._driver = session, driver
             return driver
@@ -159,6 +158,7 @@ class PeerSession:
             log.info("bfd_session", peer=self.peer.name, state=change.state, was=before.state or None)
         if (change.state, change.problem) != (before.state, before.problem):
             self.changed()
+        # `failed`: the path has failed since the previous report, whatever the state is now.
         if change.failed and self._driver is not None:
             log.warning("bgp_session_ended_by_bfd", peer=self.peer.name)
             self._driver.bfd_down()

@@ -89,7 +89,7 @@ class RouteDecision:
     advertisement_conflicts: tuple[str, ...] = ()
     """The errors of the BGPAdvertisements that are not used for a route, because older ones contradict."""
     is_local: bool = False
-    """True if this node announces no route, although the Service is `Local` and has an endpoint here."""
+    """True if a `Local` Service has an endpoint here but no route.  Only this node can report why."""
     root_cause: Obstacle | NotRouted | None = None
     """The root cause to fix if no node announces the Service; None if only other nodes can know it."""
 
@@ -107,9 +107,7 @@ class RouteTable(dict[Prefix, Path]):
         super().__init__()
         self._number, self._previous = next(self._numbers), 0
         self._changes: Mapping[Prefix, Path | None] = {}
-        """The changes from the table with the serial number `_previous`.  Numbers keep no old table in
-        memory.
-        """
+        """The changes from the table with the number `_previous`.  A reference would keep it in memory."""
 
     def with_changes(self, changes: Mapping[Prefix, Path | None]) -> RouteTable:
         """Return a table with these changes, or the same table if there are none.
@@ -148,7 +146,7 @@ class Routes:
     """The routes that this node announces, for all peers and Services."""
 
     by_peer: Mapping[str, Mapping[Prefix, Path]] = field(default_factory=dict)
-    """The routes for each peer.  The keys are the names of the peers."""
+    """The routes for each peer, by the peer's name."""
     decisions: Mapping[str, RouteDecision] = field(default_factory=dict)
     """The decisions by `namespace/name`, without Services of another loadBalancerClass."""
 
@@ -177,15 +175,12 @@ class RoutePlanner:
         self._yielded: set[str] = set()
         """Those of them that other nodes can take over."""
         self._yielding_paths: dict[tuple[Path, bool], Path] = {}
-        """The cache of `_yield_path`."""
         self._services: dict[str, _PlannedService] = {}
         self._paths: dict[tuple[int, bool, bool], Path] = {}
-        """The cache of `_path`."""
         self._services_of_prefix: dict[Prefix, tuple[str, ...]] = {}
         """The Services that share each prefix, sorted."""
         self._tables: dict[str, RouteTable] = {}
         self._planned_view_number: int | None = None
-        """Number of the `ClusterView` for which the routes were planned last."""
         self._last = Routes()
 
     def plan(
@@ -248,6 +243,7 @@ class RoutePlanner:
     ) -> set[str]:
         """Decide which routes wait for kube-proxy.  Return the Services whose delay begins or ends."""
         before, self._delayed = self._delayed, set()
+        # `staying`: the other nodes that can take new connections, and are not cordoned or unready.
         others = find_alternatives().staying if with_new_pod else NO_SUBSTITUTES
         for key in with_new_pod:
             service, ready_nodes = view.services[key], find_ready_nodes(view.slices.get(key, ()))
@@ -493,7 +489,10 @@ class _PlannedService(Struct, frozen=True):
 
 
 def _should_yield(node: Node, planned: _PlannedService | None) -> bool:
-    """Return whether the node announces a Service whose new connections should avoid it."""
+    """Return whether the node announces a Service, and is cordoned or has only terminating pods of it.
+
+    The pods matter only for a `Local` Service.  A node with the only ready pod never yields.
+    """
     if planned is None or not planned.grouped_routes:
         return False
     return should_routers_avoid_node(node, planned.service, planned.slices)

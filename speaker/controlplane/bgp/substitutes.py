@@ -35,7 +35,7 @@ class Substitutes:
 
     @classmethod
     def read(cls, nodes: Iterable[Node], objects: BgpObjects, options: ServiceOptions) -> Substitutes:
-        """Read the objects of all nodes.  This node's `BgpConfiguration` lacks those of other racks."""
+        """Parse all BGP objects anew, because this node's configuration has only those that select it."""
         usable = tuple(node for node in nodes if _may_announce(node, options))
         if not usable:
             return cls()

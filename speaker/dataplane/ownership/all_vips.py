@@ -6,12 +6,13 @@ concerns, and returns *effects*: instructions for I/O, such as `StartResponding`
 
 The speakers share a *record* for each VIP, of which the highest version wins.  `Record(4, "node-1",
 "node-2")` says in version 4 that node-1 is the *owner*, which gets the packets, and that node-2's speaker is
-the *responder*, which replies to ARP.  Here both differ because node-1 is *away*: it works, but its speaker
+the *responder*, which replies to ARP.  They differ here because node-1 is *away*: it works, but its speaker
 is down.
 
 The *desired state* is the list of VIPs from the speaker's control plane process.  Each *entry* (`Vip`) has an
 address and its *candidates*: the nodes that may own it, best first.  An address has several entries if
-Services with different candidates share it.
+Services with different candidates share it.  A VIP's *phase* is the state of its state machine: `Owned` if
+this node owns it and responds, `Probing` during its ARP probes, `Idle` if this speaker leaves it alone.
 
 A dead node may have had 10,000 VIPs, and ARP requests and gossip's pings must get replies meanwhile.  So each
 call decides about at most `BATCH_SIZE` VIPs, and `tick` continues with the rest.  For the same reason, a
@@ -154,8 +155,8 @@ class Ownership:
         # A peer that returns may have missed records, so it gets those of this speaker's VIPs.
         needs_records = change.returned
         if peers.connectivity.is_large:
-            # A restarted speaker gets all records when it joins gossip.  A packet from each of hundreds of
-            # owners would only flood it.
+            # With more than 50 speakers, omit the peers that were only away.  A restarted speaker gets all
+            # records when it joins gossip, and a packet from each owner would only flood it.
             needs_records = change.returned - was_away
         # Urgent are the VIPs without a responder, and those of nodes that have failed or lost an interface.
         urgent = self._context.without_responder
@@ -233,7 +234,6 @@ class Ownership:
         # During a partition, the sender may have responded for this node's VIP, too.  Then it first sends its
         # own record, and after it has stopped, this speaker's.  The hosts on its side still have its MAC
         # address, so repeat the gratuitous ARP.
-        # `Owned` is the *phase* of the VIP's state machine in which this node owns the VIP and responds.
         interfaces = vip.phase.interfaces if isinstance(vip.phase, Owned) else None
         names_sender_or_me = record.speaker in (sender, self.me)
         if names_sender_or_me and self._election.was_missing_recently(sender, now, interfaces):
@@ -370,7 +370,8 @@ class Ownership:
         for address, reason in self._context.timers.pop_due(now, BATCH_SIZE):
             self._handle(self._vips[address], reason, now, effects)
         self._context.retransmitter.tick(now, effects, BATCH_SIZE)
-        if not effects:  # repeated gratuitous ARP is less urgent than all of the above
+        # Repeated gratuitous ARP is the least urgent.  `rounds=None`: as many frames as after a takeover.
+        if not effects:
             again = self._context.gratuitous_timers.pop_due(now, BATCH_SIZE)
             effects += [RepeatGratuitous(address, rounds=None) for address in again if self.owns(address)]
         return effects
@@ -419,7 +420,6 @@ class Ownership:
         return (vip.record if vip is not None else self._unknown_vip_records.get(address)) or NO_RECORD
 
     def records(self) -> Iterator[tuple[str, Record]]:
-        """Yield the address and the record of each VIP that has one."""
         return ((vip.address, vip.record) for vip in self._vips.values() if vip.record is not None)
 
     @property
@@ -502,7 +502,6 @@ class Ownership:
         return self._decide_batch(now)
 
     def _decide_later(self, addresses: Iterable[str], cause: Cause) -> None:
-        """Queue these VIPs for `_decide_batch`."""
         if not self._undecided:
             self._undecided.put_all(addresses, cause)
             return

@@ -10,6 +10,9 @@ its *responder*, the speaker that replies to ARP for it.  An *ownership query* a
 it responds for a VIP.  In a *handover*, a running speaker passes a VIP to a peer, its *successor*.  A *legacy
 speaker* is one of MetalLB, or of an early Crier, and keeps no records.  An address is *untried* if the
 controller has just chosen it, and will replace it if another host has it.
+
+A frame's sender is a known `speaker`, or certainly no speaker (`is_other_host`), or neither, if it may be a
+speaker whose MAC address is unknown.
 """
 
 from __future__ import annotations
@@ -47,9 +50,7 @@ from speaker.dataplane.peers.sender import Sender
 from speaker.settings import ConflictPolicy
 
 CONFLICT_INTERVAL: Final = 1.0
-"""Shortest time in seconds between two messages to a peer because of its gratuitous ARP, which any host can
-forge.
-"""
+"""Shortest time in seconds between two messages to a peer about its gratuitous ARP, which may be forged."""
 
 
 class Inputs:
@@ -81,7 +82,7 @@ class Inputs:
                 return self._repeat_query(vip)
             case NextProbe():
                 return self._probe_again(vip)
-            # Reply to another sender's use of the VIP with gratuitous ARP, and report the conflict.
+            # Send gratuitous ARP against another sender's use of the VIP, and report the conflict.
             case Defence(sender) if isinstance(vip.phase, Owned):
                 vip.phase.defended_at = self._now
                 self._effects.extend(defend(vip.address, sender, self._context.policy))
@@ -179,9 +180,9 @@ class Inputs:
         other_host_has_it = isinstance(vip.phase, InUse)
         if query.wants_to_start or other_host_has_it or not self._context.may_start_responding(vip):
             return
-        # Accept only if this speaker elects itself, too.  If both knew different candidates, the VIP would
-        # move back and forth.  But a node that is cordoned or shuts down may choose any successor that is
-        # not.
+        # Accept only if this speaker elects itself, too, as owner or as responder.  If both knew different
+        # candidates, the VIP would move back and forth.  But a *leaving* node, which is cordoned or shuts
+        # down, may choose any successor that stays.
         may_choose = query.speaker in election.peers.leaving and election.me not in election.peers.leaving
         if may_choose or election.me in (election.find_desired_node(vip), election.find_speaker(vip.entry)):
             self._timers.set(vip.address, self._now + OFFER_DELAY, HandoverOffer(query.speaker, vip.record))
@@ -207,6 +208,7 @@ class Inputs:
             return Cause(f"no reply from {silent}" if silent else "no other speaker has it")
         elif isinstance(phase, HandingOver):
             who = f"{phase.successor} did not confirm" if phase.successor else "no other speaker confirmed"
+            # Stop responding.  Unless this speaker exits, write the record in the successor's place.
             return self._legacy.yield_to_peer(vip, phase.successor, f"{who} that it answers")
         elif isinstance(phase, Responding):
             phase.queries = None

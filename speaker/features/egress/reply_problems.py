@@ -2,7 +2,8 @@
 
 Egress SNAT gives pods their Service's VIP as source.  A `Fault` is a loss of replies that conntrack has
 shown.  A *doubt* is a network for which this node's routes only suggest that it has no way back to the VIP;
-one with the prefix length 0 means all that lies behind the default route.
+one with the prefix length 0 means all that lies behind the default route.  A doubt's `address` is the VIP,
+its `interface` leads to the network, and its `vip_subnet` is this node's subnet that contains the VIP.
 
 Where it helps, a problem suggests an annotation for the Service that exempts the network from SNAT.  An
 `EgressRequest` has the Service's present annotations.
@@ -31,7 +32,7 @@ def make_problem(kind: str, subjects: Iterable[object], text: str, annotation: s
 
 
 def find_doubt(network: Network, doubts: Iterable[DoubtfulNetwork]) -> DoubtfulNetwork | None:
-    """Return the most specific doubt that concerns a network."""
+    """Return the most specific doubt that concerns a network.  The VIP's own subnet needs no route back."""
     fitting = (
         each for each in doubts if network.network_address in each.network and network != each.vip_subnet
     )

@@ -24,7 +24,7 @@ from speaker.controlplane.l2.plan import L2Plan, PlannedService
 
 
 class Source(NamedTuple):
-    """A Service with egress SNAT, and its parsed annotations."""
+    """A Service with egress SNAT."""
 
     service: Service
     request: EgressRequest
@@ -52,6 +52,7 @@ class Sources(NamedTuple):
     """The addresses of the Services whose annotations are wrong.  A typing error must end no open flow."""
 
     def list_labels(self) -> set[str]:
+        """Return the keys of the pod labels that the selectors use."""
         return {key for each in self.services for key in each.request.selector}
 
 

@@ -1,14 +1,12 @@
 """The part of connection persistence that runs in the data plane, the speaker's first process.
 
-It loads the BPF program at the start, while the process still has the capabilities for that.  It keeps the
-program's file descriptors open, so the maps outlive a restart of the control plane.
+Connection persistence forwards the packets of open connections to their old node after a VIP has moved.  This
+part loads its BPF program at the start, while the process still has the capabilities for that.  It keeps the
+file descriptors open, so the maps outlive a restart of the control plane, the child process that fills them.
 
 It also tells the program of a failed node before this node sends the gratuitous ARP for that node's VIPs.
 Until the program knows of the failure, it forwards the UDP flows of those VIPs to their dead owner.  The
 control plane writes the same fact, but 15 ms later, and much later on a busy node.
-
-Connection persistence forwards the packets of open connections to their old node after a VIP has moved.  The
-control plane is this process's child, and fills all other maps.
 """
 
 from __future__ import annotations
@@ -42,6 +40,7 @@ class BpfProgramHolder(DataPlaneFeature):
             from speaker.features.persistence.kernel import leftovers  # it needs nftables, which takes memory
 
             leftovers.remove_all(Installation.of(settings))
+        # This stores the descriptors, or the reason why loading has failed, in an environment variable.
         loader.load_for_children(settings)
         self._descriptors = loader.list_inherited(os.environ)
         self._lost: Map | None = None
@@ -61,6 +60,7 @@ def mark_lost(lost: Map, nodes: Collection[str]) -> None:
     """Write failed nodes into the BPF map `lost`, whose only writer is the data plane."""
     expires_at = (time.monotonic_ns() + LOST_TIMEOUT_NS).to_bytes(8, "little")
     # The data plane has dropped the capability BPF, so most kernels before 5.19 refuse the write.
+    # The program then learns of the failure only from the control plane.
     with suppress(OSError):
         for node in islice(nodes, MAX_LOST_NODES):
             lost.put(node_id(node), expires_at)

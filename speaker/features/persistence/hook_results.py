@@ -19,8 +19,9 @@ class Result(NamedTuple):
     """The state of the program at one interface, or at one port of a bridge."""
 
     link: LanLink
+    """The LAN interface.  All ports of a bridge have the bridge here."""
     position: Position | OSError
-    """Whether the program is the first on the interface, or the error of attaching it."""
+    """The program's place among those on the interface, or the error of attaching it."""
     is_reached: bool
     """True if a test frame has reached the program."""
 
@@ -32,7 +33,6 @@ class HookResults(Struct, frozen=True):
 
     @property
     def has_seen_test_frame(self) -> bool:
-        """True if a frame has gone through the program at some interface."""
         return any(each.is_reached for each in self.results)
 
     @property

@@ -14,7 +14,7 @@ peers with the same attributes form a *class*, and each prefix needs only one co
 If the attributes differ between the peers, the entries of their outgoing route-maps set them.  Tags and class
 numbers are really hashes of their content, so they are the same after a restart of the control plane.
 
-`Path` is the BGP attributes of a route.
+`Path` is the BGP attributes of a route.  Its `prepend` says how often to prepend the local AS number.
 
 `RunningConfig` is what FRR has now: `lines` outside of sections, `routers` by VRF, the numbers of `classes`,
 `out_maps` as {route-map: {sequence number: tag}}, the lines of BFD `profiles` by name, and `meds` by
@@ -42,9 +42,9 @@ BGPD: Final = "bgpd"
 BFDD: Final = "bfdd"
 ZEBRA: Final = "zebra"
 
-FIRST_WELL_KNOWN_COMMUNITY: Final = 0xFFFF0000
-"""The first well-known community (RFC 1997)."""
+FIRST_WELL_KNOWN_COMMUNITY: Final = 0xFFFF0000  # RFC 1997
 IN_MAP_ENTRY: Final = f"route-map {IN_MAP} deny 10"
+"""The only entry of the incoming route-map: this node accepts no route."""
 LAST_ENTRY: Final = 65535
 """Sequence number of the final deny entry of a route-map."""
 FAMILY_PATHS: Final = {4: "address-family ipv4 unicast", 6: "address-family ipv6 unicast"}

@@ -261,7 +261,7 @@ class SessionState:
     vrf: str
     state: str
     bfd: str
-    """State of BFD, as in `SessionView`; "" without BFD."""
+    """State of BFD: "Up", "Down", "Init" or "AdminDown"; "" without BFD."""
 
     @classmethod
     def decode(cls, data: bytes) -> SessionState:

@@ -33,7 +33,7 @@ TIMEOUT: Final = 30.0
 """Seconds without a received byte after which the connection counts as failed."""
 
 MAX_REFUSALS: Final = 10
-"""Largest number of refused commands that are reported at once."""
+"""Largest number of commands with an error status that the callers of `Vty` report at once."""
 
 MGMTD: Final = "mgmtd"
 """The daemon that gets each command after its response to the previous one."""
