@@ -85,7 +85,7 @@ def main(argv: list[str]) -> int:
 
 
 async def run(command: Command) -> Exit:
-    require_raw_socket_on(command.options.lan)  # before anything changes
+    require_raw_socket_on(command.options.lan)  # --lan checks moves by ARP; fail before anything changes
     cluster, moves = await _plan(command)
     result = await rebalance(command, cluster, moves, dry_run=command.options.dry_run)
     if command.options.json:
@@ -210,7 +210,7 @@ async def _read_services(command: Command, move: Relocation) -> list[Service]:
 
 
 async def _is_undone(command: Command, cluster: ClusterState, move: Relocation) -> bool:
-    """Return whether the controller has undone a move, after which the Service avoids the move's target."""
+    """Return whether the controller has undone a move.  It then lists the target as a node to avoid."""
     services = await _read_services(command, move)
     return any(move.after in service.list_avoided_nodes(cluster.read_at) for service in services)
 
@@ -224,8 +224,7 @@ async def _move(command: Command, cluster: ClusterState, move: Relocation) -> Mo
 
     async def check() -> CheckResult:
         result = await steps.check_owner(command, cluster.speakers, group, to=move.after)
-        # If the controller has undone the move, stop waiting: an empty result has no fault, and names no
-        # node.
+        # If the controller has undone the move, end the wait with a result without `fault` and node `names`.
         return CheckResult() if result.fault and await _is_undone(command, cluster, move) else result
 
     result = await steps.wait_for_check(check, timeout)

@@ -50,9 +50,7 @@ class BgpType(StrEnum):
 
 
 class BpfHook(StrEnum):
-    """Where the BPF program of connection persistence is attached: tcx if possible (`auto`), or a tc
-    filter.
-    """
+    """Where the BPF program of --keep-connections is attached: tcx if possible (`auto`), or a tc filter."""
 
     AUTO = "auto"
     TC = "tc"
@@ -144,6 +142,7 @@ class Settings(CommonSettings):
         needs="--ml-bindaddr",
         help="gossip timings in MetalLB's format; the file is optional",
     )
+    # Watchers are the few peers that ping a node much more often than gossip's own protocol, SWIM, does.
     ml_watch: bool = flags.switch(
         "--ml-watch",
         env="CRIER_ML_WATCH",
@@ -277,6 +276,7 @@ class Settings(CommonSettings):
         help="to uninstall: remove the BPF program, routing rules and files at once, and keep no connections",
     )
 
+    # With crier.dev/gateways, policy routing sends each reply back through the gateway of its request.
     return_path_mask: int = flags.setting(
         "--return-path-mask",
         _mark_mask,
@@ -298,7 +298,7 @@ class Settings(CommonSettings):
         env="CRIER_RETURN_PATH_PRIORITY",
         default=200,
         minimum=1,
-        maximum=32763,
+        maximum=32763,  # all three rules must precede that of the main table, 32766
         help="the first of the three priorities of their routing rules",
     )
 

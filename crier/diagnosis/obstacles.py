@@ -92,13 +92,11 @@ def find_remedy(reason: object, node: str = "") -> Fix | Remedy:
 
 
 def describe_obstacle(why: str, reason: object, node: str = "") -> HinderedServices:
-    """Return an obstacle in the form in which a speaker reports it.  The caller adds the Services.
-
-    `why` is its text.  `reason` and `node` select the remedy, as in `find_remedy`.
-    """
+    """Return the report of an obstacle with the text `why` and its remedy.  The caller adds the Services."""
     remedy = find_remedy(reason, node)
     if isinstance(remedy, Fix):
         return HinderedServices(why, remedy.value, command="", fix=remedy.name)
+    # The node that has `EXCLUDE_LABEL`.  `crier` may know better advice for it than to remove the label.
     labeled_node = node if reason is NodeExclusion.EXCLUDED else ""
     return HinderedServices(why, str(remedy), command=remedy.command, labeled_node=labeled_node)
 

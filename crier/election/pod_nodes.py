@@ -24,7 +24,7 @@ class PodNodes(NamedTuple):
     running: tuple[str, ...] = ()
     """The nodes of all pods that are not terminating, ready or not."""
     has_replicas: bool = False
-    """True if a Service has more than one pod that is not terminating."""
+    """True if the pods that are not terminating are on several nodes, or one EndpointSlice has several."""
     has_endpoints: bool = False
     """True if there is any endpoint, even a terminating one."""
 

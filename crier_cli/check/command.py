@@ -47,7 +47,7 @@ def _read_all(checker: Checker, names: list[str]) -> None:
     files = {file.resolve(): file for name in names if name != "-" for file in _find_files(Path(name))}
     for file in files.values():
         with file.open("rb") as stream:
-            checker.read(str(file), stream.read(MAX_BYTES + 1))
+            checker.read(str(file), stream.read(MAX_BYTES + 1))  # one more shows that it is too large
     if "-" in names and sys.stdin:
         checker.read("-", sys.stdin.buffer.read(MAX_BYTES + 1))
 
@@ -78,7 +78,6 @@ def main(argv: list[str]) -> int:
     # During a shell's Tab completion, this hands the parser over and does not return.
     stop_if_tab_completing(flags)
     options = flags.parse_intermixed_args(argv)
-    # Exactly one of the two must be given.
     if options.cluster == bool(options.files):
         flags.error("give either FILE|DIR|- or --cluster")
     if options.cluster:

@@ -97,7 +97,7 @@ def main(argv: list[str]) -> int:
 
 async def run(command: Command) -> Exit:
     node: str = command.options.node
-    require_raw_socket_on(command.options.lan)  # before anything changes
+    require_raw_socket_on(command.options.lan)  # --lan checks moves by ARP; fail before anything changes
     cluster = await read_cluster(command, FOR_ELECTION)
     require_node(cluster, node)
     if not command.options.force:
@@ -179,7 +179,6 @@ class _Drain:
         self._command, self._cluster, self._node = command, cluster, node
         self._speakers = cluster.speakers
         self._shifts_by_service = {shift.service: shift for shift in simulate(cluster, "drain", node).shifts}
-        """For each Service, the predicted effect of the drain: its nodes before and after."""
         self._force = bool(command.options.force)
         self._timeout: float = command.options.move_timeout
 
@@ -215,10 +214,7 @@ class _Drain:
         return Drained(self._node, not stuck or self._force, tuple(moved), tuple(stuck))
 
     async def _move(self, group: AddressGroup) -> Moved | Stuck:
-        """Move one group and wait for the confirmation.
-
-        Without one, move it back, unless --force is given.
-        """
+        """Move one group.  Without a confirmation in time, move it back, unless --force is given."""
         if self._is_announced_by_bgp(group) and not self._force:
             state = await routes.read_announcements(self._command, self._speakers, group.addresses)
             # Do not move the group if no other node announces it by BGP.  If some speakers did not report,
@@ -229,15 +225,14 @@ class _Drain:
         await self._hand_over(group)
         result = await steps.wait_for_check(partial(self._check, group), self._timeout)
         new_nodes, fault = result.names, result.fault
-        # `fault` can be set without a failure, if the routes could not be checked because FRR runs the
-        # sessions.
+        # One `fault` does not count as `failed`: that the routes cannot be checked, because FRR runs BGP.
         if not result.failed:
             move = Moved(
                 group.addresses, group.services, self._node, new_nodes, round(result.seconds, 2), fault
             )
             if self._is_in_layer2(group):
-                # Write the new node into the Services.  The controller does that, too, but only after a few
-                # seconds, and an earlier `crier undrain` would move the VIPs back.
+                # Write the one new owner into the Services, if permitted.  The controller does that, too, but
+                # only after a few seconds, and an earlier `crier undrain` would move the VIPs back.
                 with suppress(Forbidden):
                     await steps.write_node_annotation(self._command, group.services, new_nodes)
                 self._command.say(f"{group}: {self._node} -> {new_nodes} {move.confirmation_text}")
@@ -291,6 +286,7 @@ class _Drain:
 
     def _is_on_node(self, group: AddressGroup, owners: steps.VipOwners) -> bool:
         """Return True if the node has the group in layer 2, should have it, or announces it by BGP."""
+        # By the speakers' reports, the node replies to ARP for an address, or some speaker names it as owner.
         is_reported = any(
             self._node in owners.responders.get(address, ()) or self._node in owners.owners.get(address, ())
             for address in group.addresses
@@ -307,7 +303,6 @@ class _Drain:
         )
 
     def _is_announced_by_bgp(self, group: AddressGroup) -> bool:
-        """Return True if the node announces the group by BGP."""
         return any(self._node in shift.bgp_before for shift in self._shifts(group))
 
     def _is_in_layer2(self, group: AddressGroup) -> bool:

@@ -39,9 +39,7 @@ class Measurement:
         """The longest time without a successful connection over the LAN, in seconds."""
 
     def record(self, attempt: LanAttempt, now: float) -> None:
-        """Record the result of one attempt over the LAN: an ARP or NDP request, and a SYN to the host that
-        replied.
-        """
+        """Record one attempt over the LAN: an ARP or NDP request, and a SYN to the host that replied."""
         self._attempts.append(attempt)
         self._gap = max(self._gap, now - self._last_success)
         if attempt.connected:
@@ -69,7 +67,7 @@ async def connect_through_kernel(address: str, measurement: Measurement, interva
 
 
 async def _connect(address: str) -> str:
-    """Return "" if the backend greets, otherwise the error."""
+    """Return "" if the test Service's pod sends its `GREETING`, otherwise the error."""
     with trio.move_on_after(CONNECT_TIMEOUT):
         try:
             family = trio.socket.AF_INET6 if ":" in address else trio.socket.AF_INET
@@ -126,6 +124,7 @@ async def run(addresses: tuple[str, ...], interval: float, *, lan: bool) -> None
 
 
 def main() -> None:
+    """Run the client.  Pods call this through `crier.cli._verify.client`, which older images have, too."""
     flags = argparse.ArgumentParser(description=__doc__)
     flags.add_argument("--lan", action="store_true", help="also send queries on the LAN; needs NET_RAW")
     flags.add_argument("interval", type=float, help="seconds between two connections to an address")

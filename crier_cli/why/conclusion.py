@@ -63,9 +63,7 @@ PROGRESS: Final = {
 FAILS_ON_OTHER_NODE: Final = Finding(
     "skipped", "a node's own connection to it fails", Remedy("run all checks", DOCTOR_COMMAND)
 )
-"""The last resort for a missing proof: no step has failed, but a row has a failed connection of a node that
-did not count as having the address.
-"""
+"""The reason if no step has failed, but a row shows a failure on a node that does not have the address."""
 
 
 class Conclusion(NamedTuple):
@@ -76,6 +74,7 @@ class Conclusion(NamedTuple):
     remedy: Remedy = Remedy()
     grade: Grade | Literal[""] = ""
     untested: tuple[str, ...] = ()
+    """The parts of a client's path that no test has covered."""
 
 
 class Results(NamedTuple):
@@ -252,6 +251,7 @@ def _describe_unconfirmed(
             text += f"; {missing_proof}"
     if asymmetry:
         text = f"{text.removesuffix('.')}. {asymmetry}"
+    # No fault, no grade: the Service is idle, the test proves nothing, or (`shown_grade`) it was skipped.
     grade = "" if results.path.is_idle or reason.check == StepName.HERE else reason.shown_grade
     untested = *_list_untested(results, asymmetry), *map(str, missing_proofs or doubts[:1])
     return Conclusion("unconfirmed", text, reason.remedy, grade, untested)
@@ -266,7 +266,7 @@ def _describe_success(results: Results, risks: Sequence[Finding], asymmetry: str
     """Name the proof, and the clients for which it does not hold."""
     connected = [each for each in results.local if each.open_ports]
     untested = tuple(_list_untested(results, asymmetry))
-    if any(not row.this_machine for row in results.rows):
+    if any(not row.this_machine for row in results.rows):  # some port's only proof is real clients' replies
         opening = "It works from this machine, and" if connected else "It works:"
         text = f"{opening} clients got replies in the last minute."
     elif all(each.has_tested_close for each in connected):
@@ -277,14 +277,17 @@ def _describe_success(results: Results, risks: Sequence[Finding], asymmetry: str
         text += f" {asymmetry}"
     for risk in risks:
         is_disproved = connected and risk.grade == "possible"  # a connection disproves a guess
-        if risk.is_problem and not is_disproved:
+        if risk.is_problem and not is_disproved:  # an error or a warning
             text += f" Other clients may fail: {risk}"
             return Conclusion("works", text, risk.remedy, risk.grade, untested)
     return Conclusion("works", text, untested=untested)
 
 
 def _describe_asymmetry(results: Results) -> str:
-    """Return a sentence about an asymmetric return path, unless a client behind a router has got replies."""
+    """Return a sentence if a node replies by another interface than that on which the requests arrive.
+
+    Return "" if a client behind a router has got replies nevertheless.
+    """
     asymmetry = results.path.find_asymmetry(
         [each.location.source for each in results.local if each.open_ports]
     )

@@ -5,7 +5,8 @@ other nodes that may own the VIP (its candidates) send new ARP or NDP requests f
 the VIP's ports and to the pods.  In `connect_as_client`, other nodes send TCP SYNs to node-1 over the LAN.
 
 A speaker runs the tests when its page `/why` is requested with `service=`, and for the SYNs also with `to=`.
-A VIP's `health` is `unknown` if no other node has recently got an ARP or NDP reply for it.
+A VIP's `health` is `unknown` if no other node has recently got an ARP or NDP reply for it.  Only speakers
+with a `document` are asked: those that have returned their `/status`.
 """
 
 from __future__ import annotations
@@ -28,7 +29,6 @@ from crier_cli.common.cluster import fetch_from_speakers
 from crier_cli.common.command import Command
 
 MAX_TESTING_SPEAKERS: Final = 12
-"""Largest number of speakers that test the Service."""
 MAX_TESTED_NODES: Final = 12
 """Largest number of nodes to which other speakers send SYNs."""
 ATTEMPTS: Final = 3

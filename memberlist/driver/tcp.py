@@ -5,7 +5,9 @@ ping, the listener holds the connection open until the peer closes it, so that t
 this process ends (`keep_connection`).
 
 A *form* is the number of a variant of the encryption key: MetalLB's versions derive different keys from one
-secret.  A reply uses the form of its request.
+secret.  A reply uses the form of its request, and a request that of the member's last message (`peer_forms`).
+The codec is told which side has connected (`dialling`, `accepted`), because only that side sends the
+cluster's label.
 """
 
 from __future__ import annotations
@@ -59,16 +61,12 @@ class Listener:
     def __init__(self, listening: socket.socket, wire: Wire, *, timeout: float, serve: Serve) -> None:
         self._listening, self._wire, self._timeout, self._serve = listening, wire, timeout, serve
         self._connections: dict[anyio.CancelScope, None] = {}
-        """The scopes of the inbound connections, the oldest first.  Those that are held open are not among
-        them.
-        """
+        """The scopes of the inbound connections that are not held open, the oldest first."""
         self._held_open = 0
         """Number of connections that stay open after a ping."""
         self._buffered = 0
         self._large_message_lock = anyio.Lock()
-        """Admits one large message at a time, because each takes a millisecond in every turn of the event
-        loop.
-        """
+        """Admits one large message at a time, because each takes a millisecond per turn of the event loop."""
         self._log = LimitedLog(log)
 
     async def run(self) -> None:
@@ -140,7 +138,7 @@ class Listener:
                     message = await _run_steps(reader.feed_in_steps(data), self._large_message_lock)
                     if message is not None:
                         return message, reader.form
-        except stream.Refused as problem:
+        except stream.Refused as problem:  # a DecodeError: the message cannot be decrypted or decompressed
             await self._send_reply(connection, Error(str(problem)))
             raise
         finally:

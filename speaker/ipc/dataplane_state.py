@@ -47,8 +47,7 @@ class DataPlaneState:
     """Which nodes can serve VIPs, by the newest `members`."""
 
     def __post_init__(self) -> None:
-        # Before the first report, no speaker is reachable.  Without gossip (`membership`), None makes all
-        # count as reachable.
+        # The reachable speakers: none before the first report, and all (None) without gossip (`membership`).
         self.availability = Availability(frozenset() if self.hello.membership else None)
         if self.members is not None:
             self.store_report(self.members)
@@ -97,8 +96,7 @@ class DataPlaneState:
     def can_serve(self) -> bool | None:
         """Return whether this node can serve packets that reach it; None if that is not known yet.
 
-        It is False if kube-proxy has failed, and None again while kube-proxy restarts.  The caller should
-        keep the last result then.
+        False means that kube-proxy has failed.  During its restart, the result is None: keep the last one.
         """
         if not self.knows_members:
             return None
@@ -118,7 +116,7 @@ class DataPlaneState:
         )
 
     def has_older_speaker(self, nodes: Container[str]) -> bool:
-        """Return whether an older speaker runs, which reads other nodes' facts from annotations."""
+        """Return whether a peer is so old that it reads what nodes report from annotations, not Leases."""
         return any(
             member.needs_annotations and member.name in nodes and member.name != self.hello.node
             for member in self.member_statuses
@@ -137,7 +135,7 @@ class DataPlaneState:
         """
         if not self.hello.membership or not self.may_respond or not speakers:
             return False
-        working = self.availability.working_nodes | {self.hello.node}
+        working = self.availability.working_nodes | {self.hello.node}  # also nodes whose speaker is down
         return Connectivity.count(speakers, working).side is not Side.MAJORITY
 
     @property
@@ -146,7 +144,7 @@ class DataPlaneState:
 
     @property
     def own_med_bid(self) -> MedBid:
-        """The MED that this speaker has published by gossip.  It outlives a control plane."""
+        """The BGP MED that this speaker has published by gossip.  It survives a control plane's restart."""
         return next((each.bid for each in self.member_statuses if each.name == self.hello.node), MedBid())
 
     @property
@@ -169,7 +167,7 @@ class DataPlaneState:
         """
         owners = {state.owner for state in find_entries(self.vip_statuses, vip.address)}
         others = [name for name in vip.candidates if name not in owners]
-        # `find_owner` elects among the remaining nodes that may own the VIP.
+        # `candidates` are the nodes that may own the VIP, and `network_id` identifies its LAN.
         return self.hello.node in owners | {find_owner(self.availability, others, vip.network_id)}
 
     def should_report_node(self, node: str, speakers: AbstractSet[str] = frozenset()) -> bool:

@@ -3,11 +3,12 @@
 The controller calls `update` after each pass over the Services, and publishes the list.  For each pool with
 the entry `0.0.0.0/32`, one speaker (Crier's pod on a node) is the DHCP client.  The life of a lease:
 
-1. The Service `web` waits for an address of the pool.  The list gets a lease for it, with a made-up MAC
-   address.
+1. The Service `web` waits for an address of the pool.  The list gets a lease with a made-up MAC address.  Its
+   `client` names `web`, or a group of Services that share an address.
 2. The speaker gets 192.0.2.57 from the server, and reports this *grant* as the lease's *result*.
 3. The controller stores the grant in the lease, and `web` gets the address.  If a node has that address, or a
-   host replies to the ARP probe during its *trial*, the controller has the speaker *decline* it instead.
+   host replies to the ARP probe during its *trial*, the controller has the speaker *decline* it instead.  If
+   declining cannot help, `keep_leased_address` ends the trial, and `web` keeps the address.
 4. `web` is deleted.  The lease is *released*, but stays in the list for a minute, so that the speaker sends
    the RELEASE.  Until then it counts for the pool's limits, so a tenant cannot empty the server's range by
    creating and deleting Services.
@@ -152,7 +153,7 @@ class DhcpLeases:
         taken = table.taken.get(address)
         # `taken` is that reply.  Declines are rate-limited, or proxy ARP would empty the server's range.
         allowed_at = self.limit.find_earliest_decline(lease.pool, taken.mac) if taken else now
-        if any(address not in trials.untried_addresses(service) for service in holders):
+        if any(address not in trials.untried_addresses(service) for service in holders):  # past its trial
             allocator.keep_leased_address(address, "another Service uses it already")
         elif allowed_at == inf:
             why = "hosts have answered for too many addresses of the DHCP server (proxy ARP?)"
@@ -246,7 +247,7 @@ def _find_obstacle(grant: Grant, pool_name: str, table: AllocationTable) -> str:
         table.avoided.reason_to_avoid(grant.address),
         table.pools.pool_containing(grant.address),
     )
-    if reason.risk >= Risk.SUBNET_ADDRESS:
+    if reason.risk >= Risk.SUBNET_ADDRESS:  # a network or broadcast address, or one of a node or gateway
         return reason.what
     if containing is not None and not containing.uses_dhcp:
         return f"in pool {containing.name}"

@@ -67,7 +67,7 @@ class Announcement:
 
 
 def draw(overview: Overview, colours: Mapping[str, int]) -> str:
-    """Return the SVGs, or "" if no Service moved and each was served."""
+    """Return the SVGs; "" without moves and outages.  `colours`: each node's number in the style sheet."""
     now = _parse(overview.at)
     rows = find_announcements(overview, now)
     return "".join(_draw(rows, now, colours, size) for size in (WIDE, NARROW)) if rows else ""

@@ -23,9 +23,9 @@ from crier.kube.model.annotations import (
 from crier.kube.model.service import Service
 
 MAX_SELECTOR: Final = 16
-"""Largest number of labels in the Service's selector.  Crier's copy of a Service drops a longer selector."""
+"""Largest number of labels in the Service's selector.  Of a longer selector, Crier keeps only a summary."""
+# Parts of messages that several programs print.  The *component* is Kustomize's.
 NO_COMPONENT: Final = "no speaker runs with --egress"
-"""The words of the messages about egress that several programs print."""
 ADD_COMPONENT: Final = "add the component egress, or set the chart's speaker.egress.enabled"
 NO_EFFECT: Final = "its pods do not send from its address"
 _SEPARATORS: Final = re.compile(r"[,\s]+")

@@ -30,7 +30,7 @@ def report_change(
 ) -> events.Event | None:
     """Log a change.  Return its Event, or None if there is none or another speaker records it.
 
-    `service`: None if the Service was deleted.  `node`: this speaker's.  `is_reporter`: see above.
+    `service`: None if the Service was deleted.  `node`: this speaker's.
     """
     match change:
         case Assigned(key, addresses, why):
@@ -48,6 +48,7 @@ def report_change(
             log.warning("serviceNotAnnounced", service=key, reason=used.reason, why=used.text)
             about = used.user.node if isinstance(used.user, NodeAddress) else ""
             return events.used_by_node(service, used) if service and is_reporter(about) else None
+        # The Service's namespace has more VIPs than the speakers can handle.
         case LeftOut(key):
             log.warning("serviceNotAnnounced", service=key, reason="tooManyAddresses")
             return events.too_many_addresses(service) if service and is_reporter("") else None

@@ -120,8 +120,7 @@ class OwnerElection:
         self._last_takeover: tuple[str | None, Interfaces] = None, None
         """The node from which this node last took a VIP over, and the interfaces of that VIP."""
         self._takes_no_vip_until = LONG_AGO
-        """Infinity while this speaker is alone in a large cluster, and a time just after its peers' return.
-        """
+        """Infinity while this speaker is alone among over 50; then a time just after its peers' return."""
 
     def update(self, peers: PeerView, now: float) -> MembershipChange:
         """Store a new view of the peers, and return how it differs from the last view."""
@@ -133,7 +132,7 @@ class OwnerElection:
         lost, returned = before.reachable - peers.reachable, peers.reachable - before.reachable
         was_away, away = before.away_macs.keys(), peers.away_macs.keys()
         no_longer_away = was_away - away
-        # `away_macs` has the local interfaces on which each away node replies to ARP.
+        # `away_macs[node]` maps each local interface on which an away node replies to ARP to that node's MAC.
         replies_elsewhere = {name for name in away if before.away_macs.get(name) != peers.away_macs[name]}
         for name in lost | returned | no_longer_away | replies_elsewhere:
             interfaces = peers.away_macs.get(name, ())
@@ -163,8 +162,7 @@ class OwnerElection:
         if connectivity.is_large and connectivity.side is Side.ALONE:
             self._takes_no_vip_until = NEVER
         elif now < self._takes_no_vip_until and (has_grown or not connectivity.is_large):
-            # Peers return one by one.  This speaker must not take the VIPs of the peers that are still
-            # missing.
+            # Peers return one by one, within `CONVERGENCE_TIME`.  Do not take the VIPs of the last ones.
             self._takes_no_vip_until = now + CONVERGENCE_TIME
 
     def leave(self, *, node_stays: bool) -> None:
@@ -213,7 +211,7 @@ class OwnerElection:
     def choose_entry(self, entries: tuple[Vip, ...]) -> Vip:
         """Return the `Vip` whose candidates count, if Services with different candidates share an address.
 
-        The first entry for which some speaker can respond is chosen.
+        `entries` are the `Vip`s of that address.  The first for which some speaker can respond is chosen.
         """
         if len(entries) == 1:
             return entries[0]
@@ -231,7 +229,7 @@ class OwnerElection:
         """Return the time before which this speaker must not take a VIP over.  Normally it is in the past.
 
         A node that is cut off from 1,000 others sees them all fail.  If it took their VIPs, each would have
-        two owners after the partition, and cost a broadcast.  So in a large cluster:
+        two owners after the partition, and cost a broadcast.  So in a large cluster (over 50 speakers):
 
         - a speaker that reaches less than a tenth of the nodes takes only the VIPs of which it is one of the
           first `WITNESSES` candidates,

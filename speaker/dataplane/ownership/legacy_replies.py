@@ -5,7 +5,8 @@ its *responder*, the speaker that replies to ARP for it.  A *legacy speaker* is 
 Crier, and keeps no records.  An *ownership query* asks a peer by gossip whether it responds for a VIP;
 MetalLB's speakers ignore it.  In a *handover*, a running speaker passes a VIP to a peer, its *successor*.  If
 a legacy speaker and another both respond, the first by name keeps the VIP.  A returned `Cause` makes the
-caller decide about the VIP again.
+caller decide about the VIP again.  `PendingQueries` are repeated at each `NextQuery` timer, and given up at
+their time `until`.
 """
 
 from __future__ import annotations
@@ -47,14 +48,11 @@ class LegacyReplies:
         self._actions, self._now = actions, now
 
     def end_handover_on_frame(self, vip: VipState, phase: HandingOver, sender: Sender) -> bool:
-        """End a handover soon if a frame seems to come from a successor that replies to no query.
-
-        Return whether it does.
-        """
+        """End a handover soon, and return True, if a frame seems to be from a MetalLB successor."""
         # The sender is the successor, or has an unknown MAC address that may be the successor's.
         may_be_successor = not sender.is_other_host and sender.speaker in (phase.successor, None)
         confirms = phase.successor is not None and not ignores_queries(self._election, phase.successor)
-        # Any host can forge the frame.  So it counts only if there is no better evidence.
+        # Any host can forge the frame.  So it does not count if the successor will reply to the query.
         if not may_be_successor or confirms or phase.queries is None:
             return False
         phase.queries.until = min(phase.queries.until, self._now + MIN_QUERY_INTERVAL)
@@ -67,7 +65,7 @@ class LegacyReplies:
         if isinstance(phase, HandingOver) or isinstance(phase.queries, FinalQueries):
             return
         if not ignores_queries(self._election, speaker):
-            phase.replied_at = self._now
+            phase.replied_at = self._now  # the caller uses it to rate-limit the reactions to such frames
             phase.queries = PendingQueries(frozenset({speaker}), self._now + HANDOVER_TIMEOUT / 2)
             self._actions.send_queries(vip, phase.queries)
 

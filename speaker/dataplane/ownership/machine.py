@@ -72,6 +72,7 @@ def advance(context: Context, vip: VipState, cause: Cause, now: float, effects: 
     """Decide about a VIP, change its phase, and append the resulting effects to `effects`."""
     context.decision_count += 1
     election, actions = context.election, Actions(context, now, effects)
+    # `returned`: the peers that have just become reachable again.
     was_owned, returned = isinstance(vip.phase, Owned), cause.returned
     # Services that share the address may differ in their candidate nodes; choose whose candidates count.
     vip.entry = election.choose_entry(vip.entries)
@@ -95,8 +96,7 @@ def advance(context: Context, vip: VipState, cause: Cause, now: float, effects: 
     context.retransmitter.set_peer_to_remind(vip.address, _find_awaited(context, vip, facts), now)
     _include(context.responding, vip.address, vip.is_responding)
     _include(context.without_responder, vip.address, not (vip.is_responding or facts.responder_runs))
-    # Peers that have become reachable again may lack the record.  If one of them has responded meanwhile,
-    # gratuitous ARP wins its clients back.
+    # Returned peers may lack the record.  If one has responded meanwhile, gratuitous ARP wins the clients.
     if returned and vip.is_responding:
         effects += [SendRecord(vip.address, name) for name in sorted(returned)]
         if was_owned and _may_have_responded(context, vip, returned):
@@ -104,7 +104,7 @@ def advance(context: Context, vip: VipState, cause: Cause, now: float, effects: 
 
 
 def remove(context: Context, vip: VipState, now: float, effects: list[Effect]) -> None:
-    """Stop responding for a VIP that is no longer in the desired state."""
+    """Stop responding for a VIP that has left the *desired state*, the list of VIPs to announce."""
     context.decision_count += 1
     context.retransmitter.stop(vip.address)
     context.responding.pop(vip.address, None)
@@ -148,7 +148,7 @@ def _needs_another_step(facts: Facts, decision: Decision, *, has_new_record: boo
 def _find_awaited(context: Context, vip: VipState, facts: Facts) -> str | None:
     """Return the peer that must respond for the VIP, or hand it over to this speaker, if there is one."""
     election = context.election
-    if not isinstance(vip.phase, Idle) or not facts.has_joined:
+    if not isinstance(vip.phase, Idle) or not facts.has_joined:  # False until the peers are known
         return None
     if facts.responder_runs:
         # The responder may have restarted and forgotten the VIP.  Then it would never hand the VIP over.
@@ -184,7 +184,6 @@ class Actions:
         self._enter(step.vip, self._make_phase(kind, step))
 
     def remove(self, vip: VipState) -> None:
-        """End all work for a VIP that is no longer in the desired state."""
         if not isinstance(vip.phase, (Idle, Waiting)):
             self._effects.append(StopResponding(vip.address))
         if vip.is_responding:
@@ -275,7 +274,7 @@ class Actions:
         """Offer the VIP to the successor with an ownership query, unless such a query is already open."""
         vip, phase, is_stopping = step.vip, step.vip.phase, self._election.is_stopping
         assert isinstance(phase, HandingOver)
-        successor = next(iter(step.decision.queried), None)
+        successor = next(iter(step.decision.queried), None)  # a handover queries no other peer
         if phase.queries is not None and phase.successor == successor:
             # The query is open already.  Start again only if this speaker must stop now, and needs a timeout.
             needs_timeout = is_stopping and phase.queries.until == NEVER
@@ -295,7 +294,7 @@ class Actions:
         self._effects.append(StopGratuitous(vip.address))  # or the clients would return to this node
         self.send_queries(vip, phase.queries)
         if ignores_queries:
-            self._effects.append(ResolveVip(vip.address, phase.interfaces))
+            self._effects.append(ResolveVip(vip.address, phase.interfaces))  # an ARP request for the VIP
 
     def send_queries(self, vip: VipState, queries: PendingQueries) -> None:
         """Send an ownership query to each of the peers, and set the timer for the next query."""
@@ -352,7 +351,7 @@ class Actions:
     def release_record(self, step: Step) -> None:
         """Write a record without a responder, unless this node's kernel responds because it has the address.
 
-        If this speaker was a stand-in, the away node remains the owner.
+        If this speaker was a stand-in, the node whose speaker is down remains the owner.
         """
         if step.vip.address not in self._context.node_addresses:
             node = step.facts.record.node
@@ -402,9 +401,10 @@ def _is_lone_owner(step: Step) -> bool:
 class Row(NamedTuple):
     """A transition: in one of `phases`, one of `results` leads to `next_phase`, and runs `actions`.
 
-    The less obvious results: FOLLOW, a peer responds; AWAIT_TURN, a peer should, and gets more time; RELEASE,
+    The less obvious results: FOLLOW, a peer responds; AWAIT_TURN, a peer should, and gets more time;
+    STAY_OUT, this speaker must not; AWAIT_RECORD, it should, but a peer's record may be on its way; RELEASE,
     write a record without a responder; ASSIGN, write it for a peer; REASSERT, outbid the record of a second
-    responder; YIELD, leave the address to another host.
+    responder with a higher version; YIELD, leave the address to another host.
     """
 
     phases: tuple[type[Phase], ...]

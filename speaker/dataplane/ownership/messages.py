@@ -6,8 +6,8 @@ ownership query has a random number that its reply repeats, so a replayed reply 
 The wire has the tag and the order of the fields, not their names.
 
 An *ownership record* is a versioned value that names the node which has a VIP.  A node is *away* if it works
-while its speaker is down.  A *push/pull* is gossip's exchange of the full state over TCP.  Addresses are
-packed.
+while its speaker is down.  A *push/pull* is gossip's exchange of the full state over TCP.  An IP address is
+sent as its 4 or 16 bytes.
 """
 
 from __future__ import annotations
@@ -23,8 +23,7 @@ from speaker.dataplane.peers.metadata import AwayNode
 MAX_ADDRESSES: Final = 64
 """Largest number of VIPs in one message, so that it fits into a datagram."""
 MAX_RECORDS_PER_DATAGRAM: Final = 32
-"""Largest number of records in one datagram.  Records are longer than addresses, because they contain names.
-"""
+"""Lower than `MAX_ADDRESSES`, because records also contain names."""
 MAX_SIZE: Final = 32 * MAX_RECORDS
 """Largest size of the records of a push/pull in bytes.  Other messages have at most `MAX_DATAGRAM`."""
 MAX_DATAGRAM: Final = 32 * 1024
@@ -51,7 +50,7 @@ class OwnershipQuery(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """Member name of the sender."""
     addresses: _Addresses
     wants_to_start: bool = False
-    """False if the sender responds for the VIPs, and wants to stop."""
+    """True if the sender asks before it starts to respond.  False if it responds, and offers the VIPs."""
 
 
 class OwnershipReply(msgspec.Struct, frozen=True, array_like=True, tag=2):

@@ -47,14 +47,14 @@ class DynamicPools(Feature):
         self._watch = DynamicStateWatch(context.api, context.settings.namespace, self._handle_state)
         self._writer = _ReportWriter(context)
         self._view: ClusterView | None = None
-        """The cluster's objects as of the last plan; None before the first."""
+        """The cluster's objects when the planner last ran; None before its first run."""
         self._addresses: object = None
         """The published addresses that the planner has got last.  They are only compared for equality."""
         self._prefixes: Mapping[str, tuple[IPv6Network, ...]] = {}
         self._leases: tuple[LeaseResult, ...] = ()
         self._listeners: list[Callable[[], None]] = []
         self.pools: dict[str, PoolOnLan] = {}
-        """The dynamic pools that this node may announce, by name."""
+        """The dynamic pools for which an L2Advertisement selects an interface of this node, by name."""
         self._resolver: ResolvePools | None = None
         """Adds the published addresses to the pools.  None holds the planner back until they are known,
         because a plan without them would drop their VIPs."""
@@ -74,7 +74,6 @@ class DynamicPools(Feature):
         self._report()
 
     def report_leases(self, leases: tuple[LeaseResult, ...]) -> None:
-        """Report the results of this speaker's DHCP client."""
         self._leases = leases
         self._report()
 
@@ -90,7 +89,7 @@ class DynamicPools(Feature):
         self._find_pools()
 
     def handle_node_leases(self) -> None:
-        self._writer.wake()
+        self._writer.wake()  # this node's Kubernetes Lease may be new, or may have lost the report
 
     def find_pool_resolver(self) -> ResolvePools | None:
         return self._resolver
@@ -151,7 +150,7 @@ class _ReportWriter(Writer):
             self.wake()
 
     async def write(self) -> float:
-        """Patch the Lease if its report differs.  Return the time of the next check: only after `wake`."""
+        """Patch the Lease if its report differs.  Return infinity: the next call needs a `wake`."""
         name = speaker_object_name(self._node)
         lease = self._cluster.own_lease
         if lease is not None and self._wanted not in (None, lease.lan_report):

@@ -85,9 +85,7 @@ def same_tables(one: Routes, other: Routes) -> bool:
 
 
 def find_withheld(wanted: Mapping[Prefix, RoutePath], versions: Collection[int]) -> tuple[int, ...]:
-    """Return the IP versions that have wanted routes, but are not among the `versions` that the session
-    carries.
-    """
+    """Return the IP versions that have wanted routes, but are not among the session's `versions`."""
     return tuple(
         version
         for version, family in ((4, Family.IPV4), (6, Family.IPV6))
@@ -174,9 +172,7 @@ class FrrBackend:
         """The sessions by the names of the peers."""
 
     def apply(self, peers: Sequence[BgpPeer], routes: Routes, node: Node) -> None:
-        """Set the wanted peers and routes, and wake up `run`.  The route tables must not change
-        afterwards.
-        """
+        """Set the wanted peers and routes, and wake up `run`.  The route tables must not change later."""
         if self._closing:
             return
         if (text := self._read_extras()) != self._extras.text:
@@ -277,7 +273,7 @@ class FrrBackend:
         self._running = parse_bgpd(await self._show(daemons[BGPD], "show running-config"))
         if BFDD in daemons:
             profiles = parse_bfdd(await self._show(daemons[BFDD], "show running-config"))
-            self._running.profiles = dict.fromkeys(profiles)
+            self._running.profiles = dict.fromkeys(profiles)  # None: only the names are known
 
     async def _sync_until_error(self, daemons: Mapping[str, Vty]) -> None:
         """Send each change to the daemons, and read the state of the sessions.
@@ -322,8 +318,9 @@ class FrrBackend:
         started = trio.current_time()
         blocks = diff_config(self._running, wanted)
         refusals = await self._send_blocks(daemons, blocks)
+        # `clear bgp ... soft out` sends a changed MED at once.  A refusal, as for a session that is down, is
+        # harmless: bgpd applies a changed route-map by itself after a second.
         if commands := resend_commands(self._running, wanted):
-            # If bgpd refuses one, for example for a session that is down, its own timer does the same.
             await daemons[BGPD].execute_many(["end", *commands])
         self._running = predict_running_config(self._running, wanted)
         self._record_refusals(refusals, peer_settings)
@@ -377,7 +374,7 @@ class FrrBackend:
         commands = ["end", "configure terminal", *block.section_commands, *block.lines]
         try:
             responses = await vty.execute_many(commands)
-        except ValueError as problem:
+        except ValueError as problem:  # a command is invalid, and nothing was sent
             return [_Refusal(block.peer, str(problem))]
         refusals = [
             _Refusal(block.peer, f"FRR refuses {without_password(line)!r}: {without_password(response.why)}")
@@ -388,7 +385,7 @@ class FrrBackend:
 
     def _record_refusals(self, refusals: Sequence[_Refusal], peer_settings: PeerSettings) -> None:
         digests = {neighbor.peer: neighbor.digest for _, neighbor in peer_settings.neighbors}
-        # A refused peer is sent again only with other settings, to which its refusal does not apply.
+        # Forget the old refusals of the peers that were just sent, because their settings have changed.
         self._refused = {peer: refusal for peer, refusal in self._refused.items() if peer not in digests}
         for refusal in reversed(refusals):  # keep the first refusal of each peer
             if refusal.peer:
@@ -398,10 +395,7 @@ class FrrBackend:
     async def _remove_refused(
         self, daemons: Mapping[str, Vty], peer_settings: PeerSettings, peers: set[str]
     ) -> None:
-        """Remove the peers for which FRR refused a command.
-
-        Otherwise a session could start without its password.
-        """
+        """Remove the peers for which FRR refused a command, or a session could start without its password."""
         for router, neighbor in peer_settings.neighbors:
             if neighbor.peer in peers:
                 removal = Block(BGPD, (router.command,), (f"no neighbor {neighbor.id}",))
@@ -506,7 +500,7 @@ class FrrBackend:
         peer_settings = self._peer_settings  # `apply` may replace it during the write
         wanted = build_config(peer_settings, self._routes, self._meds)
         head = Block(ZEBRA, (), NEXT_HOP_TRACKING)
-        undo, lines = self._extras.changes(peer_settings)
+        undo, lines = self._extras.changes(peer_settings)  # `undo` removes extras that were deleted
         extra_text = self._extras.render(peer_settings)
         try:
             # First the whole configuration, for MetalLB's reloader.  Then only the changes, for vtysh.

@@ -225,11 +225,11 @@ def _neighbor(peer: BgpPeer) -> Neighbor:
 
 
 def _must_disable_connected_check(peer: BgpPeer) -> bool:
-    """Return whether FRR must not check that the peer is on a connected network.
+    """Return True for a single-hop eBGP peer with an IPv6 address.
 
-    The check fails for link-local addresses.  It is turned off for all single-hop eBGP peers with an IPv6
-    address.
+    FRR checks that such a peer is on a connected network, which fails for link-local addresses.
     """
+    # `peer.asn` is this node's AS number in the session: localASN, or else myASN.
     external = peer.peer_asn not in (peer.asn, "internal")
     is_ipv6 = peer.address is not None and peer.address.version == 6
     return external and is_ipv6 and not peer.multihop

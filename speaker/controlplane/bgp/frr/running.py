@@ -1,8 +1,8 @@
 """Parses the parts of FRR's `show running-config` that Crier has written.  Does no I/O.
 
 `FrrBackend` compares the result with the wanted configuration, and sends only the difference.  Prefixes that
-are announced alike form a *class*.  Here, 192.0.2.10/32 has class 7, whose tag lets it pass to the peer
-router-a:
+go to the same peers with the same attributes form a *class*.  Here, 192.0.2.10/32 has class 7, whose tag (a
+mark inside FRR, which several classes can share) lets it pass to the peer router-a:
 
     router bgp 64512
      network 192.0.2.10/32 route-map crier-class-7
