@@ -213,11 +213,10 @@ class FrrBackend:
         while True:
             try:
                 async with AsyncExitStack() as stack:
-                    daemons = await self._connect(stack)
-                    failures = 0
-                    await self._sync_until_error(daemons)
+                    await self._sync_until_error(await self._connect(stack))
             except VtyError as problem:
-                failures += 1
+                # A connection alone does not end a series of failures: FRR must also have shown its state.
+                failures = failures + 1 if self._problem else 1
                 self._record_problem(str(problem))
             if not self._paths.socket(BGPD).exists():
                 await self._configure_by_file()
@@ -285,7 +284,6 @@ class FrrBackend:
         sent: tuple[object, ...] = ()
         sent_extras: tuple[object, ...] = ()
         retry_at = float("inf")
-        self._problem = ""
         while True:
             if trio.current_time() >= retry_at:
                 self._refused.clear()
@@ -423,6 +421,7 @@ class FrrBackend:
             self._bfd_states = bfd_states  # at the end, because `sessions` may read it meanwhile
         except BadState as problem:
             raise VtyError(f"what FRR shows is not understood: {problem}") from None
+        self._problem = ""
         self._update_views()
 
     def _record_problem(self, why: str) -> None:

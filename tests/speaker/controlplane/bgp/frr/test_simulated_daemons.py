@@ -2,7 +2,7 @@
 
 `frr.apply` gives the backend peers that all get the route `WEB`.  `peer()` is `tor` at 10.9.0.1, and `SPINE`
 is at 10.9.0.3.  A daemon refuses each command that contains `frr.refused`, and replies to a `show` command
-with the JSON in `frr.shown`.  `session` returns the backend's view of the session with `tor`.
+with the JSON or the text in `frr.shown`.  `session` returns the backend's view of the session with `tor`.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from crier.kube.model.bfdprofile import BfdProfile
 from speaker.controlplane.bgp.frr import state
 from speaker.controlplane.bgp.frr.backend import POLL_INTERVAL, RETRY_INTERVAL, FrrBackend, FrrPaths
 from speaker.controlplane.bgp.frr.changes import BFDD, BGPD, ZEBRA, Block
+from speaker.controlplane.bgp.frr.render import NEXT_HOP_TRACKING
 from speaker.controlplane.bgp.frr.vty import Response, Vty, VtyError
 from tests.speaker.controlplane.bgp.frr.fake import FakeBgpd
 from tests.speaker.controlplane.bgp.frr.rig import apply, paths, peer, session
@@ -53,7 +54,8 @@ class Frr:
         if command == "show running-config":
             return Response(self.bgpd.running_config() if daemon == BGPD else "", 0)
         if command.startswith("show"):
-            return Response(json.dumps(self.shown.get(command, {})), 0)
+            shown = self.shown.get(command, {})
+            return Response(shown if isinstance(shown, str) else json.dumps(shown), 0)
         if command in ("end", "configure terminal"):
             self._section = ()
             return Response("", 0)
@@ -195,6 +197,24 @@ async def test_without_bgpd_the_state_is_unknown_and_a_new_bgpd_gets_everything(
     frr.bgpd = FakeBgpd()
     await trio.sleep(10 * POLL_INTERVAL)
     assert frr.list_routes() == {"10.9.0.1": [WEB]}
+
+
+async def test_invalid_json_is_logged_once_and_the_reconnects_back_off(frr, caplog):
+    await frr.apply(peer())
+    frr.shown[state.SHOW_NEIGHBORS] = "{"
+    await trio.sleep(10 * POLL_INTERVAL)
+    frr.received.clear()
+    await trio.sleep(POLL_INTERVAL)
+    assert frr.received.count(NEXT_HOP_TRACKING[0]) <= 1, "each connection begins with this command"
+    assert "not understood" in session(frr.backend).last_error
+    assert caplog.messages.count("frr_unreachable") == 1
+    frr.shown.clear()
+    await trio.sleep(10 * POLL_INTERVAL)
+    assert session(frr.backend).last_error == ""
+    frr.received.clear()
+    frr.shown[state.SHOW_NEIGHBORS] = "{"
+    await trio.sleep(2 * POLL_INTERVAL)
+    assert frr.received.count(NEXT_HOP_TRACKING[0]) > 1, "a new series of failures begins with short pauses"
 
 
 @pytest.mark.parametrize("has_socket", [False, True])
