@@ -15,6 +15,7 @@ from msgspec import Struct, field
 
 from bgp_lite.errors import Explanation
 from bgp_lite.host.addresses import addresses, on_link
+from crier.kube.model.addresses import Address
 from crier.kube.model.bgppeer import BgpPeer
 from speaker.ipc.messages import REMOTE_ADMIN_DOWN, BfdPeer, BfdStatus, BfdStatuses
 
@@ -97,16 +98,16 @@ class PeerBfd:
         # If the router switches BFD off on purpose, the path has not failed (RFC 5882 §4.2).
         return state.downs > self._downs.get(key, state.downs) and state.diagnostic != REMOTE_ADMIN_DOWN
 
-    def _is_off_link(self, peer: BgpPeer) -> bool:
+    def _is_off_link(self, peer: BgpPeer, address: Address) -> bool:
         """Return whether an iBGP peer is on none of this node's networks, and so needs multihop BFD.
 
         The first result is kept, because the node has no address on the network while the link is down.
         """
-        if peer.peer_asn not in (peer.asn, "internal") or peer.address is None:
+        if peer.peer_asn not in (peer.asn, "internal"):
             return False
         if peer not in self._needs_multihop:
             try:
-                self._needs_multihop[peer] = not on_link(peer.address, addresses())
+                self._needs_multihop[peer] = not on_link(address, addresses())
             except OSError:
                 return False
         return self._needs_multihop[peer]
@@ -114,7 +115,7 @@ class PeerBfd:
     def _key(self, peer: BgpPeer) -> Key | None:
         """Return the key of a peer's BFD session; None while an unnumbered peer's address is unknown."""
         if peer.address is not None:
-            return str(peer.address), peer.vrf, peer.multihop or self._is_off_link(peer)
+            return str(peer.address), peer.vrf, peer.multihop or self._is_off_link(peer, peer.address)
         address, _, interface = self._neighbor(peer.name).partition("%")
         return (address, interface or peer.interface, False) if address else None
 

@@ -166,7 +166,6 @@ class BgpController:
         pools = configuration.pools.pools.values()
         before = self._config.active
         self._config.update(self._read_objects(), pools, node, self._read_errors())
-        self._report_faults()
         if self._config.active is not before and self._native is not None:
             self._report_unsupported()
         if node.drain_fault != self._drain_fault:

@@ -68,9 +68,12 @@ class PeerSession:
     """The previous session with the same router.  It must end first, or the connections would collide."""
     ended: trio.Event = field(default_factory=trio.Event)
     _med: int | None = None
-    _session: Session | None = None
     _driver: Driver | None = None
     _scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+
+    @property
+    def _session(self) -> Session | None:
+        return self._driver.session if self._driver is not None else None
 
     def successor(self, peer: BgpPeer, routes: PeerRoutes) -> PeerSession:
         """Return the session that replaces this one after a change, with its counters and BFD state."""
@@ -110,9 +113,8 @@ class PeerSession:
             session.rib.replace(self.routes)
             session.set_med(self._med)
             # The last two callbacks: all routes were sent, and an unnumbered peer's address was found.
-            driver = Driver(session, self._on_state, self.changed, self.changed)
-            self._session, self._driver = session, driver
-            return driver
+            self._driver = Driver(session, self._on_state, self.changed, self.changed)
+            return self._driver
 
     def try_change_in_place(self, peer: BgpPeer) -> bool:
         """Apply a changed BGPPeer to the running session.  Return False if it needs a new one."""
@@ -134,8 +136,8 @@ class PeerSession:
         if routes is self.routes:
             return
         before, self.routes = self.routes, routes
-        if self._session is not None and self._driver is not None:
-            rib = self._session.rib
+        if self._driver is not None:
+            rib = self._driver.session.rib
             for prefix, path in diff_route_tables(before, routes).items():
                 if path is None:
                     rib.withdraw(prefix)
@@ -145,8 +147,8 @@ class PeerSession:
 
     def set_med(self, med: int | None) -> None:
         before, self._med = self._med, med
-        if med != before and self._session is not None and self._driver is not None:
-            self._driver.perform(self._session.set_med(med))
+        if med != before and self._driver is not None:
+            self._driver.perform(self._driver.session.set_med(med))
 
     async def flush(self) -> None:
         if self._driver is not None:

@@ -337,12 +337,10 @@ class RoutePlanner:
             return self._refuse(service, view, result), ()
         if key in self._delayed:
             return RouteDecision(key, NotRouted.NEW_POD), ()
-        ips, ads = result
+        ips, pool, ads = result
         only_on = find_nodes_allowed_by_endpoints(service, view.slices.get(key, ()))
-        if self._substitutes.nodes and view.configuration:
-            pool = view.configuration.pools.pool_that_may_allocate_all(ips)
-            if pool is not None and self._substitutes.any_announces(service, ips, pool, only_on):
-                return RouteDecision(key, NotRouted.CANNOT_SERVE), ()
+        if self._substitutes.nodes and self._substitutes.any_announces(service, ips, pool, only_on):
+            return RouteDecision(key, NotRouted.CANNOT_SERVE), ()
         return self._route(service, view, ips, ads, is_local=only_on is not None)
 
     def _route(
@@ -530,8 +528,8 @@ def _find_path(grouped_routes: _GroupedRoutes, peer: str, prefix: Prefix) -> Pat
 
 def _find_advertisements(
     service: Service, view: ClusterView, bgp: BgpConfiguration | None, node: Node, options: ServiceOptions
-) -> tuple[tuple[Address, ...], tuple[BgpAdvertisement, ...]] | Obstacle | NotRouted:
-    """Return a Service's addresses and advertisements, or the reason why this node does not announce it.
+) -> tuple[tuple[Address, ...], Pool, tuple[BgpAdvertisement, ...]] | Obstacle | NotRouted:
+    """Return a Service's addresses, pool and advertisements, or why this node does not announce it.
 
     The oldest advertisement is first.  The checks have MetalLB's order, so that the reasons are the same.
     """
@@ -552,7 +550,7 @@ def _find_advertisements(
         return reason
     # `unknown`: the advertisement names communities that no Community object defines.
     usable = tuple(sorted((ad for ad in ads if not ad.unknown), key=oldest_spec_first))
-    return (ips, usable) if usable else NotRouted.WAITING
+    return (ips, pool, usable) if usable else NotRouted.WAITING
 
 
 def _find_why_not_served(

@@ -441,8 +441,8 @@ class FrrBackend:
     def _view(self, peer: BgpPeer) -> SessionView:
         """Return the state of a peer's session, with the most relevant error.
 
-        That is the first of: routes of an IP version that the session does not carry (*withheld*), a refusal,
-        an unreachable FRR, the session's own error, and a refused command that belongs to no peer.
+        That is the first of: a refusal, an unreachable FRR, routes of an IP version that the session does not
+        carry (*withheld*), the session's own error, and a refused command that belongs to no peer.
         """
         key = (vrf_of(peer), peer_id(peer))
         refused = self._peer_settings.refused.get(peer.name) or self._refused.get(peer.name, _NO_REFUSAL).text
@@ -462,7 +462,7 @@ class FrrBackend:
         if bgp is not None:
             bfd = None if peer.bfd is None else self._bfd_states.get(key)
             view = _add_states(view, bgp, bfd, find_withheld(wanted, bgp.versions))
-            error = _explain_withheld(view) or error or _explain_session(view, bgp, bfd)
+            error = _explain_withheld(view) or _explain_session(view, bgp, bfd)
         return with_error(view, error or next(iter((*self._faults, *self._extras.faults)), ""))
 
     async def _configure_by_file(self) -> None:

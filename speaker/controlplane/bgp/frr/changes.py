@@ -299,10 +299,7 @@ def _router(router: Router, current: RunningRouter) -> list[Block]:
             blocks.append(Block(BGPD, path, in_place[name], neighbor.peer))
         elif current.neighbors.get(name) != neighbor.description:
             blocks += neighbor_blocks(router, neighbor)
-    blocks = [block for block in blocks if block.lines]
-    if not blocks and not current.lines:
-        return [Block(BGPD, path, ())]  # without any command, the section would not exist
-    return blocks
+    return [block for block in blocks if block.lines]
 
 
 def _find_changes_in_place(
