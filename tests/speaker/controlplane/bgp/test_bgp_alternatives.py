@@ -21,7 +21,16 @@ from speaker.controlplane.bgp.config import BgpObjects
 from speaker.controlplane.bgp.routes import RoutePlanner
 from speaker.ipc.availability import Availability
 from tests.speaker.controlplane.bgp.builders import WEB4, ad, bgp, cluster_view, peer
-from tests.speaker.controlplane.builders import cordoned, endpoint, node, on_node, service, slice_of
+from tests.speaker.controlplane.builders import (
+    configuration,
+    cordoned,
+    endpoint,
+    node,
+    on_node,
+    service,
+    slice_of,
+    with_changes,
+)
 
 NORMAL = Path()
 YIELDED = Path((GRACEFUL_SHUTDOWN,), local_pref=0, prepend=1)
@@ -37,9 +46,9 @@ def make_view(pods=(A, B), *, local=False, cordon="a"):
 class Speaker:
     """Plans the routes of node a."""
 
-    def __init__(self, its_peer=None, its_ad=None):
-        its_peer, its_ad = its_peer or peer(), its_ad or ad()
-        self._objects, self._configured = BgpObjects((its_peer,), (its_ad,)), bgp(its_peer, its_ad)
+    def __init__(self, its_peer=None, its_ad=None, more_ads=()):
+        its_peer, ads = its_peer or peer(), (its_ad or ad(), *more_ads)
+        self._objects, self._configured = BgpObjects((its_peer,), ads), bgp(its_peer, *ads)
         self._planner = RoutePlanner("a", ServiceOptions())
         self.reads = 0
 
@@ -86,6 +95,36 @@ def test_the_as_path_stays_valid():
     """An iBGP peer gets no prepended AS number, and 10 is the limit."""
     assert Speaker(its_peer=peer(peerASN=64500)).path(make_view()) == replace(YIELDED, prepend=0)
     assert Speaker(its_ad=ad(asPathPrepend=10)).path(make_view()) == replace(YIELDED, prepend=10)
+
+
+def test_a_route_that_fills_a_message_yields_without_a_longer_as_path():
+    full = [f"large:1:1:{number}" for number in range(255)] + [f"1:{number}" for number in range(227)]
+    ads = [ad(f"ad{start}", communities=full[start : start + 50]) for start in range(0, len(full), 50)]
+    path = Speaker(more_ads=ads).path(make_view())
+    assert (GRACEFUL_SHUTDOWN in path.communities, path.prepend) == (True, 0)
+
+
+def test_a_cordon_and_its_end_change_only_the_paths():
+    speaker, view, decisions = Speaker(), None, []
+    for cordon, wanted in (("", NORMAL), ("a", YIELDED), ("", NORMAL)):
+        view = with_changes(replace(view or make_view(), nodes=make_view(cordon=cordon).nodes), view)
+        routes = speaker.plan(view)
+        assert list(routes.by_peer["tor"].values()) == [wanted]
+        decisions.append(routes.decisions)
+    assert decisions[0] is decisions[2]
+
+
+def test_a_service_that_is_deleted_while_the_pools_change_leaves_nothing_behind():
+    speaker = Speaker()
+    speaker.plan(make_view())
+    routes = speaker.plan(replace(make_view(), services={}, configuration=configuration()), serving="b")
+    assert (routes.decisions, speaker.reads) == ({}, 1)
+
+
+def test_other_nodes_do_not_concern_a_cordoned_node_without_routes():
+    speaker = Speaker(its_ad=ad(nodeSelectors=on_node("b")))
+    speaker.plan(make_view())
+    assert speaker.reads == 0
 
 
 def test_other_nodes_do_not_concern_a_node_that_stays():

@@ -65,10 +65,17 @@ def test_two_peers_at_one_address_share_a_session() -> None:
     assert failures(both.changes([peer("a"), peer("b")], statuses("Down", downs=1))) == ["a", "b"]
 
 
-def test_an_unnumbered_peer_gets_bfd_when_its_address_is_known() -> None:
-    unnumbered = peer(address=None, interface="eth1")
+@pytest.mark.parametrize(
+    ("interface", "neighbor"),
+    [
+        pytest.param("eth1", "fe80::7", id="the configured interface"),
+        pytest.param("enp0s1", "fe80::7%eth1", id="the kernel's name for an alternative name"),
+    ],
+)
+def test_an_unnumbered_peer_gets_bfd_when_its_address_is_known(interface, neighbor):
+    unnumbered = peer(address=None, interface=interface)
     assert peer_bfd().wanted([unnumbered]) == ()
-    (session,) = peer_bfd("fe80::7%eth1").wanted([unnumbered])
+    (session,) = peer_bfd(neighbor).wanted([unnumbered])
     assert (session.address, session.device, session.multihop) == ("fe80::7", "eth1", False)
 
 

@@ -90,6 +90,17 @@ def test_of_two_peers_for_one_session_the_first_by_name_has_it(config: ActiveBgp
     assert not config.faults
 
 
+def test_a_second_unnumbered_peer_on_an_interface_is_a_fault(config: ActiveBgpConfig) -> None:
+    update(config, *(peer(name, peerAddress="", interface="eth1") for name in "ab"), ad())
+    (fault,) = config.faults
+    assert fault.text.startswith("b: spec.interface: a has the session with eth1 ")
+
+
+def test_a_peer_with_an_invalid_selector_concerns_every_node() -> None:
+    invalid = [*with_labels(rack="far"), {"matchExpressions": [{"key": "rack", "operator": "Near"}]}]
+    assert password_secrets([peer(passwordSecret={"name": "s"}, nodeSelectors=invalid)], ME) == {"s"}
+
+
 def test_the_last_valid_version_stays_and_the_error_names_object_and_field(config: ActiveBgpConfig) -> None:
     update(config, peer("x", myASN=0), peer("z"), ad())
     assert names(config) == ["x", "z"], "the other objects change as usual"

@@ -23,13 +23,13 @@ from crier.kube.model.node import Node
 from lab.api.faults import FaultRule
 from speaker.controlplane.bgp.backend import SessionView
 from speaker.controlplane.bgp.native import NativeBackend
-from speaker.controlplane.bgp.turns import START_DELAY
+from speaker.controlplane.bgp.turns import SESSION_TIMEOUT, START_DELAY
 from speaker.controlplane.cluster import bgp_passwords as passwords
 from speaker.ipc.messages import BfdPeer, BfdStatus, BfdStatuses, Members, MemberStatus, NodeAddresses
 from tests.speaker.controlplane.lab import SPACE, Cluster, announcing, open_cluster, running
 from tests.tools.waiting import until
 
-HERE = "127.0.0.1"
+HERE, NEIGHBOR = "127.0.0.1", "fe80::7"
 
 
 @pytest.fixture
@@ -39,9 +39,19 @@ async def cluster(virtual_clock: None) -> AsyncIterator[Cluster]:
 
 
 class FakeBackend(NativeBackend):
-    """Opens no connection.  After `connect`, each session with the default hold time is established."""
+    """Opens no connection.  After `connect`, each session with the default hold time is established, and
+    unnumbered peers have the address `NEIGHBOR`."""
 
-    peers, is_connected = (), False
+    peers, is_connected, meds, bfd_change = (), False, None, None
+
+    def set_meds(self, meds):
+        self.meds = meds
+
+    def handle_bfd(self, change):
+        self.bfd_change = change
+
+    def unnumbered_peer_address(self, name):
+        return NEIGHBOR if self.is_connected else ""
 
     def apply(self, peers, routes, node):
         self.peers = peers
@@ -140,6 +150,48 @@ async def test_layer_2_does_not_wait_for_the_bgp_kinds(cluster: Cluster) -> None
     cluster.faults.set(FaultRule(verb="list", resource="bgppeers.metallb.io", status=503))
     async with announcing(cluster) as speaker:
         assert not speaker.program.bgp.has_configuration
+        assert speaker.program.bgp.awaited_objects == ["the BGPPeers"]
+
+
+async def test_a_secret_that_arrives_a_little_later_is_no_fault(cluster, routed):
+    cluster.faults.set(FaultRule(verb="list", resource="secrets", latency=passwords.SECRET_TIMEOUT / 2))
+    await make_secret(cluster, "tor")
+    signed = peer_spec(passwordSecret={"name": "tor"}, peerPort=2)
+    await cluster.make(resources.BGP_PEERS, "signed", SPACE, spec=signed)
+    async with running(cluster) as speaker:
+        await until(lambda: len(speaker.program.bgp.backend.peers) == 2)
+        await cluster.rest()
+        assert await list_events(cluster) == []
+
+
+async def test_bfd_with_an_unnumbered_peer_begins_with_its_session_and_reaches_the_backend(cluster, routed):
+    await cluster.make(resources.BFD_PROFILES, "fast", SPACE, spec={})
+    unnumbered = {"myASN": 64500, "peerASN": 65000, "interface": "eth1", "bfdProfile": "fast"}
+    await cluster.make(resources.BGP_PEERS, "link", SPACE, spec=unnumbered)
+    async with announcing(cluster) as speaker:
+        backend = speaker.program.bgp.backend
+        await cluster.rest()
+        backend.connect()
+        await cluster.rest()
+        assert speaker.dataplane.desired_state.bfd == (BfdPeer(NEIGHBOR, device="eth1"),)
+        # The fields: address, device, multihop, state, diagnostic, since, ups, downs, sent, received.
+        up = BfdStatus(NEIGHBOR, "eth1", False, "Up", "No Diagnostic", 0.0, 1, 0, 9, 9)
+        await speaker.dataplane.send(BfdStatuses((up,)))
+        await cluster.rest()
+        assert (backend.bfd_change.peer, backend.bfd_change.state) == ("link", "Up")
+        speaker.program.bgp.set_meds({"link": 7})
+        assert backend.meds == {"link": 7}
+
+
+async def test_frr_supports_echo_mode(cluster, routed, monkeypatch):
+    backend = FakeBackend(rng=None)
+    monkeypatch.setattr("speaker.controlplane.bgp.frr.open_frr", lambda *_: backend)
+    await cluster.make(resources.BFD_PROFILES, "echo", SPACE, spec={"echoMode": True})
+    await cluster.api.patch(resources.BGP_PEERS, "tor", {"spec": {"bfdProfile": "echo"}}, namespace=SPACE)
+    async with running(cluster, "--bgp-type=frr"):
+        await until(lambda: backend.peers)
+        await cluster.rest()
+        assert await list_events(cluster) == []
 
 
 async def test_a_new_controlplane_ends_no_bfd_session_before_it_knows_the_peers(cluster: Cluster) -> None:
@@ -262,6 +314,23 @@ async def test_echo_mode_and_an_invalid_drain_are_reported_once(cluster, routed,
             await cluster.rest()
         assert caplog.messages.count("drain_not_understood") == 1
         assert [(name, count) for name, _, count in await list_events(cluster)] == [("echo", 1)]
+        (event,) = await cluster.list_objects(resources.EVENTS, SPACE)
+        profile = await cluster.get_object(resources.BFD_PROFILES, "echo", SPACE)
+        assert event["involvedObject"]["uid"] == profile["metadata"]["uid"]
+
+
+async def test_the_other_nodes_learn_each_step_of_a_renewal_that_fails(cluster, routed):
+    async with running(cluster) as speaker:
+        await speaker.dataplane.send(NodeAddresses(()))  # before that, a speaker publishes nothing
+        await until(lambda: speaker.program.bgp.backend.peers)
+        speaker.program.bgp.backend.connect()
+        await cluster.rest()
+        await cluster.api.patch(resources.BGP_PEERS, "tor", {"spec": {"holdTime": "30s"}}, namespace=SPACE)
+        steps = {"pending": START_DELAY / 2, "changing": START_DELAY, "failed": SESSION_TIMEOUT}
+        for step, pause in steps.items():
+            await trio.sleep(pause)
+            (published,) = speaker.program.watches.list_node_facts()
+            assert published.bgp_sessions == f"tor={step}"
 
 
 @pytest.mark.parametrize(

@@ -8,16 +8,20 @@ from __future__ import annotations
 
 import math
 import random
+import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from ipaddress import IPv4Address, ip_address
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
+import trio.testing
 
+from bgp_lite.driver.peer import Driver
+from bgp_lite.host.addresses import Address
 from bgp_lite.prefix import Family, Prefix, parse_prefix
 from bgp_lite.wire.attributes import GRACEFUL_SHUTDOWN, Attribute, Path
 from bgp_lite.wire.codec import KEEPALIVE, Framer, decode, encode
@@ -26,9 +30,10 @@ from crier.kube.model.bfdprofile import BfdProfile
 from crier.kube.model.bgppeer import BgpPeer
 from crier.kube.model.node import Node
 from crier.kube.model.selector import Selector
+from speaker.controlplane.bgp.backend import find_peers_that_keep_routes
 from speaker.controlplane.bgp.bfd import BfdChange
 from speaker.controlplane.bgp.native import NativeBackend
-from speaker.controlplane.bgp.peer_session import peer_config
+from speaker.controlplane.bgp.peer_session import CONNECT_TIME, peer_config
 from speaker.controlplane.bgp.router_id import router_id, router_id_from_name
 from tests.tools.virtual.steady import on_steady_clock
 from tests.tools.waiting import until
@@ -151,8 +156,9 @@ async def test_each_med_reaches_the_router_and_each_change_the_listener() -> Non
         changed.reset_mock()
         for _ in range(2):
             backend.handle_bfd(BfdChange("tor", "Up", failed=False, counters={}))
+            assert changed.call_count == 1
         (view,) = backend.sessions()
-        assert (changed.call_count, view.bfd, view.state) == (1, "Up", "Established")
+        assert (view.bfd, view.state) == ("Up", "Established")
         assert view.since != created
 
 
@@ -199,7 +205,7 @@ async def test_a_change_that_the_router_does_not_notice_keeps_the_session(change
         backend.apply([after], {after.name: {DB: Path()}}, NODE)
         await until(lambda: router.prefixes() == {DB})
         assert len(router.connections) == 1
-        assert backend.sessions()[0].since == since
+        assert (backend.sessions()[0].since, backend.sessions()[0].peer) == (since, after.name)
 
 
 @pytest.mark.parametrize(
@@ -291,6 +297,57 @@ async def test_bfd_ends_the_session_and_it_tries_again() -> None:
         backend.handle_bfd(BfdChange("removed", "Down", failed=True, counters={}))  # no such peer
 
 
+async def test_each_change_of_a_session_is_logged_once(caplog):
+    caplog.set_level("INFO", logger="speaker")
+    async with running() as (backend, router):
+        backend.apply([peer(port=router.port)], {"tor": WEB_ROUTE}, NODE)
+        await until(lambda: router.prefixes() == {WEB})
+        for state, failed in (("Up", False), ("Up", False), ("Down", True)):
+            backend.handle_bfd(BfdChange("tor", state, failed=failed, counters={}))
+        await until(lambda: session_states(backend) != {"tor": "Established"})
+        assert (backend.announced_routes(), backend.sessions()[0].sent) == ({"tor": {}}, 0)
+    logged = ["bgp_session_up", "bfd_session", "bfd_session", "bgp_session_ended_by_bfd", "bgp_session_down"]
+    assert caplog.messages[: len(logged)] == logged
+    up, bfd_up, bfd_down = (record.crier_fields for record in caplog.records[:3])
+    assert (up["address"], bfd_up["was"], bfd_down["was"]) == ("127.0.0.1", None, "Up")
+
+
+async def test_a_session_that_is_down_is_replaced_at_once_after_any_change(monkeypatch, nursery):
+    """So it does not wait for the end of its pause between two attempts to connect."""
+    backend, runs = NativeBackend(rng=random.Random(1)), AsyncMock(side_effect=trio.sleep_forever)
+    monkeypatch.setattr(Driver, "run", runs)
+    monkeypatch.setattr(Driver, "stop", AsyncMock())
+    nursery.start_soon(backend.run)
+    backend.apply([peer()], {}, NODE)
+    await until(lambda: runs.call_count == 1)
+    assert backend.unnumbered_peer_address("tor") == ""
+    backend.apply([peer()], {}, NODE)
+    await trio.testing.wait_all_tasks_blocked()
+    assert runs.call_count == 1
+    backend.apply([peer(keepalive_time=7)], {}, NODE)
+    await until(lambda: runs.call_count == 2)
+
+
+async def test_the_listener_hears_of_the_states_and_errors_of_sessions() -> None:
+    heard = set()
+
+    def changed():
+        heard.update((view.peer, view.state, bool(view.last_error)) for view in backend.sessions())
+
+    async with running(changed) as (backend, router):
+        backend.apply([peer("nowhere", address=None, interface="nosuch0")], {}, NODE)
+        await until(lambda: ("nowhere", "Idle", True) in heard)
+        backend.apply([peer(port=router.port)], {}, NODE)
+        await until(lambda: ("tor", "OpenSent", False) in heard)
+
+
+async def test_routes_that_the_session_cannot_carry_are_its_error() -> None:
+    async with running() as (backend, router):
+        backend.apply([peer(port=router.port)], {"tor": {parse_prefix("2001:db8::1/128"): Path()}}, NODE)
+        await until(lambda: backend.sessions()[0].withheld == (6,))
+        assert "IPv6" in backend.sessions()[0].last_error
+
+
 async def test_a_session_that_cannot_be_created_does_not_affect_others() -> None:
     async with running() as (backend, router):
         nowhere = peer("nowhere", address=None, interface="nosuch0")
@@ -324,6 +381,25 @@ def test_every_field_reaches_the_session() -> None:
     assert found.hostname == "a"
 
 
+def test_an_unnumbered_peer_keeps_a_known_router_id_and_gets_the_default_connect_time() -> None:
+    unnumbered = BgpPeer(name="tor", my_asn=64500, peer_asn=65000, interface="lo")
+    found = peer_config(unnumbered, "a", restarted=False, identifier="10.1.1.1")
+    assert (found.interface, found.router_id, found.connect_time) == ("lo", "10.1.1.1", CONNECT_TIME)
+
+
+@pytest.mark.parametrize(
+    ("node", "kept"),
+    [
+        pytest.param(NODE, ["graceful"], id="a next speaker will come"),
+        pytest.param(replace(NODE, leaving=True), [], id="the node leaves"),
+        pytest.param(replace(NODE, without_speaker=True), [], id="the DaemonSet excludes the node"),
+    ],
+)
+def test_peers_with_graceful_restart_keep_the_routes_for_a_next_speaker(node, kept):
+    peers = [peer("graceful", graceful_restart=True), peer("plain")]
+    assert [each.name for each in find_peers_that_keep_routes(peers, node)] == kept
+
+
 @pytest.mark.parametrize(
     ("name", "expected"), [("node-1", "95.28.242.19"), ("kind-worker", "192.61.154.117")]
 )
@@ -341,3 +417,9 @@ def test_the_router_id_is_the_address_of_the_session() -> None:
     assert router_id(peer(address=ip_address("::1")), "a") == "127.0.0.1"  # of the same interface
     assert router_id(peer(address=None, interface="lo"), "a") == "127.0.0.1"
     assert router_id(peer(source=ip_address("2001:db8::1")), "a") == router_id_from_name("a")
+
+
+def test_an_interface_without_ipv4_gives_the_router_id_of_the_node_name(monkeypatch):
+    only_ipv6 = Address(socket.if_nametoindex("lo"), ip_address("::1"), 128, universal=False, preferred=True)
+    monkeypatch.setattr("speaker.controlplane.bgp.router_id.addresses", lambda: [only_ipv6])
+    assert router_id(peer(address=None, interface="lo"), "a") == router_id_from_name("a")

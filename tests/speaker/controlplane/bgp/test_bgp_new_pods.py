@@ -118,6 +118,16 @@ async def test_only_the_first_pod_on_the_node_waits(pods, changed, waits):
     assert bool(waiting) == waits
 
 
+async def test_a_pod_is_new_only_once(kube_proxy, autojump_clock, nursery):
+    new_pods = NewPods("a", replan=lambda: None)
+    nursery.start_soon(new_pods.run)
+    web = replace(service("web", local=True), health_check_node_port=HEALTH_CHECK_PORT)
+    for nodes, waits in (("b", False), ("ab", True), ("abb", False)):
+        waiting = new_pods.find_waiting(cluster_view(web, slices=[slice_of("web", *map(endpoint, nodes))]))
+        assert bool(waiting) == waits
+        await trio.sleep(1)  # the health check ends the wait
+
+
 async def test_a_service_may_be_deleted_while_it_waits(cluster, speaker):
     await set_pods(cluster, "iris1", "iris2")
     assert not await is_announced(speaker)

@@ -10,15 +10,17 @@ from __future__ import annotations
 import random
 from dataclasses import replace
 from ipaddress import ip_address
+from unittest.mock import Mock
 
 from crier.election.candidates import ServiceOptions
 from crier.policy.node_addresses import NodeAddress
 from speaker.controlplane.bgp.alternatives import Alternatives
 from speaker.controlplane.bgp.announced_services import AnnouncedByBgp
 from speaker.controlplane.bgp.config import BgpObjects
+from speaker.controlplane.bgp.new_pods import NewPods
 from speaker.controlplane.bgp.routes import RoutePlanner, Routes, diff_route_tables
 from speaker.controlplane.bgp.substitutes import NO_SUBSTITUTES, Substitutes
-from tests.speaker.controlplane.bgp.builders import ME, WEB4, WEB6, ad, bgp, peer
+from tests.speaker.controlplane.bgp.builders import ME, WEB4, WEB6, ad, bgp, cluster_view, peer
 from tests.speaker.controlplane.builders import (
     configuration,
     endpoint,
@@ -112,3 +114,36 @@ def test_each_plan_of_a_history_equals_a_plan_from_scratch():
             key: snapshot.services[key].ingress_ips for key, each in routes.decisions.items() if each.peers
         }
         last = routes
+
+
+def test_a_local_service_loses_its_host_route_when_its_endpoints_name_no_node():
+    planner, pools = RoutePlanner("a", ServiceOptions()), configuration()
+    configured = bgp(peer(), ad(aggregationLength=24))
+    for pod, count in ((HERE, 2), (endpoint(), 1)):
+        snapshot = view([service("web", WEB4, local=True)], [slice_of("web", pod)], [ME], pools)
+        assert len(planner.plan(snapshot, configured).by_peer["tor"]) == count
+
+
+def test_a_new_advertisement_never_gets_the_cached_path_of_a_deleted_one():
+    """Python gives new objects the `id` of freed ones."""
+    planner, snapshot = RoutePlanner("a", ServiceOptions()), cluster_view()
+    for preference in range(1, 50):
+        (path,) = planner.plan(snapshot, bgp(peer(), ad(localPref=preference))).by_peer["tor"].values()
+        assert path.local_pref == preference
+
+
+def test_a_plan_visits_only_the_changed_services_and_decides_only_about_those_that_differ(monkeypatch):
+    planner, new_pods, configured = (
+        RoutePlanner("a", ServiceOptions()),
+        NewPods("a", Mock()),
+        bgp(peer(), ad()),
+    )
+    snapshot = with_changes(cluster_view(), None)
+    planner.plan(snapshot, configured, with_new_pod=new_pods.find_waiting(snapshot))
+    monkeypatch.setattr("speaker.controlplane.bgp.routes.find_pool_or_obstacle", decide := Mock())
+    services = Mock(wraps=snapshot.services)
+    unchanged = replace(with_changes(snapshot, snapshot), services=services)
+    planner.plan(unchanged, configured, with_new_pod=new_pods.find_waiting(unchanged))
+    assert services.mock_calls == []
+    planner.plan(replace(snapshot, changes=None), configured)  # the changes are unknown
+    decide.assert_not_called()

@@ -166,6 +166,17 @@ def test_services_that_share_a_prefix_get_the_best_of_their_paths(shop, web, wan
     assert paths(plan_routes(bgp(peer(), *ads), snapshot)) == {f"{WEB4}/32": wanted}
 
 
+def test_a_shared_prefix_gets_only_as_many_communities_as_fit_into_a_message() -> None:
+    names, per_ad = "abcde", 60  # a route can have 255
+    ads = [
+        ad(name, serviceSelectors=with_labels(app=name), communities=[f"{n}:{m}" for m in range(per_ad)])
+        for n, name in enumerate(names)
+    ]
+    services = [service(name, WEB4, labels={"app": name}) for name in names]
+    snapshot = cluster_view(*services, slices=[slice_of(name, endpoint("a")) for name in names])
+    assert len(paths(plan_routes(bgp(peer(), *ads), snapshot))[f"{WEB4}/32"].communities) == 4 * per_ad
+
+
 def test_a_peer_gets_only_its_own_family_unless_it_is_dual_stack() -> None:
     dual = cluster_view(service("web", WEB4, WEB6))
     assert set(paths(plan_routes(bgp(peer(), ad()), dual))) == {f"{WEB4}/32"}
@@ -241,6 +252,11 @@ def test_a_local_service_without_a_route_has_its_root_cause(things, pods, root_c
     decision = plan_routes(bgp(*things), snapshot).decisions["default/web"]
     assert (decision.peers, decision.root_cause, decision.is_local) == ((), root_cause, is_local)
     assert [each.services for each in find_unrouted([decision], "a")] == [("default/web",)] * bool(root_cause)
+
+
+def test_a_cluster_service_has_its_root_cause_also_on_a_node_without_a_pod() -> None:
+    snapshot = cluster_view(slices=[slice_of("web", endpoint("b"))])
+    assert plan_routes(bgp(ad()), snapshot).decisions["default/web"].root_cause is NotRouted.NO_PEER
 
 
 def test_a_missing_peer_is_no_objection() -> None:

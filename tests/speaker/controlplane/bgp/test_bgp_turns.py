@@ -235,6 +235,15 @@ def test_a_deleted_peer_holds_up_no_other_node(seconds):
     assert turns.states == {}
 
 
+def test_a_node_never_passes_over_itself():
+    turns = Turns("b", settle=3 * TURN_TIMEOUT)
+    only_tor = (RENEWED[0], SPINE)
+    for peers, now in (((TOR, SPINE), 0), (only_tor, 0), (only_tor, 1), (RENEWED, 2), (RENEWED, 3)):
+        choose(turns, peers, now)
+    choose(turns, RENEWED, 2 * TURN_TIMEOUT)
+    assert turns.why_held == {"spine": "another session of this node is renewed first"}
+
+
 def test_a_new_session_must_stay_up_for_the_settle_time():
     turns = Turns("b", settle=3)
     for peers, now in (((TOR, SPINE), 0), (RENEWED, 0), (RENEWED, 1), (RENEWED, 2)):

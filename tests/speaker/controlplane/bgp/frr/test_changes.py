@@ -82,6 +82,13 @@ def test_a_session_stays_if_frr_can_change_it(before, after, stays):
     assert diff_config(predict_running_config(running, new), new) == []
 
 
+def test_a_neighbor_that_someone_else_has_changed_is_created_anew() -> None:
+    old, new = (build_config(render_peers([peer(connect_time=time)], NODE), {}) for time in (5, 7))
+    running = predict_running_config(RunningConfig(), old)
+    running.routers[""].neighbors["10.9.0.1"] = "another description"
+    assert any("no neighbor 10.9.0.1" in block.lines for block in diff_config(running, new))
+
+
 # The fields of a BGPPeer, and the lines of `PLAIN` that they replace.  "+" adds a line.
 FIELDS: list[tuple[dict[str, Any], dict[str, str | None]]] = [
     ({"peer_asn": 4200000000}, {"remote-as 65000": "remote-as 4200000000"}),
@@ -184,6 +191,7 @@ def test_the_router_id_is_set_only_if_it_is_given_or_the_node_has_no_ipv4() -> N
         (peer("b", "10.9.0.3", router_id=ip_address("1.1.1.1")), "spec.routerID: 1.1.1.1, but a has none"),
         (peer("b", interface="eth0 shutdown"), "spec.interface: 'eth0 shutdown' is not a valid name"),
         (peer("b", "10.9.0.3", vrf="red\nno router bgp"), "spec.vrf: "),
+        (peer("b", "10.9.0.3", password=b""), "spec.password: "),
         (peer("b", "10.9.0.3", password=b"a b"), "spec.password: "),
         (peer("b", "10.9.0.3", password=b"a\0b"), "spec.password: "),
         (peer("b", "10.9.0.3", password="grün".encode()), "spec.password: "),
@@ -197,6 +205,11 @@ def test_a_peer_that_frr_does_not_support_is_refused_with_the_reason(other: BgpP
     assert [each.peer for router in base.routers.values() for each in router.neighbors] == ["a"]
     if other.password:
         assert other.password.decode("latin-1") not in base.refused["b"]
+
+
+def test_a_peer_without_the_router_id_of_another_is_refused() -> None:
+    peers = [peer("a", router_id=ip_address("1.1.1.1")), peer("b", "10.9.0.3")]
+    assert render_peers(peers, NODE).refused["b"].startswith("spec.routerID: none, but a has 1.1.1.1")
 
 
 def test_no_password_is_shown() -> None:
@@ -308,6 +321,15 @@ def test_a_med_and_a_bfd_profile_are_sent_once_and_removed_again() -> None:
     commands = render_file(diff_config(predict_running_config(running, with_med), without))
     assert " no set metric\n" in commands
     assert commands.endswith("bfd\n no profile crier-bfd-fast\nexit\n")
+
+
+def test_a_med_in_a_foreign_route_map_is_not_criers() -> None:
+    assert parse_bgpd("route-map theirs permit 10\n set metric 7\nexit\n").meds == {}
+
+
+def test_in_a_file_a_bfd_profile_does_not_end_like_an_address_family() -> None:
+    text = render_file(diff_config(RunningConfig(), build_config(render_peers([peer(bfd=FAST)], NODE), {})))
+    assert text.count(" exit-address-family") == text.count(" address-family") > 0
 
 
 def test_a_rendered_file_is_parsed_as_the_same_configuration() -> None:

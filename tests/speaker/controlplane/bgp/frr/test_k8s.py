@@ -350,6 +350,20 @@ async def test_errors_of_frr_k8s_are_reported(cluster: Cluster, nursery: trio.Nu
     await wait_for_session(backend, "tor", last_error="FRR-K8s: failed: peer x")
 
 
+def test_a_node_state_without_results_has_no_error() -> None:
+    assert document.decode_node_problem(b'{"metadata": {"name": "node-2"}, "status": {}}') == ""
+
+
+async def test_a_failed_write_is_reported_until_one_succeeds(cluster, nursery):
+    cluster.faults.set(FaultRule(verb="create", resource="frrconfigurations.frrk8s.metallb.io", status=403))
+    backend = FrrK8sBackend(cluster.api, "node-2", SPACE)
+    nursery.start_soon(backend.run)
+    backend.apply([peer()], {}, NODE)
+    await until(lambda: view(backend).last_error.startswith(f"FRRConfiguration {NAME}: "))
+    cluster.faults.clear()
+    await wait_for_session(backend, "tor", last_error="FRR-K8s has not reported this session yet")
+
+
 async def test_the_sessions_say_if_frr_k8s_is_not_installed(nursery: trio.Nursery) -> None:
     """The sessions report that the kinds do not exist."""
     async with open_embedded(metallb_crds=False) as server:

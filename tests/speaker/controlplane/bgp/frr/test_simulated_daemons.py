@@ -14,13 +14,14 @@ import pytest
 import trio
 
 from crier.kube.model.bfdprofile import BfdProfile
-from speaker.controlplane.bgp.frr import state
+from speaker.controlplane.bgp.frr import open_frr, state
 from speaker.controlplane.bgp.frr.backend import POLL_INTERVAL, RETRY_INTERVAL, FrrBackend, FrrPaths
 from speaker.controlplane.bgp.frr.changes import BFDD, BGPD, ZEBRA, Block
 from speaker.controlplane.bgp.frr.render import NEXT_HOP_TRACKING
 from speaker.controlplane.bgp.frr.vty import Response, Vty, VtyError
 from tests.speaker.controlplane.bgp.frr.fake import FakeBgpd
 from tests.speaker.controlplane.bgp.frr.rig import apply, paths, peer, session
+from tests.speaker.controlplane.lab import settings
 
 WEB = "203.0.113.9/32"
 ROUTES, SPINE, FAST = paths(WEB), peer("spine", "10.9.0.3"), BfdProfile(name="fast")
@@ -183,8 +184,30 @@ async def test_a_session_keeps_its_start_time_until_it_is_a_new_one(frr):
         view = await frr.report(UP | {"bgpTimerUpEstablishedEpoch": UP_SINCE + shown})
         assert view.since == UP_SINCE + wanted
     down = await frr.report({"bgpState": "Active"})
-    assert (down.since != view.since, down.last_error) == (True, "")
+    assert (down.since not in (view.since, None), down.last_error) == (True, "")
     assert await frr.report({"bgpState": "Active"}) == down
+
+
+async def test_the_listener_hears_of_a_new_state_but_not_of_new_counters(frr):
+    await frr.apply(peer())
+    frr.changes.clear()
+    for updates in (1, 2, 3):
+        view = await frr.report(UP | {"messageStats": {"updatesSent": updates}})
+        assert (view.counters["updates_total"], len(frr.changes)) == (updates, 1)
+
+
+@pytest.mark.parametrize(
+    ("flag", "level"),
+    [
+        pytest.param("--log-level=warn", "warnings", id="that of the speaker"),
+        pytest.param("--frr-logging-level=errors", "errors", id="its own"),
+    ],
+)
+async def test_frr_gets_a_log_level(frr, nursery, flag, level):
+    flags = ("--bgp-type=frr", f"--frr-run-dir={frr.paths.run_dir}", flag)
+    nursery.start_soon(open_frr(settings("iris1", *flags), None, lambda: None, lambda: "").run)
+    await trio.sleep(MOMENT)
+    assert f"log stdout {level}" in frr.received
 
 
 async def test_without_bgpd_the_state_is_unknown_and_a_new_bgpd_gets_everything(frr, caplog):

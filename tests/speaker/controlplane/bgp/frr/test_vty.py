@@ -221,6 +221,9 @@ def test_a_notification_from_the_router_is_explained() -> None:
     fields = {"localAs": 65001, "connectionsDropped": 1, "lastErrorCodeSubcode": "0202"}
     error = neighbor_state(**fields, lastResetDueTo="BGP Notification received").error
     assert "Bad Peer AS (2/2). Likely cause: it expects another AS number than 65001 from" in str(error)
+    assert "from this node" in str(error)
+    error = neighbor_state(**fields, lastResetDueTo="BGP Notification received", hostLocal="10.9.0.2").error
+    assert "from 10.9.0.2" in str(error)
     assert neighbor_state(**fields, lastResetDueTo="No route").error == "No route", "the code is an old one"
 
 
