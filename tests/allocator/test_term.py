@@ -144,7 +144,7 @@ async def test_a_controller_that_may_not_list_pods_warns_and_allocates(monkeypat
 
 @on_virtual_clock
 async def test_a_controller_that_a_drain_evicts_still_moves_the_vips_of_the_cordoned_node() -> None:
-    """It delays its exit, so that it sees the evicted pod start on the other node."""
+    """`stop` delays the exit, so the controller still sees the Service's pod start on the other node."""
     async with open_cluster() as cluster:
         for name in ("a", "b"):
             await cluster.api.create(NODES, {"metadata": {"name": name}})

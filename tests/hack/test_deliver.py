@@ -18,6 +18,7 @@ from tests.manifests import helm
 pytestmark = pytest.mark.usefixtures("helm_program")
 
 deliver = import_hack("deliver")
+# These deliver the image with IMAGE=registry.example.org/crier, LOAD="ssh -l root" and LOAD="docker exec -i".
 PUSH, SSH, KIND = find_block("docs/installation.md", "make image").splitlines()
 IMPORT = "ctr --namespace k8s.io images import - <archive"
 
@@ -68,6 +69,7 @@ def test_all_files_name_the_image_that_the_nodes_got(
     line: str, name: str, expected: list[str], calls: Path, tmp_path: Path
 ) -> None:
     make(line)
+    # With an empty `speaker:`, the chart falls back on its second copy of the defaults.
     chart = helm.template({"speaker": None}, tmp_path, chart=tmp_path / "dist/manifests/chart").stdout
     files = [(tmp_path / "dist" / name).read_text() for name in ("crier.yaml", "crier-base.yaml")]
     lines = "".join([chart, *files]).splitlines()
@@ -77,7 +79,7 @@ def test_all_files_name_the_image_that_the_nodes_got(
 
 
 @pytest.mark.usefixtures("calls")
-def test_whoever_builds_or_reads_the_manifests_learns_of_the_permission(
+def test_whoever_builds_or_reads_the_manifests_learns_that_the_controller_may_patch_pods(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     make(KIND)

@@ -171,7 +171,7 @@ def test_why_no_node_may_announce_it() -> None:
     assert (result.health, result.cause) == ("unanswered", cause)
 
 
-def test_an_owner_whose_speaker_is_silent_still_answers() -> None:
+def test_an_owner_whose_speaker_sends_no_report_may_still_answer_arp() -> None:
     others = {node: report(node) for node in NODES[1:]}
     result = judge(reports=None, reporting_nodes=frozenset(NODES[1:]))
     assert result.health == "ok"
@@ -189,6 +189,7 @@ def test_a_stand_in_keeps_the_vip_healthy() -> None:
     assert result.note == "it stays on n1, whose speaker is away; n2 answers for it"
 
 
+# A `silent` kube-proxy accepts a connection on its health port, but does not respond.
 BROKEN = {"n1": KubeProxyStatus("silent", NOW - 1), "n2": KubeProxyStatus("works", NOW - 1)}
 
 

@@ -1,10 +1,11 @@
 """Tests when a VIP should leave node a of the nodes a to d, and where it may go (docs/placement.md).
 
 A string of letters is a list of nodes.  So `(pods_on("ab"), "a", (CORDON, "bdc"))` reads: with ready pods on
-a and b, and a cordoned, the VIP leaves because of the cordon; b is the best target, then d, then c.  None
-means that it stays.  The reason `PODS` means that all ready pods are on one other node.  Targets are ordered
-by ready pods first, then by fewer VIPs, and are never cordoned.  `preferred` has the nodes that the
-L2Advertisement prefers, and `local` is externalTrafficPolicy Local.
+a and b, and a cordoned, the VIP leaves because of the cordon; b is the best target, then d, then c.  "" means
+that no node can take the VIP, and None that it has no reason to leave.  The reason `PODS` means that all
+ready pods are on one other node.  Targets are ordered by ready pods, then by fewer VIPs, and are never
+cordoned.  `preferred` has the nodes that the L2Advertisement prefers, and `local` is externalTrafficPolicy
+Local.
 """
 
 from __future__ import annotations

@@ -2,8 +2,9 @@
 
 The nodes are a, b and c, and a string has a letter for each node.  A *tier* is a group of equally preferred
 candidates; `tiers` has their sizes, and is empty for MetalLB's election.  In `elect`, the candidates are
-"abc".  A node is `down`; `away` if it works without its speaker; `faulty` if it has failed a health check;
-`unconfirmed` while that check has no result; and otherwise healthy.  `recorded` is the present owner.
+"abc".  A node is `down`; `away` if it works without its speaker; `faulty` if its kube-proxy has failed;
+`unconfirmed` while that check has no result; and otherwise healthy.  `recorded` is the present owner
+according to gossip.  With `prefer_first`, node a replaces an owner of its own tier.
 """
 
 from __future__ import annotations
@@ -39,6 +40,7 @@ ELECTIONS = {
     "a better tier gets the VIP back": ({"recorded": "b", "tiers": (1, 2)}, "a"),
     "the first candidate is preferred": ({"recorded": "b", "prefer_first": True}, "a"),
     "a worse tier has no first": ({"recorded": "c", "prefer_first": True, "tiers": (1, 2), "down": "a"}, "c"),
+    # An away node may be the owner already, but cannot send the gratuitous ARP of a takeover.
     "an away node may have a VIP without a record": ({"away": "a"}, "a"),
     "an away node takes no VIP over": ({"recorded": "b", "away": "a", "down": "b"}, "c"),
     "without a healthy node, the owner stays": ({"recorded": "b", "faulty": "abc"}, "b"),
@@ -57,12 +59,13 @@ def test_a_vip_moves_only_to_a_node_that_serves_it_better(situation, owner) -> N
 
 
 def test_a_stand_in_is_the_first_healthy_candidate() -> None:
+    """A stand-in does proxy ARP for an away owner."""
     nodes = Availability(reachable=set("abc"), without_kube_proxy={"a"})
     assert find_responding_candidate(nodes, "abc", network_id=0) == "b"
 
 
 def test_the_lazy_list_of_candidates_equals_the_sorted_one() -> None:
-    """`only_on` are the nodes with endpoints, if these matter, and `not_on` the drained nodes."""
+    """`placed_on`: the controller's choice.  `only_on`: nodes with endpoints.  `not_on`: drained nodes."""
     tiers, order = (frozenset("ab"), frozenset("c")), sort_by_metallb_hash(ADDRESS, "abc")
     for placed_on, only_on, not_on in product(("", *"abc"), (None, ("a", "c")), ((), ("a",))):
         expected, _ = sort_candidates(order, tiers, placed_on, only_on=only_on, not_on=not_on)

@@ -67,9 +67,9 @@ def test_the_whole_documents_list_the_nodes_for_each_vip() -> None:
     assert (one.services, one.vips) == (why.services, found.vips)
 
 
-def test_a_member_has_yields_while_other_nodes_own_all_vips_placed_on_it() -> None:
+def test_yields_marks_a_working_node_that_owns_none_of_the_vips_assigned_to_it() -> None:
     """Older versions of `crier` find the owners with this field."""
-    state = cluster(placed={"web": "iris2"})
+    state = cluster(placed={"web": "iris2"})  # the controller's assignment
     dataplane = DataPlaneState(HELLO)
     dataplane.store_report(
         Members(tuple(MemberStatus(name, "", 0, "alive", reachable=True) for name in NODES), joined=True)

@@ -170,7 +170,7 @@ async def test_an_outage_delays_events_and_a_refused_event_is_dropped() -> None:
 
 
 @on_virtual_clock
-async def test_the_queue_is_bounded_and_keeps_the_newest() -> None:
+async def test_the_queue_is_bounded_and_counts_the_dropped_events() -> None:
     async with open_embedded() as lab:
         recorder = Recorder(lab.connect(), "crier-test")
         for number in range(MAX_QUEUED + 10):

@@ -74,7 +74,7 @@ MISTAKES = [
     (
         POOL + manifest("BGPAdvertisement", "") + manifest("BGPAdvertisement", "localPref: 5", "name: b"),
         15,
-        "one has",
+        "one has",  # the advertisement named "one" has another localPref
     ),
     (manifest("L2Advertisement", "", "name: a, namespace: default"), 4, "reads only metallb-system"),
     (manifest("L2Advertisement", "", "name: 'A: b'"), 4, "name is invalid"),
@@ -146,12 +146,14 @@ def test_a_mistake_is_one_error_at_its_line(text: str | bytes, line: int, words:
         peer("passwordSecret: {name: elsewhere, namespace: x}, disableMP: true"),
         peer("peerPort: 0", "v1beta1"),
         egress() + workload("hostNetwork: false") + egress("b", "crier.dev/egress: 'false'"),
+        # Egress does not work with hostNetwork, but the Service does not select these pods.
         egress() + workload("hostNetwork: true", "app: mail"),
         "".join(egress(name, "crier.dev/egress: 'true', metallb.io/allow-shared-ip: a") for name in "ab")
         + workload(),
         egress(meta="namespace: other") + egress() + workload(),
         egress() + workload("hostNetwork: true", "app: [mail]") + manifest("Pod", "", "labels: 1", "v1"),
         service("a", "internalTrafficPolicy: Local, clusterIP: None, allocateLoadBalancerNodePorts: false"),
+        # The key of an annotation is right as a label here, because the pool selects by that label.
         SHOP.replace("namespaces: [shop]", "serviceSelectors: [{matchLabels: {metallb.io/address-pool: a}}]")
         + service("a", meta="labels: {metallb.io/address-pool: a}"),
         service("a", REQUESTS_IP, "annotations: {metallb.io/address-pool: elsewhere, empty: }"),
@@ -384,12 +386,12 @@ def test_each_annotation_is_known_on_each_kind(name: str) -> None:
     [
         ("IPAddressPool", "crier.dev/gateways", "192.0.2.1/24", True),
         ("IPAddressPool", "crier.dev/gateways", "", False),
-        ("IPAddressPool", "crier.dev/gateways", "2001:db8::1/64", False),
+        ("IPAddressPool", "crier.dev/gateways", "2001:db8::1/64", False),  # the pool has only IPv4
         ("IPAddressPool", "gateways", "192.0.2.1/24", False),
         ("Node", "crier.dev/drain", "*", True),
-        ("Node", "crier.dev/drain", "true", False),
+        ("Node", "crier.dev/drain", "true", False),  # it takes a list of VIPs, or "*"
         ("Job", "crier.dev/anything", "x", False),
-        ("Job", "example.org/gateways", "x", True),
+        ("Job", "example.org/gateways", "x", True),  # not Crier's, so not judged
         ("Service", "crier.dev/egress: 'false', crier.dev/egress-to", "192.0.2.0/24", False),
     ],
 )
@@ -407,7 +409,7 @@ def test_a_request_for_a_lease_needs_a_pool_with_dhcp() -> None:
     assert "by DHCP, which no pool uses" in finding.cause
 
 
-def test_a_pool_entry_that_is_a_node_protects_its_ports() -> None:
+def test_a_service_on_a_nodes_own_address_may_not_take_its_ssh_port_or_move() -> None:
     node = (
         manifest("Node", "", version="v1") + "status: {addresses: [{type: InternalIP, address: 192.0.2.1}]}\n"
     )

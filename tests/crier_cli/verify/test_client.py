@@ -1,9 +1,9 @@
 """Runs the test client of `crier verify` on a LAN of network namespaces, against a host that has the VIPs.
 
-The client prints a `Report` every 0.1 s: which MAC addresses replied to ARP or NDP, and whether it connected.
-`macs` are from ARP or NDP, and `served_by` from the SYN-ACKs.  `queries` counts attempts over the LAN,
-`connected` the successful ones, and `gap` is the longest time without one.  `error` is that of a connection
-through the client's kernel.
+The client prints a `Report` every 0.1 s, with its own `macs`.  For each VIP, `macs` have replied to ARP or
+NDP, and `served_by` have sent the SYN-ACKs.  `queries` counts attempts over the LAN, `connected` the
+successful ones, and `gap` is the longest time without one.  `error` is that of a connection through the
+client's kernel.
 """
 
 from __future__ import annotations

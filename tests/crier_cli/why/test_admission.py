@@ -1,12 +1,14 @@
 """Tests that `crier why` does not blame a Service for refusing hosts that it is configured to refuse.
 
 `restricted_cluster(*network_policies, **service_fields)` has the nodes iris1 to iris3 in `NODE_NETWORK`, and
-the Service `web` (pods: app=web, port 8080) with `VIP` on iris1.  `CLIENTS` is another network.  A
-`Connection` is a test by iris1 itself, and a `LanConnection(target_node, ...)` counts the SYNs of another
-node over the LAN.  `explain(state, service, syns_by_sender)` is the result of `crier why`; `healthy` means
-that it has found no fault.  A `grade` says whether a cause `follows` from the configuration, or is only
-`possible`.  A node that reports a `kube_proxy` mode is known to run one.  Each policy has the name `closed`.
-`with_host` changes what a speaker reports about its node.  `problems` returns the errors and warnings.
+the Service `web` (pods: app=web, port 8080) with `VIP` on iris1.  `CLIENTS` is another network.  Each policy
+has the name `closed`.  `with_why` and `with_host` change what a node's speaker reports.  A node that reports
+a `kube_proxy` mode is known to run one.  `problems` returns the errors and warnings.
+
+`explain(state, service, syns_by_sender)` is the result of `crier why`; `healthy` means that it has found no
+fault.  Its step `port` judges a `Connection` by iris1 itself, and `client` a `LanConnection(target_node,
+...)`, which counts the SYNs of another node.  A `grade` says whether a cause `follows` from the
+configuration, or is only `possible`.
 """
 
 from __future__ import annotations
@@ -47,7 +49,7 @@ def fail_from_nodes(state: ClusterState, *to_pods: Connection) -> Explanation:
 def test_failed_tests_of_nodes_outside_the_source_ranges_are_skipped() -> None:
     result = fail_from_nodes(restricted_cluster(has_source_ranges=True, source_ranges=(CLIENTS,)))
     assert result.healthy
-    assert result.verdict == "unconfirmed"
+    assert result.verdict == "unconfirmed"  # no fault, but no proof that it works
     skipped = [step.text for step in result.steps if step.state == "skipped"]
     assert len(skipped) == 2  # the tests of iris1 and of iris2
     assert all("loadBalancerSourceRanges may block the nodes" in text for text in skipped)
@@ -152,6 +154,7 @@ def test_with_the_policy_cluster_the_pods_see_the_address_of_a_node() -> None:
      ([{"port": 8000, "endPort": 9000}], False)],
 )  # fmt: skip
 def test_a_rule_counts_only_for_the_ports_of_the_pods(ports: list[Any], blocks_all_clients: bool) -> None:
+    """A named port may be the pods' port 8080, so it counts as a match."""
     assert bool(problems(restricted_cluster(admitting("0.0.0.0/0", ports=ports)))) == blocks_all_clients
 
 
@@ -166,7 +169,7 @@ def test_a_policy_that_lacks_the_address_of_a_tunnel_is_named() -> None:
 
 
 def test_nodes_that_a_policy_does_not_admit_say_nothing_about_clients() -> None:
-    """Calico filters the packets for a node's own pod before SNAT, so only those for other pods pass."""
+    """Calico filters packets for a local pod before SNAT, so a node's SYNs may fail where a client's pass."""
     state = with_host(
         restricted_cluster(admitting(CLIENTS), admitting(POD_RANGE)), "iris1", kube_proxy="iptables"
     )

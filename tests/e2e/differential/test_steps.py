@@ -1,7 +1,9 @@
 """Runs the preflight's steps with Helm and kubectl, and compares the cluster with what the preflight said.
 
 The preflight is `crier check --cluster` on a cluster with MetalLB.  It prints the shell commands (steps) that
-migrate to Crier, and the objects that these delete.  `source(version)` is the source tree of MetalLB.
+migrate to Crier, and the objects that these delete.  Its errors name the objects that a plain upgrade would
+harm, and cause exit status 1.  The steps remove tight CPU limits, and raise tight memory limits to 512Mi.
+`source(version)` is the source tree of MetalLB.
 """
 
 import json
@@ -108,6 +110,7 @@ def test_a_release_keeps_its_frr_k8s_and_settings_and_loses_its_tight_limits(use
     user.run(f"kubectl set resources --namespace {SYSTEM} deployment/metallb-controller --limits=memory=64Mi")
 
     preflight = user.preflight()
+    # A plain upgrade would apply the memory limit in the Helm values to Crier, and delete FRR-K8s.
     assert list_errors(preflight) == ["DaemonSet metallb-speaker", "FRR-K8s"]
     user.migrate(preflight)
 
@@ -217,6 +220,7 @@ def test_the_objects_of_an_argo_cd_application_are_named_and_no_secret_is_read(u
 
     monkeypatch.setattr(Transport, "request", record)
     preflight = json.loads(crier(user.kube.kubeconfig, "check", "--cluster", "--timeout=60", "--json").stdout)
+    # The quota refuses pods without a CPU limit, such as Crier's.  Argo CD would prune the Secret.
     assert list_errors(preflight) == ["ResourceQuota small", f"Secret {SYSTEM}/mine"]
     assert ("DaemonSet", "frr-k8s-daemon") in {
         (each["kind"], each["name"]) for each in preflight["deletions"]

@@ -40,6 +40,7 @@ def forge(kind: str, about: Peer, to: list[Peer]) -> None:
             sock.sendto(packet, (peer.host, peer.port))
 
 
+# Runs for each kind and IP family.  These cases take turns with the versions of hashicorp/memberlist.
 @in_parallel(kind=("alive", "suspect", "dead"), ipv6=(False, True), in_turn={"go": MODULE_FILES})
 async def test_the_cluster_heals(programs: Programs, go: str, kind: str, ipv6: bool) -> None:
     """Soon all members have the victim's own metadata again, and later changes of it."""
@@ -53,7 +54,7 @@ async def test_the_cluster_heals(programs: Programs, go: str, kind: str, ipv6: b
             await victim.call("meta", meta=meta)
             for peer in others:
                 await becomes(peer, victim, meta)
-        mark = victim.mark()
+        mark = victim.mark()  # from here on, the victim must complete a probe of each other member
         for peer in others:
             await victim.expect("ping", about=peer.name, since=mark, within=MESSAGE_SECONDS)
 

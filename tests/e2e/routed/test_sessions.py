@@ -139,7 +139,7 @@ def test_timers_router_id_and_source_reach_the_router(stage: Stage) -> None:
             nodeSelectors=only,
         ),
     )
-    stage.up(stage.frr, nodes=[NODE])
+    stage.up(stage.frr, nodes=[NODE])  # waits for the session
     seen = stage.frr.neighbour(str(here.ipv4))
     assert seen["remoteRouterId"] == "10.10.10.10"
     assert seen["bgpTimerHoldTimeMsecs"] == 30000
@@ -179,7 +179,7 @@ def test_a_peer_that_sends_noise_half_a_message_or_nothing(stage: Stage, what: s
         [sys.executable, "-c", GARBAGE, what],
         namespace=stage.lan.control_plane.netns,
     )
-    noise.expected = True
+    noise.expected = True  # the lab shall not report its death
     try:
         stage.make("BGPPeer", "bird", **stage.towards(stage.bird))
         stage.make("BGPAdvertisement", "ad")
@@ -266,7 +266,7 @@ def test_a_frozen_router_affects_only_its_own_session(stage: Stage) -> None:
             lambda: stage.session(NODE, "frr"), lambda found: "hold timer expired" in found["last_error"]
         )
         assert stage.session(NODE, "bird")["state"] == "Established"
-        stage.assign("web", "198.51.100.9")
+        stage.assign("web", "198.51.100.9")  # changes the address in the Service's status
         stage.hops(stage.bird, "198.51.100.9", stage.addresses)
     finally:
         stage.frr.thaw()
@@ -284,7 +284,6 @@ def test_a_restarted_router_gets_all_routes_again(stage: Stage) -> None:
 
 
 def test_routes_of_a_router_never_reach_a_nodes_kernel(stage: Stage) -> None:
-    """The speaker counts received routes, and does not use them."""
     announce_web_service(stage)
     stage.frr.do(f"router bgp {stage.frr.asn}", "no bgp network import-check",
                  "address-family ipv4 unicast", "network 203.0.113.0/24")  # fmt: skip

@@ -1,7 +1,8 @@
 """Runs the capture filter in the kernel, on a pair of Unix sockets.
 
-`crier demo` captures at each switch port, here that of `HOST`.  A frame is taken at its sender's port, but a
-frame of the `FAILING` node at its receiver's.  The client's ARP requests come from `ARP_SOURCE_MAC`.
+`crier demo` captures at each switch port, here that of `HOST`.  A frame is taken at its sender's port.
+Frames of the `FAILING` node are taken at their receiver's, because a cut cable lets none through.
+`ARP_SOURCE_MAC` sends the client's ARP requests, so it counts as a receiver, too.
 """
 
 import socket

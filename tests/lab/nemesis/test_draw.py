@@ -1,7 +1,7 @@
 """Tests how the chaos test (the nemesis) draws a network and its events from a seed.
 
 Events are faults and operations on nodes, and come in rounds.  `PROFILES[kind].parts` are the parts of a node
-that an event occupies while it lasts.  A `mixed` network also runs speakers of the last release.
+that an event occupies while it lasts.  An event with `is_alone` is planned to overlap no other one.
 """
 
 from __future__ import annotations
@@ -40,6 +40,7 @@ def test_each_setting_varies_and_each_event_happens():
 
 
 def test_no_network_has_both_egress_and_mixed_releases():
+    """A `mixed` network also runs the last release, which lacks egress (SNAT to the VIP)."""
     assert not any(network.egress and network.mixed for network in map(draw_network, SEEDS))
 
 
@@ -77,4 +78,4 @@ def test_only_the_chosen_kinds_are_drawn_and_one_must_be_possible():
     (events,) = draw_rounds(1, Network(), 5, [Kind.REBOOT])
     assert [event.kind for event in events] == [Kind.REBOOT] * 5
     with pytest.raises(LabError, match="allows none of these events: move"):
-        draw_rounds(1, Network(bgp=True), 5, [Kind.MOVE])
+        draw_rounds(1, Network(bgp=True), 5, [Kind.MOVE])  # a user's move of a VIP needs layer 2

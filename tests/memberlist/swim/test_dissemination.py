@@ -4,7 +4,7 @@
 detector.  `add_members` lets it know others, at 10.0.0.2 and so on.  `run_timers(core, start, end)` lets
 virtual time pass, and returns the effects.  `find_sent(Type, effects)` lists the receiver and the content of
 each sent message of a type.  Gossip goes to three random members in each round.  `Dead(1, "me", "x")` means
-that x declares "me" dead in its incarnation (version) 1.
+that x declares "me" dead in its incarnation (version) 1; sent by the member itself, it means a leave.
 """
 
 import pytest
@@ -38,6 +38,7 @@ def test_only_with_the_fast_failure_detector_own_news_goes_to_all_members_at_onc
 
 
 def test_each_update_is_reported_finished_once_even_if_its_last_copy_leaves_with_a_ping():
+    """`update` announces new metadata.  Its token comes back once the message has been sent often enough."""
     core, tokens, effects = add_members(start_core(), "a"), [], []
     for now in (0.0, 2.0):
         tokens.append(core.update(now)[0])
@@ -86,7 +87,7 @@ def test_gossip_of_a_suspicion_waits_one_round_for_the_fast_failure_detector(wat
 
 
 def test_an_observer_spreads_its_own_leave_and_the_suspicions_of_others():
-    core = add_members(start_core(observe=True), "a", "b")
+    core = add_members(start_core(observe=True), "a", "b")  # it never probes or suspects on its own
     core.handle_packet([Suspect(1, "a", "b")], SENDER, 0.0)
     core.leave(0.0)
     sent = {message for _, message in sent_messages(run_timers(core, 0.0, 1.0))}
@@ -111,6 +112,7 @@ def list_own_news(core, start, end):
 
 
 def test_after_a_forged_incarnation_the_member_leaves_and_returns_but_not_too_often():
+    """Peers accept a lower incarnation only from a member that has left, and returns with another port."""
     core = add_members(start_core(probe_interval=0), "a")
     core.handle_packet([FORGED], SENDER, 0.0)
     assert list_own_news(core, 0.0, 5.0) == [

@@ -1,9 +1,9 @@
 """Tests when a node asks the routers to prefer other nodes: after a cordon, or while its pods terminate.
 
-Such a node *yields*: its routes get worse attributes.  `peer` and `ad` build a BGPPeer (`tor`) and a
-BGPAdvertisement.  Strings have a letter for each of the nodes a, b and c; `persistent` are those with
-connection persistence.  `working` nodes are up, and `serving` ones also have a speaker and kube-proxy.  A
-`Path` has a route's attributes, first its communities.
+Such a node *yields*: its routes get worse attributes.  The routers then send its open connections to other
+nodes, which reset them, except for `persistent` nodes, which forward them back.  `working` nodes are up, and
+`serving` ones also have a speaker and kube-proxy.  Strings have a letter for each of the nodes a, b and c.
+`peer` and `ad` build a BGPPeer (`tor`) and a BGPAdvertisement.  `Path` takes a route's communities first.
 """
 
 from __future__ import annotations
@@ -92,7 +92,7 @@ def test_a_node_that_alone_may_announce_does_not_yield():
 
 
 def test_the_as_path_stays_valid():
-    """An iBGP peer gets no prepended AS number, and 10 is the limit."""
+    """A peer in the node's own AS 64500 gets no prepended AS number, and 10 is the limit."""
     assert Speaker(its_peer=peer(peerASN=64500)).path(make_view()) == replace(YIELDED, prepend=0)
     assert Speaker(its_ad=ad(asPathPrepend=10)).path(make_view()) == replace(YIELDED, prepend=10)
 

@@ -71,8 +71,8 @@ def test_an_address_of_a_new_pool_replaces_the_vip_when_the_pool_is_known() -> N
     assert not speaker.watches.has_overwritten_status(WEB.key)
 
 
-def test_addresses_of_all_nodes_connect_no_services() -> None:
-    """Services that share an address must be on one node.  Those of another load balancer do not count."""
+def test_a_foreign_address_in_two_statuses_does_not_tie_the_services_to_one_node() -> None:
+    """Services that share a VIP must be on one node.  `placed_on` is the controller's choice of a node."""
     speaker = Speaker()
     speaker.nodes["b"] = node("b")
     for name, vip, placed_on in (("web", VIP, "a"), ("db", "10.20.30.2", "b")):

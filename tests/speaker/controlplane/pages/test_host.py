@@ -141,18 +141,19 @@ async def test_a_speaker_with_another_key_is_recognised(tmp_path: Path) -> None:
 async def test_a_speaker_that_gossip_has_forgotten_is_checked(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(host, "CHECKS_TIMEOUT", PATIENCE)
     ours = settings("iris1", "--ml-bindaddr=127.0.0.1", "--ml-labels=a=b", f"--ml-bindport={free_port()}")
+    # Gossip has no members, but Kubernetes knows the speakers' addresses.
     found = await host.document(ours, (), {"iris1": "127.0.0.1", "iris2": "127.0.0.1"}, ping=ping)
     (port,) = found.gossip
-    assert (port.name, port.node_answers) == ("iris2", True)
+    assert (port.name, port.node_answers) == ("iris2", True)  # a refusal is an answer
     assert "refused" in port.tcp
 
 
 async def test_large_packets_arrive_on_this_machine() -> None:
     assert await path_check.find_lost_packet_size("127.0.0.1") == 0  # 0: no size gets lost
-    assert await path_check.replies_to_tcp("127.0.0.1", free_port())
+    assert await path_check.replies_to_tcp("127.0.0.1", free_port())  # with a RST
 
 
-async def test_tasks_share_a_reading_of_the_neighbors_but_get_no_old_one(monkeypatch):
+async def test_concurrent_tasks_share_a_reading_of_the_neighbor_table_but_get_no_old_one(monkeypatch):
     readings = itertools.count()
     monkeypatch.setattr(path_check, "neighbours", lambda: {"reading": str(next(readings))})
     shared = path_check.SharedNeighbours()

@@ -64,11 +64,12 @@ def test_another_node_takes_over_when_the_interface_has_no_carrier(tmp_path: Pat
             dataplane(a, tmp_path / "a", gossip=True) as first,
             dataplane(b, tmp_path / "b", gossip=True) as second,
         ):
+            # The first candidate that works owns the VIP.  `network_id` names the VIP's LAN in gossip.
             vip = {"address": VIP, "candidates": ("a", "b"), "interfaces": ["eth1"], "network_id": 7}
             for running in (first, second):
                 running.set_vips(vip, seeds=(a.ipv4, b.ipv4))
             first.until_responding(VIP)
-            wait_until(lambda: second.vip(VIP)["owner"] == "a")  # b knows the owner
+            wait_until(lambda: second.vip(VIP)["owner"] == "a")
             already = len(second.events("took_over"))
             times = []
             for _ in range(5):
@@ -76,8 +77,7 @@ def test_another_node_takes_over_when_the_interface_has_no_carrier(tmp_path: Pat
                 wait_until(lambda: not first.vip(VIP)["answering"])  # a is silent
                 outage(client, lambda: plug(a, carrier=True), MACS["a"])
                 wait_until(lambda: not second.vip(VIP)["answering"])  # b has handed over
-            # events are reported after the takeover
-            wait_until(lambda: len(second.events("took_over")) >= already + len(times))  # b tells of each
+            wait_until(lambda: len(second.events("took_over")) >= already + len(times))  # events come late
             whys = {one["why"] for one in second.events("took_over")[already:]}
             assert whys == {"a lost or gained an interface"}
             print(f"carrier loss: median {statistics.median(times):.3f} s, worst {max(times):.3f} s")
@@ -87,7 +87,6 @@ def test_another_node_takes_over_when_the_interface_has_no_carrier(tmp_path: Pat
             def members() -> dict[str, dict[str, Any]]:
                 return {member["name"]: member for member in second.reports(Members)[-1]["members"]}
 
-            # The network IDs for which a has no interface.
-            wait_until(lambda: members()["a"]["unable"] == [7])  # b tells of it
+            wait_until(lambda: members()["a"]["unable"] == [7])  # a has no interface on that LAN
             wait_until(lambda: members()["a"]["reachable"])  # gossip goes on
             assert not members()["b"]["unable"]

@@ -1,7 +1,7 @@
 """Tests how netlink messages become the table of interfaces, compared with pyroute2 and the kernel.
 
 `link_seen` builds the netlink message for an interface, by default eth0 with the index 2 and a carrier.
-`AddressSeen` is (interface index, address, flags).  An interface *qualifies* if it can announce VIPs.
+`AddressSeen` is (index, address, flags, prefix length).  An interface *qualifies* if it can announce VIPs.
 """
 
 from __future__ import annotations
@@ -139,7 +139,7 @@ def test_node_addresses_are_those_of_all_interfaces_but_loopback_and_dummy_ones(
 
 
 def test_the_vip_of_a_speaker_without_kubernetes_is_a_node_address() -> None:
-    """Its address on `lo` has a limited lifetime, and the DaemonSet must not use it for a Service."""
+    """Such a speaker puts its VIP on `lo` with a limited lifetime (flags 0).  No Service may use that VIP."""
     table = LinkTable(Excluded([]))
     table.handle(link_seen(1, "lo", flags=UP | LOOPBACK))
     table.handle(AddressSeen(1, GLOBAL, 0))
@@ -170,7 +170,6 @@ EVENTS = st.lists(
 
 @given(EVENTS)
 def test_a_dump_changes_nothing_if_all_events_were_seen(events: list[NetlinkMessage]) -> None:
-    """A dump repeats the newest state of everything."""
     table = LinkTable(Excluded([]))
     for message in events:
         table.handle(message)
@@ -281,7 +280,7 @@ def test_an_interrupted_dump_is_requested_again() -> None:
     assert follower.synced
 
 
-# Prints (name, ARP, NDP, carrier, MAC address) of the qualified interfaces after each change.
+# Prints the qualified interfaces after each change.  0x111 subscribes to links and IPv4 and IPv6 addresses.
 FOLLOW = """
 import socket, sys
 from speaker.dataplane.l2.link_watch import LinkFollower

@@ -43,7 +43,6 @@ def owner(
 
 
 def announce_from(client: Station, mac: str) -> None:
-    """Announce the VIPs with this MAC address."""
     advertisement = ICMPv6ND_NA(tgt=V6, R=0, S=0, O=1) / ICMPv6NDOptDstLLAddr(lladdr=mac)
     with client.packet_socket() as sock:
         sock.send(bytes(Ether(dst=BROADCAST, src=mac) / ARP(op=1, hwsrc=mac, psrc=V4, pdst=V4)))
@@ -94,7 +93,7 @@ def test_an_address_of_the_node_itself_gets_replies_from_its_kernel_alone(tmp_pa
 
 @pytest.mark.parametrize("policy", ["defend", "report", "yield"])
 def test_another_host_is_reported_with_its_mac_address(tmp_path: Path, policy: str) -> None:
-    """Without gossip, it could be another speaker."""
+    """This needs gossip, which tells the speaker that the MAC address is not that of another speaker."""
     with owner(tmp_path, policy, gossip=True) as (client, a, running):
         announce_from(client, client.mac())
         conflict = wait_until(lambda: running.events("conflict"))[0]
@@ -105,11 +104,10 @@ def test_another_host_is_reported_with_its_mac_address(tmp_path: Path, policy: s
 
 
 def test_the_kernel_of_another_host_finds_the_vip_taken(tmp_path: Path) -> None:
-    """The host runs duplicate address detection for the VIP."""
     with owner(tmp_path, "defend") as (client, _, __):
         client.run("sysctl", "-qw", "net.ipv6.conf.eth0.accept_dad=1", "net.ipv6.conf.all.accept_dad=1")
         client.ip("address", "add", f"{V6}/64", "dev", "eth0")
-        wait_until(lambda: "dadfailed" in client.ip("address", "show", "dev", "eth0"))  # found a duplicate
+        wait_until(lambda: "dadfailed" in client.ip("address", "show", "dev", "eth0"))
 
 
 def test_owned_vips_are_announced_regularly_if_configured(tmp_path: Path) -> None:
@@ -124,10 +122,11 @@ def test_owned_vips_are_announced_regularly_if_configured(tmp_path: Path) -> Non
 @pytest.mark.parametrize("policy", ["defend", "yield"])
 def test_an_address_of_another_host_is_found_before_the_first_reply(tmp_path: Path, policy: str) -> None:
     """The other host's kernel replies to the probe.  A free address gets replies after the probes."""
-    environ = {"CRIER_CONFLICT_POLICY": policy, "CRIER_PROBE_TIME": "300"}
+    environ = {"CRIER_CONFLICT_POLICY": policy, "CRIER_PROBE_TIME": "300"}  # milliseconds
     with lan(["client", "a"]) as (client, a), dataplane(a, tmp_path / "a", environ=environ) as running:
         for address in (f"{V4}/24", f"{V6}/64"):
             client.ip("address", "add", address, "dev", "eth0", "nodad")
+        # The VIPs that a speaker gets first are not probed for.
         running.set_vips({"address": "10.77.0.99", "candidates": ("a",)})
         running.until_responding("10.77.0.99")
         free = {"address": "10.77.0.98", "candidates": ("a",)}
@@ -145,7 +144,7 @@ def test_an_address_of_another_host_is_found_before_the_first_reply(tmp_path: Pa
                 )
                 return len(about) >= 4
 
-            wait_until(announced)  # the announcement on the wire
+            wait_until(announced)
         assert {event["subject"]: event["mac"] for event in running.events("conflict")} == {
             V4: client.mac(),
             V6: client.mac(),
@@ -171,7 +170,7 @@ def test_other_nodes_report_a_vip_for_which_two_hosts_reply_and_the_end_of_that(
         found = wait_until(lambda: other.events("answered_twice"))[0]
         assert (found["subject"], found["mac"]) == (V4, client.mac())
         wait_until(lambda: other.vip(V4).get("anomaly") == "answered_twice")  # in the snapshot
-        wait_until(lambda: set(other.vip(V4)["answered_by"]) == {client.mac(), "a"})  # by both
+        wait_until(lambda: set(other.vip(V4)["answered_by"]) == {client.mac(), "a"})
         wait_until(lambda: owner.events("conflict"))  # the owner asks, too
         client.ip("address", "del", f"{V4}/24", "dev", "eth0")
         wait_until(lambda: other.events("answered_well"))  # that it ended

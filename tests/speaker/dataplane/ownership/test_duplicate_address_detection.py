@@ -1,11 +1,11 @@
 """Tests the probes for a new VIP, and the cases in which a node responds without probes.
 
-`apply_state(ownership, desired_state(*candidates), now)` gives speaker a one VIP, and `set_reachable` says
-which peers gossip reaches.  Both return effects.  `actions` leaves out events, records and the gratuitous ARP
-of a takeover.  `OTHER_HOST`, `SPEAKER_B` and `UNKNOWN_SENDER` are senders of an ARP frame.
-`receive_record_from` delivers a peer's gossip that it owns the VIP.  Three probes (RFC 5227) are spread over
-`PROBE_TIME`.  If another host replies, only the policy `YIELD` leaves the address to it.  In an effect, None
-means all interfaces, and `StopResponding` also ends the probes.
+`apply_state(ownership, desired_state(*candidates), now)` gives speaker a one VIP, which the first reachable
+candidate owns.  `set_reachable` says which peers gossip reaches.  Both return effects.  `actions` leaves out
+events, gossip and the gratuitous ARP of a takeover.  `OTHER_HOST`, `SPEAKER_B` and `UNKNOWN_SENDER` send ARP
+frames from `MAC`.  `receive_record_from` delivers a peer's gossip that it owns the VIP.  Three probes (RFC
+5227) are spread over `PROBE_TIME`.  If another host replies, only the policy `YIELD` leaves the address to
+it.  In an effect, None means all interfaces, and `StopResponding` also ends the probes.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ def speaker_without_vips(
     ownership = Ownership(me, has_gossip=True, policy=policy, probe_time=PROBE_TIME)
     ownership.handle_gossip_start(0.0)
     set_reachable(ownership, set(others), 0.0)
-    ownership.handle_first_contact(0.0)
+    ownership.handle_first_contact(0.0)  # it has joined its peers, and may respond
     apply_state(ownership, DesiredState(1, ()), 0.0)
     return ownership
 
@@ -89,6 +89,7 @@ def test_a_probe_time_of_zero_disables_probes() -> None:
 
 
 def test_the_first_desired_state_gets_replies_without_probes_even_if_it_comes_in_parts() -> None:
+    """The VIPs that a speaker gets at its start are probably in use already, so clients are waiting."""
     ownership = Ownership("a", has_gossip=False, probe_time=PROBE_TIME)
     first = {f"192.0.2.{n}": (Vip(f"192.0.2.{n}", ("n/s",), ("a",)),) for n in range(4)}
     effects = [
@@ -99,7 +100,7 @@ def test_the_first_desired_state_gets_replies_without_probes_even_if_it_comes_in
 
 
 def test_a_takeover_never_waits_for_probes() -> None:
-    """The VIP is new, but another node had to probe for it."""
+    """The VIP is new, but the probes were the task of b, its first owner."""
     ownership = speaker_without_vips()
     assert apply_state(ownership, desired_state("b", "a", generation=2), 1.0) == []
     assert actions(set_reachable(ownership, set(), 1.1)) == STARTS

@@ -1,7 +1,8 @@
 """Gossip messages of a handover: encoding and hostile input.
 
-Both `OwnershipQuery` (number, sender, VIPs) and `OwnershipReply` (number, VIPs) ask or say who responds to
-ARP.  A `RecordGroup` is (owner, responder, pairs of VIP and version).  `decode` takes a limit in bytes.
+An `OwnershipQuery` (number, sender, VIPs) asks for which VIPs a peer responds to ARP, and an `OwnershipReply`
+(number, VIPs) lists them.  A record names a VIP's owner; a `RecordGroup` is (owner, responder, pairs of VIP
+and version).  `decode` takes a limit in bytes: `MAX_SIZE` for gossip's full state sync, else `MAX_DATAGRAM`.
 """
 
 from __future__ import annotations

@@ -1,16 +1,16 @@
 """Tests the rare cases of a stand-in, which does proxy ARP for a node whose speaker is down.
 
 A `Node` is one of the speakers a to d; strings have a letter for each node.  Its methods return effects, and
-`actions` leaves out events, records and the gratuitous ARP of a takeover.  `recorded` is the owner and the
-responder in the VIP's record, as in `receive_record(owner, responder)`.  `away`: only the speaker is down.
-The tests start from `settled_speaker(me)`, which knows that a owns the VIP, or from `stand_in()`, which is b
-while it responds for a.
+`actions` leaves out events, records and the gratuitous ARP of a takeover.  The VIP's *record* in gossip names
+the owner and the responder to ARP: see `recorded` and `receive_record(owner, responder)`.
+`settled_speaker(me, candidates)` knows that a owns the VIP.  `stand_in(candidates)` is b while it responds
+for a, and c is down.
 
-`set_reachable` names the running speakers, and `set_candidates` the nodes that may own the VIP, in order.
-`STARTS` responds with the node's own MAC address, and `STANDS_IN` with that of a.  `handover_to(x)` asks x to
-respond.  After a failure, each candidate has a *turn* of `TURN_TIMEOUT`, 0.5 s, and `SendRecord` reminds it.
-A takeover is provisional while `frame_count_due_at` is finite: received frames must show that this node is
-not cut off.  `leave` is SIGTERM.
+`set_reachable` names the running speakers (`away`: only the speaker is down), and `set_candidates` the nodes
+that may own the VIP, in order.  `STARTS` responds with the node's own MAC address, and `STANDS_IN` with that
+of a.  `handover_to(x)` asks x to respond.  After a failure, each candidate has a *turn* of `TURN_TIMEOUT`,
+0.5 s, and `SendRecord` reminds it.  A takeover is provisional while `frame_count_due_at` is finite: received
+frames must show that this node is not cut off.  `leave` is SIGTERM.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ def test_the_next_candidate_reminds_the_stand_in_of_a_node_that_has_failed() -> 
     assert node.wait(0.5) == [SendRecord(VIP, "c")]
 
 
-def test_a_restart_of_a_speaker_is_no_partition() -> None:
+def test_a_stand_in_accepts_the_record_of_the_restarted_speaker_without_a_contest() -> None:
     node = stand_in()
     node.set_reachable("abd")
     node.set_candidates("dabc")
@@ -130,12 +130,13 @@ def test_a_stand_in_that_starts_again_goes_on_only_if_the_node_needs_it(away, ef
 def test_the_speaker_in_the_record_responds_after_its_start_until_the_right_one_does() -> None:
     node = Node("b")
     node.receive_record("b", "b")
+    # Empty `tiers` select MetalLB's election, in which the first candidate always owns the VIP.
     assert actions(node.set_candidates("abcd", tiers=())) == [STARTS, *handover_to("a")]
 
 
 @pytest.mark.parametrize("staying", [False, True])
 def test_a_speaker_that_stops_does_not_release_the_vip_of_its_node(staying: bool) -> None:
     node = settled_speaker("b")
-    node.ownership.leave(node.now, node_stays=staying)
+    node.ownership.leave(node.now, node_stays=staying)  # True: a stand-in shall keep the node's VIPs there
     assert node.receive_record("b", "b") == []
     assert node.recorded == ("b", "b")

@@ -1,17 +1,17 @@
 """Tests each row of the state table of `Ownership`.  `prevents` names a test's row by its failure.
 
-A `Node` is one of the speakers a to d; strings have a letter for each node.  Its methods return effects, and
-`actions` leaves out events, records and the gratuitous ARP of a takeover.  `recorded` is the owner and the
-responder in the VIP's record, as in `receive_record(owner, responder)`.  `away`: only the speaker is down.
-The tests start from `settled_speaker(me)`, which knows that a owns the VIP, from `handing_over()`, which is a
-after it has asked b to take the VIP, or from `stand_in()`, which is b while it responds for a.
+A row maps a phase and a decision to actions and the next phase; `ROWS` is the index of `TABLE`.  The VIP's
+*record* is a versioned value in gossip.  It names the owner, which gets the packets, and the responder to
+ARP: see `recorded` and `receive_record(owner, responder, sender)`.  An `OLDER_RELEASE` keeps no records, so
+it is asked by `QueryPredecessor`.  `record_receivers` lists the peers to which the record is sent.
 
-A row maps a phase and a decision to actions and the next phase; `ROWS` is the index of `TABLE`.
-`set_reachable` names the running speakers, and `set_candidates` the nodes that may own the VIP, in order.
-After a failure, each candidate has a turn of `TURN_TIMEOUT`.  `STANDS_IN` is proxy ARP for a, and
-`handover_to(x)` asks x to respond.  An `OLDER_RELEASE` keeps no records, so it is asked by
-`QueryPredecessor`.  None means all interfaces, peers or rounds.  `unable` names the networks on which a node
-has no interface.
+A `Node` is one of the speakers a to d; strings have a letter for each node.  Its methods return effects, and
+`actions` leaves out events, records and the gratuitous ARP of a takeover.  `set_reachable` names the running
+speakers (`away`: only the speaker is down), and `set_candidates` the nodes that may own the VIP, in order.
+After a failure, each candidate has a turn of `TURN_TIMEOUT`.  None means all interfaces, peers or rounds.
+
+`settled_speaker(me, candidates)` knows that a owns the VIP.  `handing_over()` is a after `handover_to("b")`,
+which asks b to respond.  `stand_in()` is b while it does proxy ARP for a (`STANDS_IN`), and c is down.
 """
 
 from __future__ import annotations
@@ -260,6 +260,7 @@ def test_the_owner_on_the_smaller_side_of_a_partition_stops() -> None:
 @prevents("All peers follow a speaker that cannot respond.")
 def test_a_speaker_without_an_interface_stops_and_releases_the_vip() -> None:
     for node, away_owner in ((settled_speaker("a"), ""), (handing_over(), ""), (stand_in(), "a")):
+        # `unable`: this node has no interface on the VIP's network, which has the ID 0.
         effects = node.set_reachable("bd", away=away_owner, unable={node.ownership.me: {0}})
         assert actions(effects) == [STOPS]
         assert events(effects) == [("withdrew", "")]

@@ -3,8 +3,8 @@
 `A`, `B` and `C` are the speakers as senders of a reply.  `query(*senders)` runs one round with their replies.
 A fault needs two rounds in a row.  The owner does not hear its own reply, so it expects none.  `VipMonitor`
 takes (own name, seconds in which each VIP is queried once), and a `Query` is (VIP, owner, candidates).
-`last_repliers_and_fault` returns (who replied, fault).  `got_replies_only_from_others(vip, mac, since)` says
-that a later query got a reply, but not from `mac`.
+`evaluate(now, present_owner_of)` judges the queries whose time is up, and returns new and ended faults.
+`got_replies_only_from_others(vip, mac, since)` says that a later query got a reply, but not from `mac`.
 """
 
 from __future__ import annotations
@@ -205,7 +205,6 @@ def test_each_vip_is_queried_once_per_interval() -> None:
 
 
 def test_each_query_has_its_time() -> None:
-    """An old reply shows nothing about the present."""
     monitored = MonitoredVip("b", "a")
     assert monitored.monitor.evaluated_at(VIP) is None
     for _ in range(3):

@@ -1,9 +1,9 @@
 """Tests the FRR commands for peers and routes, and for the change from any running configuration.
 
-`render_peers` makes the lines for peers, `build_config` adds routes, and `diff_config` returns the commands
-that lead there.  A *class* is a route-map that tags a group of prefixes.  `FakeBgpd` applies commands as bgpd
-does.  `predict_running_config` predicts the running configuration.  A `Block` is (daemon, enclosing sections,
-lines).  A neighbor's `digest` is a hash of its settings, which its description stores.
+`render_peers` makes the lines for peers, in `routers` by VRF.  `build_config` adds routes and MEDs by peer,
+and `diff_config` returns the commands that lead there.  `predict_running_config` is the state after them.  A
+*class* is a route-map that tags a group of prefixes.  `FakeBgpd` applies commands as bgpd does.  A `Block` is
+(daemon, enclosing sections, lines).  A neighbor's description stores `digest`, a hash of its settings.
 """
 
 from __future__ import annotations
@@ -199,7 +199,6 @@ def test_the_router_id_is_set_only_if_it_is_given_or_the_node_has_no_ipv4() -> N
     ],
 )
 def test_a_peer_that_frr_does_not_support_is_refused_with_the_reason(other: BgpPeer, why: str) -> None:
-    """The unsupported peer gets no session, and the first one is not affected."""
     base = render_peers([other, peer("a")], NODE)
     assert base.refused["b"].startswith(why)
     assert [each.peer for router in base.routers.values() for each in router.neighbors] == ["a"]
@@ -253,7 +252,7 @@ def test_each_attribute_of_a_path_becomes_a_set_line() -> None:
     ],
 )
 def test_common_attributes_are_set_once_for_all_peers(one, other, classes, entries):
-    """The class sets attributes that are the same for all peers, unless FRR itself would obey them."""
+    """The class never sets a next hop or prepends.  Nor does it set no-advertise, which FRR would obey."""
     prefix = parse_prefix("203.0.113.9")
     base = render_peers([peer("a"), peer("b", "10.9.0.3")], NODE)
     wanted = build_config(base, {"a": {prefix: one}, "b": {prefix: other}})
@@ -262,7 +261,7 @@ def test_common_attributes_are_set_once_for_all_peers(one, other, classes, entri
 
 
 def test_entries_keep_their_numbers_and_take_free_ones() -> None:
-    # From {sequence number: tag} and the wanted tags.  Only the tag 20 exists already.
+    # From {sequence number: tag} and the wanted tags.  Tag 20 keeps number 2; new tags get unused numbers.
     assert entry_numbers({1: 10, 2: 20, 5: 0, 6: 20}, {20: (), 30: (), 40: ()}) == {2: 20, 3: 30, 4: 40}
 
 

@@ -37,7 +37,7 @@ async def wait_for_error(backend: FrrBackend, text: str) -> None:
 
 
 async def test_the_reloader_gets_the_whole_file_and_a_signal(frr: FrrPaths, nursery: trio.Nursery) -> None:
-    """The reloader gets a signal for each change, and the sessions report its error."""
+    """This process plays the reloader, which writes a timestamp and its result into `.status`."""
     frr.reloader_pid_file.write_text(f"{os.getpid()}\n")
     with trio.open_signal_receiver(signal.SIGHUP) as hangups:
         backend = FrrBackend(frr, debounce=0.01)
@@ -90,8 +90,8 @@ async def test_vtysh_gets_only_the_changes(frr: FrrPaths, nursery: trio.Nursery)
     assert "geheim" not in session(backend).last_error
 
 
-async def test_the_lines_of_the_file_are_known_when_the_sockets_appear(frr, nursery):
-    """Otherwise they would stay in FRR for good after their removal."""
+async def test_the_operators_extra_lines_in_the_file_are_remembered_as_sent(frr, nursery):
+    """Once FRR's sockets appear, the backend must undo such a line if the operator removes it."""
     frr.reloader_pid_file.write_text(f"{os.getpid()}\n")
     with trio.open_signal_receiver(signal.SIGHUP) as hangups:
         backend = FrrBackend(frr, extra_lines=lambda: "ip prefix-list mine permit 192.0.2.0/24\n")
