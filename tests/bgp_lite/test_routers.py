@@ -229,11 +229,11 @@ def test_sessions_come_up_only_with_the_right_md5_password(
         six.say("+ 203.0.113.22")
         wait_until(lambda: "via 10.9.0.22" in routers.line("frr", "203.0.113.22"))
         wait_until(lambda: "via inet6 fd09::22" in routers.line("bird", "203.0.113.22"))
+        assert SECRET not in four.output.read_text()
     else:
         why = "the router has another password for this neighbor, or none"
         wait_until(lambda: min(four.whys().count(why), six.whys().count(why)) >= 3)
         assert "ESTABLISHED" not in four.states() + six.states()
-        assert SECRET not in four.output.read_text()
 
 
 def test_two_thousand_withdrawals_and_a_route_refresh_reset_no_session(

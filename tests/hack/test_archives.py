@@ -33,7 +33,7 @@ def test_the_same_files_give_the_same_archive(tmp_path: Path) -> None:
     # The first name stays first, because the link points to it; the others are reversed.
     second = ARCHIVES["tar"](fill(tmp_path / "2", names[:1] + names[:0:-1], 2), MOMENT, prefix="x/")
     assert first == second
-    assert ARCHIVES["compress"](first) == ARCHIVES["compress"](second)
+    assert ARCHIVES["compress"](first)[4:8] == bytes(4), "the timestamp in gzip's header"
     with tarfile.open(fileobj=io.BytesIO(first)) as archive:
         assert {(entry.uid, entry.gid, entry.mtime) for entry in archive} == {(0, 0, MOMENT)}
         assert archive.getmember("x/link").linkname == names[0]

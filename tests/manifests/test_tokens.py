@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from crier.kube.client import Api, PatchType
-from crier.kube.errors import ApiError, Forbidden
+from crier.kube.errors import Forbidden
 from crier.kube.kubeconfig import from_kubeconfig
 from crier.kube.model.names import speaker_object_name
 from crier.kube.model.node_facts import facts_document
@@ -199,11 +199,13 @@ def test_the_controller_gives_speakers_no_right_that_it_lacks(stolen: Stolen) ->
         with pytest.raises(Forbidden, match="attempting to grant RBAC permissions not currently held"):
             stolen.controller.call("PATCH", role, body={"rules": [rule]}, content_type=merge)
     binding = head(ROLES, name="more") | {
-        "kind": "RoleBinding",
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"},
         "subjects": [{"kind": "ServiceAccount", "name": "speaker", "namespace": SYSTEM}],
     }
-    for path in ("rolebindings", "clusterrolebindings"):
-        with pytest.raises(ApiError):
-            stolen.controller.call("POST", ROLES.path(SYSTEM).replace("roles", path), body=binding)
+    for kind, path in (
+        ("RoleBinding", f"/apis/{ROLES.api_version}/namespaces/{SYSTEM}/rolebindings"),
+        ("ClusterRoleBinding", f"/apis/{ROLES.api_version}/clusterrolebindings"),
+    ):
+        with pytest.raises(Forbidden):
+            stolen.controller.call("POST", path, body=binding | {"kind": kind})
     stolen.controller.call("PATCH", role, body={"rules": []}, content_type=merge)

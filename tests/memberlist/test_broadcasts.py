@@ -57,6 +57,16 @@ def test_a_message_too_large_for_a_packet_blocks_no_other() -> None:
     assert queue.take(2, 300, 9) == [bytes(200), bytes(10)]
 
 
+def test_prune_drops_the_most_sent_message_first() -> None:
+    queue = Broadcasts()
+    queue.queue("unsent", b"old", token=1)
+    queue.queue("sent", b"new and longer", token=2)
+    assert queue.take(0, len(b"new and longer"), 9) == [b"new and longer"]
+    queue.prune(1)
+    assert queue.finished() == [2]
+    assert queue.take(0, 100, 9) == [b"old"]
+
+
 def test_prune_keeps_the_newest_of_equal_messages() -> None:
     queue = Broadcasts()
     for number in range(3):

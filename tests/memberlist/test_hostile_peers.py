@@ -57,16 +57,25 @@ async def test_idle_connections_keep_no_member_out() -> None:
 
 
 @pytest.mark.parametrize(
-    "rubbish", [b"\xff" * 50, b"\x06\x83", b"\x0a\x7f\xff\xff\xff", b"\x09\xc1", b"", b"\x07\x01\x00\x01\x00"]
+    ("rubbish", "is_cut_off"),
+    [
+        (b"\xff" * 50, False),
+        (b"\x0a\x7f\xff\xff\xff", False),
+        (b"\x09\xc1", False),
+        (b"\x07\x01\x00\x01\x00", False),
+        (b"\x06\x83", True),
+        (b"", True),
+    ],
 )
 @with_drivers("trio", "asyncio")
-async def test_a_connection_with_invalid_data_is_closed(rubbish: bytes) -> None:
-    async with open_member(config("a")) as a:
+async def test_a_connection_with_invalid_data_is_closed(rubbish: bytes, is_cut_off: bool) -> None:
+    async with open_member(config("a", tcp_timeout=2 * PATIENCE)) as a:  # so no timeout closes it
         with anyio.fail_after(PATIENCE):
             connection = await anyio.connect_tcp(*a.address)
             async with connection:
                 await connection.send(rubbish)
-                await connection.send_eof()
+                if is_cut_off:  # until the EOF, the bytes could still become a valid message
+                    await connection.send_eof()
                 async for _ in connection:
                     pass
             async with open_member(config("b")) as b:
@@ -85,6 +94,7 @@ async def test_a_tcp_ping_is_answered_for_our_name_only() -> None:
 
 @with_drivers("trio", "asyncio")
 async def test_a_request_for_members_adds_no_member() -> None:
+    """A client that lists no members, not even itself, can read the member list without joining."""
     async with open_member(config("a")) as a:
         with anyio.fail_after(PATIENCE):
             answer = await tcp.exchange(a.address, PushPull(join=False, nodes=()), Wire(), timeout=PATIENCE)
@@ -122,4 +132,4 @@ async def test_junk_connections_do_not_fill_the_log(caplog: pytest.LogCaptureFix
                 await connection.send(b"junk")
                 with suppress(anyio.BrokenResourceError, anyio.EndOfStream):
                     await connection.receive()
-    assert [record.message for record in caplog.records].count("stream_dropped") <= 1 + PATIENCE / 10
+    assert 1 <= caplog.messages.count("stream_dropped") <= 1 + PATIENCE / 10

@@ -34,6 +34,14 @@ def test_a_broadcast_is_sent_a_limited_number_of_times() -> None:
     assert core.next_deadline() > 10.0, "and nothing to wake up for"
 
 
+def test_a_round_of_gossip_goes_to_three_members() -> None:
+    core = add_members(start_core(probe_interval=0, retransmit_mult=20), "a", "b", "c", "d", "e")
+    core.handle_packet([Alive(2, "a", bytes((10, 0, 0, 2)), 7946)], SENDER, 1.0)
+    for now in (1.5, 2.0):
+        receivers = [to for to, _ in find_sent(Alive, core.tick(now))]
+        assert len(receivers) == len(set(receivers)) == 3
+
+
 def test_gossip_goes_to_recently_dead_members_but_not_to_those_that_left() -> None:
     def gossip_receivers(now: float, news: PacketMessage) -> set[str]:
         core = add_members(start_core(probe_interval=0, retransmit_mult=20), "dead")

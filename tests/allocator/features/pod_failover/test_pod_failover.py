@@ -429,12 +429,25 @@ async def test_all_pods_are_back_after_a_hiccup_during_which_the_api_fails(
 
 
 @on_virtual_clock
-async def test_a_killed_controller_leaves_the_pods_of_living_nodes_alone() -> None:
-    """It is killed at each of its requests in turn.  Too few speakers report a node, or too long ago."""
+@pytest.mark.parametrize(
+    "ages",
+    [
+        pytest.param({"a": 0, "b": 0}, id="too few"),
+        pytest.param({"a": 0, "b": 0, "c": MAX_TIME_DIFFERENCE + 1}, id="too far apart"),
+        pytest.param(dict.fromkeys("abc", REPORT_LIFETIME + 1), id="too old"),
+    ],
+)
+async def test_a_killed_controller_leaves_the_pods_of_living_nodes_alone(ages: dict[str, float]) -> None:
+    """It is killed at each of its requests in turn.  `ages` has the age of each speaker's report."""
     async with open_world() as world:
-        await world.report(("a", "b"), DEAD)
-        await world.report(("c",), DEAD, age=MAX_TIME_DIFFERENCE + 1)
-        await world.report(("a", "b", "c"), "a", age=REPORT_LIFETIME + 1)
+        # The controller spares pods that became ready after the reports, which would hide a wrong decision.
+        old = {"op": "replace", "path": "/status/conditions/1/lastTransitionTime", "value": format_time(0.0)}
+        await world.cluster.api.patch(
+            PODS, "web-1", [old], namespace="default", subresource="status", kind=PatchType.JSON
+        )
+        for speaker, age in ages.items():
+            await world.report((speaker,), DEAD, age=age)
+        await world.cluster.rest()
         before = dict(world.pods.objects)
         for fatal_request in itertools.count(1):
             transport = DyingTransport(world.cluster.access, fatal_request, applied=True)

@@ -103,10 +103,13 @@ def test_only_the_largest_namespaces_pay(sizes: dict[str, int], limit: int) -> N
             assert not [key for key in excess if key.startswith(name)], "it has not more than its share"
 
 
+ASCII = st.text(st.characters(codec="ascii"))  # like all addresses and Kubernetes names
+
+
+@example(GroupedVip("1" * 300, ("s" * 300,) * 100, 2**32, "1" * 300, "n" * 300, not_on=("n" * 300,) * 100))
 @example(GroupedVip("", (), 0, "", only_on=("a long name of a node",) * 100))
-@given(st.builds(GroupedVip, st.text(), st.lists(st.text()).map(tuple), st.integers(0, 2**32), st.text()))
+@given(st.builds(GroupedVip, ASCII, st.lists(ASCII).map(tuple), st.integers(0, 2**32), ASCII))
 def test_no_vip_is_longer_than_its_room(vip: GroupedVip) -> None:
     alone = len(messages.encode(DesiredState(1, (), grouped=messages.GroupedVips(vips=(vip,)))))
     without = len(messages.encode(DesiredState(1, (), grouped=messages.GroupedVips())))
-    # `size_of` assumes ASCII, but these random characters take up to 4 bytes.
-    assert alone - without <= size_of(vip) + 4 * sum(map(len, (vip.address, vip.hashed, *vip.services)))
+    assert alone - without <= size_of(vip)

@@ -19,6 +19,10 @@ def test_the_events_have_metallbs_texts() -> None:
     assert (event.about.kind, event.about.namespace, event.about.name) == ("Service", "default", "web")
     event = no_interface(service("web"), "10.20.30.1", "iris1")
     assert (event.type, event.reason) == ("Warning", "announceFailed")
+    assert event.message == (
+        'the interfaces specified by LB IP "10.20.30.1" doesn\'t exist in assigned node "iris1" '
+        'with protocol "layer2"'
+    )
 
 
 def test_only_a_lasting_conflict_is_reported() -> None:

@@ -50,9 +50,7 @@ async def test_a_snapshot_is_made_once_when_it_is_read() -> None:
     assert sources.snapshots == []
     assert await sources.outbox.next() == Members((), joined=False)
     assert sources.snapshots == ["members"]
-    with trio.move_on_after(0) as nothing_more:
-        await sources.outbox.next()
-    assert nothing_more.cancelled_caught
+    assert not sources.outbox.has_messages
 
 
 async def test_the_oldest_events_are_dropped_and_counted() -> None:
