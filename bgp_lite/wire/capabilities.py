@@ -73,7 +73,7 @@ def _encode_add_path(capabilities: Capabilities) -> bytes:
 def decode(parameters: bytes) -> Capabilities:
     """Decode the optional parameters of an OPEN.  Ignore unknown capabilities (RFC 5492 §3).
 
-    Raises PeerError with NOTIFICATION code 2/0 if a length is invalid, or 2/4 for an unknown parameter.
+    Raises PeerError with NOTIFICATION code 2/0 if the lengths do not add up, or 2/4 for an unknown parameter.
     """
     families: set[tuple[int, int]] = set()
     asn: int | None = None
@@ -97,7 +97,7 @@ def decode(parameters: bytes) -> Capabilities:
                 path_ids += _path_id_modes(value)
             case Capability.FQDN if value and len(value) > value[0]:
                 hostname = _hostname(value)
-            case _:
+            case _:  # also a known capability whose value has the wrong length
                 other_codes.add(code)
     supported = {(int(family), UNICAST) for family in Family}
     known_families = {Family(afi) for afi, _ in families & supported}

@@ -5,7 +5,8 @@ address over the LAN to the named nodes.  It also reports from conntrack whether
 real clients.
 
 The named nodes are those that serve the Service.  `crier why` asks a few speakers, so that each of these
-nodes is tested from another node.
+nodes is tested from another node.  A serving node also tests the Service itself, on the ports of
+`select_ports`.
 """
 
 from __future__ import annotations

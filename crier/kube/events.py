@@ -73,7 +73,7 @@ class Event:
     at: float
     annotations: Mapping[str, str] = field(default_factory=dict)
     count: int = 1
-    """Number of times that it has happened.  From the second time on, this only changes the first event."""
+    """Number of occurrences that passed the rate limit.  A repetition only changes the first event."""
 
 
 _RepetitionKey: TypeAlias = tuple[Reference, str, str, str]
@@ -186,7 +186,7 @@ class Recorder:
             await trio.sleep(max(wait, backoff_seconds(failures)))
 
     def _send_all(self, events: Sequence[Event]) -> tuple[int, ApiError | None]:
-        """Send events. Return how many were sent, and the error that stopped the others."""
+        """Send events. Return how many were sent or refused, and the error that stopped the others."""
         for done, event in enumerate(events):
             try:
                 self._send(event)

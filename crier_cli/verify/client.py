@@ -1,6 +1,6 @@
 """The test client of `crier verify`, which runs in a pod on each node until it is deleted.
 
-    python -m crier.cli._verify.client [--lan] INTERVAL ADDRESS...
+    python -m crier.cli._verify.client [--lan] INTERVAL ADDRESS...    (an alias of this module)
 
 It connects to each test Service's address (VIP) again and again: through the node's kernel and, with --lan,
 with raw frames as another host on the LAN would.  Each second it writes a `Report` to its log, where `crier

@@ -6,6 +6,9 @@ cancellation cannot interrupt the handling of a packet.
 `Core` returns *effects*, which are instructions such as "send this packet".  A *push/pull* is an exchange of
 whole member lists over TCP.  The *delegate* has the hooks of the application.  A *form* is the number of a
 variant of the key: versions of MetalLB derive different keys from one secret.
+
+The optional fast failure detector (`core.detector`) *watches* some members: it pings them and their hosts,
+and keeps a TCP connection to each (`KeepConnections`), which closes at once if the member's process ends.
 """
 
 from __future__ import annotations
@@ -378,7 +381,7 @@ class Member:
             self._send(self._backlog.popleft())
 
     def _drain(self, now: float) -> bool:
-        """Handle the received packets.  Return False if more than `MAX_DRAIN` were waiting."""
+        """Handle the received packets.  Return False after `MAX_DRAIN` of them, as more may be waiting."""
         allowed, readable, receive = self._config.cidrs_allowed, self._poller.readable, self._udp.recvfrom
         for _ in range(MAX_DRAIN):
             if not readable():

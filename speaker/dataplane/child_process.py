@@ -91,7 +91,7 @@ def fork(run: Callable[[], None]) -> ChildProcess:
 
 
 def _run_in_fork(run: Callable[[], None], parent: int) -> NoReturn:
-    """Raise only SystemExit.  After any other exception, the caller might go on as a second data plane."""
+    """Turn each `Exception` into SystemExit, or the caller might catch it and be a second data plane."""
     try:
         prctl = ctypes.CDLL(None).prctl
         prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)

@@ -2,7 +2,8 @@
 
 The timeouts are read from `/status`.  A short time applies only to a node that owns a VIP, and only while all
 speakers have connection persistence, which `CRIER_REMOVE_BPF` ends.  Otherwise the default, 100 ms, applies.
-Of two speakers' different settings, the longer one applies between them.
+Of two speakers' different settings, the longer one applies between them.  A short time causes more false
+failovers, which only persistence makes harmless.
 """
 
 import pytest
@@ -17,7 +18,7 @@ pytestmark = pytest.mark.system
 
 
 async def read_timeouts(cluster):
-    """Return the owner, and the timeouts by (watcher, watched), less what late replies have added."""
+    """Return the owner, and the timeouts by (watcher, watched), less the extra time for earlier pauses."""
     owners, timeouts = [], {}
     for name in cluster.lan.nodes:
         status = await cluster.status(name)

@@ -2,7 +2,7 @@
 
 `crier check --cluster` compares the result with what Crier would announce.  The rules are those of
 `ShouldAnnounce` in MetalLB's speaker/layer2_controller.go and bgp_controller.go.  They are written out here,
-and not borrowed from Crier's own code, so that a difference between both shows.
+so that a difference from Crier shows.  Only the pool lookup, the selectors and the hash order are shared.
 
 A speaker is MetalLB's pod on a node.  An `Announcement` has a Service's addresses, the nodes that may reply
 to ARP or NDP (best first), and its BGP routes.  `excluded` is True for a node with the label
@@ -137,7 +137,7 @@ class MetallbSpeakers:
         """Return the nodes that announce a Service, in layer 2 and to each BGP peer."""
         # The {} would name addresses of nodes and other hosts, which only Crier refuses to announce.
         located = find_pool_or_obstacle(service, self._configuration, {}, self._behavior.lb_class)
-        if not isinstance(located, tuple):  # an obstacle, so no node announces it
+        if not isinstance(located, tuple):  # an obstacle, such as another class or no address
             return Announcement(service.ingress_ips)
         addresses, pool = located
         nodes = self._find_serving_nodes(service)
@@ -153,7 +153,10 @@ class MetallbSpeakers:
         )
 
     def _find_serving_nodes(self, service: Service) -> frozenset[str]:
-        """Return the nodes that the endpoints allow; all without endpoints, which would hide differences."""
+        """Return the nodes that the endpoints allow.
+
+        Without endpoints, return all: otherwise neither side would announce, which would hide differences.
+        """
         endpoints = [
             endpoint
             for each in self._slices.get(service.key, ())

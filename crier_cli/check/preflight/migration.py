@@ -52,7 +52,7 @@ class Migration:
     protected: Sequence[Deletion]
     """The objects of an FRR-K8s in use that the installer would delete.  The steps annotate them."""
     keeps_frr_k8s: bool
-    """True if Crier's speakers must take over the FRRConfigurations of MetalLB's."""
+    """True if MetalLB's speakers use FRR-K8s and it is still needed, so Crier's must use it too."""
     own_exclusions: str
     """The file excludel2.yaml, which lists interfaces not to announce on; "" unless the user changed it."""
     parent_chart: str
@@ -84,6 +84,7 @@ def plan_migration(snapshot: Snapshot, metallb: MetallbSetup, lb_class: str) -> 
     for component_differences in differences.values():
         settings = [*chart_settings, *(each.setting for each in component_differences if each.survives)]
         component_differences.extend(_list_missing_flags(settings, snapshot, metallb, lb_class))
+    # `own_frr_configurations` are the user's: no speaker has written them.
     needs_frr_k8s = bool(snapshot.configuration.peers or related.own_frr_configurations)
     # Predict the deletions without and with FRR-K8s kept.  The difference is what the steps must protect.
     deletions = find_deletions(snapshot, tool, has_chart=bool(release), keeps_frr_k8s=False)

@@ -7,7 +7,7 @@ So BGP needs no election.  If this node does not announce a Service, the `RouteD
 A `ClusterView` is a numbered snapshot of the cluster's objects.  A route is a prefix and a `Path`, its BGP
 attributes.  A node can ask the routers to avoid it in three ways:
 
-- During `crier drain`, its paths get the community GRACEFUL_SHUTDOWN (RFC 8326).
+- During `crier drain`, the paths of the drained addresses get the community GRACEFUL_SHUTDOWN (RFC 8326).
 - After a cordon, or when its pods terminate, it *yields* a Service: the path gets that community, and a
   longer AS path for routers that ignore it.  It does so only if the *alternatives*, the nodes that would get
   the traffic, reset no connection.  A router that has no other route keeps this one.
@@ -132,7 +132,7 @@ def diff_route_tables(
 ) -> Mapping[Prefix, Path | None]:
     """Return the changes from one table to the other.  None means that the prefix was removed.
 
-    Paths are compared by identity, because this module uses one object for equal paths.
+    Paths are compared by identity, so an equal path in a new object counts as a change.
     """
     if isinstance(after, RouteTable) and (changes := after.changes_since(before)) is not None:
         return changes
@@ -194,8 +194,8 @@ class RoutePlanner:
         """Return the routes for the present state of the cluster.
 
         If several Services share a prefix, the route has the highest local preference and the shortest AS
-        path of these Services, and the communities of all of them.  `substitutes` lists other nodes while
-        this node's kube-proxy is broken: a Service that one of them announces gets no route here.
+        path of these Services, and their communities if these fit into one UPDATE.  `substitutes` lists other
+        nodes while this node's kube-proxy is broken: a Service that one of them announces gets no route here.
         `with_new_pod`: the Services whose pod this node's kube-proxy does not know yet.  `find_alternatives`
         is called only while there is such a Service, or one that this node should yield.
         """
@@ -290,6 +290,7 @@ class RoutePlanner:
         if self._alternatives is None or located is None:
             return False
         ips, pool = located
+        # `only_on`: with the policy Local, the nodes with a serving pod, ready or not.  Otherwise None.
         only_on = find_nodes_allowed_by_endpoints(service, slices)
         return self._alternatives.can_take_over(service, ips, pool, only_on, find_ready_nodes(slices))
 
@@ -564,6 +565,7 @@ def _find_why_not_served(
     if node.excluded and (not options.ignore_exclude_lb or _drains(node, ips)):
         return NotRouted.EXCLUDED
     slices = view.slices.get(service.key, ())
+    # Not None means the policy Local, with endpoints that name their nodes.
     if find_nodes_allowed_by_endpoints(service, slices) is not None and not _has_endpoint(slices, node.name):
         return NotRouted.NO_LOCAL_ENDPOINT
     if not _has_endpoint(slices):

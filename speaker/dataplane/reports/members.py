@@ -50,6 +50,7 @@ class MemberReport:
         for name in peers.away - statuses.keys():
             statuses[name] = MemberStatus(name, address="", port=0, state="dead", reachable=False)
         # The cached statuses describe a reachable member whose kube-proxy works.  Correct all others.
+        # `reachable` is None if gossip is disabled; `is_reachable` is True for all then.
         healthy = (peers.reachable or frozenset()) - peers.without_kube_proxy
         for name in statuses.keys() - healthy:
             statuses[name] = msgspec.structs.replace(
@@ -57,7 +58,7 @@ class MemberReport:
                 reachable=peers.is_reachable(name),
                 away=name in peers.away,
                 lacks_kube_proxy=name in peers.without_kube_proxy,
-                kube_proxy_failed=name in peers.kube_proxy_failed,
+                kube_proxy_failed=name in peers.kube_proxy_failed,  # the lack is no short interruption
             )
         members = tuple(statuses[name] for name in sorted(statuses))
         return members, {status.name: macs for _, status, macs in self._cache.values()}

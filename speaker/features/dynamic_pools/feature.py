@@ -40,7 +40,10 @@ class PoolOnLan(NamedTuple):
 
 
 class DynamicPools(Feature):
-    """Follows the published addresses of dynamic pools, and reports to the controller."""
+    """Follows the published addresses of dynamic pools, and reports to the controller.
+
+    The control plane calls each `handle_*` hook when its subject has changed.
+    """
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -133,7 +136,7 @@ class DynamicPools(Feature):
 
 
 class _ReportWriter(Writer):
-    """The task that writes the report into an annotation of this node's Lease."""
+    """The task that writes the report into an annotation of this node's Lease, and retries after errors."""
 
     kind = resources.LEASES.kind
 

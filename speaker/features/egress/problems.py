@@ -42,7 +42,7 @@ class NodeState(NamedTuple):
 
     node: str
     with_ports: AbstractSet[Address] = frozenset()
-    """The VIPs for which this node has source ports."""
+    """The VIPs for which this node has source ports.  Nodes that send from one VIP divide its ports."""
     owners: Mapping[str, str] = {}
     """The owner of each layer 2 VIP.  With BGP, all nodes may get the replies."""
     unreached: AbstractSet[str] = frozenset()
@@ -59,7 +59,7 @@ class NodeState(NamedTuple):
     exhausted: Mapping[Address, Exhaustion] = {}
     """The VIPs for which SNAT has lately found no free source port."""
     disproved: AbstractSet[DoubtfulNetwork] = frozenset()
-    """The doubtful networks with which a TCP handshake has ever completed."""
+    """The doubtful networks with which a TCP handshake has completed since the doubt arose."""
 
 
 def find_problems(selected: SelectedPods, state: NodeState) -> Iterator[EgressProblem]:
@@ -138,6 +138,7 @@ def _find_exhaustion(source: Source, state: NodeState) -> Iterator[EgressProblem
 
 def _find_reply_problems(source: Source, state: NodeState) -> Iterator[EgressProblem]:
     """Yield the losses of replies that conntrack has shown, then those that the routes only suggest."""
+    # `source.request` has the Service's parsed annotations, such as the destinations that get SNAT.
     doubts = state.doubts.get(source.service.key, ())
     for vip in source.addresses:
         for fault in state.verdicts.get(vip, ReplyVerdict()).faults:

@@ -23,7 +23,7 @@ def is_answered(entry: conntrack.Entry) -> bool:
 
 
 def read_entries(vips: Collection[str]) -> Iterator[tuple[str, conntrack.Entry]]:
-    """Yield the conntrack entries of flows to these VIPs, except pings.  The caller may remove VIPs."""
+    """Yield the conntrack entries of TCP, UDP and SCTP flows to these VIPs.  The caller may remove VIPs."""
     addresses = {vip: ip_address(vip) for vip in vips}
     by_packed = {address.packed: vip for vip, address in addresses.items()}
     for version in sorted({address.version for address in addresses.values()}):

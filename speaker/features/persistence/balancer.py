@@ -5,7 +5,7 @@ node, by the weights of that VIP and port: its *shares*.  `SharePlanner` compute
 list of all Services and their VIPs.  This module supplies the two inputs that need the network:
 
 - A peer *serves* while it accepts test SYNs, which `Paths` sends to its MAC address.  The *test ports* are
-  the Service ports that these SYNs go to.
+  the Service ports that these SYNs go to.  A peer without test ports serves untested.
 - A new endpoint of a Service with the policy Local *waits* until its node's kube-proxy reports it on the
   `healthCheckNodePort`, or for five seconds.  `run` polls that port.
 """
@@ -80,8 +80,7 @@ class Balancer:
         if self._planner.read_plan(l2_plan):
             self._services_version += 1
         # Each step can change an input.  Computing the shares finds new endpoints, which then wait.  A peer
-        # without test ports counts as serving, and stops when it gets some that it has not accepted yet.
-        # Nothing else changes meanwhile, so the loop ends after a few rounds.
+        # that gets its first test ports stops serving.  Nothing else changes meanwhile, so the loop ends.
         while True:
             inputs = self._read_share_inputs(serves=serves)
             if inputs != self._share_inputs:
@@ -102,7 +101,7 @@ class Balancer:
 
     def _update_test_ports(self, shares: _ShareInputs) -> bool:
         """Choose the Service ports with which `Paths` tests each peer.  Return False if nothing is new."""
-        if self._statuses is not self._dataplane.vips:
+        if self._statuses is not self._dataplane.vips:  # the message that contains `vip_statuses`
             self._statuses = self._dataplane.vips
             self._owners = {status.address: status.owner for status in self._dataplane.vip_statuses}
         ip_versions = frozenset(6 if ":" in each.address else 4 for each in self._dataplane.own_addresses)
@@ -135,7 +134,7 @@ class Balancer:
                 for endpoint in sorted(self._new_endpoints.waiting)[:MAX_HEALTH_CHECKS]:
                     if endpoint in ports and (host := addresses.get(endpoint.node)):
                         nursery.start_soon(check, endpoint, host, ports[endpoint])
-            before = self._new_endpoints.waiting
+            before = self._new_endpoints.waiting  # a copy
             self._new_endpoints.handle_health_checks(results, trio.current_time())
             if self._new_endpoints.waiting != before:
                 self._changed()

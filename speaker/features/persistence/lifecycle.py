@@ -8,8 +8,9 @@ of it.  The new program goes through these modes:
     TAKING_OVER   it forwards packets, and the predecessor is being detached
     ACTIVE        it works alone
 
-Until the takeover, the node is not *ready*: it takes no VIPs and announces no routes, because it would reset
-other nodes' connections.  If persistence is turned off, the program is removed when no flow needs it.
+While a program waits in standby, the node is not *ready*: it takes no VIPs and announces no routes, because
+it would reset other nodes' connections.  A failure or `START_TIMEOUT` ends that wait too.  If persistence is
+turned off, the node does not wait, and the program is removed when no flow needs it.
 
 `manager.py` calls the `note_*` methods, and acts on the decisions.  A *plan* is the speaker's list of VIPs,
 so the first plan shows that the speaker has read the API.  A *path* is a peer's MAC address that has returned

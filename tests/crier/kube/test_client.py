@@ -48,7 +48,7 @@ from tests.crier.kube.credentials import authority_and_key, service_account
 from tests.tools.virtual.steady import on_steady_clock
 from tests.tools.waiting import PATIENCE
 
-pytestmark = on_steady_clock
+pytestmark = on_steady_clock  # real time, less the pauses of a busy machine
 
 
 def status(reason: str, **more: Any) -> bytes:
@@ -239,7 +239,7 @@ async def test_malformed_responses(answer: bytes) -> None:
 
 
 def test_an_aborted_watch_yields_nothing_that_is_still_on_its_way() -> None:
-    """With TLS, these would be the encrypted bytes."""
+    """After the shutdown, a TLS socket would return such bytes still encrypted."""
     with fixed_responses(b"HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\nlate\n") as (url, _):
         api = Api.at(url, timeout=PATIENCE)
         stream = api.transport.stream("/api/v1/pods", query={}, timeout=PATIENCE)
@@ -336,7 +336,7 @@ async def test_a_rotated_token_is_read_again(tmp_path: Path) -> None:
 async def test_a_slow_tls_handshake_ends_no_connection(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """The client gives the host only a short time for the TCP connection."""
+    """Only the TCP handshake is limited to half of `dead_timeout`, here 1 s."""
     context = service_account(tmp_path)
     monkeypatch.setattr(transport, "CONNECT_TIMEOUT", 60.0)
 

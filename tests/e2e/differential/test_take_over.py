@@ -156,6 +156,7 @@ def selects_no_namespace(generated, addresses):
     for pool in generated.pools:
         allocation = pool["spec"].get("serviceAllocation", {})
         tiers = {each["matchLabels"]["tier"] for each in allocation.get("namespaceSelectors", ())}
+        # `offers` has each pool's addresses by IP version, and `generated.tiers` each namespace's label.
         is_their_pool = any(
             addresses.intersection(each) for each in generated.offers[pool["metadata"]["name"]].values()
         )

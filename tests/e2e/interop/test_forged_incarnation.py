@@ -2,7 +2,8 @@
 
 A member refutes a message about itself with a higher incarnation number, and here none is left.  Our member
 must recover anyway.  `gather` starts and joins one process for each kind: `go` is a version of
-hashicorp/memberlist, and "python" is our library.
+hashicorp/memberlist, and "python" is our library.  `in_parallel` runs all combinations at the same time,
+and `in_turn` gives each the next `go`.  With "logs", the processes report their log lines as events.
 """
 
 from __future__ import annotations

@@ -82,6 +82,7 @@ def test_the_room_shrinks_with_label_and_encryption() -> None:
     assert core._piggyback.overhead() == 2 + len("blue") + 29, "the label with its header, and AES-GCM"
     core = start_core(keyring=Keyring([bytes(16)]), protocol_version=1)
     assert core._piggyback.overhead() == 45, "the older encryption also pads"
+    # `verify_outgoing=False` turns the encryption of sent packets off.
     assert start_core(keyring=Keyring([bytes(16)]), verify_outgoing=False)._piggyback.overhead() == 0
 
 
@@ -112,7 +113,7 @@ def test_errors_of_a_delegate_do_not_reach_the_protocol(caplog: pytest.LogCaptur
 
 
 def test_an_outdated_suspicion_is_answered_with_the_refutation() -> None:
-    """The sender has missed the refutation, and gets it again."""
+    """The accuser x has missed the refutation, and gets it again.  A stranger has no known address."""
     core = add_members(start_core(), "x")
     core.handle_packet([Suspect(1, "me", "x")], SENDER, 1.0)
     effects = core.handle_packet([Suspect(1, "me", "x")], SENDER, 2.0)
@@ -124,7 +125,7 @@ def test_an_outdated_suspicion_is_answered_with_the_refutation() -> None:
 def test_an_urgent_broadcast_is_repeated_and_never_postponed() -> None:
     """An urgent message goes directly to all members.  A stream of new ones leaves once in 0.2 s."""
     urgent = UrgentBroadcast()
-    for _ in range(5):
+    for _ in range(5):  # further starts before the first send must not delay it
         urgent.start(b"first", 10.0)
     sent = []
     now = 10.0

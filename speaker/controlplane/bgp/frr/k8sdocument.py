@@ -97,8 +97,8 @@ def _has_local_asn(peer: BgpPeer) -> bool:
 def build_spec(peers: Sequence[BgpPeer], routes: Routes, hostname: str, *, secrets: bool) -> dict[str, Any]:
     """Build the `spec` of the FRRConfiguration.
 
-    `secrets`: if True, the spec refers to the peers' Secrets and contains no passwords.  This works only if
-    the Secrets are in the namespace of FRR-K8s.
+    `secrets`: if True, the spec names a peer's Secret, if it has one, in place of its password.  This works
+    only if the Secrets are in the namespace of FRR-K8s.
     """
     routers: dict[str, list[BgpPeer]] = {}
     for peer in sorted(peers, key=lambda peer: peer.name):

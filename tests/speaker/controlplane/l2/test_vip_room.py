@@ -1,9 +1,8 @@
 """The VIPs always fit into the message to the data plane, and no namespace takes them from another.
 
 The VIPs may take `ROOM` bytes; `find_excess` returns the Services to leave out.  A `GroupedVip` is (address,
-Services, group of nodes, hashed address).  Its `only_on` has the nodes with endpoints, and `placed_on` the
-node in the Service's annotation.  `view` builds the cluster from Services, EndpointSlices, nodes and the
-configuration.
+Services, index of its list of candidate nodes, address whose hash orders them).  Its `only_on` has the nodes
+with endpoints, and `placed_on` the node in the Service's annotation.  `view` builds the cluster's objects.
 """
 
 from __future__ import annotations
@@ -71,6 +70,7 @@ def test_a_namespace_with_too_many_vips_loses_only_its_own(monkeypatch: pytest.M
     assert "shop/web" not in left_out
     assert len(plan.grouped.vips) == len(found) - len(left_out)
     assert len(messages.encode(DesiredState(1, (), grouped=plan.grouped))) <= 5000
+    # The next plan must leave out Services again, although only another Service has changed.
     moved = {**world.services, shop.key: replace(shop, ingress_ips=("10.20.30.2",))}
     assert len(planner.plan(replace(world, services=moved)).grouped.vips) == len(plan.grouped.vips)
     fewer = {key: world.services[key] for key in sorted(left_out)[:20]}

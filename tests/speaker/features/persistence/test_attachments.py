@@ -62,7 +62,7 @@ class Interface:
         return self.run(attachments.put_first, self.index)
 
     def add_plugin(self):
-        self.run(self.hook.attach, self.plugin, "plugin")
+        self.run(self.hook.attach, self.plugin, "plugin")  # in front, as a plugin would
 
     def list_ids(self):
         return [each.id for each in self.run(self.hook.list_programs)]
@@ -136,6 +136,7 @@ def test_the_older_qdisc_gets_only_the_program_for_the_ingress(interface, copies
     assert interface.list_ids() == [copies[0][0].ingress.id]
 
 
+# The entry of `paths` is invalid because its node hash and its MAC address are empty.
 @pytest.mark.parametrize(
     "text", [b"", b"[]", b'{"programs": [-1]}', b'{"paths": [[1, "", "", true]]}', b"\xff"]
 )

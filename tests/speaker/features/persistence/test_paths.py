@@ -336,6 +336,7 @@ def test_in_a_large_cluster_nodes_that_shut_down_cause_few_tests_and_wake_ups(co
     while (due := lan.paths.next_deadline()) <= end:
         wake_ups.add(due)
         lan.run(due - lan.now)
+    # In 10 s: the tests of the nodes that shut down, each at least once per interval, and the regular tests.
     assert len(lan.sent) <= 10 * (max(MAX_UNWATCHED_TEST_RATE, count / SHORT_TEST_INTERVAL) + MAX_TEST_RATE)
     assert len(wake_ups) <= 10 * 6  # per second: 5 for the nodes that shut down, and 1 for all others
     assert lan.measure_death("n0") < (1.0 if count <= 20 else 3.0)
@@ -497,7 +498,10 @@ def test_a_second_interface_on_the_lan_listens_and_a_port_of_a_bond_does_not():
 
 
 def test_datagrams_get_spares_only_if_all_nodes_that_reply_would_say_yes():
-    """A *spare* is a copy that is resent unless a peer confirms the datagram.  Older peers confirm none."""
+    """A *spare* is a copy that is resent unless a peer confirms the datagram.  Older peers confirm none.
+
+    The BPF program keeps spares if `confirms` is set in its map, so this test needs no datagram.
+    """
     lan = Lan()
 
     def confirms():
