@@ -1,4 +1,4 @@
-"""The libraries are packages of their own: they install alone, with few others."""
+"""Tests that bgp_lite and memberlist can be built and installed without Crier, with few dependencies."""
 
 import importlib.metadata
 import json
@@ -15,7 +15,7 @@ from packaging.requirements import Requirement
 from crier.version import RELEASE
 
 CHECKOUT = Path(__file__).parents[2]
-VERSION = f"{RELEASE}0" if RELEASE.endswith(".dev") else RELEASE
+VERSION = f"{RELEASE}0" if RELEASE.endswith(".dev") else RELEASE  # as PEP 440 normalizes it
 LIBRARIES = {"bgp_lite": 8, "memberlist": 10}
 """The libraries, and how many packages pip may install for each, itself included."""
 
@@ -58,7 +58,7 @@ def test_a_library_needs_only_the_packages_that_it_names(library: str) -> None:
     owners = importlib.metadata.packages_distributions()
     imported = {normalized(owner) for module in modules for owner in owners.get(module, ())}
     installed = with_dependencies([*project["dependencies"]])
-    # anyio imports sniffio if it is installed.
+    # In a checkout, the library itself belongs to crier-lb.  anyio imports sniffio if it is installed.
     assert imported - {"crier-lb", "setuptools", "sniffio"} <= installed
     assert 1 + len(installed) <= LIBRARIES[library]
 

@@ -226,6 +226,7 @@ class Lab:
 @asynccontextmanager
 async def open_lab() -> AsyncIterator[Lab]:
     run = run_directory.create()
+    # Five nodes.  `fabric` adds eth1.
     cluster = Cluster(run, ClusterSettings(5, tuple(make_services()), fabric=True))
     lan = cluster.lan = TwoSubnets(run, 5, fabric=True)
     try:
@@ -269,7 +270,7 @@ async def test_each_vip_is_announced_in_its_subnet_and_reached_from_both() -> No
     async with open_lab() as lab:
         lan, api = lab.lan, lab.cluster.kubelet.api
         captures = {"a": await capture(lab, "client"), "b": await capture(lab, "client-b")}
-        # first without Services, until all speakers have published their subnets
+        # Restrict the pools to an unused namespace until all speakers have published their subnets.
         for pool, addresses in POOLS.items():
             spec = {"addresses": list(addresses), "serviceAllocation": {"namespaces": ["later"]}}
             lab.create("IPAddressPool", pool, spec)
@@ -286,7 +287,6 @@ async def test_each_vip_is_announced_in_its_subnet_and_reached_from_both() -> No
         both = {placed[address] for address in services["both-dual"]}
         assert both == {("node-3", "eth0"), ("node-3", "eth2")}, "the two addresses are on two interfaces"
 
-        # an interface fails; a node gets an interface in the other subnet, loses it, and is renumbered
         changes: tuple[tuple[str, Callable[[], None], str], ...] = (
             ("no carrier", lambda: lan.cut("node-2"), "node-2"),
             ("an interface in b", lambda: lan.connect("node-2", "eth2", 12), ""),

@@ -1,8 +1,9 @@
 """Captures packets on the LAN of a whole cluster, and checks gossip, announcements and take-overs.
 
 Three nodes serve the Services web, voice and web6, and a client probes them.  `prober.result` returns its
-measurements by VIP, and its own delays.  `steady` waits until the cluster has recovered.  Each speaker has
-two processes: the data plane answers ARP and gossips, and restarts the control plane.
+measurements by VIP, and its own delays; `lost_nothing` excuses lost probes if these are long.  `responders`
+are the nodes that replied.  `steady` waits until the cluster has recovered.  Each speaker has two processes:
+the data plane answers ARP and gossips, and restarts the control plane.
 """
 
 from __future__ import annotations
@@ -44,10 +45,7 @@ pytestmark = pytest.mark.system
 
 GOSSIP_PORT = 17946
 CLAIMS = "arp[14:4] = arp[24:4] or (icmp6 and dst host ff02::1 and ip6[40] = 136)"
-"""Capture filter for frames that announce an address to all hosts.
-
-It leaves out the client's ARP queries.
-"""
+"""Capture filter for frames that announce an address to all hosts, without the client's ARP queries."""
 
 Shared: TypeAlias = Callable[[], AbstractAsyncContextManager["Lab"]]
 
@@ -145,7 +143,7 @@ async def test_after_all_control_planes_are_killed_only_the_vips_of_a_failed_nod
             os.kill(pid, signal.SIGKILL)
         # The control planes are dead.  Now cut off the owner of the first VIP.
         victim = next(iter(owners.values()))[0]
-        lab.cluster.lan.cut(victim, silent=True)
+        lab.cluster.lan.cut(victim, silent=True)  # its frames are lost, but the carrier stays
         cut_at = time.monotonic()
         await until_moved(lab, victim)
         records, late = await lab.prober.result(cut_at, time.monotonic())
@@ -200,7 +198,7 @@ async def test_after_sigkill_another_speaker_answers_with_the_mac_of_the_living_
 
         await until(nodes, lambda found: found == [victim])
         await lab.prober.connected()
-        before = _events(lab, "speakerAway")
+        before = _events(lab, "speakerAway")  # another speaker replies to ARP for the node
         at = time.monotonic()
         lab.cluster.kill_speaker(victim)
         await lab.cluster.speaker(victim).wait(PATIENCE)
@@ -211,7 +209,7 @@ async def test_after_sigkill_another_speaker_answers_with_the_mac_of_the_living_
         assert records[address].connections.reset == 0
         assert records[address].arp_requests.recovered
         assert records[address].arp_requests.responders == (victim,)
-        assert not records[address].announcements
+        assert not records[address].announcements  # no gratuitous ARP
         assert await trio.to_thread.run_sync(nodes) == [victim]
         lab.cluster.start_speaker(victim)
         await lab.runner.steady()

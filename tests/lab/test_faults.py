@@ -1,8 +1,10 @@
 """Tests that the faults of `lab.faults` can be made and mended, without a LAN and without programs.
 
 A fault is a test case for the diagnosis of `crier`: steps that inject and repair it, and patterns for the
-cause and the remedy that `crier` must print.  A `Statement` has a subcommand, a state, a text and a remedy.
-`run_remedy` runs the command in a remedy; its argument is a sed script for `kubectl edit`.
+cause and the remedy that `crier` must print.  A `Statement` has a subcommand, a state, a text and a remedy;
+`find` returns the problem that matches both patterns and that a subcommand prints first.  Steps act on a
+`Stage`, whose `run` runs a command on a host.  `run_remedy` runs the command in a remedy; its argument is a
+sed script for `kubectl edit`.
 """
 
 from __future__ import annotations
@@ -58,7 +60,7 @@ def contents(api: Rest) -> dict[str, Any]:
 def play(stage: Stage, steps: Iterable[Step]) -> None:
     """Run the steps, but do not wait, and do not run the command of a remedy."""
     for step in steps:
-        if (pause := step(stage)) is not None:
+        if (pause := step(stage)) is not None:  # such a step returns a coroutine
             cast("Any", pause).close()
 
 
@@ -79,12 +81,12 @@ def test_names_and_patterns_of_all_faults() -> None:
 
 
 def test_a_fault_is_named_only_with_its_remedy() -> None:
-    fault = configuration.FAULTS[0]
+    fault = configuration.FAULTS[0]  # an L2Advertisement names eth9, which no node has
     good, cause = Statement("why", "ok", "all is well"), "node-1 has no interface eth9"
     remedy = "correct or remove its spec.interfaces: kubectl -n metallb-system edit l2advertisements"
     for statement, expected in (
         (Statement("status", "error", cause, remedy, is_first=True), True),
-        (Statement("status", "error", cause, remedy), False),  # people read something else first
+        (Statement("status", "error", cause, remedy), False),
         (Statement("status", "ok", cause, remedy, is_first=True), False),
         (Statement("status", "error", cause, "look at the log", is_first=True), False),
         (Statement("status", "error", f"{cause}: {remedy}", is_first=True), False),
@@ -95,8 +97,7 @@ def test_a_fault_is_named_only_with_its_remedy() -> None:
 
 
 @pytest.mark.extended
-def test_the_program_does_what_the_remedy_says(stage: Stage) -> None:
-    """A command for a node runs there, and one of kubectl changes the cluster."""
+def test_the_command_of_a_remedy_runs_on_the_node_that_it_names(stage: Stage) -> None:
     asked: list[tuple[str, str]] = []
     here = Stage(stage.cluster)
     here.run = lambda host, command: asked.append((host, command)) or ""  # type: ignore[method-assign]
@@ -109,7 +110,7 @@ def test_the_program_does_what_the_remedy_says(stage: Stage) -> None:
 
 
 @pytest.mark.system
-def test_the_program_edits_what_the_remedy_names(stage: Stage) -> None:
+def test_the_command_of_a_remedy_edits_the_object_that_it_names(stage: Stage) -> None:
     here = Stage(stage.cluster)
     here.remedy = "correct it: kubectl -n metallb-system edit ipaddresspool lan"
     here.run_remedy("s/172.30.0.250/172.30.0.240/")

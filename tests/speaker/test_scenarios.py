@@ -36,7 +36,7 @@ class Scenario(SpeakerSimulation):
     """A cluster with one VIP.  Its candidates are n0, n1 and so on, in this order."""
 
     def __init__(self, setup: Sequence[str] = ()) -> None:
-        """`setup`: "5 nodes" instead of three, "a second LAN" or "isolated ports"."""
+        """`setup`: "5 nodes", "a second LAN", or "isolated ports": no frame passes between nodes on eth0."""
         self.lines: list[str] = []
         size = next((int(line.split()[0]) for line in setup if line.endswith(" nodes")), 3)
         assert {*setup} <= {f"{size} nodes", "a second LAN", "isolated ports"}
@@ -82,7 +82,7 @@ class Scenario(SpeakerSimulation):
             if found := re.fullmatch(pattern, what):
                 action(*found.groups())
                 self.run(CONVERGENCE_TIME)
-                return [*self.lines, *map(self._state, self.sides)]
+                return [*self.lines, *map(self._state, self.sides)]  # one side, unless there is a partition
         raise ValueError(f"unknown input: {what}")
 
     @property
@@ -108,6 +108,7 @@ class Scenario(SpeakerSimulation):
         }
 
     def _prefer_successor(self, successor: str, name: str) -> None:
+        """Make the speaker `name` hand its VIP to `successor` when it stops."""
         ownership = self.speakers[name].ownership
         ownership.prefer_successors(dict.fromkeys(ownership.addresses(), successor))
 
@@ -120,6 +121,7 @@ class Scenario(SpeakerSimulation):
 
     def _cut_one_way(self, senders: Sequence[str], receivers: Sequence[str]) -> None:
         self._cut_off(min(senders, receivers, key=len)[0])
+        # `cut` has the directions in which packets are lost.
         self.network.cut &= {(sender, receiver) for sender in senders for receiver in receivers}
 
     def _place(self, name: str, *readers: str) -> None:

@@ -67,7 +67,7 @@ ANNOTATIONS = {
     ANNOTATION: [
         "",
         "nonsense",
-        "192.0.2.0 until 2001-09-09T01:50:00+00:00",
+        "192.0.2.0 until 2001-09-09T01:50:00+00:00",  # 200 s after the simulated clock starts
         "192.0.2.0,192.0.2.1 until 2001-09-09T01:50:00+00:00",
         "192.0.2.1,2001:db8::1 until 9999-12-31T23:59:59+00:00",
     ],
@@ -83,8 +83,7 @@ POLICIES = st.sampled_from(["SingleStack", "PreferDualStack", "RequireDualStack"
 
 def may_share(one: Service, other: Service) -> bool:
     """Return whether two Services can share an address, from their current specs."""
-    # A key consists of the annotation (`shared_ip_annotation`) and of the pods that an external policy Local
-    # selects.
+    # A key has the annotation `allow-shared-ip`, and with externalTrafficPolicy Local the pod selector.
     mine, theirs = sharing_key(one), sharing_key(other)
     return bool(mine.sharing) and mine == theirs and not ports_of(one) & ports_of(other)
 
@@ -224,6 +223,7 @@ class History(RuleBasedStateMachine):
                 labels=labels,
                 annotations={
                     **{name: value for name, value in annotations.items() if value},
+                    # An edit keeps the controller's own annotations.
                     **(
                         {n: v for n, v in kept.annotations.items() if "allocated" in n or "former" in n}
                         if kept

@@ -1,9 +1,9 @@
 """Tests that the remedy for a refused address fits the cause.
 
-A *remedy* is the advice in the Event; each constant is one such sentence.  `choose_addresses` returns a
-`Refusal` if the Service cannot get the `wanted` address.  In the allocation table, 192.0.2.7 is in use with
-the sharing key "k" and the same port, 192.0.2.8 is reserved for another Service, and the pool avoids
-addresses that end in .255.
+A *remedy* is the advice in the Event; each constant, and the value of each `RefusalReason`, is one such
+sentence.  `choose_addresses` returns a `Refusal` if the Service cannot get the `wanted` address.  In the
+allocation table, 192.0.2.7 is in use with the sharing key "k" and the same port, 192.0.2.8 is reserved for
+another Service, and the pool avoids addresses that end in .255.
 """
 
 from __future__ import annotations
@@ -87,12 +87,13 @@ def test_a_full_pool_explains_the_addresses_of_hosts(entries, family, why, remed
     """.1 to .5 are nodes' addresses that pools offer, and .8 to .11 gateways.  Services have .3 and .8."""
     ips = [parse_address(f"10.0.0.{number}") for number in range(12)]
     table = AllocationTable(pools(pool("p", *entries), pool("other", "10.0.0.5/32")))
+    # The node needs port 80 of .1 for nginx, and no Service may have .2.
     limits = {1: {"protected_ports": {HTTP: "nginx"}}, 2: {"danger": "but it floats"}, 3: {}, 4: {}, 5: {}}
     table.set_node_entries({ips[n]: NodeEntry(ips[n], "node-1", **fields) for n, fields in limits.items()})
     table.set_node_addresses(dict.fromkeys(ips[8:], OtherHost(Role.GATEWAY)))
     for held in filter(table.pools.pool_containing, (ips[3], ips[8])):
         table.assign(Assignment("a/other", "p", (held,)))
-    asked = lb(family, pool="p")
+    asked = lb(family, pool="p")  # a Service with port 80 that requests the pool
     # Only a Service that shares has its ports in `ports`.
     for each in (asked, replace(asked, ports=(), unshared_ports=(HTTP,))):
         refusal = choose_addresses(read_request(each, {}), table)

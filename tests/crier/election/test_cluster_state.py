@@ -105,6 +105,7 @@ def test_a_service_has_a_pod_node_only_if_all_pods_are_there(slices, ready, expe
 
 
 def test_a_service_with_egress_gets_an_endpoint_without_a_node_only_while_no_pod_serves() -> None:
+    """With egress, pods send from the VIP, and may need replies to get ready.  "" lets any node announce."""
     sender = replace(service("web", IN_RANGE), annotations={EGRESS_ANNOTATION: "true"}, selector={"app": "x"})
     senders, previous = UnreadySenders(), None
     for step, services, pod, serving_nodes in (
@@ -146,6 +147,7 @@ USERS = {
 def test_a_service_may_have_the_address_of_a_host_only_if_a_pool_offers_it(address, user, is_offered) -> None:
     users = {ip_address(address): user}
     obstacle = find_pool_or_obstacle(service("web", address), CONFIGURATION, users, lb_class="")
+    # A speaker announces neither, but with `ServedByNode` the node's kernel replies to ARP for the Service.
     assert obstacle == (ServedByNode(("a",)) if is_offered else UsedByNode(ip_address(address), user))
     world = replace(view([], [], [], CONFIGURATION), node_addresses=users)
     assert pools_offer_node_addresses(world) is is_offered

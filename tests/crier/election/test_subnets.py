@@ -2,8 +2,8 @@
 
 The nodes are a to d.  Each reports its subnets as `SUBNET=INTERFACE`, where `-` means that it has lost the
 subnet.  A VIP with `in_subnet` is announced only on the interfaces in its subnet.  Its `network_id`
-identifies these interfaces, and is 0 if they are not restricted.  `plan` is a speaker's planner, and `view`
-its input.  `placed_on` is the node that the controller has chosen.
+identifies these interfaces, and is 0 if they are not restricted.  Its `subnets` are those of its LAN.  A
+*zone* is the set of subnets that contain an address.
 """
 
 from __future__ import annotations
@@ -150,8 +150,7 @@ def test_all_nodes_have_the_same_network_id_for_a_subnet() -> None:
 
 
 def placed(subnets: Mapping[str, str], placed_on: str, *ips: str, near: Collection[str] = ()) -> L2Plan:
-    """Return the plan for a Service that the controller has placed.  `near`: nodes with an address in
-    192.0.2.0/24."""
+    """Return the plan for a Service that the controller has placed.  `near`: the nodes in 192.0.2.0/24."""
     web = service("web", *ips, placed_on=placed_on)
     members = [
         replace(node(name), internal_ips=(f"192.0.2.{number}",) if name in near else ())
@@ -199,7 +198,7 @@ def test_a_node_with_another_netmask_has_not_failed() -> None:
         "d": "10.20.30.0/24=-",
     }
     # b and d have lost the /24, but b still has a subnet with the VIP.
-    selection = placed(reported, "c", V4).selections[0]
+    selection = placed(reported, "c", V4).selections[0]  # what the L2Advertisement selects
     assert selection.subnets.find_nodes_with_interface_down(
         selection.subnets.find_zones([ip_address(V4)])
     ) == {"d"}
@@ -230,6 +229,7 @@ def test_a_prefix_from_router_advertisements_needs_an_address_in_it() -> None:
     subnets = combine_reports(
         reports, {}, unknown=frozenset(), selected=frozenset("ab"), lan_prefixes=[prefix]
     )
+    # Only b counts for the prefix, although subnets on one interface normally share their nodes.
     assert subnets.find_single_reporter(map(ip_address, (V4, V6))) == (prefix, "b")
 
 

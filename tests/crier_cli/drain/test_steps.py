@@ -1,7 +1,7 @@
 """Tests that `crier drain` waits until another node responds for a VIP.  `pod(node)` is a speaker's pod.
 
 `check_owner` asks the speakers which node other than `not_on` responds for the addresses, and
-`wait_for_check` repeats it for at most 9 s.  The speaker of iris2 responds from its fourth answer on.
+`wait_for_check` repeats it for at most 9 s.  With `--lan`, it also sends ARP requests (`resolve_all`).
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ WEB = "10.20.30.1"
 
 
 async def test_a_speaker_pod_that_waits_for_a_node_stops_no_drain(autojump_clock: object) -> None:
-    """For example, if a node has no room for it."""
+    """One pod is Pending, without a node.  The speaker of iris2 responds from its fourth answer on."""
     answers = iter((False, False, False, True))
 
     async def fetch(asked: ProgramPod, *_: object) -> SpeakerDocument:

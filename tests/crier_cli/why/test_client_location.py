@@ -3,10 +3,10 @@
 iris1 has the `VIP` (10.20.30.1) of `web`, and the nodes are 10.20.31.101 to .103.  A `ClientLocation` has an
 `interface` if this machine is on the VIP's LAN, a `doubt` if a failure would prove nothing, and an `obstacle`
 if no test is sent.  A `LocalProbe` has the ARP replies and the SYNs of this machine.  `explain(state,
-service, syns_of_nodes, local_probes)` is the result; `healthy` means that it has found no fault.  An `Answer`
-has the MAC addresses that replied to ARP, and the node of each, or "".  `Machine` has this machine's routes,
-its neighbors' MAC addresses, and the address at which it reaches the API server.  `source` is the address
-from which it would send.  `CLIENTS` is a network that this machine is not in.
+service, syns_of_nodes, local_probes)` is the result; `healthy` means that it has found no fault, and `grade`
+says whether the cause was `seen` or is only `possible`.  An `Answer` has the MAC addresses that replied to
+ARP, and the node of each, or "".  `Machine` has this machine's routes, its neighbors' MAC addresses, and the
+address at which it reaches the API server.  `source` is the address from which it would send.
 """
 
 from __future__ import annotations
@@ -41,14 +41,15 @@ NODES_CONNECT = {"iris2": [LanConnection("iris1", VIP, 80, sent=3, accepted=3)]}
 @pytest.mark.parametrize(
     ("machine", "source", "interface", "is_doubted", "is_sent"),
     [
+        # The API server, or a node among the neighbors, shows that the subnet is the nodes' LAN.
         (Machine([DEFAULT, LAN], api_host="10.20.31.101"), SOURCE, "eth0", False, True),
         (Machine([LAN], neighbors=[NODE_MAC], api_host="127.0.0.1"), SOURCE, "eth0", False, True),
-        # The subnet fits, but nothing shows that it is the nodes' LAN.
+        # Here nothing shows it.
         (Machine([DEFAULT, LAN], neighbors=[OTHER_MAC], api_host="k8s.example"), SOURCE, "eth0", True, True),
-        (Machine([DEFAULT], api_host="10.20.31.101"), "192.168.1.5", "", True, True),
+        (Machine([DEFAULT], api_host="10.20.31.101"), "192.168.1.5", "", True, True),  # only a default route
         (Machine([DEFAULT], api_host="127.0.0.1"), "192.168.1.5", "", False, False),  # an SSH tunnel
         (Machine([LAN], api_host="10.20.31.101"), "10.20.31.102", "", False, False),  # a node
-        (Machine([], api_host="10.20.31.101"), "", "", False, False),
+        (Machine([], api_host="10.20.31.101"), "", "", False, False),  # no route
         (Machine([LAN], api_host="10.20.31.101"), VIP, "", False, False),  # IPVS makes the address local
         (Machine([]), SOURCE, "", True, True),  # a route in another table
         (Machine([KernelRoute("10.20.0.0/16", "eth0", "192.168.1.1")]), SOURCE, "", True, True),  # a router
@@ -120,7 +121,7 @@ def test_a_node_without_a_route_back_is_named(routes: tuple[KernelRoute, ...]) -
 
 
 def test_a_machine_outside_the_source_ranges_finds_no_fault() -> None:
-    state = restricted_cluster(has_source_ranges=True, source_ranges=(CLIENTS,))
+    state = restricted_cluster(has_source_ranges=True, source_ranges=(CLIENTS,))  # without `SOURCE`
     own = LocalProbe(VIP, ON_LAN, connections=syns(accepted=0))
     assert explain(state, state.services["default/web"], {}, [own]).healthy
 
@@ -173,10 +174,7 @@ def test_an_answer_of_another_node_shows_that_the_address_has_moved(node: str, h
 async def test_a_handshake_alone_is_not_enough(
     answers: list[bool], verdict: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A stateful firewall that sees one direction passes only the handshake.
-
-    `answers`: is each FIN acknowledged?
-    """
+    """A stateful firewall that sees one direction passes only handshakes.  `answers`: is each FIN ACKed?"""
 
     async def close(*_: object) -> bool:
         await trio.lowlevel.checkpoint()
@@ -186,6 +184,7 @@ async def test_a_handshake_alone_is_not_enough(
     monkeypatch.setattr(tcp_check, "is_fin_acknowledged", close)
     state = with_host(STATE, "iris1", routes=(LAN,))
     location = find_location(state, Machine([KernelRoute("0.0.0.0/0", "eth0", "10.20.0.1")]), VIP, SOURCE)
+    # Opens and closes three connections to each port that has accepted SYNs.
     own = await try_closing(LocalProbe(VIP, location, connections=syns(accepted=3)))
     result = explain(state, state.services["default/web"], NODES_CONNECT, [own])
     assert result.conclusion.startswith(verdict)
@@ -205,10 +204,7 @@ async def test_a_handshake_alone_is_not_enough(
 def test_an_old_entry_of_the_neighbor_table_is_named(
     known: str, sends_arp: bool, accepted: int, is_old: bool
 ) -> None:
-    """`known` is this machine's entry for the VIP.
-
-    It is old if ARP contradicts it, or if connections fail.
-    """
+    """`known` is this machine's entry for the VIP.  It is old if ARP contradicts it, or connections fail."""
     answer = Answer(VIP, (NODE_MAC,), nodes=("iris1",)) if sends_arp else None
     own = LocalProbe(VIP, ON_LAN, answer=answer, connections=syns(accepted=accepted), known_mac=known)
     result = explain(STATE, STATE.services["default/web"], NODES_CONNECT, [own])

@@ -5,7 +5,8 @@ flows are in a node's conntrack (`ClientFlows`), other nodes, and the serving no
 the table of ports, in this order.  Only the first two can prove that a port works.  `explain` computes the
 result.  Its verdict is `works` (all ports are proven), `unconfirmed` (no fault, but no proof), `partial` (a
 fault, but some connections work) or `broken`.  `FAR` is a machine whose failures prove nothing.  At most
-`MAX_PORTS` (128) ports are tested.
+`MAX_PORTS` (128) ports are tested.  In `cluster`, `silent` speakers do not reply to `crier`, `local` is the
+node of the only pod, and `answering` are the nodes that reply to ARP.
 """
 
 from __future__ import annotations
@@ -142,7 +143,7 @@ def test_the_replies_to_others_do_not_cancel_a_failure_of_this_machine(location:
     assert table_of(result) == ["TCP 80 fail ok ok -", "TCP 8080 ok - ok -"]
     result = why(serving([80]), {80: 0}, replies("TCP", 80), location=location)
     assert result.conclusion.startswith(f"Other clients get through, but not this machine: {WEB} port 80")
-    assert result.exit_status is Exit.WRONG
+    assert result.exit_status is Exit.WRONG  # a problem was found
 
 
 def test_a_connection_to_one_port_shows_that_this_machine_has_a_route() -> None:
@@ -192,7 +193,7 @@ def test_a_target_port_that_no_pod_has_comes_before_any_guess() -> None:
     assert result.conclusion.endswith(
         "port 443 has no endpoint: no ready pod has a port with the name of its targetPort, https"
     )
-    assert result.grade == "follows"
+    assert result.grade == "follows"  # the configuration proves the cause
 
 
 @pytest.mark.parametrize("port", [EndpointPort("other", "TCP", 8080), EndpointPort("port-80", "UDP", 8080)])

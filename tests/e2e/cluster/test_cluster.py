@@ -1,7 +1,8 @@
 """Installs, tests, updates and uninstalls Crier on a real cluster, as the documents say.
 
 `make test-cluster` runs these tests.  Each one needs those before it in this file.  At the beginning, the
-cluster has neither Crier nor MetalLB.
+cluster has neither Crier nor MetalLB.  `BLOCKS` are the shell blocks of the documents; those with the `mode`
+"kube" need a cluster.  `cluster.crier` asserts that the command succeeds, and returns its JSON.
 """
 
 from __future__ import annotations
@@ -79,9 +80,9 @@ def test_the_controller_survives(fault: str, seconds: float) -> None:
     node = _api_server_node() if fault == "kube-apiserver" else _controller_node()
     before = cluster.restarts()
     if fault == "processor":
-        cluster.run_on_node(node, cluster.use_processor(20, seconds))
+        cluster.run_on_node(node, cluster.use_processor(20, seconds))  # 20 busy processes
     else:
-        cluster.run_on_node(node, cluster.stop_processes(fault, seconds))
+        cluster.run_on_node(node, cluster.stop_processes(fault, seconds))  # SIGSTOP, and then SIGCONT
     name = f"after-{fault}"
     create_service(name)
     began = time.monotonic()
@@ -104,7 +105,7 @@ def _api_server_node() -> str:
 @without_warnings
 def test_an_update_keeps_all_addresses(shell: Shell) -> None:
     before = {name: address_of(name) for name in ("web", "after-processor")}
-    run_installation(shell, "mkdir -p my-crier")
+    run_installation(shell, "mkdir -p my-crier")  # installs again, with kustomize
     kubectl("rollout", "restart", "deployment/controller", "daemonset/speaker", *SYSTEM)
     run_installation(shell, WAIT)
     cluster.crier("verify")

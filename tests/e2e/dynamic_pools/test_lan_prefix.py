@@ -48,9 +48,10 @@ async def test_services_keep_their_suffixes_in_each_new_prefix():
         start_radvd(home, "2001:db8:3::")
         await home.cluster.start_controller()
         await wait_for_prefix(home, "2001:db8:3::", suffixes)
+        # The Services have moved although the nodes still prefer their addresses in the old prefix.
         assert "2001:db8:2:" in home.run("node-1", "ip -6 address show dev eth0 -deprecated")
 
         assert "in the LAN's prefix 2001:db8:3::/64" in home.crier("pools")
         explanation = home.crier("why", "wish", "-o", "wide")
         assert "follows the LAN's prefix, now 2001:db8:3::/64" in explanation
-        assert "2 candidates" in explanation
+        assert "2 candidates" in explanation  # node-3 has no address in the prefix, so it may not announce

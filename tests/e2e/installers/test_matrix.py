@@ -1,11 +1,13 @@
 """Installs, upgrades and uninstalls Crier, and migrates from MetalLB, with Helm, kubectl and kustomize.
 
 `site` is a real API server and a user's shell.  `site.serve` runs the controller and returns a new Service's
-address.  `refusal_of` asserts that an action fails and changes nothing, and returns its output.
-`check_workloads` asserts that the workloads equal newly installed ones.  `inject_ca` writes what MetalLB's
-running controller would.  `PREPARE`, `KEEP_FRR_K8S` and similar scripts are from docs/migrating.md.
-`undisturbed` asserts that its block deletes no CRD, configuration, Service or Secret of the user, and that
-the rollout stops at most one speaker at a time.
+address; the pool begins at 192.0.2.200.  `site.conversion` is the conversion strategy of the BGPPeer CRD.
+`refusal_of` asserts that an action fails and changes nothing, and returns its output.  `check_workloads`
+asserts that the workloads equal newly installed ones.  `inject_ca` writes what MetalLB's running controller
+would.  `PREPARE`, `KEEP_FRR_K8S` and similar scripts are from docs/migrating.md.  `undisturbed` asserts that
+its block deletes no CRD, configuration, Service or Secret of the user, and that the rollout stops at most one
+speaker at a time.  `tool.apply(option, directory)` installs or upgrades Crier with one optional feature, and
+`kubelets.roll_out` completes the DaemonSets' rollouts.  `Metallb(version, mode)` defaults to frr-k8s.
 """
 
 import json
@@ -59,7 +61,7 @@ UNPREPARED = {
 
 
 @pytest.fixture(params=["current", pytest.param("1.29", marks=pytest.mark.long)])
-def kubernetes(request):
+def kubernetes(request):  # the version of the API server of `site`
     return request.param
 
 
@@ -153,7 +155,7 @@ def test_turn_each_option_on_and_off(site, kubelets, tool):
     """Each step turns the previous option off."""
     site.add_prometheus_kinds()
     tool.apply()
-    site.add_secrets("one", "two")
+    site.add_secrets("one", "two")  # the TLS Secrets that one option names
     kubelets.roll_out()
     for option in (*tool.options, None):
         with site.undisturbed(kubelets):

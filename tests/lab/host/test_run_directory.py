@@ -127,6 +127,7 @@ def test_a_process_with_a_reused_id_is_not_killed(tmp_path: Path) -> None:
         started = start_time(stranger.pid)
         assert started is not None
         line = json.dumps({"pid": stranger.pid, "started": started - 1, "name": "was ours once"})
+        # The last line is truncated, as after a kill during the write.
         (run.directory / "processes").write_text(line + '\n{"pid": 1, "sta', encoding="utf-8")
         run.remove()
         assert start_time(stranger.pid) == started
@@ -137,7 +138,7 @@ def test_a_process_with_a_reused_id_is_not_killed(tmp_path: Path) -> None:
 
 def test_a_half_created_run_is_removed_only_if_its_owner_is_dead(tmp_path: Path) -> None:
     run_directory.create(tmp_path).remove()
-    unborn = tmp_path / ".new-123456"
+    unborn = tmp_path / ".new-123456"  # a run's directory has this name until it is complete
     unborn.mkdir()
     assert run_directory.sweep(tmp_path) == []
     assert unborn.exists(), "its maker may be at it right now"

@@ -2,10 +2,11 @@
 
 A `Story` invents one flow on the nodes A, B and C; times are seconds.  `exchange(at, node)` is a request that
 the node serves.  `send`, `lose` and `reset` take the VIP's owner, then hops as (sender, receiver, TTL).
-`act` is an event; `fail` also silences the node.  `judge` returns the broken guarantees (`HarmKind`), and the
-names of the exceptions in docs/persistence-internals.md that excuse harm.  `found` is its expected result.
-The pod is on A, so the requests here are the packets that come back from outside.  TTL 9 means "serve this",
-and 10 "is this flow yours?".
+`fail(node, begin, end)` silences a node, by default with a cut cable.  `answer` is a packet of the pod.
+`judge` returns the broken guarantees (`HarmKind`), and the names of the documented limits that excuse harm.
+"lost-path": if the owner or the pod's node was silent for 5 s, the owner may drop the flow's packets for 2 s
+more.  The pod is on A, so the requests here are the packets that come back from outside.  TTL 9 means "serve
+this", and 10 "is this flow yours?".
 """
 
 from __future__ import annotations
@@ -36,9 +37,9 @@ def test_only_the_death_of_its_own_node_ends_a_connection(dead, found):
 @pytest.mark.parametrize(
     ("kind", "node", "at", "found"),
     [
-        (Kind.CUT, A, 25, []),
+        (Kind.CUT, A, 25, []),  # the pod's node is still cut off
         (Kind.CUT, A, 35, [HarmKind.LOST]),
-        (Kind.POWER, A, 35, []),
+        (Kind.POWER, A, 35, []),  # the pod has lost its socket
         (Kind.CUT, C, 25, [HarmKind.LOST]),
     ],
 )
@@ -60,7 +61,7 @@ def test_the_first_packet_leaves_a_healthy_node(failed, found):
 @pytest.mark.parametrize(
     ("kind", "node", "found"),
     [
-        (Kind.POWER, A, "booting"),
+        (Kind.POWER, A, "booting"),  # the node has no SNAT rules yet
         (Kind.POWER, B, HarmKind.WRONG_SOURCE),
         (Kind.UPGRADE, A, HarmKind.WRONG_SOURCE),
     ],
@@ -77,10 +78,10 @@ def test_only_a_pod_on_a_node_that_boots_may_have_another_source(kind, node, fou
     [
         ([(A, 10, 16)], 17, "lost-path"),
         ([(B, 10, 16)], 17, "lost-path"),
-        ([(A, 10, 13), (B, 13, 16)], 17, HarmKind.LOST),
+        ([(A, 10, 13), (B, 13, 16)], 17, HarmKind.LOST),  # neither was silent for 5 s
         ([(A, 13, 16)], 17, HarmKind.LOST),
-        ([(C, 10, 16)], 17, HarmKind.LOST),
-        ([(A, 10, 16)], 19, HarmKind.LOST),
+        ([(C, 10, 16)], 17, HarmKind.LOST),  # a third node
+        ([(A, 10, 16)], 19, HarmKind.LOST),  # too late
     ],
 )
 def test_the_owner_drops_answers_only_until_it_has_found_a_lost_node_again(cuts, at, found):

@@ -2,8 +2,8 @@
 
 The first tests run a `Reconnector` in virtual time, against the fake `Cluster`.  `choose(missing, members,
 rng)` picks the seeds that one member dials in one round.  In each round, about `DIALS` members of the cluster
-dial `DIALS` seeds each.  A seed that refuses is left alone for `REFUSAL_DELAY` seconds.  The last tests use
-real members on loopback; `config(name)` has their settings.
+dial `DIALS` seeds each.  `replace` sets the seeds.  A seed that refuses is left alone for `REFUSAL_DELAY`
+seconds.  The last tests use real members on loopback; `config(name)` has their settings.
 """
 
 import random
@@ -22,9 +22,7 @@ from tests.tools.waiting import PATIENCE, until
 
 
 class Cluster:
-    """Fakes the seeds: those in `alive` can be joined, those in `refusing` have another key, the rest are
-    down.
-    """
+    """Fakes the seeds: `alive` ones can be joined, `refusing` ones have another key, the rest are down."""
 
     def __init__(self) -> None:
         self.members: set[Address] = {("10.0.0.1", 7946)}
@@ -61,8 +59,8 @@ async def test_a_seed_is_joined_again_after_a_partition(autojump_clock: MockCloc
         assert cluster.dialled == [seed], "members are left alone"
         cluster.alive.clear()
         cluster.members.remove(seed)
-        cluster.reconnector.wake_up()
-        await trio.sleep(75)
+        cluster.reconnector.wake_up()  # as after each death of a member
+        await trio.sleep(75)  # even a long failure causes no backoff
         assert seed not in cluster.members
         cluster.alive.add(seed)
         await trio.sleep(1)

@@ -22,9 +22,8 @@ async def test_the_kernel_timer_ends_each_wait(nursery, monkeypatch):
         monkeypatch.setattr(trio, "move_on_at", lambda _: contextlib.nullcontext())
         for _ in range(2):
             now = trio.current_time()
-            monkeypatch.setattr(
-                trio, "current_time", lambda now=now: now
-            )  # a pause must not pass the deadline
+            # Stop the clock: if a busy machine passed the deadline before `wait`, no timer would be set.
+            monkeypatch.setattr(trio, "current_time", lambda now=now: now)
             await wakeup.wait(now + 0.0005)
             monkeypatch.setattr(trio, "current_time", trio._core.current_time)
             assert trio.current_time() >= now + 0.0004

@@ -52,7 +52,7 @@ def test_each_service_keeps_its_suffix(restarts):
         "b": ("192.0.2.0", "2001:db8:2::201"),
         "c": ("2001:db8:2::202",),
         "suffix": ("2001:db8:2::240",),
-        "whole": ("2001:db8:2::241",),
+        "whole": ("2001:db8:2::241",),  # even a request for a whole address follows the prefix
     }
 
 
@@ -69,18 +69,17 @@ def test_a_fixed_pool_keeps_its_addresses_in_the_prefix():
 
 
 def test_two_pools_may_not_have_the_same_suffix():
-    # the first error
-    assert "overlaps" in read_pools([pool("a", "::200-::250"), pool("b", "::240/124")])[1][0]
+    assert "overlaps" in read_pools([pool("a", "::200-::250"), pool("b", "::240/124")])[1][0]  # first error
 
 
 @pytest.mark.parametrize(
     ("present", "reported_by_nodes", "chosen"),
     [
         (None, [[GLOBAL_1], [GLOBAL_2], [GLOBAL_1]], GLOBAL_1),
-        (GLOBAL_1, [[GLOBAL_1, GLOBAL_2], [GLOBAL_1, GLOBAL_2]], GLOBAL_1),
+        (GLOBAL_1, [[GLOBAL_1, GLOBAL_2], [GLOBAL_1, GLOBAL_2]], GLOBAL_1),  # a tie
         (GLOBAL_1, [[GLOBAL_1], [GLOBAL_2], [GLOBAL_2]], GLOBAL_2),
         (GLOBAL_1, [[], []], GLOBAL_1),
-        (GLOBAL_1, [[UNIQUE_LOCAL], [UNIQUE_LOCAL]], GLOBAL_1),
+        (GLOBAL_1, [[UNIQUE_LOCAL], [UNIQUE_LOCAL]], GLOBAL_1),  # the router has lost its uplink
         (UNIQUE_LOCAL, [[UNIQUE_LOCAL, GLOBAL_1], [UNIQUE_LOCAL]], GLOBAL_1),
         (None, [[]], None),
     ],

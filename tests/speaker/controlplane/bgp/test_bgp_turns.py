@@ -1,13 +1,14 @@
 """Tests the order in which nodes renew their BGP sessions, with simulated nodes and time.
 
 A change such as a new hold time needs a new session.  So that the router keeps its routes, each node *holds*
-the old settings, publishes `pending` in its Lease, and waits 1 s for the others.  Then they *renew* the
-session one at a time, in the order of their names.  If a session is not up after 15 s, its node publishes
-`failed`, and the rest keep the old settings.  A node that does nothing for `TURN_TIMEOUT` is passed over.  A
-session that is down changes at once.
+the old settings, publishes `pending` in its Lease, and waits 1 s (`START_DELAY`) for the others.  Then they
+*renew* the session one at a time, in the order of their names, and publish `changing` meanwhile.  If a
+session is not up after 15 s, its node publishes `failed`, and the rest keep the old settings.  A node that
+does nothing for `TURN_TIMEOUT` is passed over.  A session that is down changes at once.
 
 `choose_peer_settings` returns the settings to use now, `states` the entries for the Lease, and `why_held` the
-reasons to wait.  The default hold time is 90 s.  Each node has two sessions.
+reasons to wait.  The default hold time is 90 s.  With `together`, a node's sessions must all change at once.
+`confirmed` is the node's own entries as the API shows them.
 """
 
 from __future__ import annotations
@@ -44,8 +45,6 @@ COMES_UP = 0.6
 
 
 class Node:
-    """A node with its sessions."""
-
     def __init__(self, name: str, delay: float) -> None:
         self.name = name
         self.delay = delay
@@ -130,7 +129,7 @@ def test_one_session_after_the_other_is_renewed(delays: list[float]) -> None:
 
 def test_what_the_router_does_not_notice_waits_for_nobody() -> None:
     cluster = Cluster()
-    cluster.edit(bfd=BfdProfile(name="fast"), password_secret="tor")
+    cluster.edit(bfd=BfdProfile(name="fast"), password_secret="tor")  # only the Secret's name changes
     cluster.run(RECHECK_INTERVAL)
     assert len(cluster.have(password_secret="tor")) == 4
 
@@ -199,7 +198,7 @@ RENEWED = (replace(TOR, hold_time=30), replace(SPINE, hold_time=30))
 
 
 def choose(turns, peers, now, up=BOTH, **changed):
-    """By default, no other node renews a session, and the API shows this node's annotation."""
+    """Return the settings to use.  By default, no other node renews, and the API shows this one's entries."""
     inputs = {"others": {}, "confirmed": turns.states} | changed
     return turns.choose_peer_settings(peers, up=up, now=now, **inputs)
 
@@ -236,7 +235,7 @@ def test_a_deleted_peer_holds_up_no_other_node(seconds):
 
 
 def test_a_node_never_passes_over_itself():
-    turns = Turns("b", settle=3 * TURN_TIMEOUT)
+    turns = Turns("b", settle=3 * TURN_TIMEOUT)  # its turn lasts until `tor` has been up this long
     only_tor = (RENEWED[0], SPINE)
     for peers, now in (((TOR, SPINE), 0), (only_tor, 0), (only_tor, 1), (RENEWED, 2), (RENEWED, 3)):
         choose(turns, peers, now)

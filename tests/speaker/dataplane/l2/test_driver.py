@@ -91,7 +91,7 @@ def fake_sockets(monkeypatch: pytest.MonkeyPatch) -> type[FakeSockets]:
 
 @contextmanager
 def driving(nursery: trio.Nursery, *links: Link) -> Iterator[tuple[Layer2Driver, list[str]]]:
-    """Yield a driver with these interfaces."""
+    """Yield a driver with these interfaces, and the list of their events."""
     reported: list[str] = []
     driver = Layer2Driver(
         Excluded([]),
@@ -140,6 +140,7 @@ async def test_announcements_wait_while_an_interface_is_full(fake_sockets, autoj
                 driver.start_responding(ip_to_bytes(f"192.0.2.{number}"), None)
                 driver.schedule_gratuitous(ip_to_bytes(f"192.0.2.{number}"), None)
             for _ in range(5):
+                # It returns the number of frames that it has tried to send.
                 assert driver.flush_gratuitous() == MAX_SENDS, "what waits is bounded"
             assert fake_sockets.sent == []
             del fake_sockets.errors["eth0"]
@@ -188,7 +189,7 @@ def test_after_lost_netlink_events_the_rest_is_read_before_a_new_dump() -> None:
             self.sent: list[bytes] = []
             self.incoming: list[bytes | Exception] = [
                 OSError(errno.ENOBUFS, "lost"),
-                b"\1\0",
+                b"\1\0",  # a truncated message
                 b"",
                 BlockingIOError(),
             ]
@@ -210,8 +211,7 @@ def test_after_lost_netlink_events_the_rest_is_read_before_a_new_dump() -> None:
     assert not follower.synced
 
 
-# Prints the number of joined groups after each step.  The fourth number counts the sockets, with 200 groups
-# each.
+# Prints the number of joined groups after each step.  The fourth number counts sockets, with 200 groups each.
 JOIN_MANY = """
 import socket
 from crier.net import ndp
@@ -286,7 +286,7 @@ async def test_an_ipv6_neighbor_is_refreshed_by_a_solicitation(fake_sockets: typ
 async def test_a_query_is_a_normal_request_because_proxies_ignore_probes(fake_sockets):
     async with trio.open_nursery() as nursery:
         with driving(nursery, ETH0) as (driver, _):
-            # Only outside the node's subnets is there no sender address, so that the request is a probe.
+            # `resolve` asks by ARP who has the VIP.  Only outside the node's subnets is that a probe.
             for vip, sender in (("192.0.2.1", "192.0.2.99"), ("198.51.100.1", "0.0.0.0")):
                 assert driver.resolve(ip_to_bytes(vip), None)
                 ((_, frame),) = fake_sockets.sent

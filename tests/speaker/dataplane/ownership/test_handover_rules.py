@@ -11,7 +11,8 @@ effects: no more gratuitous ARP, and a query to x.  `set_candidates("bacd")` ask
 `receive_query` returns (whether this speaker responds, effects); `wants_to_start` marks the query of a
 speaker that only checks before it starts (`QueryPredecessor`).  An `OLDER_RELEASE` confirms by a reply, and
 `METALLB` only by ARP, which `ResolveVip` asks for.  Current speakers have `ABILITIES`.  `leave` is SIGTERM,
-and with `node_stays` the node should keep its VIP.  `tiers=()` is MetalLB's election.
+and with `node_stays` the node should keep its VIP.  `tiers=()` is MetalLB's election.  A new `Node` knows no
+record; one with "" says that no node has the VIP.  A *stand-in* does proxy ARP for an away node.
 """
 
 from __future__ import annotations
@@ -159,7 +160,7 @@ def test_announcements_of_metallb_end_the_handover_however_many_there_are() -> N
 def test_an_owner_that_hands_over_says_that_it_responds_unless_the_sender_should(
     speaker: str, wants_to_start: bool, responds: bool
 ) -> None:
-    """The successor may begin.  Of two speakers that want to stop, the first by name goes on."""
+    """Only the successor, c, may start.  If b and the sender both want to stop, the first by name goes on."""
     node = settled_speaker("b")
     node.set_reachable("bcd")
     node.set_reachable("abcd")
@@ -183,7 +184,7 @@ def test_a_node_accepts_its_vip_from_its_stand_in_although_it_is_not_the_first_c
     node = Node("b")
     node.receive_record("b", "c")
     node.set_candidates("abcd")
-    assert node.wait(1) == [SendRecord(VIP, "c")] * 2
+    assert node.wait(1) == [SendRecord(VIP, "c")] * 2  # it reminds c every 0.5 s
     node.receive_query("c")
     assert actions(node.wait(OFFER_DELAY)) == [STARTS]
 
@@ -244,7 +245,7 @@ def test_a_cordoned_owner_may_choose_any_successor_that_is_not_cordoned(cordoned
 def test_metallbs_election_ignores_the_health_of_the_successor() -> None:
     node = settled_speaker("a")
     node.set_candidates("abcd", tiers=())
-    node.set_reachable("abcd", unheard={("b", 0)})
+    node.set_reachable("abcd", unheard={("b", 0)})  # peers get no ARP replies from b on the VIP's network
     assert actions(node.ownership.leave(node.now)) == handover_to("b")
 
 

@@ -1,11 +1,10 @@
 """Tests speakers that are killed and restarted, with lost packets and slow machines.
 
 A VIP may lack replies only from the kill until the other nodes have detected it.  `SpeakerSimulation` runs
-the speakers n0, n1 and so on in virtual time.  `crash` and `stop` end only a speaker, and `power_off` its
-node.  `owners(vip)` are the nodes that get the packets, and `responders(vip)` the speakers that reply to ARP.
-`outages` lists (VIP, begin, end).  CRIER_SEEDS=n runs n simulations of each kind.  `lateness` is the largest
-delay of a timer.  `DETECTION_TIME`, 0.26 s, is what gossip needs, and `EXTRA_TIME`, 0.24 s, is added for a
-speaker that was suspected just before.
+the speakers n0, n1 and so on in virtual time.  `crash` ends only a speaker, not its node.  `responders(vip)`
+are the speakers that reply to ARP.  `outages` lists (VIP, begin, end).  `lateness` is the largest delay of a
+timer.  `DETECTION_TIME`, 0.26 s, is what gossip needs, and `EXTRA_TIME`, 0.24 s, is added for a speaker that
+was suspected just before.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ def kill_and_restart(lan: SpeakerSimulation, rng: random.Random, *, kills: int) 
         victim = rng.choice(owners or lan.running)
         killed.append(lan.now)
         lan.crash(victim)
-        lan.run(rng.choice(DOWNTIMES))
+        lan.run(rng.choice(DOWNTIMES))  # 0.4 to 40 s
         lan.start(victim)
         lan.run(rng.choice((2.0, 8.0, 20.0)))
     return killed
@@ -52,6 +51,7 @@ def test_a_killed_speaker_causes_only_the_outage_until_its_death_is_known(seed, 
     lan = SpeakerSimulation(seed=seed, size=size, vips=4, lateness=lateness)
     lan.network.loss = loss
     killed = kill_and_restart(lan, rng, kills=3)
+    # With margins for several late timers in a row, and for repeating lost packets.
     bound = DETECTION_TIME + EXTRA_TIME + 4 * lateness + (0.1 if loss else 0.0)
     for address, since, until in lan.outages:
         assert since in killed, f"seed {seed}: {address} at {since:.3f}, for {until - since:.3f} s"
@@ -61,7 +61,7 @@ def test_a_killed_speaker_causes_only_the_outage_until_its_death_is_known(seed, 
 
 @seeds
 def test_a_kill_on_busy_machines_causes_one_short_outage(seed: int) -> None:
-    """Each speaker is frozen for up to 0.36 s at a time, and for 40 % of the whole time."""
+    """`load(name, pause, work)` freezes each speaker for up to 0.36 s at a time, and 40 % of the time."""
     rng = random.Random(f"kills of the busy {seed}")
     lan = SpeakerSimulation(seed=seed, size=3, vips=4, lateness=0.03)
     lan.network.loss = 0.02
@@ -82,7 +82,7 @@ def test_a_returning_speaker_that_joins_slowly_causes_no_outage(seed: int, take:
     lan = SpeakerSimulation(seed=seed, size=3, vips=3)
     lan.run(3.0)
     victim = lan.responders(lan.state.vips[0].address)[0]
-    lan.tcp_delay = take
+    lan.tcp_delay = take  # a speaker joins by TCP
     killed = lan.now
     lan.outages.clear()
     lan.crash(victim)

@@ -10,11 +10,11 @@ that names its owner.  The helpers for `Ownership`, which decides who responds f
 
 `tiers=(n,)` makes all n candidates equally good, so that the VIP stays with its owner.
 
-A cluster is large above `LARGE`, 50 nodes.  There only the first `WITNESSES`, 10 candidates, look after a
-VIP, and a node that reaches hardly any peer takes no VIPs.  A `Record` is (version, owner, responder).
-`Peers` reads the members that `mark_member_changed` has marked at the next `refresh`; its `tick` returns ARP
-pings to their nodes.  A node is `away` if only its speaker is down.  `decision_count` counts the decisions
-about VIPs, and `has_queued_work` says that some wait.
+A cluster is large above `LARGE`, 50 nodes.  There only the first `WITNESSES`, 10 candidates, test a VIP and
+remind its owner (`is_witness`), and a node that reaches hardly any peer takes no VIPs.  A `Record` is
+(version, owner, responder).  `Peers` reads the members that `mark_member_changed` has marked at the next
+`refresh`; its `tick` returns ARP pings to their nodes.  A node is `away` if only its speaker is down.
+`speakers` are the peers that gossip knows, reachable or not.  To *watch* a member is to ping it.
 """
 
 from __future__ import annotations
@@ -133,7 +133,7 @@ def start_without_the_list_of_members(size):
     members.add("n1")
     core.peers.mark_member_changed("n1")
     core.ownership.handle_records([(VIP, Record(1, "n0", "n0"))], 0.1)
-    list(core.handle_joined(0.6, has_list=False))
+    list(core.handle_joined(0.6, has_list=False))  # `list` only runs the generator
     return core, members
 
 
@@ -210,7 +210,7 @@ def test_the_report_of_members_shows_faults_that_arise_after_it_was_cached():
     members, peers = start_with_peers("b", "c", "d")
     report = MemberReport("a")
     assert all(each.reachable for each in report.make(peers.view, MemberMetadata())[0])
-    members.add("b", abilities=int(Ability.LACKS_KUBE_PROXY), unheard=(7,))
+    members.add("b", abilities=int(Ability.LACKS_KUBE_PROXY), unheard=(7,))  # no ARP replies on network 7
     members.add("c", abilities=int(Ability.HAS_KUBE_PROXY))
     members.add("d", State.LEFT)
     for name in "bcd":
@@ -288,7 +288,7 @@ def test_a_node_that_is_no_candidate_watches_a_vip_only_in_a_small_cluster(size,
 def test_a_node_that_was_alone_in_a_large_cluster_yields_its_vip_to_the_first_rival():
     ownership = joined_speaker("a", "a", "n0", others=peer_names(100))
     set_reachable(ownership, set(), 1.0, speakers=ownership.peers.abilities)
-    ownership.handle_records([(VIP, Record(9, "n0", "n0", was_alone=True))], 2.0, "n0")
+    ownership.handle_records([(VIP, Record(9, "n0", "n0", was_alone=True))], 2.0, "n0")  # n0 was cut off, too
     assert not ownership.owns(VIP)
 
 
@@ -311,8 +311,8 @@ def test_a_node_whose_kernel_replies_to_arp_counts_as_reached_without_its_speake
     peers.refresh(1.0)
     while (now := peers.away_nodes.next_deadline()) < 2.0:
         peers.tick(now)
-        peers.away_nodes.handle_arp_reply(Target(bytes(4), b"b".ljust(6)), "eth0")
-    assert peers.refresh(2.0).connectivity == Connectivity(reached=3, known=4)
+        peers.away_nodes.handle_arp_reply(Target(bytes(4), b"b".ljust(6)), "eth0")  # b's IP and MAC
+    assert peers.refresh(2.0).connectivity == Connectivity(reached=3, known=4)  # a, b and d
 
 
 def test_a_gossip_member_that_reaches_only_one_peer_does_not_ping_all_others():

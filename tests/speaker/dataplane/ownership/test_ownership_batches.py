@@ -2,9 +2,10 @@
 
 `set_reachable` says which peers gossip reaches, and `apply_state` sets the VIPs.  Both take the time last,
 and return effects.  A `Record` is (version, owner, responder).  A VIP goes to the first candidate that runs.
-`speakers={}` makes the peers speakers of MetalLB, which confirm no handover.  `handle_query` delivers an
-*offer*: the owner asks this speaker to take a VIP, which it does after `OFFER_DELAY`.  `has_queued_work` and
-`has_pending_changes` say that batches wait, and `tick` handles the next one.
+After `handle_first_contact`, a new speaker may respond; `leave` hands all its VIPs over.  `speakers={}` makes
+the peers speakers of MetalLB, which confirm no handover.  `handle_query` returns (the VIPs for which this
+speaker responds, effects).  Without `wants_to_start`, the query is an *offer*: the owner asks this speaker to
+take a VIP, which it does after `OFFER_DELAY`.  `tick` handles the next batch.
 """
 
 from __future__ import annotations
@@ -73,7 +74,7 @@ def run_due_work(ownership: Ownership, now: float) -> list[Effect]:
     while ownership.next_deadline() <= now:
         effects = ownership.tick(now)
         per_vip = StartResponding | StopGratuitous | StopResponding | RepeatGratuitous
-        assert count_of(per_vip, effects) <= 2 * BATCH_SIZE
+        assert count_of(per_vip, effects) <= 2 * BATCH_SIZE  # a batch of decisions, and one of timers
         all_effects += effects
     return all_effects
 
@@ -139,6 +140,7 @@ def test_many_unconfirmed_handovers_end_in_batches() -> None:
 @pytest.mark.parametrize("event", ["a new record", "the speaker stops"])
 def test_an_offer_ends_with_an_event_whose_decision_is_still_queued(event: str) -> None:
     """Otherwise two speakers would respond, or one that is about to exit."""
+    # Speaker b has joined a, which owns all VIPs, although b is the first candidate.
     ownership = joined_speaker("b", "b", "a", others="a")
     addresses = [address(number) for number in range(3 * BATCH_SIZE)]
     ownership.handle_records([(each, Record(5, "a", "a")) for each in addresses], 0.0)
@@ -154,11 +156,11 @@ def test_an_offer_ends_with_an_event_whose_decision_is_still_queued(event: str) 
 
 def test_a_record_that_comes_before_the_decision_ends_the_handover_at_once() -> None:
     ownership = cluster_of_two("b", "a", "b", "a")
-    set_reachable(ownership, {"a"}, 0.5)  # a speaker that keeps records
+    set_reachable(ownership, {"a"}, 0.5)  # a is no longer a speaker of MetalLB
     apply_state(ownership, many_vips("a", "b", generation=2), 1.0)
     last = address(VIP_COUNT - 1)
     assert ownership.owns(last), "its turn has not come yet"
-    effects = receive_record_from(ownership, "a", 1.0, last)
+    effects = receive_record_from(ownership, "a", 1.0, last)  # a says that it responds now
     assert StopResponding(last) in effects
 
 
@@ -254,6 +256,7 @@ def test_timers_queues_and_retransmissions_keep_nothing_of_a_removed_vip() -> No
 
 
 def test_decisions_delay_neither_a_reminder_nor_the_repetition_of_a_broadcast() -> None:
+    """Each decision calls `set_peer_to_remind`: a peer that must act gets the VIP's record regularly."""
     retransmitter = RecordRetransmitter()
     for now in (0.0, REMIND_INTERVAL / 2):
         retransmitter.set_peer_to_remind("vip", "b", now)

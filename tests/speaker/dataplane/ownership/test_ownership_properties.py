@@ -2,8 +2,8 @@
 
 `set_reachable` tells an `Ownership` which peers gossip reaches, and `apply_state` gives it VIPs.  `tiers` has
 the sizes of the groups of equally good candidates.  A `Record` is (version, owner, responder).
-`joined_speaker(me, *candidates, others=...)` has one VIP, and `split_into_tiers` divides candidates into
-their tiers.
+`joined_speaker(me, *candidates, others=...)` has one VIP.  A new speaker decides after
+`handle_first_contact`, and waits `RECORD_SYNC_TIME` for newer records.
 """
 
 from __future__ import annotations
@@ -80,7 +80,7 @@ def test_nodes_with_the_same_view_agree_on_one_owner(rankings, alive, holders, d
         assert [name for name in ownerships if ownerships[name].vip_state(vip.address).is_responding] == [
             owner
         ]
-        # If the VIP must move on, the speakers may already name that first node as the owner.
+        # An owner outside the best tier, or without tiers, hands over: speakers may already name `first`.
         stays = recorded_owner in best and vip.tiers
         assert {each.vip_state(vip.address).owner for each in ownerships.values()} <= {
             owner,

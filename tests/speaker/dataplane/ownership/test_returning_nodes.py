@@ -1,13 +1,13 @@
 """Nodes that return after a failure: their VIPs stay with the nodes that took them over.
 
-`SpeakerSimulation` runs the speakers n0, n1 and so on in virtual time.  `crash` and `stop` end only a
-speaker, and `power_off` its node.  `owners(vip)` are the nodes that get the packets, and `responders(vip)`
-the speakers that reply to ARP.  With `equal`, no candidate is preferred, so VIPs do not move back.
-`place_vips_on_owners` does the controller's part, and makes each owner the first candidate.  CRIER_SEEDS=n
-runs n simulations of each kind.  A `partition` leaves each side its clients, but `unplug` does not.  A
-takeover is provisional, and is undone later, while the new owner receives no frames.  `moves` lists the
-changes of owners, and `overlaps` (VIP, begin, end) the times with two.  The *order* is that of a VIP's
-candidates.
+`SpeakerSimulation` runs the speakers n0, n1 and so on in virtual time.  `crash` ends only a speaker, and
+`power_off` its node.  `owners(vip)` are the nodes that get the packets, and `responders(vip)` the speakers
+that reply to ARP.  With `equal`, no candidate is preferred, so VIPs do not move back.
+`place_vips_on_owners(nodes)` does the controller's part: it makes each owner among these nodes the first
+candidate, and tells only them.  A node keeps its VIPs for `stand_in_time` without its speaker.  A `partition`
+leaves each side its clients, but `unplug` does not.  A takeover is provisional, and is undone later, while
+the new owner receives no frames.  `overlaps` lists (VIP, begin, end) of the times with two owners.  The
+*order* is that of a VIP's candidates.
 """
 
 from __future__ import annotations
@@ -191,7 +191,7 @@ def test_after_a_partition_two_owners_with_different_orders_find_each_other(seed
 def test_a_machine_that_stood_still_learns_at_once_that_others_have_its_vips(seed: int, size: int) -> None:
     """It has missed the packets that were sent meanwhile, as after a live migration."""
     lan = start_cluster(seed, size)
-    lan.pause("n0", 1.0)
+    lan.pause("n0", 1.0)  # stops the whole machine, and queues its packets
     lan.run(0.999)
     lan.hosts["n0"].inbox.clear()
     lan.speakers["n0"].frames.clear()
@@ -269,7 +269,7 @@ def test_in_metallbs_election_the_vips_move_back(seed: int) -> None:
 
 @given(NODES, st.integers(1, 5), st.sets(st.sampled_from("abcdef"), min_size=1), st.sampled_from("abcdef"))
 def test_a_node_keeps_its_vip_unless_one_of_a_better_tier_works(candidates, size, reachable, present):
-    # Two groups of equally good candidates.  `present` is the owner so far, and 0 the ID of the network.
+    # A tier is a group of equally good candidates.  `present` is the owner so far, and 0 the network's ID.
     tiers = (size, 6 - size)
     speakers = Availability(frozenset(reachable))
     best = next(tier for tier in split_into_tiers(candidates, tiers) if not reachable.isdisjoint(tier))

@@ -3,7 +3,8 @@
 An address is *untried* while the controller would still choose another one for the Service.  `apply_state`
 gives speaker a its VIPs, and returns effects.  `actions` leaves out events, records and gratuitous ARP.
 `set_reachable` names the running peers, and `receive_record_from` delivers a peer's gossip that it owns the
-VIP.  `OTHER_HOST` sends an ARP frame.  The default policy, `DEFEND`, uses an address despite such a host.
+VIP.  Before it responds for a new address, a speaker sends ARP probes for `probe_time` seconds; `OTHER_HOST`
+replies.  The default policy, `DEFEND`, uses a tried address anyway.
 """
 
 from __future__ import annotations
@@ -62,7 +63,7 @@ def test_the_policy_decides_if_the_controller_has_no_other_address() -> None:
     assert actions(ownership.handle_frame(VIP, OTHER_HOST, 5.2 + RETRY_INTERVAL)) == [STARTS]
 
 
-def test_the_policy_decides_if_one_of_its_services_asks_for_it() -> None:
+def test_the_policy_decides_if_a_shared_address_is_untried_for_only_one_service() -> None:
     ownership = speaker_without_vips()
     apply_state(ownership, desired_state(UNTRIED, TRIED), 5.0)
     assert actions(ownership.handle_frame(VIP, OTHER_HOST, 5.1)) == [STARTS]

@@ -11,7 +11,9 @@ speaker, and `tiers=(3,)` makes three candidates equally good.
 candidate has a *turn* of `TURN_TIMEOUT`, 0.5 s.  In a handover, the owner sends `QuerySuccessor`; the
 successor gets this *offer* in `handle_query`, which returns (VIPs for which it responds, effects).  A
 *stand-in* does proxy ARP for an away node.  An `OLDER_RELEASE` keeps no records, and `Ability(0)` is MetalLB.
-`unable` names the networks on which a node has no interface.
+`unable` names the networks on which a node has no interface; the VIP's is 0.  A record with "" *releases* the
+VIP.  `handle_first_contact` lets a new speaker respond.  `handle_reply` delivers the answer to
+`QueryPredecessor`, "do you respond?", and `handle_frame` a gratuitous ARP.
 """
 
 from __future__ import annotations
@@ -144,7 +146,7 @@ def test_a_record_of_a_speaker_that_failed_ends_no_handover() -> None:
 
 
 def test_a_record_from_before_the_last_start_changes_nothing() -> None:
-    """Another speaker, which hung meanwhile, still knows it."""
+    """Speaker c, which hung meanwhile, still knows a record that b wrote before its restart."""
     ownership = follower("b", "a", "b", "c")
     set_reachable(ownership, set(), 1.0, away={"a": {"eth0"}})
     assert record_of(ownership) == Record(6, "a", "b")
@@ -154,7 +156,7 @@ def test_a_record_from_before_the_last_start_changes_nothing() -> None:
 
 
 def test_a_speaker_that_stood_still_takes_no_vip_that_it_should_have_taken_before() -> None:
-    """Meanwhile the other one has taken it back."""
+    """While the offer of a waited in b's socket, a has taken the VIP back."""
     ownership = follower("b", "b", "a", "c")
     ownership.handle_query([VIP], "a", 1.0, wants_to_start=False)
     ownership.handle_records([(VIP, Record(6, "a", "a"))], 1.001, "a")
@@ -209,8 +211,8 @@ def test_the_highest_record_wins_and_the_sender_of_a_lower_one_gets_it() -> None
     assert actions(ownership.handle_records([(VIP, higher)], 2.0)) == [StopResponding(VIP)]
 
 
-def test_two_nodes_that_both_had_a_majority_insist_only_once() -> None:
-    """A third node was first on the side of the one, and then on that of the other."""
+def test_two_nodes_that_both_had_a_majority_outbid_each_other_only_once() -> None:
+    """Node c was on each side in turn.  The majority outbids a rival's record, which could go on forever."""
     nodes = {name: joined_speaker(name, name, *(OTHERS - {name}), others=OTHERS, tiers=(3,)) for name in "ab"}
     for name, other in ("ab", "ba"):
         speakers = dict.fromkeys(OTHERS, ABILITIES)
@@ -283,14 +285,14 @@ def test_records_of_unknown_vips_are_the_newest_and_leave_room_when_they_expire(
 
 
 def test_a_vip_that_returns_gets_a_higher_record_than_it_had() -> None:
-    """A speaker that has missed the gap still has the old one."""
+    """A speaker that has not seen the VIP vanish still has the old record."""
     ownership = follower("b", "a", "b", "c")
     apply_state(ownership, DesiredState(2, ()), 1.0)
     assert actions(apply_state(ownership, desired_state("b", tiers=(1,), generation=3), 2.0)) == STARTS
-    assert ownership.record(VIP) > Record(6, "", "")
+    assert ownership.record(VIP) > Record(6, "", "")  # the release of the vanished VIP
 
 
-def test_a_speaker_that_missed_the_gap_reminds_the_old_owner_which_lets_the_vip_go() -> None:
+def test_a_speaker_that_never_saw_the_vip_vanish_reminds_the_old_owner_which_lets_the_vip_go() -> None:
     """The only pod moves from `a` to `b`, and only `a` sees the moment without a pod."""
     for pods in ((), ("b",)):  # what `a` knows now
         old, new = (
@@ -396,7 +398,7 @@ RECORDS = st.builds(Record, st.integers(0, 99), NAMES, NAMES)
 def test_records_survive_their_message(records: dict[bytes, Record]) -> None:
     message = decode(encode(Records("a", group_records(records))))
     assert isinstance(message, Records)
-    assert dict(ungroup_records(message.groups, 2.0**62)) == records
+    assert dict(ungroup_records(message.groups, 2.0**62)) == records  # a Unix time that allows any version
 
 
 @pytest.mark.parametrize("length", [5, 15])

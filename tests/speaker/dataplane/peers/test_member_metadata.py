@@ -3,7 +3,7 @@
 Each speaker publishes `MemberMetadata` by gossip, as a prefix of 7 bytes and a MessagePack array.  The first
 fields are its MAC addresses, `unable` (the IDs of the networks on which no interface works), and IP
 addresses.  `follows_placement` says that it obeys the controller's choice of nodes, which MetalLB does not.
-`decode` raises an error for invalid metadata, and `read` does not.
+An *away* node works without its speaker.  `abilities` are flags for protocol features.
 """
 
 from __future__ import annotations
@@ -111,13 +111,12 @@ EIGHT_FIELDS = (
 def test_abilities_are_those_of_the_speaker_and_not_of_the_program() -> None:
     ours = MemberMetadata(abilities=int(ABILITIES | 1 << 20))  # a later version can do more
     assert find_abilities(member_metadata.encode(ours)) & ABILITIES == ABILITIES
-    assert find_abilities(EIGHT_FIELDS) == Ability.HANDS_OVER | Ability.STANDS_IN
+    assert find_abilities(EIGHT_FIELDS) == Ability.HANDS_OVER | Ability.STANDS_IN  # what they all can do
     assert find_abilities(None) == find_abilities(b"\x92") == Ability(0)
 
 
 def test_fields_of_later_versions_are_ignored() -> None:
-    # Five known fields, of which the first has the abilities; the BGP MED with an extra element; an unknown
-    # field.
+    # Append the abilities (7), four empty fields, the BGP MED (`bid`) with an extra element, and a new field.
     longer = bytearray(EIGHT_FIELDS + b"\x07\x90\x90\x90\x00" + b"\x94\x01\x02\xc3\x09" + b"\x81\x01\x02")
     longer[len(b"\xc1crier\x01")] += 7  # the length of the array
     read = member_metadata.decode(bytes(longer))

@@ -61,7 +61,7 @@ def test_isolated_ports_are_no_fault_and_a_crash_moves_nothing(cluster) -> None:
     assert not b.events("unanswered") + c.events("unanswered") + a.events("unheard")
     a.process.kill()
     wait_until(lambda: b.vip(V4)["answering"])
-    for _ in range(3):  # c has had the chance to object
+    for _ in range(3):  # wait for three checks by c, which must not move the VIP
         before = c.vip(V4)["answered_at"]
         wait_until(lambda before=before: c.vip(V4)["answered_at"] > before)
     assert b.vip(V4)["stand_in_for"] == "a"

@@ -3,8 +3,8 @@
 The node has its default route on lan0 (10.70.0.0/24), and VIPs on lan1 and lan2, behind a stateful router.
 The client `far` is behind that router, `near` on lan0, and `branch` behind another host of lan1.  The
 backends are a `pod`, the node itself (`host`) and a pod of another node (`peer`).  `check(client, backends)`
-asserts that TCP and UDP work, and `list_paths` returns the gateways of lan1 and lan2.  `try_flows` returns
-for each flow whether it works, and `describe` all rules, routes and sysctls.
+asserts that TCP and UDP work, and `list_paths(lans)` returns the IPv4 and IPv6 gateways of lan1 and lan2.
+`try_flows` returns for each flow whether it works, and `describe` all rules, routes and sysctls.
 """
 
 import socket
@@ -34,11 +34,11 @@ def network():
 
 @pytest.fixture
 def write(network, tmp_path):
-    """Each call is a new speaker."""
+    """Installs the rules for these paths, and removes all others.  Each call is a new speaker."""
 
     def write(paths, layout=LAYOUT, name="crier"):
         with closing(KernelRouting(name, tmp_path / name, layout)) as kernel:
-            # Each gateway has a number, from which its fwmark and its table follow.
+            # A gateway's fwmark and table follow from its number.  10.70.1.11 is the node's, not a VIP.
             numbers = {each.uplink.key: each.number for each in paths}
             netns.inside(network.node, lambda: kernel.write(paths, [ip_address("10.70.1.11")], numbers))
 
@@ -172,6 +172,7 @@ def test_the_rule_of_a_vpn_shows_which_marks_are_taken(network, tmp_path):
 def test_the_rules_take_nothing_that_another_program_uses(network, write):
     paths = network.list_paths()
     for foreign, flag in (
+        # Each uses a table, a priority or mark bits of `LAYOUT`.  The error names the flag that avoids it.
         ("route {} 192.0.2.0/24 dev lan0 table 7947", "table"),
         ("rule {} pref 201 lookup 5", "priority"),
         ("rule {} pref 9 fwmark 0x10 lookup 5", "mask"),

@@ -94,9 +94,7 @@ async def test_routes_reach_a_router_change_and_go(lan: Rig, nursery: trio.Nurse
     assert (view.state, view.last_error, view.wanted) == ("Established", "", 2)
     assert min(view.counters["opens_sent"], view.counters["updates_total"]) >= 1
 
-    peers = [
-        replace(peers[0], connect_time=7, keepalive_time=2, bfd=FAST)
-    ]  # FRR changes the session in place
+    peers = [replace(peers[0], connect_time=7, keepalive_time=2, bfd=FAST)]  # needs no new session
     apply(backend, peers, paths("203.0.113.9/32", "203.0.113.10/32", "2001:db8::9/128"))
     await until(lambda: "timers connect 7" in node_frr.show("show running-config"))
     await until(lambda: bird.count() == 3 and "BGP.community" not in bird.routes())
@@ -130,15 +128,14 @@ async def test_only_a_peer_with_graceful_restart_outlives_the_speaker(
 async def test_peers_have_their_own_routes_and_do_not_affect_each_other(
     lan: Rig, nursery: trio.Nursery
 ) -> None:
-    """Adding, removing and refused peers do not affect the session of another peer."""
     one, other, node_frr = Bird(lan, 1), Bird(lan, 3), Speaker(lan)
     backend = FrrBackend(node_frr.paths)
     nursery.start_soon(backend.run)
     stays, second = peer("one"), peer("two", "10.9.0.3")
-    astray = peer("two", "10.9.0.3", peer_asn=65099)
+    astray = peer("two", "10.9.0.3", peer_asn=65099)  # the router is in AS 65000
     wrong = [
-        peer("far", interface="eth0", multihop=True),
-        peer("spaced", "10.9.0.5", password=b"not to be seen"),
+        peer("far", interface="eth0", multihop=True),  # FRR refuses this combination
+        peer("spaced", "10.9.0.5", password=b"not to be seen"),  # FRR takes no spaces
     ]
     apply(backend, [stays, astray], paths("203.0.113.1/32"))
     await until(lambda: one.count() == 1)
@@ -284,7 +281,7 @@ async def test_an_unnumbered_session_carries_both_families(lan: Rig, nursery: tr
 async def test_vtysh_is_used_without_sockets(
     lan: Rig, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, nursery: trio.Nursery
 ) -> None:
-    """FRR accepts the configuration as a file, and then the changes."""
+    """Without FRR's vty sockets, the backend configures FRR by a file, and cannot read the sessions."""
     bird, node_frr = Bird(lan, 1, extra="bfd on;"), Speaker(lan)
     node_frr.install_vtysh(tmp_path / "bin", monkeypatch)
     backend = FrrBackend(

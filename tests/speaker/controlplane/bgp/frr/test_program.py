@@ -1,8 +1,8 @@
 """Tests the control plane with METALLB_BGP_TYPE=frr and frr-k8s, from API objects to FRR's configuration.
 
 The cluster has the nodes iris1 and iris2, the pool 10.20.30.0/24 and an L2Advertisement.  `running` runs the
-control plane of iris1 with a fake data plane, whose `send` reports to it.  `frr.Speaker` runs FRR's daemons
-for it, and `Bird` is the router, both in network namespaces.
+control plane of iris1 with a fake data plane.  `frr.Speaker` runs FRR's daemons for it, and `Bird` is the
+router, both in network namespaces.
 """
 
 from __future__ import annotations
@@ -60,6 +60,8 @@ async def test_a_service_reaches_the_router_by_frr(cluster: Cluster, tmp_path: P
             up = 'metallb_bgp_session_up{peer="10.9.0.1:179",vrf=""} 1'
             metric = 'metallb_bgp_announced_prefixes_total{peer="10.9.0.1:179",vrf=""} 1'
             await until(metrics, lambda text: up in text and metric in text)
+            # The speaker adds the lines of the ConfigMap `bgpextras`, and of no other, to FRR's
+            # configuration.
             lines = {"extras": "ip prefix-list theirs seq 5 permit 10.0.0.0/8\n"}
             await cluster.make(resources.CONFIG_MAPS, "other", SPACE, data={"extras": "nonsense"})
             await cluster.make(resources.CONFIG_MAPS, "bgpextras", SPACE, data=lines)
@@ -79,7 +81,7 @@ async def test_frr_sends_each_new_med(cluster: Cluster, tmp_path: Path) -> None:
             await until(lambda: bird.count() == 1)
             # Delay FRR's own timer, so that only the speaker's commands make it send the routes again.
             node_frr.show("configure\nbgp route-map delay-timer 600")
-            for meds, wanted in (({"tor": 5000}, 5000), ({"tor": 4999}, 4999), ({}, 0)):
+            for meds, wanted in (({"tor": 5000}, 5000), ({"tor": 4999}, 4999), ({}, 0)):  # MEDs by peer
                 speaker.program.bgp.backend.set_meds(meds)
                 await until(bird.routes, lambda routes, med=wanted: f"BGP.med: {med}\n" in routes)
 
