@@ -58,8 +58,9 @@ class NewPods:
     def _update_service(self, key: str, view: ClusterView) -> None:
         service, had_no_pod = view.services.get(key), key in self._services_without_pod
         self._services_without_pod.discard(key)
-        pod_nodes = find_nodes_allowed_by_endpoints(service, view.slices.get(key, ())) if service else None
-        if service is None or pod_nodes is None:  # None: nodes need no pod, as with the policy Cluster
+        slices = view.slices.get(key, ())
+        # None: nodes need no pod, as with the policy Cluster.
+        if service is None or (pod_nodes := find_nodes_allowed_by_endpoints(service, slices)) is None:
             self._checks.pop(key, None)
         elif self._me not in pod_nodes:
             self._checks.pop(key, None)
