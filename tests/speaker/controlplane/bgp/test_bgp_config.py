@@ -97,8 +97,8 @@ def test_a_second_unnumbered_peer_on_an_interface_is_a_fault(config: ActiveBgpCo
 
 
 def test_a_peer_with_an_invalid_selector_concerns_every_node() -> None:
-    invalid = [*with_labels(rack="far"), {"matchExpressions": [{"key": "rack", "operator": "Near"}]}]
-    assert password_secrets([peer(passwordSecret={"name": "s"}, nodeSelectors=invalid)], ME) == {"s"}
+    invalid = {"matchLabels": {"rack": "far"}, "matchExpressions": [{"key": "row", "operator": "Near"}]}
+    assert password_secrets([peer(passwordSecret={"name": "s"}, nodeSelectors=[invalid])], ME) == {"s"}
 
 
 def test_the_last_valid_version_stays_and_the_error_names_object_and_field(config: ActiveBgpConfig) -> None:

@@ -250,7 +250,7 @@ async def test_an_invalid_peer_is_in_state_events_and_metrics(cluster: Cluster) 
         await until(lambda: state(cluster), lambda found: found.get("result") == "Valid")
 
 
-async def test_a_label_that_makes_advertisements_contradict_is_reported(cluster, routed):
+async def test_a_label_that_makes_advertisements_contradict_is_reported(cluster, routed, caplog):
     await cluster.make_service("web", "10.20.30.2")
     gold = {"localPref": 500, "serviceSelectors": [{"matchLabels": {"tier": "gold"}}]}
     await cluster.make(resources.BGP_ADVERTISEMENTS, "gold", SPACE, spec=gold)
@@ -265,6 +265,9 @@ async def test_a_label_that_makes_advertisements_contradict_is_reported(cluster,
             assert ("all has 0 for Service default/web" in found.get("errorSummary", "")) is (tier == "gold")
             assert list(speaker.program.bgp.announced) == ["default/web"]
             assert await list_events(cluster) == [("gold", "configurationError", 1)]
+            await cluster.make_service(f"plain-{tier}")  # it causes another plan
+            await cluster.rest()
+            assert caplog.messages.count("bgp_object_not_used") == 1
 
 
 async def test_routes_follow_whether_this_node_can_serve(cluster, routed):

@@ -324,8 +324,19 @@ async def test_a_session_that_is_down_is_replaced_at_once_after_any_change(monke
     backend.apply([peer()], {}, NODE)
     await trio.testing.wait_all_tasks_blocked()
     assert runs.call_count == 1
-    backend.apply([peer(keepalive_time=7)], {}, NODE)
+    backend.apply([replace(peer(), connect_time=5)], {}, NODE)
     await until(lambda: runs.call_count == 2)
+
+
+async def test_a_plan_without_changes_costs_a_session_nothing(monkeypatch):
+    async with running() as (backend, router):
+        backend.apply([peer(port=router.port)], {"tor": WEB_ROUTE}, NODE)
+        await until(lambda: router.prefixes() == {WEB})
+        with monkeypatch.context() as patch:
+            patch.setattr(Driver, "send_changes", work := Mock())
+            patch.setattr(Driver, "perform", work)
+            backend.apply([peer(port=router.port)], {"tor": WEB_ROUTE}, NODE)
+        work.assert_not_called()
 
 
 async def test_the_listener_hears_of_the_states_and_errors_of_sessions() -> None:
