@@ -98,7 +98,7 @@ def config(**settings: Any) -> Callable[[], object]:
         (config(peer="fe80::1%"), "peer: '' is not the name of an interface"),
         (config(device="a b"), "device: 'a b' is not the name"),
         (config(device="a\0b"), "device: "),
-        (config(device="ä" * 8), "device: "),
+        (config(device="ä" * 8), "device: "),  # 16 bytes, one too many
         (config(local_as="64500"), "local_as: must be a number, not str"),
         (config(peer_as="64501"), "peer_as: '64501' must be a number, 'internal' or 'external'"),
         (config(peer_as=None), "peer_as: must be a number, not NoneType"),

@@ -13,7 +13,7 @@ from tests.tools.waiting import until
 pytestmark = pytest.mark.system
 
 BLOCK = {"key": "example.org/block", "value": "true", "effect": "NoSchedule"}
-NODE = "crier.dev/node"
+NODE = "crier.dev/node"  # the controller writes the node that should own the VIP
 
 
 async def test_a_vip_leaves_a_tainted_node_without_a_speaker_and_returns_with_the_speaker() -> None:

@@ -17,7 +17,7 @@ SLICES = f"/apis/discovery.k8s.io/v1/namespaces/{NAMESPACE}/endpointslices"
 
 
 def create_service(cluster: Cluster, name: str, family: str) -> None:
-    """Create a Service with endpoints on two nodes, so that any node may announce it."""
+    """Create a Service with endpoints on two nodes.  With only one, its VIP would follow the pod."""
     api = cluster.kubelet.api
     spec = {"type": "LoadBalancer", "ipFamilies": [family], "ports": [{"port": 80}]}
     api.create(f"/api/v1/namespaces/{NAMESPACE}/services", {"metadata": {"name": name}, "spec": spec})
@@ -49,6 +49,7 @@ async def test_new_vips_are_spread_evenly_and_do_not_move_twice() -> None:
         spread = Counter(owners().values())
         assert len(spread) == 5
         assert all(5 <= count <= 7 for count in spread.values()), spread
+        # Now all at once.  The pool has only 51 IPv4 addresses.
         for number in range(30):
             create_service(cluster, f"all-{number}", "IPv6")
         await until(lambda: len(owners()) == 61)  # with the lab's own Service

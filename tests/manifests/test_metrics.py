@@ -1,4 +1,8 @@
-"""Checks that /metrics has the metrics that MetalLB's and Crier's dashboards and alerts use."""
+"""Checks that /metrics has the metrics that MetalLB's and Crier's dashboards and alerts use.
+
+`CONTROLLER` and `SPEAKER` have MetalLB's metrics as {name: (kind, labels)}; `NATIVE` and `FRR` add those of
+each BGP backend.  `expressions` yields the name and the PromQL of each alert and dashboard panel.
+"""
 
 from __future__ import annotations
 
@@ -67,10 +71,6 @@ FRR = {
         ]
     },
 }
-"""MetalLB's metrics, with kind and labels.
-
-In MetalLB, a sidecar serves the metrics of FRR.  In Crier, the speaker serves them.
-"""
 
 
 def speaker(native: bool = True, *, keeping: bool = False) -> Metrics:
@@ -128,7 +128,7 @@ def test_the_dashboard_reads_existing_metrics(name: str, expression: str) -> Non
     read = set(re.findall(r"\b(?:metallb|crier)_[a-z0-9_]+", expression))
     assert read <= printed.keys(), f"{name} reads a metric that does not exist"
     assert read
-    own = {"pod", "job", "namespace"}
+    own = {"pod", "job", "namespace"}  # Prometheus adds these
     labels = {label for metric in read for label in printed[metric][1]} | own
     for grouped in re.findall(r"\b(?:by|on) ?\(([a-z, ]*)\)", expression):
         assert {each.strip() for each in grouped.split(",") if each.strip()} <= labels, expression
@@ -143,8 +143,8 @@ def test_metallbs_alerts_are_all_there() -> None:
     }  # fmt: skip
 
 
-# For each alert: series in promtool's notation ("0+5x20" starts at 0 and adds 5 in each of 20 minutes), and
-# the labels with which it must fire.
+# For each alert: series in promtool's notation ("0+5x20" starts at 0 and adds 5 in each of 20 minutes, and
+# "_" is no sample), and the labels with which it must fire.  A comma in the key begins the name of a variant.
 TIMES: dict[str, dict[str, Any]] = {
     "CrierMembersMissing": {
         "series": {
@@ -190,7 +190,7 @@ TIMES: dict[str, dict[str, Any]] = {
         "series": {f'crier_egress_problems{{kind="no_path",pod="{pod}"}}': "1x20" for pod in "ab"},
         "labels": {"kind": "no_path", "severity": "warning"},
     },
-    "CrierEgressPortsLow": {
+    "CrierEgressPortsLow": {  # above 80 %
         "series": {
             f'crier_egress_{name}{{address="192.0.2.1",pod="{pod}"}}': f"{value}x20"
             for pod, ports, used in (("a", 1000, 900), ("b", 1000, 700), ("without-pods", 0, 5))

@@ -115,9 +115,9 @@ async def test_a_continue_token_expires_with_the_history() -> None:
 async def test_a_watch_that_falls_behind_gets_an_error_event() -> None:
     async with open_api() as api, connect(api.url) as watcher:
         await watcher.send("GET", f"{MAPS}?watch=1")
-        await watcher.event()
+        await watcher.event()  # the head of the response
         await call(api.url, "POST", MAPS, config_map("a"))
-        # no other task may run between the two steps
+        # Write directly, so that the watch cannot read the change before the history is gone.
         body = {"metadata": {"name": "b", "namespace": "default", "uid": "u"}}
         api.store.put("configmaps", ("default", "b"), body)
         api.faults.forget_history()

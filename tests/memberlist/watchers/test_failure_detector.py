@@ -3,12 +3,12 @@
 Three *watchers* ping each member every 80 ms.  After 160 ms without an ack, a watcher *votes* against it by a
 `Suspect(incarnation, suspect, voter)`, and two votes make it unreachable.  A silence that has ended is
 remembered as a *pause*, and lengthens the member's timeout to `PAUSE_MARGIN` (1.5) times the pause.  If the
-member's host is silent, too (`HostReport`), the vote comes after 56 ms.  Such a sign is called *evidence*.  A
-ping may leave early by the fraction `COALESCING` of its interval, to save a wake-up.
+member's host is silent, too (`HostReport`), the vote comes after 56 ms (`with_host`).  Such a sign is
+*evidence*.  A ping may leave early by the fraction `COALESCING` of its interval, to save a wake-up.
 
 `start_detector(N)` returns n0, which knows n1 to nN at 10.0.1.1 and so on.  `core.tick` and `run_timers` let
 virtual time pass.  `find_sent(Type, effects)` lists the receiver and the content of the sent messages of a
-type.  The last part tests `WatchedMember`, the state that a watcher has for one member.
+type.  `WatchedMember` is a watcher's state for one member.  The failover time is 0.1 s by default.
 """
 
 import random
@@ -117,7 +117,7 @@ def test_a_new_member_is_watched_soon() -> None:
 
 def test_a_member_is_watched_after_a_dead_message_but_not_after_it_has_left() -> None:
     core, detector = start_detector(2)
-    core.handle_packet([Dead(1, "n2", "n1")], SENDER, 1.0)
+    core.handle_packet([Dead(1, "n2", "n1")], SENDER, 1.0)  # n1 says that n2 is dead
     run_timers(core, 1.0, 1.03)
     assert set(detector.watched_names) == {"n1", "n2"}, "n2 is reachable, so it is only a suspect"
     core.handle_packet([Dead(1, "n2", "n2")], SENDER, 1.03)  # n2 leaves
@@ -221,7 +221,7 @@ def test_overdue_pings_wait_for_the_next_tick() -> None:
     late = detector.next_deadline() + 0.3
     assert not find_sent(Ping, core.handle_packet([Ack(1)], SENDER, late))
     core.tick(late)
-    assert core.late_count == 1
+    assert core.late_count == 1  # the deadlines that this process has missed
 
 
 def run_until_vote(core: Core, silent: str, lateness: float) -> tuple[float, int]:
@@ -361,7 +361,7 @@ def test_with_a_short_failover_time_one_helper_is_asked_and_the_tcp_ping_follows
 def test_a_member_that_has_paused_before_gets_its_time_from_each_watcher() -> None:
     """n1's host has paused for 80 ms before.  So n0 waits for that long, although another watcher votes."""
     core, detector = start_detector(5)
-    detector._watched["n1"].host_pauses.add(0.08, 0.0, 1.0)
+    detector._watched["n1"].host_pauses.add(0.08, 0.0, 1.0)  # length, time, longest pause that counts
     assert time_of_vote_against_silent_host(core, 0.075) == pytest.approx(0.03 + PAUSE_MARGIN * 0.08)
 
 
@@ -404,7 +404,7 @@ def test_a_ping_during_which_this_process_was_paused_does_not_lower_the_round_tr
     effects, sent_at = send_next_ping()
     ack_pings(core, effects, sent_at + 0.005)
     effects, sent_at = send_next_ping()
-    detector.delay(1.0, sent_at + 1.0)
+    detector.delay(1.0, sent_at + 1.0)  # this process was paused for 1 s
     ack_pings(core, effects, sent_at + 1.0)
     assert detector._watched["n1"].least_rtt == pytest.approx(0.005)
 
@@ -440,7 +440,7 @@ def test_a_pause_of_the_same_length_causes_no_second_suspicion() -> None:
 
 def test_a_failure_is_no_pause() -> None:
     watched = make_watched()
-    pause_until_suspected(watched, 3.0, 100.0)
+    pause_until_suspected(watched, 3.0, 100.0)  # a pause has at most ten failover times
     assert watched.failure_timeout(200.0, with_host=False) == pytest.approx(0.16)
     pause_until_suspected(watched, 0.4, 100.0, port_closed=True)
     assert watched.failure_timeout(200.0, with_host=False) == pytest.approx(0.16), "its process was restarted"
@@ -468,7 +468,7 @@ def test_pauses_delay_a_failover_by_at_most_ten_failover_times() -> None:
 
 def test_a_pause_that_is_too_long_to_wait_for_delays_no_failover() -> None:
     watched = make_watched()
-    watched.timing = Timing.derive(0.02, 0.08)
+    watched.timing = Timing.derive(0.02, 0.08)  # failover time and ping interval; pauses count up to 0.2 s
     watched.state = IndirectCheck(100.0, indirect_sent_at=100.0, evidence=Evidence(100.0))
     watched.mark_alive(100.3)
     assert watched.time_for_pauses(101.0, with_host=True) == 0

@@ -101,7 +101,7 @@ def test_only_the_side_that_dialled_sends_the_label() -> None:
     for data, accepted in ((request, False), (answer, True)):
         with pytest.raises(DecodeError):
             read(data, wire, accepted=accepted)
-    with pytest.raises(Refused, match="no installed keys"):
+    with pytest.raises(Refused, match="no installed keys"):  # the label is authenticated with the message
         read(answer, Wire(make_keyring(), "redd"), accepted=False)
 
 
@@ -129,7 +129,7 @@ def test_an_invalid_outer_layer_is_reported_to_the_peer() -> None:
     cases = [
         (encrypted, PLAIN, "remote state is encrypted and encryption is not configured"),
         (plain, Wire(make_keyring()), "encryption is configured but remote state is not encrypted"),
-        (encrypted, Wire(make_keyring(32)), "no installed keys could decrypt the message"),
+        (encrypted, Wire(make_keyring(32)), "no installed keys could decrypt the message"),  # another key
         (
             b"\x0a" + struct.pack("!I", MAX_ENCRYPTED + 1),
             Wire(make_keyring()),

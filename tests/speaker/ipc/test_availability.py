@@ -71,9 +71,9 @@ def test_both_processes_find_the_same_reason(serving: Serving) -> None:
         (Serving.YES, Serving.NO_KUBE_PROXY, True),
         (Serving.NO_KUBE_PROXY, Serving.YES, False),
         (Serving.UNCONFIRMED, Serving.YES, None),
-        (Serving.NO_KUBE_PROXY, Serving.NO_KUBE_PROXY, True),
+        (Serving.NO_KUBE_PROXY, Serving.NO_KUBE_PROXY, True),  # an eBPF plugin replaces kube-proxy
         (Serving.NO_KUBE_PROXY, Serving.UNCONFIRMED, True),
-        (Serving.CUT_OFF, Serving.YES, True),
+        (Serving.CUT_OFF, Serving.YES, True),  # `can_serve()` ignores the faults of single networks
     ],
     ids=["works", "never ran", "starts", "eBPF", "eBPF and a new speaker", "only a LAN"],
 )
@@ -92,6 +92,7 @@ def test_a_node_that_cannot_serve_loses_its_vip_even_to_a_worse_tier(fault: Serv
     assert find_owner(view, "abc", 0, (1, 2), "a") == "c"
 
 
+# With `INTERFACE_DOWN`, a node gets no packets at all, so it is never the owner.
 @pytest.mark.parametrize("fault", [each for each in FAULTS if each is not Serving.INTERFACE_DOWN])
 def test_a_vip_stays_if_no_candidate_can_serve_it(fault: Serving) -> None:
     view, _ = views_of_both_planes(a=fault, b=fault, c=Serving.UNCONFIRMED, other=Serving.YES)

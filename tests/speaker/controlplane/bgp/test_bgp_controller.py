@@ -2,8 +2,7 @@
 
 The cluster has the nodes iris1 and iris2, the pool 10.20.30.0/24 and an L2Advertisement.  `running` runs the
 control plane of iris1 with a fake data plane, whose `send` reports to it.  `announcing` also creates the
-Service `web` with 10.20.30.2.  `cluster.faults` lets requests to the API fail.  With the fixture `routed`,
-the cluster has the BGPPeer `tor` and a BGPAdvertisement, and the speakers have a `FakeBackend`.
+Service `web` with 10.20.30.2.  `cluster.rest` waits until no object changes any more.
 """
 
 from __future__ import annotations
@@ -67,6 +66,7 @@ class FakeBackend(NativeBackend):
 
 @pytest.fixture
 async def routed(cluster, monkeypatch):
+    """Add the BGPPeer `tor` and a BGPAdvertisement, and give the speakers a `FakeBackend`."""
     monkeypatch.setattr("speaker.controlplane.bgp.controller.NativeBackend", FakeBackend)
     await cluster.make(resources.BGP_PEERS, "tor", SPACE, spec=peer_spec())
     await cluster.make(resources.BGP_ADVERTISEMENTS, "all", SPACE, spec={})
@@ -282,6 +282,7 @@ async def test_routes_follow_whether_this_node_can_serve(cluster, routed):
 
     async with announcing(cluster) as speaker:
         await until(lambda: speaker.program.bgp.announced)
+        # Without `kube_proxy_failed`, kube-proxy may only be restarting, so the last decision stays.
         assert await report(lacks_kube_proxy=True), "not known yet"
         assert not await report(lacks_kube_proxy=True, kube_proxy_failed=True)
         assert not await report(lacks_kube_proxy=True), "not known again"
@@ -311,7 +312,7 @@ async def test_echo_mode_and_an_invalid_drain_are_reported_once(cluster, routed,
         await cluster.make(resources.BFD_PROFILES, name, SPACE, spec={"echoMode": has_echo})
         await cluster.make(resources.BGP_PEERS, name, SPACE, spec=peer_spec(bfdProfile=name, vrf=name))
     async with running(cluster):
-        for drain in ("what", "what,10.20.30.2", None):
+        for drain in ("what", "what,10.20.30.2", None):  # the VIPs to move away; "what" is no address
             annotations = {DRAIN_ANNOTATION: drain}
             await cluster.api.patch(resources.NODES, "iris1", {"metadata": {"annotations": annotations}})
             await cluster.rest()
@@ -323,6 +324,7 @@ async def test_echo_mode_and_an_invalid_drain_are_reported_once(cluster, routed,
 
 
 async def test_the_other_nodes_learn_each_step_of_a_renewal_that_fails(cluster, routed):
+    """A new hold time needs a new session.  The nodes take turns, so that the router always has a route."""
     async with running(cluster) as speaker:
         await speaker.dataplane.send(NodeAddresses(()))  # before that, a speaker publishes nothing
         await until(lambda: speaker.program.bgp.backend.peers)

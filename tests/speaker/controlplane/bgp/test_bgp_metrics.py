@@ -1,8 +1,8 @@
 """Tests the log events and the metrics of BGP sessions.
 
-`Routes` is (routes by peer, decision by Service); a decision has the peers, or an objection.  `update`
-returns the changes for the log, and `take_sent` the Services that now get their Event.  A session has
-`withheld` the IP versions that the router does not accept.
+`Routes` is (routes by peer, decision by Service).  A decision has the peers, or why there are none.  `update`
+returns the changes for the log, and `take_sent` the Services whose route a session carries for the first
+time: they get their Event.  A session has `withheld` the IP versions that the router does not get.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ def test_metrics_have_metallbs_names_and_labels() -> None:
         'metallb_bgp_session_up{peer="192.0.2.1:179"} 1',
         'metallb_bgp_session_up{peer="[2001:db8::1]:1790-red"} 0',
         'metallb_bgp_announced_prefixes_total{peer="192.0.2.1:179"} 2',
-        'metallb_bgp_pending_prefixes_total{peer="192.0.2.1:179"} 3',
+        'metallb_bgp_pending_prefixes_total{peer="192.0.2.1:179"} 3',  # all wanted ones, sent or not
         'metallb_bgp_updates_total{peer="192.0.2.1:179"} 4',
         'metallb_bfd_session_up{peer="192.0.2.1:179"} 1',
         'metallb_bfd_session_up_events{peer="192.0.2.1:179"} 1',

@@ -1,7 +1,7 @@
 """Tests the native BGP backend with a simulated router.
 
 `apply` takes the BGPPeers, the routes for each, and the Node.  A `Path` has a route's attributes, first its
-communities.
+communities.  A session counts its `wanted` and `sent` routes.  `close` is the speaker's orderly stop.
 """
 
 from __future__ import annotations
@@ -172,7 +172,7 @@ async def test_a_changed_peer_gets_a_new_session() -> None:
         await until(lambda: len(router.connections) == 2 and router.prefixes() == {WEB})
         assert router.notification(0) == CONFIGURATION_CHANGE
         hold = [each.hold_time for routes in router.connections for each in routes if isinstance(each, Open)]
-        assert hold == [90, 30]
+        assert hold == [90, 30]  # 90 s is the default
         (view,) = backend.sessions()
         assert view.counters["opens_sent"] == 2  # of the process, not of the session
 
@@ -355,7 +355,7 @@ async def test_the_listener_hears_of_the_states_and_errors_of_sessions() -> None
 async def test_routes_that_the_session_cannot_carry_are_its_error() -> None:
     async with running() as (backend, router):
         backend.apply([peer(port=router.port)], {"tor": {parse_prefix("2001:db8::1/128"): Path()}}, NODE)
-        await until(lambda: backend.sessions()[0].withheld == (6,))
+        await until(lambda: backend.sessions()[0].withheld == (6,))  # the IP version; the session is IPv4
         assert "IPv6" in backend.sessions()[0].last_error
 
 
@@ -427,7 +427,7 @@ def test_the_router_id_is_the_address_of_the_session() -> None:
     assert router_id(peer(source=ip_address("127.0.0.7")), "a") == "127.0.0.7"
     assert router_id(peer(address=ip_address("::1")), "a") == "127.0.0.1"  # of the same interface
     assert router_id(peer(address=None, interface="lo"), "a") == "127.0.0.1"
-    assert router_id(peer(source=ip_address("2001:db8::1")), "a") == router_id_from_name("a")
+    assert router_id(peer(source=ip_address("2001:db8::1")), "a") == router_id_from_name("a")  # not local
 
 
 def test_an_interface_without_ipv4_gives_the_router_id_of_the_node_name(monkeypatch):

@@ -125,7 +125,7 @@ async def test_a_pod_is_new_only_once(kube_proxy, autojump_clock, nursery):
     for nodes, waits in (("b", False), ("ab", True), ("abb", False)):
         waiting = new_pods.find_waiting(cluster_view(web, slices=[slice_of("web", *map(endpoint, nodes))]))
         assert bool(waiting) == waits
-        await trio.sleep(1)  # the health check ends the wait
+        await trio.sleep(1)  # the wait ends, because node a has no address for a health check
 
 
 async def test_a_service_may_be_deleted_while_it_waits(cluster, speaker):

@@ -3,6 +3,7 @@
 The planner runs on node a.  `INPUTS` lists the possible values of everything that it reads, and a history
 changes one input at a time.  `peer` and `ad` build a BGPPeer (`tor`) and a BGPAdvertisement, and `bgp` the
 configuration of node a from them.  The Services `web` and `shop` may share an address or an aggregate.
+`with_changes(view, previous)` adds to a view which Services have changed.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ GLOBAL_INPUTS = {
     "node": [ME, node("a", drain=WEB4), node("a", excluded=True), node("a", unavailable=True)],
     "pools": [configuration(), configuration(pools=[pool_object("default", "10.20.30.0/25")])],
     "node addresses": [{}, {ip_address(WEB4): NodeAddress("b", "eth0")}],
-    "substitutes": [NO_SUBSTITUTES, NODE_B],
+    "substitutes": [NO_SUBSTITUTES, NODE_B],  # if a's kube-proxy fails: who announces instead
     "bgp": [
         bgp(peer(), peer("six", dualStackAddressFamily=True), ad(localPref=7)),
         bgp(peer(), ad(aggregationLength=24, communities=["1:1"])),
@@ -58,8 +59,9 @@ INPUTS = {
        for name in NAMES},
     **{f"pods of {name}": [(HERE, THERE), (HERE,), (THERE,), (TERMINATING, THERE), ()] for name in NAMES},
     "is cordoned": [False, True],
+    # Node b can take the traffic of a; in the second value, it would reset open connections.
     "alternatives": [Alternatives(staying=NODE_B), Alternatives(staying=NODE_B, resetting=NODE_B)],
-    "with new pod": [set(), {"default/web"}],
+    "with new pod": [set(), {"default/web"}],  # the Services whose pod a's kube-proxy does not know yet
 }  # fmt: skip
 
 
@@ -119,7 +121,7 @@ def test_each_plan_of_a_history_equals_a_plan_from_scratch():
 def test_a_local_service_loses_its_host_route_when_its_endpoints_name_no_node():
     planner, pools = RoutePlanner("a", ServiceOptions()), configuration()
     configured = bgp(peer(), ad(aggregationLength=24))
-    for pod, count in ((HERE, 2), (endpoint(), 1)):
+    for pod, count in ((HERE, 2), (endpoint(), 1)):  # the aggregate and the host route, then the aggregate
         snapshot = view([service("web", WEB4, local=True)], [slice_of("web", pod)], [ME], pools)
         assert len(planner.plan(snapshot, configured).by_peer["tor"]) == count
 

@@ -1,11 +1,14 @@
 """Tests the planned routes, and MetalLB's reasons for Services that are not announced.
 
-`peer` and `ad` build a BGPPeer (`tor`) and a BGPAdvertisement, and `bgp` the configuration of node a from
-them.  `cluster_view()` has the nodes a and b, and the Service `web` with `WEB4` = 10.20.30.1 and a pod on
-each node.  `plan_routes` plans for node a.  A `Path` holds the attributes of a route.  It begins with
-(communities, large communities, local preference).  `Substitutes` are the other nodes that would announce a
-Service; passing them says that this node's kube-proxy has failed.  `drain` names the VIPs that should leave a
-node, or `*`.
+`peer` and `ad` build a BGPPeer (`tor`, for our AS 64500) and a BGPAdvertisement, and `bgp` the configuration
+of node a (`ME`).  It raises ConfigError, except for the lesser faults in `waiting`.  `cluster_view()` has the
+nodes a and b, and the Service `web` with `WEB4` = 10.20.30.1 and a pod on each node.  `plan_routes` plans for
+a, or the given node.  A `Path` begins with (communities, large communities, local preference).  `Substitutes`
+are the other nodes that would announce a Service; passing them says that this node's kube-proxy has failed.
+`drain` names the VIPs that should leave a node, or `*`.
+
+A decision's `objection` says why this node announces nothing, and its `root_cause` what to fix if no node
+does.  `is_local`: the `Local` Service has a pod here, but no route.
 """
 
 from __future__ import annotations
@@ -200,7 +203,7 @@ def test_two_lengths_are_two_routes() -> None:
     assert paths(routes) == {f"{WEB4}/32": Path(local_pref=2), "10.20.30.0/24": Path()}
 
 
-# -- peers (TestPeersForService, TestNodeSelectors, TestBGPAdsForService)
+# -- peers (MetalLB's TestPeersForService, TestNodeSelectors, TestBGPAdsForService)
 
 
 def test_an_advertisement_names_its_peers() -> None:
@@ -263,7 +266,7 @@ def test_a_missing_peer_is_no_objection() -> None:
     assert objection(plan_routes(bgp(ad()), cluster_view())) is None
 
 
-# -- why not (TestBGPSpeakerEPSlices, TestShouldAnnounceExcludeLB, TestCheckBGPAdvConflicts, ...)
+# -- why not (MetalLB's TestBGPSpeakerEPSlices, TestShouldAnnounceExcludeLB, TestCheckBGPAdvConflicts, ...)
 
 
 @pytest.mark.parametrize(

@@ -15,9 +15,9 @@ from speaker.ipc.messages import GroupedVip
 @pytest.mark.parametrize(
     ("oldest_first", "entries"),
     [
-        (("ab", "bc"), ["b", "ab"]),  # pods on a and b, and on b and c: first b, then a or b
+        (("ab", "bc"), ["b", "ab"]),  # pods on a and b, and on b and c: the newer entry is narrowed to b
         (("ab", "c"), ["ab", "c"]),  # no common node
-        (("a", "abc"), ["a", "abc"]),
+        (("a", "abc"), ["a", "abc"]),  # the oldest has only common nodes, so nothing is narrowed
         # The oldest has c in common with the third, and nothing with the second.
         (("abc", "d", "cd"), ["c", "abc", "d"]),
         ((None, "c"), ["c", None]),  # None: the policy Cluster

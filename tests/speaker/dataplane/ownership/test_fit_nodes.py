@@ -1,16 +1,15 @@
 """Tests that a VIP goes to a node that can serve it: one with kube-proxy, whose ARP replies arrive.
 
-Strings have a letter for each node.  `tiers` has the sizes of the groups of equally good candidates.  The
-second half tests how an owner concludes that its replies get lost.  A *witness* is a peer that has got no
-reply for the VIP.  A *control* is an ARP request for a node's own address, which shows whether the LAN works.
-`Ownership` is one speaker's decision about the VIP; its *record* in gossip is (version, owner, responder).
-`a=PROXY` runs speaker a with a working kube-proxy, `NO_PROXY` without, and `OLD` as a release that does not
-say.
+Strings have a letter for each node.  `Ownership` is one speaker's decision about the VIP; its *record* in
+gossip is (version, owner, responder).  `tiers` has the sizes of the groups of equally good candidates;
+without it, MetalLB's election applies.  `a=PROXY` runs speaker a with a working kube-proxy, `NO_PROXY`
+without, and `OLD` as a release that does not say.
 
+In the second half, each `VipMonitor` sends ARP requests: a `Query` is (VIP, owner, candidates, interfaces,
+controls).  A *control* asks for a node's own address (a `Target`), to show whether the LAN works.  A
+*witness* is a peer that has got no reply for the VIP; `handle_missing_reply_report` returns whom to ask next.
 An owner gives up if two witnesses report within `SUSPICION_TIMEOUT`, it hears another node itself, and most
-speakers remain.  `decide(speakers, given_up, now)` then returns the VIP; `given_up` has the (node, network
-ID) of those that have given up.  `handle_missing_reply_report` returns whom to ask for a second opinion.  A
-`Query` is (VIP, owner, candidates, interfaces, controls).  Without `tiers`, MetalLB's election applies.
+speakers remain.  `decide(speakers, given_up, now)` then returns the VIP; `given_up` has (node, network ID).
 """
 
 from __future__ import annotations
@@ -151,7 +150,7 @@ def send_control_request(monitor: VipMonitor, now: float, answers_on: str) -> No
     assert monitor.needs_control(VIP)
     monitor.note_query_sent(Query(VIP, "a", tuple("abc"), frozenset({"eth0"}), (target,)), now)
     monitor.handle_control_reply(target, answers_on)
-    monitor.evaluate(now + REPLY_TIMEOUT, lambda _: "a")
+    monitor.evaluate(now + REPLY_TIMEOUT, lambda _: "a")  # the function returns the present owner
 
 
 @pytest.mark.parametrize(("answers_on", "gives_up"), [("eth0", True), ("eth1", False)])
@@ -181,7 +180,7 @@ def test_an_owner_believes_two_candidates_at_about_the_same_time() -> None:
 
 
 def test_witnesses_that_may_be_on_another_lan_do_not_count() -> None:
-    test, _ = lost_replies_test(in_subnet=False)
+    test, _ = lost_replies_test(in_subnet=False)  # the nodes do not share the VIP's subnet
     for witness in "bc":
         test.handle_missing_reply_report(VIP, witness, SPEAKERS, 1.0)
     assert not test.decide(SPEAKERS, set(), 1.0)

@@ -5,12 +5,12 @@
 last, and return effects.  `actions` leaves out events, records and the gratuitous ARP of a takeover.  A
 `Record` is (version, owner, responder).  `away` names nodes that work without their speaker, and `unable` the
 IDs of the networks on which a node has no interface; that of the VIP is 0.  A speaker with `Ability(0)` is
-one of MetalLB.  `OTHER_HOST`, `SPEAKER_B` and `UNKNOWN_SENDER` are senders of an ARP frame.
+one of MetalLB.  `handle_frame` delivers a `Sender`'s ARP frame that claims the VIP.
 
 The VIP goes to the first candidate that runs.  In a *handover*, the old owner stops its gratuitous ARP, and
-queries the new one until that confirms by a record (`receive_record_from`), or by a reply if it is of the
-`OLDER_RELEASE`.  A *stand-in* does proxy ARP for an away node.  `handle_first_contact` means that the speaker
-has joined, and `leave` is SIGTERM.  In `StartResponding`, None means all interfaces.
+queries the new one until that confirms by a record, or by `handle_reply` if it is of the `OLDER_RELEASE`.  A
+*stand-in* does proxy ARP for an away node.  `handle_first_contact` means that the speaker has joined.
+`leave` is SIGTERM; with `node_stays`, the node keeps its VIPs.  In effects, None means all interfaces.
 """
 
 from __future__ import annotations
@@ -249,7 +249,7 @@ def test_a_handover_to_a_speaker_of_metallb_ends_when_it_announces_the_vip() -> 
 def test_during_a_handover_to_a_speaker_of_metallb_the_old_owner_asks_the_lan() -> None:
     """MetalLB's speaker may have announced the VIP before gossip knew it, and repeats that after 1.1 s."""
     ownership = joined_speaker("a", "b", "a")
-    assert ResolveVip(VIP, None) in set_reachable(ownership, {"b"}, 1.0, speakers={})
+    assert ResolveVip(VIP, None) in set_reachable(ownership, {"b"}, 1.0, speakers={})  # as MetalLB's
     ownership.handle_frame(VIP, Sender(MAC, "b"), 1.1)  # its reply
     assert StopResponding(VIP) in ownership.tick(1.1 + MIN_QUERY_INTERVAL)
 
@@ -386,7 +386,7 @@ def test_no_frame_makes_an_owner_stop_responding(policy, sender, probing):
 
 def test_a_stand_in_that_may_not_respond_any_more_leaves_the_vip_with_its_node() -> None:
     """Otherwise a third node would take it, which ends its connections."""
-    ownership = joined_speaker("b", "a", "c", others="ac", tiers=(2,))
+    ownership = joined_speaker("b", "a", "c", others="ac", tiers=(2,))  # a and c are equally good
     set_reachable(ownership, {"c"}, 1.0, away={"a": {"eth0"}})
     ownership.handle_records([(VIP, Record(6, "a", "b"))], 2.0, "c")  # from before this speaker's last start
     # b is no candidate, so it withdraws as the responder, but a stays the owner.

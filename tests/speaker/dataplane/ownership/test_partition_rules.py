@@ -2,9 +2,10 @@
 
 A `Node` is one of the speakers a to d; strings have a letter for each node.  `settled_speaker(me)` knows that
 a owns the VIP.  `set_reachable` names the running speakers, and `away` the nodes that reply only to ARP, on
-eth0.  A *rival* is a second owner, whose record is higher.  The loser `STOPS`, and the winner `INSISTS`.
-`frames` are readings of the node's counter of received frames.  A *provisional* takeover is undone when the
-former owner returns.
+eth0.  `set_candidates` orders the nodes that may own the VIP.  `receive_record(x, x)` says that x is a second
+owner, a *rival*.  The loser `STOPS`, and the winner `INSISTS` by gratuitous ARP.  `frames` are readings of
+the node's counter of received frames; the next is due at `frame_count_due_at`.  A *provisional* takeover is
+undone when the former owner returns.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ def test_without_a_majority_the_side_with_the_clients_keeps_the_vip(speakers, si
     node = settled_speaker("a")
     node.speakers = dict.fromkeys(speakers, ABILITIES)
     node.set_reachable(side)
-    assert node.record.was_alone is (side == "a" and len(speakers) > 2)
+    assert node.record.was_alone is (side == "a" and len(speakers) > 2)  # of two, each is always alone
     read_frames(node, *frames)
     node.set_reachable(speakers)
     assert actions(node.receive_record("b", "b", sender="b")) == [result]
@@ -95,7 +96,7 @@ def test_only_the_loss_of_a_peer_makes_a_lone_speaker_watch_the_frames_again() -
     node = settled_speaker("a")
     node.set_reachable("a", away="b")
     read_frames(node, 1, 2)
-    node.set_reachable("a", away="b", unable={"a": {7}})
+    node.set_reachable("a", away="b", unable={"a": {7}})  # a change, but no loss of a peer
     assert node.ownership.frame_count_due_at == NEVER
     node.set_reachable("a")
     assert node.ownership.frame_count_due_at == node.now
@@ -137,6 +138,7 @@ def test_a_node_that_was_lost_before_the_partition_counts_only_if_it_returns(ret
         history.note(name, lost_at, speaker_runs=False, interfaces=())
     history.note("c", 70.0, speaker_runs=returns, interfaces=())
     for rival in ("b", None):
+        # a's side has 1 node, of `known` on both sides.
         assert history.count_side("abc", rival, interfaces=None, now=70.0) == Connectivity(1, known)
 
 
@@ -145,4 +147,5 @@ def test_the_history_forgets_the_oldest_node_when_it_is_full(monkeypatch) -> Non
     history = NodeHistory("a")
     for name in "bcd":
         history.note(name, 1.0, speaker_runs=True, interfaces=())
+    # `ended`: when the node was reached; `NEVER` for an unknown one.
     assert [history.find_gap(name, interfaces=None).ended for name in "bcd"] == [NEVER, 1.0, 1.0]

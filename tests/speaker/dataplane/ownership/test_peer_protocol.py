@@ -2,10 +2,10 @@
 
 `joined_speaker(me, *candidates)` returns an `Ownership` with one VIP.  A `Record` is (version, owner,
 responder).  Speakers of the `OLDER_RELEASE` keep no records, and confirm a handover by an `OwnershipReply`.
-An `OwnershipQuery` (number, sender, VIPs) asks for which of the VIPs the receiver responds.  `set_reachable`
-sets the peers, and `apply_state` the candidates, of which the first should own the VIP.  `bytes(4)` is an
-unknown VIP.  A *push/pull* is gossip's exchange of the full state.  Node d is *away* if it replies to ARP
-while its speaker is down.
+An `OwnershipQuery` (number, sender, VIPs) asks for which of the VIPs the receiver responds; the sender either
+`wants_to_start`, or offers its own.  `set_reachable` sets the peers, and `apply_state` the candidates, of
+which the first should own the VIP.  `bytes(4)` is an unknown VIP.  A *push/pull* is gossip's exchange of the
+full state.  Node d is *away* if it replies to ARP while its speaker is down.
 """
 
 from __future__ import annotations
@@ -80,7 +80,7 @@ def test_a_speaker_replies_for_which_vips_it_responds():
 
 
 def test_a_speaker_that_starts_gives_no_reply():
-    """The query arrives at 0.1, just after the speaker has joined at 0."""
+    """It has joined at 0, a second before `now`.  At 0.1 it may not know its VIPs, and deny wrongly."""
     a = Speaker(joined_speaker("a", now=1.0))
     assert a.receive(OwnershipQuery(7, "b", (PACKED,), wants_to_start=True), 0.1) == []
     offer = OwnershipQuery(8, "b", (), wants_to_start=False)
@@ -176,6 +176,7 @@ def test_an_empty_record_counts_as_none_whether_it_comes_before_or_after_its_vip
     ids=["it relies on a", "it responds itself", "no sender"],
 )
 def test_a_speaker_releases_an_unknown_vip_only_if_the_sender_relies_on_it(sender, responder, is_released):
+    # To release is to send a record without an owner, so that another speaker steps in.
     a, record = Speaker(joined_speaker("a")), Record(1, responder, responder)
     effects = a.receive(Records(sender, group_records({ip_to_bytes("192.0.2.99"): record})))
     assert effects == ([SendRecord("192.0.2.99", "b")] if is_released else [])

@@ -1,10 +1,10 @@
 """Tests that a VIP stays on its node while only the speaker is down, and a peer does proxy ARP for it.
 
-`three_nodes` runs a client and the real data planes a, b and c in network namespaces; a owns `V4` and an IPv6
-VIP.  `vip` and `events` return their reports.  `arping` returns the sender of the reply's frame, and `ndisc6`
-the MAC address in the reply.  A `Prober` sends ARP requests without a pause.  This peer is the *stand-in*,
-for up to `stand_in_time` seconds.  `leaving` names cordoned nodes.  The events `unanswered` and
-`answered_by_wrong_host` come from the speakers' own ARP requests for a VIP.
+This peer is the *stand-in*, for up to `stand_in_time` seconds.  `three_nodes` runs a client and the real data
+planes a, b and c in network namespaces; a owns `V4` and an IPv6 VIP, and `leaving` names cordoned nodes.
+`vip` and `events` return their reports.  The events `unanswered` and `answered_by_wrong_host` come from the
+speakers' own ARP requests.  `arping` and `wait_for_arp` return the senders of the replies' frames.  `ndisc6`,
+`wait_for_ndp` and a `Prober`, which sends ARP requests without a pause, give the MAC address in the reply.
 """
 
 from __future__ import annotations
@@ -140,7 +140,7 @@ def test_a_speaker_that_starts_takes_nothing_from_a_node_that_lives_without_its_
             wait_until(partial(nodes[successor].events, "stands_in"))
         nodes["b"].start()
         wait_until(lambda: nodes["b"].vip(V4)["owner"] == "a")  # b knows that a has the VIPs
-        wait_until(lambda: nodes["c"].vip(V4)["stand_in_for"] == "a")  # c still stands in
+        wait_until(lambda: nodes["c"].vip(V4)["stand_in_for"] == "a")
         assert ndisc6(client) == mac["a"]
         assert {name: len(node.events("took_over")) for name, node in nodes.items()} == before
 
@@ -165,6 +165,6 @@ def test_a_vip_moves_where_a_switch_drops_the_replies_of_the_stand_in(tmp_path: 
             ["ip", "netns", "exec", client.lan.bridge, "nft", "; ".join(rules)], check=True, timeout=PATIENCE
         )
         nodes["a"].process.kill()
-        wait_until(lambda: nodes["b"].events("stands_in"))  # b stands in
+        wait_until(lambda: nodes["b"].events("stands_in"))
         assert wait_for_arp(client) == {mac["b"]}
-        wait_until(lambda: nodes["b"].events("took_over") != before)  # b has taken over
+        wait_until(lambda: nodes["b"].events("took_over") != before)

@@ -21,7 +21,7 @@ from tests.speaker.stories import Story, StoryWithBadNodes
 SEEDS = int(os.environ.get("CRIER_SEEDS", "20"))
 FIRST = int(os.environ.get("CRIER_FIRST_SEED", "0"))
 MAX_OUTAGE = 2.0
-"""Longest time in seconds without a reply after each event.  A speaker hangs twice in a row."""
+"""Longest time in seconds without a reply after each event: the documented worst case."""
 MAX_OVERLAP = 1.0
 """Longest time in seconds for which two nodes respond after each event, if packets are lost."""
 SELF_CHECK_TIME = 15.0

@@ -1,18 +1,17 @@
 """Tests the rare cases of the decisions about one VIP, as the LAN and the other speakers see them.
 
 A `Node` is one of the speakers a to d; strings have a letter for each node.  Its methods return effects, and
-`actions` leaves out events, records and the gratuitous ARP of a takeover.  `recorded` is the owner and the
-responder in the VIP's record, as in `receive_record(owner, responder)`.  `away`: only the speaker is down.
-The tests start from `settled_speaker(me)`, which knows that a owns the VIP, from `handing_over()`, which is a
-after it has asked b to take the VIP, or from `stand_in()`, which is b while it responds for a.  `unable` and
-`unheard` name nodes without an interface on network 0, and those whose ARP replies get lost there.  A
-takeover is provisional while `frame_count_due_at` is finite.
+`actions` leaves out events, records and the gratuitous ARP of a takeover.  `set_reachable` names the running
+speakers, and the nodes that work without theirs (`away`), lack an interface on a network (`unable`; the VIP's
+is 0), or whose ARP replies get lost (`unheard`).  `set_candidates` orders the nodes that may own the VIP.
+`recorded` is (owner, responder) in the VIP's record in gossip, as in `receive_record(owner, responder)`.
 
-`set_reachable` names the running speakers, and `set_candidates` the nodes that may own the VIP, in order.
-After a failure, each candidate has a *turn* of `TURN_TIMEOUT`, 0.5 s.  `STANDS_IN` is proxy ARP for a, and
-`handover_to(x)` asks x to respond.  A node is *fit* if its kube-proxy works and its replies arrive.  An owner
-*insists* against a rival's record by `RepeatGratuitous`.  `leave` is SIGTERM, and `decision_count` counts the
-decisions.
+`settled_speaker(me, candidates)` knows that a owns the VIP.  `handing_over()` is a after it has asked b to
+take the VIP (`handover_to`), and `stand_in()` is b while it does proxy ARP for a (`STANDS_IN`).  After a
+failure, each candidate has a *turn* of `TURN_TIMEOUT`, 0.5 s.  A node is *fit* if its kube-proxy works and
+its replies arrive.  An owner *insists* by `RepeatGratuitous`: 1 frame, or a whole series for None.  `leave`
+is SIGTERM.  A *provisional* takeover is undone if the former owner returns.  `probe_time` enables ARP probes,
+which look for another host with a new address.
 """
 
 from __future__ import annotations
@@ -130,11 +129,12 @@ def test_only_a_takeover_from_a_failed_node_is_provisional() -> None:
     first, again, moved, failed = Node("a"), settled_speaker("a"), settled_speaker("b"), settled_speaker("b")
     first.set_candidates("abcd")
     moved.set_candidates("bacd")
-    moved.receive_query("a")
+    moved.receive_query("a")  # a offers the VIP
     moved.wait(OFFER_DELAY)
     failed.set_reachable("bcd")
     nodes = (first, again, moved, failed)
     assert all(node.ownership.owns(VIP) for node in nodes)
+    # A provisional owner counts received frames, to learn whether it is cut off itself.
     assert [node.ownership.frame_count_due_at < inf for node in nodes] == [False, False, False, True]
 
 
@@ -147,7 +147,7 @@ def test_the_status_follows_each_change_of_the_owner() -> None:
     node.set_reachable("cd")
     assert (node.vip.owner, node.vip.phase.why) == ("c", "no answer from a, b")
     third = node.ownership.decision_count
-    node.ownership.apply_changes({VIP: ()}, node.now)
+    node.ownership.apply_changes({VIP: ()}, node.now)  # removes the VIP
     assert first < second < third < node.ownership.decision_count
 
 
@@ -239,18 +239,18 @@ def test_nothing_makes_a_speaker_respond_for_the_address_of_another_host(probing
     node.set_candidates("abcd")
     assert text in event_reasons(node.receive_arp(OTHER_HOST, probing=probing))
     assert node.set_reachable("abc") == []
-    assert node.receive_query("b") == (False, [])
+    assert node.receive_query("b") == (False, [])  # it denies that it responds
     assert node.wait(1) == []
 
 
 def test_a_new_address_gets_probes_also_in_a_later_part_of_a_desired_state() -> None:
     node = Node("a", probe_time=0.6)
-    node.ownership.apply_changes({}, node.now, more=True)
+    node.ownership.apply_changes({}, node.now, more=True)  # the rest of this desired state follows
     assert node.set_candidates("abcd") == [SendProbe(VIP, None)]
 
 
 def test_an_address_gets_no_probes_if_they_are_disabled_or_too_many_are_known(monkeypatch) -> None:
-    assert actions(Node("a").set_candidates("abcd", untried=True)) == [STARTS]
+    assert actions(Node("a").set_candidates("abcd", untried=True)) == [STARTS]  # a newly allocated address
     monkeypatch.setattr(conflicts, "MAX_KNOWN", 0)
     assert actions(Node("a", probe_time=0.6).set_candidates("abcd")) == [STARTS]
 
@@ -267,7 +267,7 @@ def test_without_gossip_an_unknown_sender_that_replies_to_a_probe_is_reported_on
 def test_neither_a_speakers_frame_hides_a_conflict_nor_does_a_probe_count_as_one() -> None:
     node = settled_speaker("a")
     node.receive_arp(OTHER_HOST, probing=True)
-    assert node.vip.claimed_by == ""
+    assert node.vip.claimed_by == ""  # the MAC address of a conflicting host
     node.receive_arp(SPEAKER_B)
     node.receive_arp(OTHER_HOST)
     assert events(node.wait(1)) == [("conflict", MAC)]

@@ -1,8 +1,9 @@
 """Tests failover by gossip in a running control plane, from the annotation to the BGP backend.
 
 Speakers lower the MED of their routes when a node dies, so that its stale routes lose.  Each publishes its
-`MedBid` by gossip: a hash of its BGPPeers, the MED, and whether its routes have it.  `running` runs the
-control plane of iris1 with a fake data plane, through which the test plays the speaker of iris2.
+`MedBid` by gossip: a hash of its BGPPeers, the MED, and whether its routes have it.  `MedBid()` and a MED of
+0 mean no MED, and a new cluster starts at `FIRST_MED`.  `running` runs the control plane of iris1 with a fake
+data plane, through which the test plays the speaker of iris2.
 """
 
 from __future__ import annotations
@@ -48,7 +49,6 @@ def list_bids(speaker):
 
 
 async def report_other_speaker(speaker, bid, *, reachable=True, **more):
-    """Report the other speaker."""
     me = MemberStatus("iris1", "192.0.2.1", 7946, "alive", reachable=True)
     other = MemberStatus("iris2", "192.0.2.2", 7946, "alive", reachable, bid=bid, **more)
     await speaker.dataplane.send(Members((me, other), joined=True))

@@ -1,14 +1,13 @@
 """Shows that nodes get source ports of their own, however late their watches are.
 
-All nodes SNAT to one VIP, so each claims blocks of 256 source ports in its Lease.  A node that is alone holds
-`CATCH_ALL`, which stands for all unclaimed blocks.  The VIP's owner forwards each reply by its port.
-`leases` builds the Leases from the claims, and a node's `flows` are the source ports in use.  A claim has a
-serial, and bitmasks of the `held` and the `requested` blocks.  New flows get `assignable` ports, or keep
-their own if it is `preserved`.
+All nodes SNAT to one VIP, so each claims blocks of 256 source ports in its Lease (built by `leases`).  The
+VIP's owner forwards each reply by its port.  A node that is alone holds `CATCH_ALL`, which stands for all
+unclaimed blocks.  A claim has a serial, and bitmasks of the `held` and the `requested` blocks.  A node's
+`flows` are the source ports in use.  New flows get `assignable` ports, or keep a `preserved` one.
 
 With several nodes, half of the 252 blocks from port 1024 on are split evenly, and the rest goes to busy
-nodes.  A node uses a new block only after `PROPAGATION_TIME`, and after all `restarting` speakers have read
-the claim.  `check_flows` asserts that the replies for each flow would reach its node.
+nodes.  An idle node uses 8 of its blocks; the others are its *reserve* for bursts.  A new block is used only
+after `PROPAGATION_TIME`, and after all `restarting` speakers have read the claim.
 """
 
 from __future__ import annotations
@@ -65,7 +64,7 @@ class Node:
     def scan_conntrack(self):
         if own := self.planner.claimers.get(VIP):
             own.begin_scan()
-            own.end_scan(self.flows, len(self.flows))
+            own.end_scan(self.flows, len(self.flows))  # all flows go to one destination
             self.decide()
 
     def set_pod(self, has_pod):
@@ -121,6 +120,7 @@ class Cluster:
         return lambda port: table[port // 256 * 8 :][:8]  # an ID of 8 bytes for each block
 
     def check_flows(self, nodes=None):
+        """Assert that the replies for each flow would reach its node."""
         find_node = self.steering()
         for node in nodes or self.nodes:
             assert {find_node(port) for port in node.flows} <= {node_id(node.name)}
@@ -207,7 +207,7 @@ def test_others_get_ports_while_the_speaker_of_the_first_node_is_away():
     for node in (second, third):
         node.set_pod(True)
         cluster.rest([second, third])
-    assert second.ports
+    assert second.ports  # the holder of `CATCH_ALL` leaves 8 blocks unused, which suffice for one node
     assert not third.ports
     assert third.planner.next_deadline(cluster.now) == CATCH_ALL_RELEASE_TIMEOUT
 
@@ -246,7 +246,7 @@ def test_a_busy_node_gets_the_free_ports_and_returns_them(count):
     busy, *others = cluster.nodes
     share = len(busy.ports)
     keep_busy(cluster, busy, 20000)
-    assert len(busy.ports) >= share + 28000
+    assert len(busy.ports) >= share + 28000  # the other half, less 16 blocks for future nodes
     assert all(len(node.ports) == share and busy.ports.isdisjoint(node.ports) for node in others)
     keep_busy(cluster, busy, 10)
     assert busy.planner.claimers[VIP].claim.held.bit_count() * 256 == share
@@ -315,7 +315,7 @@ def test_a_speaker_that_stops_after_it_has_read_the_claim_delays_nothing():
 @pytest.mark.parametrize(
     ("afterwards", "delay"),
     [
-        ({"reachable": True, "keeps": True}, PROPAGATION_TIME),
+        ({"reachable": True, "keeps": True}, PROPAGATION_TIME),  # `keeps`: its BPF program works
         ({"reachable": True, "keeps": False}, STARTUP_TIMEOUT),
         ({"reachable": False}, 0),
     ],

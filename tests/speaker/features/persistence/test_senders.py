@@ -1,10 +1,11 @@
 """Tests how the BPF program forwards replies to pods that send from a VIP (egress).
 
-Node a owns the VIP, and each node claims blocks of 256 source ports.  `lan` carries frames between the real
-programs of a, b and c.  `send(packet, node)`, by default to a, returns (ends_at, hops, frame): `ends_at` is
-the node whose kernel gets the packet, and `hops` has receiver and TTL (a `Signal`) of each frame between
-nodes.  `TAKE` means "serve this".  A *search* asks the peers in turn for an unknown flow.  `connections`,
-`streams` and `recent` are the maps of flows.  `transmit` runs the egress program, and returns its verdict.
+Node a owns the VIP (one of each IP version), whose Service has `PORT`.  Each node claims blocks of 256 source
+ports.  `lan` carries frames between the real programs of a, b and c, and `connect` opens a TCP connection.
+`send(packet, node)`, by default to a, returns (ends_at, hops, frame): the node whose kernel gets the packet,
+and receiver and TTL (a `Signal`) of each frame between nodes.  `TAKE` means "serve this".  A *search* asks
+the peers in turn for an unknown flow.  `connections`, `streams` and `recent` are the maps of flows.
+`transmit` runs the egress program, and returns its verdict; `GO_ON` lets the packet pass.
 """
 
 from __future__ import annotations
@@ -141,7 +142,7 @@ def test_an_owner_without_egress_finds_the_node_by_its_search(lan, vip):
 def test_a_reply_that_no_pod_wants_does_not_return_to_the_lan(lan, vip):
     reply = list_replies(vip, OF_C)[2]
     assert lan.send(reply, "c").ends_at == "c"
-    assert lan["c"].transmit(ip_to(vip, 63) / reply.payload) == DROP
+    assert lan["c"].transmit(ip_to(vip, 63) / reply.payload) == DROP  # the kernel routes it on, with TTL 63
 
 
 @both_versions
@@ -151,7 +152,7 @@ def test_the_flows_of_pods_take_no_entries(lan, vip):
 
 
 @both_versions
-def test_the_program_notes_a_pod_that_leaves_with_its_own_address(lan, vip):
+def test_the_program_notes_a_pod_whose_packet_leaves_without_snat(lan, vip):
     syn, node = ip_from(vip) / TCP(flags="S"), lan["c"]
     syn.src = PODS[vip]
     # A packet that the node has not routed does not count.
@@ -159,6 +160,7 @@ def test_the_program_notes_a_pod_that_leaves_with_its_own_address(lan, vip):
     assert node.program.take_untranslated() == {}
     assert node.transmit(syn) == GO_ON
     ((pod, flow),) = node.program.take_untranslated().items()
+    # In this flow, `vip` is the packet's destination.
     assert (pod, flow.client, flow.vip) == (address_key(syn.src), pod, address_key(syn.dst))
     assert node.program.take_untranslated() == {}
 

@@ -92,6 +92,7 @@ def test_any_text_can_be_parsed(text: str) -> None:
 def test_old_lines_are_removed_in_reverse_order_without_criers() -> None:
     old = parse(f"{INDENTED}router bgp 65001\n no bgp default ipv4-unicast\n timers bgp 3 9\n")
     assert removal_lines(old, old, BASE) == restored_lines(old, old, BASE) == ()
+    # The neighbor's route-map is replaced, not removed: without one, FRR would accept all routes.
     assert removal_lines(old, (), BASE) == (
         Line((ROUTER,), "no timers bgp 3 9"),
         Line((), "no ip prefix-list far seq 5 deny any"),
@@ -154,7 +155,7 @@ router bgp 65001
 @pytest.mark.netns
 @pytest.mark.system
 async def test_incoming_routes_are_accepted_while_the_text_allows_it(tmp_path, nursery):
-    """FRR accepts routes as long as the text allows it.  The session and Crier's own lines do not change."""
+    """A change of `bgpextras` neither resets the session nor changes Crier's own lines."""
     with rig(tmp_path) as lan:
         router, node_frr = Frr(lan, 1, peers=ANNOUNCES), Speaker(lan)
         text = ""
@@ -203,7 +204,7 @@ async def test_incoming_routes_are_accepted_while_the_text_allows_it(tmp_path, n
 
 @pytest.mark.netns
 @pytest.mark.system
-async def test_without_sockets_the_extra_lines_come_and_go_by_the_file(tmp_path, monkeypatch, nursery):
+async def test_without_vty_sockets_the_extra_lines_come_and_go_by_frr_conf(tmp_path, monkeypatch, nursery):
     with rig(tmp_path) as lan:
         bird, node_frr = Bird(lan, 1), Speaker(lan)
         node_frr.install_vtysh(tmp_path / "bin", monkeypatch)

@@ -2,7 +2,7 @@
 
 The backend writes an FRRConfiguration for node-2.  `peer()` is `tor` at 10.9.0.1 in AS 65000, seen from AS
 65001, and `paths` builds routes to prefixes.  `apply` takes the peers, their routes and the Node, and `pause`
-is the least time between two writes.
+is the least time between two writes.  With `secrets`, the spec names a peer's Secret, if it has one.
 """
 
 from __future__ import annotations
@@ -118,6 +118,7 @@ def test_the_local_as_number_of_a_peer_leaves_that_of_the_router(local_asn, writ
 
 
 def test_only_a_users_prepend_that_frr_k8s_lacks_is_a_fault() -> None:
+    # A cordoned node adds one prepend itself.  The set has the fields that this FRR-K8s lacks.
     cordoned = paths("203.0.113.9/32", path=RoutePath((GRACEFUL_SHUTDOWN,), prepend=1))
     assert not document.explain_ignored_setting(cordoned, {document.PREPEND})
     assert not document.explain_ignored_setting(paths("203.0.113.9/32", path=RoutePath(prepend=1)), set())
@@ -288,8 +289,8 @@ async def test_the_state_of_sessions_is_that_of_frr_k8s(cluster: Cluster, nurser
         peer("bad", "10.9.0.7", local_asn=65009, peer_asn="internal"),
         peer("six", "fd09::1", bfd=BfdProfile(name="b")),
         peer("tor"),
-        peer("twin"),
-        peer("far", "10.9.0.8", port=20000),
+        peer("twin"),  # the same address as tor
+        peer("far", "10.9.0.8", port=20000),  # FRR-K8s accepts ports up to 16384
     ]
     backend.apply(peers, {"tor": paths("203.0.113.9/32")}, NODE)
     await cluster.wait_for_neighbors("fd09::1", "10.9.0.1")
@@ -307,7 +308,7 @@ async def test_the_state_of_sessions_is_that_of_frr_k8s(cluster: Cluster, nurser
     assert view(backend, "twin").state == "Idle", "it is refused, and the session is that of tor"
     assert view(backend).since == since
     changed.reset_mock()
-    await cluster.report_session("one", bgpStatus="Clearing")
+    await cluster.report_session("one", bgpStatus="Clearing")  # not one of the states of RFC 4271
     await wait_for_session(backend, "tor", state="Idle")
     assert (view(backend).since > since, changed.call_count) == (True, 1)
 
@@ -365,7 +366,6 @@ async def test_a_failed_write_is_reported_until_one_succeeds(cluster, nursery):
 
 
 async def test_the_sessions_say_if_frr_k8s_is_not_installed(nursery: trio.Nursery) -> None:
-    """The sessions report that the kinds do not exist."""
     async with open_embedded(metallb_crds=False) as server:
         api = Cluster(server).api
         backend = FrrK8sBackend(api, "node-2", SPACE)

@@ -1,8 +1,9 @@
 """Tests FrrBackend with simulated daemons, on a simulated clock.
 
-`frr.apply` gives the backend peers that all get the route `WEB`.  `peer()` is `tor` at 10.9.0.1, and `SPINE`
-is at 10.9.0.3.  A daemon refuses each command that contains `frr.refused`, and replies to a `show` command
-with the JSON or the text in `frr.shown`.  `session` returns the backend's view of the session with `tor`.
+`frr.apply` gives the backend peers, by default all with the route `WEB`.  `peer()` is `tor` at 10.9.0.1, and
+so is `peer("twin")`.  A daemon refuses each command that contains `frr.refused`, and replies to a `show`
+command with the JSON or the text in `frr.shown`.  `frr.extras` has an operator's own lines (`bgpextras`).
+`session` returns the backend's view of the session with `tor`.
 """
 
 from __future__ import annotations
@@ -64,7 +65,7 @@ class Frr:
         if self.refused in command:
             return Response("% no", 1)
         opens = command.startswith(("router bgp", "route-map", "address-family"))
-        if opens:
+        if opens:  # only an address-family is nested, in the first section
             self._section = (*self._section[: command.startswith("address-family")], command)
         if daemon == BGPD:
             self.bgpd.apply(Block(BGPD, self._section, () if opens else (command,)))
@@ -243,6 +244,7 @@ async def test_invalid_json_is_logged_once_and_the_reconnects_back_off(frr, capl
 @pytest.mark.parametrize("has_socket", [False, True])
 @pytest.mark.parametrize("has_reloader", [False, True])
 def test_only_the_reloader_is_too_slow_for_a_med(tmp_path, has_socket, has_reloader):
+    """Without bgpd's socket, the backend writes frr.conf, which FRR's reloader needs seconds to apply."""
     frr = Frr(tmp_path)
     for file, exists in ((frr.paths.socket(BGPD), has_socket), (frr.paths.reloader_pid_file, has_reloader)):
         if exists:
