@@ -25,6 +25,8 @@ CORDON_TIME: Final = 1.0
 """Seconds after the cordon from which new connections must avoid the node."""
 RESET_TIME: Final = 2.0
 """Seconds after the power-off within which a client that sends must get its reset."""
+DETECTION_TIME: Final = 1.0
+"""Seconds after the power-off in which the other nodes may still wait for the node."""
 IDLE_RESET_TIME: Final = 0.5
 """Seconds for the reset of a client that was idle until then.  They allow one retransmission."""
 BUSY_DELAY: Final = 2.0
@@ -49,7 +51,9 @@ def find_reboot_harm(reboot: Reboot, flow: Flow, history: History) -> Iterator[H
         detail = f"opened {age:.2f} s after the cordon, with its pod on {pod}"
         late = age - CORDON_TIME
         yield Harm(request.at, HarmKind.NEEDS_CORDONED, detail, flow, needed_nodes, request, reboot, late)
-    deadline = max(reboot.off + RESET_TIME, request.at + IDLE_RESET_TIME)
+    # Only a packet can cause a reset.  An idle client sends late, as does one with a long RTO.
+    resettable = (each.at for each in flow.list_requests() if each.at >= reboot.off + DETECTION_TIME)
+    deadline = max(reboot.off + RESET_TIME, next(resettable, history.end) + IDLE_RESET_TIME)
     resets = (each.at for each in flow.frames if "R" in each.flags and not each.to_vip)
     reset_at = next(resets, history.end)
     if reset_at > deadline:
@@ -142,6 +146,13 @@ def _exceeds_mtu(_: Reboot, flow: Flow, harm: Harm, history: History, __: Health
     return any(each.size > history.network.mtu_of(each.receiver) for each in copies)
 
 
+def _has_stale_plugin_entry(_: Reboot, flow: Flow, harm: Harm, history: History, __: Health) -> bool:
+    """Return whether a late reset may be due to a plugin's entry for an earlier copy of the SYN."""
+    syns = [each for each in flow.list_requests() if "S" in each.flags]
+    final_nodes = {[syn, *flow.list_hops(syn)][-1].receiver for syn in syns}
+    return harm.kind is HarmKind.LATE_RESET and history.network.plugin and len(final_nodes) > 1
+
+
 def _is_busy(reboot: Reboot, _: Flow, harm: Harm, __: History, ___: Health) -> bool:
     """Return whether a deadline was missed by little, while the speakers had to wait for a CPU."""
     return harm.kind is not HarmKind.NOT_OPENED and reboot.busy >= BUSY_SHARE and harm.late <= BUSY_DELAY
@@ -153,5 +164,6 @@ REBOOT_LIMITS: Final[Mapping[str, Callable[[Reboot, Flow, Harm, History, Health]
     "second-fault": _has_other_fault,
     "old-speaker": _has_old_speaker,
     "small-mtu": _exceeds_mtu,
+    "repeated-syn": _has_stale_plugin_entry,
     "busy": _is_busy,
 }

@@ -41,7 +41,7 @@ def reboot_story(opened_at, protocol="TCP", *, busy=0.5):
     return story
 
 
-def end_with_the_node(opened_at, *, pod=B, sent_at=20.1, reset_at=21.5, busy=0.5):
+def end_with_the_node(opened_at, *, pod=B, sent_at=21.1, reset_at=21.5, busy=0.5):
     """Return the story of a connection that node A serves until it loses power."""
     story = reboot_story(opened_at, busy=busy)
     story.exchange(opened_at, A, pod=pod)
@@ -75,13 +75,27 @@ def test_a_connection_that_is_over_before_the_power_off_may_use_the_node():
     ("sent_at", "reset_at", "found"),
     [
         (20.1, 21.9, []),
-        (20.1, 23.1, [HarmKind.LATE_RESET]),
+        (21.1, 23.1, [HarmKind.LATE_RESET]),
         (25, 25.2, []),
         (25, 26.4, [HarmKind.LATE_RESET]),
     ],
 )
 def test_a_connection_that_ends_with_the_node_is_reset_within_2_s(sent_at, reset_at, found):
     assert end_with_the_node(5, sent_at=sent_at, reset_at=reset_at).judge() == found
+
+
+def test_a_client_with_a_long_retransmission_timeout_gets_its_reset_when_it_retransmits():
+    assert end_with_the_node(5, sent_at=20.1, reset_at=23.1).judge() == []
+
+
+@pytest.mark.parametrize(("plugin", "found"), [(True, ["repeated-syn"]), (False, [HarmKind.LATE_RESET])])
+def test_a_plugin_that_has_seen_the_first_syn_can_delay_the_reset(plugin, found):
+    story = end_with_the_node(5, sent_at=21.1, reset_at=23.1)
+    story.history.network = Network(plugin=plugin)
+    story.fail(C, 3.9, 4.5)
+    story.send(4, C, flags="S")
+    story.send(4.9, A, flags="S")
+    assert story.judge() == found
 
 
 @pytest.mark.parametrize("small_node", [B, C], ids=["the owner", "the node that it asks"])
