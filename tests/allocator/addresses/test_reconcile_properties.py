@@ -85,7 +85,7 @@ def may_share(one: Service, other: Service) -> bool:
     """Return whether two Services can share an address, from their current specs."""
     # A key has the annotation `allow-shared-ip`, and with externalTrafficPolicy Local the pod selector.
     mine, theirs = sharing_key(one), sharing_key(other)
-    return bool(mine.sharing) and mine == theirs and not ports_of(one) & ports_of(other)
+    return bool(mine.shared_ip_annotation) and mine == theirs and not ports_of(one) & ports_of(other)
 
 
 def reason_to_move(cluster: SimulatedCluster, svc: Service) -> bool:

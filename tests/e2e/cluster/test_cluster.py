@@ -131,5 +131,5 @@ def test_helm_uninstalls_crier(shell: Shell) -> None:
     run_installation(shell, "helm uninstall")
     shell("kubectl delete -k dist/manifests/crds", KUBECONFIG)
     kubectl("delete", "namespace", "metallb-system")
-    kubectl("delete", "service", "web", "hello")
+    kubectl("delete", "service", "web")
     kubectl("delete", "service", "after-crier-controller", "after-kube-apiserver", "after-processor")
