@@ -104,7 +104,7 @@ def test_a_segment_that_exceeds_the_mtu_of_a_node_can_get_no_reset(small_node, s
     story = reboot_story(5)
     story.history.network = Network(small_node=small_node)
     story.exchange(5, A, pod=B)
-    story.send(20.1, B, (B, C, 64), size=size)
+    story.send(21.1, B, (B, C, 64), size=size)
     assert story.judge() == found
 
 
@@ -127,7 +127,7 @@ def test_only_a_pending_move_to_the_node_may_be_ahead_of_kube_proxy(owner_before
 def test_a_connection_that_hangs_for_ever_is_not_reset_in_time():
     story = reboot_story(5)
     story.exchange(5, A, pod=B)
-    story.send(20.1, B)
+    story.send(21.1, B)
     assert story.judge() == [HarmKind.LATE_RESET]
 
 
