@@ -261,8 +261,8 @@ class FrrK8sBackend:
         # The API server silently drops the fields that an older FRR-K8s lacks.  If it has dropped further
         # ones, write the spec again without the peers that need them, unless a newer spec has arrived.
         dropped = document.dropped_fields(wanted, self._stored)
-        if dropped > self._unsupported_fields and self._wanted is wanted:
-            self._unsupported_fields = dropped
+        if dropped - self._unsupported_fields and self._wanted is wanted:
+            self._unsupported_fields |= dropped
             self._update_wanted()
             self._written_at = float("-inf")  # correct it before FRR-K8s has loaded it
             return now

@@ -94,7 +94,7 @@ class Reload:
                     command, check=False, stdout=subprocess.DEVNULL, capture_stderr=True
                 )
         except (OSError, trio.TooSlowError) as problem:
-            raise ReloadError(f"vtysh: {problem or 'no end within a minute'}") from None
+            raise ReloadError(f"vtysh: {str(problem) or 'no end within a minute'}") from None
         if done.returncode != 0:
             # vtysh prints the invalid lines, which may contain a password.  Report their numbers only.
             lines = re.findall(rb"line (\d+)", done.stderr)[:10]

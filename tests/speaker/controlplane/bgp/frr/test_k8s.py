@@ -329,8 +329,10 @@ async def test_an_older_frr_k8s_does_not_get_what_it_would_drop(cluster, nursery
     backend = FrrK8sBackend(cluster.api, "node-2", SPACE, pause=0.05)
     nursery.start_soon(backend.run)
     longer = paths("203.0.113.9/32", path=RoutePath(prepend=3))
-    backend.apply([peer("own", "10.9.0.7", local_asn=65009), peer("tor")], {"tor": longer}, NODE)
+    peers = [peer("own", "10.9.0.7", local_asn=65009), peer("tor")]
+    backend.apply(peers, {}, NODE)
     await cluster.wait_for_neighbors("10.9.0.1")
+    backend.apply(peers, {"tor": longer}, NODE)
     assert "update it to 0.0.24 or newer" in view(backend, "own").last_error
     await cluster.report_session("one", peer="10.9.0.1", vrf="", bgpStatus="Established")
     await wait_for_session(

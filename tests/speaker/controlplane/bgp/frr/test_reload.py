@@ -118,3 +118,12 @@ async def test_an_invalid_process_id_file_is_reported(frr, text, nursery):
     nursery.start_soon(backend.run)
     apply(backend, [peer()], {})
     await wait_for_error(backend, "reloader.pid: it has no process id")
+
+
+async def test_the_session_says_if_vtysh_hangs(frr, nursery, monkeypatch):
+    monkeypatch.setattr("speaker.controlplane.bgp.frr.reload.VTYSH_TIMEOUT", 0)
+    (frr.config_file.parents[1] / "bin" / "vtysh").symlink_to("/bin/true")
+    backend = FrrBackend(frr, debounce=0.01)
+    nursery.start_soon(backend.run)
+    apply(backend, [peer()], {})
+    await wait_for_error(backend, "vtysh: no end within a minute")
