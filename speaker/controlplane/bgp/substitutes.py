@@ -45,8 +45,8 @@ class Substitutes:
         ads, _ = read_bgp_advertisements(objects.advertisements, read_communities(objects.communities)[0])
         return cls(
             usable,
-            # `blocked`: the password is missing.  `unknown`: communities that are not defined.
-            tuple(peer for peer in peers if not peer.blocked),
+            tuple(peers),
+            # `unknown`: communities that are not defined.
             tuple(ad for ad in ads if not ad.unknown),
         )
 
