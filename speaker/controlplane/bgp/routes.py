@@ -210,26 +210,8 @@ class RoutePlanner:
         changed_prefixes: set[Prefix] = set()
         decisions: dict[str, RouteDecision | None] = {}  # None removes a Service
         for key in keys:
-            service = view.services.get(key)
-            if service is None:
-                if key in self._services:
-                    old_routes = self._services.pop(key).grouped_routes
-                    self._update_services_of_prefix(key, old_routes, (), changed_prefixes)
-                    decisions[key] = None
-                continue
-            slices = view.slices.get(key, ())
-            previous = self._services.get(key)
-            is_unchanged = previous is not None and (previous.service, previous.slices) == (service, slices)
-            if is_unchanged and key not in changed_delays:
-                continue
-            decision, grouped_routes = self._decide(service, view)
-            self._services[key] = _PlannedService(service, slices, grouped_routes)
-            old_routes = previous.grouped_routes if previous else ()
-            is_same = previous is not None and previous.service == service and old_routes == grouped_routes
-            if is_same and decision == self._last.decisions.get(key):
-                continue  # only its endpoints have changed, without any effect
-            self._update_services_of_prefix(key, old_routes, grouped_routes, changed_prefixes)
-            decisions[key] = decision
+            if key in changed_delays or self._has_changed(key, view):
+                self._plan_service(key, view, decisions, changed_prefixes)
         changed_prefixes |= self._update_yielded(keys, view, find_alternatives)
         if not everything_changed and not decisions and not changed_prefixes:
             return self._last
@@ -237,6 +219,32 @@ class RoutePlanner:
             self._update_table(peer, changed_prefixes)
         self._last = Routes(dict(self._tables), _with_changes(self._last.decisions, decisions))
         return self._last
+
+    def _has_changed(self, key: str, view: ClusterView) -> bool:
+        """Return whether a Service or its EndpointSlices differ from those of the last plan."""
+        previous = self._services.get(key)
+        if previous is None:
+            return key in view.services
+        return (previous.service, previous.slices) != (view.services.get(key), view.slices.get(key, ()))
+
+    def _plan_service(
+        self,
+        key: str,
+        view: ClusterView,
+        decisions: dict[str, RouteDecision | None],
+        changed_prefixes: set[Prefix],
+    ) -> None:
+        """Decide about one Service again, and add the changes to `decisions` and `changed_prefixes`."""
+        service, previous = view.services.get(key), self._services.pop(key, None)
+        old_routes = previous.grouped_routes if previous else ()
+        decision, grouped_routes = self._decide(service, view) if service is not None else (None, ())
+        if service is not None:
+            self._services[key] = _PlannedService(service, view.slices.get(key, ()), grouped_routes)
+        is_same = previous is not None and (previous.service, old_routes) == (service, grouped_routes)
+        if is_same and decision == self._last.decisions.get(key):
+            return  # only its endpoints have changed, without any effect
+        self._update_services_of_prefix(key, old_routes, grouped_routes, changed_prefixes)
+        decisions[key] = decision
 
     def _update_delayed(
         self, with_new_pod: AbstractSet[str], view: ClusterView, find_alternatives: Callable[[], Alternatives]
