@@ -1,8 +1,9 @@
 """Runs the demo, and checks its report and that nothing is left afterwards.
 
-`run_demo` asserts that `crier demo` succeeds and leaves nothing, and returns its report (docs/demo.md).  Each
-scenario strikes one `node`, while a client keeps 100 connections open.  `left_of` lists the namespaces, files
-and processes of a run that still exist, and `sweep` removes those of all ended runs.
+`run_demo` asserts that `crier demo` succeeds and leaves nothing, and returns its report.  The default
+scenarios (`STORY`) have the Service `web`, at 172.30.0.200; others have three Services.  Each strikes one
+`node`, while a client keeps 100 connections open.  `from` and `to` are a VIP's owners before and after.
+`left_of` lists a run's remaining namespaces, files and processes; `sweep` removes those of all ended runs.
 
 "stop" and "kill" end the node's speaker, "update" restarts all speakers, "hiccup" cuts the node off for 1 s,
 and "return" boots it after "power-off".  `afterwards` has the results of undoing a fault; `vips` lists both.
@@ -226,9 +227,7 @@ def test_a_killed_demo_is_cleaned_up_by_the_next(tmp_path: Path) -> None:
         sweep()
         assert left_of(run) == before, "a living run is not touched"
         assert len(left_of(run, processes)) > len(before) + 8  # commands such as `ip` end by themselves
-        with run_directory._locked(
-            run_directory.BASE
-        ):  # so that the lab of another test does not remove the remains
+        with run_directory._locked(run_directory.BASE):  # so that no other test's lab removes the remains
             process.kill()
             process.communicate(timeout=DEMO_SECONDS)
             assert len(run.namespaces()) == 5, "the killed demo could not remove them"

@@ -45,13 +45,13 @@ def calls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
     monkeypatch.setattr(deliver, "build", build)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
-    monkeypatch.setenv("SOURCE_DATE_EPOCH", "0")  # the program changes it
+    monkeypatch.setenv("SOURCE_DATE_EPOCH", "0")  # hack/deliver.py sets it; this restores it afterwards
     monkeypatch.chdir(tmp_path)
     return tmp_path / "calls"
 
 
 def make(line: str) -> None:
-    """Run the program with the arguments that the Makefile gives it."""
+    """Run hack/deliver.py with the arguments that the Makefile gives it."""
     command = [*shlex.split(line, comments=True), "--dry-run", "--no-print-directory"]
     recipe = subprocess.run(command, cwd=CHECKOUT, capture_output=True, text=True, check=True).stdout
     deliver.main(shlex.split(recipe.splitlines()[-1])[2:])
@@ -69,7 +69,7 @@ def test_all_files_name_the_image_that_the_nodes_got(
     line: str, name: str, expected: list[str], calls: Path, tmp_path: Path
 ) -> None:
     make(line)
-    # With an empty `speaker:`, the chart falls back on its second copy of the defaults.
+    # An empty `speaker:` makes the chart use files/defaults.json, which must name the image, too.
     chart = helm.template({"speaker": None}, tmp_path, chart=tmp_path / "dist/manifests/chart").stdout
     files = [(tmp_path / "dist" / name).read_text() for name in ("crier.yaml", "crier-base.yaml")]
     lines = "".join([chart, *files]).splitlines()
@@ -86,7 +86,7 @@ def test_whoever_builds_or_reads_the_manifests_learns_that_the_controller_may_pa
     comment = (tmp_path / "dist/crier.yaml").read_text().partition("apiVersion")[0]
     for text in (capsys.readouterr().out, comment):
         assert "may list all pods and patch their status" in text
-        assert "apply crier-base.yaml" in text
+        assert "apply crier-base.yaml" in text  # the manifest without that permission
 
 
 @pytest.mark.usefixtures("calls")
@@ -129,7 +129,7 @@ def test_the_chart_of_a_checkout_asks_for_an_image(tmp_path: Path) -> None:
     ],
 )
 def test_the_ctr_of_a_running_distribution_loads_the_image(ctr, runs, calls, tmp_path):
-    program = tmp_path / ctr.split()[0]
+    program = tmp_path / ctr.split()[0]  # in the node's PATH or /var/lib; it succeeds if containerd `runs`
     program.parent.mkdir(parents=True, exist_ok=True)
     program.write_text(f"#!/bin/sh\nexit {int(not runs)}\n")
     program.chmod(0o755)

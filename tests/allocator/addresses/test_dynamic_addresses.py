@@ -1,10 +1,10 @@
 """Tests the allocator with pools whose addresses come from the LAN: DHCP leases and IPv6 suffixes.
 
-`use` gives a `SimulatedCluster` its pools, with the LAN's prefix and each Service's lease, and allocates.
-The entry 0.0.0.0/32 makes a pool use DHCP.  `lb(family, *status, ip=, pool=, share=)` is the Service `s`,
-with its present addresses, and the address, pool and sharing key that it requests.  A new address is
-*untried* during its *trial*, an ARP probe, and *taken* if another host has replied.  `awaited_leases` has the
-pool and the DHCP client for which each Service waits.
+`use` gives a `SimulatedCluster` its pools, the LAN's prefix and each Service's lease, and allocates.  The
+entry 0.0.0.0/32 makes a pool use DHCP; ::200 is a suffix for the prefix.  `lb(family="v4", *status, ip=,
+pool=, share=)` is the Service `s`, with its present addresses, and the address, pool and sharing key that it
+requests.  A new address is *untried* during its *trial*, an ARP probe, and *taken* if another host has
+replied.  `awaited_leases` has the pool and the DHCP client for which each Service waits.
 """
 
 from dataclasses import replace
@@ -46,7 +46,7 @@ OUTCOMES = {  # the Service, the pools, the LAN's facts, and a part of the last 
         lb(), [pool("lan", "0.0.0.0/32", avoidBuggyIPs=True)], {"s": "192.0.2.255"}, WAITS
     ),
     "an earlier pool needs no wait": (lb(), [EARLIER, DHCP], {}, "198.51.100.1"),
-    "a later pool is not worth it": (lb(), [DHCP, LATER], {}, WAITS),
+    "a later pool is not worth it": (lb(), [DHCP, LATER], {}, WAITS),  # the order counts more than the wait
     "0.0.0.0 overrides order and autoAssign": (lb(ip=BY_DHCP), [EARLIER, MANUAL], {}, WAITS),
     "0.0.0.0 overrides externalIPs": (external(lb(ip=BY_DHCP), "198.51.100.1"), [EARLIER, DHCP], {}, WAITS),
     "0.0.0.0 leaves a fixed pool": (lb("v4", "198.51.100.1", ip=BY_DHCP), [EARLIER, DHCP], {}, WAITS),
@@ -129,7 +129,7 @@ def test_the_trial_of_a_taken_lease_is_suspended_until_the_host_leaves_or_dhcp_g
     if host_leaves:
         allocator.set_suspect_addresses({}, {}, {})
     else:
-        allocator.keep_leased_address(ip_address(LEASE), "the server insists")
+        allocator.keep_leased_address(ip_address(LEASE), "the server insists")  # DHCP offers no other
     assert (cluster.settle().untried("s"), trials.is_suspended(S)) == ((LEASE,) if host_leaves else (), False)
 
 

@@ -191,7 +191,7 @@ def test_adjacent_networks_are_one_range_that_pod_ranges_split() -> None:
 
 
 def test_the_best_address_depends_only_on_the_present_facts() -> None:
-    """A random history, in which each of two Services has at most one address in each role."""
+    """In each step, two Services get a random address, cluster IP, external IP and address to release."""
     rng, table = random.Random(1), AllocationTable(pools(pool("p", "192.0.2.0/29", avoidBuggyIPs=True)))
     addresses = [ip_address(f"192.0.2.{number}") for number in range(9)]  # the pool gives out neither end
     for step in range(200):
@@ -210,7 +210,7 @@ def test_the_best_address_depends_only_on_the_present_facts() -> None:
         ranks = {ip: (ip in roles["external"], ip in pods, ip in roles["releasing"]) for ip in addresses[1:8]}
         ranks = {ip: rank for ip, rank in ranks.items() if ip not in roles["assigned"] + roles["cluster"]}
         assert ranks[table.find_best_address("p", 4, "new", NO_PORTS, NO_KEY)] == min(ranks.values())
-        host = table.describe_address_of_host(table.pools.pools["p"])  # one that no Service can get, or ""
+        host = table.describe_address_of_host(table.pools.pools["p"])  # a cluster IP in the pool, or ""
         assert not host or ("cluster IP" in host and str(addresses[-1]) not in host)
         assert table.usage("p").ipv4 == 2
 
@@ -235,7 +235,7 @@ def test_waiting_services_are_retried_only_after_a_change_that_may_help(change, 
     table.assign(HELD)
     table.assign(assignment("unshared", "192.0.2.2"))
     table.reserve(Reservation("a", HELD.addresses, until=1.0, exclusive=False))
-    assert (table.reservation_changes, table.take_may_have_free_address()) == (1, True)
+    assert (table.reservation_changes, table.take_may_have_free_address()) == (1, True)  # resets the flag
     change(table)
     assert table.take_may_have_free_address() == may_help
 
@@ -256,4 +256,4 @@ def test_a_search_does_not_find_the_same_port_conflicts_again() -> None:
         for name in map(str, range(count)):
             address = table.find_best_address("p", 4, name, frozenset({HTTP}), key)
             table.assign(assignment(name, str(address), key=key))
-    assert visit.call_count < 5 * count
+    assert visit.call_count < 5 * count  # all want port 80; trying each used address again would be quadratic

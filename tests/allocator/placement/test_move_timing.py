@@ -1,14 +1,13 @@
 """Tests that a VIP goes to the node of its pods, without bouncing and only if that resets no connection.
 
-`World` runs the controller's placement with the nodes node-1 to node-5, and no speakers.  `allocate` creates
-a Service and returns its node, the annotation `crier.dev/node`; `node_of` reads it later.  `wait(seconds)`
-and `run_pass` let the controller decide and write, at most `limit` Services and none of `blocked`.
-`report_owner` writes the speakers' ServiceL2Statuses.  Its `safe_to` is the node to which a handover would
-reset no connection.  `set_pods` replaces a Service's pods.  A VIP is *unused* while no node has announced it
-since its Service had no pod, and *idle* without connections.  An unused VIP moves at once.  Otherwise the
-ready pods must have been on one node for `SINGLE_POD_DELAY` (5 s), or for `REPLICAS_DELAY` (30 s) if there
-are further pods.  After a move among replicas, the *hold-down* raises this to `HOLD_DOWN_DELAY` (600 s).
-`lose_writes` returns the due writes without applying them.
+`World` runs the controller for node-1 to node-5.  `allocate` creates a Service and returns its node, the
+annotation `crier.dev/node`, which `annotated` presets.  `wait(seconds)` and `run_pass` let the controller
+decide and write at most `limit` Services, none of `blocked`.  `set_pods` replaces a Service's pods.
+`report_owner` names the nodes that announce a Service, and in `safe_to` where a handover would reset no
+connection.  A VIP is *unused* if it is new or has had no pod, and no node has announced it since; it moves at
+once.  Any other VIP needs `safe_to`, and its ready pods must have been on one node for `SINGLE_POD_DELAY`
+(5 s), or for `REPLICAS_DELAY` (30 s) if there are or were further pods.  After a move among replicas, the
+*hold-down* raises this to `HOLD_DOWN_DELAY` (600 s).  `lose_writes` returns the due writes.
 """
 
 from __future__ import annotations
@@ -137,7 +136,7 @@ def test_a_vip_stays_unless_its_speaker_calls_the_move_safe(
 
 
 def test_only_a_new_report_of_an_idle_vip_counts(world: World) -> None:
-    """`idle_at` identifies a check that found no connections.  It counts only for `IDLE_REPORT_LIFETIME`."""
+    """`idle_at` identifies a check that found no connections.  It counts for 0.25 s, less than any delay."""
     world.set_pods("web", node_2="ready")
     world.report_owner("web", "node-1", safe_to="node-2", idle_at="1")
     world.run_pass()
@@ -226,7 +225,7 @@ def test_a_shared_address_moves_only_if_the_pods_of_all_its_services_are_on_one_
     world.placement.observe("default/web", None, world.now)
     world.run_pass()
     world.wait(REPLICAS_DELAY, blocked=frozenset({"default/without-pods"}))
-    assert world.count_per_node() == {"node-1": 2}
+    assert world.count_per_node() == {"node-1": 2}  # one blocked Service holds the other back
     world.run_pass()
     assert world.count_per_node() == {"node-2": 2}
 
@@ -330,7 +329,7 @@ def test_neither_a_short_surge_nor_a_failed_probe_extends_the_delay(world: World
     world.wait(MAX_SURGE_TIME)
     for state in ("ready", "unready", "ready"):
         reschedule(world, node_2=state)
-        world.wait(SINGLE_POD_DELAY / 2 if state == "ready" else 0.0)
+        world.wait(SINGLE_POD_DELAY / 2 if state == "ready" else 0.0)  # the two halves add up
     assert world.node_of("web") == "node-2"
 
 

@@ -1,11 +1,11 @@
 """Tests the plan and the conclusions of `crier verify`. tests/e2e/cluster runs it on a real cluster.
 
 The command creates a namespace with a backend, a Service for each pool and address family (`Target`), and a
-client pod on each node.  A client's `VipReport` counts its ARP queries and connections, and lists the MAC
-addresses that replied.  Its `gap` is the longest time in seconds without a connection.  With balancing, each
-node that has a `share` must appear in `served_by`.  `cluster()` is a healthy cluster with the nodes iris1 to
-iris3; the speakers on `silent` nodes time out.  `explain` is the result of `crier why`.  `VerifyStage`
-creates and removes the command's objects; the fixture `stage` is an API server.
+client pod on each node; `VerifyStage` does that, with each node's image.  A client's `Report` has its node's
+MAC addresses and a `VipReport`: counts of ARP queries and connections, the MACs that replied, and the longest
+`gap` in seconds without a connection.  With balancing, each node with a `share` must appear in `served_by`.
+`cluster()` is healthy, with iris1 to iris3 and the Service `web` at `ADDRESS`; the speakers on `silent` nodes
+time out.  `explain` is the result of `crier why`.  The fixture `stage` is an API server.
 """
 
 from __future__ import annotations
@@ -153,7 +153,7 @@ def test_routes_are_compared_with_the_plan() -> None:
         for speaker in state.speakers
     )
     state = cluster(speakers=speakers)
-    sent = {name: Announcement(frozenset({"tor"})) for name in NODES}
+    sent = {name: Announcement(frozenset({"tor"})) for name in NODES}  # `why` is each speaker's plan
     assert findings.check_bgp(VIP, state, Announcements({ADDRESS: sent}, {})).state == "ok"
     del sent["iris3"]
     check = findings.check_bgp(VIP, state, Announcements({ADDRESS: sent}, {}))
@@ -162,7 +162,7 @@ def test_routes_are_compared_with_the_plan() -> None:
 
 
 def test_the_shortest_gap_of_all_clients_counts() -> None:
-    """The old and the new owner do not receive their own queries, so they see longer gaps."""
+    """Of each client's longest gap, the shortest counts: a VIP's owner does not receive its own queries."""
     before, after = VipReport(gap=9.0), [VipReport(gap=gap) for gap in (8.0, 7.0, 0.2)]
     seen = [
         Client(name, tuple(Report({ADDRESS: report}) for report in (before, VipReport(gap=0.1), last)))

@@ -2,8 +2,8 @@
 
 The VIP of `web` is on iris1, one of three nodes; `endpoint(node)` is a pod.  A VIP leaves a cordoned node,
 preferably for one with a ready pod, and it follows its pods if all are on one other node.  `CASES` maps a
-part of the expected text to the cluster.  `keeping` is connection persistence, without which a move waits
-until no connection is open.  `explain` computes the steps of `crier why`.
+part of the expected text to the cluster, whose clock is in 2027.  Without `keeping`, connection persistence,
+a move waits until no connection is open.  `with_failed_tests` fails test connections through a node.
 """
 
 from __future__ import annotations

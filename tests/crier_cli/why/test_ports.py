@@ -1,12 +1,12 @@
 """Tests that the verdict of `crier why` covers each port from each place, and explains its exit status.
 
-iris1 has the address `WEB` of the Service.  The places are this machine (`here`), the real clients, whose
-flows are in a node's conntrack (`ClientFlows`), other nodes, and the serving node.  They are the columns of
-the table of ports, in this order.  Only the first two can prove that a port works.  `explain` computes the
-result.  Its verdict is `works` (all ports are proven), `unconfirmed` (no fault, but no proof), `partial` (a
-fault, but some connections work) or `broken`.  `FAR` is a machine whose failures prove nothing.  At most
-`MAX_PORTS` (128) ports are tested.  In `cluster`, `silent` speakers do not reply to `crier`, `local` is the
-node of the only pod, and `answering` are the nodes that reply to ARP.
+iris1 has the address `WEB` of the Service; iris1 to iris3 have a pod each.  The places are this machine
+(`here`), the real clients, seen in a node's conntrack (`ClientFlows`), other nodes, and the serving node.
+They are the columns of the table of ports, in this order.  Only the first two can prove that a port works.
+The verdict is `works` (all ports are proven), `unconfirmed` (no fault, but no proof), `partial` (a fault, but
+some connections work) or `broken`.  `FAR` is a machine whose failures prove nothing.  At most `MAX_PORTS`
+(128) ports are tested.  In `cluster`, `silent` speakers do not reply to `crier`, `local` is the node of the
+only pod, and `answering` are the nodes that reply to ARP.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ def table_of(result: Explanation) -> list[str]:
 
 
 def test_a_service_is_proven_only_with_proof_in_each_row() -> None:
-    good = PortRow(WEB, "TCP", 80, "ok")
+    good = PortRow(WEB, "TCP", 80, "ok")  # each place has an `Outcome`, by default "": not tested
     assert not proves_all_ports([])
     for here, clients, others, own in product(get_args(Outcome), repeat=4):
         is_proven = proves_all_ports([good, PortRow(WEB, "TCP", 81, here, clients, others, own)])
@@ -223,7 +223,7 @@ def test_with_the_policy_local_the_pods_of_the_serving_node_need_the_port(policy
 @pytest.mark.parametrize("silent", [(), NODES[1:]])
 def test_nodes_with_one_address_are_an_error_although_this_machine_connects(silent: tuple[str, ...]) -> None:
     state = with_same_address(cluster(answering={WEB: NODES}, silent=silent, placed={"web": "iris2"}))
-    result = why(state, {80: 3})
+    result = why(state, {80: 3})  # `with_same_address` has given all nodes Vagrant's NAT address
     assert "iris1, iris2, iris3 report the same InternalIP, 10.0.2.15" in result.conclusion
     assert result.exit_status is Exit.WRONG
 

@@ -141,14 +141,14 @@ def test_a_log_forgets_the_oldest_and_ignores_unknown_numbers() -> None:
         (["a", "", "a"], 0),
         (["a", "b", "a"], 1),
         (["a", "ab", "b", "", "b", "a"], 1),
-        (["b", "bc", "a", "b"], 2),
+        (["b", "bc", "a", "b"], 2),  # c, and b's return; the first segment is no move
     ],
 )
 def test_a_move_is_counted_when_a_node_other_than_the_home_node_begins_to_answer(
     responders: list[str], moves: int
 ) -> None:
     segments = [Segment(float(n), n + 1.0, tuple(nodes)) for n, nodes in enumerate(responders)]
-    assert count_moves(segments, "a") == moves
+    assert count_moves(segments, "a") == moves  # a is the home node
 
 
 def test_newest_finds_the_last_attempt_number_with_a_remainder() -> None:
@@ -265,7 +265,7 @@ def _own(host: Host, vip: object) -> None:
 
 
 def _serve_locally(hosts: Iterable[Host]) -> None:
-    for host in hosts:
+    for host in hosts:  # DNAT, as kube-proxy would do it, to the target ports of `web` and `web6`
         fronts = [
             Frontend(vip, protocol, port, (Backend(host.ipv4 if vip.version == 4 else host.ipv6, target),))
             for vip, base in ((VIP4, 8080), (VIP6, 8086))
@@ -301,7 +301,7 @@ async def test_the_client_measures_a_failover(tmp_path: Path) -> None:
         with trio.fail_after(PATIENCE):
             await prober.connected()
         steady_at = time.monotonic()
-        lan.cut("node-1", silent=True)
+        lan.cut("node-1", silent=True)  # its link stays up
         for vip in (VIP4, VIP6):
             _own(two, vip)
         for both in vips:
@@ -313,7 +313,7 @@ async def test_the_client_measures_a_failover(tmp_path: Path) -> None:
         inside(two, "arping", "-c", "1", "-U", "-I", "eth0", "-S", str(VIP4), str(VIP4))
         await _owned_by(prober, str(VIP4), "node-2")
         assert two.mac in inside(lan.client, "ip", "neigh", "show", str(VIP4)).stdout
-        records, late = await prober.result(steady_at, 1e12)
+        records, late = await prober.result(steady_at, 1e12)  # from then until now
         record = records[str(VIP4)]
         assert record.probes.responders == ("node-1", "node-2")
         assert 0 < record.probes.lost < record.probes.sent

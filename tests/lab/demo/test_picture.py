@@ -36,7 +36,7 @@ VIP = "fd00:c71e:7::200"
 RESULT = VipResult(
     "default/web", VIP, 62, 9, 1, 9, 1, 358, 100, 33, 61, 0, 60, ("node-1",), ("node-10",), True
 )
-PHASE = EventResult("node-1 loses power", 10, 2, (RESULT,), 0, 0)
+PHASE = EventResult("node-1 loses power", 10, 2, (RESULT,), 0, 0)  # at 10 s, for 2 s; the lab was 0 ms late
 CLAIM = Frame(1.06, "node-10", "all", "gratuitous", "gratuitous ARP: 172.30.0.200 is at 02:c7:1e:07:00:0c")
 
 
@@ -47,7 +47,7 @@ def _scene(nodes: int = 3) -> Scene:
         20,
         {f"node-{n}": SpeakerStatus(f"node-{n}", True, True, (), {}) for n in range(1, nodes + 1)},
         {VIP: VipView(VIP, 11, ("node-2",), "node-2")},
-        {VIP: VipSegments(owners, owners, pods)},
+        {VIP: VipSegments(owners, owners, pods)},  # who replied to UDP probes, to ARP, and to TCP
         connections={"node-2": 75, "node-3": 25},
     )
     events = [Event(10, text.format(f"node-{nodes}"), PHASE) for text, _ in FAULT_SCENARIOS.values()]
@@ -67,7 +67,7 @@ def test_the_picture_shows_who_answers_who_serves_and_the_connections() -> None:
         "node-1  no power   ███████████████                                0",
         "node-2  answers    ▄▄▄▄▄▄▄▄▄▄▄▄▄▄████████████████                75 ■■■■■■■■■",
         "node-3             ▄▄▄▄▄▄▄▄▄▄▄▄▄▄▄▄▄▄▄▄▄▄▄▄▄▄▄▄▄▄                25 ■■■",
-        "client             ──────────────X───────────────",
+        "client             ──────────────X───────────────",  # X: no node replied
     ]
 
 
@@ -76,7 +76,7 @@ def test_the_picture_shows_who_answers_who_serves_and_the_connections() -> None:
 @pytest.mark.parametrize("systems", [["Crier"], ["Crier", "MetalLB 0.16.2"]])
 def test_nothing_is_cut_off(width: int, height: int, nodes: int, systems: list[str]) -> None:
     reports = dict.fromkeys(systems, _report())
-    scenes = [_scene(nodes)] * len(systems)
+    scenes = [_scene(nodes)] * len(systems)  # with an event for each fault; the rolling upgrade is last
     settings = ending.describe_settings(ClusterSettings(nodes, (), balance=True))
     footer = [
         *ending.summarize_story(reports),

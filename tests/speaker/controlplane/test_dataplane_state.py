@@ -14,7 +14,7 @@ from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import Members, MemberStatus, Vip, VipChanges
 from tests.speaker.controlplane.dataplane_states import ADDRESS, checked_vip, dataplane_state, hello_of
 
-VIP = Vip(ADDRESS, ("ns/web",), ("a", "b", "c"))
+VIP = Vip(ADDRESS, ("ns/web",), ("a", "b", "c"))  # its Services, and the candidates in order
 
 
 @pytest.mark.parametrize(

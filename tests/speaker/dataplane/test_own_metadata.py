@@ -1,9 +1,9 @@
 """Tests what a speaker publishes in its gossip metadata about faults of its own node.
 
 `unable` has the IDs of the networks on which no interface works, and `missing` those whose L2Advertisement
-names only interfaces that the node never had.  A `Vip` is (address, Services, candidates), and `in_subnet`
-says that only an interface in its subnet may respond.  `ConnectionRules` reports whether the BPF program for
-connection persistence is ready.
+names only interfaces that the node never had.  A `Vip` is (address, Services, candidates); a single tier
+makes all candidates equally good.  With `in_subnet`, only an interface in the VIP's subnet may respond.
+Until the BPF program is `ready` (`ConnectionRules`), a node says `LACKS_KUBE_PROXY`: it cannot serve now.
 """
 
 from __future__ import annotations
@@ -73,7 +73,6 @@ async def test_a_node_says_that_it_never_had_the_interface_of_an_advertisement()
 async def test_a_node_says_that_its_kube_proxy_has_failed_also_by_the_flag_that_older_speakers_read() -> None:
     plane = start()
     await plane.handle(KubeProxyState(works=False, has_failed=True))
-    # `LACKS_KUBE_PROXY` alone means only that the node cannot serve now.
     assert Ability.LACKS_KUBE_PROXY | Ability.KUBE_PROXY_FAILED in Ability(published(plane).abilities)
 
 

@@ -49,7 +49,7 @@ async def test_a_speaker_that_may_only_list_pods_finds_new_ones() -> None:
         api = Api(ListOnly(cluster.server.access))
         pods = Mirror(Pod.decode)
         await nursery.start(watch, api, resources.PODS, pods, lambda: None)
-        assert len(pods.objects) == len(NODES)
+        assert len(pods.objects) == len(NODES)  # `open_cluster` has created a speaker's Pod on each node
         await cluster.make(
             resources.PODS, "late", SPACE, spec={"containers": [{"name": "speaker", "image": "x"}]}
         )

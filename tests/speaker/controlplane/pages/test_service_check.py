@@ -64,7 +64,7 @@ async def serve(answer: bytes, use: Callable[[int], Awaitable[None]]) -> None:
 @pytest.mark.parametrize(
     ("answer", "reply"),
     [
-        (OK, Reply("works", "iptables")),
+        (OK, Reply("works", "iptables")),  # the state and the body
         (b"HTTP/1.1 503 Service Unavailable\r\ncontent-length: 0\r\n\r\n", Reply("unhealthy")),
         (b"SSH-2.0-OpenSSH_9.2\r\n\r\n", Reply("absent")),  # another program has the port
         (b"", Reply("silent")),
@@ -169,7 +169,7 @@ async def test_a_closed_udp_port_is_noticed() -> None:
     assert await try_datagram("127.0.0.1", port) == "Connection refused"
 
 
-def test_status_asks_first_for_the_vips_with_the_oldest_replies() -> None:
+def test_the_status_page_asks_first_for_the_vips_with_the_oldest_replies() -> None:
     now = 1_800_000_000.0
 
     def status(number: int, age: float, owner: str | None = "n1") -> VipStatus:
@@ -199,7 +199,7 @@ async def test_a_query_of_the_lan_waits_for_the_data_plane_until_a_timeout(autoj
     assert sent == [AskLan(("192.0.2.1",))]
     began = trio.current_time()
     state.store_report(VipStatuses(1, (old,)))
-    await request_arp_checks(state, sent.append, ["192.0.2.1"])
+    await request_arp_checks(state, sent.append, ["192.0.2.1"])  # this time, the data plane reports nothing
     assert trio.current_time() - began == pytest.approx(LAN_TIMEOUT), (
         "a node that is no candidate gets no reply"
     )

@@ -1,19 +1,19 @@
 """Tests what the records decide: who responds for a VIP after failures, returns and partitions.
 
-A VIP's `Record` is (version, owner, responder); speakers exchange it by gossip, and the highest wins.
-`joined_speaker(me, *candidates, others=...)` returns the `Ownership` of a speaker with one VIP.
-`set_reachable` says which peers gossip reaches, and `apply_state` sets the candidates.  Both take the time
-last, and return effects.  `actions` leaves out events, records and the gratuitous ARP of a takeover.
-`record_receivers` lists who gets the record, with None for all.  `away` names nodes that work without their
-speaker, and `tiers=(3,)` makes three candidates equally good.
+A VIP's `Record` is (version, owning `node`, responding `speaker`); gossip spreads it, and the highest wins.
+`joined_speaker(me, *candidates, others=...)` has one VIP, for which by default only `me` is a candidate.
+`set_reachable` says which peers gossip reaches, and `apply_state` sets the candidates; both take the time
+last.  `actions` are effects without events, records and a takeover's gratuitous ARP.  `record_receivers` has
+None for all.  `away` nodes work without their speaker; `speakers` has the abilities of all peers, even lost
+ones.  `tiers` has the sizes of the groups of equally good candidates, the best first.
 
 `handle_records(records, now, sender)` has no sender in gossip's periodic push/pull.  After a failure, each
 candidate has a *turn* of `TURN_TIMEOUT`, 0.5 s.  In a handover, the owner sends `QuerySuccessor`; the
-successor gets this *offer* in `handle_query`, which returns (VIPs for which it responds, effects).  A
+successor gets this *offer* in `handle_query`, which returns (VIPs for which it responds, effects).  With
+`wants_to_start`, the query is `QueryPredecessor`, "do you respond?", whose answer goes to `handle_reply`.  A
 *stand-in* does proxy ARP for an away node.  An `OLDER_RELEASE` keeps no records, and `Ability(0)` is MetalLB.
 `unable` names the networks on which a node has no interface; the VIP's is 0.  A record with "" *releases* the
-VIP.  `handle_first_contact` lets a new speaker respond.  `handle_reply` delivers the answer to
-`QueryPredecessor`, "do you respond?", and `handle_frame` a gratuitous ARP.
+VIP.  `handle_first_contact` lets a new speaker respond, and `handle_frame` delivers a gratuitous ARP.
 """
 
 from __future__ import annotations
@@ -88,7 +88,7 @@ def test_the_next_candidate_takes_over_at_once_and_tells_all_others() -> None:
 
 
 def test_if_the_next_candidate_does_not_respond_the_others_do_one_after_another() -> None:
-    """It may know another order of the candidates, because the API server failed during a change."""
+    """Node b may know another order of the candidates, because the API server failed during a change."""
     for name, turns in (("c", 1), ("d", 2)):
         ownership = joined_speaker(name, *"abcd", others=set("abcd") - {name}, tiers=(4,))
         ownership.handle_records([(VIP, Record(5, "a", "a"))], 0.0)
@@ -233,7 +233,7 @@ def test_two_nodes_that_both_had_a_majority_outbid_each_other_only_once() -> Non
 
 
 def test_a_node_that_was_cut_off_stops_for_a_record_that_a_third_speaker_has_told_before() -> None:
-    """It meets that one first.  Gossip reports the return of the new owner only a round later."""
+    """Node c meets b first.  Gossip reports the return of the new owner, a, only a round later."""
     ownership = joined_speaker("c", "c", "a", "b", others=OTHERS, tiers=(3,))
     speakers = dict.fromkeys(OTHERS, ABILITIES)
     set_reachable(ownership, set(), 1.0, speakers=speakers)
@@ -260,7 +260,7 @@ def test_announcements_of_another_speaker_cause_one_message_a_second() -> None:
 def test_a_record_can_come_before_its_vip() -> None:
     for seconds, responds in ((1.0, False), (UNKNOWN_VIP_TTL, True)):
         ownership = joined_speaker("a", others={"b"})
-        apply_state(ownership, DesiredState(2, ()), 1.0)
+        apply_state(ownership, DesiredState(2, ()), 1.0)  # generation 2 has no VIPs
         ownership.handle_records([(VIP, Record(5, "b", "b"))], 2.0)
         assert (
             bool(actions(apply_state(ownership, desired_state("a", "b", generation=3), 2.0 + seconds)))

@@ -64,7 +64,7 @@ async def join(cluster, speaker):
     await speaker.dataplane.send(Members((), joined=False))
     (first,) = await until(lambda: list_bids(speaker))
     assert first == MedBid(first.peers, FIRST_MED, is_sent=False)
-    await cluster.rest()
+    await cluster.rest()  # waits until the speaker has seen all changes
     assert not speaker.program.bgp.routes.by_peer, "no route before the MED is known"
     theirs = MedBid(first.peers, 5000, is_sent=True)
     await report_other_speaker(speaker, theirs)
@@ -87,7 +87,7 @@ async def test_the_med_falls_when_a_node_fails(cluster):
         assert (await read_meds(speaker))["tor"] == (0, "")
 
 
-async def test_a_node_that_the_peer_does_not_select_is_ignored(cluster):
+async def test_a_speaker_without_med_is_ignored_if_the_peer_does_not_select_its_node(cluster):
     await annotate(cluster, "true", nodeSelectors=[{"matchLabels": {"kubernetes.io/hostname": "iris1"}}])
     async with running(cluster) as speaker:
         await report_other_speaker(speaker, MedBid())

@@ -1,10 +1,11 @@
 """Shows which pods send from which address, and what a speaker says if they cannot.
 
-`service()` is `mail` with egress, the VIP 10.20.30.5 and an IPv6 one, and `pod` one of its pods.
-`planner_for(sources_of(*services), *pods, b=claim)` is the planner of node a after it has got its ports.  A
-node's claim of source ports reads VIP=SERIAL/HELD/REQUESTED, with a hexadecimal bit for each block of 256
-ports.  `list_problems` returns (Service, kind, subjects).  The *steering* tells the VIP's owner to which node
-it forwards the replies for each port.  `to` limits the destinations; `needs_table` means that a pod has SNAT.
+`service()` is `mail` with egress, TCP port 25, and `VIPS`: 10.20.30.5 (`VIP`) from the pool `default`, and an
+IPv6 one.  It selects each `pod(name, *addresses)` without another `app`.  `planner_for(sources, *pods,
+b=claim)` is node a's planner once it has its ports.  A claim of source ports reads VIP=SERIAL/HELD/REQUESTED,
+with a bit for each block of 256 ports.  `list_problems` returns (Service, kind, subjects).  The *steering*
+tells the VIP's owner where the replies for each port go.  `to` limits the destinations; `needs_table` means
+that a pod has SNAT.
 """
 
 from __future__ import annotations
@@ -178,8 +179,7 @@ def test_a_pod_bypasses_netfilter_if_its_own_address_leaves_the_cluster():
     planner = planner_for(sources_of(service(to="10.0.0.0/8")), pod("mail", POD))
     own, boundary = ip_address(POD), ClusterBoundary(inside=frozenset({ip_network("10.244.0.0/16")}))
 
-    # `target`: where a packet has gone with the pod's own address.  `before`: the last result.  `translated`:
-    # the pods with a new SNATed flow.
+    # `target` got a packet without SNAT; `before` is the last result; `translated` pods have new SNAT flows.
     def find(target, before=frozenset(), translated=()):
         seen = {own: ip_address(target)} if target else {}
         return find_bypassing(before, seen, planner.pod_snats, boundary, set(translated))
@@ -191,7 +191,7 @@ def test_a_pod_bypasses_netfilter_if_its_own_address_leaves_the_cluster():
 
 def test_status_and_metrics_name_pods_and_ports():
     planner = planner_for(sources_of(service(addresses=VIPS[:1])), pod("old", POD), pod("new"), b=SECOND_NODE)
-    # 7 ports are in use.  With two nodes, each has a quarter of the ports from 1024 on: 16128.
+    # 7 ports are in use.  Two nodes split half of the ports from 1024 on, 16128 each; the rest is a reserve.
     facts = report.Facts(planner.pods, planner.ports, {VIP: 7}, {}, exhaustion_drops={VIP: 3})
     (found,) = report.describe(facts).services
     assert (found.pods, found.waiting) == (("old",), ("new",))

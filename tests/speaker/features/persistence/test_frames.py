@@ -1,20 +1,20 @@
 """Tests what the BPF program does with single frames of each kind.
 
-A node *searches* for an unknown flow by forwarding its packet to the peers in turn.  The fixture `lan` has
-the real BPF programs of the nodes a, b and c, and carries frames between them without a network.
-`send(packet, node)`, by default to a, returns (ends_at, hops, frame): `ends_at` is the node that serves the
-packet, and `hops` has receiver and TTL of each frame between nodes, where the TTL is a `Signal` such as ASK
-or NO.  `lan.connect(vip, node)` opens a connection, whose `send` takes TCP flags and a node.  With `silent`,
-`send` loses the frames for these nodes, and `set_peers` tells a node of that.  A `stray_segment` belongs to
-no connection.  `receive` and `transmit` run one program on ingress and egress; the first returns its verdict
-and the frame.
+A node *searches* for an unknown flow by forwarding its packet to the peers in turn.  The fixture `lan`
+carries frames between the real BPF programs of the nodes a, b and c.  `send(packet, node, sender)` returns
+(ends_at, hops, frame): `ends_at` is the node that serves the packet, and `hops` has receiver and TTL of each
+frame between nodes, where the TTL is a `Signal` such as ASK or NO.  `deliver` takes a whole frame.
+`connect(vip, node)` opens a connection, whose `send` takes TCP flags and a node.  The default node is
+always a.  Frames for `silent` nodes are lost, and `set_peers` tells a node of that.  `ip_to(vip, ttl)` is a
+client's header, and a `stray_segment` belongs to no connection.  `receive` (verdict, frame) and `transmit`
+(verdict) run one program on ingress and egress.  `IDLE_VIPS` are further VIPs, one of each IP version.
 
 `TAKE` means "serve this".  A search first asks a guess (ASK), then all peers (`ASK_LAST`, `NO_LAST`).  A peer
 returns a `TEST` frame as `TESTED`.  The verdict `GO_ON` passes a frame to the next program, and `SKIP_PLUGIN`
 straight to the kernel.  `limit_rate` takes (per second, at once).  A VIP is *settled* if this node has had it
-for so long that no other has its UDP flows.  The *lease* is the time until which the program works without a
-speaker, and the *predecessor* the previous speaker's program, which runs after it.  `PORT` and the next port
-have UDP Services, and 77 has none.  `transmit` by default sends a packet as if the node had routed it.
+for so long that no other has its UDP flows.  Each node announces all VIPs by default.  The *predecessor* is
+the previous speaker's program, which runs after this one.  `PORT` and the next port have UDP Services, and 77
+has none.  `transmit` by default sends a packet as if the node had routed it.
 """
 
 from __future__ import annotations
@@ -209,7 +209,7 @@ def test_later_packets_go_to_the_node_at_once_and_a_wrong_memory_corrects_itself
     old = lan.connect(vip)
     old.send("A", "b")
     assert old.send("A", "b").hops == [("a", Signal.ASK)]
-    old.reply("R")
+    old.reply("R")  # the server resets it, but b still remembers node a
     new = lan.connect(vip, "c", port=old.port)
     assert new.send("A", "b").ends_at == "c"
     assert new.send("A", "b").hops == [("c", Signal.ASK)]
@@ -242,7 +242,7 @@ def test_in_a_flood_of_stray_packets_the_own_kernel_gets_them(lan):
     lan["a"].configure(questions=limit_rate(ONCE_A_DAY, 3))
     # Two frames for each question, until the three are used up.  Then the limit ends each search.
     assert [len(lan.send(stray_segment(IPV4)).hops) for _ in range(4)] == [4, 2, 0, 0]
-    assert lan["a"].counters.not_asked == 3
+    assert lan["a"].counters.not_asked == 3  # the searches that the limit has ended
     assert opened.send().ends_at == lan.connect(IPV4).node == "a"
 
 
@@ -287,7 +287,7 @@ def test_during_a_takeover_the_predecessor_gets_each_packet_as_one_to_serve(lan)
 
 def test_without_a_lease_the_program_does_nothing(lan):
     opened = lan.connect(IPV4)
-    lan["b"].program.end_lease()
+    lan["b"].program.end_lease()  # as if no speaker had renewed it in time
     assert opened.send("A", "b")[:2] == ("b", [])
 
 

@@ -1,8 +1,8 @@
-"""Tests what the speaker needs to load its program, and which capabilities it keeps.
+"""Tests what the speaker needs to load its BPF program, and which capabilities it keeps.
 
-`LoadedProgram` loads it in this process, and `open_bpffs` gives a BPF file system for its pinned maps.  A
-loaded program has a *lease*, which `renew_lease` prolongs; without it, the program does nothing.
-`SMALL` has small sizes for the maps.  A map keeps its `id` only if the next load reuses it.
+The program keeps connections alive when a VIP moves, but only during the *lease* that a speaker renews.
+`LoadedProgram` loads it in this process, with `SMALL` maps, and `open_bpffs` gives a file system to pin them.
+A map keeps its `id` only if the next load reuses it.  Only the load needs the capability PERFMON.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ def prepare(directory, *capabilities):
 
 
 @pytest.mark.root
-def test_perfmon_goes_with_the_load_and_only_the_control_plane_uses_the_others(tmp_path):
+def test_perfmon_is_dropped_after_the_load_and_only_the_control_plane_uses_the_others(tmp_path):
     found = prepare(tmp_path, "bpf", "net_admin", "perfmon")
     assert "connections" in found["result"][0]  # the descriptors of the maps, by name
     assert found["own"] == [[], ["NET_ADMIN", "BPF"]]
@@ -147,7 +147,7 @@ def test_the_format_of_the_pins_changes_with_the_structures_of_a_flow():
 
 def test_the_memory_for_a_flow_follows_its_structures():
     """The kernel adds a header to key and value, and allocates blocks of a few sizes."""
-    needed, bucket = 56 + layout.FLOW_KEY.size + layout.FLOW.size, 16  # 56: the header
+    needed, bucket = 56 + layout.FLOW_KEY.size + layout.FLOW.size, 16  # the header; a hash bucket
     block = min(size for size in (96, 128, 192, 256, 512) if size >= needed)
     assert block + bucket == memory.ENTRY, (
         "change ENTRY in memory.py, and the figures in docs/persistence-internals.md"
