@@ -167,8 +167,7 @@ class _Peer:
         self._report("state", peer=self.config.name, old=change.old.name, new=change.new.name, why=change.why)
 
     def report_synced(self) -> None:
-        # The reason why some routes are not sent, such as a family that the router lacks; or "".
-        withheld = self.session.withheld()
+        withheld = self.session.withheld()  # why some routes are not sent, such as a missing family; or ""
         why = {"why": withheld} if withheld else {}
         self._report("synced", peer=self.config.name, prefixes=len(self.session.rib.sent), **why)
 
@@ -215,6 +214,7 @@ async def _announce(
     peers: list[_Peer] = []
 
     def explained(running: Running) -> None:
+        """Print why a BFD session is not up.  The driver calls this whenever the reason changes."""
         names = (peer.config.name for peer in peers if peer.bfd is running)
         report_problem(report, next(names, running.peer.address), running)
 

@@ -1,10 +1,10 @@
 """Tests the details of a BGP session without sockets: retries, timers, changed settings, next hops, errors.
 
 `Router` plays the peer (AS 65000, 10.0.0.1) of `router.session`, which has `OUR_CONFIG` (AS 65001, 10.0.0.2,
-hold time 9 s).  `connect` opens the TCP connection, `establish` also exchanges OPEN and KEEPALIVE, `send`
+hold time 9 s, a fixed next hop only for IPv6).  Other next hops are this host's address: `LOCAL`, or later
+`MOVED`, both IPv4.  `connect` opens the TCP connection, `establish` also exchanges OPEN and KEEPALIVE, `send`
 delivers messages to the session, and `wait` lets virtual time pass.  `perform` carries out the session's
-effects, and collects what it sends in `received_messages`.  `LOCAL` and `MOVED` are two addresses of this
-host.
+effects, and collects what it sends in `received_messages`.
 
 NOTIFICATIONs are given as (code, subcode): 1 is an error in the header, 2 in the OPEN and 3 in an UPDATE, 4
 the hold timer, 5 an unexpected message, and 6 Cease.  `RouteRefresh` takes AFI, SAFI and subtype.  The effect

@@ -112,7 +112,7 @@ def test_a_broken_kube_proxy_is_one_problem() -> None:
 
 
 def members_without(node: str) -> Any:
-    """Return the members that each speaker sees if the gossip port of `node` is closed."""
+    """Return the members that each speaker sees if gossip between `node` and all others fails."""
     # The last field says whether the speaker on `here` reaches that member.
     return lambda here: tuple(
         SpeakerMember(name, "192.0.2.1", 7946, "alive", name == here or node not in (name, here))
@@ -125,7 +125,7 @@ def test_a_node_without_gossip_is_the_cause_of_its_effects() -> None:
     state = change_documents(state, members=members_without("iris1"))
     (problem,) = overview(state).problems
     assert (problem.severity, problem.about) == ("error", "iris1")
-    assert "do not reach each other; ruled out: closed ports" in problem.text
+    assert "do not reach each other; ruled out: closed ports" in problem.text  # port probes pass by default
     # Now the probes of the gossip ports show that iris1 has another key than its peers.
     keys = {pair: {"other_key": True} for other in NODES[1:] for pair in (("iris1", other), (other, "iris1"))}
     (better,) = overview(with_gossip_ports(state, keys)).problems
@@ -155,7 +155,7 @@ def test_a_wrong_clock_of_the_user_makes_no_report_outdated(skew: float) -> None
         kube_proxy=lambda node: KubeProxyStatus("silent" if node == "iris1" else "works", AT),
     )
     summary = overview(replace(state, read_at=AT + skew))
-    # The ARP replies still count, and so does the report about iris1's kube-proxy.
+    # The ARP replies of the owner, iris3 by the hash, still count.  So does the report about iris1.
     assert [vip.health for vip in summary.vips] != ["unknown"] or summary.vips[0].owner == "iris1"
     errors = [problem for problem in summary.problems if problem.severity == "error"]
     assert any("kube-proxy" in f"{error.about} {error.text}" for error in errors), errors

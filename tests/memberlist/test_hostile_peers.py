@@ -51,7 +51,7 @@ async def test_idle_connections_keep_no_member_out() -> None:
             await idle.enter_async_context(await anyio.connect_tcp(*a.address))
         inbox = a.events()
         b.send("a", b"hello")
-        with anyio.fail_after(PATIENCE / 2):  # before the connections time out
+        with anyio.fail_after(PATIENCE / 2):  # idle connections time out after `PATIENCE`
             assert await next_event(inbox) == UserMessage(b"hello")
             assert await b.join([address_of(a)]) == 1
 
@@ -60,10 +60,10 @@ async def test_idle_connections_keep_no_member_out() -> None:
     ("rubbish", "is_cut_off"),
     [
         (b"\xff" * 50, False),
-        (b"\x0a\x7f\xff\xff\xff", False),
-        (b"\x09\xc1", False),
+        (b"\x0a\x7f\xff\xff\xff", False),  # a length of 2 GiB
+        (b"\x09\xc1", False),  # 0xc1 is no valid MessagePack
         (b"\x07\x01\x00\x01\x00", False),
-        (b"\x06\x83", True),
+        (b"\x06\x83", True),  # the start of a map
         (b"", True),
     ],
 )

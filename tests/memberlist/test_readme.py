@@ -21,7 +21,7 @@ README = Path(__file__).parents[2] / "memberlist" / "README.md"
 
 
 def programs() -> dict[str, str]:
-    """Return the examples by the name of their member, and the first one with trio, as the README says."""
+    """Return the examples by the name of their member, and the asyncio example once more with trio."""
     found = re.findall(
         r"^```python\n(.*?)^```$", README.read_text(encoding="utf-8"), re.MULTILINE | re.DOTALL
     )
@@ -34,7 +34,7 @@ def programs() -> dict[str, str]:
 def test_an_example_joins_the_cluster_and_reports_a_crash(program: str, tmp_path: Path) -> None:
     if "trio" in program and sys.executable != PYTHON:
         pytest.skip("trio is no dependency of the library")
-    host = f"{loopback_network()}.0.1"
+    host = f"{loopback_network()}.0.1"  # only this process uses it, so the README's ports are free
     text = programs()[program].replace("127.0.0.1", host)
     with open_blocking_member(Config.lan(name="first", bind=(host, 7946))):
         running = subprocess.Popen(

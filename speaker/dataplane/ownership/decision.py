@@ -98,18 +98,17 @@ class Facts(msgspec.Struct, kw_only=True, gc=False):
 
     me: str
     has_joined: bool
-    """False until this speaker knows its peers."""
+    """False while this speaker starts: until it has reached a peer, or has waited long enough for one."""
     awaits_records_until: float = LONG_AGO
     """Until when peers may still send their records to this speaker, which has just started."""
     stays_out_until: float
     """The time before which this speaker takes no VIP, because it reaches too few peers."""
     may_start: bool
-    """True if this speaker may respond when it is its turn."""
+    """True if this speaker is a candidate, `has_joined`, `can_send` on the VIP's LAN, and is not stopping."""
     can_send: bool
     """False if this node has no interface for the VIP, or if its kernel responds because it has the address.
     """
     is_stopping: bool
-    """True if this speaker is about to stop."""
     node_stays: bool
     """True if this speaker is about to stop, and its node keeps the VIPs."""
 
@@ -314,12 +313,13 @@ def _find_turn(vip: VipState, turn: int, now: float) -> float:
 def collect_facts(context: Context, vip: VipState, now: float) -> Facts:
     """Return the facts about a VIP."""
     election, record = context.election, vip.record or NO_RECORD
-    # `vip.entry` has the VIP's candidates, and `network_id` identifies its LAN.
+    # Services that share the address can have different candidates, so there may be several `vip.entries`.
+    # `vip.entry` is the one whose candidates count, and `network_id` identifies its LAN.
     me, peers, network_id = election.me, election.peers, vip.entry.network_id
     owner_works = peers.can_get_packets(record.node, network_id)
     has_other_responder = record.speaker not in ("", me)  # "" means that there is no responder
     # A starting speaker has no list of members yet, so it must not replace an owner that only seems dead.
-    may_elect = context.may_respond or owner_works
+    may_elect = context.may_respond or owner_works  # `may_respond` says only that the start is over
     facts = Facts(
         me=me,
         has_joined=context.may_respond,

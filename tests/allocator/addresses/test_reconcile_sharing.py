@@ -5,7 +5,8 @@
 also lets seconds pass.  `reconcile` only plans the writes (`under_way`), and `finish_write` applies one.
 `service(name, family, *ips)` is a LoadBalancer with these addresses in its status, which `cluster.ips(name)`
 reads.  Traffic policies are compatible if both are Cluster, or both are Local with the same pod selector.
-The Event ClearAssignment reports a lost address.
+The Event ClearAssignment reports a lost address.  A `NodeAddress` is a node's own IP, which no new Service
+gets, unless a pool lists it as a single address: that makes it a `NodeEntry`.
 """
 
 from __future__ import annotations
@@ -373,6 +374,6 @@ def test_a_waiting_service_shares_the_address_of_the_api_server_but_of_no_other_
 @pytest.mark.parametrize("had", ["192.0.2.1", "192.0.2.2"], ids=["of a node", "ordinary"])
 def test_a_recreated_service_gets_the_address_of_a_node_only_if_it_had_it(had: str) -> None:
     cluster, own = simulate([pool("lan", "192.0.2.0/30")], service("s", "v4", had)), ip_address("192.0.2.1")
-    cluster.allocator.set_node_entries({own: NodeEntry(own, "node-1")})  # offered, but as the last choice
+    cluster.allocator.set_node_entries({own: NodeEntry(own, "node-1")})  # the allocator's last choice
     assert cluster.settle().delete("s").settle().put(service("s")).settle().ips("s") == (had,)
     assert cluster.wait(RESERVATION_DURATION).ips("s") == (had,)  # how long a lost address stays reserved

@@ -88,7 +88,7 @@ def test_the_first_candidate_creates_the_lease() -> None:
     assert elector.tick(0) == [ReadLease()]
     assert elector.tick(0) == [], "one request at a time"
     assert elector.handle_read(None, 0.1) == [
-        WriteLease(resource_version="", holder="me", transitions=0, acquired="")
+        WriteLease(resource_version="", holder="me", transitions=0, acquired="")  # `acquired=""` means now
     ]
     assert not elector.may_write(0.1)
     assert elector.handle_written(lease("me"), 0.3) == [StartLeading()]
@@ -150,8 +150,7 @@ def test_a_clock_jump_does_not_expire_the_lease() -> None:
     elector.tick(3600.0)
     assert elector.handle_read(lease("other", 7), 3600.0) == []
     _, now = read_until_it_writes(elector, lease("other", 7))
-    # Of the jump, only one second counts as waiting.
-    assert now == pytest.approx(3600 + LEASE_DURATION - 1, abs=0.02)
+    assert now == pytest.approx(3600 + LEASE_DURATION - 1, abs=0.02)  # the jump counts as one second
 
 
 @pytest.mark.parametrize("duration", [-5, 0, 1, 10**12])
@@ -160,8 +159,7 @@ def test_the_duration_in_the_lease_is_bounded(duration: int) -> None:
     elector.tick(0)
     elector.handle_read(lease("other", 7, duration=duration), 0.0)
     _, now = read_until_it_writes(elector, lease("other", 7, duration=duration))
-    # Any client can edit the Lease, so a candidate accepts at most 60 s.
-    assert LEASE_DURATION - 1e-6 <= now <= 60.1
+    assert LEASE_DURATION - 1e-6 <= now <= 60.1  # at most 60 s, because any client can edit the Lease
 
 
 def test_a_leader_renews_and_stops_when_it_cannot() -> None:

@@ -2,11 +2,11 @@
 
 A finding's *grade* says how sure its cause is: `seen`, `follows` from what was seen, or only `possible`.  A
 possible cause gets no *order*: no remedy that changes something.  `cluster()` is a healthy cluster with the
-nodes iris1 to iris3 and the Service default/web with 10.20.30.1.  `with_host` changes what a speaker reports
-about its node.  `change_documents` changes the `/status` of all speakers; a function gets the node's name.
-`problems` returns the errors and warnings, except those that another one explains.  A finding lists its
-possible `causes`, and those that are `ruled_out`.  `Surroundings` has kube-proxy's ConfigMap, and `AT` is the
-present time.
+nodes iris1 to iris3 (in 192.0.2.0/24) and the Service default/web with 10.20.30.1.  `with_host` changes what
+a speaker reports about its node.  `change_documents` changes the `/status` of all speakers; a function gets
+the node's name.  `problems(state, check)` returns the errors and warnings, of one check or all, except those
+that another one explains.  `Surroundings` has kube-proxy's ConfigMap, `TWO_NETWORKS` is eth0 and eth1, and
+`AT` is the present time.
 """
 
 from __future__ import annotations
@@ -118,7 +118,7 @@ def test_an_owner_whose_replies_reach_no_node_gets_possible_causes_and_one_comma
     (finding,) = problems(state)
     assert (finding.grade, finding.ruled_out) == ("possible", ())
     assert "another VLAN" in finding.causes[0]
-    assert finding.tested_from
+    assert finding.tested_from  # the nodes that have missed the replies
     assert finding.remedy.command == "tcpdump -eni any arp host 10.20.30.1"
     assert overview(state).problems[0].grade == "possible"
     # iris1 reaches iris2's gossip port in the VIP's subnet, so its switch port is in the right VLAN.
@@ -135,7 +135,7 @@ def test_the_gateways_own_address_is_no_proxy_arp() -> None:
 
 
 def test_a_duplicate_mac_on_the_lan_of_the_vips_explains_the_second_reply() -> None:
-    """Gossip uses another network."""
+    """Gossip works, because it uses another network than `LAN`."""
     state = heard_by_all("iris2", anomaly="answered_by_another")
     for node in ("iris1", "iris2"):
         state = with_host(
@@ -264,6 +264,6 @@ def test_each_fault_of_connection_persistence_has_its_remedy(problem: str, grade
     assert advice in hint.remedy
 
 
-def test_a_pod_with_two_addresses_is_one_pod() -> None:
+def test_the_endpoints_of_both_families_count_as_three_dual_stack_pods() -> None:
     addresses = ("10.0.0.1", "10.0.0.2", "10.0.0.3", "fd00::1", "fd00::2", "fd00::3")
     assert count_pods(Endpoint((each,), "iris1") for each in addresses) == 3

@@ -44,6 +44,7 @@ class Speakers:
         self.names = [f"n{number:02}" for number in range(count)]
         services = {f"s{number}": (f"10.20.30.{number + 1}",) for number in range(3 * count)}
         placed = {name: self.names[-1 - number % count] for number, name in enumerate(services)}
+        # This makes s0 Local.  The builder's nodes, iris1 to iris3, and s0's pod are replaced below.
         state = cluster(services, placed=placed, local={"s0": "iris1"})
         self.state = replace(
             state,
@@ -155,8 +156,7 @@ async def test_a_fresh_reply_to_any_one_speaker_shows_that_a_vip_works() -> None
 async def test_twice_the_cluster_needs_twice_the_bytes() -> None:
     small, large = Speakers(30), Speakers(60)
     for speakers in (small, large):
-        # Read as `crier why s5` does.
-        await speakers.read(why=True, why_only="s5", recheck_lan=True)
+        await speakers.read(why=True, why_only="s5", recheck_lan=True)  # as `crier why s5` does
         # Only the speakers with the full view are told to send new ARP requests.
         assert sum("lan=now" in path for path in speakers.paths) == FULL_VIEW_SPEAKERS
     assert large.size < 2.2 * small.size
@@ -171,7 +171,7 @@ async def test_each_speaker_reports_its_plan_for_the_services_that_were_asked_fo
 
 
 def test_the_election_does_not_change_the_shared_reports() -> None:
-    state = cluster()
+    state = cluster()  # three healthy speakers, each of which reports all three as gossip members
     before = {name: dict(reports) for name, reports in state.member_reports.items()}
     read_availability(state)
     assert state.member_reports == before

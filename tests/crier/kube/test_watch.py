@@ -89,7 +89,7 @@ async def test_list_then_watch() -> None:
         await until(lambda: watched.mirror.objects["new"].labels.get("a") == "b")
         await watched.api.delete(NAMESPACES, "new")
         await until(lambda: "new" not in watched.mirror.objects)
-        change_times = watched.mirror.take_change_times()
+        change_times = watched.mirror.take_change_times()  # empties the same set as `take_changes`
         assert {"new", "default"} <= change_times.keys()
         assert all(began <= received_at <= monotonic() for received_at in change_times.values())
         assert watched.mirror.take_changes() == set()
@@ -133,8 +133,7 @@ async def test_a_list_of_large_objects_has_small_pages(monkeypatch: pytest.Monke
 
 @on_virtual_clock
 async def test_labels_are_read_when_a_selector_needs_them() -> None:
-    """To save memory, only needed labels are kept.  `keep_keys(keys)` returns whether these have been
-    read."""
+    """To save memory, only the labels in `keep_keys` are kept.  It returns True once they are read."""
     labels = SelectedLabels()
     async with open_watched(mirror=labels.mirror(Namespace.decode_selected, keep_changes=True)) as watched:
         await watched.create("a", team="blue", zone="x")
@@ -176,7 +175,7 @@ async def test_a_new_list_after_410_gone_keeps_the_objects() -> None:
 
 @pytest.fixture
 def listed(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """The tokens of the pages that were fetched.  Questions for the API's version are not among them."""
+    """The token of each fetched page; "" starts a list.  Unlike `faults`, it omits checks for a restore."""
     tokens: list[str] = []
     fetch = pages.Pager.fetch
 
@@ -208,7 +207,7 @@ async def test_a_restored_database_is_read_again(is_reset: bool) -> None:
         if is_reset:
             lab.faults.drop_watches()
         await watched.create("new")
-        await trio.sleep(2 if is_reset else 12)
+        await trio.sleep(2 if is_reset else 12)  # without a reset, `max_silence` must pass
         assert watched.mirror.objects.keys() & {"later", "new"} == {"new"}
         await watched.create("later")
         await watched.until_has("later")

@@ -1,10 +1,10 @@
 """Tests which own addresses of nodes a pool may offer, and on which ports.
 
-A *node entry* is a pool entry that is exactly a node's address.  The node's speaker reports its gossip port,
-listening ports and gateways in its Lease (`NodeFacts`).  `obstacle` returns why a new Service with some ports
-may not use the address; "" if it may.  In the Lease, `other_hosts` lists gateways and API servers,
-`node_addresses` the addresses on interfaces, and `former` those that the node has lost.  An address *floats*
-if it moves between nodes.
+A *node entry* is a pool entry that is exactly a node's address.  `obstacle` returns why a new Service with
+some ports may not use the address; "" if it may.  In a speaker's Lease (`NodeFacts`), `node_entry_report` has
+its gossip port, listening ports and default gateways, `other_hosts` the next hops of any routes and the API
+servers, `node_addresses` the addresses on interfaces, and `former` those that the node has lost.
+`leases=None` means that Crier does not run yet.  An address *floats* if it moves between nodes.
 """
 
 from __future__ import annotations
@@ -101,7 +101,7 @@ def test_ports_that_were_not_read_are_not_taken_for_harmless():
         ({"leases": [LEASE, NodeFacts(node="b", former={ip_address(OWN): 1.0})]}, "it floats: b"),
         (
             {
-                "nodes": [replace(NODE, internal_ips=("192.0.2.10", OWN))],
+                "nodes": [replace(NODE, internal_ips=("192.0.2.10", OWN))],  # second, as with kube-vip
                 "leases": [replace(LEASE, other_hosts=f"{OWN}=api:6443")],
             },
             "floating address of the API server",

@@ -1,11 +1,11 @@
 """Tests that the conclusion of `crier why` says what was tested, and from where.
 
-iris1 has the VIP of `web`, and iris2 and iris3 send SYNs to it over the LAN. *This machine* is the one on
-which `crier` runs.  `with_host` changes what a speaker reports about its node.  `with_packet_loss` drops 20%.
-`explain` is the result; `healthy` means that it has found no fault, and the `grade` "possible" that the cause
-is a guess.  A `LanConnection(target_node, ...)` counts SYNs, and a `LocalProbe` has those of this machine.
-`ClientPath.judge(syns_by_sender, local_probe, client_flows)` returns only the steps about these tests.  In
-`cloned_nodes`, iris2 and iris3 have one MAC address.
+iris1 has the VIP of `web`, and iris2 and iris3 send SYNs to it over the LAN.  *This machine* runs `crier`.
+`with_host` changes what a speaker reports about its node.  `with_packet_loss` drops 20%, `TWO_NETWORKS` is
+eth0 and eth1, and `cloned_nodes` gives iris2 and iris3 one MAC address.  In the result of `explain`,
+`healthy` means that it has found no fault, and the `grade` "possible" that the cause is a guess.  A
+`LanConnection(target_node, ...)` counts SYNs, and a `LocalProbe` has those of this machine.
+`ClientPath.judge(syns_by_sender, local_probe, client_flows)` returns only the steps about these tests.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ def test_the_verdict_names_the_limit_of_the_test() -> None:
         "requests (the test only opens connections)",
         "no client has tested 10.20.30.1",
     )
-    assert result.command == "crier why default/web"
+    assert result.command == "crier why default/web"  # to be run on a client
     assert result.steps[-1].text.endswith(
         "on iris1 answers other nodes over the LAN (tried from iris2, iris3)"
     )

@@ -3,8 +3,7 @@
 The *preflight*, `crier check --cluster`, prints the commands (steps) of a migration, and must predict what
 both sides announce.  Crier's speakers get the settings of these steps.  `generate(seed)` draws nodes, pools,
 Services, and perhaps a BGP peer at `PEER`.  Its `newcomers` are further Services that each controller gets
-one at a time.  A Service may lose an address or an announcement only in a case that docs/compatibility.md
-describes.  CRIER_FIRST_SEED moves the seeds of the long run.
+one at a time.  A Service may lose an address or an announcement only as docs/compatibility.md says.
 """
 
 import copy
@@ -83,7 +82,7 @@ def writer(kube):
 
 @pytest.fixture(scope="module")
 def kube(kube_programs):
-    """An API server with MetalLB's own CRDs."""
+    """An API server with MetalLB's own CRDs, and the AddressPool CRD of its oldest tested version."""
     with start_kube(kube_programs) as kube:
         kube.kubectl("create", "-f", str(source(metallb.VERSION) / "config/crd/bases"))
         kube.kubectl(
@@ -208,6 +207,7 @@ async def test_services_stay_served_as_the_preflight_predicts(
     kube, writer, lan, render, metallb_programs, progress, seed
 ):
     generated, access = generate(seed), from_kubeconfig(str(kube.kubeconfig))
+    # `set_up` writes the generated objects to the API, and returns MetalLB's DaemonSet.
     nodes, flags = writer.create_speaker_pods(writer.set_up(generated), generated, lan)
     speaker = [*metallb_programs.speaker, *flags]
     cluster = Cluster(Api(Transport(access)), access)
@@ -230,7 +230,7 @@ async def test_services_stay_served_as_the_preflight_predicts(
             await cluster.rest()
             after = await until(lambda: read_if_written(kube, controller))
             from_crier = [await try_service(cluster, each) for each in generated.newcomers]
-    await at_rest(cluster.apis)
+    await at_rest(cluster.apis)  # until the API server has finished the cancelled requests
 
     daemon_set = render(*preflight["installation"]["steps"])
     nodes, flags = writer.create_speaker_pods(daemon_set, generated, lan)
@@ -249,7 +249,7 @@ async def test_services_stay_served_as_the_preflight_predicts(
 
 
 def check_addresses(generated, preflight, before, after, outcomes):
-    """`outcomes`: each newcomer, with the addresses that MetalLB and Crier gave it."""
+    """Check lost addresses.  `outcomes`: each newcomer, with its addresses from MetalLB and from Crier."""
     changed = {key: after[key] for key, each in before.items() if after[key] != addresses_of(each)}
     denied = [(before[key], had) for key in changed if not (had := addresses_of(before[key])) <= after[key]]
     if not denied:  # otherwise the two controllers had different free addresses for the newcomers

@@ -1,8 +1,8 @@
 """Tests that our library can decode all datagrams of real members, and encodes them to the same bytes.
 
 `gather` starts and joins members of hashicorp/memberlist in version `go`.  With `capture`, each reports its
-datagrams.  `wire` is one combination of encryption key and label (the cluster's name in each packet).
-A *mark* is a position in a member's event log; only later events count.
+datagrams.  The test runs for each `wire`, an encryption key and a label (the cluster's name in each packet),
+with the versions `in_turn`.  Only events after a `mark` count.  The event "leave" also reports a crash.
 """
 
 from __future__ import annotations

@@ -67,7 +67,7 @@ async def gather(stage: Stage, target: str) -> None:
 
 
 async def fail(stage: Stage, node: str, programs: Programs) -> None:
-    """Move all VIPs to a node, let it lose its power, and start it again."""
+    """Move all VIPs to a node, let it lose its power, and start it again with the version `programs`."""
     await gather(stage, node)
     stage.cluster.power_off(node)
     await stage.owners(frozenset(stage.cluster.lan.nodes) - {node})
@@ -109,7 +109,7 @@ async def test_an_update_and_a_rollback_disturb_no_vip_that_need_not_move(
 
         for before, after, name in ((old, new, "new"), (new, old, "old")):
             for node in nodes:
-                async with step(f"{node} is {name}", lambda _: True):
+                async with step(f"{node} is {name}", lambda _: True):  # a node keeps its VIPs meanwhile
                     await cluster.stop_speaker(node)
                     cluster.programs = after
                     await stage.start_speaker(node)

@@ -28,7 +28,7 @@ from lab.host.privileges import Privileges
         (["--api", "real"], "argument --api: invalid choice: 'real'"),
         (["--data-path", "kube-proxy"], "--data-path: kube-proxy needs --api kube"),
         (["--bgp", "quagga"], "argument --bgp: invalid choice: 'quagga'"),
-        (["--node", "3"], "unrecognized arguments: --node 3"),
+        (["--node", "3"], "unrecognized arguments: --node 3"),  # flags cannot be abbreviated
         (["--compare", "metallb", "--scenario", "egress"], "--compare does not work with --scenario egress"),
         (["--compare", "metallb", "--bgp"], "--compare does not work with --bgp"),
         (["--interactive", "--scenario", "kill"], "--interactive does not work with --scenario"),
@@ -91,7 +91,7 @@ def test_a_missing_router_is_named_with_its_packages(
 ) -> None:
     lacks = replace(router.KINDS["frr"], programs=("no-such-daemon",))
     monkeypatch.setitem(router.KINDS, "frr", lacks)
-    assert demo.main(["--bgp"]) == 2
+    assert demo.main(["--bgp"]) == 2  # the default router is FRR
     message = "crier demo: no-such-daemon is not installed (Debian packages frr and bird2)\n"
     assert capsys.readouterr().err == message
 

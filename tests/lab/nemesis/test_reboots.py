@@ -1,11 +1,12 @@
 """Tests how the checker of the chaos test judges a planned reboot.
 
 Node A reboots at the times of `REBOOT`.  Connections opened a second after the cordon must end only with
-their pod (else `NEEDS_CORDONED`).  Others must be reset within 2 s of the power-off, or 0.5 s of a later
-request.  New ones must open.  A `Story` invents one flow on the nodes A, B and C; times are seconds.
-`exchange(at, node)` is a request that the node serves.  `send` and `reset` take the VIP's owner, then hops as
-(sender, receiver, TTL).  `act` is an event; `fail` also silences the node.  `judge` returns the broken
-guarantees (`HarmKind`), and the names of the documented exceptions that excuse harm; `found` is expected.
+their pod (else `NEEDS_CORDONED`).  Others must be reset within 2 s of the power-off, or 0.5 s of the first
+request from 21 s on, when A's failure is known.  New ones must open.  A `Story` invents one flow on the nodes
+A, B and C; times are seconds.  `exchange(at, node)` is a request that the node serves, by default with its
+own pod.  `send` and `reset` make a request to the VIP's owner, with hops as (sender, receiver, TTL).  `act`
+is an event; `fail` also silences the node.  `judge` returns the broken guarantees (`HarmKind`), and the names
+of the documented exceptions that excuse harm; `found` is expected.
 """
 
 from __future__ import annotations
@@ -94,7 +95,7 @@ def test_a_plugin_that_has_seen_the_first_syn_can_delay_the_reset(plugin, found)
     story.history.network = Network(plugin=plugin)
     story.fail(C, 3.9, 4.5)
     story.send(4, C, flags="S")
-    story.send(4.9, A, flags="S")
+    story.send(4.9, A, flags="S")  # the repeated SYN reaches another node
     assert story.judge() == found
 
 
@@ -110,14 +111,13 @@ def test_a_segment_that_exceeds_the_mtu_of_a_node_can_get_no_reset(small_node, s
 
 @pytest.mark.parametrize(("owner_before_cordon", "found"), [(B, ["new-pod"]), (A, [HarmKind.LOST])])
 def test_only_a_pending_move_to_the_node_may_be_ahead_of_kube_proxy(owner_before_cordon, found):
-    """The chaos test asks for the VIPs on A before the cordon.  If another flow shows that B kept the VIP,
-    the move happens after the uncordon, when kube-proxy may not know A's new pod yet.
-    """
+    # The chaos test asks for the VIPs on A before the cordon.  If another flow shows that B kept the VIP,
+    # the move happens after the uncordon, when kube-proxy may not know A's new pod yet.
     story = reboot_story(38)
     story.history.services = {VIP: "local"}
     earlier_request = Frame(REBOOT.cordoned - 1, 1, "client", owner_before_cordon, True, 64, 60)
     story.history.flow_starts.append(story.history.flow_starts[0]._replace(port=1))
-    story.history.frames.append(earlier_request)
+    story.history.frames.append(earlier_request)  # the other flow, from port 1
     story.send(38, A, flags="S")
     story.send(39, A, flags="S")
     story.answer(39.001, A, "S")
@@ -160,7 +160,7 @@ def test_a_lost_syn_is_harm_although_the_next_one_works():
 def test_a_udp_flow_leaves_an_evicted_pod_and_a_node_that_shuts_down(server, pod, at, found):
     story = reboot_story(5, "UDP")
     story.exchange(at - 1.5, server, pod=pod)
-    story.exchange(at, C)
+    story.exchange(at, C)  # the flow has moved to C's pod
     assert story.judge() == found
 
 

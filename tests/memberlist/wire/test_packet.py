@@ -231,7 +231,7 @@ def test_only_several_messages_are_sent_as_a_compound() -> None:
 def test_many_messages_are_split_and_invalid_compounds_are_not_sent() -> None:
     parts = [NACK] * 300
     sizes = [len(piece) for piece in packet.split(parts)]
-    assert sizes == [MAX_PARTS, MAX_PARTS, 300 - 2 * MAX_PARTS]
+    assert sizes == [MAX_PARTS, MAX_PARTS, 300 - 2 * MAX_PARTS]  # 127: old Go members read no more
     for piece in packet.split(parts):
         assert PLAIN.open(PLAIN.seal(piece, crc=True, nonce=b"")) == [Nack(8)] * len(piece)
     assert list(packet.split([])) == []
@@ -325,7 +325,7 @@ def test_the_number_of_messages_has_a_bound() -> None:
     nothing = b"\x07\xff" + bytes(510)  # 255 empty parts
     for bomb in (many, nothing):
         with pytest.raises(DecodeError, match=f"more than {MAX_COMMANDS}"):
-            PLAIN.open(packet.compound([bomb] * 17))
+            PLAIN.open(packet.compound([bomb] * 17))  # far above the limit of 260
 
 
 def with_checksum(data: bytes) -> bytes:

@@ -131,7 +131,7 @@ async def after_each_input(cluster, *flags):
         await speaker.wait_for_vips(VIP)
         await speaker.dataplane.send(INTERFACES)
         await until(lambda: read_lease(cluster))
-        await cluster.rest()
+        await cluster.rest()  # until the control plane has seen all changes in the API
         yield speaker
 
 
@@ -252,10 +252,10 @@ async def test_the_hooks_of_pod_failover_are_called(cluster, monkeypatch):
     )
 
 
-# A node's own address can be a VIP.  Its speaker then reports in its Lease which ports are in use, or
-# `omits-ports` if no pool has this node's address or there are too many.
+# While a pool has some node's own address, each speaker reports in its Lease which ports are in use.  It says
+# `omits-ports` instead if the address is another node's, or if there are too many ports.
 async def prepare_node_entries(cluster, monkeypatch, ports=(22,)):
-    """Give two nodes an address, and let this one listen on TCP ports."""
+    """Give iris1 and iris2 the addresses 192.0.2.1 and 192.0.2.2, and let iris1 listen on TCP ports."""
     monkeypatch.setattr(node_entries, "kube_proxy_mode", AsyncMock(return_value="ipvs"))
     monkeypatch.setattr(
         node_entries, "read_listening_ports", lambda _: {ServicePort("TCP", n) for n in ports}
@@ -290,7 +290,7 @@ async def test_too_many_listening_ports_are_not_reported_in_part(cluster, monkey
 
 @pytest.mark.parametrize(
     # Before 1.19.5, Cilium 1.19 drops the packets for a VIP's other ports, such as SSH, if it replaces
-    # kube-proxy and takes the Service for its own.
+    # kube-proxy and takes the Service for its own, which a class or another default IPAM prevents.
     ("tag", "settings", "flags", "is_dropping"),
     [
         ("v1.19.0@sha256:0", {}, (), True),
@@ -334,13 +334,13 @@ async def test_the_core_works_if_no_feature_is_installed(cluster, monkeypatch):
 
 
 def test_a_broken_feature_is_not_taken_for_a_missing_one(monkeypatch):
-    monkeypatch.setitem(sys.modules, "crier.net.conntrack", None)
+    monkeypatch.setitem(sys.modules, "crier.net.conntrack", None)  # `egress.flows` imports it
     monkeypatch.delitem(sys.modules, "speaker.features.egress.flows")
     with pytest.raises(ModuleNotFoundError):
         feature_list.import_class("egress.flows:Flow")
 
 
-def test_the_core_imports_no_feature():
+def test_the_core_imports_no_feature_and_no_module_for_dynamic_pools():
     program = (
         "import sys, speaker.__main__, speaker.dataplane.main, speaker.controlplane.main\n"
         "print([name for name in sys.modules if name.startswith('speaker.features') or '.dynamic_' in name])"

@@ -1,10 +1,11 @@
 """Searches all orders of messages, timers and faults of a few speakers with one VIP.
 
 `explore` runs the real `Ownership`, and raises `BrokenPromise` with the shortest story in which no node or
-two nodes respond for too long, or the VIP moves without a reason.  `Bounds` has the numbers of nodes and of
-faults and repairs; `hasty` ones come before the cluster is at rest, and `delays` let timers overtake
-messages.  The later tests plant mistakes, which the search must find.  In a story, `@` is the setup, `>` an
-event, and `=` the broken promise.  `dead` nodes have no power from the start, and a `cut` is a partition.
+two nodes respond for too long, speakers disagree about the owner, or the VIP moves without a reason.
+`Bounds` has the numbers of nodes and of faults and repairs; `hasty` ones come before the cluster is at rest,
+and `delays` let timers overtake messages.  `dead` nodes have no power from the start.  A `cut` is a
+partition; on a *second LAN*, the cut-off node's kernel still replies.  In a story, `@` is the setup, `>` an
+event, and `=` the broken promise.  The later tests plant mistakes, which the search must find.
 
 `ROWS` is the state table of a VIP: its phase and the decision select the actions.  A *stand-in* does proxy
 ARP for a node whose speaker is down, and the *record* is the value in gossip that names the owner.
@@ -111,7 +112,7 @@ def test_the_search_finds_that_a_second_lan_hides_a_partition(monkeypatch) -> No
 
 @pytest.mark.parametrize("bounds", [Bounds(2, 2, kinds=CUTS), LAST_TWO], ids=["of two", "of three"])
 def test_the_search_finds_that_the_last_two_nodes_swap_without_the_frame_counter(monkeypatch, bounds) -> None:
-    # The mistake: a node does not check whether it has received frames during the partition.
+    # The mistake: the node that was cut off does not notice that it has received no frames meanwhile.
     monkeypatch.setattr(LanActivity, "start", lambda *_: None)
     with pytest.raises(BrokenPromise) as found:
         explore(bounds)

@@ -1,9 +1,9 @@
 """Tests for which failed nodes the controller makes the pods unready: each rule, and simulated histories.
 
-Each speaker reports the nodes that it finds to be down, and a majority of all speakers must agree.  In a
-large cluster each speaker reports only 30 nodes (it is `chosen`), and 20 such reports suffice.  `Evidence`
-also has the number of `speakers` that should run, which `nodes` Kubernetes considers ready, and those whose
-pods are already unready (`handled`).  `decide` returns the nodes whose pods to `make_unready` or
+Each speaker reports the nodes that it finds to be down, and a majority of all speakers must agree.  Above 60
+nodes, each node has only 30 reporters, and 20 suffice; `chosen` lists the speakers that report this way.
+`Evidence` also has the number of `speakers` that should run, which `nodes` Kubernetes considers ready, and
+those whose pods are already unready (`handled`).  `decide` returns the nodes whose pods to `make_unready` or
 `make_ready`, those that it has `refused` with the reason, and when to decide again (`again_at`).
 """
 
@@ -160,7 +160,7 @@ def test_one_action_for_each_outage() -> None:
     assert decide(evidence("a", "b", "c", "d", handled=frozenset({"f"})), MAX_DOWN, NOW) == Decision()
 
 
-def test_pods_return_when_most_speakers_reach_the_node() -> None:
+def test_pods_return_when_no_majority_reports_the_node_any_more() -> None:
     handled = frozenset({"f"})
     assert decide(evidence("a", "b", "c", handled=handled), MAX_DOWN, NOW).make_ready == ("f",)
     old = evidence("a", "b", "c", "d", at=NOW - 1e6, handled=handled)

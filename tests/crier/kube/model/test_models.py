@@ -199,7 +199,7 @@ def test_programs_keep_little_of_what_users_write() -> None:
         assert len(repr(found)) < 200_000
         assert (found.key, found.has_local_policy, found.uid) == ("shop/web", True, "u")
     assert len(repr(speaker)) < 3000
-    assert len(explain_unknown_annotations(controller.annotations)) == 5  # only five of the 100 are kept
+    assert len(explain_unknown_annotations(controller.annotations)) == 5  # five of the 100 misspelled keys
     assert len(controller.ports) == MAX_SHARED_PORTS + 1, "so the controller sees that there are too many"
 
     web["metadata"]["annotations"]["metallb.io/allow-shared-ip"] = f"{long}2"
@@ -317,7 +317,6 @@ def test_a_pool_with_an_incomplete_status() -> None:
         encode({"metadata": {"name": "p", "namespace": "n"}, "spec": {}, "status": {"assignedIPv4": 1}})
     )
     assert pool.counters is not None
-    # No real count is -1, so the controller finds a difference, and writes the status.
     assert pool.counters.available_ipv6 == -1, "what is missing equals no count, so it is written"
     assert PoolObject.decode(encode({"metadata": {"name": "p", "namespace": "n"}})).counters is None
 
@@ -359,6 +358,6 @@ def test_a_time_that_cannot_be_written_again_is_invalid(time: str) -> None:
     """In UTC, these times are outside the years 1 to 9999.  Both decoders read a speaker's Lease."""
     annotations = {FORMER_ADDRESSES_ANNOTATION: f"192.0.2.1={time}", ANNOTATION: f"b={time}"}
     lease = encode({"metadata": {"name": "speaker-a", "namespace": "n", "annotations": annotations}})
-    assert NodeFacts.decode(lease).former == {}
+    assert NodeFacts.decode(lease).former == {}  # the node's former addresses; a bad entry is skipped
     with pytest.raises(DecodeError, match="is not NODE=TIME"):
         NodeReport.decode(lease)

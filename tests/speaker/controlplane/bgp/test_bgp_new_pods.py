@@ -103,7 +103,7 @@ async def test_the_only_route_does_not_wait(cluster, speaker):
     ("pods", "changed", "waits"),
     [
         pytest.param(["b", "ab"], {}, True, id="the first pod"),
-        pytest.param(["ab", "aab"], {}, False, id="a second pod"),
+        pytest.param(["ab", "aab"], {}, False, id="a second pod"),  # the pods of the first state are not new
         pytest.param(["b", "ab", "b"], {}, False, id="the pod has gone"),
         pytest.param(["b", "ab", "ab"], {"external_traffic_policy": "Cluster"}, False, id="no longer Local"),
         pytest.param(["b", "ab"], {"health_check_node_port": 0}, False, id="no health check"),

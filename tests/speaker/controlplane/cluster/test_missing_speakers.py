@@ -1,8 +1,8 @@
 """Tests which nodes lose their VIPs because no speaker is meant to run there.
 
 `find_nodes(nodes, speaker pods, now)` runs on node a.  A node without a pod is missing at once if the newest
-pod's tolerations and selectors exclude it, and otherwise `REPLACE_TIME` after it has lost its pod.  The nodes
-a, b and c have the label `slot` = 0, 1 and 2.
+pod's tolerations and selectors exclude it, and otherwise `REPLACE_TIME` after it has lost its pod.  The
+`matchFields` that bind a pod to its node do not count.  Nodes a to c have the label `slot` = 0 to 2.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Tests that a VIP works on while another load balancer writes into the Service's status.
 
-`SimulatedSpeaker` plans the VIPs of node a after each `put` of a Service.  The pool has 10.20.30.0/24.
+`SimulatedSpeaker` plans node a's VIPs.  An address in the pool, 10.20.30.0/24, counts as the controller's.
 """
 
 from __future__ import annotations

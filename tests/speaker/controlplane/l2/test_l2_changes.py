@@ -2,8 +2,8 @@
 
 The cluster has the nodes a, b and c, and a pool with an L2Advertisement.  Its Services are `web` with the
 policy Local and pods on a and b, `mail`, which the controller has placed on c, and `idle` without pods.
-`build_view` makes all objects anew, as a watch does when it lists them again.  `with_changes` marks the
-Services that differ from the previous view, so that the planner reads only these.
+`build_view` makes all objects anew.  `with_changes` marks the Services that differ from the previous view, so
+that the planner reads only these.  A node that lacks a VIP's subnet is no candidate if others have it.
 """
 
 from dataclasses import replace
@@ -102,7 +102,7 @@ def test_the_chosen_node_is_the_first_candidate_wherever_the_hash_puts_it():
 def test_a_service_outside_the_pools_keeps_its_address_for_the_status():
     l2_plan = plan(build_view(web=service("web", "203.0.113.1")), "a", ServiceOptions())
     assert l2_plan.decisions["default/web"].addresses == ("203.0.113.1",)
-    assert [vip.untried for vip in l2_plan.vips] == [False]  # only mail has a VIP, and keeps it in a conflict
+    assert [vip.untried for vip in l2_plan.vips] == [False]  # mail's VIP; a conflict would not replace it
 
 
 def test_the_planner_lists_all_services_only_if_it_does_not_know_the_changes():

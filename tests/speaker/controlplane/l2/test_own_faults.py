@@ -1,8 +1,8 @@
 """Tests how the status of node a names its own faults.
 
-The plan has one VIP.  Its group of candidates is on the network with the ID 7, and has the subnet `SUBNET`.
-Node b is healthy.  `member` holds what gossip says about node a: `unable` lists the networks in which its
-interfaces are down.
+The plan has one VIP, in the network `NETWORK`.  Node b is healthy.  `member` holds what gossip says about
+node a: `unable` lists the networks in which its interfaces are down; `lacks_kube_proxy` may be brief, unless
+`kube_proxy_failed`.  `interfaces` are those that the L2Advertisement names.
 """
 
 import pytest
@@ -31,7 +31,7 @@ def list_faults(member, *, candidates="ab", interfaces=None):
         MemberStatus("b", "192.0.2.2", 7946, "alive", reachable=True),
     )
     state = DataPlaneState(hello_of("a"), Members(members, joined=True))
-    subnets = ((SUBNET, "eth0"), (SUBNET, ""), ("198.51.100.0/24", "eth1"))  # "": none works in SUBNET
+    subnets = ((SUBNET, "eth0"), (SUBNET, ""), ("198.51.100.0/24", "eth1"))  # "" flags that eth0 is down
     state.store_report(NodeAddresses((), tuple(InterfaceSubnet(*each) for each in subnets)))
     group = NodeGroup((frozenset(candidates),), interfaces, NETWORK, (SUBNET,))
     return list_own_faults(state, GroupedVips(frozenset("ab"), (group,), (GroupedVip(VIP, (), 0, VIP),)))

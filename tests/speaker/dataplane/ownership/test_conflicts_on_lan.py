@@ -80,7 +80,7 @@ def test_an_address_of_the_node_itself_gets_replies_from_its_kernel_alone(tmp_pa
     with owner(tmp_path, "defend") as (client, a, running):
         a.ip("address", "add", f"{V6}/128", "dev", "lo")
         a.ip("address", "add", f"{V4}/32", "dev", "eth0")
-        wait_until(lambda: not running.vip(V4)["answering"])  # the data plane stops
+        wait_until(lambda: not running.vip(V4)["answering"])  # the speaker stops replying
         assert wait_for_arp(client) == {a.mac()}, "the kernel answers"
         reported = running.reports(NodeAddresses)[-1]["addresses"]
         assert {(each["address"], each["interface"]) for each in reported} == {
@@ -173,4 +173,4 @@ def test_other_nodes_report_a_vip_for_which_two_hosts_reply_and_the_end_of_that(
         wait_until(lambda: set(other.vip(V4)["answered_by"]) == {client.mac(), "a"})
         wait_until(lambda: owner.events("conflict"))  # the owner asks, too
         client.ip("address", "del", f"{V4}/24", "dev", "eth0")
-        wait_until(lambda: other.events("answered_well"))  # that it ended
+        wait_until(lambda: other.events("answered_well"))  # only the owner replies again

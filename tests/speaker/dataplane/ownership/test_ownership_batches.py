@@ -1,11 +1,12 @@
 """Tests changes of thousands of VIPs: each call of `Ownership` handles at most a batch of them.
 
 `set_reachable` says which peers gossip reaches, and `apply_state` sets the VIPs.  Both take the time last,
-and return effects.  A `Record` is (version, owner, responder).  A VIP goes to the first candidate that runs.
-After `handle_first_contact`, a new speaker may respond; `leave` hands all its VIPs over.  `speakers={}` makes
-the peers speakers of MetalLB, which confirm no handover.  `handle_query` returns (the VIPs for which this
-speaker responds, effects).  Without `wants_to_start`, the query is an *offer*: the owner asks this speaker to
-take a VIP, which it does after `OFFER_DELAY`.  `tick` handles the next batch.
+and return effects; `StopGratuitous` shows that a handover has begun.  A `Record` is (version, owner,
+responder).  A VIP goes to the first candidate that runs.  After `handle_first_contact`, a new speaker may
+respond; `leave` hands all its VIPs over.  `speakers={}` makes the peers speakers of MetalLB, which confirm no
+handover.  `handle_query` returns (the VIPs for which this speaker responds, effects).  Without
+`wants_to_start`, the query is the owner's *offer* of a VIP, which this speaker takes after `OFFER_DELAY`.
+`tick` handles the next batch.
 """
 
 from __future__ import annotations

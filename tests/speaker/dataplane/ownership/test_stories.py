@@ -1,12 +1,12 @@
 """Tests that exactly one working node has each VIP, after random faults in simulated clusters.
 
 A `Story` has two to five speakers and two VIPs.  `play_faults` causes crashes, hangs, power losses,
-partitions, cordons and outages of the API, and then repairs all.  `outages` and `overlaps` list the times
-with no owner and with two.  `StoryWithBadNodes` also breaks interfaces and kube-proxy for good.
-CRIER_SEEDS=n runs n stories.  docs/ownership.md names the limits ("How long can it take?").
-`lost_for_no_reason` lists the VIPs that left a working node without a request.  `serving(node)` is `YES` or
-the node's fault; its `can_serve` is False if the node certainly cannot serve.  In the end, the first
-candidate has each VIP, because the simulated controller puts a lasting owner first.
+partitions, cordons and outages of the API, and then repairs all.  `StoryWithBadNodes` also breaks interfaces
+and kube-proxy for good.  `responders` are the speakers that reply to ARP, and `owners` the nodes to which the
+replies lead.  `outages` and `overlaps` list the times with no owner and with two, and `lost_for_no_reason`
+the VIPs that left a working node without a request.  `serving(node)` is `YES` or the node's fault; its
+`can_serve` is False if the node certainly cannot serve.  In the end, the first candidate has each VIP,
+because the simulated controller puts a lasting owner first.
 """
 
 from __future__ import annotations
