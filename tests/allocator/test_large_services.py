@@ -1,8 +1,8 @@
 """Tests that one Service, however large, costs the others no time and fills no log.
 
 `simulate(pools, *services)` gives the allocator a simulated API server, on which `settle` reconciles and
-writes until nothing changes.  `service(name, family, *ips)` has these addresses in its status.  `put` and
-`delete` edit the Services, and `cluster.events` has the Kubernetes Events.
+writes until nothing changes.  `put` and `delete` edit the Services, and `cluster.events` has the Kubernetes
+Events.  A released address goes to a waiting Service; writing its status changes it, so it is read again.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Runs the controller as a process, with the embedded API server and a real one.
 
-`program(kubeconfig, *flags)` starts it.  `until(event)` reads its log up to this event, `ask(path)` gets a
-page from its health port, and `end(signal)` returns its exit status.  `POOL` has 192.0.2.0/30, and `SERVICE`
-is the LoadBalancer default/web.
+`program(kubeconfig, *flags)` starts it as controller-0, with leader election.  `until(event)` reads its log
+up to this event; only the leader logs "started".  `ask(path)` gets a page from its health port, and
+`end(signal)` returns its exit status.  `POOL` is "one" with 192.0.2.0/30, and `SERVICE` is default/web.
 """
 
 from __future__ import annotations

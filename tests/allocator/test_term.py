@@ -134,7 +134,7 @@ async def test_a_controller_that_may_not_list_pods_warns_and_allocates(monkeypat
         raise Forbidden(403, "Forbidden", "pods is forbidden")
 
     monkeypatch.setattr(gc, "unfreeze", lambda: None)
-    monkeypatch.setattr(Api, "fetch", forbid)
+    monkeypatch.setattr(Api, "fetch", forbid)  # only the test of this permission uses `fetch`
     async with open_cluster() as cluster:
         await cluster.add_pool("one", "192.0.2.0/30")
         async with open_terms(cluster):

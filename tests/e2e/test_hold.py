@@ -74,7 +74,7 @@ async def test_vips_move_only_away_from_a_node_that_failed_and_never_back() -> N
         # the API server hangs and the owner's node is cut off: VIPs move by gossip alone, and stay there
         api = lab.cluster.processes.all["api"]
         api.send(signal.SIGSTOP)
-        lan.cut(victim, silent=True)
+        lan.cut(victim, silent=True)  # its carrier stays
         await until_moved(lab, victim)
         # the VIPs of other nodes do not move
         await until_owned(lab, {a: o for a, o in before.items() if o != (victim,)})

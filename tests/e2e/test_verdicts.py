@@ -1,4 +1,4 @@
-"""`crier why` agrees with what clients and pods get.  `long/verdicts.py` tries random topologies.
+"""`crier why` agrees with what clients and pods get.
 
 `search.examine` wires a cluster as the `Topology` says, makes real connections, and compares them with `crier
 why`.  `false_verdicts` lists the disagreements.  `conclusions[0]` is what `why` says about a Service for
@@ -37,9 +37,9 @@ def test_a_storage_lan_is_named_and_its_exemption_ends_the_fault():
     assert "egress" not in after.conclusions[1]
 
 
-def test_it_works_only_with_proof():
+def test_replies_to_clients_prove_that_udp_works_and_a_pool_in_no_subnet_is_named():
     udp = Topology(platform=Platform(), workload="no-pods", protocols=("UDP",), families=("IPv4", "IPv6"))
-    off_subnet = Topology(platform=Platform(), workload="no-pods", pool="off-subnet")
+    off_subnet = Topology(platform=Platform(), workload="no-pods", pool="off-subnet")  # in 10.99.0.0/24
     with open_search(udp.platform) as search:
         proven, broken = search.examine(udp), search.examine(off_subnet)
     assert proven.false_verdicts == broken.false_verdicts == []
@@ -55,7 +55,7 @@ def test_one_port_of_many_is_named_if_it_is_dead_or_filtered():
     faults = {"closed": "UDP", "unnamed": "TCP", "router-filter": "TCP", "client-filter": "TCP"}
     with open_search(many.platform) as search:
         healthy = search.examine(many)
-        assert (healthy.false_verdicts, healthy.conclusions[0][:13]) == ([], "It works from")
+        assert (healthy.false_verdicts, healthy.conclusions[0][:13]) == ([], "It works from")  # this machine
         for fault, protocol in faults.items():
             assert not search.examine(
                 replace(many, port_fault=fault, faulty_port=(protocol, 30))

@@ -224,7 +224,7 @@ def test_a_speaker_reports_only_for_its_own_node(accounts: Accounts) -> None:
     lease = {"metadata": {"name": "crier-controller"}, "spec": {"holderIdentity": "mallory"}}
     with pytest.raises(Forbidden, match="ValidatingAdmissionPolicy"):
         accounts.speaker.call("POST", LEASES.path(SYSTEM), body=lease)
-    unbound = accounts.kube.kubeconfig_of(SYSTEM, "speaker")
+    unbound = accounts.kube.kubeconfig_of(SYSTEM, "speaker")  # a token that names no pod and no node
     with pytest.raises(Forbidden, match="ValidatingAdmissionPolicy"):
         report(Api(Transport(from_kubeconfig(str(unbound)))), NODE)
 

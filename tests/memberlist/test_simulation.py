@@ -1,19 +1,17 @@
 """Tests whole clusters in simulated time.
 
-`start_cluster(seed, size)` starts the members n0, n1, ...  Besides SWIM, which reports `Suspected` and after
-seconds `Died`, they run the fast failure detector: three *watchers* ping each member every 80 ms, and all
-members report `Unreachable` once two of them vote against it.  A member that hears nobody is *isolated*, and
-votes against nobody.
+`start_cluster(seed, size)` runs the members n0, n1, ... for `settle` seconds.  SWIM probes them, and reports
+`Suspected`, and then `Refuted` or after seconds `Died`.  In addition, up to three *watchers* ping each member
+every 80 ms.  All report it `Unreachable` once half of them *vote* against it, by a SWIM suspicion.  A member
+that hears nobody is *isolated*: it votes against nobody, but reports all others `Unreachable` itself.
 
-`first_reports(simulation, Event)` has the time of the first such event for each pair (reporter, subject).
+`first_reports(simulation, Event)` has the time of the first such event in `log` for each (reporter, subject).
 `all_agree` is true if each running member reaches exactly the running ones.  `crash` turns a host off,
 `freeze` stops a process for some seconds, and `jump` sets its clock forward.  `lateness` delays all timers,
 and `ping_hosts` adds ICMP pings.  `view(name)` is a member's table of members, and `wait_until_unreachable`
 returns the seconds after which each member reports a failure.  A *push/pull* is the exchange of whole member
 lists over TCP.  A host's `core` is its protocol logic, whose output `_perform` sends, and its `clock` is the
-offset from the simulation's time.
-
-CRIER_SEEDS=n runs each test with n seeds.  A failure shows its seed, which repeats the same run.
+offset from the simulation's time.  CRIER_SEEDS=n runs each test with n seeds.
 """
 
 import random
@@ -84,12 +82,11 @@ def test_swim_detects_a_crash_with_and_without_watchers(seed: int, watch: bool) 
 
 @for_each_seed
 def test_the_last_of_three_members_reports_both_others_as_unreachable(seed: int) -> None:
-    """The last member can ask no other one.  It considers itself isolated, so both others are unreachable."""
     simulation = start_cluster(seed, 3)
     simulation.crash("n1")
     simulation.crash("n2")
     simulation.run(0.6)
-    assert set(first_reports(simulation, Unreachable)) == {("n0", "n1"), ("n0", "n2")}
+    assert set(first_reports(simulation, Unreachable)) == {("n0", "n1"), ("n0", "n2")}  # n0 is isolated
 
 
 @for_each_seed
@@ -296,7 +293,7 @@ def test_one_join_ends_a_long_partition(seed: int) -> None:
 
 @for_each_seed
 @pytest.mark.parametrize("size", [3, 12])
-def test_an_isolated_member_suspects_no_other(seed: int, size: int) -> None:
+def test_an_isolated_member_makes_no_member_unreachable_for_the_others(seed: int, size: int) -> None:
     simulation = start_cluster(seed, size)
     others = {f"n{number}" for number in range(1, size)}
     simulation.partition({"n0"}, others)
@@ -484,7 +481,7 @@ def test_a_member_returns_from_another_address(seed: int, away: float) -> None:
     assert returned(), "old gossip about the former address"
     assert all_agree(simulation)
     if away >= 0.3:  # before that, the old address still counts as alive
-        assert first_reports(simulation, Conflict) == {}
+        assert first_reports(simulation, Conflict) == {}  # two living members with one name
 
 
 @pytest.mark.parametrize(("address", "is_answered"), [(None, True), ("10.9.9.9", False)], ids=["same", "new"])
@@ -498,7 +495,7 @@ def test_a_ping_in_flight_reaches_a_restarted_member_only_at_its_former_address(
     simulation._perform(simulation.hosts["n0"], ping)
     simulation.start("n1", address=address)
     simulation.run(0.01)
-    assert (seq_no not in core._pings) is is_answered
+    assert (seq_no not in core._pings) is is_answered  # `_pings` are those that wait for an ack
 
 
 @for_each_seed
@@ -569,7 +566,7 @@ def test_the_simulator_wakes_no_host_before_its_deadline() -> None:
     for _ in range(100):
         host.clock, host.wake_at = rng.uniform(256, 300), float("inf")
         deadline = host.core._swim_deadline = rng.uniform(900, 1000)
-        simulation._rearm(host)
+        simulation._rearm(host)  # sets `wake_at`, in the simulation's time, from the core's deadline
         assert host.wake_at + host.clock >= deadline
 
 

@@ -1,11 +1,11 @@
 """Tests that a VIP leaves a cordoned node or a terminating pod at once, and leaves a node that fails.
 
-`World` runs the controller's placement with the nodes node-1 to node-5, and no speakers.  `allocate` creates
-a Service and returns its node, the annotation `crier.dev/node`; `node_of` reads it later.  `wait(seconds)`
-and `run_pass` let the controller decide and write, at most `limit` Services and none of `blocked`.
-`report_owner` writes the speakers' ServiceL2Statuses.  Its `safe_to` is the node to which a handover would
-reset no connection.  `set_pods` replaces a Service's pods.  `unanswered` lists clients without a reply, and
-`answered_before_by` the node that served them before the move.  `is_pinned_by_user` marks a user's choice.
+`World` runs the controller's placement with the nodes node-1 to node-5, and no speakers.  `configure` takes
+the L2Advertisement's fields.  `allocate` creates a Service and returns its node, the annotation
+`crier.dev/node`; `node_of` reads it later.  `wait(seconds)` and `run_pass` let the controller decide, and
+write at most `limit` Services.  `report_owner` sets the nodes that have a ServiceL2Status.  Its `safe_to` is
+the node to which a handover would reset no connection, `unanswered` lists clients without a reply, and
+`answered_before_by` is the node that served them before the move.  `set_pods` replaces a Service's pods.
 Normally a VIP follows its pods after `SINGLE_POD_DELAY`, or `REPLICAS_DELAY` if there are several.  After a
 move among replicas, the *hold-down* raises this to `HOLD_DOWN_DELAY`.  `local`: the traffic policy Local.
 """
@@ -114,7 +114,7 @@ def test_a_vip_that_fails_over_to_a_cordoned_node_moves_on() -> None:
     world = make_world()
     world.set_pods("web", node_3="ready", node_4="ready")
     cordon(world, "node-2")
-    world.report_owner("web", "node-1", "node-2")
+    world.report_owner("web", "node-1", "node-2")  # for a moment, both have a status
     report(world, "node-2")
     world.wait(CORDON_DELAY)  # the annotation follows the VIP to node-2
     assert report(world, "node-2", safe_to="node-3") == "node-3"
@@ -181,7 +181,7 @@ def test_a_service_avoids_all_nodes_on_which_it_has_failed() -> None:
     world = make_world()
     for failed, former in (("node-1", "node-2"), ("node-2", "node-3"), ("node-3", "node-1")):
         report(world, failed, unanswered=UNANSWERED, answered_before_by=former)
-    assert world.node_of("web") == "node-3"
+    assert world.node_of("web") == "node-3"  # the third report would lead back to node-1
 
 
 def test_the_speaker_may_choose_a_less_preferred_node_for_an_urgent_move() -> None:
@@ -203,7 +203,7 @@ def test_a_change_of_nodes_reviews_only_the_vips_of_a_newly_cordoned_node() -> N
     assert not world.placement.has_vips_on_cordoned_nodes
     assert [count_reviews(cordoned("node-1"), node(other)) for other in NODES[1:3]] == [1, 0]
     assert world.placement.has_vips_on_cordoned_nodes
-    world.placement.observe("default/web", None, world.now)
+    world.placement.observe("default/web", None, world.now)  # the Service is deleted
     assert not world.placement.has_vips_on_cordoned_nodes
 
 
@@ -214,7 +214,7 @@ def test_a_deleted_service_leaves_nothing_behind(state: str) -> None:
     for name in "abc":
         world.configure(announced=state != "unplaced", interfaces=[name])
         world.allocate(name, VIP, annotated="node-1")
-        if state == "displaced":
+        if state == "displaced":  # the VIP is not on the annotated node
             world.report_owner(name, "node-2")
         elif state == "wrong mark":  # the annotation that marks the node as Crier's choice is outdated
             world.annotate(name, "node-2")

@@ -25,7 +25,6 @@ ROOT = Path(__file__).parents[3]
 
 
 def manifest(kind: str, spec: str, meta: str = "name: one", version: str = "metallb.io/v1beta1") -> str:
-    """Return five lines; the fifth is the spec."""
     return f"---\napiVersion: {version}\nkind: {kind}\nmetadata: {{{meta}}}\nspec: {{{spec}}}\n"
 
 
@@ -90,7 +89,7 @@ MISTAKES = [
     (POOL + POOL, 9, "f:3 defines the same"),
     (peer("vrf: red", "v1beta1"), 5, "use metallb.io/v1beta2"),
     (peer("passwordSecret: {name: one}") + manifest("Secret", "", version="v1"), 5, "basic-auth"),
-    (peer("password:hunter2"), 5, "write password"),
+    (peer("password:hunter2"), 5, "write password"),  # no space, so YAML takes it all for a key
     (peer("password: *hunter2"), 5, "quotes"),
     (peer("password: [hunter2]"), 5, "expected `str`"),
     (POOL + service("a", "loadBalancerIP: 192.0.2.99"), 10, "no pool offers it"),
@@ -99,7 +98,7 @@ MISTAKES = [
     (SHOP + service("a", REQUESTS_IP, "namespace: other"), 10, "not for namespace"),
     (service("a", REQUESTS_IP) + service("b", REQUESTS_IP), 10, "in use by default/a"),
     (service("a", "loadBalancerIP: 192.0.2"), 5, "must be an IP address"),
-    (OLD_CONFIG_MAP, 5, "create an IPAddressPool"),
+    (OLD_CONFIG_MAP, 5, "create an IPAddressPool"),  # beside a pool, it is only a warning
     (
         service("a", meta="labels: {metallb.io/loadBalancerIPs: 192.0.2.1}"),
         4,
@@ -144,7 +143,7 @@ def test_a_mistake_is_one_error_at_its_line(text: str | bytes, line: int, words:
             "L2Advertisement", "nodeSelectors: [&a {matchLabels: {day: 2024-01-01}}], <<: {interfaces: [a]}"
         ),
         peer("passwordSecret: {name: elsewhere, namespace: x}, disableMP: true"),
-        peer("peerPort: 0", "v1beta1"),
+        peer("peerPort: 0", "v1beta1"),  # in this version, 0 means "not set"
         egress() + workload("hostNetwork: false") + egress("b", "crier.dev/egress: 'false'"),
         # Egress does not work with hostNetwork, but the Service does not select these pods.
         egress() + workload("hostNetwork: true", "app: mail"),
@@ -157,7 +156,7 @@ def test_a_mistake_is_one_error_at_its_line(text: str | bytes, line: int, words:
         SHOP.replace("namespaces: [shop]", "serviceSelectors: [{matchLabels: {metallb.io/address-pool: a}}]")
         + service("a", meta="labels: {metallb.io/address-pool: a}"),
         service("a", REQUESTS_IP, "annotations: {metallb.io/address-pool: elsewhere, empty: }"),
-        service("a", "loadBalancerIP: '2001:db8::1'"),
+        service("a", "loadBalancerIP: '2001:db8::1'"),  # without a pool in the input, no request is judged
         POOL + service("a", "loadBalancerIP: 203.0.113.1, loadBalancerClass: other"),
         POOL + service("a", meta="annotations: {metallb.io/address-pool: lan}") + service("b", REQUESTS_IP),
     ],
@@ -384,7 +383,7 @@ def test_each_annotation_is_known_on_each_kind(name: str) -> None:
 @pytest.mark.parametrize(
     ("kind", "key", "value", "has_effect"),
     [
-        ("IPAddressPool", "crier.dev/gateways", "192.0.2.1/24", True),
+        ("IPAddressPool", "crier.dev/gateways", "192.0.2.1/24", True),  # the routers for replies from VIPs
         ("IPAddressPool", "crier.dev/gateways", "", False),
         ("IPAddressPool", "crier.dev/gateways", "2001:db8::1/64", False),  # the pool has only IPv4
         ("IPAddressPool", "gateways", "192.0.2.1/24", False),
@@ -392,7 +391,7 @@ def test_each_annotation_is_known_on_each_kind(name: str) -> None:
         ("Node", "crier.dev/drain", "true", False),  # it takes a list of VIPs, or "*"
         ("Job", "crier.dev/anything", "x", False),
         ("Job", "example.org/gateways", "x", True),  # not Crier's, so not judged
-        ("Service", "crier.dev/egress: 'false', crier.dev/egress-to", "192.0.2.0/24", False),
+        ("Service", "crier.dev/egress: 'false', crier.dev/egress-to", "192.0.2.0/24", False),  # two keys
     ],
 )
 def test_an_annotation_without_effect_is_named(kind: str, key: str, value: str, has_effect: bool) -> None:

@@ -40,9 +40,9 @@ def announce_with_gossip_failover(stage: Stage) -> None:
     """Announce a Service without BFD, and with a hold time that is longer than any wait of the tests."""
     for router in stage.routers:
         router.configure(stage.neighbours(bfd=None))
-    stage.peers(dualStackAddressFamily=True, holdTime="180s")
+    stage.peers(dualStackAddressFamily=True, holdTime="180s")  # creates the BGPPeers `PEERS`
     stage.make("BGPAdvertisement", "ad")
-    stage.service("web", WEB, WEB6, local=True)
+    stage.service("web", WEB, WEB6, local=True)  # the policy Local, and a pod on each node
     for peer in PEERS:
         stage.set_gossip_failover(peer)
     wait_for_meds(stage, are_sent=True)

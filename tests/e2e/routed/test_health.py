@@ -1,8 +1,8 @@
 """Tests that `crier` reports routes that the router has not received.
 
 `stage` has speakers on node-1 to node-3, and a real FRR router, which `stage.frr.do` configures.  `make`
-creates a resource from its spec, and `towards` is the spec of a BGPPeer.  `hops` waits until the router has a
-route through the given nodes.  A VIP's health is "unanswered" if no router has its route.
+creates a resource, and `towards` is a BGPPeer's spec.  `hops` waits for a route through the given nodes, here
+all (`addresses`).  A VIP is "unanswered" if no router has its route.  No test here uses 192.0.2.0/24.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ def findings(stage: Stage, name: str) -> set[tuple[str, str]]:
 
 
 def bgp_steps(stage: Stage) -> dict[str, str]:
-    """Return the states of the BGP steps of `crier why`, by address."""
+    """Return the states of the BGP steps of `crier why`, by their subject: an address, or nodes."""
     steps = crier(stage, "why", "web")["steps"]
     return {step["text"].partition(": ")[0]: step["state"] for step in steps if step["step"] == "bgp"}
 
@@ -126,6 +126,6 @@ def test_doctor_and_why_warn_of_slow_failover_until_gossip_failover_is_on(stage:
     stage.make("BGPAdvertisement", "ad")
     stage.service("web", WEB)
     wait_until(list_states, lambda found: found == ["warn", "warn"])
-    assert "dead node" not in problems(stage)
+    assert "dead node" not in problems(stage)  # `crier status` does not show this warning
     stage.set_gossip_failover("frr")
     wait_until(list_states, lambda found: found == ["ok", "ok"])

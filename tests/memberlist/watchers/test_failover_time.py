@@ -70,7 +70,7 @@ def test_all_members_know_of_a_failure_after_the_failover_time(
     simulation.log.clear()
     began = simulation.now
     simulation.crash("n1")
-    simulation.run(failover_time + 0.015)  # all members get the votes 10 ms after those that must act
+    simulation.run(failover_time + 0.015)  # the votes reach most members with a delay of 10 ms
     unreachable = first_reports(simulation, Unreachable)
     assert set(unreachable) == {(who, "n1") for who in simulation.running}
     # The first ping without an answer may be on its way already.
@@ -149,6 +149,4 @@ def test_the_application_can_change_the_time_of_one_member(seed: int) -> None:
     simulation.run(5.0)
     assert not first_reports(simulation, Unreachable)
     simulation.crash("n1")
-    assert (
-        max(wait_until_unreachable(simulation, "n1")) < 0.035
-    )  # 20 ms, and 15 ms for the votes to reach all
+    assert max(wait_until_unreachable(simulation, "n1")) < 0.035  # 20 ms, and 15 ms to spread the votes

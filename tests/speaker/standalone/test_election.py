@@ -1,8 +1,8 @@
 """The candidates for VIPs without Kubernetes, and their order.
 
-A machine is a candidate while its health check is `passing`, and gossips a *rank* for the VIP, by
-`vip_id`.  The lowest rank owns it, and a machine that begins to pass takes the highest.  If all checks
-fail, the machine that failed last keeps the VIP.  A majority is needed only once the machine has had one.
+While its health check is `passing`, a machine gossips a *rank* for the VIP, by `vip_id`.  The lowest rank
+owns it; a machine that begins to pass takes the highest.  If all checks fail, the last to fail keeps the VIP,
+or at a tie the first by name.  A machine that has lost its majority lacks a *quorum*, and drops its rank.
 """
 
 from __future__ import annotations

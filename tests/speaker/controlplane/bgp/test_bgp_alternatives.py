@@ -35,10 +35,10 @@ from tests.speaker.controlplane.builders import (
 NORMAL = Path()
 YIELDED = Path((GRACEFUL_SHUTDOWN,), local_pref=0, prepend=1)
 TERMINATING = replace(endpoint("a", ready=False, serving=True), terminating=True)
-A, B = endpoint("a"), endpoint("b")
+A, B = endpoint("a"), endpoint("b")  # ready pods on these nodes
 
 
-def make_view(pods=(A, B), *, local=False, cordon="a"):
+def make_view(pods=(A, B), *, local=False, cordon="a"):  # `local`: externalTrafficPolicy Local
     found = [cordoned(name) if name in cordon else node(name) for name in "abc"]
     return cluster_view(service("web", WEB4, local=local), slices=[slice_of("web", *pods)], nodes=found)
 
@@ -50,7 +50,7 @@ class Speaker:
         its_peer, ads = its_peer or peer(), (its_ad or ad(), *more_ads)
         self._objects, self._configured = BgpObjects((its_peer,), ads), bgp(its_peer, *ads)
         self._planner = RoutePlanner("a", ServiceOptions())
-        self.reads = 0
+        self.reads = 0  # how often a plan has read the other nodes; only one that may yield does
 
     def plan(self, view, working="bc", serving="bc", persistent="bc"):
         def find():
@@ -146,7 +146,7 @@ async def test_a_change_of_persistence_causes_a_plan_only_while_it_matters(autoj
     """It matters from `read`, by which a plan uses the other nodes, until `forget`."""
     nodes = Availability(reachable=set("abc"), without_kube_proxy={"c"}, away={"d"})  # d has no speaker
     dataplane = SimpleNamespace(availability=nodes, hello=SimpleNamespace(node="a"))
-    peers, plans = set(), []
+    peers, plans = set(), []  # the persistent nodes, and what each new plan has read
     watch = OtherNodesWatch(dataplane, lambda: frozenset(peers), lambda: plans.append(watch.read()))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watch.run)

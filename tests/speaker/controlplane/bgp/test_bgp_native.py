@@ -1,7 +1,8 @@
 """Tests the native BGP backend with a simulated router.
 
 `apply` takes the BGPPeers, the routes for each, and the Node.  A `Path` has a route's attributes, first its
-communities.  A session counts its `wanted` and `sent` routes.  `close` is the speaker's orderly stop.
+communities.  A session counts its `wanted` and `sent` routes.  `close` is the speaker's orderly stop.  Only a
+speaker's first session with a peer is `restarted`.  A `BfdChange` with `failed` ends the BGP session.
 """
 
 from __future__ import annotations
@@ -42,8 +43,7 @@ pytestmark = on_steady_clock
 
 WEB, DB = parse_prefix("198.51.100.1/32"), parse_prefix("198.51.100.2/32")
 NODE = Node(name="a")
-SHUTDOWN, PEER_DECONFIGURED, CONFIGURATION_CHANGE, BFD_DOWN = (6, 2), (6, 3), (6, 6), (6, 10)
-"""Code and subcode of the Cease notifications."""
+SHUTDOWN, PEER_DECONFIGURED, CONFIGURATION_CHANGE, BFD_DOWN = (6, 2), (6, 3), (6, 6), (6, 10)  # Cease codes
 MED = Attribute.MULTI_EXIT_DISC
 WEB_ROUTE: dict[Prefix, Path] = {WEB: Path()}
 
@@ -152,7 +152,7 @@ async def test_each_med_reaches_the_router_and_each_change_the_listener() -> Non
         await until(lambda: router.meds() == [7])
         backend.set_meds({"tor": 8})
         await until(lambda: router.meds() == [7, 8])
-        assert backend.unnumbered_peer_address("tor") == "127.0.0.1"
+        assert backend.unnumbered_peer_address("tor") == "127.0.0.1"  # also works for a numbered peer
         changed.reset_mock()
         for _ in range(2):
             backend.handle_bfd(BfdChange("tor", "Up", failed=False, counters={}))
@@ -320,7 +320,7 @@ async def test_a_session_that_is_down_is_replaced_at_once_after_any_change(monke
     nursery.start_soon(backend.run)
     backend.apply([peer()], {}, NODE)
     await until(lambda: runs.call_count == 1)
-    assert backend.unnumbered_peer_address("tor") == ""
+    assert backend.unnumbered_peer_address("tor") == ""  # unknown so far
     backend.apply([peer()], {}, NODE)
     await trio.testing.wait_all_tasks_blocked()
     assert runs.call_count == 1

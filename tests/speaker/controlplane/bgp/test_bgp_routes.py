@@ -1,14 +1,13 @@
 """Tests the planned routes, and MetalLB's reasons for Services that are not announced.
 
-`peer` and `ad` build a BGPPeer (`tor`, for our AS 64500) and a BGPAdvertisement, and `bgp` the configuration
-of node a (`ME`).  It raises ConfigError, except for the lesser faults in `waiting`.  `cluster_view()` has the
-nodes a and b, and the Service `web` with `WEB4` = 10.20.30.1 and a pod on each node.  `plan_routes` plans for
-a, or the given node.  A `Path` begins with (communities, large communities, local preference).  `Substitutes`
-are the other nodes that would announce a Service; passing them says that this node's kube-proxy has failed.
-`drain` names the VIPs that should leave a node, or `*`.
-
-A decision's `objection` says why this node announces nothing, and its `root_cause` what to fix if no node
-does.  `is_local`: the `Local` Service has a pod here, but no route.
+`peer` and `ad` build a BGPPeer (`tor`: IPv4, eBGP for our AS 64500) and a BGPAdvertisement.  `bgp` builds the
+configuration of node a (`ME`), with the dual-stack pool `default`; it raises ConfigError, except for the
+lesser faults in `waiting`.  `cluster_view()` has the nodes a and b, and the Service `web` with `WEB4` =
+10.20.30.1 and a pod on each node (`EVERYWHERE`).  `plan_routes` plans for a, or the given node.  A `Path`
+begins with (communities, large communities, local preference).  `Substitutes`, the other nodes that would
+announce a Service, are passed if this node's kube-proxy has failed.  `drain` names the VIPs that should leave
+a node, or `*`.  A decision's `objection` says why this node announces nothing, and its `root_cause` what to
+fix if no node does.  `decision.is_local`: the `Local` Service has a pod here, but no route.
 """
 
 from __future__ import annotations
@@ -61,8 +60,7 @@ from tests.speaker.controlplane.builders import (
 )
 from tests.tools.strict import ConfigError
 
-ONE_ONE, ONE_TWO = 1 << 16 | 1, 1 << 16 | 2
-"""The communities 1:1 and 1:2."""
+ONE_ONE, ONE_TWO = 1 << 16 | 1, 1 << 16 | 2  # the communities 1:1 and 1:2
 GOLD = with_labels(tier="gold")
 
 
@@ -328,7 +326,7 @@ def test_an_unavailable_or_excluded_node_announces_nothing(me, rules, wanted):
         (False, [endpoint("b")], None),
         (False, [endpoint("b", ready=False)], NotRouted.NO_ENDPOINT),
         (False, [endpoint("b", ready=False, serving=True)], None),
-        (False, [endpoint("b", ready=None, serving=False)], None),
+        (False, [endpoint("b", ready=None, serving=False)], None),  # unknown counts as ready
         (False, [endpoint("b", ready=False), endpoint("b")], None),
         (False, [Endpoint((), "a")], NotRouted.NO_ENDPOINT),  # it has no address
         (True, [endpoint("a")], None),
@@ -354,7 +352,7 @@ def test_no_configuration_no_routes() -> None:
 def test_an_advertisement_that_adds_too_many_communities_is_overruled() -> None:
     ads = [ad(f"ad{n}", communities=[f"{n}:{m}" for m in range(60)]) for n in range(5)]
     routes = plan_routes(bgp(peer(), *ads), cluster_view())
-    assert set(paths(routes)[f"{WEB4}/32"].communities) >= set(range(60))
+    assert set(paths(routes)[f"{WEB4}/32"].communities) >= set(range(60))  # those of ad0: 0:0 to 0:59
     conflicts = routes.decisions["default/web"].advertisement_conflicts
     assert conflicts[-1].startswith("ad4: spec.communities: too many")
 
@@ -372,7 +370,7 @@ def test_a_new_advertisement_leaves_a_route_as_it_is(spec: dict[str, Any], error
     old = BgpAdvertisementObject.decode(
         msgspec.json.encode({"metadata": metadata, "spec": {"peers": ["tor"]}})
     )
-    new = ad("a-new", serviceSelectors=with_labels(app="web"), **spec)
+    new = ad("a-new", serviceSelectors=with_labels(app="web"), **spec)  # no timestamp: the newest
     routes = plan_routes(
         bgp(peer(), peer("y"), old, new), cluster_view(service("web", WEB4, labels={"app": "web"}))
     )
@@ -381,7 +379,7 @@ def test_a_new_advertisement_leaves_a_route_as_it_is(spec: dict[str, Any], error
     assert bool(paths(routes, "y")) is bool(errors), "it applies to the peer that the old one does not name"
 
 
-def test_only_nodes_with_an_endpoint_attract_a_local_service_in_an_aggregate() -> None:
+def test_a_local_service_in_an_aggregate_also_gets_host_routes_from_the_nodes_of_its_pods() -> None:
     wide = ad(aggregationLength=24, aggregationLengthV6=64)
     configured = bgp(peer(dualStackAddressFamily=True), wide)
     at = [slice_of("web", endpoint("a")), slice_of("shop", endpoint("a"))]
@@ -471,7 +469,7 @@ def test_an_aggregate_leaves_with_the_first_of_its_services(address: str) -> Non
 
 
 def test_drained_routes_are_withdrawn_with_the_exclude_label() -> None:
-    lax = ServiceOptions(ignore_exclude_lb=True)
+    lax = ServiceOptions(ignore_exclude_lb=True)  # not for drained VIPs: the label marks the end of a drain
     assert drained_routes(node("a", drain="*", excluded=True)) == ({}, NotRouted.EXCLUDED)
     assert drained_routes(node("a", drain=WEB4, excluded=True), rules=lax) == (
         {"10.20.30.2/32": Path()},

@@ -1,11 +1,11 @@
 """Tests which Services a node announces, and the changes that it reports.
 
-The numbers 1 to 10 are generations of the desired state: a report (*snapshot*) of the data plane counts only
-for the plan with its generation.  `is_current`: such a report has come, and the speaker has joined gossip.
-`view` builds what a control plane knows of the cluster.  In a VIP's status, `announces` names the Services
-for which this node is the owner.  `Announced` is (addresses, interfaces), and `Withdrawn` (Service,
-addresses, MetalLB's reason, text).  `no_successor`: no other node can take over.  A speaker *stands in* with
-proxy ARP for a node whose speaker is down.
+The numbers 1 to 10 are generations of the plan: a report (*snapshot*) of the data plane counts only for the
+plan with its generation.  `is_current`: such a report has come, and the speaker has joined gossip.
+`vip_status` takes address and owner, and `announces` names the Services that this node owns.  `Announced` is
+(addresses, interfaces or () for all).  `Assigned` begins an announcement, and `Withdrawn` (Service,
+addresses, MetalLB's reason, text) ends it; `no_successor`: no other node can take over.  A speaker *stands
+in* with proxy ARP for a node whose speaker is down.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ def owned_elsewhere(address: str, *, answering: bool = False) -> VipStatus:
 
 
 def planned(*ips: str, ready: bool = True, node_addresses=None, **advertisement) -> L2Plan:
-    """Return a plan for one Service.  `advertisement` has the fields of the L2Advertisement."""
+    """Return iris1's plan for default/web, with one pod.  `advertisement`: the L2Advertisement's fields."""
     world = view(
         [service("web", *ips)],
         [slice_of("web", endpoint(ready=ready))],
@@ -125,7 +125,7 @@ def test_a_snapshot_older_than_the_plan_changes_nothing() -> None:
     assert not node.announced.is_current
 
 
-def test_of_services_that_share_an_address_each_has_its_own_node() -> None:
+def test_of_services_that_share_an_address_only_those_in_the_report_are_announced() -> None:
     services = [service(name, "10.20.30.2") for name in ("web", "mail")]
     slices = [slice_of(name, endpoint()) for name in ("web", "mail")]
     l2_plan = plan(view(services, slices, nodes(ME, OTHER), configuration(ad_object())), ME, ServiceOptions())

@@ -73,7 +73,7 @@ endpoints = st.lists(
 )
 random_services = st.lists(
     st.builds(
-        # A planner remembers a Service's `placed_on` after its removal, unless `created` changes, too.
+        # A planner remembers a removed `placed_on` unless `created` changes, so let both change together.
         lambda name, ips, local, labels, type_, placed_on: replace(
             service(name, *ips, local=local, labels=labels, type=type_, placed_on=placed_on),
             created=placed_on,
@@ -151,7 +151,7 @@ def views(draw: st.DrawFn) -> ClusterView:
     return replace(
         world,
         node_addresses=draw(node_addresses),
-        metallb_election=draw(st.sampled_from([False, False, False, True])),
+        metallb_election=draw(st.sampled_from([False, False, False, True])),  # only the hash orders the nodes
         subnets=draw(st.one_of(st.just({}), node_subnets)),
     )
 
@@ -270,7 +270,7 @@ def test_only_healthy_nodes_are_candidates(world: ClusterView) -> None:
             ]
             assert serving
             named = {each.node_name for each in serving}
-            assert not its.has_local_policy or name in named or named == {""}
+            assert not its.has_local_policy or name in named or named == {""}  # "": a pod names no node
 
 
 @given(views())
@@ -306,7 +306,7 @@ def test_a_vip_in_a_subnet_belongs_to_the_nodes_there(world: ClusterView) -> Non
             if ip_address(vip.address) in network
         }
         assert vip.in_subnet is bool(inside)
-        if inside:
+        if inside:  # a node that has reported no subnets may be in any
             assert set(vip.candidates) <= inside | (world.nodes.keys() - world.subnets.keys())
 
 
@@ -345,7 +345,7 @@ def test_the_random_clusters_cover_all_decisions() -> None:
 @given(views())
 def test_the_compact_form_has_the_same_candidates_as_the_full_one(world: ClusterView) -> None:
     made = plan(world, "a", ServiceOptions())
-    found = [each for each in map(made.find_candidates, made.grouped.vips) if each]
+    found = [each for each in map(made.find_candidates, made.grouped.vips) if each]  # `vips` omits empty ones
     for candidates, vip in zip(found, made.vips, strict=True):
         assert (tuple(candidates), candidates[0]) == (vip.candidates, vip.candidates[0])
         assert {node for node in world.nodes if node in candidates} == {*vip.candidates}

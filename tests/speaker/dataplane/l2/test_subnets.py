@@ -194,14 +194,14 @@ def plug(station: Station, interface: str, state: str) -> None:
 @pytest.mark.netns
 @pytest.mark.system
 def test_of_two_interfaces_in_one_subnet_the_one_of_the_kernels_route_responds(tmp_path: Path) -> None:
-    with lan(["client", "a"]) as (client, a):
+    with lan(["client", "a"]) as (client, a):  # each has eth0 in 10.77.0.0/24 and fd77::/64, like the VIPs
         a.attach("eth1", mac="02:00:00:00:0a:01")
         a.ip("address", "add", "10.77.0.52/24", "dev", "eth1")
         a.ip("address", "add", "fd77::52/64", "dev", "eth1", "nodad")
         a.run("sysctl", "-qw", "net.ipv4.conf.all.arp_ignore=1", "net.ipv4.conf.all.rp_filter=1")
         a.ip("address", "add", f"{V4}/32", "dev", "lo")  # as kube-proxy does
         with dataplane(a, tmp_path / "a") as running:
-            running.set_vips(*vips("a", in_subnet=True))
+            running.set_vips(*vips("a", in_subnet=True))  # V4 and V6, with a as the only candidate
 
             def until_only(name: str) -> None:
                 for address in (V4, V6):

@@ -1,9 +1,8 @@
 """Tests who keeps the VIPs after a partition in which no side had a majority.
 
-`SpeakerSimulation` runs speakers in virtual time; with `equal`, no candidate is preferred.  `owners(vip)` are
-the nodes that get the packets.  A `partition` leaves each side its clients, but `unplug` does not.
-`stand_in_time` is how long a node may keep its VIPs without its speaker.  A VIP starts on its first
-candidate.
+`SpeakerSimulation` runs speakers in virtual time.  A VIP starts on its first candidate, but with `equal` it
+does not move back there.  `owners(vip)` are the nodes that get the packets.  A `partition` leaves each side
+its clients, but `unplug` does not.  A node may keep its VIPs without its speaker for `stand_in_time` seconds.
 """
 
 from __future__ import annotations

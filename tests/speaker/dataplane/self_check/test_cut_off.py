@@ -25,7 +25,7 @@ from speaker.dataplane.self_check.own_node import OwnNodeTests
 from speaker.ipc.messages import DesiredState, Vip
 from tests.speaker.ownership_helpers import MAC, apply_state, joined_speaker, set_reachable
 
-NETWORK = 7
+NETWORK = 7  # the ID by which speakers report faults of the VIPs' LAN
 
 
 class Speaker:
@@ -41,7 +41,7 @@ class Speaker:
             for vip, order in orders.items()
         )
         apply_state(self.ownership, DesiredState(2, tuple(vips)), 0.0)
-        self.monitor = VipMonitor(name, 60.0, random.Random(name))
+        self.monitor = VipMonitor(name, 60.0, random.Random(name))  # queries each VIP once in 60 s
         self.tests = OwnNodeTests(self.ownership, self.monitor)
         self.peer_protocol = PeerProtocol(self.ownership, Peers(name, {}.get, 0.0), random.Random(0))
         self.peer_protocol.vip_text_by_bytes = {ip_to_bytes(vip): vip for vip in owners}
@@ -66,7 +66,7 @@ class Lan:
     def _do_round(self, name: str, vlan: str) -> None:
         """Let a speaker read its peers' faults, evaluate its last queries, and send the next ones."""
         speaker = self.speakers[name]
-        # A speaker must know which nodes have given up their VIPs, so that not too many do.
+        # `unheard`: the nodes that have given up their VIPs.  Each speaker counts them, so that few do.
         unheard = {
             (other, network)
             for other, each in self.speakers.items()
@@ -104,8 +104,7 @@ def test_a_node_in_the_wrong_vlan_is_cut_off_until_its_port_is_corrected(owners:
     lan = Lan("abc", owners)
     assert lan.run(90, "abc") == ""
     assert lan.run(90, "a", "bc") == "a"
-    # Older speakers do not know `cut_off_networks`, and read only `faulty_networks`.
-    assert lan.speakers["a"].tests.faulty_networks == (NETWORK,), "for older speakers"
+    assert lan.speakers["a"].tests.faulty_networks == (NETWORK,), "for older speakers"  # they read only this
     assert lan.run(15, "abc") == ""
     assert lan.speakers["a"].tests.faulty_networks == ()
 
@@ -128,7 +127,7 @@ def test_no_node_blames_itself_if_the_fault_may_be_elsewhere(nodes, owners, vlan
 
 def test_a_node_without_carrier_is_not_also_cut_off() -> None:
     lan = Lan("abc", "b")
-    set_reachable(lan.speakers["a"].ownership, set("abc"), lan.now, unable={"a": {NETWORK}})
+    set_reachable(lan.speakers["a"].ownership, set("abc"), lan.now, unable={"a": {NETWORK}})  # no carrier
     assert lan.run(90, "a", "bc") == ""
 
 

@@ -1,21 +1,19 @@
 """Shows that a node that neither owns nor serves a flow cannot harm it.  Node a is the owner.
 
-Node a *searches* for an unknown flow by forwarding its packet to the peers in turn.  The fixture `lan` has
-the real BPF programs of the nodes a, b and c, and carries frames between them without a network.
-`send(packet, node)`, by default to a, returns a trace: `ends_at` is the node that serves the packet, and
-`hops` has receiver and TTL of each frame between nodes, where the TTL is a `Signal` such as ASK or NO.
-`lan.connect(vip, node)` opens a connection, whose `send` takes TCP flags and a node.  A `stray_segment`
-belongs to no connection.
+Node a *searches* for an unknown flow by forwarding its packet to the peers in turn, and serves it if all say
+NO.  `lan` carries frames between the BPF programs of a, b and c.  `send`, by default to a, returns a trace:
+`ends_at` is the node that serves the packet, "dropped" by a program, or "lost" at a `silent` node.  `hops`
+has receiver and TTL of each frame between nodes; the TTL is a `Signal`, with `_LAST` in a search's last
+round.  `lan.connect(vip, node)` opens a connection, whose `send` takes TCP flags and a node, and whose
+`reply` leaves its `node`.  `offset` is relative to the next expected byte, so a SYN has -1.  A
+`stray_segment` has no connection.  A node with a small MTU *swallows* a large segment, and sends no NO.  The
+search goes on at the second repeat, and ends after five repeats and 10 s; `since - 11` lets that time pass.
 
-The UDP tests use `cluster`, the same nodes in network namespaces.  A *spare* is the copy of a datagram that
-the speaker holds during a search, and resends in case a node has lost the original; `rescued` counts such
-losses.  With `confirm`, a peer that serves a datagram replies with a *yes* (`TESTED`).  `speaker_until=0`
-tells the program that its speaker is down.
-
-`silent` and `silence` lose the frames for these nodes.  `ASK_LAST` is the question in a search's last round.
-`offset` is relative to the next expected byte, so a SYN has -1.  A node with a small MTU *swallows* a large
-segment, and sends no NO.  The search then goes on at the second repeat, and ends after five repeats and 10 s;
-`since - 11` lets that time pass.  The map `recent` has the handshakes, and `streams` the UDP flows.
+The UDP tests use `cluster`, the same nodes in network namespaces.  `move` makes a node the owner, and
+`silence` loses the frames for nodes.  `receive(size)` and `udp_flow(vip)(size)`, which also sends, return the
+node that gets a datagram.  A *spare* is a copy that the speaker holds during a search, and resends in case
+the original is lost (`rescued`).  With `confirm`, a peer that serves a datagram replies with a *yes*
+(`TESTED`).  `speaker_until=0`: the speaker is down.  The map `recent` has handshakes, `streams` UDP flows.
 """
 
 from __future__ import annotations
@@ -144,9 +142,8 @@ def test_a_node_whose_syn_ack_the_client_has_not_accepted_passes_the_connection_
 
 
 def test_a_connection_whose_first_bytes_are_lost_goes_on_when_they_come_again(lan):
-    connection = OfflineConnection(lan, VIPS[0], 9)
-    connection.send("S", offset=-1)
-    # After a gap, it may be another node's.
+    connection = OfflineConnection(lan, VIPS[0], 9)  # from port 9, without a handshake
+    connection.send("S", offset=-1)  # a segment after a gap may belong to a connection of another node
     assert [connection.send(offset=offset).ends_at for offset in (100, 0, 100)] == ["dropped", "a", "a"]
 
 
@@ -165,7 +162,7 @@ def test_repeated_keepalives_cause_no_search(lan):
 @pytest.mark.parametrize("listens", [False, True])
 def test_a_no_goes_to_an_address_at_which_the_sender_receives(lan, listens):
     """A bond in the mode balance-tlb sends from its second port, but may accept nothing there."""
-    second = b"\x02port2"
+    second = b"\x02port2"  # a MAC address of node a; it is in `listening` if it has replied to a test frame
     members = lan["b"].program.maps["members"].read() | {second: node_id("a")}
     lan["b"].program.write({"members": members, "listening": {second: b""} if listens else {}})
     _, frame, _ = lan["b"].receive(make_frame(stray_segment(VIPS[0], ttl=Signal.ASK), MACS["b"], second))
@@ -310,7 +307,7 @@ def test_a_forged_yes_or_spare_has_no_effect(cluster, spares_of_a):
     datagram = UDP(sport=9, dport=PORT) / b"?"
     with cluster.watch() as wire:
         wire.send(ip_to(VIPS[0], Signal.TESTED) / datagram, source=cluster["b"].mac)
-        wire.send(ip_to(VIPS[0], Signal.NO_LAST) / datagram, source=cluster["a"].mac)
+        wire.send(ip_to(VIPS[0], Signal.NO_LAST) / datagram, source=cluster["a"].mac)  # as a spare
     spares_of_a.assert_nothing_else_arrives(VIPS[0])
     assert len(cluster["a"].read("streams")) == 1  # only the flow that the line above has begun
 
@@ -330,4 +327,4 @@ def test_without_a_yes_or_a_speaker_there_is_no_spare(cluster, spares_of_a, why)
 
 
 def test_a_short_frame_is_no_spare():
-    assert {spares.decode(bytes(size)) for size in range(25)} == {None}
+    assert {spares.decode(bytes(size)) for size in range(25)} == {None}  # the header has 24 bytes

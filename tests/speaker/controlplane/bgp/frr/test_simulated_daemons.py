@@ -3,7 +3,7 @@
 `frr.apply` gives the backend peers, by default all with the route `WEB`.  `peer()` is `tor` at 10.9.0.1, and
 so is `peer("twin")`.  A daemon refuses each command that contains `frr.refused`, and replies to a `show`
 command with the JSON or the text in `frr.shown`.  `frr.extras` has an operator's own lines (`bgpextras`).
-`session` returns the backend's view of the session with `tor`.
+`session` returns the backend's view of the session with `tor`.  `frr.changes` counts calls of the listener.
 """
 
 from __future__ import annotations
@@ -106,7 +106,7 @@ async def test_each_change_is_sent_at_once_and_only_once(frr):
     assert frr.list_routes() == {"10.9.0.1": [WEB]}
     frr.changes.clear()
     assert await frr.apply(peer()) == frr.changes == []
-    await frr.apply(peer(), SPINE, routes={"spine": ROUTES})
+    await frr.apply(peer(), SPINE, routes={"spine": ROUTES})  # no routes for `tor`
     assert frr.list_routes() == {"10.9.0.1": [], "10.9.0.3": [WEB]}
     assert frr.changes
     await frr.apply(peer())
@@ -249,4 +249,4 @@ def test_only_the_reloader_is_too_slow_for_a_med(tmp_path, has_socket, has_reloa
     for file, exists in ((frr.paths.socket(BGPD), has_socket), (frr.paths.reloader_pid_file, has_reloader)):
         if exists:
             file.touch()
-    assert bool(frr.backend.explain_no_med()) == (has_reloader and not has_socket)
+    assert bool(frr.backend.explain_no_med()) == (has_reloader and not has_socket)  # "" if a MED works
