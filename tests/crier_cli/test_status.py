@@ -156,7 +156,7 @@ def test_a_wrong_clock_of_the_user_makes_no_report_outdated(skew: float) -> None
     )
     summary = overview(replace(state, read_at=AT + skew))
     # The ARP replies of the owner, iris3 by the hash, still count.  So does the report about iris1.
-    assert [vip.health for vip in summary.vips] != ["unknown"] or summary.vips[0].owner == "iris1"
+    assert [vip.health for vip in summary.vips] != ["unknown"]
     errors = [problem for problem in summary.problems if problem.severity == "error"]
     assert any("kube-proxy" in f"{error.about} {error.text}" for error in errors), errors
 

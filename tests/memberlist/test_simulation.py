@@ -182,6 +182,7 @@ def test_a_watcher_that_was_paused_suspects_no_member(seed: int) -> None:
     simulation = start_cluster(seed, 4)
     simulation.jump("n1", 5.0)
     simulation.run(1.0)
+    assert not first_reports(simulation, Unreachable)
     simulation.freeze("n2", 3.0)
     simulation.run(3.0)
     simulation.log.clear()

@@ -109,10 +109,11 @@ def test_a_renewal_restarts_the_wait() -> None:
     elector = candidate()
     elector.tick(0)
     elector.handle_read(lease("other", 7), 0.0)
-    elector.tick(LEASE_DURATION)
-    assert elector.handle_read(lease("other", 8), LEASE_DURATION) == []
-    elector.tick(2 * LEASE_DURATION - 0.1)
-    assert elector.handle_read(lease("other", 8), 2 * LEASE_DURATION - 0.1) == []
+    while (renewed_at := elector.next_deadline()) < LEASE_DURATION / 2:
+        elector.tick(renewed_at)
+        elector.handle_read(lease("other", 7), renewed_at)
+    _, now = read_until_it_writes(elector, lease("other", 8))
+    assert now == pytest.approx(renewed_at + LEASE_DURATION, abs=0.02)
 
 
 def test_a_released_lease_is_taken_at_once() -> None:

@@ -17,7 +17,7 @@ from ipaddress import ip_address, ip_network
 from typing import TypeVar
 
 import pytest
-from hypothesis import given, seed, settings
+from hypothesis import example, given, seed, settings
 from hypothesis import strategies as st
 
 from crier.election.candidates import L2Objection, NodeExclusion, ServiceOptions
@@ -291,6 +291,17 @@ def test_the_vips_match_the_decisions(world: ClusterView) -> None:
     assert addresses == sorted(addresses), "the entries of one address may be sorted by age"
 
 
+def view_with_subnet_on(names: str) -> ClusterView:
+    world = view(
+        [service("web", IPS[0])], [slice_of("web", endpoint())], map(node, NAMES), configuration(ad_object())
+    )
+    return replace(
+        world, subnets={name: (SUBNETS["10.20.30.0/24"],) if name in names else () for name in NAMES}
+    )
+
+
+@example(view_with_subnet_on("a"))
+@example(view_with_subnet_on("ab"))
 @given(views())
 def test_a_vip_in_a_subnet_belongs_to_the_nodes_there(world: ClusterView) -> None:
     """The subnets of an excluded node count only if it is drained, because then it will return."""
@@ -305,8 +316,8 @@ def test_a_vip_in_a_subnet_belongs_to_the_nodes_there(world: ClusterView) -> Non
             for network, _ in subnets
             if ip_address(vip.address) in network
         }
-        assert vip.in_subnet is bool(inside)
-        if inside:  # a node that has reported no subnets may be in any
+        assert vip.in_subnet is (len(inside) > 1)  # a single node's report may be false
+        if vip.in_subnet:  # a node that has reported no subnets may be in any
             assert set(vip.candidates) <= inside | (world.nodes.keys() - world.subnets.keys())
 
 
