@@ -1,13 +1,13 @@
 """Tests `python -m bgp_lite announce` with FRR, BIRD and GoBGP.
 
-The three routers (AS 65000; 10.9.0.3, .4 and .5) are started once, in network namespaces.  Each test uses
-another host, such as `EBGP`, for which they have fitting settings; BIRD calls that session `n_ebgp`.  `ask`
-runs a router's show command, and `do` FRR's configuration commands.  `routers.line` is the route for a prefix
-in a router's kernel, and `routers.has` waits until that route contains a text.
+The routers (AS 65000) are started once, in network namespaces; `FRR`, `BIRD` and `GOBGP` are 10.9.0.3 to .5.
+A test runs on a host, such as `EBGP`, for which they have fitting settings; BIRD calls that session `n_ebgp`,
+and `bird.count` counts its routes.  `ask` runs a router's show command, and `do` FRR's other commands.
+`routers.line` is the route for a prefix in a router's kernel; `routers.has` waits until it contains a text.
 
-An `Announcer` is a process of `bgp_lite announce`.  `say` writes lines to its stdin ("+ PREFIX" announces),
-`states` lists its sessions' states so far, and `whys` the reasons that it has printed.  `to` builds its flags
-for some routers.  Its AS is 65001; `wait_up(n)` waits until sessions have come up n times in total.
+An `Announcer` is a process of `bgp_lite announce` in AS 65001; `to` builds its flags.  `say` writes lines to
+its stdin ("+ PREFIX" announces).  It prints JSON `events`: `states` lists its sessions' states so far, and
+`whys` the reasons.  `wait_up(n)` waits until sessions have come up n times in total.
 """
 
 from __future__ import annotations
@@ -429,7 +429,7 @@ def test_a_session_comes_up_and_returns_if_both_ends_connect(
     wait_until(lambda: routers.bird.count("n_listens") == 1 and "203.0.113.26/32" in routers.frr.prefixes())
     routers.frr.do(f"clear bgp {address(LISTENS)}")
     routers.bird.ask("restart n_listens")
-    announcer.wait_up(4)
+    announcer.wait_up(4)  # twice with each router
     wait_until(lambda: routers.bird.count("n_listens") == 1 and "203.0.113.26/32" in routers.frr.prefixes())
     announcer.stop()
 
@@ -500,12 +500,11 @@ def test_graceful_shutdown_comes_before_the_withdrawal(routers: Routers, started
 
 
 def test_a_session_uses_its_device(routers: Routers, started: ExitStack) -> None:
-    """Two links have routers with the same address, as in VRFs.  The setting `device` selects one."""
+    """Two links have the router's subnet, as in VRFs.  The router is on eth0, and nothing is on vrf0."""
     us = routers.host(OTHER)
     routers.lan.link(us, routers.lan.switch, "vrf0")
     subprocess.run(["ip", "-n", us, "addr", "add", "10.9.0.26/24", "dev", "vrf0"], check=True)
     words = to(FRR, source=address(OTHER))
-    # No router answers on this device, although the routing table has a way to one.
     on_wrong_device = announce(started, routers, OTHER, *words, "--device", "vrf0", "--connect-time", "1")
     on_right_device = announce(started, routers, OTHER, *words, "--device", "eth0")
     on_right_device.wait_up()

@@ -29,16 +29,16 @@ RELEASED = Version("0.1.0")
 
 
 def test_later_commits_have_higher_versions() -> None:
-    """Also if they are from the same second, they have different ones."""
     commits = ("1798076434 95e721b98fbd", "1798114892 706693a0fbe9", "1798114892 8dd2c22eaaaa")
     versions = [Version(version.development_version(commit)) for commit in commits]
     assert RELEASED < versions[0] < versions[1]
-    assert len(set(versions)) == len(commits)
+    assert len(set(versions)) == len(commits)  # although the last two are from the same second
 
 
 def test_versions_are_sorted_as_pip_does() -> None:
     versions = ["0.1.0", "0.2.0.dev1+gb", "0.2.0.dev2+ga", "0.2.0", "0.10.0.dev1", "0.10.0"]
     assert sorted(versions, key=Version) == versions
+    # Other texts, such as MetalLB's version, come first.
     assert sorted(["v0.16.1", *versions[::-1], ""], key=version.sort_key) == ["", "v0.16.1", *versions]
 
 

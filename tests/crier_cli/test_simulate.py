@@ -90,7 +90,7 @@ def test_a_service_with_local_policy_is_lost_with_its_only_endpoint() -> None:
     drained, failed = (shifts(state, action, "iris1")["default/web"] for action in ("drain", "fail"))
     assert (drained.outcome, failed.outcome) == ("lost", "lost")
     assert "externalTrafficPolicy is Local" in drained.why
-    assert failed.why == "no endpoint is ready or serving"
+    assert failed.why == "no endpoint is ready or serving"  # a failure takes the pod along; a drain does not
 
 
 def test_the_assumption_is_named_if_no_speaker_answers() -> None:
@@ -170,7 +170,7 @@ def test_routes_of_nodes_that_cannot_serve_do_not_save_an_address() -> None:
 
 @pytest.mark.parametrize("drains", [{}, {"iris1": "10.20.30.99"}])
 def test_the_node_to_drain_is_not_said_to_have_a_label(drains: dict[str, str]) -> None:
-    """A drain sets the label that excludes a node from load balancers.  The reason must name the drain."""
+    """The simulation marks the node as excluded from load balancers.  The reason must name the drain."""
     shift = shifts(cluster(local={"web": "iris1"}, drains=drains), "drain", "iris1")["default/web"]
     assert shift.why.startswith("iris1: it is the node to drain; iris2: externalTrafficPolicy is Local")
 
@@ -178,11 +178,11 @@ def test_the_node_to_drain_is_not_said_to_have_a_label(drains: dict[str, str]) -
 def test_an_address_later_follows_the_pods_that_remain() -> None:
     state = cluster(placed={"web": "iris1"})
     (shift,) = simulate(state, "fail", "iris1").shifts
-    assert shift.later == ""
+    assert shift.later == ""  # by default, each node has a pod
     survivor = next(name for name in NODES if name not in ("iris1", shift.after))
     state = replace(state, slices=(slice_of("web", endpoint("iris1"), endpoint(survivor)),))
     assert simulate(state, "fail", "iris1").shifts == (replace(shift, later=survivor),)
-    with_its_pod = replace(state, slices=(slice_of("web", endpoint("iris1")),))
+    with_its_pod = replace(state, slices=(slice_of("web", endpoint("iris1")),))  # no move back to this pod
     assert simulate(with_its_pod, "drain", "iris1").shifts == (shift,), "a drain wins"
 
 

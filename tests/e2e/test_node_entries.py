@@ -26,7 +26,7 @@ from tests.tools.waiting import PATIENCE, until
 
 pytestmark = pytest.mark.system
 
-RELEASE_WITHOUT_THE_FEATURE = "a0bf7c2"
+RELEASE_WITHOUT_THE_FEATURE = "a0bf7c2"  # a commit, whose programs the rollback runs
 NODE_PORT = 8087
 """A port on which the node itself listens: that of the lab's backend."""
 
@@ -86,7 +86,7 @@ async def test_a_service_on_the_addresses_of_a_node(tmp_path: Path) -> None:
         assert f"TCP/{NODE_PORT}, " in pools
 
         ports = stage.object("service/dual")["spec"]["ports"]
-        ssh = {"name": "ssh", "port": 22}  # the lab's nodes run no SSH server
+        ssh = {"name": "ssh", "port": 22}  # allowed, because the lab's nodes run no SSH server
         # Gossip has the first port, and a program of the node the second.
         for taken in ({"protocol": "UDP", "port": 7000}, {"port": NODE_PORT}):
             stage.api.merge(service, {"spec": {"ports": [*ports, {"name": "taken", **taken}]}})

@@ -2,9 +2,9 @@
 
 The VIPs are in 172.30.0.0/24, but the default route is in 172.31.0.0/24 (the fabric).  So the router's
 firewall drops the replies, until the pool's `crier.dev/gateways` sends them back the way the requests came.
-`lab.open_calls` opens flows from pods with egress to `SERVER`, a host behind the router, and `lab.check`
-asserts that it sees the VIP, and returns its replies.  `MAIL` is their Service, and `lab.clear` removes the
-pods.  `lab.move` gives a Service's VIPs to a node, and `lab.settle` waits until one node has them.
+`SERVER` has the two addresses of a host behind the router.  `lab.open_calls` opens flows to it from pods of
+the Service `MAIL`, which has egress SNAT.  `lab.check` asserts that it sees the VIP, and returns each flow's
+source.  `lab.clear` removes the pods, `lab.move` moves a Service's VIPs, and `lab.settle` waits for an owner.
 """
 
 from types import SimpleNamespace
@@ -29,7 +29,7 @@ from tests.tools.waiting import PATIENCE, eventually, wait_until
 pytestmark = pytest.mark.system
 
 GATEWAYS = "172.30.0.1/24, fd00:c71e:7::1/64"
-MANAGEMENT = ("172.31.0.1", "fd00:c71e:8::1")
+MANAGEMENT = ("172.31.0.1", "fd00:c71e:8::1")  # the same router in the fabric: the nodes' default gateway
 FIREWALL = """table inet firewall { chain forward { type filter hook forward priority 0
     fib saddr . iif oif missing drop; ct state invalid drop
     limit rate over 5000/second burst 1000 packets drop; }; }"""
@@ -170,7 +170,7 @@ def test_speakers_of_the_last_release_and_of_now_share_egress_and_gateways(lab, 
             lab.restart_speaker("node-1")
             set_gateways(lab, GATEWAYS, ["active"] * 2)
             for owner in ("node-1", "node-2"):
-                assert lab.check(outgoing) == replies  # conntrack forgets a UDP flow after 30 idle seconds
+                assert lab.check(outgoing) == replies  # also keeps the UDP flows in conntrack
                 lab.move(owner, "mixed")
                 lab.move(owner, "mail")
                 assert sources(incoming) == {*SERVER}

@@ -62,7 +62,7 @@ def test_prune_drops_the_most_sent_message_first() -> None:
     queue.queue("unsent", b"old", token=1)
     queue.queue("sent", b"new and longer", token=2)
     assert queue.take(0, len(b"new and longer"), 9) == [b"new and longer"]
-    queue.prune(1)
+    queue.prune(1)  # the number of messages to keep
     assert queue.finished() == [2]
     assert queue.take(0, 100, 9) == [b"old"]
 
@@ -71,7 +71,7 @@ def test_prune_keeps_the_newest_of_equal_messages() -> None:
     queue = Broadcasts()
     for number in range(3):
         queue.queue(f"n{number}", b"%d" % number, token=number)
-    queue.prune(1)
+    queue.prune(1)  # the number of messages to keep
     assert queue.finished() == [0, 1]
     assert queue.take(0, 100, 9) == [b"2"]
 

@@ -26,7 +26,7 @@ def test_leave_ends_when_the_last_other_member_leaves() -> None:
 @pytest.mark.parametrize("settings", [{"gossip_interval": 0.5}, {"retransmit_mult": 9}])
 def test_the_default_timeout_follows_the_settings(settings: dict[str, float]) -> None:
     """`broadcast_time` is the default timeout.  With these settings, gossip takes more than a second."""
-    core = add_members(start_core(probe_interval=0, **settings), "a")
+    core = add_members(start_core(probe_interval=0, **settings), "a")  # no probes, which a would fail
     finished = BroadcastFinished(core.update(0.0)[0])
     assert finished not in run_timers(core, 0.0, 1.0)
     assert finished in run_timers(core, 1.0, core.broadcast_time())
@@ -40,6 +40,7 @@ async def test_join_names_a_member_with_the_same_name(others: tuple[str, ...]) -
 
 
 async def test_join_takes_pairs_and_address_objects() -> None:
+    """`join` returns the number of other members that have replied.  It skips its own address."""
     async with open_member(config("a")) as first, open_member(config("b")) as second:
         assert await second.join([(ip_address(first.address[0]), first.address[1]), second.address]) == 1
         assert member_names(second) == ["a", "b"]

@@ -35,13 +35,12 @@ def test_annotations_that_cannot_apply_to_the_address_get_an_event() -> None:
     cluster = SimulatedCluster()
     cluster.set_pools(pool("server", f"{FIRST}/32"))
     nodes = [Node(name="node-1", internal_ips=(FIRST,))]
-    # A pool entry that is exactly a node's address offers it to Services.  It can never leave that node, so
-    # the annotations for egress (SNAT to the VIP) and for another node cannot apply.
+    # A pool entry that is exactly a node's address offers it to Services.
     cluster.allocator.set_node_entries(find_node_entries(cluster.allocator.table.pools, nodes, None))
     annotations = {
-        "crier.dev/egress": "true",
-        "crier.dev/egress-to": "2001:db8::/32",
-        "crier.dev/node": "other",
+        "crier.dev/egress": "true",  # a node's own address gets no SNAT
+        "crier.dev/egress-to": "2001:db8::/32",  # the Service has only IPv4
+        "crier.dev/node": "other",  # set by a user (`is_pinned_by_user`), but the address cannot move
     }
     cluster.put(
         replace(service("web", annotations=annotations), selector={"a": "b"}, is_pinned_by_user=True)

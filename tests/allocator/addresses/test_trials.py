@@ -2,9 +2,9 @@
 another host has it.
 
 `simulate(pools, *services)` gives the allocator a simulated API server; `settle` allocates, and `reconcile`
-only plans the writes.  `lb(family, *status, ip=, share=)` is the Service `s`, and `prefer` makes it
-PreferDualStack.  `suspect` says that a host has replied to an ARP probe for addresses (`taken`), or that they
-lie in a podCIDR (`pods`).  `schedule_ends` takes a function that returns the seconds until a trial ends.
+only plans the writes.  `lb(family, *status, ip=, share=)` is the Service `s`, with loadBalancerIP and sharing
+key; `prefer` makes it PreferDualStack.  `suspect` says that a host has replied to an ARP probe (`taken`), or
+that addresses lie in a podCIDR (`pods`, a small risk).  `schedule_ends` takes the seconds that a trial lasts.
 """
 
 from dataclasses import replace
@@ -81,7 +81,7 @@ def test_a_replaced_address_is_reported_and_blocked_until_it_has_left_the_status
 
 def test_the_replacement_is_not_taken_from_the_status_of_another_service():
     cluster = simulate([LAN], lb(), service("old", "v4", SECOND)).settle()
-    cluster.change("old", type="ClusterIP").reconcile()
+    cluster.change("old", type="ClusterIP").reconcile()  # `SECOND` is free, but still in the status
     assert suspect(cluster, taken=[FIRST]).settle().ips("s") == (FIRST,)
 
 
@@ -105,7 +105,7 @@ def test_a_suspended_trial_does_not_end_and_a_new_one_has_all_retries():
     trials, addresses = Trials(), (ip_address(FIRST),)
     for _ in range(MAX_RETRIES + 1):
         trials.begin(S, addresses, is_retry=True)
-    assert trials.explain_futile_retry(S)
+    assert trials.explain_futile_retry(S)  # why it gets no further address; "" if it may get one
     trials.begin(S, addresses)
     assert not trials.explain_futile_retry(S)
     trials.schedule_ends([S], lambda _: 1.0, now=0.0)

@@ -37,7 +37,8 @@ async def test_a_pod_that_was_deleted_after_it_was_listed_is_no_silent_speaker()
     """An update replaces the pods while `crier` reads them."""
     old = pod("n1")
     new = {"metadata": {"name": old.name, "namespace": "n"}, "spec": {"nodeName": "n1"}}
-    # The API now lists no pod, or a new one.  `expected` has the readiness of the remaining speakers.
+    # The API now lists no pod, so the speaker is left out; or a new, unready one, which is marked as
+    # terminating, because the pod has changed.  `expected` has the readiness of the remaining speakers.
     for items, expected in (((), []), ((msgspec.json.encode(new),), [False])):
 
         async def list_pages(*_: Any, found: tuple[bytes, ...] = items, **__: Any) -> Any:
@@ -77,8 +78,7 @@ async def test_a_pod_that_ends_between_two_requests_is_not_reported_as_late() ->
 
 
 async def test_a_gossip_port_is_silent_only_after_two_tests() -> None:
-    """A busy node answers late."""
-    # The first test finds iris2 silent.  The reader asks again, and keeps what both tests have found.
+    """A busy node answers late.  The first test finds iris2 silent, so the reader asks again."""
     for second, silent in ((["iris2"], ["iris2"]), (["iris3"], [])):
         speaker = await read_host(host("iris1", ["iris2"]), host("iris1", second))
         assert [port.name for port in speaker.host.gossip if port.is_faulty] == silent

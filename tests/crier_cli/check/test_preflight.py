@@ -1,15 +1,15 @@
 """Tests `crier check --cluster`, which predicts what a migration from MetalLB changes, and prints its steps.
 
-`preflight(*services)` judges a cluster with the nodes n1 and n2, the pool `LAN` (192.0.2.1 to .9) and a stock
-MetalLB 0.16.1.  `metallb(*flags, ...)` builds its workloads with other settings of the speaker; the
-annotations `HELM` mark a Helm release.  `members` are the objects of that installation, `instances` those of
-its CRDs, and `written_file` is the values or kustomization file that the steps write.  `BGP` adds the peer
-"tor" and an advertisement, `mode` sets METALLB_BGP_TYPE, and `CHART` has the labels of MetalLB's chart.  In
-managedFields, `INSTALLER` is Helm, and `editor(manager, field)` a later edit of the pod template.
-The result has the `changes` of Services, the nodes that announce each one `before` and `after`, the
-`findings`, the `deletions`, and the `installation` with its `steps`.  A finding is an error if the migration
-guide's plain commands would do harm, even if the printed steps avoid it.  `service(name, *ips)` has these
-addresses in its status.
+`preflight(*services)` judges a cluster with the nodes n1 and n2, the pool `LAN` (192.0.2.1 to .9, and
+2001:db8::/124), an L2Advertisement and MetalLB 0.16.1.  `service(name, *ips)` has `ips` in its status.
+`metallb(*flags, ...)` builds the workloads with other settings of the speaker; `HELM` marks the Helm release
+"lb".  `members` are the objects of that installation, `instances` those of its CRDs, and `related` other
+facts from the API.  `BGP` adds the peer "tor" and an advertisement, `mode` sets METALLB_BGP_TYPE, and `CHART`
+has the labels of MetalLB's chart.  In managedFields, `INSTALLER` is Helm, and `editor` a later edit.
+
+The result has the `changes` of Services, the nodes that announce each one `before` and `after`, and the
+`findings`.  A finding is an error if the migration guide's plain commands would do harm, even if the printed
+steps avoid it.  `written_file` is the values or kustomization file that the steps write.
 """
 
 import json
@@ -53,7 +53,7 @@ from tests.crier_cli.command import crier
 from tests.speaker.controlplane.builders import ad_object, endpoint, pool_object, slice_of, with_labels
 
 WEB = service("web", "192.0.2.1")
-EXCLUDED = {EXCLUDE_LABEL: ""}
+EXCLUDED = {EXCLUDE_LABEL: ""}  # node.kubernetes.io/exclude-from-external-load-balancers
 EDGE = node("edge", {"role": "edge"}, taints=(Taint("edge", None, "NoSchedule"),))
 ON_EDGE = {
     "nodes": (node("n1"), EDGE),
@@ -79,7 +79,7 @@ def test_each_change_has_its_reason():
         pools=(LAN, gold),
         nodes=(node("n1", internal_ips=("192.0.2.9",)),),
     )
-    # The changes are sorted by name.  `stays` and `foreign`, which has another class, have none.
+    # Sorted by name.  `stays` has no change, and `foreign`, of another class, is not even counted.
     excluded, of_node, orphan, waits = result.changes
     assert [each.change for each in result.changes] == ["loses", "unannounced", "moves", "gains"]
     assert 'is not for namespace "default"' in excluded.why
@@ -91,7 +91,7 @@ def test_the_class_is_that_of_metallb():
     ours = service("web", load_balancer_class="lan")
     running = {name: workload("--lb-class", "lan", component=name) for name in ("controller", "speaker")}
     result = preflight(ours, replace(ours, name="cloud", load_balancer_class=None), running=running)
-    assert [each.service for each in result.changes] == ["default/web"]
+    assert [each.service for each in result.changes] == ["default/web"]  # only it gets an address
 
 
 def test_a_refused_pool_is_an_error_and_an_ignored_annotation_a_warning():
@@ -115,7 +115,6 @@ def test_a_stock_installation_keeps_its_nodes_and_sessions():
 
 @pytest.mark.parametrize("metadata", [{}, {"annotations": HELM}])
 def test_the_steps_ignore_the_exclude_label_like_metallb_0_13(metadata):
-    """That version ignores the label that excludes a node from load balancers, so Crier must, too."""
     result = preflight(WEB, running=metallb(tag="v0.13.12", **metadata), nodes=(node("n1", EXCLUDED),))
     (error,) = errors(result)
     assert EXCLUDE_LABEL in error
@@ -147,7 +146,7 @@ def test_an_unknown_version_is_an_error_if_the_announcements_depend_on_it():
 @pytest.mark.parametrize(
     ("cluster", "words"),
     [
-        (
+        (  # MetalLB ignores that condition before 0.13.10
             {"running": metallb(tag="v0.13.9"), "nodes": (node("n1", network_unavailable=True),)},
             "n1: its condition NetworkUnavailable",
         ),
@@ -187,7 +186,7 @@ def test_local_services_whose_only_common_node_is_excluded_are_reported():
 
 
 def test_a_node_that_stops_announcing_a_served_service_is_listed():
-    nodes = node("n1", network_unavailable=True), node("n2")
+    nodes = node("n1", network_unavailable=True), node("n2")  # MetalLB 0.13.9 ignores that condition
     result = preflight(WEB, running=metallb(tag="v0.13.9"), nodes=nodes, **BGP)
     assert (result.changes, errors(result)) == ((), [])
     causes = [each.cause for each in result.findings if each.object == "Node n1"]
@@ -222,7 +221,7 @@ def test_an_affinity_for_a_nodes_name_holds_before_and_after():
 @pytest.mark.parametrize("is_edited", [False, True])
 def test_helm_keeps_a_toleration_unless_it_was_added_by_hand(is_edited):
     fields = [INSTALLER, *[editor("kubectl-edit", "tolerations")] * is_edited]
-    pod = {"tolerations": [*CONTROL_PLANE_TOLERATIONS, TOLERATION]}
+    pod = {"tolerations": [*CONTROL_PLANE_TOLERATIONS, TOLERATION]}  # the former become `tolerateMaster`
     result = preflight(WEB, running=metallb(pod=pod, annotations=HELM, managedFields=fields), **ON_EDGE)
     assert len(errors(result)) == (1 if is_edited else 0)
     assert written_file(result) == {"speaker": {"tolerateMaster": True, "tolerations": [TOLERATION]}}
@@ -345,7 +344,7 @@ def test_argo_cd_keeps_an_object_with_prune_false_among_its_sync_options(sync_op
 
 def test_the_steps_do_not_rename_the_parent_chart_of_a_helm_release():
     running = metallb(annotations=HELM, labels={"helm.toolkit.fluxcd.io/name": "lb"})
-    result = preflight(running=running, related={"flux_chart": "platform"})
+    result = preflight(running=running, related={"flux_chart": "platform"})  # MetalLB is its subchart
     assert "Flux uninstalls" in errors(result)[0]
     assert "spec.chart" not in printed_steps(result)
 

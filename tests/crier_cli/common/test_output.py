@@ -3,8 +3,8 @@
 The fixture `stage` is an API server, embedded or real, without a running controller or speaker.  It has the
 nodes iris1 and iris2, the pool `one`, and the Services `web` (192.0.2.1) and `waits` (no address).  `crier`
 runs the command in this process.  Without speakers, a subcommand may exit with `WRONG` (a problem was found)
-or `PARTIAL` (a pod did not answer).  `ARGUMENTS` has valid arguments for each subcommand, and `CRIER` is the
-installed program.
+or `PARTIAL` (a pod did not answer).  A failed write gives `WRONG`, too.  `ARGUMENTS` has valid arguments for
+each subcommand, and `CRIER` is the installed program.
 """
 
 from __future__ import annotations

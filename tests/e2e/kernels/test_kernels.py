@@ -87,7 +87,7 @@ def test_a_kernel_that_is_too_old_gets_a_clear_message(debian_kernel, boot):
 
 @pytest.mark.long
 def test_all_other_series_keep_flows(boot, progress):
-    """Debian's mirror decides which series, such as 6.1, there are.  The last is "newest" in `COMMON`."""
+    """Debian's mirror lists the series, such as 6.1.  Other tests boot its last one and `COMMON`."""
     others = [name for name in debian.list_series()[:-1] if name not in (*debian.COMMON, debian.TOO_OLD)]
     assert others
     failures = []

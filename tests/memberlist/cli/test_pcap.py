@@ -1,8 +1,7 @@
 """Tests the reader of pcap files, and `memberlist decode FILE`, with frames that scapy has built.
 
-`capture` puts frames into a pcap file; its `link` is pcap's link type, such as 1 for Ethernet.  `NACK` is an
-encoded gossip message.  A `Datagram` has the time, the source and its port, the destination and its port, and
-the payload.
+`capture` puts frames into a pcap file; its `link` is pcap's link type, such as 1 for Ethernet.  `NACK` is the
+encoded gossip message nackResp with SeqNo 8.  A `Datagram` is (time, source, port, destination, port, data).
 """
 
 from __future__ import annotations
@@ -139,7 +138,7 @@ def test_the_command_prints_each_datagram_with_its_time_and_addresses(
     file = tmp_path / "gossip.pcap"
     dns = ETHER / V4 / UDP(sport=5353, dport=53) / b"\x63?"
     file.write_bytes(capture(bytes(ETHER / V4 / GOSSIP), bytes(ETHER / V6 / GOSSIP), bytes(dns)))
-    assert main(["decode", "--json", str(file)]) == 1
+    assert main(["decode", "--json", str(file)]) == 1  # the DNS packet is no gossip message
     first, second, third = map(json.loads, capsys.readouterr().out.splitlines())
     fields = {"layers": [], "messages": [{"type": "nackResp", "SeqNo": 8}]}
     assert first == {"time": TIME, "from": NAMES_V4[0], "to": NAMES_V4[1], **fields}

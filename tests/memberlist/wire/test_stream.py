@@ -243,9 +243,8 @@ def test_a_caller_can_lower_the_number_of_nodes() -> None:
 
 
 @pytest.mark.parametrize("size", range(1, 6))
-def test_versions_that_crash_go_are_refused(size: int) -> None:
-    """`Vsn` must have six bytes."""
-    state = packed(Name="a", Vsn=bytes(size))
+def test_versions_that_crash_hashicorps_memberlist_are_refused(size: int) -> None:
+    state = packed(Name="a", Vsn=bytes(size))  # the protocol versions, which must have six bytes
     with pytest.raises(DecodeError, match="PUSH_PULL: Vsn"):
         read(b"\x06" + packed(Nodes=1) + state)
 
@@ -335,7 +334,7 @@ def test_a_plain_stream_that_never_ends_is_cut(start: bytes, piece: bytes) -> No
 def test_many_items_in_an_object_are_refused() -> None:
     with pytest.raises(DecodeError, match=f"more than {MAX_ELEMENTS} items"):
         read(b"\x06\xdd" + struct.pack("!I", MAX_ELEMENTS + 1))
-    assert MAX_BODY < MAX_TEXT
+    assert MAX_BODY < MAX_TEXT  # the limits in bytes for one object, and for a whole decompressed message
 
 
 def test_user_messages_errors_and_pings_have_the_format_of_go() -> None:
@@ -366,6 +365,7 @@ def test_received_bytes_are_freed_with_the_reader(data: bytes) -> None:
 
 
 def test_a_large_message_without_the_key_is_refused_at_its_first_bytes() -> None:
+    """AES-GCM can decrypt the first bytes alone.  They must look like the start of a message."""
     header = b"\x0a" + struct.pack("!I", MAX_ENCRYPTED)
     for junk in (bytes(16), b"\1" * 16, random.Random(1).randbytes(16)):
         with pytest.raises(Refused, match="no installed keys could decrypt the message"):

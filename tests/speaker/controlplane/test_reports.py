@@ -6,7 +6,7 @@ Service `web` with 10.20.30.2.  `wait_for_vips` waits until the desired state ha
 confirms it.  There, the first candidate in `dataplane.reachable` owns a VIP.  `wait_for_l2_statuses` takes
 pairs of node and Service.  `wait_for_events` waits for exactly these (Service, reason, message, count).
 `NodeAddresses` is (addresses, subnets), which a speaker publishes in its Lease.  A *stand-in* does proxy ARP
-for a node whose speaker is down.  `cluster.rest()` waits until no object changes any more.
+for a node whose speaker is down.  `assigned_event(service)` says that iris1 announces it.
 """
 
 from __future__ import annotations
@@ -215,6 +215,7 @@ async def test_a_vip_belongs_to_the_nodes_in_its_subnet(cluster: Cluster) -> Non
             await speaker.wait_for_vips("10.20.30.2")
         outside, inside = InterfaceSubnet("192.0.2.0/24", "eth0"), InterfaceSubnet("10.20.0.0/16", "eth1")
         for subnets, wanted in (((outside, inside), ("iris2",)), ((outside,), ("iris1", "iris2"))):
+            # If no node is in the VIP's subnet, all nodes are candidates.
             await one.dataplane.send(NodeAddresses((), (outside,)))
             await two.dataplane.send(NodeAddresses((), subnets))
             # Only the interfaces in a subnet that overlaps a pool are published.
@@ -236,15 +237,14 @@ async def test_an_address_that_a_node_has_is_not_announced(cluster: Cluster) -> 
     async with running(cluster) as one, running(cluster, node="iris2") as two:
         for speaker in (one, two):
             await speaker.wait_for_vips(vip)
-        # iris2 gets the address, and one outside of the pools
         addresses = (InterfaceAddress(vip, "eth1"), InterfaceAddress("192.0.2.2", "eth0"))
         await one.dataplane.send(NodeAddresses(()))
         await two.dataplane.send(NodeAddresses(addresses))
         await until(
             partial(read_node_lease, cluster, "iris2"),
-            lambda it: it.get("crier.dev/node-addresses") == f"{vip}=eth1",
+            lambda it: it.get("crier.dev/node-addresses") == f"{vip}=eth1",  # only addresses in a pool
         )
-        # a stolen token of iris2 suffices for that, so the VIP stays until another speaker confirms it
+        # A stolen token of iris2 could write that claim, so the VIP stays until another speaker confirms it.
         await until(lambda: one.dataplane.desired_state.claimed == (vip,))
         assert one.dataplane.addresses == two.dataplane.addresses == (vip,)
         used = vip_status(
@@ -290,7 +290,7 @@ async def test_older_programs_find_the_subnets_in_the_configuration_state(cluste
         await until(lambda: speaker.dataplane.desired_states)
         await speaker.dataplane.send(NodeAddresses((), (InterfaceSubnet("10.20.0.0/16", "eth1"),)))
         ours, theirs = (MemberStatus(name, "192.0.2.9", 7946, "alive", reachable=True) for name in NODES)
-        old = msgspec.structs.replace(theirs, needs_annotations=True)
+        old = msgspec.structs.replace(theirs, needs_annotations=True)  # an older speaker
         await speaker.dataplane.send(Members((ours, old), joined=True))
         await until(read, lambda found: found == facts)
         await speaker.dataplane.send(Members((ours, theirs), joined=True))
@@ -333,7 +333,7 @@ async def test_unchanged_objects_are_not_written_again(cluster: Cluster) -> None
                 if what.split()[0] in ("create", "update", "patch", "delete")
             }
 
-        await cluster.rest()
+        await cluster.rest()  # until no object changes any more
         before = writes()
         for _ in range(20):
             await speaker.dataplane.confirm_state()
@@ -343,5 +343,5 @@ async def test_unchanged_objects_are_not_written_again(cluster: Cluster) -> None
         await until(lambda: speaker.program.metrics.plans.value() > plans)
         await cluster.rest()
         after = writes()
-        after["patch nodes"] = before.get("patch nodes", 0)
+        after["patch nodes"] = before.get("patch nodes", 0)  # the test's own write
         assert after == {**before, "patch nodes": before.get("patch nodes", 0)}

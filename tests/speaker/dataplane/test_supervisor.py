@@ -162,8 +162,8 @@ async def test_a_missing_program_is_tried_again_with_backoff(autojump_clock: tri
 
 
 def test_a_hung_control_plane_is_restarted_before_the_kubelet_restarts_the_pod() -> None:
-    assert BACKOFF_MAX <= BACKOFF_RESET_AFTER
-    assert HANG_TIMEOUT < 30  # the kubelet's limit
+    assert BACKOFF_MAX <= BACKOFF_RESET_AFTER  # the longest pause, and the run time that resets the pauses
+    assert HANG_TIMEOUT < 30  # seconds after which the kubelet restarts the pod, with its data plane
 
 
 async def test_a_control_plane_that_reads_nothing_counts_as_hung(autojump_clock):

@@ -400,8 +400,7 @@ def test_a_renewed_ca_is_trusted_beside_the_old_one() -> None:
     assert len(bundle) == 2, "the old authority stays trusted"
     assert bundle[1] == first_certificate(data[CA])
     first_certificate(later[CERTIFICATE]).verify_directly_issued_by(bundle[0])
-    # the old one goes when it has ended
-    last, _ = renew(later, NAMES, NOW + 2 * AUTHORITY_LIFETIME)
+    last, _ = renew(later, NAMES, NOW + 2 * AUTHORITY_LIFETIME)  # the old authority has expired
     assert first_certificate(data[CA]) not in x509.load_pem_x509_certificates(last[CA])
 
 
@@ -443,7 +442,7 @@ def test_the_certificate_program() -> None:
 
 @contextlib.asynccontextmanager
 async def serving() -> AsyncIterator[tuple[int, ssl.SSLContext]]:
-    """Return the server's port and the authority that a client must trust."""
+    """Run the HTTPS server.  Yield its port, and a client's TLS context that trusts it."""
     data, _ = renew({}, ("localhost",), datetime.datetime.now(datetime.UTC))
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     load_pem(context, data[KEY] + data[CERTIFICATE])
@@ -456,7 +455,7 @@ async def serving() -> AsyncIterator[tuple[int, ssl.SSLContext]]:
 
 
 async def send_request(port: int, context: ssl.SSLContext, request_bytes: bytes) -> bytes:
-    """Read until the server closes the connection, or sends nothing for a moment."""
+    """Return the response, once its body looks complete or the server has closed the connection."""
     stream = await trio.open_ssl_over_tcp_stream(
         "localhost", port, ssl_context=context, https_compatible=True
     )
@@ -497,7 +496,7 @@ async def test_each_request_gets_its_http_status(request_bytes: bytes, status: b
         assert text in answer
 
 
-async def test_a_body_has_a_bound() -> None:
+async def test_too_large_a_body_ends_only_its_own_connection() -> None:
     async with serving() as (port, context):
         stream = await trio.open_ssl_over_tcp_stream(
             "localhost", port, ssl_context=context, https_compatible=True
@@ -508,7 +507,6 @@ async def test_a_body_has_a_bound() -> None:
             for _ in range(64):
                 await stream.send_all(chunk)
         await trio.aclose_forcefully(stream)
-        # and it goes on for others
         assert b"404" in await send_request(port, context, post("/nowhere", b""))
 
 

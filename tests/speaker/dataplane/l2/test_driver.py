@@ -106,7 +106,7 @@ def driving(nursery: trio.Nursery, *links: Link) -> Iterator[tuple[Layer2Driver,
 
 
 async def test_a_query_that_waits_gets_its_reply_before_the_vip_goes_to_another_speaker(fake_sockets):
-    """The other speaker has read the same query a moment before it began to respond."""
+    """Speaker b has read the same ARP request just before it took over, so only a can still reply."""
     plane = DataPlane(DataPlaneSettings("a"), Config.local(name="a"), Excluded(()))
     ours, lans = socket.socketpair(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
     async with trio.open_nursery() as plane.l2._nursery:
@@ -140,7 +140,7 @@ async def test_announcements_wait_while_an_interface_is_full(fake_sockets, autoj
                 driver.start_responding(ip_to_bytes(f"192.0.2.{number}"), None)
                 driver.schedule_gratuitous(ip_to_bytes(f"192.0.2.{number}"), None)
             for _ in range(5):
-                # It returns the number of frames that it has tried to send.
+                # It returns the number of announcements that it has tried to send, and keeps for a retry.
                 assert driver.flush_gratuitous() == MAX_SENDS, "what waits is bounded"
             assert fake_sockets.sent == []
             del fake_sockets.errors["eth0"]
@@ -207,7 +207,7 @@ def test_after_lost_netlink_events_the_rest_is_read_before_a_new_dump() -> None:
     sock = Overrun()
     follower = LinkFollower(LinkTable(Excluded([])))
     read_messages(sock, follower)  # type: ignore[arg-type]
-    assert sock.sent == [netlink.encode_link_dump(1)]
+    assert sock.sent == [netlink.encode_link_dump(1)]  # with sequence number 1
     assert not follower.synced
 
 
@@ -283,10 +283,10 @@ async def test_an_ipv6_neighbor_is_refreshed_by_a_solicitation(fake_sockets: typ
             assert asked[ICMPv6ND_NS].tgt == "fd77::2"
 
 
-async def test_a_query_is_a_normal_request_because_proxies_ignore_probes(fake_sockets):
+async def test_a_query_is_a_normal_request_because_proxy_arp_ignores_probes(fake_sockets):
     async with trio.open_nursery() as nursery:
         with driving(nursery, ETH0) as (driver, _):
-            # `resolve` asks by ARP who has the VIP.  Only outside the node's subnets is that a probe.
+            # `resolve` asks who has the VIP.  Only outside the node's subnets is that a probe, from 0.0.0.0.
             for vip, sender in (("192.0.2.1", "192.0.2.99"), ("198.51.100.1", "0.0.0.0")):
                 assert driver.resolve(ip_to_bytes(vip), None)
                 ((_, frame),) = fake_sockets.sent

@@ -3,10 +3,10 @@
 `SpeakerSimulation` runs the speakers n0, n1 and so on in virtual time.  `crash` and `stop` end only a
 speaker, and `power_off` its node.  `owners(vip)` are the nodes that get the packets, and `responders(vip)`
 the speakers that reply to ARP.  `outages` and `overlaps` list (VIP, begin, end) of the times with no owner
-and with two.  CRIER_SEEDS=n runs n simulations of each kind.  `moves` lists (VIP, time, new owner).  For
+and with two, and `moves` lists (VIP, time, new owner).  A VIP's `candidates` are its nodes, best first.  For
 `stand_in_time` seconds, a peer, the *stand-in*, does proxy ARP for a node without a speaker.  `set_leaving`
-cordons a node, and `lateness` is the largest delay of a timer.  Gossip needs `DETECTION_TIME`, and
-`EXTRA_TIME` more after a recent suspicion.
+cordons a node, and `lateness` is the largest delay of a timer.  Gossip detects a crash in `DETECTION_TIME`,
+plus `EXTRA_TIME` after a recent suspicion.  `@seeds` repeats a test with several random seeds.
 """
 
 from __future__ import annotations
@@ -32,8 +32,7 @@ MAX_OVERLAP = 1.1
 @dataclass
 class Story:
     lan: SpeakerSimulation
-    killed: list[float] = field(default_factory=list)
-    """Times of the kills."""
+    killed: list[float] = field(default_factory=list)  # the times, here and below
     powered_off: list[float] = field(default_factory=list)
 
 

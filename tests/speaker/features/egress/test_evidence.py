@@ -1,13 +1,12 @@
 """Tests how a node concludes from conntrack whether the replies to its egress VIP arrive.
 
-A pod sends from `VIP`.  `open_flows` adds conntrack entries, by default with only a SYN, and each `scan`
-takes five seconds.  A *doubtful* network is one whose hosts may have no route back to the VIP.  `list_faults`
-returns the kind of each loss, and its networks.  With `UNREPLIED` no reply arrives, with `DROPPED` it reaches
-the interface but not conntrack, and with `NOT_FORWARDED` conntrack but not the pod.
-
-A flow has 4 s to get a reply, so a fault takes two scans.  A dead server must not explain it: `UNREPLIED`
-needs two silent TCP servers, or three after a reply from their network.  `inherits_flows`: the first scan
-finds entries of an earlier speaker.
+A pod of the Service `mail` sends from `VIP`.  `open_flows` adds conntrack entries, by default with only a
+SYN, and each `scan` takes five seconds.  The hosts of a *doubtful* network may have no route back to the VIP.
+`list_faults` returns the kind of each loss, and its networks (a /24, unless doubtful); none if all are
+affected.  With `UNREPLIED` no reply arrives, with `DROPPED` it reaches the interface but not conntrack, and
+with `NOT_FORWARDED` conntrack but not the pod.  A flow has 4 s to get a reply, so a fault takes two scans.
+A dead server must not explain it: `UNREPLIED` needs two silent TCP servers, or three after a reply from their
+network.  `inherits_flows`: the first scan finds entries of an earlier speaker.
 """
 
 from __future__ import annotations
@@ -211,7 +210,7 @@ def test_a_handshake_with_a_doubtful_network_ends_the_doubt_for_good(node):
     assert node.problems.of_services
     node.open_flows(DATABASE, **REPLIED)
     node.scan(int(OBSERVATION_LIFETIME))
-    assert (node.problems.of_services, len(node.events)) == ({}, 1)
+    assert (node.problems.of_services, len(node.events)) == ({}, 1)  # the first warning of the doubt
 
 
 def test_exhausted_ports_give_an_event_and_an_alert(node):
@@ -231,4 +230,4 @@ def test_a_crawler_takes_bounded_memory_and_causes_no_alarm(node):
         verdict = node.scan(1)
         assert max(len(verdict.replying), len(verdict.unreplied)) <= MAX_DESTINATIONS
         assert len(node.evidence.list_watched()) <= MAX_WATCHED
-    assert node.events == []
+    assert node.events == []  # replies that did not fit into memory may have come from any network

@@ -4,7 +4,7 @@
 fails.  `find_shares` returns each node's fraction.  `choose_sizes` takes the nodes of each table, and returns
 its rows: 1024, unless all together exceed `MAX_ELEMENTS`, which is 256 such tables.  `Tables.list_entries`
 returns the tables as BPF map entries, and notes the `nodes_losing_rows` since its last call.  Those nodes
-keep their open flows, so a *search* for an unknown flow asks them first.
+keep their open flows, so the *search* for an unknown flow, which asks at most 64 nodes, begins with them.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ def test_a_node_without_an_endpoint_gets_nothing():
 
 
 def test_all_tables_fit_into_the_kernel_and_small_ones_do_not_shrink_a_large_one():
-    for count in (1, 255, 256, 5000, 16000):
+    for count in (1, 255, 256, 5000, 16000):  # the tables with 3 nodes, beside one with 200
         sizes = choose_sizes({b"large": range(200)} | {b"%d" % number: range(3) for number in range(count)})
         assert sum(sizes.values()) <= MAX_ELEMENTS
         assert sizes[b"large"] == 1024

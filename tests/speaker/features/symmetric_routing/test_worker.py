@@ -1,8 +1,8 @@
 """Tests the worker that finds the gateways of pools and writes their routes, with a real kernel.
 
 The node has VIPs on lan2 (10.70.2.0/24), behind a stateful router.  `check` asserts that the client `far`,
-beyond that router, reaches them.  Each gateway gets a number, from 1 on, which becomes part of the fwmark of
-its flows, within `return_path_mask`.
+beyond that router, reaches them.  The gateways of each IP version are numbered from 1 on.  The number is part
+of the fwmark of their flows: with the mask 0x7C, 1 is 0x10 and 2 is 0x20.
 """
 
 from types import SimpleNamespace
@@ -47,7 +47,7 @@ def test_the_worker_uses_a_named_veth_without_an_address_and_avoids_the_marks_of
                 wait_until(is_active)
             finally:
                 worker.close()
-        # The rule for 0x1bd00 is that of the VPN NetBird, whose other marks collide with the numbers 1 and 2.
+        # The rule for 0x1bd00 reveals the VPN NetBird, which also sets 0x1bd10 and 0x1bd20: numbers 1 and 2.
         assert [path.number for path in worker.paths] == [3, 3]
         network.check("far", lans=(2,))
 

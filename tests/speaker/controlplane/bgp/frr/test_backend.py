@@ -2,9 +2,9 @@
 
 `Speaker` runs FRR's daemons for the node 10.9.0.2, and `Bird` and `Frr` are routers at 10.9.0.N, all in
 network namespaces.  `apply` gives the backend peers and routes, and `session` returns its view of a session.
-`peer()` is `tor` at 10.9.0.1 in AS 65000, seen from AS 65001.  `paths` builds routes to prefixes, and a
-router's `count` is the number that it has.  In the view, `wanted` and `sent` count routes, `since` is the
-time of the last change of state, and `withheld` has the IP versions that are not sent.
+`peer()` is `tor` at 10.9.0.1 in AS 65000, seen from AS 65001.  `paths(...)` builds routes, a router's
+`count` is the number that it has, and `Speaker.paths` locates FRR's files.  In the view, `wanted` and `sent`
+count routes, `since` is the last change of state, and `withheld` has the IP versions that are not sent.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ SEVEN = parse_community("65001:7")
 assert isinstance(SEVEN, int)
 WITH_ATTRIBUTES = RoutePath(communities=(SEVEN,), large_communities=((65001, 1, 2),), local_pref=250)
 NO_ADVERTISE = RoutePath(communities=(WELL_KNOWN["no-advertise"],))
-"""A well-known community, which the router must obey and FRR must not."""
+"""The community 65535:65282.  The node's FRR must send the route with it, and not obey it."""
 FAST = BfdProfile(name="fast", receive_interval=350, transmit_interval=350)
 """A short detection time that a busy machine still meets."""
 ROUTER_WITH_ALL_SETTINGS = """
@@ -216,7 +216,6 @@ async def test_sessions_and_routes_survive_restarts_of_the_backend_and_of_the_da
 
 
 async def test_the_router_sees_the_settings_of_each_peer(lan: Rig, nursery: trio.Nursery) -> None:
-    """The router requires the settings of the BGPPeers, and reports them."""
     frr, node_frr = Frr(lan, 1, peers=ROUTER_WITH_ALL_SETTINGS), Speaker(lan)
     ip("-n", node_frr.host, "addr", "add", "10.9.0.22/24", "dev", "eth0")
     backend = FrrBackend(node_frr.paths)

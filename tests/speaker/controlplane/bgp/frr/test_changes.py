@@ -37,7 +37,7 @@ from speaker.controlplane.bgp.frr.running import RunningConfig, parse_bfdd, pars
 from tests.speaker.controlplane.bgp.frr.fake import FakeBgpd, RoutesByNeighbor
 
 NODE = Node(name="iris1", internal_ips=("10.9.0.2",))
-PLAIN = [
+PLAIN = [  # the lines for `peer()`, with the default port and timers
     "neighbor 10.9.0.1 remote-as 65000",
     "neighbor 10.9.0.1 port 179",
     "neighbor 10.9.0.1 timers 30 90",
@@ -66,7 +66,7 @@ FAST, SLOW = BfdProfile(name="fast"), BfdProfile(name="slow")
         ({}, {"keepalive_time": 7}, True),
         ({}, {"bfd": FAST}, True),
         ({"bfd": FAST}, {"bfd": SLOW, "connect_time": 7}, True),
-        ({"bfd": FAST}, {}, False),
+        ({"bfd": FAST}, {}, False),  # many routers end the session if BFD is turned off
         ({}, {"hold_time": 30}, False),
         ({}, {"password": b"secret"}, False),
         ({}, {"dual_stack": True}, False),
@@ -130,6 +130,7 @@ def test_the_families_follow_the_address_of_the_peer() -> None:
 
 
 def test_ipv6_peers_skip_the_check_for_a_connected_network() -> None:
+    # FRR checks only single-hop eBGP peers, and its check fails for link-local addresses.
     check = "neighbor fd09::1 disable-connected-check"
     assert check in neighbor(peer(address="fd09::1")).lines
     assert check not in neighbor(peer(address="fd09::1", multihop=True)).lines
@@ -302,6 +303,7 @@ OUR_NETWORK = "  network 203.0.113.9/32 route-map crier-class-7\n"
     ],
 )
 def test_configuration_of_other_owners_stays(section, peers, removed):
+    """Crier knows its own by "crier" in a description or route-map.  `removed`: what follows each `no`."""
     running = parse_bgpd(f"router bgp 65001\n{section}exit\n{THEIR_MAP}")
     wanted = build_config(render_peers(peers, NODE), {})
     commands = [line.split() for block in diff_config(running, wanted) for line in block.lines]
@@ -314,7 +316,7 @@ def test_a_med_and_a_bfd_profile_are_sent_once_and_removed_again() -> None:
     peers, routes = [peer(vrf="red", bfd=FAST), peer("b", "10.9.0.3")], {"tor": {PREFIXES[0]: Path()}}
     with_med = build_config(render_peers(peers, NODE), routes, {"tor": 5})
     running = parse_bgpd(render_file(diff_config(RunningConfig(), with_med)))
-    assert resend_commands(running, with_med) == []
+    assert resend_commands(running, with_med) == []  # routes are sent again only if a peer's MED changes
     without = build_config(render_peers([peer(vrf="red")], NODE), routes)
     assert resend_commands(running, without) == ["clear bgp vrf red ipv4 unicast 10.9.0.1 soft out"]
     commands = render_file(diff_config(predict_running_config(running, with_med), without))
@@ -381,7 +383,7 @@ def expected_routes(peers: list[BgpPeer], routes: dict[str, dict[Prefix, Path]])
         (each.vrf, str(each.address)): {
             str(prefix): tuple(sorted(set_lines(path)))
             for prefix, path in routes[each.name].items()
-            if (4 if prefix.family == 1 else 6) in each.versions
+            if (4 if prefix.family == 1 else 6) in each.versions  # `family` is BGP's AFI
         }
         for each in peers
     }
