@@ -1,9 +1,9 @@
 """Tests what users of kubectl expect: -n, -o, flags before the subcommand, --watch and completion.
 
-The fixture `stage` is an API server, embedded or real, without a running controller or speaker.  It has the
-nodes iris1 and iris2, the pool `one`, and the Services `web` (192.0.2.1) and `waits` (no address).  `crier`
-runs the command in this process.  `crier_json` returns its JSON output.  `Exit.PARTIAL` means that no speaker
-has answered.  `verbs()` lists the subcommands.
+The fixture `stage` is an API server without a controller or speaker.  It has the nodes iris1 and iris2, the
+pool `one` in metallb-system, and in `default` Events and the Services `web` and `waits`.  `crier` runs the
+command in this process, and `crier_json` returns its JSON output.  `Exit.PARTIAL` means that no speaker has
+answered.  `verbs()` lists the subcommands.
 """
 
 from __future__ import annotations
@@ -80,7 +80,7 @@ def test_n_names_the_namespace_of_the_service_or_that_of_crier(
     stage: Stage, usual: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     expected = crier_json(stage, "why", "web", status=Exit.PARTIAL)["steps"]
-    monkeypatch.setenv("METALLB_NAMESPACE", usual)
+    monkeypatch.setenv("METALLB_NAMESPACE", usual)  # where the command first looks for Crier
     for namespace in ("default", "metallb-system"):
         assert crier_json(stage, "why", "-n", namespace, "web", status=Exit.PARTIAL)["steps"] == expected
         assert crier_json(stage, "events", "-n", namespace, status=Exit.OK)["events"]
@@ -105,7 +105,7 @@ async def test_watch_outlasts_an_outage_and_ends_with_its_reader(
             seen.extend(os.read(reading, 4096).decode().splitlines())
             os.close(reading)
         command.say(f"round {len(rounds)}")
-        return Exit.WRONG
+        return Exit.WRONG  # a bad result does not end the watch
 
     api: Any = SimpleNamespace(transport=SimpleNamespace(host="https://api"))
     with open(writing, "w", encoding="utf-8") as stream:  # noqa: ASYNC230

@@ -1,11 +1,11 @@
 """Pods send from the address of their Service, as a server outside sees it.  The tests share one cluster.
 
-`lab` has node-1 to node-3.  `start_pods` turns egress on for the Service `mail`, and starts its pods.
-`open_calls` opens TCP and UDP flows from them to a server outside.  `check` asserts that the server replies
-and sees the VIP as the source, and returns the address and port that it sees for each flow.  `source` returns
-the address that a server sees on a new flow.  `move` gives the VIPs to a node; `settle` waits until they have
-one owner, and returns it.  `NARROW_SERVER` has a small path MTU.  `switch_on` only turns egress on.
-`wait_for` waits until the speaker lists a pod under "pods" (it has SNAT) or "waiting" (not yet).
+`lab` has node-1 to node-3, and the Services `mail` (the default) and `sip` (UDP, `SIP_PORT`).  `switch_on`
+turns egress on; `start_pods` also starts a pod on each node.  `open_calls(pods, count)` opens TCP and UDP
+flows to `SERVER`, a pair of IPv4 and IPv6 addresses; `NARROW_SERVER` has a small path MTU.  `ask` returns the
+source address and port that the server sees for each flow, and `check` also asserts that this is the VIP.
+`source` returns that address for a new flow.  `move` gives the VIPs to a node; `settle` returns their one
+owner.  `wait_for` waits until the speaker lists a pod under "pods" (it has SNAT) or "waiting" (not yet).
 """
 
 from __future__ import annotations
@@ -230,7 +230,7 @@ def test_one_node_keeps_source_ports_and_its_flows_survive_when_another_joins(la
 
 
 def test_a_udp_flow_from_before_the_annotation_gets_the_address_and_tcp_stays(lab):
-    pod = lab.pods.start("early", "node-1", "mail")
+    pod = lab.pods.start("early", "node-1", "mail")  # name, node, Service; egress is still off
     tcp, udp = (lab.open_calls([pod], protocols=[each]) for each in ("TCP", "UDP"))
     first = ask(tcp + udp, PATIENCE)
     assert {answer.address for answer in first.values()} == set(addresses_of(lab, pod.node))
@@ -324,7 +324,7 @@ def test_nothing_stays_without_the_annotation_or_the_flag(lab):
             for call, answer in ask(calls, PATIENCE).items():
                 assert answer.address in addresses_of(lab, call.pod.node)
 
-    lab.switch_on()
+    lab.switch_on()  # either setting below turns egress off for one speaker
     for pod, change in zip(pods, ({"CRIER_EGRESS": "false"}, {"CRIER_REMOVE_BPF": "true"}), strict=True):
         lab.wait_for(pod, "pods")
         lab.cleanup.callback(lab.restart_speaker, pod.node)

@@ -2,7 +2,7 @@
 
 Connection persistence (`keeps`, `keeping`) forwards a flow to its former node after a move.  A new speaker
 finds the flows in pinned BPF maps if the node has a bpffs, and otherwise in conntrack.  `drain` moves a
-node's VIPs, not its pods.
+node's VIPs, not its pods.  Each node has a pod of each Service.  A `PatientCluster` tolerates slow nodes.
 """
 
 from __future__ import annotations
@@ -106,7 +106,7 @@ async def rebalance(cluster: Cluster) -> None:
     await gather(cluster, "node-2")
     environment = {**os.environ, "KUBECONFIG": str(cluster.kubeconfig)}
     await trio.run_process([entry_point("crier"), "rebalance"], env=environment)
-    await settle(cluster, lambda owners: len(owners) == len(SERVICES))
+    await settle(cluster, lambda owners: len(owners) == len(SERVICES))  # each Service on a node of its own
 
 
 async def upgrade(cluster: Cluster) -> None:

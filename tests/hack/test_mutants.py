@@ -1,7 +1,7 @@
 """Runs `make mutants` in a small repository, whose tests miss three of the mistakes that it plants.
 
 With "the tests pass", a mistake changes the effect of its line in some test; with "no test has this case", in
-none.  Without paths, only the lines that differ from HEAD get mistakes.
+none.  Without paths, only changed lines get mistakes.  `CONFTEST` accepts the options that the tool passes.
 """
 
 import os

@@ -2,8 +2,6 @@
 
 `CRIER_REWRITE=1 pytest tests/speaker/test_scenarios.py` writes the present behaviour into the files.
 
-The order matters only for the lines of one node, because that of several nodes depends on milliseconds.
-
 A line with `>` is an input.  The lines after it say what the speakers of the nodes n0, n1 and n2 do.  A line
 with `=` is the state after some seconds.  Lines with `@` at the start choose another cluster.  For example,
 "> node n0 loses power" leads to "= n1 has the VIP".  The base class runs the speakers in virtual time.  Their
@@ -71,6 +69,7 @@ class Scenario(SpeakerSimulation):
 
     def _describe(self, speaker: Speaker, effects: Sequence[Effect]) -> None:
         vip = speaker.ownership.vip_state(self.state.vips[0].address)
+        # The record, if this speaker has just written it.
         written = vip.record if vip is not None and vip.written_at == self.now else None
         lines = [f"{speaker.host.name} {line}" for line in describe(effects, written)]
         self.lines += [line for line in lines if line not in self.lines]  # it repeats queries
@@ -136,8 +135,8 @@ class Scenario(SpeakerSimulation):
 
     def _state(self, side: frozenset[str]) -> str:
         address = self.state.vips[0].address
-        (owner,) = self._owners(address, side)
-        (speaker,) = set(self.responders(address)) & side
+        (owner,) = self._owners(address, side)  # the node whose MAC address is in the ARP replies
+        (speaker,) = set(self.responders(address)) & side  # their sender, which may stand in for the owner
         where = f" for hosts near {', '.join(sorted(side))}" if len(self.sides) > 1 else ""
         answers = f"; the speaker of {speaker} answers" if speaker != owner else ""
         return f"= {owner} has the VIP{where}{answers}"
@@ -155,7 +154,7 @@ def play(text: str) -> str:
 
 
 def group_by_input(text: str) -> list[list[str]]:
-    """Return the lines after each input, in the order of the nodes."""
+    """Return the lines after each input, sorted by node: the order across nodes depends on milliseconds."""
     steps = [step.splitlines() for step in re.split("^(?=>)", text, flags=re.MULTILINE)]
     return [sorted(step, key=lambda line: line.split(" ")[0]) for step in steps]
 

@@ -1,11 +1,11 @@
 """Tests the allocation when pools change, when the controller restarts, and when Services wait.
 
-`simulate(pools, *services)` gives the allocator a simulated API server.  `put`, `change`, `annotate`,
-`delete` and `set_pools` edit its objects.  `settle` reconciles and writes until nothing changes, and `wait`
-also lets seconds pass.  `reconcile` only plans the writes, and `finish_write` applies one.
-`service(name, family, *ips)` is a LoadBalancer with these addresses in its status, which `cluster.ips(name)`
-reads.  After the removal of a pool, its Services keep their addresses for `POOL_REMOVAL_GRACE_PERIOD` (15 s).
-A lost address is then reserved for its Service for `RESERVATION_DURATION` (600 s), by the annotation
+`simulate(pools, *services)` gives the allocator a simulated API server; a bare `SimulatedCluster` has read no
+pools yet.  `settle` reconciles and writes until nothing changes, and `wait` also lets seconds pass.
+`reconcile` only plans the writes, and `finish_write` applies or loses one.  `service(name, family="v4",
+*ips)` is a LoadBalancer with these addresses in its status, which `cluster.ips(name)` reads.  After the
+removal of a pool, its Services keep their addresses for `POOL_REMOVAL_GRACE_PERIOD` (15 s).  A lost address
+is then reserved for its Service for `RESERVATION_DURATION` (600 s), by the annotation
 `crier.dev/former-addresses`.  The Event ClearAssignment reports a lost address, and `ALLOCATED_FROM` is the
 annotation with the pool's name.  `allocator.set_faulty_pools(names)` marks pools as invalid.
 """
@@ -79,7 +79,7 @@ def test_waiting_services_learn_that_no_pool_is_in_force() -> None:
     cluster.reconcile()
     assert not cluster.events, "nothing is known yet"
     cluster.allocator.set_faulty_pools(["bad"])
-    cluster.put(*cluster.services.values()).settle()
+    cluster.put(*cluster.services.values()).settle()  # until a pool has been valid, no status changes
     why = "no available IPs (no pool can be used, because of faults in bad)"
     assert cluster.event_messages("AllocationFailed") == [f'Failed to allocate IP for "default/a": {why}']
     assert cluster.ips("b") == ("192.0.2.1",), "what it has is not judged"
@@ -88,7 +88,6 @@ def test_waiting_services_learn_that_no_pool_is_in_force() -> None:
 
 
 def test_a_restart_changes_nothing() -> None:
-    """Two Services have addresses and two wait.  The order in which a new controller sees them is random."""
     cluster = full_pool()
     before, written = {name: cluster.ips(name) for name in "abcd"}, len(cluster.writes)
     for seed in range(5):
@@ -148,7 +147,7 @@ def test_services_move_to_the_pool_that_replaces_theirs() -> None:
         ([pool("x", "192.0.2.0/32"), pool("y", "192.0.2.1/32")], True),
         ([pool("small", "192.0.2.0-192.0.2.1")], True),
         ([pool("small", "192.0.2.0/31", autoAssign=False)], True),
-        ([pool("small", "192.0.2.0/24", avoidBuggyIPs=True)], False),
+        ([pool("small", "192.0.2.0/24", avoidBuggyIPs=True)], False),  # excludes .0
         ([pool("small", "192.0.2.1/32")], False),
         ([pool("small", "192.0.2.0/31", serviceAllocation={"namespaces": ["x"]})], False),
     ],
@@ -338,14 +337,14 @@ def test_a_status_that_another_client_cleared_is_written_again() -> None:
     for ingress in ((), ("203.0.113.9",)):
         cluster.change("b", ingress_ips=ingress)
         cluster.reconcile()
-        # `next_at` is the time at which the allocator wants to run again.
+        # `next_at`: the allocator's next run.  Writes pause if another client keeps overwriting them.
         assert cluster.allocator.next_at > cluster.now, "a controller that pauses the write must not poll"
         cluster.settle()
         assert (cluster.ips("b"), cluster.ips("older")) == (("192.0.2.1",), ())
 
 
 def test_an_event_blames_faulty_pools_only_until_a_pool_has_been_valid() -> None:
-    """In each step, the pool `small` has errors.  The Service waits, because it needs IPv6."""
+    """Each step applies the `valid` pools, and marks `small` as faulty.  The Service waits for IPv6."""
     cluster = SimulatedCluster().put(service("s", "v6", annotations={"metallb.io/address-pool": "small"}))
     for valid, message in (
         ((), "no pool can be used, because of faults in small"),

@@ -1,8 +1,7 @@
 """Tests the messages that find the router of an unnumbered peer (RFC 4861).
 
-An unnumbered peer is known only by its interface.  `Discovery` sends solicitations (to `ALL_ROUTERS`) and
-advertisements (to `ALL_NODES`) from `tick`, and learns `router` from `received(data, source, hop_limit,
-now)`.
+Such a peer is known only by its interface.  `Discovery.tick` sends solicitations (to `ALL_ROUTERS`) and
+advertisements (to `ALL_NODES`).  `received(data, source, hop_limit, now)` learns `router`.
 """
 
 from __future__ import annotations
@@ -91,7 +90,7 @@ def test_solicitations_become_rarer_and_never_end() -> None:
     assert pauses[0] == pytest.approx(4, rel=0.11)
     assert pauses[-1] == pytest.approx(60, rel=0.11)
     core.received(FRR, ROUTER, 255, at[-1])
-    core.lost(at[-1])
+    core.lost(at[-1])  # the router does not reply at its address
     assert core.router is None
     assert any(send.to == ALL_ROUTERS for send in core.tick(at[-1])), "asked again at once"
 
@@ -104,8 +103,8 @@ def test_many_solicitations_get_one_answer_in_three_seconds() -> None:
         core.received(encode_solicitation(b""), "fe80::2", 255, now)
         sent += [now for send in core.tick(now) if send.to == ALL_NODES]
         now += 0.01
-    assert all(b - a >= BURST_PAUSE - 0.011 for a, b in itertools.pairwise(sent))
-    assert len(sent) >= 15
+    assert all(b - a >= BURST_PAUSE - 0.011 for a, b in itertools.pairwise(sent))  # 3 s, less one step
+    assert len(sent) >= 15  # without solicitations, it would advertise only about every 10 s
 
 
 @given(st.binary(max_size=120), st.integers(0, 255), st.text(max_size=20))

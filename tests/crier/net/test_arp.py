@@ -2,7 +2,7 @@
 
 The fields of `Arp` are the Ethernet destination and source, the hardware and protocol types with their
 lengths, the operation, and MAC and IP address of sender and target.  A frame has 42 bytes, and is padded to
-`MIN_FRAME`.  Bytes 12 to 19 are the EtherType, and the types and lengths.
+`MIN_FRAME`.  Bytes 12 to 19 are the EtherType, and the types and lengths, which scapy always sets itself.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
 """Tests what `crier check --cluster` plans for the settings and the objects of an installation of MetalLB.
 
-`preflight(**cluster)` judges a cluster with the nodes n1 and n2 and a stock MetalLB 0.16.1.  `workload(
-*flags, ...)` is its DaemonSet with further settings or metadata, and `running(...)` the cluster with that.
-The annotations `HELM` mark the Helm release `lb`, and `editor(client, field)` an edit by hand.  `related` has
-further facts about the cluster, and `BGP` adds a peer.  The steps are the printed script, and
-`written_file` is the Helm values or the kustomization in it.
+`preflight(**cluster)` judges a cluster with a stock MetalLB 0.16.1.  `workload` is its DaemonSet with further
+settings, and `running` the cluster with that; `mode` sets its BGP backend.  `HELM` and `CHART` mark the Helm
+release `lb`.  In managedFields, an installer (`INSTALLER`: Helm) owns the selector; `editor` is an edit by
+hand.  `members` are further objects of the installation, `related` further facts, and `BGP` adds a peer.  The
+steps are the printed script, and `written_file` is the Helm values or the kustomization in it.
 """
 
 import json
@@ -124,7 +124,7 @@ GOSSIP_FAILOVER = {"peers": (replace(BGP["peers"][0], annotations={"crier.dev/go
 EDITORS = [editor("kubectl-rollout", "annotations"), editor("Reloader", "annotations"), {"manager": "status"}]
 TERRAFORM = {"manager": "terraform", "fieldsV1": {"f:selector": {}, "f:template": {}}}
 GOSSIP_FLAGS = {"env": [], "args": ["--ml-bindaddr=192.0.2.1", "--ml-labels=app=metallb"]}
-# The cluster, and for each finding a part of its cause, with its severity.
+# The cluster, and for each finding a part of its cause, with its severity.  Known editors: kubectl, Helm.
 FINDINGS = {
     "an unknown flag": (running("--enable-pprof"), {"would refuse --enable-pprof: unknown flag": "warning"}),
     "a flag that ends Crier": (running("--help"), {"would exit": "warning"}),
@@ -179,7 +179,8 @@ def with_cpu_limit(*managers):
     return running(container=limits(cpu="1"), annotations=HELM, managedFields=managers)
 
 
-# The cluster, words that its steps have, and words that they lack.
+# The cluster, words that its steps have, and words that they lack.  An installer leaves a limit that was set
+# by hand, so that needs a patch.  After a server-side apply (`APPLIER`), Helm also needs --force-conflicts.
 STEPS = {
     "Kubernetes 1.29": ({"related": {"has_admission_policies": False}}, "-f dist/crier-before-1.30", "base"),
     "Flux is suspended first": (running(labels=FLUX), "suspend: true", "chart"),

@@ -1,9 +1,11 @@
 """Tests what each step of `crier why` says, and what its short and its wide form print.
 
-`HEALTHY` has the nodes iris1 to iris3, each with a pod of the Service default/web, whose address `WEB` is on
-iris1.  The `with_` functions change one thing of it, and `cluster` builds others: `dead` and `silent` stop
-speakers, or their replies to `crier`.  A `Connection` is a test by a speaker, and has a `node` if it goes to
-a pod.  In a pattern, `*` stands for any text.
+`HEALTHY` has the nodes iris1 to iris3, each with a pod of the Service default/web, whose address `WEB` the
+controller has placed on iris1.  It has kube-proxy; without that, a node's failed test of `WEB` is
+inconclusive.  `cluster` builds others: `dead` and `silent` stop speakers, or their replies to `crier`;
+`answering` lists who replies to ARP; `local` names the only node with a pod.  A `Connection` is a test by a
+speaker, and has a `node` if it goes to a pod.  A `LanConnection` counts SYNs over the LAN.  In a pattern, `*`
+stands for any text.
 """
 
 from dataclasses import replace
@@ -65,6 +67,7 @@ def with_address_of_iris2(**options):
     return replace(state, nodes=nodes, leases=(NodeFacts(node="iris2", node_entry_report="gossip=7946"),))
 
 
+# DHCP leases.  Only the first two of `DYNAMIC` count: the others are another Service's, or released.
 WANTED = WantedLease("default", KEY, KEY, "02:00:00:00:00:01", "web")
 GRANTED = change(WANTED, grant=Grant(ip_address(WEB), ip_address("10.20.30.254"), 3600))
 FOREIGN, RELEASED = change(WANTED, service="a/db", host_name="db"), change(WANTED, is_released=True)
@@ -80,7 +83,7 @@ WITH_BGP = replace(HEALTHY, bgp_advertisements=(ad(),))
 # The address has moved from iris2 to iris1.  Then iris3 was a second owner, and another Service has moved.
 STARTS = [(KEY, "iris2"), (KEY, "iris1"), (KEY, "iris3"), ("a/db", "iris3"), ("a/db", "iris1")]
 MOVED = replace(HEALTHY, events=tuple(assigned_event(*each, at=str(at)) for at, each in enumerate(STARTS)))
-# Connection persistence (`keeping`) lets connections survive a move.  It is off by default.
+# Connection persistence (`keeping`) lets connections survive a move.  `KeepingStatus()` means off.
 KEEPING = {"iris1": KeepingStatus(enabled=True), "iris2": KeepingStatus(enabled=True, problem="no BPF")}
 NO_KEEPING_ON_IRIS2 = change_documents(HEALTHY, keeping=lambda node: KEEPING.get(node, KeepingStatus()))
 IRIS2_SILENT, IRIS1_SILENT = (cluster(silent=[node], **ON_IRIS1) for node in ("iris2", "iris1"))

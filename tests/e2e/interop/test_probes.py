@@ -1,8 +1,9 @@
 """Tests members that cannot reach each other directly.  Indirect pings and TCP pings must keep them alive.
 
-`gather` starts and joins one process for each kind: `go` is a version of hashicorp/memberlist, and "python"
-is our library.  The command `mute` lets a Go member drop its UDP packets, to and from `peers` or all.
-`departures` lists the members that a peer has seen die or leave.
+`gather` starts and joins one process for each kind: `go` is each version of hashicorp/memberlist, and
+"python" is our library.  `mute` lets a Go member drop its UDP packets, to and from `peers` or all.  `seen`
+lists a process's events: with "logs" its log lines, with "capture" its packets.  `departures` lists the
+members that it has seen die or leave.
 """
 
 from __future__ import annotations
@@ -20,8 +21,7 @@ from tests.e2e.interop.stage import Programs, in_parallel
 from tests.e2e.interop.story import gather
 
 ROUNDS: Final = 4
-"""Number of failed direct probes in each test.  Without indirect or TCP pings, each one would cause a
-suspicion."""
+"""Number of failed direct probes.  Without indirect or TCP pings, each would cause a suspicion."""
 WITHIN: Final = 90.0
 
 LONG_WAY: Final[dict[str, Any]] = {"ProbeInterval": "1500ms", "ProbeTimeout": "300ms"}
@@ -55,7 +55,6 @@ async def test_go_members_relay_our_pings(programs: Programs, go: str) -> None:
 
 @in_parallel(go=MODULE_FILES)
 async def test_tcp_pings_keep_a_member_without_udp_alive(programs: Programs, go: str) -> None:
-    """Check that a Go member without UDP and our member stay alive to each other through TCP pings."""
     async with open_cluster(programs, {"settings": LONG_WAY, "logs": True, "capture": True}) as cluster:
         deaf, ours, other = await gather(cluster, [go, "python", "python"])
         await deaf.call("mute", udp=True)

@@ -2,10 +2,10 @@
 
 A `Story` invents one flow to a VIP on the nodes A, B and C; times are seconds.  `exchange(at, node)` is a
 request that the node serves.  `send` (no reply), `lose` and `reset` take the node that has the VIP, its
-*owner*.  An owner that does not know the flow *searches*: it passes the packet on, in hops (sender, receiver,
-TTL).  `act`, `fail` and `restart` are events of a node, with begin and end; `fail` also silences the node.
-`judge` returns the broken guarantees (`HarmKind`: a connection ENDED, a packet was LOST, a UDP flow MOVED to
-another pod), and the names of the exceptions that excuse harm.  `found` is its expected result.
+*owner*.  An owner passes packets of unknown flows on, in hops (sender, receiver, TTL).  `act`, `fail` and
+`restart` are events of a node, with begin and end; POWER restarts the node, and UPGRADE its speaker.  `found`
+is what `judge` must return: a broken guarantee (a connection ENDED, a packet was LOST, a UDP flow MOVED to
+another pod), or the name of the exception that excuses it, such as "repeat": TCP retransmits the segment.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ def test_a_udp_flow_may_return_only_to_a_node_that_it_has_left(node, found):
 
 @pytest.mark.parametrize(("fails", "found"), [(True, "former-node"), (False, HarmKind.LOST)])
 def test_a_former_node_may_have_chosen_the_pod_of_a_failed_node(fails, found):
-    """A may still send the flow to the pod on C, because with `any_pod` a node also uses others' pods."""
+    """With `any_pod`, B may have chosen the pod on C at 11 s, and remembers that when the flow returns."""
     story = Story("UDP", any_pod=True)
     story.exchange(9, A)
     if fails:

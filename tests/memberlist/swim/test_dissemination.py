@@ -1,10 +1,10 @@
 """Tests how the member "me" spreads news about itself, and when it gossips.
 
-`start_core` returns the protocol of "me" at 10.0.0.1, without I/O; `watch=True` adds the fast failure
-detector.  `add_members` lets it know others, at 10.0.0.2 and so on.  `run_timers(core, start, end)` lets
-virtual time pass, and returns the effects.  `find_sent(Type, effects)` lists the receiver and the content of
-each sent message of a type.  Gossip goes to three random members in each round.  `Dead(1, "me", "x")` means
-that x declares "me" dead in its incarnation (version) 1; sent by the member itself, it means a leave.
+`start_core` returns the protocol of "me" at 10.0.0.1:7946, without I/O.  `add_members` lets it know others,
+at 10.0.0.2 and so on.  All start in incarnation (version) 1.  `watch=True` adds the fast failure detector,
+whose *watchers* ping a member often.  `run_timers` lets virtual time pass.  `find_sent(Type, effects)` lists
+(receiver, message).  Gossip goes to three random members in each round.  `Dead(1, "me", "x")` means that x
+declares "me" dead in incarnation 1, and `Suspect` reads likewise.  `Dead(1, "a", "a")` is a leave.
 """
 
 import pytest
@@ -44,6 +44,7 @@ def test_each_update_is_reported_finished_once_even_if_its_last_copy_leaves_with
         tokens.append(core.update(now)[0])
         effects += run_timers(core, now, now + 0.9)
         assert BroadcastFinished(tokens[-1]) in effects
+        # The member a acks no ping, so only a higher incarnation keeps it alive.
         core.handle_packet([Alive(9 + int(now), "a", bytes((10, 0, 0, 2)), 7946)], SENDER, now + 0.9)
     effects += core.handle_packet([Dead(99, "a", "a")], SENDER, 4.0)
     assert [effect.token for effect in effects if isinstance(effect, BroadcastFinished)] == sorted(
@@ -117,9 +118,9 @@ def test_after_a_forged_incarnation_the_member_leaves_and_returns_but_not_too_of
     core.handle_packet([FORGED], SENDER, 0.0)
     assert list_own_news(core, 0.0, 5.0) == [
         (Dead, MAX_INCARNATION, None),
-        (Alive, 0, detour_port(7946)),
+        (Alive, 0, detour_port(7946)),  # any other port, and an incarnation below the real one
         (Dead, 0, None),
-        (Alive, 2, 7946),
+        (Alive, 2, 7946),  # the real port, and the next incarnation
     ]
     for now, resets in ((5.0, False), (MIN_RESET_INTERVAL, True)):
         core.handle_packet([FORGED], SENDER, now)

@@ -80,7 +80,7 @@ def test_ticks_may_be_left_out_while_all_hosts_answer() -> None:
     run(monitor, 2.0, lambda *_: True)
     monitor.tick(monitor.due_at)
     monitor.reply_received("a")
-    before = monitor.are_all_responsive
+    before = monitor.are_all_responsive  # b's reply to the last ping is still missing
     monitor.reply_received("b")
     assert (before, monitor.are_all_responsive) == (False, True)
     # The caller has pinged by itself meanwhile, and says when the next pings are due.
@@ -181,11 +181,10 @@ def test_only_the_host_with_a_short_failover_time_gets_many_pings() -> None:
 
 
 def test_jitter_does_not_cost_a_host_its_short_failover_time() -> None:
-    """Each new probation would take twice as long, and meanwhile the host's silence would mean nothing."""
+    """Jitter, a silence below 22 ms, is reported, but starts no probation, which would hide the next one."""
     monitor = HostMonitor()
     monitor.set_hosts({"a": FAST}, 0.0)
-    # The host is silent for 18 ms in each second.  A silence below 22 ms is jitter.
-    reports = run(monitor, 100.5, lambda _, now: now < 1 or now % 1 > 0.018)
+    reports = run(monitor, 100.5, lambda _, now: now < 1 or now % 1 > 0.018)  # 18 ms in each second
     assert [report.state for _, report in reports[1:]] == 100 * [HostState.SILENT, HostState.RESPONSIVE]
     assert all(at % 1 < 0.03 for at, _ in reports[1:])
 

@@ -58,6 +58,7 @@ def test_any_changes_lead_to_the_same_assignment_as_a_new_computation(
     assignment = WatcherAssignment(ME, watchers)
     for present, reachable in history:
         assert assignment.select_watched(present, reachable) == compute_watched(present, reachable, watchers)
+        # For each member, the cache has the watchers that outrank "me".
         assert assignment._higher_ranked.keys() == set(present), "it stores results only for members"
         assert all(len(higher.names) <= watchers for higher in assignment._higher_ranked.values())
 
@@ -66,7 +67,6 @@ def test_any_changes_lead_to_the_same_assignment_as_a_new_computation(
 def test_single_changes_lead_to_the_same_assignment_as_a_new_computation(
     steps: list[int], watchers: int
 ) -> None:
-    """After each change of one member, the stored results must equal a new computation."""
     assignment, reachable = WatcherAssignment(ME, watchers), list(NAMES)
     for step in steps:
         name = NAMES[step]
@@ -80,7 +80,7 @@ def test_a_change_among_a_thousand_members_costs_few_hashes(monkeypatch: pytest.
     def counted(watched: str, watcher: str) -> bytes:
         nonlocal hashes
         hashes += 1
-        return rank.__wrapped__(watched, watcher)
+        return rank.__wrapped__(watched, watcher)  # without the cache of `rank`
 
     monkeypatch.setattr(watcher_assignment, "rank", counted)
     names = [f"n{number}" for number in range(1000)]

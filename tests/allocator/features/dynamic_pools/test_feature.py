@@ -86,5 +86,5 @@ async def test_two_clusters_use_different_mac_addresses_and_warn_if_no_speaker_r
             macs.add((await read_state(cluster)).leases[0].mac)
             await trio.sleep(REPORT_TIMEOUT)
             await cluster.rest()
-            assert NO_CLIENT in str(cluster.events.objects)
+            assert NO_CLIENT in str(cluster.events.objects)  # the warning's text; no speaker runs here
     assert len(macs) == 2

@@ -1,8 +1,8 @@
 """Tests that a route planner which follows the cluster's changes has the routes of one that starts anew.
 
-The planner runs on node a.  `INPUTS` lists the possible values of everything that it reads, and a history
-changes one input at a time.  `peer` and `ad` build a BGPPeer (`tor`) and a BGPAdvertisement, and `bgp` the
-configuration of node a from them.  The Services `web` and `shop` may share an address or an aggregate.
+The planner runs on node a (`ME`).  `INPUTS` lists the possible values of everything that it reads.  `peer`
+and `ad` build a BGPPeer (`tor`) and a BGPAdvertisement, and `bgp` a's configuration from them.  `web` and
+`shop` may share an address or an aggregate.  `cluster_view()` has `web`, with pods on a and b.
 `with_changes(view, previous)` adds to a view which Services have changed.
 """
 
@@ -81,7 +81,7 @@ def plan(planner, snapshot, inputs):
 
 
 def make_history(steps=1200):
-    """Yield the name of each changed input, and all inputs.  The global ones are mostly the usual ones."""
+    """Change one input at a time; yield its name and all inputs.  The global ones mostly stay usual."""
     rng = random.Random(1)
     usual = {name: values[0] for name, values in GLOBAL_INPUTS.items()}
     inputs = usual | {name: values[0] for name, values in INPUTS.items()}
@@ -121,7 +121,7 @@ def test_each_plan_of_a_history_equals_a_plan_from_scratch():
 def test_a_local_service_loses_its_host_route_when_its_endpoints_name_no_node():
     planner, pools = RoutePlanner("a", ServiceOptions()), configuration()
     configured = bgp(peer(), ad(aggregationLength=24))
-    for pod, count in ((HERE, 2), (endpoint(), 1)):  # the aggregate and the host route, then the aggregate
+    for pod, count in ((HERE, 2), (endpoint(), 1)):  # the /24 and the /32, then only the /24
         snapshot = view([service("web", WEB4, local=True)], [slice_of("web", pod)], [ME], pools)
         assert len(planner.plan(snapshot, configured).by_peer["tor"]) == count
 
@@ -143,7 +143,7 @@ def test_a_plan_visits_only_the_changed_services_and_decides_only_about_those_th
     snapshot = with_changes(cluster_view(), None)
     planner.plan(snapshot, configured, with_new_pod=new_pods.find_waiting(snapshot))
     monkeypatch.setattr("speaker.controlplane.bgp.routes.find_pool_or_obstacle", decide := Mock())
-    services = Mock(wraps=snapshot.services)
+    services = Mock(wraps=snapshot.services)  # records each visit, as `decide` does each decision
     unchanged = replace(with_changes(snapshot, snapshot), services=services)
     planner.plan(unchanged, configured, with_new_pod=new_pods.find_waiting(unchanged))
     assert services.mock_calls == []

@@ -1,4 +1,4 @@
-"""The VIPs always fit into the message to the data plane, and no namespace takes them from another.
+"""The VIPs always fit into the message to the data plane, and no namespace crowds out another.
 
 The VIPs may take `ROOM` bytes; `find_excess` returns the Services to leave out.  A `GroupedVip` is (address,
 Services, index of its list of candidate nodes, address whose hash orders them).  Its `only_on` has the nodes
@@ -96,7 +96,7 @@ def test_only_the_largest_namespaces_pay(sizes: dict[str, int], limit: int) -> N
     assert sum(kept.values()) <= limit
     if sum(needed.values()) <= limit:
         assert not excess
-    share = limit // 3
+    share = limit // 3  # of each of the three namespaces
     for name in "abc":
         whole = sum(size for key, size in needed.items() if key.startswith(name))
         if whole <= share:

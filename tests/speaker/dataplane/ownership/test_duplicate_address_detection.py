@@ -1,11 +1,11 @@
 """Tests the probes for a new VIP, and the cases in which a node responds without probes.
 
 `apply_state(ownership, desired_state(*candidates), now)` gives speaker a one VIP, which the first reachable
-candidate owns.  `set_reachable` says which peers gossip reaches.  Both return effects.  `actions` leaves out
-events, gossip and the gratuitous ARP of a takeover.  `OTHER_HOST`, `SPEAKER_B` and `UNKNOWN_SENDER` send ARP
-frames from `MAC`.  `receive_record_from` delivers a peer's gossip that it owns the VIP.  Three probes (RFC
-5227) are spread over `PROBE_TIME`.  If another host replies, only the policy `YIELD` leaves the address to
-it.  In an effect, None means all interfaces, and `StopResponding` also ends the probes.
+candidate owns.  `set_reachable` says which peers gossip reaches.  `actions` leaves out of the returned
+effects the events, gossip and the gratuitous ARP of a takeover.  `handle_frame` delivers ARP for the VIP from
+`MAC`; with `probing`, it is only a probe.  `receive_record_from` delivers a peer's gossip that it owns the
+VIP.  Three probes (RFC 5227) are spread over `PROBE_TIME`.  If another host replies, only the policy `YIELD`
+leaves the address to it.  In an effect, None means all interfaces, and `StopResponding` also ends the probes.
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ def test_a_new_vip_is_probed_for_three_times_before_the_speaker_responds() -> No
 
 
 def test_a_probe_time_of_zero_disables_probes() -> None:
-    ownership = Ownership("a", has_gossip=False)
+    ownership = Ownership("a", has_gossip=False)  # `probe_time` is 0 by default
     apply_state(ownership, DesiredState(1, ()), 0.0)
     assert actions(apply_state(ownership, desired_state("a", generation=2), 1.0)) == STARTS
 
@@ -144,7 +144,7 @@ def test_an_address_left_to_another_host_is_probed_for_again_whatever_arrives_me
         assert ownership.next_deadline() == retry
     assert until_idle(ownership, retry + PROBE_TIME + 1.0)[-1] == (round(retry + PROBE_TIME, 6), *STARTS)
     assert ownership.handle_frame(VIP, OTHER_HOST, 70.0) == [], "an owner defends the VIP"
-    assert RepeatGratuitous(VIP, 1) in ownership.tick(71.0)
+    assert RepeatGratuitous(VIP, 1) in ownership.tick(71.0)  # the defence: one gratuitous ARP, after a delay
 
 
 def test_an_address_left_to_another_host_can_be_removed_or_move() -> None:

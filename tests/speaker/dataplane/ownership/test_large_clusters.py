@@ -7,14 +7,14 @@ that names its owner.  The helpers for `Ownership`, which decides who responds f
     set_reachable(ownership, peers, now)          gossip now reaches only these peers; returns the effects
     receive_record_from(ownership, peer, now)     the peer says that it owns the VIP
     record_receivers(effects)                     the peers to which these effects send the record
+    start_with_peers(*names)                      gossip's table (`add` replaces a member), and a's `Peers`
 
-`tiers=(n,)` makes all n candidates equally good, so that the VIP stays with its owner.
-
-A cluster is large above `LARGE`, 50 nodes.  There only the first `WITNESSES`, 10 candidates, test a VIP and
-remind its owner (`is_witness`), and a node that reaches hardly any peer takes no VIPs.  A `Record` is
-(version, owner, responder).  `Peers` reads the members that `mark_member_changed` has marked at the next
-`refresh`; its `tick` returns ARP pings to their nodes.  A node is `away` if only its speaker is down.
-`speakers` are the peers that gossip knows, reachable or not.  To *watch* a member is to ping it.
+`tiers=(n,)` makes all n candidates equally good, so that the VIP stays with its owner.  A cluster is large
+above `LARGE`, 50 nodes; there a node that reaches less than a tenth takes no VIPs.  Only the first
+`WITNESSES`, 10 candidates, test a VIP and remind its owner (`is_witness`).  A `Record` is (version, owner,
+responder).  `Peers` reads the members that `mark_member_changed` has marked at the next `refresh`; its `tick`
+returns ARP pings to their nodes.  A node is `away` if only its speaker is down.  `speakers` are the peers
+that gossip knows, reachable or not.  To *watch* a member is to ping it.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ def count_calls(work):
 @pytest.mark.parametrize("event", [extended("update"), "power-off"])
 def test_the_packets_for_an_event_of_one_node_grow_no_faster_than_the_cluster(event):
     def count_packets(size):
-        cluster = LargeCluster(size, 2 * size)  # a simulation, with two VIPs for each node
+        cluster = LargeCluster(size, 2 * size)  # nodes and VIPs; `places` has the owner of each VIP
         node = cluster.find_victim(set())
         its_vips = {vip for vip, owner in cluster.places.items() if owner == node}
         # `happen` causes an event, runs for some seconds, and returns the number of packets.
@@ -119,11 +119,8 @@ def test_a_speaker_that_starts_does_not_search_the_candidates_before_it_knows_th
 
 
 def start_without_the_list_of_members(size):
-    """Return the core of a starting speaker, to which only n1 has spoken.  n0 owns the VIP.
-
-    The cluster has `size` nodes, but the VIP only three candidates, as with externalTrafficPolicy Local.
-    """
-    members, nodes = GossipMembers(), frozenset({"a", *peer_names(size - 1)})
+    """Return the core of a starting speaker, to which only n1 has spoken.  n0 owns the VIP."""
+    members, nodes = GossipMembers(), frozenset({"a", *peer_names(size - 1)})  # only three are candidates
     message = DesiredState(1, desired_state("n0", "a", "n1", tiers=(3,)).vips, grouped=GroupedVips(nodes))
     state = DecodedState()
     list(DesiredStateDecoder("a").decode(decode_from_controlplane(encode(message)[HEADER:]), state))
@@ -227,6 +224,7 @@ def test_find_owner_and_ownership_both_skip_a_next_candidate_whose_speaker_is_do
     ownership = joined_speaker("d", "a", "b", "c", "d", others="abc", tiers=(4,))
     receive_record_from(ownership, "a", 0.0)
     set_reachable(ownership, {"c"}, 1.0, away={"b": {"eth0"}})
+    # The arguments: the candidates, the network's ID, the tiers, and the former owner.
     assert ownership.vip_state(VIP).owner == find_owner(ownership.peers, "abcd", 0, (4,), "a") == "c"
 
 
@@ -281,6 +279,7 @@ def test_a_late_candidate_stays_out_only_if_it_reaches_few_of_a_large_cluster(si
 
 @pytest.mark.parametrize(("size", "is_witness"), [(WITNESSES - 1, True), (WITNESSES, False)])
 def test_a_node_that_is_no_candidate_watches_a_vip_only_in_a_small_cluster(size, is_witness):
+    """Among at most `WITNESSES` speakers, all are witnesses.  For an unknown VIP, they always are."""
     ownership = joined_speaker("a", "n0", others=peer_names(size))
     assert (ownership.is_witness(VIP), ownership.is_witness("192.0.2.99")) == (is_witness, True)
 

@@ -2,10 +2,11 @@
 
 A `Node` is one of the speakers a to d; strings have a letter for each node.  `settled_speaker(me)` knows that
 a owns the VIP.  `set_reachable` names the running speakers, and `away` the nodes that reply only to ARP, on
-eth0.  `set_candidates` orders the nodes that may own the VIP.  `receive_record(x, x)` says that x is a second
-owner, a *rival*.  The loser `STOPS`, and the winner `INSISTS` by gratuitous ARP.  `frames` are readings of
-the node's counter of received frames; the next is due at `frame_count_due_at`.  A *provisional* takeover is
-undone when the former owner returns.
+eth0.  `set_candidates` ranks the nodes; the owner asks a new first one to take over.  The *record* is the
+owner's claim in gossip; `receive_record(x, x)` makes x a second owner, a *rival*.  The loser `STOPS`, and the
+winner `INSISTS` by gratuitous ARP.  `frames` are readings of the counter of received frames, by which a node
+tells whether it is cut off.  Until the readings end (`due_at` is `NEVER`), a takeover may be *provisional*:
+it is undone when the former owner returns.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ def test_without_a_majority_the_side_with_the_clients_keeps_the_vip(speakers, si
     node = settled_speaker("a")
     node.speakers = dict.fromkeys(speakers, ABILITIES)
     node.set_reachable(side)
-    assert node.record.was_alone is (side == "a" and len(speakers) > 2)  # of two, each is always alone
+    assert node.record.was_alone is (side == "a" and len(speakers) > 2)  # implied with two speakers
     read_frames(node, *frames)
     node.set_reachable(speakers)
     assert actions(node.receive_record("b", "b", sender="b")) == [result]
@@ -88,7 +89,7 @@ def test_a_speaker_says_that_it_was_alone_from_its_takeover_until_after_its_peer
     first = node.record
     node.set_reachable("abcd")
     node.set_candidates("cbad")
-    node.set_candidates("bacd")  # the handover is cancelled, which writes a record
+    node.set_candidates("bacd")  # the handover is cancelled, which writes a newer record
     assert (first.was_alone, node.record.was_alone, node.record > first) == (True, True, True)
 
 
@@ -96,7 +97,7 @@ def test_only_the_loss_of_a_peer_makes_a_lone_speaker_watch_the_frames_again() -
     node = settled_speaker("a")
     node.set_reachable("a", away="b")
     read_frames(node, 1, 2)
-    node.set_reachable("a", away="b", unable={"a": {7}})  # a change, but no loss of a peer
+    node.set_reachable("a", away="b", unable={"a": {7}})  # a loses network 7, but no peer
     assert node.ownership.frame_count_due_at == NEVER
     node.set_reachable("a")
     assert node.ownership.frame_count_due_at == node.now
@@ -138,7 +139,7 @@ def test_a_node_that_was_lost_before_the_partition_counts_only_if_it_returns(ret
         history.note(name, lost_at, speaker_runs=False, interfaces=())
     history.note("c", 70.0, speaker_runs=returns, interfaces=())
     for rival in ("b", None):
-        # a's side has 1 node, of `known` on both sides.
+        # The partition began with the loss of b.  a's side has 1 node, of `known` on both sides.
         assert history.count_side("abc", rival, interfaces=None, now=70.0) == Connectivity(1, known)
 
 

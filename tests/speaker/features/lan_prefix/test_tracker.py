@@ -1,8 +1,8 @@
 """Tests which prefixes count as advertised, with simulated routers.
 
-A prefix counts while routers refresh it.  When another one appears, the node sends router solicitations.  A
-prefix that their replies do not refresh is *stale*. `update` takes the time of each prefix's last refresh,
-and returns whether to solicit now.  One check has `SOLICITATIONS` of them, 4 s apart.
+When a further prefix appears, the node runs a *check*: it sends two (`SOLICITATIONS`) router solicitations,
+4 s apart.  A prefix that the replies do not refresh is *stale*, and leaves `tracker.advertised`.  `update`
+takes the time of each prefix's last refresh, and returns whether to solicit now.
 """
 
 from __future__ import annotations

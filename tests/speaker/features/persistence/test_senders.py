@@ -1,11 +1,11 @@
 """Tests how the BPF program forwards replies to pods that send from a VIP (egress).
 
 Node a owns the VIP (one of each IP version), whose Service has `PORT`.  Each node claims blocks of 256 source
-ports.  `lan` carries frames between the real programs of a, b and c, and `connect` opens a TCP connection.
-`send(packet, node)`, by default to a, returns (ends_at, hops, frame): the node whose kernel gets the packet,
-and receiver and TTL (a `Signal`) of each frame between nodes.  `TAKE` means "serve this".  A *search* asks
-the peers in turn for an unknown flow.  `connections`, `streams` and `recent` are the maps of flows.
-`transmit` runs the egress program, and returns its verdict; `GO_ON` lets the packet pass.
+ports.  `lan` carries frames between the real programs of a, b and c.  `send(packet, node)`, by default to a,
+returns (ends_at, hops, frame): the node whose kernel gets the packet, and receiver and TTL (a `Signal`) of
+each frame between nodes.  `TAKE` means "serve this".  A *search* asks the peers in turn for an unknown flow.
+`connections`, `streams` and `recent` are the maps of flows.  `transmit` runs the egress program, and returns
+its verdict; `GO_ON` lets the packet pass.
 """
 
 from __future__ import annotations
@@ -34,19 +34,18 @@ from tests.speaker.features.persistence.packets import both_versions, ip_from, i
 from tests.speaker.features.persistence.programs import PORT, VIPS
 
 pytestmark = pytest.mark.root
-OF_B, OF_C = 0x2000, 0x3000
-"""A port in a block of each node."""
+OF_B, OF_C = 0x2000, 0x3000  # the first port in a block of each node
 PODS = {VIPS[0]: "10.244.1.2", VIPS[1]: "fd00:244::2"}
 
 
 def claim(*ports, rest=False):
     """Return a Lease's claim of the blocks with these ports.  `rest`: and of all unclaimed blocks."""
     blocks = sum(1 << port // 256 for port in ports) | rest << 256
-    return ",".join(f"{vip}=1/{blocks:x}/0" for vip in VIPS)
+    return ",".join(f"{vip}=1/{blocks:x}/0" for vip in VIPS)  # serial number / held / requested blocks
 
 
 def steer(nodes, **texts):
-    """Write into the maps of these nodes where the replies go.  `texts`: the claim of each node."""
+    """Write into these nodes' maps where replies go.  `texts`: each node's claim; none turns egress off."""
     addresses, claims = [parse_address(vip) for vip in VIPS], PublishedClaims()
     claims.update(leases(**texts))
     ports = frozenset({ServicePort("TCP", PORT), ServicePort("UDP", PORT)})
@@ -110,6 +109,7 @@ def test_clients_of_the_service_stay_with_the_owner(lan, vip):
 
 @both_versions
 def test_a_flow_from_the_udp_port_of_the_service_outlasts_a_second_node(lan, vip):
+    """A node gets new flows to `PORT` only while no other node has a claim.  `connect` uses TCP."""
     datagram = ip_to(vip) / UDP(sport=PORT, dport=PORT)
     steer(lan.nodes.values(), c=claim(rest=True))
     assert lan.send(datagram).ends_at == lan.send(ip_to(vip) / UDP(dport=51820)).ends_at == "c"
@@ -173,7 +173,7 @@ def test_the_program_tells_a_reply_from_an_icmp_error(lan, vip):
     )
     error = ICMPv6DestUnreach() if ":" in vip else ICMP(type=3, code=1)
     node.receive(make_frame(ip_to(vip) / error / ip_from(vip) / TCP(sport=OF_C, dport=587), node.mac))
-    assert node.program.find_reply(flow).is_icmp_error
+    assert node.program.find_reply(flow).is_icmp_error  # the last packet that came for this flow
     node.receive(make_frame(syn_ack, node.mac))
     reply = node.program.find_reply(flow)
     assert (reply.is_icmp_error, reply.tcp_flags) == (False, syn_ack[TCP].flags)

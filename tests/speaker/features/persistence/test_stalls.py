@@ -39,7 +39,7 @@ class Stream:
         self.lan["b"].transmit(ip_from(self.vip) / UDP(sport=PORT, dport=self.port))
 
     def wait(self, seconds):
-        """Move the times in the flow's entry into the past."""
+        """Simulate a pause: move the times in the BPF map of UDP flows into the past."""
         self.lan["b"].change_flows(
             "streams",
             lambda flow: flow._replace(
@@ -90,8 +90,8 @@ def test_a_flow_that_needs_no_replies_leaves_only_a_drained_node(lan, replies, d
     assert stream.try_for(9) == end
 
 
-# For earlier connections: whether the program has seen the server's packets.  If it has seen none or has
-# missed some, a network plugin may send replies past it, so their absence proves nothing.
+# `seen`: whether the program saw the replies of each earlier connection.  If it saw none or missed one, a
+# network plugin may hide all or some replies from it, so their absence proves nothing.
 @pytest.mark.parametrize("seen", [[], [True, False]], ids=["all", "some"])
 def test_a_drained_node_keeps_its_flows_if_a_plugin_hides_replies(lan, seen):
     for sees_server in seen:
