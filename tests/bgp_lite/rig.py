@@ -144,7 +144,7 @@ class Bird:
             protocol bfd {{ accept direct; interface "eth0" {{
                 min rx interval 50 ms; min tx interval 50 ms; multiplier 3; }}; }}
             protocol bgp peer {{ local {local} as {local_as}; neighbor {peer} as 65001;
-                connect delay time 1; connect retry time 1; error wait time 1, 5; {extra}
+                connect delay time 1; connect retry time 1; error wait time 1, 5; debug {{ events }}; {extra}
                 ipv4 {{ import all; export none; }}; ipv6 {{ import all; export none; }}; }}
             {more}
         """)

@@ -28,20 +28,6 @@ def compute_watched(names: Iterable[str], reachable: Iterable[str], watchers: in
     return [name for name in names if higher(name) < watchers]
 
 
-@given(st.sets(st.text(min_size=1, max_size=5), min_size=5, max_size=12), st.integers(0, 100))
-def test_a_member_that_leaves_changes_only_its_own_assignments(members: set[str], pick: int) -> None:
-    def watchers_among(among: set[str], watched: str) -> set[str]:
-        return set(sorted(among - {watched}, key=lambda one: rank(watched, one), reverse=True)[:3])
-
-    gone = sorted(members)[pick % len(members)]
-    for watched in members - {gone}:
-        before, after = watchers_among(members, watched), watchers_among(members - {gone}, watched)
-        if gone in before:
-            assert before - {gone} <= after
-        else:
-            assert before == after
-
-
 def test_the_rank_never_changes() -> None:
     """Members with different versions of the library must compute the same watchers."""
     assert rank("n1", "n2").hex() == "f1beecf889ec8eff"

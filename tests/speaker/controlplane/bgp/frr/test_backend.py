@@ -194,6 +194,8 @@ async def test_sessions_and_routes_survive_restarts_of_the_backend_and_of_the_da
     configuration = node_frr.show("show running-config")
     assert "crier-out-tor permit 7" in configuration
 
+    await until(lambda: bird.count() == 2)
+    sessions = bird.log.read_text().count("BGP session established")
     second = FrrBackend(node_frr.paths)
     nursery.start_soon(second.run)
     apply(second, peers, routes)
@@ -202,7 +204,7 @@ async def test_sessions_and_routes_survive_restarts_of_the_backend_and_of_the_da
     assert node_frr.show("show running-config") == configuration.replace(
         "route-map crier-out-tor permit 7\nexit\n!\n", ""
     )
-    assert bird.log.read_text().count("Session established") <= 1
+    assert bird.log.read_text().count("BGP session established") == sessions > 0
 
     node_frr.kill("bgpd")
     await until(lambda: session(second).state == "Idle" and "bgpd" in session(second).last_error)
