@@ -1,11 +1,9 @@
 """Tests every field of every kind, and every annotation, with invalid values.
 
 Each invalid value must give one message that names the field, the value and what is valid.
-
-Another test compares the table `ROWS` with the CRDs, so that no field is forgotten.  For annotations,
-`lb(family, *ips_in_status)` builds the Service default/s (`ip` is spec.loadBalancerIP); its keywords `ips`,
-`pool` and `share` stand for MetalLB's annotations.  `simulate(pools, service).settle()` runs the allocator
-until nothing changes.
+`lb(family, *ips_in_status)` builds the Service default/s, by default for IPv4.  Its keyword `ip` is
+spec.loadBalancerIP; `ips`, `pool` and `share` stand for MetalLB's annotations.
+`simulate(pools, service).settle()` runs the allocator until nothing changes.
 """
 
 from __future__ import annotations
@@ -218,7 +216,7 @@ ROWS: Final[list[tuple[Parse, Any, str, str, str]]] = [
     (_bgp, {"ipAddressPools": ["a", "a"]}, "spec.ipAddressPools", "'a'", "duplicate definition"),
     (_bgp, {"peers": ["a", "a"]}, "spec.peers", "'a'", "duplicate definition"),
     (
-        _bgp, {"serviceSelectors": [{}], "aggregationLength": 24},
+        _bgp, {"serviceSelectors": [{}], "aggregationLength": 24},  # a selector needs the default, 32
         "spec", "32", "serviceSelectors and aggregationLength are mutually exclusive",
     ),
     *selectors(_bgp, {}, "ipAddressPoolSelectors"),
@@ -487,7 +485,7 @@ def test_invalid_annotations(prefix: str, annotations: dict[str, str], text: str
 
 
 def test_an_edited_pool_annotation_is_corrected() -> None:
-    for value in ("two", "", "nonsense"):
+    for value in ("two", "", "nonsense"):  # the controller writes the address's pool into `ALLOCATED_FROM`
         requesting = replace(lb("v4", "192.0.2.7"), annotations={ALLOCATED_FROM: value})
         cluster = simulate([pool("one", "192.0.2.0/24")], requesting).settle()
         assert cluster.services["default/s"].annotations[ALLOCATED_FROM] == "one"

@@ -1,11 +1,10 @@
 """Runs every subcommand of `crier`, and checks its output and exit status.
 
-The fixture `stage` is an API server, embedded or real, without a running controller or speaker.  It has the
-nodes iris1 and iris2, the pool `one`, and the Services `web` (192.0.2.1) and `waits` (no address).  `crier`
-runs the command in this process.  `crier_json` also checks the exit status, and returns the JSON output.
-`SECRETS` are planted in the objects.  `Exit.WRONG` means that a problem was found, here the missing
-controller or address, and `Exit.PARTIAL` that a pod did not answer.  `ARGUMENTS` has valid arguments for each
-subcommand.
+`stage` is an API server, embedded or real, with silent speaker pods and no controller.  It has the nodes
+iris1 and iris2, the layer 2 pool `one` (192.0.2.0/30), a BGPPeer 192.0.2.9, and the Services `waits`
+(no address) and `web` (192.0.2.1), with an Event that iris1 announces `web`.  `SECRETS` are planted in these.
+`crier` runs the command; `crier_json` also checks the exit status.  `Exit.WRONG` means that a problem was
+found, and `Exit.PARTIAL` that a pod did not answer.  `ARGUMENTS` has valid arguments for each subcommand.
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ def test_status_if_no_speaker_answers(stage: Stage) -> None:
     assert [(vip["address"], vip["health"]) for vip in output["vips"]] == [("192.0.2.1", "unknown")]
     wrong = {problem["about"] for problem in output["problems"]}
     assert {"controller", ", ".join(NODES)} <= wrong
-    assert output["moves"][0]["node"] == "iris1"
+    assert output["moves"][0]["node"] == "iris1"  # from the Event
     text = crier(stage.kubeconfig, "status", "--timeout", TIMEOUT).stdout
     for word in ("iris1", "192.0.2.1", "default/waits", "no address", "did not answer"):
         assert word in text
@@ -216,8 +215,8 @@ def test_the_roles_allow_only_what_they_promise(stage: Stage) -> None:
         return  # the embedded API server has no permissions
     viewer = stage.as_account("viewer", cluster_role="crier-viewer", role="crier-viewer")
     operator = stage.as_account("operator", cluster_role="crier-operator", role="crier-viewer")
-    stranger = stage.as_account("stranger")
-    half = stage.as_account("half", role="crier-viewer")
+    stranger = stage.as_account("stranger")  # the kubeconfig of an account without roles
+    half = stage.as_account("half", role="crier-viewer")  # lacks the ClusterRole
     for subcommand in ("status", "why", "simulate", "pools", "events"):
         done = crier(viewer, subcommand, *ARGUMENTS.get(subcommand, []), "--timeout", TIMEOUT)
         assert done.returncode in (Exit.OK, Exit.WRONG, Exit.PARTIAL), done.stderr

@@ -49,7 +49,7 @@ def has_acted(lab: Lab) -> bool:
 
 
 async def test_only_a_dead_node_loses_its_pods() -> None:
-    async with open_lab(services="voice", pod_failover=True) as lab:
+    async with open_lab(services="voice", pod_failover=True) as lab:  # one UDP Service
         cluster, lan = lab.cluster, lab.cluster.lan
         cluster.kill_speaker("node-1")
         await cluster.speaker("node-1").wait(PATIENCE)

@@ -57,7 +57,7 @@ async def test_a_program_gets_only_the_given_environment(
         environment = dict(line.split("=", 1) for line in process.tail(50).splitlines())
         assert environment["METALLB_POD_NAME"] == "p"
         assert "the caller's own" not in environment.values()
-        assert processes.unexpected_deaths() == [process]
+        assert processes.unexpected_deaths() == [process]  # even an exit with status 0 counts
         assert processes.unexpected_deaths() == [], "each is reported once"
 
 
@@ -67,7 +67,7 @@ async def test_descendants_of_a_program_die_with_it(tmp_path: Path) -> None:
         host = network.nodes["node-1"]
         script = "setsid sleep 300 & exec sleep 300"  # a descendant that even left the process group
         process = processes.start("parent", ["sh", "-c", script], namespace=host.netns)
-        wait_until(lambda: len(list(netns.members(host.netns))) == 2)
+        wait_until(lambda: len(list(netns.members(host.netns))) == 2)  # the processes in the namespace
         process.kill_tree()
         await process.wait(PATIENCE)
         wait_until(lambda: not list(netns.members(host.netns)))
@@ -94,7 +94,7 @@ def test_an_unreachable_api_is_one_error() -> None:
 
 
 def test_the_secret_is_mounted_for_its_owner_only(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    kubelet = Kubelet(Rest("http://127.0.0.1:1"), (), (), tmp_path)
+    kubelet = Kubelet(Rest("http://127.0.0.1:1"), (), (), tmp_path)  # no nodes, no Services
     monkeypatch.setattr(Rest, "get", lambda *_: None)
     assert not kubelet.mount_secret("node-1"), "there is none yet"
     monkeypatch.setattr(Rest, "get", lambda *_: {"data": {"secretkey": "c2VjcmV0"}})

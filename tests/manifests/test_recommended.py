@@ -60,7 +60,7 @@ def test_the_file_for_old_versions_of_kubernetes_lacks_only_the_admission_polici
 
 
 def test_both_charts_keep_their_names_and_differ_in_nothing_else(dist: Path, tmp_path: Path) -> None:
-    """Flux would uninstall the releases of a chart whose name has changed."""
+    """The copy named metallb is for migrations: Flux uninstalls a release if its chart's name changes."""
     charts = {"crier": dist / "manifests/chart", "metallb": dist / "manifests/metallb"}
     rendered = set()
     for name, chart in charts.items():
@@ -80,7 +80,7 @@ def test_the_spread_of_the_controllers_allows_for_tainted_nodes(dist: Path) -> N
     assert "node-role.kubernetes.io/control-plane" in {each["key"] for each in pod["tolerations"]}
 
 
-def test_an_upgrade_adds_the_permission_and_the_documents_remove_it(
+def test_an_upgrade_adds_the_permission_and_the_documented_step_removes_it(
     kube_programs: KubePrograms, tmp_path: Path
 ) -> None:
     shell = Shell(tmp_path)
@@ -107,7 +107,7 @@ def test_an_upgrade_adds_the_permission_and_the_documents_remove_it(
         assert controller() == before
 
 
-@pytest.mark.usefixtures("accounts")
+@pytest.mark.usefixtures("accounts")  # installs the base manifests, hence --take-ownership
 @pytest.mark.parametrize(("enabled", "hints"), [("false", 1), ("true", 0)])
 def test_the_charts_notes_say_what_is_missing(
     enabled: str, hints: int, kube: Kube, dist: Path, tmp_path: Path
@@ -116,7 +116,7 @@ def test_the_charts_notes_say_what_is_missing(
     output = helm.run(kube.kubeconfig, tmp_path, *command, f"--set=podFailover.enabled={enabled}")
     notes = output.partition("\nNOTES:\n")[2]
     assert notes.count("podFailover.enabled=true") == hints
-    assert "WARNING" not in notes
+    assert "WARNING" not in notes  # about resource limits
 
 
 def test_the_chart_gives_no_permission_that_kubernetes_cannot_limit(

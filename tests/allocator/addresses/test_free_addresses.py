@@ -238,7 +238,7 @@ async def test_a_tenant_cannot_move_or_split_an_address_with_external_ips() -> N
     shared = {"metallb.io/allow-shared-ip": "x"}
     async with open_cluster() as cluster, open_controller(cluster):
         await add_layer2_pool(cluster, "192.0.2.1-192.0.2.9")
-        await cluster.add_service_and_wait("web", annotations=shared)
+        await cluster.add_service_and_wait("web", annotations=shared)  # port 80
         await cluster.add_service("other", type="ClusterIP", externalIPs=[FIRST])
         await cluster.patch_service("web", {"spec": {"sessionAffinity": "ClientIP"}})
         await cluster.add_service_and_wait("dns", annotations=shared, ports=[{"port": 53}])
@@ -272,7 +272,7 @@ async def test_a_recreated_service_insists_only_on_an_announced_address(was_anno
         await cluster.api.delete(resources.SERVICES, "web", namespace="default")
         await cluster.rest()
         await cluster.add_service_and_wait("web")
-        assert cluster.ips("web") == [FIRST]
+        assert cluster.ips("web") == [FIRST]  # a new trial, unless this address was announced before
         await report_taken(cluster, FIRST)
         await cluster.rest()
         assert cluster.ips("web") == [address]
@@ -294,7 +294,7 @@ async def test_a_node_that_replies_for_every_address_does_not_use_up_the_pool() 
         await cluster.add_service_and_wait("web")
         await report_taken(cluster, FIRST, node="gpu-1")  # it may be the address of a second interface
         await until(lambda: cluster.ips("web") == [SECOND])
-        await report_taken(cluster, FIRST, SECOND, node="gpu-1")
+        await report_taken(cluster, FIRST, SECOND, node="gpu-1")  # as in IPVS mode without strictARP
         ((_, message, _),) = await until(lambda: cluster.events_with("TakenAddressAssigned"))
         assert message.startswith("node gpu-1")
         assert "strictARP" in message

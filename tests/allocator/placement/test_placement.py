@@ -1,12 +1,12 @@
 """Tests on which nodes the controller places Services, and when the annotation follows a VIP.
 
-`World` runs the controller's placement with the nodes node-1 to node-5, and no speakers.  `allocate` creates
-a Service and returns its node, the annotation `crier.dev/node`; `annotated` and `placed_on` preset it.
-`wait(seconds)` and `run_pass` let the controller decide and write, at most `limit` Services and none of
-`blocked`.  `lose_writes` is like `wait`, but returns the writes instead of applying them.
+`World` runs the controller's placement with the nodes node-1 to node-5 and the pool 10.20.30.0/24.
+`allocate` creates a Service and returns its node, the annotation `crier.dev/node`; `annotated` and
+`placed_on` preset it, and `annotate` edits it.  `wait(seconds)` and `run_pass` let the controller write, at
+most `limit` Services and none of `blocked`.  `lose_writes` returns the writes instead of applying them.
 `report_owner(service, *nodes)` says which nodes announce a VIP.  The annotation follows a VIP that has been
-on another node for `SETTLE_DELAY` (3 s), or longer in special cases.  `configure(*nodes, **spec)` sets the
-nodes and the L2Advertisement, or none with `announced=False`.  A running speaker has a ConfigurationState.
+on another node for `SETTLE_DELAY` (3 s).  `configure(*nodes, **spec)` sets the nodes and the L2Advertisement,
+or none with `announced=False`.  A running speaker has a ConfigurationState.
 """
 
 from __future__ import annotations
@@ -177,7 +177,7 @@ def test_the_first_speaker_of_a_booting_cluster_does_not_keep_all_vips(world: Wo
     world.report_owner("s0", NODES[0])
     world.report_owner("s1", NODES[0])
     world.wait(SETTLE_DELAY)
-    world.wait(MINORITY_DELAY - SETTLE_DELAY)
+    world.wait(MINORITY_DELAY - SETTLE_DELAY)  # the other speakers stay away, so the annotations follow
     assert world.count_per_node()[NODES[0]] == 2, "the others do not return"
 
 
@@ -186,7 +186,7 @@ def test_speakers_have_more_time_for_a_move_that_a_client_asked_for(world: World
     after = next(name for name in NODES if name != before)
     world.report_owner("web", before)
     world.annotate("web", after)
-    world.wait(MOVE_TIMEOUT - 0.1)
+    world.wait(MOVE_TIMEOUT - 0.1)  # 30 s
     assert world.node_of("web") == after
     world.wait(0.2)
     assert world.node_of("web") == before, "the speakers did not move it"
@@ -217,7 +217,7 @@ def test_without_annotations_services_get_the_nodes_that_have_them(world: World)
     ],
 )
 def test_a_vip_returns_to_a_node_that_had_no_speaker_for_a_moment(taint: Taint, delay: float) -> None:
-    """If a taint keeps the speaker away, the annotation waits for `TAINT_DELAY` (60 s)."""
+    """Only a hard taint that is not Kubernetes' own keeps a speaker away.  `TAINT_DELAY` is 60 s."""
     world = World()
     world.configure(replace(node("a"), taints=(taint,)), node("b"))
     world.allocate("web", "10.20.30.1", annotated="a")
@@ -242,11 +242,10 @@ def test_the_annotation_of_a_blocked_service_follows_later(world: World) -> None
 
 
 def test_a_vip_that_returns_before_the_annotation_could_follow_stays(world: World) -> None:
-    """After the failure of a node with many VIPs, the writes take a while."""
     home = world.allocate("web", "10.20.30.1")
     other = next(name for name in NODES if name != home)
     world.report_owner("web", other)
-    world.wait(SETTLE_DELAY, limit=0)  # the write is due, but not made
+    world.wait(SETTLE_DELAY, limit=0)  # the write is due, but waits behind those for other VIPs
     world.report_owner("web", home)
     world.wait(100.0)
     assert world.node_of("web") == home
@@ -255,7 +254,7 @@ def test_a_vip_that_returns_before_the_annotation_could_follow_stays(world: Worl
 def test_the_annotation_follows_when_the_controller_learns_of_the_node(world: World) -> None:
     home = world.allocate("web", "10.20.30.1")
     other = next(name for name in NODES if name != home)
-    world.set_nodes(node(home))
+    world.set_nodes(node(home))  # the controller knows no other node
     world.report_owner("web", other)
     world.wait(SETTLE_DELAY)
     assert world.node_of("web") == home
@@ -295,12 +294,12 @@ def test_nothing_is_advertised_from_an_unknown_pool(world: World) -> None:
 
 
 def test_a_node_counts_its_own_vips_from_their_planned_write_on(world: World) -> None:
-    world.put(service("inner", "10.20.30.1", type="ClusterIP", placed_on="node-1"))
+    world.put(service("inner", "10.20.30.1", type="ClusterIP", placed_on="node-1"))  # does not count
     world.allocate("web", "10.20.30.2")
     world.put(service("web", "10.20.30.2", "192.0.2.1"))  # another load balancer has added the second
     world.report_owner("web", "node-2")  # `put` has removed the annotation, so this node counts
     write = replace(world.writes[0], service="default/new", addresses=("10.20.30.3",))
-    world.placement.add_node_to_write(write, service("new", placed_on="node-3"))
+    world.placement.add_node_to_write(write, service("new", placed_on="node-3"))  # planned, not applied
     assert +world.placement.vips.counts == {"node-2": 1, "node-3": 1}
 
 

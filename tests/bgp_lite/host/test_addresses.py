@@ -94,7 +94,7 @@ def test_ipv4_routes_over_ipv6_have_an_ipv6_next_hop_if_the_peer_supports_it() -
 
 def test_a_link_local_next_hop_is_repeated_unless_the_peer_accepts_one_address() -> None:
     local = {Family.IPV6: LINK_LOCAL.packed}
-    twice = LINK_LOCAL.packed * 2
+    twice = LINK_LOCAL.packed * 2  # other peers expect a global and a link-local address
     assert session_next_hops(local, {}, PLAIN, six=True) == {Family.IPV6: twice}
     assert session_next_hops(local, {}, EXTENDED_NEXT_HOP, six=True) == dict.fromkeys(Family, twice)
     one = Capabilities(extended_next_hop=True, link_local_next_hop=True)

@@ -59,7 +59,7 @@ def test_each_object_with_a_mistake_is_opened(state: ClusterState) -> None:
 
 
 def test_only_the_message_of_an_older_speaker_is_read(state: ClusterState) -> None:
-    assert not corrections(state, MISSING_SECRET)
+    assert not corrections(state, MISSING_SECRET)  # a current speaker, which reports no `Mistake`
     for message in (MISSING_SECRET, "configuration error: lan: spec.holdTime: invalid hold time"):
         assert corrections(state, message, is_older=True) == ["bgppeer lan"]
     # No object has this name, so it gets into no command.
@@ -67,7 +67,7 @@ def test_only_the_message_of_an_older_speaker_is_read(state: ClusterState) -> No
 
 
 def test_why_services_wait_for_an_address() -> None:
-    silent = Controller(pod("c", "controller"), error="no answer")
+    silent = Controller(pod("c", "controller"), error="no answer")  # the pod controller-c
     # It has read everything, but does not lead.  `paused` waits for another controller's pod to end.
     idle = Controller(pod("c", "controller"), ControllerDocument(synced=True))
     paused = Controller(pod("c", "controller"), ControllerDocument(waiting_for=("old",)))
@@ -78,7 +78,7 @@ def test_why_services_wait_for_an_address() -> None:
         ((idle,), "no controller is the leader", "logs controller-c"),
         (cluster().controllers, "the controller has not allocated one", "logs controller-c"),
     ):
-        (problem,) = overview(cluster({"db": ()}, controllers=controllers)).problems
+        (problem,) = overview(cluster({"db": ()}, controllers=controllers)).problems  # `db` has no address
         assert words in problem.text
         assert "default/db" in str(problem)
         checks = doctor_checks(cluster({"db": ()}, controllers=controllers))
@@ -112,5 +112,6 @@ def test_the_command_is_the_end_of_an_older_remedy(remedy: str, words: str, comm
 )
 def test_a_remedy_names_the_platforms_that_cause_the_fault(problem, cause):
     """A BPF program keeps connections across a move.  Speakers check it with test frames to each other."""
+    # "keeping" is the section of the manual to which the remedy refers.
     _, remedy = advise_on_bpf_problem(problem, "node-1", "keeping", is_silent=False)
     assert cause in str(remedy)

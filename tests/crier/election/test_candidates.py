@@ -5,8 +5,9 @@ The first of the `candidates` that works announces it.  `excluded` has the reaso
 speaker/layer2_controller_test.go, and have its test's name in their docstring.  `ad_object` builds an
 L2Advertisement, `endpoint(node)` a ready pod, and `local=True` sets externalTrafficPolicy Local.
 `plan(view, node, options)` is the planner of the speaker on that node; `view` takes the Services,
-EndpointSlices, Nodes and configuration.  By default the pools include 10.20.30.0/24.  By hash, 10.20.30.1
-prefers iris2, and 10.20.30.2 iris1.  `drain` lists the VIPs that must leave a node, or is "*".
+EndpointSlices, Nodes and configuration.  By hash, 10.20.30.1 prefers iris2, and 10.20.30.2 iris1.  The
+default pool has 10.20.30.0/24 and fc00:f853:ccd:e799::/64.  `drain` lists the VIPs that must leave a node, or
+is "*".  A node is `excluded` by Kubernetes' label against load balancers.
 """
 
 from __future__ import annotations
@@ -256,8 +257,7 @@ def test_node_selectors_and_labels_decide_the_owner_as_in_metallb(
 
 
 def test_services_that_share_an_address_have_one_owner() -> None:
-    """TestClusterPolicy: each of 255 addresses has one owner for both of its Services, and both nodes own
-    some."""
+    """TestClusterPolicy."""
     pools = [pool_object("default", "10.20.30.0/24")]
     winners: set[str] = set()
     for last in range(1, 256):
@@ -347,7 +347,7 @@ def test_one_advertisement_must_select_both_service_and_node() -> None:
 
 
 def test_an_advertisement_for_other_services_adds_no_candidate() -> None:
-    """TestL2ServiceSelectorFiltersCandidateNodes: an advertisement for other services adds no candidates."""
+    """TestL2ServiceSelectorFiltersCandidateNodes."""
     ads = [
         ad_object("web", nodeSelectors=on_node("iris1"), serviceSelectors=with_labels(app="web")),
         ad_object("db", nodeSelectors=on_node("iris2"), serviceSelectors=with_labels(app="db")),
@@ -380,7 +380,7 @@ ETH0 = ad_object("a", interfaces=["eth0"])
 def test_the_interfaces_are_the_union_of_the_advertisements(
     ads: list[Any], expected: tuple[str, ...] | None
 ) -> None:
-    """TestIPAdvertisementFor."""
+    """TestIPAdvertisementFor, on iris1.  None means all interfaces."""
     assert decision(service("web", "10.20.30.1"), [endpoint()], nodes(*NAMES), *ads).interfaces == expected
 
 
@@ -441,8 +441,8 @@ def test_endpoints_without_a_node_restrict_no_node() -> None:
     web = service("web", "10.20.30.1", local=True)
     for endpoints, expected in (
         ([endpoint("")], {"iris1", "iris2"}),
-        ([endpoint(""), endpoint("iris1")], {"iris1"}),
-        ([endpoint("", ready=False), endpoint("gone")], set()),
+        ([endpoint(""), endpoint("iris1")], {"iris1"}),  # a pod that names its node does restrict
+        ([endpoint("", ready=False), endpoint("gone")], set()),  # there is no such node
     ):
         found = decide(web, endpoints, nodes(*NAMES))
         assert set(found.decisions[web.key].candidates) == expected
@@ -462,8 +462,8 @@ def test_every_excluded_node_has_a_reason() -> None:
         "b": NodeExclusion.NO_LOCAL_ENDPOINT,
         "c": NodeExclusion.NETWORK_UNAVAILABLE,
         "d": NodeExclusion.EXCLUDED,
-        "e": NodeExclusion.NOT_SELECTED,
-        "f": WithoutSpeaker(),
+        "e": NodeExclusion.NOT_SELECTED,  # this comes before the drain
+        "f": WithoutSpeaker(),  # the DaemonSet schedules no pod there
     }
 
 

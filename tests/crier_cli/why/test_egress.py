@@ -1,12 +1,12 @@
 """Tests what the subcommands say about egress: a Service's pods send from its address, by SNAT.
 
-The nodes iris1 to iris3 each have a pod of `web`, and each speaker reports an `EgressStatus`.  `why`,
-`doctor_checks` and `overview` are the results of `crier why`, `doctor` and `status`.  `change_documents`
-changes the `/status` of all speakers; a function gets the node's name.  `change` edits a report.  An
-`EgressService` has the Service, its pods that send and that wait, its addresses and its problems.  An
-`EgressAddress` has the node's source ports, the networks that are `replying`, and the servers that have not
-replied.  An `EgressProblem` has a kind, subjects and a text.  `render` prints the short output of
-`crier why`, and `render_all` the wide one.
+The nodes iris1 to iris3 each have a pod of `web`, and each speaker reports an `EgressStatus`; an empty one
+means that it lacks `--egress`.  `why`, `doctor_checks` and `overview` are the results of `crier why`,
+`doctor` and `status`.  `change_documents` changes the `/status` of all speakers; a function gets the node's
+name.  An `EgressService` has the Service, its pods that send and that wait, its addresses and its problems.
+An `EgressAddress` has the node's source ports, the networks that are `replying`, and the `unreplied` servers.
+An `EgressProblem` has a kind, subjects, a text and an annotation that would help.  `render` prints the short
+output of `crier why`, and `render_all` the wide one.  `with_sessions` replaces layer 2 with BGP.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ def with_egress(
 
 
 def with_pods(state: ClusterState, *pods: Any) -> ClusterState:
-    return replace(state, slices=(slice_of("web", *pods), *state.slices[1:]))
+    return replace(state, slices=(slice_of("web", *pods), *state.slices[1:]))  # slice 0 is that of `web`
 
 
 def why(state: ClusterState, name: str = "web") -> Explanation:
@@ -188,7 +188,7 @@ def test_a_speaker_that_cannot_read_pods_is_a_finding() -> None:
 def test_an_older_speaker_is_a_finding_only_if_its_node_has_pods() -> None:
     state = with_egress(lambda node: EgressStatus() if node == "iris3" else sending(node))
     assert "on iris3, its pods do not send from its address" in find_only_problem(state).text
-    slices = tuple(replace(each, endpoints=each.endpoints[:2]) for each in state.slices)
+    slices = tuple(replace(each, endpoints=each.endpoints[:2]) for each in state.slices)  # without iris3
     assert [step.state for step in egress_steps(replace(state, slices=slices))] == ["ok"]
 
 
@@ -270,7 +270,7 @@ def test_without_evidence_a_node_is_not_tested(address: EgressAddress, words: st
     assert [check.state for check in doctor_checks(nowhere) if check.name == "egress"] == ["skipped"]
 
 
-def test_a_doubt_is_a_warning_with_the_annotation_to_paste() -> None:
+def test_a_network_that_may_not_reply_is_a_warning_with_the_annotation_to_paste() -> None:
     def find_command(annotation: str) -> str:
         doubt = EgressProblem("doubtful_network", ("10.50.0.0/24",), "replies may not arrive", annotation)
         return find_only_problem(with_egress(lambda node: sending(node, doubt)), is_broken=False).command
@@ -292,7 +292,7 @@ def test_a_service_between_two_jobs_is_healthy() -> None:
 
 
 def test_a_drain_counts_outgoing_connections() -> None:
-    assert count_outgoing(with_egress(), "iris1") == 33
+    assert count_outgoing(with_egress(), "iris1") == 33  # from `REPLIED`
     older = with_egress(lambda node: sending(node, addresses=(EgressAddress(VIP, ports=4096, used_ports=7),)))
     assert count_outgoing(older, "iris1") == 7  # without `connections`, the used ports count
 
@@ -322,10 +322,7 @@ def test_other_nodes_show_whether_a_silent_server_is_down(
 def test_with_bgp_a_dead_server_does_not_prove_a_missing_path(
     silent_on: tuple[str, ...], is_healthy: bool
 ) -> None:
-    """`no_path` says that test frames between nodes get lost.
-
-    It is an error only if some nodes lack replies that others get.
-    """
+    """`no_path`: test frames between nodes get lost.  That is an error only if replies differ by node."""
 
     def report(node: str) -> EgressStatus:
         address = change(REPLIED, unreplied=("192.0.2.9",) if node in silent_on else ())

@@ -1,8 +1,8 @@
 """Runs controller and speakers from the image's file system, with the settings in the rendered manifests.
 
 `open_stage` starts a cluster in network namespaces, with a client that probes the VIPs.  `stage.owners()`
-waits until one node answers ARP or NDP for each VIP, and returns these nodes by address.  "Keeping" is the
-name of connection persistence in `/status`.
+waits until ARP or NDP replies name one node for each VIP, and returns these nodes by address.  "Keeping" is
+the name of connection persistence in `/status`.  `bpffs` gives the nodes a BPF file system.
 """
 
 from __future__ import annotations
@@ -152,10 +152,7 @@ async def until_keeping(stage: Stage) -> None:
 
 
 async def stop_speaker(stage: Stage, owners: dict[str, str]) -> None:
-    """Send SIGTERM to a speaker as a kubelet does.
-
-    Check that it ends, that its node keeps its VIPs, and that another speaker answers for them.
-    """
+    """Stop a speaker as a kubelet does.  Its node must keep its VIPs, while a peer does proxy ARP for it."""
     leaver = next(iter(owners.values()))
     process = stage.cluster.speaker(leaver)
     process.expected = True  # the lab must not report this exit as a crash
@@ -184,7 +181,7 @@ async def test_the_base_manifests_run(image: Path, kube_programs: KubePrograms, 
     settings = ClusterSettings(2, services, kube=kube_programs, workloads=workloads)
     async with open_stage(settings) as stage:
         owners = await stage.owners()
-        assert len(owners) == 2
+        assert len(owners) == 2  # an IPv4 and an IPv6 VIP
         check_controller(stage.cluster.processes.all["controller"])
         for node in stage.cluster.lan.nodes:
             check_speaker(stage.cluster.speaker(node))

@@ -1,10 +1,10 @@
 """Tests what only a release of Helm has: the ownership of CRDs, parent charts, and refusals.
 
-`site` is a real API server and a user's shell.  `site.serve` runs the controller and returns a new Service's
-address.  `refusal_of` asserts that an action fails and changes nothing, and returns its output.
-`check_workloads` asserts that the workloads equal newly installed ones.  `inject_ca` writes what MetalLB's
-running controller would.  `PREPARE`, `KEEP_FRR_K8S` and similar scripts are from docs/migrating.md.
-`tool.apply` upgrades to values with only the pool `lan`; `tool.migrate` upgrades MetalLB's release to Crier.
+`site` is a real API server and a shell.  `serve` runs the controller and returns a new Service's address;
+`POOL` and `README_POOL` begin at 192.0.2.200.  `refusal_of` returns the output of an action that must fail
+and change nothing.  `create_unchecked` bypasses webhooks.  `Metallb()` includes FRR-K8s, and `tool.migrate`
+upgrades its release to Crier.  `inject_ca` writes the caBundle as MetalLB's controller would; the manual's
+script `PREPARE` releases the ownership of that field.  `tool.apply` upgrades to only the pool `lan`.
 """
 
 import re
@@ -124,7 +124,7 @@ def test_a_users_chart_has_a_pool_as_a_template(site, tool):
 
 @pytest.mark.long
 def test_an_upgrade_from_a_chart_without_pools(site, tool):
-    unpack("bbd6de4", site.directory / "old")
+    unpack("bbd6de4", site.directory / "old")  # that commit of Crier
     images = {name: value for name, value in chart_values().items() if name not in POOL}
     tool.helm("install lb old/manifests/chart", images)
     change_crd(site)
@@ -187,9 +187,9 @@ def test_speakers_take_over_a_kept_frr_k8s_and_can_leave_it_later(site, tool):
     tool.install_metallb(Metallb())
     site.create_unchecked(BGP_PEER_OBJECTS, PEER)
     site.run(PREPARE)
-    site.run(KEEP_FRR_K8S)
+    site.run(KEEP_FRR_K8S)  # the manual's script that stops Helm from deleting FRR-K8s
     assert "frrk8s.external: set `true`" in site.refusal_of(tool.migrate)
-    tool.migrate(frr_k8s=True)
+    tool.migrate(frr_k8s=True)  # with frrk8s.external=true
     # These values no longer have FRR-K8s, but the running speakers still use it.
     tool.helm(f"upgrade metallb {CHART} --set speaker.updateStrategy.type=OnDelete")
     assert "metallb:speaker-frr-k8s" in site.metadata("uid", *ROLES), (
@@ -222,7 +222,7 @@ def test_helm_4_migrates_a_release_of_helm_3_without_preparation(site):
     site.inject_ca()
     tool = Helm4(site)
     tool.migrate()
-    site.check_workloads(tool.manifests())
+    site.check_workloads(tool.manifests())  # the workloads equal newly installed ones
     assert site.conversion() == "None"  # the CRD of BGPPeer has no conversion webhook
 
 
@@ -238,5 +238,5 @@ def test_a_trial_beside_metallb(site, tool):
         {port["containerPort"] for container in pod["containers"] for port in container.get("ports", ())}
         for pod in pods
     )
-    assert ours.isdisjoint(set.union(*others))
+    assert ours.isdisjoint(set.union(*others))  # the list is sorted, so Crier's DaemonSet comes first
     site.kube.kubectl("apply", "--filename=-", stdin=README_POOL.replace(SYSTEM, "crier"))

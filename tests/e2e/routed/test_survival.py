@@ -2,9 +2,10 @@
 
 `stage` has speakers on node-1 to node-3, and the routers FRR (eBGP, 172.30.0.120) and BIRD (iBGP).  `hops`
 waits until a router's kernel has exactly these next hops: `stage.addresses` (all nodes) or `stage.at(...)`.
-`peers` creates a BGPPeer for each router.  `session` reads a speaker's `/status`.  `watch_fib` logs each
-change of a router's kernel routes.  A speaker has two processes: the control plane runs BGP, and the data
-plane runs BFD and restarts the control plane.  The end of a process is an error unless it is `expected`.
+`peers` creates a BGPPeer for each router.  `session` and `document` read a speaker's `/status`, and
+`metric(node, name, label)` its `/metrics`.  `watch_fib` logs each change of a router's kernel routes.  A
+speaker has two processes: the control plane runs BGP, and the data plane runs BFD and restarts the control
+plane.  The end of a process is an error unless it is `expected`.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ def announce_web_service(stage: Stage, *, bfd: tuple[int, int] = (50, 3), **more
     )
     stage.peers(bfdProfile="fast", **more)
     stage.make("BGPAdvertisement", "ad")
-    stage.service("web", WEB, local=True)
+    stage.service("web", WEB, local=True)  # with a pod on each node
     for router in stage.routers:
         stage.hops(router, WEB, stage.addresses)
 
@@ -75,11 +76,8 @@ def watched(stage: Stage, name: str) -> dict[Router, FibLog]:
     return {router: router.watch_fib(f"{name}-{router.host.name}") for router in stage.routers}
 
 
-def test_a_controlplane_that_is_killed_changes_no_route(stage: Stage) -> None:
-    """With graceful restart and BFD of 50 ms x 3 in the data plane, the routers' kernels see no change.
-
-    An attempt with a BFD failure is repeated, because a busy machine may stop all processes for 150 ms.
-    """
+def test_with_graceful_restart_a_killed_controlplane_changes_no_route(stage: Stage) -> None:
+    """An attempt with a BFD failure is repeated: a busy machine may stop for the 3 x 50 ms of BFD."""
     announce_web_service(stage, enableGracefulRestart=True)
     for attempt in range(1, ATTEMPTS + 1):
         bfd_up(stage)
@@ -104,7 +102,7 @@ def test_a_controlplane_that_is_killed_changes_no_route(stage: Stage) -> None:
     assert stage.document(NODE)["dataplane"]["controlplane_starts"] >= 2
 
 
-def test_without_graceful_restart_its_routes_go_and_come_back(stage: Stage) -> None:
+def test_without_graceful_restart_a_killed_controlplane_loses_its_routes_briefly(stage: Stage) -> None:
     announce_web_service(stage, bfd=PATIENT)
     log = stage.frr.watch_fib("plain")
     before = stage.controlplane(NODE)
@@ -161,7 +159,7 @@ def test_a_flapping_link_affects_only_its_own_node(stage: Stage) -> None:
 def test_a_path_that_drops_all_packets_ends_the_session(stage: Stage) -> None:
     announce_web_service(stage, bfd=PATIENT)
     bfd_up(stage)
-    stage.lan.cut("frr", silent=True)
+    stage.lan.cut("frr", silent=True)  # the carrier stays
     try:
         wait_until(lambda: stage.session(NODE, "frr"), lambda found: found.get("bfd") == "Down")
         wait_until(lambda: stage.session(NODE, "frr"), lambda found: found["state"] != "Established")

@@ -97,7 +97,7 @@ def test_json_patch(target: Any, patch: Any, result: Any) -> None:
         ([{"op": "copy", "from": 7, "path": "/x"}], 400),
     ],
 )
-def test_json_patches_that_do_not_work(patch: Any, code: int) -> None:
+def test_a_malformed_json_patch_gives_400_and_an_inapplicable_one_422(patch: Any, code: int) -> None:
     with pytest.raises(RefusedRequest) as refused:
         json_patch({"foo": "bar", "list": [1]}, patch)
     assert refused.value.code == code
@@ -129,7 +129,7 @@ def test_the_history_is_bounded_and_has_no_holes(limit: int, writes: int, start:
     store = Store(history=limit)
     first = store.revision
     for number in range(writes):
-        store.put("things", ("", str(number)), thing(str(number)))
+        store.put("things", ("", str(number)), thing(str(number)))  # the key is (namespace, name)
     log = store.log("things")
     revision = first + start
     try:
@@ -163,5 +163,5 @@ def test_any_text_is_a_selector_or_refused(text: str, labels: dict[str, str]) ->
         predicate = label_predicate(text)
     except RefusedRequest:
         return
-    if predicate is not None:
+    if predicate is not None:  # None selects all objects
         assert predicate({"metadata": {"labels": labels}}) in (True, False)

@@ -23,7 +23,7 @@ def test_without_keepalived_the_error_names_the_package(
         run_directory.create(tmp_path) as run,
         pytest.raises(NotPossible, match="Debian package keepalived"),
     ):
-        Keepalived(run, 2, None)
+        Keepalived(run, 2, None)  # two nodes, default timers
 
 
 @pytest.mark.netns
@@ -32,8 +32,8 @@ def test_without_keepalived_the_error_names_the_package(
 async def test_the_address_moves_when_its_owner_loses_power(tmp_path: Path, advert_interval) -> None:
     run = run_directory.create(tmp_path)
     try:
-        peer = Keepalived(run, 2, advert_interval)  # two nodes; node-1 has the higher priority
-        await peer.start(lambda text: None)
+        peer = Keepalived(run, 2, advert_interval)  # node-1 has the higher priority
+        await peer.start(lambda text: None)  # ignores the progress messages
         assert await peer.addresses() == {keepalived.SERVICE.name: [str(VIP)]}
         client = peer.lan.client
         wait_until(lambda: pings(client, VIP))
@@ -43,6 +43,6 @@ async def test_the_address_moves_when_its_owner_loses_power(tmp_path: Path, adve
     except LabError as problem:
         pytest.fail(str(problem))
     finally:
-        run.remove()
+        run.remove()  # kills the processes
     for process in peer.processes.all.values():
         process.popen.wait(timeout=PATIENCE)

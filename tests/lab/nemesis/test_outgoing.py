@@ -1,12 +1,12 @@
 """Tests the chaos test's checker with flows that pods open from the address of their Service (egress).
 
-A `Story` invents one flow on the nodes A, B and C; times are seconds.  `exchange(at, node)` is a request that
-the node serves.  `send`, `lose` and `reset` take the VIP's owner, then hops as (sender, receiver, TTL).
-`fail(node, begin, end)` silences a node, by default with a cut cable.  `answer` is a packet of the pod.
-`judge` returns the broken guarantees (`HarmKind`), and the names of the documented limits that excuse harm.
-"lost-path": if the owner or the pod's node was silent for 5 s, the owner may drop the flow's packets for 2 s
-more.  The pod is on A, so the requests here are the packets that come back from outside.  TTL 9 means "serve
-this", and 10 "is this flow yours?".
+A `Story` invents one flow that a pod on node A opens at 1 s; `answer` is a packet of that pod.  The other
+packets come from outside: `exchange(at, node)` one that the node serves; `send`, `lose` and `reset` take the
+VIP's owner, then hops as (sender, receiver, TTL).  TTL 9 means "serve this", and 10 "is this flow yours?".
+`fail(node, begin, end)` silences a node, by default with a cut cable.  `restart` is a period until a node's
+speaker works again.  `judge` returns the broken guarantees (`HarmKind`), and the documented limits that
+excuse harm.  "lost-path": if the owner or the pod's node was silent for 5 s, the owner may drop the flow's
+packets for 2 s more, but only those that it has not passed on.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ def open_flow(protocol):
 def test_only_the_death_of_its_own_node_ends_a_connection(dead, found):
     story = open_flow("TCP")
     story.fail(dead, 10, 20, Kind.POWER)
-    story.reset(25, C)
+    story.reset(25, C)  # the new owner C resets the connection
     assert story.judge() == found
 
 
@@ -84,7 +84,7 @@ def test_only_a_pod_on_a_node_that_boots_may_have_another_source(kind, node, fou
         ([(A, 10, 16)], 19, HarmKind.LOST),  # too late
     ],
 )
-def test_the_owner_drops_answers_only_until_it_has_found_a_lost_node_again(cuts, at, found):
+def test_the_owner_drops_packets_only_until_it_has_found_a_lost_node_again(cuts, at, found):
     story = open_flow("UDP")
     for cut in cuts:
         story.fail(*cut)

@@ -1,6 +1,7 @@
 """Tests the lab's pods, which have network namespaces of their own, and its server outside, without Crier.
 
-`sources` returns the addresses that servers see of a pod. node-1 has 172.30.0.11 and the pods 10.244.1.0/24.
+`sources` returns the addresses that servers see of a pod.  node-1 has 172.30.0.11 and fd00:c71e:7::11.  The
+pods of node-N are numbered from 10.244.N.2 and fd00:244:N::2.
 """
 
 from __future__ import annotations

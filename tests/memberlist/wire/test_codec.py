@@ -58,7 +58,7 @@ def test_decode_reverses_encode_for_node_states(state: PushNodeState) -> None:
 @given(PACKET_MESSAGES)
 def test_encoded_keys_ascend_and_the_newer_types_bin_and_str8_are_not_used(message: PacketMessage) -> None:
     data = codec.encode(message)
-    if isinstance(message, User):
+    if isinstance(message, User):  # an application's raw bytes, without a map
         return
     fields: dict[bytes, object] = msgpack.unpackb(data[1:], raw=True)
     assert list(fields) == sorted(fields)
@@ -179,7 +179,7 @@ def test_errors_name_the_message_and_the_field(
 
 
 def test_versions_may_be_nil_or_more_than_six_as_in_go() -> None:
-    assert codec.decode(b"\x04" + packed(Vsn=None)) == Alive(0, "", b"", 0, None, b"")
+    assert codec.decode(b"\x04" + packed(Vsn=None)) == Alive(0, "", b"", 0, None, b"")  # `Vsn` is last
     assert codec.decode(b"\x04" + packed(Vsn=bytes(7))) == Alive(0, "", b"", 0, None, bytes(7))
 
 

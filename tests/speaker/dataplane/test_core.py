@@ -92,7 +92,7 @@ def test_a_new_speaker_waits_for_its_bpf_program_but_not_for_ever(delay: float, 
     lan = Cluster()
     lan.crash(lan.owner)
     lan.run(2.0)
-    lan.bpf_delay = delay
+    lan.bpf_delay = delay  # seconds from a speaker's start until its program is ready
     lan.start(lan.owner)
     lan.run(wait - 0.1)
     assert lan.responders(lan.vip) == [lan.second]
@@ -139,7 +139,7 @@ def test_the_self_checks_move_all_vips_from_a_node_that_the_lan_does_not_hear(fa
     lan.run(30.0)
     # 0 is the ID of the VIPs' network
     assert lan.speakers[lan.second].peers.view.check_serving(lan.owner, 0) is fault
-    assert lan.speakers[lan.owner].answering == {}
+    assert lan.speakers[lan.owner].answering == {}  # it replies for no VIP
 
 
 def test_a_node_without_a_speaker_loses_its_vip_if_the_lan_drops_the_replies_of_its_stand_in() -> None:
@@ -149,7 +149,7 @@ def test_a_node_without_a_speaker_loses_its_vip_if_the_lan_drops_the_replies_of_
     lan.crash(lan.owner)
     lan.run(1.0)
     assert lan.owners(lan.vip) == {lan.owner}
-    lan.run(6.0)
+    lan.run(6.0)  # until self-checks have confirmed the fault
     assert lan.owners(lan.vip) == {lan.second}
 
 

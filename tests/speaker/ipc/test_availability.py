@@ -1,10 +1,10 @@
 """One value says whether a node can serve an address.  It is the same in both processes of a speaker.
 
 `check_serving(node, 0)` returns it for the network with the ID 0.  `find_owner` takes the view, the
-candidates, that ID, the sizes of the groups of equally good candidates, and the present owner.  `UNHEARD`:
-the node's ARP replies get lost.  `CUT_OFF`: it also gets none.  `UNCONFIRMED`: its kube-proxy starts; this
-state alone has the `can_serve` None instead of True or False.  `prefer_first` asks for a move to the first
-candidate.
+candidates, that ID, the sizes of the *tiers* of equally good candidates, and the present owner.
+`prefer_first` asks for a move to the first candidate.  `UNHEARD`: the node's ARP replies get lost.
+`CUT_OFF`: it also gets none.  `UNCONFIRMED`: its kube-proxy starts, so it keeps its VIPs but gets new ones
+only as a last resort; this state alone has the `can_serve` None instead of True or False.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ TEST_RESULTS: Final[dict[Serving, dict[str, Any]]] = {
     Serving.UNHEARD: {**_HEALTHY, "unheard": (0,)},
     Serving.CUT_OFF: {**_HEALTHY, "unheard": (0,), "cut_off": (0,)},
 }
-"""The metadata of a speaker whose node has each fault."""
+"""The gossip metadata for each state.  `ABILITIES` are this version's features; tuples list network IDs."""
 FAULTS = [serving for serving in TEST_RESULTS if serving.can_serve is False]
 
 
@@ -96,13 +96,14 @@ def test_a_node_that_cannot_serve_loses_its_vip_even_to_a_worse_tier(fault: Serv
 @pytest.mark.parametrize("fault", [each for each in FAULTS if each is not Serving.INTERFACE_DOWN])
 def test_a_vip_stays_if_no_candidate_can_serve_it(fault: Serving) -> None:
     view, _ = views_of_both_planes(a=fault, b=fault, c=Serving.UNCONFIRMED, other=Serving.YES)
+    # A lack of kube-proxy counts only because `other`, which is no candidate, has one.
     assert find_owner(view, "abc", 0, (3,), "b", prefer_first=True) == "b"
     assert find_owner(view, "abc", 0, (3,), "dead") == "c", "it has failed no test"
 
 
 @pytest.mark.parametrize("serving", TEST_RESULTS)
 def test_the_status_document_names_the_fault_of_its_node(serving: Serving) -> None:
-    group = NodeGroup((frozenset("ab"),), ("net1",))
+    group = NodeGroup((frozenset("ab"),), ("net1",))  # the candidates of a VIP, and its interface
     grouped = GroupedVips(frozenset("ab"), (group,), (GroupedVip("192.0.2.9", (), 0, ""),))
     faults = list_own_faults(views_of_both_planes(a=serving, b=Serving.YES)[1], grouped)
     assert [each.reason for each in faults] == ([serving.name.lower()] if serving in FAULTS else [])

@@ -106,7 +106,7 @@ def test_defaults_of_a_peer() -> None:
     bgp_peer = peer()
     assert (bgp_peer.asn, bgp_peer.peer_asn, bgp_peer.port) == (64500, 64501, 179)
     assert (bgp_peer.hold_time, bgp_peer.keepalive_time, bgp_peer.connect_time) == (90, None, None)
-    assert (bgp_peer.versions, bgp_peer.waiting) == (frozenset({4}), ())
+    assert (bgp_peer.versions, bgp_peer.waiting) == (frozenset({4}), ())  # routes of the address's family
 
 
 def test_all_fields_of_a_peer() -> None:
@@ -114,7 +114,7 @@ def test_all_fields_of_a_peer() -> None:
         peerASN=0, dynamicASN="external", localASN=65000, holdTime="30.9s", keepaliveTime="10s",
         connectTime="1m5s", routerID="10.0.0.1", bfdProfile="fast", dualStackAddressFamily=True,
     )  # fmt: skip
-    assert (bgp_peer.asn, bgp_peer.peer_asn) == (65000, "external")
+    assert (bgp_peer.asn, bgp_peer.peer_asn) == (65000, "external")  # localASN replaces myASN
     assert (bgp_peer.hold_time, bgp_peer.keepalive_time, bgp_peer.connect_time) == (30, 10, 65)
     assert str(bgp_peer.router_id) == "10.0.0.1"
     assert bgp_peer.bfd == BfdProfile(name="fast")
@@ -124,7 +124,7 @@ def test_all_fields_of_a_peer() -> None:
 @pytest.mark.parametrize(
     ("spec", "timers"),
     [
-        ({"keepaliveTime": "5s"}, (15, 5)),
+        ({"keepaliveTime": "5s"}, (15, 5)),  # the hold time is three times as long
         ({"holdTime": "0s"}, (0, None)),
         ({"holdTime": "3s", "keepaliveTime": "3s"}, (3, 3)),
         ({"holdTime": "0s", "keepaliveTime": "0s"}, (0, None)),
@@ -250,6 +250,7 @@ BOTH = ("192.0.2.0/24", "2001:db8::/64")
         ),
         ({**LOW, "nodeSelectors": [{"matchLabels": {"rack": "1"}}]}, HIGH, BOTH, False),
         ({**LOW, "ipAddressPools": ["another"]}, HIGH, BOTH, True),
+        # With a service selector, the check waits until a Service is announced.
         ({**LOW, "serviceSelectors": [{"matchLabels": {"a": "b"}}]}, HIGH, BOTH, True),
     ],
 )

@@ -1,8 +1,8 @@
 """Tests that a VIP stays on its node while only the speaker is down, and a peer does proxy ARP for it.
 
 This peer is the *stand-in*, for up to `stand_in_time` seconds.  `three_nodes` runs a client and the real data
-planes a, b and c in network namespaces; a owns `V4` and an IPv6 VIP, and `leaving` names cordoned nodes.
-`vip` and `events` return their reports.  The events `unanswered` and `answered_by_wrong_host` come from the
+planes a, b and c in network namespaces.  a owns `V4` and an IPv6 VIP, b comes next, and `leaving` nodes are
+cordoned.  `vip` and `events` return their reports; `unanswered` and `answered_by_wrong_host` come from the
 speakers' own ARP requests.  `arping` and `wait_for_arp` return the senders of the replies' frames.  `ndisc6`,
 `wait_for_ndp` and a `Prober`, which sends ARP requests without a pause, give the MAC address in the reply.
 """
@@ -123,6 +123,7 @@ def test_a_speaker_that_is_updated_leaves_its_vips_where_they_are(tmp_path: Path
             prober.probe_until(lambda: len(nodes["a"].events("took_over")) > owned)
             prober.probe_until(lambda: not nodes["b"].vip(V4)["answering"])
             wait_until(prober.read)  # the last request has its reply
+        # Each request has its own sender IP.  A reply is recorded as (that IP, MAC address).
         assert {who for _, who in prober.replies} == {mac["a"]}
         assert set(prober.requests) <= {asker for asker, _ in prober.replies}, "each question had an answer"
         assert nodes["b"].events("took_over") == before
@@ -131,7 +132,7 @@ def test_a_speaker_that_is_updated_leaves_its_vips_where_they_are(tmp_path: Path
 def test_a_speaker_that_starts_takes_nothing_from_a_node_that_lives_without_its_speaker(
     tmp_path: Path,
 ) -> None:
-    """The speaker of b has never seen the one of a.  It learns from c that the node lives."""
+    """The restarted speaker of b has never seen the one of a.  It learns from c that node a lives."""
     with three_nodes(tmp_path, stand_in_time=300) as (client, nodes):
         mac, before = macs(nodes), {name: len(node.events("took_over")) for name, node in nodes.items()}
         for name, successor in (("a", "b"), ("b", "c")):

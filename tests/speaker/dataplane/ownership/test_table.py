@@ -10,8 +10,9 @@ A `Node` is one of the speakers a to d; strings have a letter for each node.  It
 speakers (`away`: only the speaker is down), and `set_candidates` the nodes that may own the VIP, in order.
 After a failure, each candidate has a turn of `TURN_TIMEOUT`.  None means all interfaces, peers or rounds.
 
-`settled_speaker(me, candidates)` knows that a owns the VIP.  `handing_over()` is a after `handover_to("b")`,
-which asks b to respond.  `stand_in()` is b while it does proxy ARP for a (`STANDS_IN`), and c is down.
+`settled_speaker(me, candidates="abcd")` knows that a owns the VIP.  `handing_over()` is a after
+`handover_to("b")`, which asks b to respond.  `stand_in()` is b while it does proxy ARP for a (`STANDS_IN`),
+and c is down.  `STARTS` and `STOPS` begin and end a speaker's ARP replies.
 """
 
 from __future__ import annotations
@@ -65,7 +66,7 @@ def test_each_row_has_a_test_that_fails_if_the_row_does_nothing(row: Row, monkey
 
 
 def probing() -> Node:
-    node = Node("a", probe_time=PROBE_TIME, policy=ConflictPolicy.YIELD)
+    node = Node("a", probe_time=PROBE_TIME, policy=ConflictPolicy.YIELD)  # another host keeps its address
     assert actions(node.set_candidates("abcd")) == [PROBE]
     return node
 
@@ -78,7 +79,7 @@ def test_a_speaker_follows_a_record_or_waits_for_its_turn() -> None:
     node = probing()
     assert actions(node.receive_record("b", "b") + node.wait(5)) == [STOPS]
     third = settled_speaker("c")
-    assert actions(third.set_reachable("bcd")) == []
+    assert actions(third.set_reachable("bcd")) == []  # it is b's turn first
     assert STARTS in third.wait(TURN_TIMEOUT)
 
 
@@ -86,7 +87,7 @@ def test_a_speaker_follows_a_record_or_waits_for_its_turn() -> None:
 def test_a_speaker_that_is_no_candidate_releases_a_record_that_names_it() -> None:
     node = settled_speaker("d", "abc")
     assert None in record_receivers(node.receive_record("d", "d"))
-    assert node.recorded == ("", "")
+    assert node.recorded == ("", "")  # no owner
 
 
 @prevents("The VIP leaves a node whose speaker runs.")
@@ -99,7 +100,7 @@ def test_a_stand_in_names_the_owners_speaker_if_that_runs() -> None:
 @prevents("A node that returns takes its VIPs back.")
 def test_a_new_speaker_responds_only_if_no_record_arrives() -> None:
     for record_comes in (True, False):
-        node = Node("a", joined=False)
+        node = Node("a", joined=False)  # it has not met a peer yet
         assert actions(node.set_candidates("abcd") + node.ownership.handle_first_contact(node.now)) == []
         if record_comes:
             node.receive_record("b", "b")
@@ -111,7 +112,7 @@ def test_a_failed_speaker_is_not_queried_again() -> None:
     node = Node("a", OLDER_RELEASE)
     assert actions(node.set_candidates("abc")) == [QueryPredecessor(VIP, "b"), QueryPredecessor(VIP, "c")]
     node.set_reachable("ab")
-    assert actions(node.wait(0.05)) == [QueryPredecessor(VIP, "b")]
+    assert actions(node.wait(0.05)) == [QueryPredecessor(VIP, "b")]  # the first repetition
     assert actions(node.receive_reply("b", responds=False)) == [STARTS]
 
 
@@ -189,7 +190,7 @@ def test_a_cancelled_handover_writes_a_higher_record() -> None:
 def test_an_owner_keeps_its_vip_against_a_node_that_was_alone() -> None:
     lonely, owner = settled_speaker("b"), settled_speaker("a")
     lonely.set_reachable("bc")
-    lonely.set_reachable("b")
+    lonely.set_reachable("b")  # b has taken over, and now marks its record as written alone
     owner.ownership.handle_records([(VIP, lonely.record)], owner.now, "b")
     assert owner.recorded == ("a", "a")
     assert actions(owner.set_candidates("abcd", interfaces=("eth1",))) == [StartResponding(VIP, ETH1)]
@@ -229,7 +230,7 @@ def test_the_owner_on_the_larger_side_of_a_partition_keeps_the_vip() -> None:
 def test_a_speaker_responds_until_its_successor_does() -> None:
     owner, standing_in = settled_speaker("a"), stand_in()
     assert actions(owner.set_candidates("bacd")) == handover_to("b")
-    assert actions(standing_in.set_reachable("abd")) == handover_to("a")
+    assert actions(standing_in.set_reachable("abd")) == handover_to("a")  # a's speaker is back
     assert STOPS not in owner.wait(60) + standing_in.wait(60)
 
 

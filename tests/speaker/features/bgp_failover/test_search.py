@@ -3,13 +3,13 @@
 Speakers lower the MED of their routes when a node dies, so that its stale routes lose.  A *bid* is the MED
 that a speaker publishes by gossip.  A `World` has some speakers and a router, which sends traffic to the
 nodes `in_use`; a node's `route` is its MED there.  `make_world(size)` is a cluster at rest; `peers=0` turns
-the feature off, and an `old` speaker sends no MED.  `settle` delivers all messages, and `expire` lets the
-router drop stale routes.
+the feature off, and an `old` speaker sends no MED.  A missing MED counts as 0, and so wins.  `settle`
+delivers all messages, and `expire` lets the router drop stale routes.  `make test` skips `extended` cases.
 
 A fault yields each (story, world) that it can cause.  `search` lets the faults happen in order, at any
 moment, and yields the final states.  `die` ends a node, `stop` only its speaker, `come_back` starts either
 again, and `roll_back` starts an old speaker.  `toggle` turns the feature on or off.  With `false_alarm`, one
-speaker takes another for dead.
+speaker takes another for dead.  `partition` splits only gossip, until `heal`.
 """
 
 from __future__ import annotations
@@ -117,5 +117,5 @@ def test_all_running_nodes_get_traffic_after_a_partition_with_a_fault(fault: Fau
 def test_failover_starts_when_the_routes_without_med_have_expired(size: int) -> None:
     for world, story in final_states(make_world(size, peers=0), die, toggle):
         running = world.select(State.RUNNING)
-        assert not any(world.nodes[number].route for number in running), story
+        assert not any(world.nodes[number].route for number in running), story  # the stale route would win
         assert all(expire(world).nodes[number].route for number in running), story

@@ -6,8 +6,8 @@ unclaimed blocks.  A claim has a serial, and bitmasks of the `held` and the `req
 `flows` are the source ports in use.  New flows get `assignable` ports, or keep a `preserved` one.
 
 With several nodes, half of the 252 blocks from port 1024 on are split evenly, and the rest goes to busy
-nodes.  An idle node uses 8 of its blocks; the others are its *reserve* for bursts.  A new block is used only
-after `PROPAGATION_TIME`, and after all `restarting` speakers have read the claim.
+nodes.  An idle node's share beyond 8 blocks is its *reserve*: assignable, but only bursts reach it.  A new
+block is used only after `PROPAGATION_TIME`, and after all `restarting` speakers have read the claim.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class Node:
 
     def __init__(self, cluster, name):
         self.cluster, self.name = cluster, name
-        self.has_pod, self.flows, self.dead = False, set(), set()
+        self.has_pod, self.flows, self.dead = False, set(), set()  # `dead`: nodes whose claims it ignores
         self.restart()
 
     def restart(self):
@@ -56,8 +56,7 @@ class Node:
         self.decide()
 
     def write(self):
-        """Write the node's claim into its Lease."""
-        leases = self.cluster.history[-1] | {self.name: self.planner.describe_claims()}
+        leases = self.cluster.history[-1] | {self.name: self.planner.describe_claims()}  # its own Lease
         if leases != self.cluster.history[-1]:
             self.cluster.history.append(leases)
 
@@ -211,7 +210,7 @@ def test_others_get_ports_while_the_speaker_of_the_first_node_is_away():
     assert not third.ports
     assert third.planner.next_deadline(cluster.now) == CATCH_ALL_RELEASE_TIMEOUT
 
-    cluster.now = CATCH_ALL_RELEASE_TIMEOUT
+    cluster.now = CATCH_ALL_RELEASE_TIMEOUT  # `third` stops waiting for `first` to release `CATCH_ALL`
     cluster.rest([second, third])
     assert third.ports
     cluster.check_flows()
@@ -292,7 +291,7 @@ def test_new_flows_stay_in_the_ports_that_a_restarting_owner_knows(change, owner
     if change == "second restart":
         node.restart()
     cluster.rest([node])
-    assert len(node.ports) == 2048
+    assert len(node.ports) == 2048  # still the eight blocks
     assert {find_node_at_owner(port) for port in node.ports} == {node_id(node.name)}
 
     cluster.restarting = set()
@@ -304,10 +303,10 @@ def test_a_speaker_that_stops_after_it_has_read_the_claim_delays_nothing():
     cluster = with_pods(10)
     busy = cluster.nodes[0]
     busy.flows = busy.ports
-    cluster.restarting = {"first"}
+    cluster.restarting = {"first"}  # this speaker misses the claim
     cluster.settle()
     assert busy.ports == busy.flows
-    cluster.restarting = {"second"}
+    cluster.restarting = {"second"}  # the first is back, and this one has read the claim
     busy.decide()
     assert busy.ports > busy.flows
 
@@ -327,6 +326,7 @@ def test_a_speaker_counts_as_restarting_until_its_maps_follow_the_leases(afterwa
 
     speakers = RestartingSpeakers()
     assert not update(0, reachable=True, keeps=False), "it has never been away"
+    # `away`: the node works, but its speaker is down.
     assert update(1, reachable=False, away=True) == update(900, reachable=False, away=True) == {"a"}
     assert bool(update(1000, **afterwards)) == bool(update(1000 + delay * 0.9, **afterwards)) == bool(delay)
     assert not update(1000 + delay, **afterwards)
@@ -377,7 +377,7 @@ def test_a_dead_node_loses_its_ports_and_gets_others_when_it_returns():
 
 
 def test_a_claim_is_written_as_vip_serial_held_and_requested_blocks():
-    text = f"10.20.30.5=7/1{'0' * 64}/f0"
+    text = f"10.20.30.5=7/1{'0' * 64}/f0"  # `CATCH_ALL` is bit 256
     assert parse_claims(text) == {VIP: Claim(7, CATCH_ALL, 0xF0)}
     assert format_claims(parse_claims(text)) == text
     assert list(list_blocks(CATCH_ALL | 0xF0)) == [4, 5, 6, 7]

@@ -1,9 +1,9 @@
-"""Shows on which interfaces a speaker tests paths, and of which VIPs its node is drained.
+"""Shows on which interfaces a speaker sends test frames, and of which VIPs its node is drained.
 
-For connection persistence, a *path* is a peer's MAC address that has returned a test frame.  Tests use only
-the interfaces that get packets for VIPs; None means all.  `has_routers` says that the node has BGP peers,
-which may send on any interface, and is None while that is unknown.  The state file has the previous speaker's
-paths.  A node is *drained* of the VIPs that an administrator has moved off it.
+For connection persistence, a *path* is a peer's MAC address that has returned a test frame.  These frames use
+only the interfaces that get packets for VIPs; None means all.  `has_routers` says that the node has BGP
+peers, which may send on any interface; None if unknown.  `ad_object` is an L2Advertisement.  The state file
+has the previous speaker's paths.  A node is *drained* of the VIPs that an administrator has moved off it.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ def test_a_new_speaker_keeps_its_paths_until_it_knows_the_bgp_peers(tmp_path, ha
     path = KnownPath(link.index, node_id("b"), b"b:eth0", serves=False)
     state_file.update(paths=(path,))
     dataplane = DataPlaneState(hello_of("a"), addresses=NodeAddresses((), links=(link,)))
-    writer = MapWriter(
+    writer = MapWriter(  # it keeps the paths for the BPF program; the callbacks are stubs
         settings(), dataplane, state_file, list_bgp_vips=tuple, takes_new_flows=bool, sees_replies=bool
     )
     writer.update_links()

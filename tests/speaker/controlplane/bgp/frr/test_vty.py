@@ -147,8 +147,7 @@ async def test_a_daemon_that_violates_the_protocol_causes_a_vty_error(tmp_path, 
 
 
 async def test_a_silent_daemon_breaks_the_connection_after_the_timeout(autojump_clock):
-    """The daemon neither reads nor replies."""
-    ours, _theirs = trio.testing.lockstep_stream_pair()
+    ours, _theirs = trio.testing.lockstep_stream_pair()  # the daemon neither reads nor replies
     vty = Vty(ours, "bgpd")
     started = trio.current_time()
     with pytest.raises(VtyError, match="bgpd: silent for 30 s"):
@@ -171,22 +170,24 @@ NEIGHBOR = {
     "connectionsDropped": 0,
     "lastResetDueTo": "Waiting for peer OPEN",
     "messageStats": {"updatesSent": 169, "totalRecv": 7},
+    # `sent` is the sum over the families.
     "addressFamilyInfo": {"ipv4Unicast": {"sentPrefixCounter": 5}, "ipv6Unicast": {"sentPrefixCounter": 2}},
 }
 
 
 def neighbor_state(**more: Any) -> NeighborState:
     text = json.dumps({"default": {"vrfId": 0, "vrfName": "default", "10.9.0.1": NEIGHBOR | more}})
-    return state.decode_neighbors(text)["", "10.9.0.1"]
+    return state.decode_neighbors(text)["", "10.9.0.1"]  # by VRF and address; "" is the default VRF
 
 
 def test_state_and_counters_of_a_session_are_decoded() -> None:
     found = neighbor_state()
     assert (found.state, found.established_at, found.error, found.sent) == ("Established", 1795444598, "", 7)
     assert (found.counters["updates_total"], found.counters["total_received"]) == (169, 7)
-    assert neighbor_state(bgpState="Clearing").state == "Idle"
+    assert neighbor_state(bgpState="Clearing").state == "Idle"  # a state that only FRR has
     assert neighbor_state(bgpState="Active").established_at is None
     assert neighbor_state(bgpTimerUpEstablishedEpoch=0).established_at is None
+    # A router without this capability has only IPv4.
     only_ipv6 = {"multiprotocolExtensions": {"ipv6Unicast": {"advertisedAndReceived": True}}}
     assert (found.versions, neighbor_state(neighborCapabilities=only_ipv6).versions) == ((4,), (6,))
     assert neighbor_state(lastResetDueTo="No route").error == "", "it never went down"
