@@ -1,9 +1,9 @@
 """Checks in a whole cluster that a VIP leaves a healthy node only for a reason, and harms no client.
 
-The controller chooses a VIP's node, and writes it into `NODE_ANNOTATION`.  Before a move, the owner tests the
-target.  Afterwards, the new owner lists the clients that get no replies, and the move is undone if the former
-owner has answered one of them.  The speakers report this in annotations of the ServiceL2Status
-(`read_report`).  Persistence lets connections survive a move.
+The controller chooses a VIP's node, prefers one with a pod, and writes it into `NODE_ANNOTATION`.  Before a
+move, the owner tests the target with a SYN.  Afterwards, the new owner lists the clients that get no replies,
+and the move is undone if the former owner has answered one of them.  The speakers report this in annotations
+of the ServiceL2Status (`read_report`).  Persistence lets connections survive a move.
 """
 
 from __future__ import annotations
@@ -153,7 +153,7 @@ async def test_without_persistence_a_vip_moves_when_it_is_idle_or_to_its_pod_at_
             server = find_server(connection)
             web.set_pods(web.third)
             web.cordon(web.first)
-            await trio.sleep(3 * REVIEW_INTERVAL)
+            await trio.sleep(3 * REVIEW_INTERVAL)  # the owner checks whether the VIP is idle, and it is not
             assert (web.find_owner(), find_server(connection)) == (web.first, server)
             web.cluster.speaker(web.first).send(signal.SIGTERM)
             await until(lambda: web.find_owner() not in ("", web.first))
@@ -167,20 +167,20 @@ async def test_without_persistence_a_vip_moves_when_it_is_idle_or_to_its_pod_at_
 async def test_a_vip_does_not_move_to_a_node_that_fails_a_test_and_returns_if_its_clients_fail() -> None:
     async with open_web() as web:
         lan = web.cluster.lan
-        web.drop(lan.switch, "bridge", f'iifname "{web.second}" ip saddr {web.vip}')
+        web.drop(lan.switch, "bridge", f'iifname "{web.second}" ip saddr {web.vip}')  # drops its SYN-ACKs
         web.set_pods(web.second)
         await until(lambda: web.read_report(FAILED_TARGETS_ANNOTATION) == web.second)
-        await trio.sleep(SINGLE_POD_DELAY)
+        await trio.sleep(SINGLE_POD_DELAY)  # after this time, a VIP would follow its only pod
         assert (web.read_annotation(NODE_ANNOTATION), web.try_request()) == (web.first, web.second)
 
         # Now only the node's firewall drops the client's packets, which no test from another node shows.
         web.drop(lan.nodes[web.second].netns, "ip", f"ip saddr {lan.client.ipv4} ip daddr {web.vip}")
-        web.drop(lan.switch, "bridge")
+        web.drop(lan.switch, "bridge")  # so the next test succeeds
         await until(lambda: web.find_owner() == web.second)
 
         # Failed attempts of a host that the Service has never served are no evidence.
         await until(lambda: web.forge_syn("172.30.0.99") or web.read_report(UNANSWERED_ANNOTATION))
-        await trio.sleep(5 * POLL_INTERVAL)
+        await trio.sleep(5 * POLL_INTERVAL)  # the former owner reads that report meanwhile
         assert (web.find_owner(), web.read_report(ANSWERED_BEFORE_ANNOTATION)) == (web.second, "")
 
         await until(web.try_request)  # the real client fails until the move is undone

@@ -51,7 +51,7 @@ class TwoSubnets(Lan):
         super().up()
         bridge = "link add lan-b type bridge stp_state 0 forward_delay 0 mcast_snooping 0"
         netns.ip(self.switch, bridge, "link set lan-b up")
-        self.plug_in("router", 1)
+        self.plug_in("router", 1)  # a new host in subnet `a`, with this host number
         self.plug_in("client-b", 101, routes=False)
         for name, number in (("node-4", 14), ("node-5", 15), ("client-b", 101)):
             host = self.host(name)
@@ -178,7 +178,7 @@ class Lab:
         nodes = {name: {node for node, _ in places} for name, places in subnets.items()}
         for node in self.lan.nodes:
             vips = {vip["address"]: vip for vip in (await self.cluster.status(node) or {"vips": ()})["vips"]}
-            for address, service in self.services.items():
+            for address, service in self.services.items():  # one node has all addresses of a Service
                 both = nodes["a"] & nodes["b"] if service == "both-dual" else nodes[subnet_of(address)]
                 if address not in vips or {*vips[address]["candidates"]} != both:
                     return None

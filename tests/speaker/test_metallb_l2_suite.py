@@ -2,10 +2,10 @@
 
 The cluster has the nodes iris1 and iris2, the pool `default` (10.20.30.0/24) and the L2Advertisement `all`.
 `make_service` adds the EndpointSlice NAME-1, too.  `running` runs the control plane of iris1 with a fake data
-plane.  `announcing` also creates the Service `web` with `IP`.  The *desired state* is what the control plane
-sends to the data plane: the VIPs with their *candidates*, the nodes that may own them, best first.
-`wait_for_vips` waits until it has exactly these VIPs.  After `confirm_state`, the owner writes its Event and
-its ServiceL2Status; `wait_for_l2_statuses` waits for exactly these (node, Service) pairs.
+plane; `announcing` also creates the Service `web` and waits for `IP`.  The data plane's *desired state* has
+the VIPs with their *candidates*, the nodes that may own them, best first; a hash puts iris1 first for `IP`.
+After `confirm_state`, the owner writes its Event and its ServiceL2Status.  `wait_for_vips` waits for exactly
+these VIPs and confirms them, and `wait_for_l2_statuses` waits for exactly these (node, Service) pairs.
 """
 
 from __future__ import annotations

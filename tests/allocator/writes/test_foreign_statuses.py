@@ -62,7 +62,7 @@ def test_a_running_controller_restores_the_address(status: tuple[str, ...]) -> N
     assert cluster.ips("web") == ("192.0.2.1",)
     cluster.change("web", ingress_ips=status)
     cluster.reconcile()
-    cluster.put(service("default/new", created="2020-01-01"))
+    cluster.put(service("default/new", created="2020-01-01"))  # the others have no date, so are older
     cluster.reconcile()
     cluster.finish_write("new")
     (address,) = cluster.ips("new")

@@ -45,7 +45,7 @@ def report(node: str, **fields: Any) -> SpeakerVip:
 
 
 def judge(reports: dict[str, dict[str, Any]] | None = None, **fields: Any) -> VipHealth:
-    """Judge a VIP.  `reports`: what is unusual in the report of each speaker."""
+    """Judge the VIP with all three reports.  `reports` has only what is unusual in each; None is nothing."""
     usual: dict[str, Any] = {
         "reports": {node: report(node, **(reports or {}).get(node, {})) for node in NODES},
         "reporting_nodes": frozenset(NODES),
@@ -94,7 +94,7 @@ def test_nodes_that_hear_no_other_node_prove_no_fault() -> None:
 def test_speakers_ask_less_often_if_there_are_many_vips() -> None:
     old = {node: {"answered_at": NOW - 500} for node in NODES}
     assert judge(old).health == "unknown"
-    assert judge(old, vip_count=1000).health == "ok"
+    assert judge(old, vip_count=1000).health == "ok"  # 3 rounds of 5 requests a second take 600 s
 
 
 def test_an_older_speaker_does_not_say_when_it_asked() -> None:
@@ -124,7 +124,7 @@ def test_replies_that_reach_no_node_reach_no_client() -> None:
 
 def test_the_report_of_a_node_that_is_cut_off_does_not_count() -> None:
     silent = {"anomaly": "unanswered", "answered_by": ()}
-    assert judge({"n2": silent}, cut_off={"n2"}).health == "ok"
+    assert judge({"n2": silent}, cut_off={"n2"}).health == "ok"  # n2 knows that it has lost the LAN
     assert judge({"n2": silent, "n3": silent}, cut_off={"n2"}).note == "n3 gets no answer from n1"
 
 
@@ -173,7 +173,7 @@ def test_why_no_node_may_announce_it() -> None:
 
 def test_an_owner_whose_speaker_sends_no_report_may_still_answer_arp() -> None:
     others = {node: report(node) for node in NODES[1:]}
-    result = judge(reports=None, reporting_nodes=frozenset(NODES[1:]))
+    result = judge(reports=None, reporting_nodes=frozenset(NODES[1:]))  # those that returned a status
     assert result.health == "ok"
     result = judge_only(reports=others, reporting_nodes=frozenset(NODES[1:]))
     assert result.note == "n1 answers, although its speaker did not respond"
@@ -214,10 +214,9 @@ def test_the_kube_proxy_of_the_owner_counts() -> None:
     [
         ("absent", "works", 1, "unknown"),
         ("absent", "absent", 1, "ok"),  # for example Cilium without kube-proxy
-        # The report is too old to count.  In the last row, there is no report yet.
-        ("silent", "works", MAX_STATUS_AGE + 1, "ok"),
+        ("silent", "works", MAX_STATUS_AGE + 1, "ok"),  # the report is too old to count
         ("unhealthy", "works", 1, "unknown"),
-        ("", "works", 1, "ok"),
+        ("", "works", 1, "ok"),  # no report yet
     ],
 )
 def test_a_missing_kube_proxy_is_a_fault_if_other_nodes_have_one(
@@ -274,7 +273,7 @@ def test_a_bgp_address_is_healthy_if_a_node_announces_it() -> None:
     def routed(**fields: Any) -> VipHealth:
         return judge_only(reporting_nodes=frozenset(NODES), **fields)
 
-    assert routed(announced_by=("n1",)).health == "ok"
+    assert routed(announced_by=("n1",)).health == "ok"  # the nodes that advertise its route
     why = "the session with tor is Active"
     result = routed(route_faults={"n1": RouteFault("tor", why)})
     assert result.health == "unanswered"

@@ -163,7 +163,7 @@ async def test_server_side_apply() -> None:
         await api.apply(NAMESPACES, make("1"), field_manager="one")
         with pytest.raises(Conflict):
             await api.patch(NAMESPACES, "x", make("2"), kind=PatchType.APPLY, field_manager="two")
-        answer = await api.apply(NAMESPACES, make("2"), field_manager="two")
+        answer = await api.apply(NAMESPACES, make("2"), field_manager="two")  # `apply` sets `force`
         assert msgspec.json.decode(answer)["metadata"]["labels"]["a"] == "2"
         api.close()
 
@@ -286,7 +286,7 @@ def test_a_missing_configuration_is_one_clear_error(monkeypatch: pytest.MonkeyPa
     monkeypatch.delenv("KUBECONFIG")
     monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "10.0.0.1")
     monkeypatch.setenv("KUBERNETES_SERVICE_PORT", "443")
-    with pytest.raises(NoCluster, match="the pod's service account"):
+    with pytest.raises(NoCluster, match="the pod's service account"):  # its files are missing
         find_access()
 
 
@@ -337,7 +337,7 @@ async def test_a_slow_tls_handshake_ends_no_connection(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """Only the TCP handshake is limited to half of `dead_timeout`, here 1 s."""
-    context = service_account(tmp_path)
+    context = service_account(tmp_path)  # writes token and CA, and returns the server's TLS context
     monkeypatch.setattr(transport, "CONNECT_TIMEOUT", 60.0)
 
     def answer(listener: socket.socket) -> None:

@@ -27,7 +27,7 @@ STATE: Final = bytes(range(256)) * 2
 """Application state of 512 bytes.  The two versions of go-msgpack encode this length differently."""
 
 
-@in_parallel(wire=WIRES, in_turn={"go": MODULE_FILES})
+@in_parallel(wire=WIRES, in_turn={"go": MODULE_FILES})  # once for each wire; the versions take turns
 async def test_streams_with_a_real_member(programs: Programs, go: str, wire: Wire) -> None:
     keyring = Keyring([bytes.fromhex(wire.secret_key)]) if wire.secret_key else None
     wrapping = Wrapping(keyring=keyring, label=wire.label)

@@ -1,10 +1,10 @@
 """Tests failing BGP sessions, which must not affect the other sessions.
 
-`stage` has speakers on node-1 to node-3, and the routers FRR (172.30.0.120, AS 65000, eBGP) and BIRD
-(172.30.0.121, iBGP).  `hops` waits until a router's kernel has exactly these next hops: `stage.addresses`
-(all nodes) or `stage.at(...)`.  `make` creates a resource from its spec, and `towards` is the spec of a
-BGPPeer.  `stage.session` reads a speaker's `/status`; an unchanged `since` shows that the session has stayed
-up.
+`stage` has speakers on node-1 to node-3, the pool 198.51.100.0/24, and the routers FRR (172.30.0.120,
+AS 65000, eBGP) and BIRD (172.30.0.121, iBGP), whose `neighbours()` are the nodes.  `hops` waits until a
+router's kernel has exactly these next hops; `stage.addresses` are those of all nodes.  `make` creates a
+resource from its spec, and `towards` is the spec of a BGPPeer.  `stage.session` reads a speaker's `/status`,
+where `sent` counts prefixes, and an unchanged `since` shows that the session has stayed up.
 """
 
 from __future__ import annotations

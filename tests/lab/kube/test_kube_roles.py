@@ -72,7 +72,7 @@ def controller(accounts: Accounts, *arguments: str) -> Iterator[Program]:
     """Run the controller, and yield it after its first writes."""
     environ = {"METALLB_ML_SECRET_NAME": "memberlist", "METALLB_DEPLOYMENT": "controller"}
     with program(accounts.controller, *arguments, **environ) as found:
-        found.until("started")
+        found.until("started")  # an event in its log
         yield found
         assert found.end(signal.SIGTERM) == 0
 
@@ -412,10 +412,10 @@ IDLE: Final = {
         *(
             "list secrets",
             "watch secrets",
-        ),  # the controller gives them to the speakers, and needs them for that
+        ),  # RBAC lets the controller grant the speakers only permissions that it has itself
     },
     SPEAKER: {
-        # BGP, which no test here configures
+        # BGP; no test here has a session or a route
         *(f"{verb} {kind}.metallb.io" for kind in BGP for verb in ("get", "list", "watch")),
         *(
             f"{verb} servicebgpstatuses.metallb.io"

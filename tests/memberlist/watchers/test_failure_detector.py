@@ -4,7 +4,7 @@ Three *watchers* ping each member every 80 ms.  After 160 ms without an ack, a w
 `Suspect(incarnation, suspect, voter)`, and two votes make it unreachable.  A silence that has ended is
 remembered as a *pause*, and lengthens the member's timeout to `PAUSE_MARGIN` (1.5) times the pause.  If the
 member's host is silent, too (`HostReport`), the vote comes after 56 ms (`with_host`).  Such a sign is
-*evidence*.  A ping may leave early by the fraction `COALESCING` of its interval, to save a wake-up.
+*evidence*.  A ping may be early or late by the fraction `COALESCING` of its interval, to save a wake-up.
 
 `start_detector(N)` returns n0, which knows n1 to nN at 10.0.1.1 and so on.  `core.tick` and `run_timers` let
 virtual time pass.  `find_sent(Type, effects)` lists the receiver and the content of the sent messages of a
@@ -57,8 +57,8 @@ def start_detector(
     core.start(0.0)
     for number in range(1, others + 1):
         core.handle_packet([Alive(1, f"n{number}", bytes((10, 0, 1, number)), 7946)], SENDER, 0.0)
-    core.broadcasts.prune(0)
-    run_timers(core, 0.0, 0.021)
+    core.broadcasts.prune(0)  # drops the queued gossip
+    run_timers(core, 0.0, 0.021)  # watchers are assigned 20 ms after a change
     assert core.detector is not None
     return core, core.detector
 
@@ -270,15 +270,15 @@ def test_a_pause_extends_the_deadlines_once() -> None:
     core, detector = start_detector(5, probe_interval=1.0)
     silent = detector.watched_names[0]
     watched = detector._watched[silent]
-    core.connection_changed(watched.member.ip_and_port, 0.1, is_open=True)
-    while core.prober.probe is None:
+    core.connection_changed(watched.member.ip_and_port, 0.1, is_open=True)  # an idle TCP connection
+    while core.prober.probe is None:  # until one of SWIM's own probes is under way
         now = core.next_deadline()
         sent = core.tick(now)
         if core.prober.probe is None:
             ack_pings(core, sent, now + 0.001)
-    now = end = core.next_deadline() + 3.0
+    now = end = core.next_deadline() + 3.0  # this process pauses for 3 s
     core.tick(now, drained=False)  # packets still wait in the socket
-    core.connection_changed(watched.member.ip_and_port, now, is_open=False)
+    core.connection_changed(watched.member.ip_and_port, now, is_open=False)  # the member has died meanwhile
     core.tick(now)
     while not watched.suspected:
         now = core.next_deadline()
@@ -319,7 +319,7 @@ def time_of_vote_against_silent_host(core: Core, vote_at: float) -> float:
     """
     now = 0.06
     sent = core.host_reported(HostReport("10.0.1.1", HostState.SILENT, 0.03), now)
-    while ("10.0.1.3", Suspect(1, "n1", "n0")) not in find_sent(Suspect, sent):
+    while ("10.0.1.3", Suspect(1, "n1", "n0")) not in find_sent(Suspect, sent):  # n3 gets the vote of n0
         for _, ping in find_sent(Ping, sent):
             if ping.node != "n1":
                 core.handle_packet([Ack(ping.seq_no)], SENDER, now)
@@ -371,7 +371,7 @@ def test_a_member_that_has_paused_before_gets_its_time_from_each_watcher() -> No
 def make_watched(**changes: object) -> WatchedMember:
     """Return the state of a member that has not replied to a ping at the time 10."""
     core, _ = start_detector(1)
-    watched = WatchedMember(
+    watched = WatchedMember(  # with the default failover time, and a ping every 80 ms
         core.table.members["n1"], Timing.derive(None, 0.08), AwaitingAck(10.0), pinged_at=10.0
     )
     for name, value in changes.items():
@@ -413,7 +413,7 @@ def test_a_pause_of_this_process_during_its_first_ping_does_not_delay_the_detect
     watched = make_watched(
         state=IndirectCheck(10.0, indirect_sent_at=10.0, evidence=Evidence(connection_ended=True))
     )
-    watched.add_rtt(3.0)
+    watched.add_rtt(3.0)  # the sample contains the pause
     assert watched.failure_timeout(10.0, with_host=True) < 0.5
 
 
@@ -448,7 +448,7 @@ def test_a_failure_is_no_pause() -> None:
 
 def test_the_longest_pause_is_remembered_while_similar_ones_follow() -> None:
     pauses = PauseHistory()
-    for number in range(10):
+    for number in range(10):  # a pause of at least 75 % of the longest restarts its lifetime, last at 4.5
         pauses.add(0.2 if number == 0 else 0.16, number * PAUSE_LIFETIME / 2, limit=1.0)
     assert pauses.expected(5 * PAUSE_LIFETIME, limit=1.0) == pytest.approx(PAUSE_MARGIN * 0.2)
     pauses.add(0.01, 5 * PAUSE_LIFETIME, limit=1.0)
@@ -469,7 +469,7 @@ def test_pauses_delay_a_failover_by_at_most_ten_failover_times() -> None:
 def test_a_pause_that_is_too_long_to_wait_for_delays_no_failover() -> None:
     watched = make_watched()
     watched.timing = Timing.derive(0.02, 0.08)  # failover time and ping interval; pauses count up to 0.2 s
-    watched.state = IndirectCheck(100.0, indirect_sent_at=100.0, evidence=Evidence(100.0))
+    watched.state = IndirectCheck(100.0, indirect_sent_at=100.0, evidence=Evidence(100.0))  # a silent host
     watched.mark_alive(100.3)
     assert watched.time_for_pauses(101.0, with_host=True) == 0
 

@@ -3,10 +3,10 @@
 `lan` makes network namespaces on a bridge, and `dataplane` runs the real program in one of them.
 `set_vips(*vips("a"))` gives it the VIPs `V4` and `V6` with the candidate a.  `vip` and `events` return its
 reports.  `arping` asks once and `wait_for_arp` until a host replies; both return the MAC addresses.  A
-`Prober` sends ARP requests without a pause.  The control plane is a fake child process, and
-`controlplane()` waits for its PID.  A new VIP is announced in `ROUNDS` rounds, each with an ARP request and
-an ARP reply for IPv4, or one advertisement for IPv6.  `wait_for_gratuitous` returns `ALL_GRATUITOUS` if it
-has seen all three.
+`Prober` sends ARP `requests`, each from a new IP address; its `replies` are (that address, replying MAC), and
+`last_replies_from` checks the last 20.  The control plane is a fake child process, and `controlplane()` waits
+for its PID.  A new VIP is announced in `ROUNDS` rounds, each with an ARP request and an ARP reply for IPv4,
+or one advertisement for IPv6.  `wait_for_gratuitous` returns `ALL_GRATUITOUS` if it has seen all three.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ def test_tools_and_kernels_find_the_vips(pair: tuple[Station, Station, DataPlane
     assert "1 received" in client.run("ping", "-6", "-c", "1", "-w", PING_PATIENCE, V6)
     for address in (V4, V6):
         assert f"lladdr {a.mac()}" in client.ip("neigh", "show", address)
-    wait_until(lambda: min(running.vip(each)["responses_sent"] for each in (V4, V6)) >= 2)
+    wait_until(lambda: min(running.vip(each)["responses_sent"] for each in (V4, V6)) >= 2)  # tool and ping
     counted = running.vip(V4)
     assert counted["requests_received"] == counted["responses_sent"]
     assert running.vip(V4)["interfaces"] == ["eth0"]
@@ -119,7 +119,7 @@ def test_a_new_vip_is_announced_in_all_rounds_and_then_no_more(tmp_path: Path) -
     ):
         running.set_vips(*vips("a"))
         running.until_responding(V4)
-        running.set_vips(*vips("a", "b"))  # a new plan that changes nothing for us
+        running.set_vips(*vips("a", "b"))  # a second candidate changes nothing for a
         ours = (frame for frame in frames(sock) if ARP in frame and frame[ARP].psrc == V4)
         rounds = list(itertools.islice(ours, 2 * ROUNDS))
         assert [frame[ARP].op for frame in rounds] == [1, 2] * ROUNDS

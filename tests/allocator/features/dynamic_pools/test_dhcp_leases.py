@@ -274,7 +274,7 @@ def test_proxy_arp_gets_ten_addresses_declined_in_a_day_whatever_restarts():
     cluster.add(service("a"))
     assert cluster.count_declines("a", range(50, 100)) == MAX_CONFLICTS
     assert not cluster.untried("a"), "so a speaker announces it"
-    cluster.dhcp = DhcpLeases(cluster.leases.values(), cluster.dhcp.limit.conflicts)
+    cluster.dhcp = DhcpLeases(cluster.leases.values(), cluster.dhcp.limit.conflicts)  # a restart
     cluster.now += CONFLICT_LIFETIME - 10
     cluster.add(service("b"), service("c"))
     assert cluster.count_declines("b", range(100, 150)) == 0
@@ -290,7 +290,7 @@ def test_after_ten_conflicts_the_address_of_yet_another_host_is_declined_once_a_
     assert cluster.dhcp.next_at == int(cluster.now) + RATE_LIMIT_INTERVAL
     cluster.now += RATE_LIMIT_INTERVAL
     cluster.run_passes()
-    assert str(cluster.leases["default/web"].declined.address) == "192.0.2.60"
+    assert str(cluster.leases["default/web"].declined.address) == "192.0.2.60"  # the eleventh
 
 
 def test_a_service_keeps_a_declined_address_that_the_server_grants_again():
@@ -348,7 +348,7 @@ def test_a_dual_stack_service_requests_its_lease_when_it_can_get_both_addresses(
     cluster.report("either", "192.0.2.51")
     assert cluster.report("web", "192.0.2.50") == {
         "web": ("192.0.2.50", "2001:db8::201"),
-        "either": ("2001:db8::200", "192.0.2.51"),
+        "either": ("2001:db8::200", "192.0.2.51"),  # it got its IPv6 address without waiting for the lease
     }
 
 
@@ -395,7 +395,7 @@ def test_an_unusable_new_address_leaves_the_service_its_old_one_until_the_server
     cluster.report("web", "192.0.2.50")
     cluster.end_trials()
     assert cluster.report("web", "192.0.2.255") == {"web": ("192.0.2.50",)}
-    cluster.report("web", "192.0.2.50", problem="silence")
+    cluster.report("web", "192.0.2.50", problem="silence")  # a failed renewal is no new grant
     assert cluster.leases["default/web"].declined is not None
     cluster.report("web", "192.0.2.50")
     assert (cluster.leases["default/web"].declined, cluster.warnings()) == (None, "")

@@ -1,11 +1,11 @@
 """Speakers publish their gateways and the API servers, and announce no address of such a host.
 
 The cluster has the nodes iris1 and iris2, the pool 10.20.30.0/24 and an L2Advertisement.  `running` runs the
-control plane of iris1 with a fake data plane, whose `send` reports to it.  `wait_for_vips` waits until the
-desired state has exactly these VIPs, and confirms it.  A gateway counts if a second speaker reports it too,
-or gets its ARP reply.  Until then it is only `claimed`, which asks the data plane for that ARP request.
-The report `NodeAddresses` makes a speaker publish its Lease; of other than default gateways, only those in a
-pool.
+control plane of iris1 with a fake data plane, whose `send` reports to it.  `wait_for_vips` waits until that
+must announce exactly these VIPs.  The report `NodeAddresses` makes a speaker publish its Lease, with the
+default gateways and those in a pool.  If a second speaker has a Lease, a gateway counts only when that one
+reports it too, or gets its ARP reply.  Until then it is `claimed`, which asks the data plane for that ARP
+request.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ async def published(cluster: Cluster, node: str) -> str:
 
 async def wait_for_event(cluster: Cluster, host: str) -> None:
     why = f"not announced: {VIP} is an address of {host}"
-    await until(
+    await until(  # an Event is (Service, reason, message, count)
         cluster.events, lambda found: any(each[1] == "addressUsedByHost" and why in each[2] for each in found)
     )
 
@@ -50,7 +50,7 @@ async def test_the_address_of_a_gateway_is_not_announced() -> None:
             await two.dataplane.send(routes)
             expected = f"198.51.100.1=gateway,{VIP}=gateway"
             await until(partial(published, cluster, "iris2"), lambda text: text.startswith(expected))
-            await cluster.rest()
+            await cluster.rest()  # until both speakers have seen all changes
             # One Lease is not enough, or an attacker on one node could stop any VIP.
             assert one.dataplane.addresses == (VIP,), "a stolen token could write that"
             await one.dataplane.send(routes)

@@ -99,7 +99,7 @@ def test_an_interface_on_a_bond_has_the_mac_addresses_of_its_ports() -> None:
         link.name: link.ports
         for link in link_table(bond, *ports, vlan, bridge, uplink, container).list_usable_links()
     }
-    assert found == dict.fromkeys(("bond0", "bond0.7", "br0"), (mac(2), mac(3)))
+    assert found == dict.fromkeys(("bond0", "bond0.7", "br0"), (mac(2), mac(3)))  # mac(1) is their own
 
 
 def test_other_speakers_and_this_one_know_the_mac_addresses_of_a_bonds_ports() -> None:
@@ -110,7 +110,7 @@ def test_other_speakers_and_this_one_know_the_mac_addresses_of_a_bonds_ports() -
     assert list(found.items()) == [(mac(1), OWN), (mac(9), b""), (mac(2), OWN), (mac(3), OWN)]
     layer2 = Layer2()
     layer2.set_links([bond, other], 0.0)
-    assert layer2.tables(6).own_macs == {mac(1), mac(2), mac(3), mac(9)}
+    assert layer2.tables(6).own_macs == {mac(1), mac(2), mac(3), mac(9)}  # even eth9 knows all
 
 
 @pytest.mark.parametrize(
@@ -234,7 +234,7 @@ def test_subnets_that_are_reached_without_a_gateway_count() -> None:
     with lan(["a"]) as (a,):
         a.ip("address", "del", f"{a.ipv6}/64", "dev", "eth0")
         a.ip("address", "add", f"{a.ipv6}/128", "dev", "eth0", "nodad")
-        expected = {"10.77.0.0/24": ["eth0"]}
+        expected = {"10.77.0.0/24": ["eth0"]}  # `lan` has given eth0 an address here, and in fd77::/64
         assert a.run(sys.executable, "-c", COMMON + show).strip() == str(expected).replace("'", '"')
         a.ip("route", "add", "fd77::/64", "dev", "eth0", "proto", "ra")
         a.ip("route", "add", "10.9.0.0/16", "via", "10.77.0.9")

@@ -1,10 +1,10 @@
 """Tests that each VIP ends with one owner, in simulated clusters of several sizes.
 
-`SpeakerSimulation` runs the speakers n0, n1 and so on in virtual time.  `crash` and `stop` end only a
-speaker, and `power_off` its node.  `owners(vip)` are the nodes that get the packets, and `responders(vip)`
-the speakers that reply to ARP.  `tests/e2e` checks fewer sizes on a real LAN.  Each VIP goes to the first of
-its `candidates` whose speaker runs.  `Ownership` decides that for one speaker: `apply_state` gives it the
-VIPs, and `set_reachable` the running peers.  `@seeds` repeats a test with several seeds.
+`SpeakerSimulation` runs the speakers n0, n1 and so on in virtual time.  `responders(vip)` reply to ARP, and
+`last_heard` has the sender of each node's last gratuitous ARP.  `crash` is SIGKILL, and `stop` SIGTERM.
+`set_believed_members` overrides which nodes one speaker takes for alive.  Each VIP goes to the first of its
+`candidates` whose speaker runs.  `Ownership` decides that for one speaker: `apply_state` gives it the VIPs,
+and `set_reachable` the running peers.  `@seeds` repeats a test with several seeds.
 """
 
 from __future__ import annotations

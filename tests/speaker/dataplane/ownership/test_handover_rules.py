@@ -1,18 +1,18 @@
 """Tests the rare cases of handovers, also with MetalLB and with releases that keep no VIP records.
 
-A `Node` is one of the speakers a to d; strings have a letter for each node.  Its methods return effects, and
-`actions` leaves out events, records and the gratuitous ARP of a takeover.  `recorded` is the owner and the
-responder in the VIP's record, as in `receive_record(owner, responder)`.  `away`: only the speaker is down.
-The tests start from `settled_speaker(me)`, which knows that a owns the VIP, or from `handing_over()`, which
-is a after it has asked b to take the VIP.  An *offer* is such a query, as the successor sees it.
+A `Node` is one of the speakers a to d, which all run at first; strings have a letter for each node.  Methods
+return effects; `actions` leaves out events, records and the gratuitous ARP of a takeover.  The VIP's record
+is (owner, responder), in `recorded` and `receive_record`: unknown at first, and "" if no node has the VIP.
+`settled_speaker(me)` knows that a owns the VIP, with the candidates "abcd".  `handing_over()` is a after it
+has asked b to take the VIP.  If only a speaker is down (`away`), a *stand-in* does proxy ARP for its node.
 
-In a handover, the owner responds until the record names its *successor*. `handover_to(x)` are its first
-effects: no more gratuitous ARP, and a query to x.  `set_candidates("bacd")` asks for a move to b.
+In a handover, the owner responds until the record names its *successor*.  `handover_to(x)` are its first
+effects: no more gratuitous ARP, and a query to x, which is an *offer*.  `set_candidates("bacd")` asks for a
+move to b.  `tiers` are the sizes of groups of equally good candidates; `()` is MetalLB's election.
 `receive_query` returns (whether this speaker responds, effects); `wants_to_start` marks the query of a
-speaker that only checks before it starts (`QueryPredecessor`).  An `OLDER_RELEASE` confirms by a reply, and
-`METALLB` only by ARP, which `ResolveVip` asks for.  Current speakers have `ABILITIES`.  `leave` is SIGTERM,
-and with `node_stays` the node should keep its VIP.  `tiers=()` is MetalLB's election.  A new `Node` knows no
-record; one with "" says that no node has the VIP.  A *stand-in* does proxy ARP for an away node.
+speaker that only checks before it starts (`QueryPredecessor`).  Current peers have `ABILITIES`.  An
+`OLDER_RELEASE` confirms by a reply, and `METALLB` only by gratuitous ARP (`receive_arp`) or a reply to
+`ResolveVip`.  `leave` is SIGTERM, and with `node_stays` the node should keep its VIP.
 """
 
 from __future__ import annotations
@@ -54,8 +54,6 @@ from tests.speaker.dataplane.ownership.one_speaker import (
     settled_speaker,
 )
 from tests.speaker.ownership_helpers import MAC, OLDER_RELEASE, OTHER_HOST, SPEAKER_B, VIP, actions
-
-# ---------------------------------------------------------------------------------------------- handovers
 
 
 def test_the_time_between_two_queries_doubles() -> None:
@@ -162,7 +160,7 @@ def test_an_owner_that_hands_over_says_that_it_responds_unless_the_sender_should
 ) -> None:
     """Only the successor, c, may start.  If b and the sender both want to stop, the first by name goes on."""
     node = settled_speaker("b")
-    node.set_reachable("bcd")
+    node.set_reachable("bcd")  # b takes over, and keeps the VIP when a returns
     node.set_reachable("abcd")
     node.set_candidates("cabd")
     assert node.receive_query(speaker, wants_to_start=wants_to_start) == (
@@ -229,7 +227,7 @@ def test_a_speaker_that_stops_hands_over_to_the_preferred_node_if_possible(order
     node.set_reachable(running)
     node.ownership.prefer_successors({VIP: "c", "192.0.2.99": "c"})  # the second VIP has been removed
     assert actions(node.ownership.leave(node.now)) == handover_to(successor)
-    assert node.ownership.awaits_preferred_successor
+    assert node.ownership.awaits_preferred_successor  # true while a responds for a VIP with a preference
     node.receive_record(successor, successor)
     assert not node.ownership.awaits_preferred_successor
 
@@ -295,7 +293,7 @@ def test_the_first_owner_by_name_yields_to_an_older_speaker_that_does_not_stop(i
     assert node.receive_arp(Sender(MAC, "c")) == [QueryPredecessor(VIP, "c")]
     for _ in range(2):  # a query may be repeated before its reply arrives
         assert node.receive_reply("c", responds=True) == []
-    assert QueryPredecessor(VIP, "c") not in node.wait(YIELD_TIMEOUT * 0.75)
+    assert QueryPredecessor(VIP, "c") not in node.wait(YIELD_TIMEOUT * 0.75)  # the time that c gets to stop
     assert node.receive_arp(Sender(MAC, "c")) == [], "its announcements do not prolong the time"
     assert QueryPredecessor(VIP, "c") in node.wait(YIELD_TIMEOUT * 0.25)
     assert actions(node.receive_reply("c", responds=insists)) == ([STOPS] if insists else [])
@@ -304,24 +302,24 @@ def test_the_first_owner_by_name_yields_to_an_older_speaker_that_does_not_stop(i
 
 def test_an_owner_yields_to_an_older_speaker_only_if_it_says_in_time_that_it_responds() -> None:
     node = settled_speaker("b", others=OLDER_RELEASE)
-    node.set_reachable("bcd")
+    node.set_reachable("bcd")  # b takes over, and keeps the VIP when a returns
     node.set_reachable("abcd")
     node.wait(2)
     assert node.receive_arp(Sender(MAC, "a")) == [QueryPredecessor(VIP, "a")]
     assert node.receive_reply("a", responds=False) == []
     node.wait(2)
     assert node.receive_arp(Sender(MAC, "a")) == [QueryPredecessor(VIP, "a")]
-    node.wait(2)
+    node.wait(2)  # the query expires after 0.5 s
     assert node.receive_reply("a", responds=True) == []
 
 
 def test_older_speakers_are_not_asked_about_an_address_for_which_no_probe_got_a_reply() -> None:
-    node = Node("a", OLDER_RELEASE, probe_time=0.6)
+    node = Node("a", OLDER_RELEASE, probe_time=0.6)  # seconds of ARP probes for a new address
     node.set_candidates("abc")
     assert actions(node.wait(0.6))[-1] == STARTS
 
 
 def test_a_takeover_while_an_older_speaker_returns_is_announced_only_once() -> None:
     node = settled_speaker("b", others=OLDER_RELEASE)
-    node.set_reachable("ab")
+    node.set_reachable("ab")  # next, c returns just as the owner a fails
     assert actions(node.set_reachable("bc") + node.wait(1)) == [STARTS]

@@ -1,10 +1,10 @@
 """Tests the rare cases of a stand-in, which does proxy ARP for a node whose speaker is down.
 
-A `Node` is one of the speakers a to d; strings have a letter for each node.  Its methods return effects, and
-`actions` leaves out events, records and the gratuitous ARP of a takeover.  The VIP's *record* in gossip names
-the owner and the responder to ARP: see `recorded` and `receive_record(owner, responder)`.
-`settled_speaker(me, candidates)` knows that a owns the VIP.  `stand_in(candidates)` is b while it responds
-for a, and c is down.
+A `Node` is one of the speakers a to d, which all run at first; strings have a letter for each node.  Its
+methods return effects; `actions` leaves out events, records and the gratuitous ARP of a takeover.  The VIP's
+*record* in gossip is (owner, responder to ARP): see `recorded` and `receive_record`.  `settled_speaker(me,
+candidates="abcd")` knows that a owns the VIP.  `stand_in(candidates)` is such a speaker b, which responds for
+a; node c is down.  With `joined=False`, a speaker may respond only after `handle_first_contact`.
 
 `set_reachable` names the running speakers (`away`: only the speaker is down), and `set_candidates` the nodes
 that may own the VIP, in order.  `STARTS` responds with the node's own MAC address, and `STANDS_IN` with that
@@ -42,7 +42,7 @@ def test_a_stand_in_that_stops_asks_another_speaker() -> None:
 def test_the_takeover_of_a_stand_in_is_provisional_only_when_the_node_fails() -> None:
     node = stand_in()
     assert node.ownership.frame_count_due_at == inf
-    node.set_reachable("bd")
+    node.set_reachable("bd")  # a is no longer `away`: its node has failed
     assert node.ownership.frame_count_due_at < inf
 
 
@@ -104,7 +104,7 @@ def test_a_stand_in_uses_its_own_address_on_an_interface_that_does_not_reach_the
 
 def test_a_stand_in_announces_nothing() -> None:
     node = stand_in()
-    assert node.receive_arp(OTHER_HOST) + node.wait(1) == []
+    assert node.receive_arp(OTHER_HOST) + node.wait(1) == []  # an owner would defend the VIP
     node.set_reachable("abd")
     assert actions(node.set_reachable("bd", away="a")) == [STANDS_IN], "the speaker of a has failed again"
     node.set_reachable("abd")
@@ -114,7 +114,7 @@ def test_a_stand_in_announces_nothing() -> None:
 
 def test_a_stand_in_that_takes_the_vip_during_a_handover_announces_it_only_once() -> None:
     node = stand_in()
-    node.set_reachable("abd")
+    node.set_reachable("abd")  # b begins to hand the VIP back to a
     assert actions(node.set_reachable("bd")) == [STARTS]
 
 

@@ -1,10 +1,10 @@
 """Tests that a speaker leaves an untried address to a host that has it already.
 
 An address is *untried* while the controller would still choose another one for the Service.  `apply_state`
-gives speaker a its VIPs, and returns effects.  `actions` leaves out events, records and gratuitous ARP.
-`set_reachable` names the running peers, and `receive_record_from` delivers a peer's gossip that it owns the
-VIP.  Before it responds for a new address, a speaker sends ARP probes for `probe_time` seconds; `OTHER_HOST`
-replies.  The default policy, `DEFEND`, uses a tried address anyway.
+gives speaker a its VIPs, and returns effects; `actions` leaves out events, records and gratuitous ARP.
+`set_reachable` names the running peers, and `receive_record_from` says that a peer owns the VIP.  A speaker
+may respond after `handle_first_contact`, but first sends ARP probes for a new address for `probe_time`
+seconds.  `handle_frame` is a reply from `MAC`.  The default policy, `DEFEND`, uses a tried address anyway.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from tests.speaker.ownership_helpers import (
     set_reachable,
 )
 
-PROBE, STARTS = SendProbe(VIP, None), StartResponding(VIP, None)
+PROBE, STARTS = SendProbe(VIP, None), StartResponding(VIP, None)  # None: on any interface
 UNTRIED, TRIED = True, False
 
 

@@ -59,7 +59,7 @@ def test_new_connections_follow_the_shares_and_the_owner_remembers_none(cluster)
     assert (owner.count_served(), owner.count_forwarded()) == (served["a"], 0)
     traffic = owner.program.read_traffic()
     assert {name: traffic[node_id(name)].connections for name in NODES} == served
-    assert all(each.packets >= 3 * each.connections for each in traffic.values())
+    assert all(each.packets >= 3 * each.connections for each in traffic.values())  # SYN, ACK and data
 
 
 def test_a_flow_gets_the_node_that_the_nftables_rules_of_earlier_releases_gave_it(cluster):
@@ -72,7 +72,7 @@ def test_a_flow_gets_the_node_that_the_nftables_rules_of_earlier_releases_gave_i
     assert found == ["caaabcbaaccacabbacacccbc", "acbacaabccbacacaaacacaba"]
     sticky = []
     for vip, weight in itertools.product(VIPS, range(1, 13)):
-        cluster["a"].reset(cluster.nodes.values())
+        cluster["a"].reset(cluster.nodes.values())  # forgets the client's earlier node
         cluster["a"].set_shares({"a": weight, "b": 13 - weight, "c": 6}, sticky=True)
         sticky += nodes_of(cluster.connect(1, [vip]))
     assert "".join(sticky) == "bbbbbbbbbaaa" + "bbbbbbbccccc"
@@ -87,7 +87,7 @@ def test_a_small_table_works_beside_a_large_one(cluster, monkeypatch):
     cluster["a"].write_shares(wanted)
     tables = shares.Tables()
     tables.list_entries(wanted)
-    assert {table.rows for table in tables.of_ports.values()} == {1024, 256}
+    assert {table.rows for table in tables.of_ports.values()} == {1024, 256}  # for 100 and for 2 nodes
     opened = [each for port in range(2000, 2030) for each in cluster.connect(source=port)]
     assert set(serving_nodes(opened)) == {"b", "c"}
 
@@ -201,7 +201,7 @@ def test_a_udp_flow_leaves_a_node_that_has_lost_its_endpoint(cluster, vip):
 
 def test_many_udp_flows_cause_few_searches_and_end_no_connection(cluster):
     set_shares(cluster, {"b": 1})
-    cluster["a"].configure(udp_port=limit_rate(1 / 86400, 6))  # six at once, and then none
+    cluster["a"].configure(udp_port=limit_rate(1 / 86400, 6))  # a port's budget for searches: only six
     opened = cluster.connect()
     assert {cluster.udp_flow(VIPS[0])() for _ in range(30)} == {"b"}
     assert cluster["a"].counters.questions == 6
@@ -220,7 +220,7 @@ def test_an_icmp_error_follows_the_shares(cluster, vip):
     set_shares(cluster, {"b": 1, "c": 1})
     with cluster.watch() as wire:
         for opened in cluster.connect(6, [vip]):
-            error = too_big(vip, opened.port)
+            error = too_big(vip, opened.port)  # ICMP "fragmentation needed" about this connection
             wire.send(error)
             for attempt in eventually():
                 with attempt:

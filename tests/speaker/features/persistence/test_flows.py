@@ -82,9 +82,9 @@ def test_a_drain_does_not_wait_for_a_connection_that_the_server_has_closed(lan):
     assert (lan["a"].count_served(), count_open(lan["a"])) == (1, 0)
 
 
-def test_the_packets_of_the_client_are_enough(lan):
+def test_without_the_servers_packets_a_connection_is_found_and_ends_120_s_after_the_clients_fin(lan):
     opened = lan.connect(VIP, sees_server=False)
-    assert opened.send("A", "b", offset=1 << 30).ends_at == "a"
+    assert opened.send("A", "b", offset=1 << 30).ends_at == "a"  # no sequence number is known to check
     check_lifetime(lan["a"], "connections", 120 + EXTRA_TIME, lambda: opened.send("FA", offset=1 << 30))
     assert count_open(lan["a"]) == 0
 
@@ -100,12 +100,12 @@ def test_a_late_packet_of_the_server_revives_no_connection(lan):
 def test_a_syn_alone_takes_no_room_and_a_flood_does_not_wait_for_a_silent_node(lan):
     lan["a"].set_peers(lan.nodes.values(), silent="c")
     assert lan.send(stray_segment(VIP), silent="c").ends_at == "lost"
-    lan["a"].change_flows("connections", lambda flow: flow._replace(expires=0))
+    lan["a"].change_flows("connections", lambda flow: flow._replace(expires=0))  # forgets that search
     # In a SYN flood, `recent` may lose the node's own connections, so it serves unknown segments itself.
     lan["a"].configure(handshakes=limit_rate(1 / 86400, 5))
     for _ in range(20):
         lan.send(stray_segment(VIP, "S"))
-    assert lan["a"].count_served() == 0 < lan["a"].counters.opening_full
+    assert lan["a"].count_served() == 0 < lan["a"].counters.opening_full  # SYNs beyond the rate
     assert lan.send(stray_segment(VIP), silent="c").ends_at == "a"
 
 
@@ -127,7 +127,7 @@ def test_a_node_without_the_pod_has_its_flows_no_longer(lan):
     opened, datagram = lan.connect(VIP), ip_to(VIP) / UDP(sport=9, dport=PORT)
     lan.send(datagram)
     assert [opened.send("A", "b").ends_at, lan.send(datagram, "b").ends_at] == ["a", "a"]
-    lan["a"].lose_pods()
+    lan["a"].lose_pods()  # tells the program that this node has no pod of the Service
     assert [opened.send("A", "b").ends_at, lan.send(datagram, "b").ends_at] == ["b", "b"]
     assert count_open(lan["a"]) == 0
 
@@ -142,7 +142,7 @@ def test_a_connection_ends_if_its_pod_does_not_reply_for_longer_than_the_wait(la
         )
         return opened.send("PA", "b", data=b"?").ends_at
 
-    assert [repeat(seconds) for seconds in (0, 0, 0, 6)] == ["a"] * 4
+    assert [repeat(seconds) for seconds in (0, 0, 0, 6)] == ["a"] * 4  # 3 tries, the wait, and a last try
     if pod_returns:
         opened.reply("A")
     assert repeat(6) == ("a" if pod_returns else "b")
@@ -156,7 +156,7 @@ def test_packets_without_new_data_never_count_as_unanswered(lan):
         assert opened.send("A", "b", offset=offset, data=data).ends_at == "a"
 
 
-def test_a_udp_flow_lasts_longer_when_it_has_shown_to_be_a_stream(lan):
+def test_a_udp_flow_lasts_longer_if_it_still_has_packets_after_2_s(lan):
     def send():
         lan.send(ip_to(VIP) / UDP(sport=9, dport=PORT))
 
@@ -244,14 +244,14 @@ def test_a_burst_of_new_flows_fits_before_any_table_has_grown():
 def test_full_tables_leave_the_speaker_its_part_of_the_memory_limit(limit):
     sizes = memory.choose_sizes(limit)
     assert limit - memory.ENTRY * sum(sizes) >= max(limit // 2, memory.RESERVED_FOR_SPEAKER)
-    assert (sizes.connections + sizes.overflow == 1 << 20) is (limit >= 512 * MIB)
+    assert (sizes.connections + sizes.overflow == 1 << 20) is (limit >= 512 * MIB)  # the full size
 
 
 @pytest.mark.parametrize("limit", [160 * MIB, 256 * MIB, 512 * MIB])
 def test_a_restart_beside_full_tables_leaves_room_for_a_speaker_that_starts(limit):
     """The previous speaker's tables count against the limit while the new one loads flows into its own."""
     flows = sum(memory.choose_sizes(limit)) + memory.count_flows_beside_predecessor(limit)
-    assert limit - memory.ENTRY * flows >= 110 * MIB
+    assert limit - memory.ENTRY * flows >= 110 * MIB  # a new speaker needs less than its reserve of 128 MiB
 
 
 def test_with_the_shipped_memory_limit_a_million_flows_are_adopted_before_the_takeover():
@@ -259,4 +259,4 @@ def test_with_the_shipped_memory_limit_a_million_flows_are_adopted_before_the_ta
 
 
 def test_a_tiny_memory_limit_still_keeps_some_connections():
-    assert memory.choose_sizes(64 * MIB).connections == 2048
+    assert memory.choose_sizes(64 * MIB).connections == 2048  # 1/64 of the full size

@@ -210,7 +210,7 @@ def on_node_a(test):
     return pytest.mark.usefixtures("hook")(run)
 
 
-@pytest.fixture(params=["auto", extended("tc")])
+@pytest.fixture(params=["auto", extended("tc")])  # "auto" prefers tcx; "tc" runs only in the extended suite
 def hook(request):
     return request.param
 
@@ -370,7 +370,7 @@ async def test_the_program_gets_ahead_of_a_new_tc_filter_at_once(node, cluster):
     async with node.speaker("--bpf-hook=tc") as speaker:
         await speaker.take_over()
         await trio.sleep(0.5)
-        plugin = cluster["a"].program.copies[0].ingress
+        plugin = cluster["a"].program.copies[0].ingress  # the fixture's program
         hook, began = ClassicTc(node.link.index, Direction.INGRESS), trio.current_time()
         await trio.to_thread.run_sync(hook.attach, plugin, "plugin")
         await trio.testing.wait_all_tasks_blocked()
@@ -400,7 +400,7 @@ async def test_a_drain_ends_no_udp_flow_beside_a_plugin_that_may_hide_the_replie
             vip = Vip.unpack(speaker.manager.program.maps["vips"].get(address_key(VIPS[0])))
             return bool(vip.flags & VipFlag.DRAINED.value)
 
-        speaker.manager.set_scope(TrafficScope(drained=frozenset("*")))
+        speaker.manager.set_scope(TrafficScope(drained=frozenset("*")))  # all VIPs
         await speaker.take_over()
         await until(is_drained)
         is_tcx = node.environ["CRIER_BPF_HOOK"] == "auto" and has_tcx()
@@ -440,7 +440,7 @@ async def test_the_speaker_returns_the_spare_of_a_datagram_that_another_node_has
 @on_node_a
 async def test_a_program_that_is_turned_off_stays_while_connections_need_it(node, cluster):
     node.environ["CRIER_BPFFS_DIR"] = str(node.bpffs)
-    node.monkeypatch.setattr(lifecycle, "IDLE_TIMEOUT", 20.0)
+    node.monkeypatch.setattr(lifecycle, "IDLE_TIMEOUT", 20.0)  # it is removed after so long without use
     async with node.speaker() as first:
         await first.take_over()
         opened = cluster.connect()
