@@ -430,11 +430,11 @@ async def test_a_pool_that_the_api_refuses_to_change_delays_no_other_status(
         refusal = FaultRule(verb="update", resource="ipaddresspools.metallb.io/status", status=422)
         cluster.faults.set(refusal)
         await until(lambda: cluster.configuration_state().get("result") == "Valid")
-        await cluster.add_pool("old", "192.0.2.0/30", "192.168.1.240-250")
+        await cluster.add_pool("old", "192.0.2.0/30", "192.168.1.240-250")  # an invalid range
         await until(lambda: cluster.configuration_state().get("result") == "Invalid")
         assert "write 192.168.1.240-192.168.1.250" in cluster.configuration_state()["errorSummary"]
-    assert "counters_not_written" in caplog.messages
-    assert "status_not_written" not in caplog.messages
+    assert "counters_not_written" in caplog.messages  # the pool's status
+    assert "status_not_written" not in caplog.messages  # the ConfigurationState
 
 
 async def test_edited_counters_are_corrected(open_any_cluster: OpenCluster) -> None:
@@ -474,7 +474,7 @@ async def test_bad_pools_are_reported_and_the_last_good_ones_stay(open_any_clust
         assert condition["type"] == "poolReconcilerValid"
         assert condition["status"] == "False"
         assert condition["reason"] == "ConfigurationError"
-        await until(lambda: len(cluster.events_with("ConfigurationError")) == 3)
+        await until(lambda: len(cluster.events_with("ConfigurationError")) == 3)  # 1 range, 2 overlaps
         reported = [
             (name, text.partition(": ")[2]) for name, text, _ in cluster.events_with("ConfigurationError")
         ]
@@ -566,7 +566,7 @@ async def test_the_controller_stops_during_an_outage() -> None:
 
 @on_virtual_clock
 async def test_a_replaced_pool_costs_no_write() -> None:
-    """`kubectl replace --force` deletes the pool and creates it again, within the grace period."""
+    """`kubectl replace --force` deletes the pool and creates it again.  Services keep addresses for 15 s."""
     async with open_cluster() as cluster, open_controller(cluster) as controller:
         await cluster.add_pool("one", "192.0.2.0/30")
         await cluster.add_service_and_wait("s")

@@ -1,9 +1,9 @@
 """Tests a BGP session without sockets, in virtual time.
 
 `Router` plays the peer (AS 65000, 10.0.0.1) of `router.session`, which has `OUR_CONFIG` (AS 65001, 10.0.0.2,
-hold time 9 s).  `connect` opens the TCP connection, `establish` also exchanges OPEN and KEEPALIVE, `send`
-delivers messages to the session, and `wait` lets virtual time pass.  `perform` carries out the session's
-effects, and collects what it sends in `received_messages`.
+an IPv6 next hop).  Both offer IPv4, IPv6 and a hold time of 9 s.  `connect` opens the TCP connection,
+`establish` also exchanges OPEN and KEEPALIVE, `send` delivers messages to the session, and `wait` lets time
+pass.  `perform` logs the session's `effects`, and reads all its output into `received_messages`.
 
 NOTIFICATIONs are given as (code, subcode): 1 is an error in the header, 2 in the OPEN and 3 in an UPDATE, 4
 the hold timer, 5 an unexpected message, and 6 Cease.  `RouteRefresh` takes AFI, SAFI and subtype.
@@ -135,7 +135,7 @@ def test_the_send_hold_timer_ends_the_session_with_a_peer_that_does_not_read() -
     session.connected(0, LOCAL)
     assert session.next_octets(0)
     session.received(encode(ROUTER_OPEN) + encode(Keepalive()), 0)
-    assert session.next_octets(1)  # a write lasts until the next call, so this one never ends
+    assert session.next_octets(1)  # bytes to write; only a further call would say that they are written
     now = 1.0
     while session.state is State.ESTABLISHED and now < 100:
         now += 1
@@ -289,7 +289,7 @@ def test_a_missing_next_hop_is_explained() -> None:
     router = Router(replace(OUR_CONFIG, next_hops={}))
     router.session.rib.announce(parse_prefix("203.0.113.1"), Path())
     router.establish()
-    assert not router.session.withheld()
+    assert not router.session.withheld()  # IPv4 uses the connection's own address, `LOCAL`
     router.session.rib.announce(parse_prefix("2001:db8::1"), Path())
     router.perform([])
     assert "IPv6 unicast routes are not sent. Likely cause: the interface" in router.session.withheld()
@@ -313,7 +313,7 @@ def test_a_refusal_explains_connections_that_the_router_closes_after_it() -> Non
     refused = router.session.last_error
     assert "Bad Peer AS (2/2). Likely cause: it expects another AS number than 65001 from 10.0.0.2" in refused
     assert closed() == refused
-    router.wait(60)
+    router.wait(60)  # after a minute, the refusal counts as old
     assert closed() == refused.replace(
         ". Remedy", ". Since then, it has closed each connection without a reason. Remedy"
     )
@@ -332,7 +332,7 @@ def test_stop_sends_a_notification_only_with_a_cease_code() -> None:
     assert len(router.received_messages) == received_messages, (
         "a restart says nothing, so that the peer keeps our routes"
     )
-    assert isinstance(router.effects[-2], Close)
+    assert isinstance(router.effects[-2], Close)  # the last effect is the change of state
 
 
 def test_route_refresh_sends_a_family_again() -> None:
@@ -401,7 +401,7 @@ def test_a_session_can_be_stopped_after_any_bytes(chunks: list[bytes]) -> None:
     [
         ("peer", "router"),
         ("source", "10.0.0"),
-        ("source", "fd09::2"),
+        ("source", "fd09::2"),  # the peer is IPv4
         ("interface", "eth0"),
         ("device", "a-name-that-is-too-long"),
         ("local_as", 0),
@@ -409,12 +409,12 @@ def test_a_session_can_be_stopped_after_any_bytes(chunks: list[bytes]) -> None:
         ("router_id", "0.0.0.0"),
         ("port", 0),
         ("hold_time", 2),
-        ("keepalive_time", 91),
+        ("keepalive_time", 91),  # above the hold time
         ("connect_time", 0.5),
         ("families", frozenset()),
         ("password", b""),
-        ("password", b"x" * 81),
-        ("restart_time", 4096),
+        ("password", b"x" * 81),  # TCP MD5 allows 80 bytes
+        ("restart_time", 4096),  # the field has 12 bits
         ("next_hops", {Family.IPV4: b"xxx"}),
     ],
 )

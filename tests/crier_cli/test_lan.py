@@ -102,7 +102,7 @@ async def _check_healthy(lab: Lab, owners: dict[str, str]) -> None:
     why = await crier(lab, "why", "web", status=None)
     broken = {link["step"] for link in why["steps"] if link["state"] == "fail"}
     assert not broken & {"service", "allocation", "endpoints", "layer 2", "gossip"}
-    assert [node["rank"] for node in why["nodes"]] == [1, 2, 3]
+    assert [node["rank"] for node in why["nodes"]] == [1, 2, 3]  # all three are candidates
     inside = [*lab.cluster.lan.enter("client").split(), str(CRIER)]
     kubeconfig = str(lab.cluster.run.directory / "kubeconfig-nodes")
     answered = await run(*inside, "why", "web", "--json", "--lan", "eth0", KUBECONFIG=kubeconfig)
@@ -112,8 +112,8 @@ async def _check_healthy(lab: Lab, owners: dict[str, str]) -> None:
     assert answer["macs"] == [lab.cluster.lan.nodes[owners[answer["address"]]].mac]
     await _check_own_test(inside, kubeconfig, owners)
     fetch = "import sys, urllib.request as u; print(u.urlopen(sys.argv[1]).read().decode())"
-    # Ask a speaker, without a token, to send test SYNs to node-2.  It returns only its plan.
-    address = f"{PAGE}why?service=default/web&to=node-2"  # the speaker's health port has the same number
+    # Ask a speaker, without a token, to send test SYNs to node-2.  Their results would be in `over_lan`.
+    address = f"{PAGE}why?service=default/web&to=node-2"  # on a node, the speaker has this port
     unsigned = await run(*lab.cluster.lan.enter("node-1").split(), sys.executable, "-c", fetch, address)
     assert {"services", "over_lan"} & json.loads(unsigned.stdout).keys() == {"services"}, "SYNs need a token"
     checks = (await crier(lab, "doctor", status=None))["checks"]
@@ -136,7 +136,7 @@ async def _check_own_test(inside: list[str], kubeconfig: str, owners: dict[str, 
     )
     lines = unprivileged.stdout.decode().splitlines()
     assert lines[0] == WORKS
-    assert len(lines) <= 10
+    assert len(lines) <= 10  # a healthy Service gets a short report
 
 
 async def _drain_and_undrain(lab: Lab, victim: str) -> dict[str, int]:
@@ -193,7 +193,7 @@ async def _check_page(lab: Lab, victim: str) -> None:
     complaints = [line for line in dump.stderr.decode().splitlines() if "CONSOLE" in line]
     assert complaints == [], "neither the policy nor the script has anything to say"
     picture = directory / "dark.png"
-    await run(*browser, f"--screenshot={picture}", "--blink-settings=preferredColorScheme=0", PAGE)
+    await run(*browser, f"--screenshot={picture}", "--blink-settings=preferredColorScheme=0", PAGE)  # dark
     assert max(corner(picture.read_bytes())) < 50, "dark is dark"
 
 

@@ -135,7 +135,7 @@ def test_a_speaker_writes_only_bgp_statuses_of_its_own_node(stolen: Stolen) -> N
         stolen.speaker.call("DELETE", f"{path}/x-{OTHER}")
 
 
-@pytest.mark.parametrize("size", [64, 253])
+@pytest.mark.parametrize("size", [64, 253])  # too long for a label, or also an object name: hashed
 def test_a_long_name_gives_the_same_rights(stolen: Stolen, size: int) -> None:
     own, other = "n" * (size - 1) + "1", "n" * (size - 1) + "2"
     stolen.kube.rest.create("/api/v1/nodes", {"metadata": {"name": own}})

@@ -131,18 +131,18 @@ def test_skips_and_real_programs_without_the_marker_fail(tmp_path: Path, source:
 
 @pytest.mark.extended
 def test_the_last_line_names_what_the_machine_forbids_and_ci_fails(tmp_path, monkeypatch):
-    (tmp_path / "unshare").symlink_to("/bin/false")
+    (tmp_path / "unshare").symlink_to("/bin/false")  # as on a machine that forbids namespaces
     monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
     source = "def test_good(): assert True\n@pytest.mark.netns\ndef test_lan(): assert True"
     status, output = run(tmp_path, "test", source)
     assert status == 0
     assert output.splitlines()[-1].startswith("1 passed, 1 left out (they need network namespaces")
-    assert run(tmp_path, "test", source, "--no-skips")[0] == 1
+    assert run(tmp_path, "test", source, "--no-skips")[0] == 1  # as CI runs it
 
 
-def test_the_guard_sees_a_router_in_a_namespace_but_no_script_of_a_test(tmp_path: Path) -> None:
+def test_the_guard_finds_bgpd_behind_a_wrapper_but_ignores_fakes_and_arguments(tmp_path: Path) -> None:
     assert real_program(["ip", "netns", "exec", "host", "/usr/lib/frr/bgpd"]) == "bgpd"
-    assert real_program(["nice", "-n", "10", tmp_path / "go"]) is None
+    assert real_program(["nice", "-n", "10", tmp_path / "go"]) is None  # a test's own fake of `go`
     assert real_program(["ip", "route", "add", "default", "proto", "bird"]) is None
 
 

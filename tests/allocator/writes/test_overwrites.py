@@ -34,7 +34,7 @@ from tests.allocator.conftest import OpenCluster
 from tests.tools.waiting import until
 
 WRITE = ("default/s", ("192.0.2.0", "p"))
-"""Name and content of a write."""
+"""A Service, and the content of a write to it: address and pool."""
 
 
 def test_the_third_undone_write_causes_a_pause_that_doubles() -> None:
@@ -68,7 +68,7 @@ def test_other_writes_and_writes_that_lasted_cause_no_pause() -> None:
         detector.record_write(*write, now)
 
 
-def test_shared_objects_are_tried_again() -> None:
+def test_a_status_is_shared_after_two_undone_writes_until_the_sharing_is_ended() -> None:
     detector, now = OverwriteDetector(), 1000.0
     for _ in range(2):
         assert not detector.keeps_foreign_addresses("default/s")
@@ -130,6 +130,7 @@ async def test_the_controller_stops_to_fight_and_names_the_other_client(
                 assert name == "s"
                 assert message.startswith(f"{name_last_writer(document)} undid 3 writes")
                 assert "If it only removes annotations" in message
+                # The Event can name the client only if the API server has put it into managedFields.
                 assert ("other-lb" in str(document)) == ('The client "other-lb"' in message)
                 before = controller.writes
                 await cluster.rest()
@@ -190,7 +191,7 @@ async def test_a_host_name_that_is_written_only_once_is_removed(open_any_cluster
 
 
 async def test_a_fight_about_the_configuration_state_ends(open_any_cluster: OpenCluster) -> None:
-    """Another controller writes its own result each time."""
+    """Another controller overwrites the result in the ConfigurationState each time."""
     async with open_any_cluster() as cluster, open_controller(cluster):
         await until(lambda: cluster.condition("poolReconcilerValid"))
         for _ in range(MAX_UNDONE):
@@ -199,8 +200,7 @@ async def test_a_fight_about_the_configuration_state_ends(open_any_cluster: Open
                 cluster.states, CONFIGURATION_STATES, "controller", {"status": {"result": "Unknown"}},
                 namespace=SYSTEM, subresource="status",
             )  # fmt: skip
-        # The pools' counters, as (IPv4, IPv6), are still written.
-        unused = {"assigned": (0, 0), "available": (4, 0)}
+        unused = {"assigned": (0, 0), "available": (4, 0)}  # (IPv4, IPv6); these counters are still written
         for name, addresses in (("p", "192.0.2.0/30"), ("q", "198.51.100.0/30")):
             await cluster.add_pool(name, addresses)
             await until(lambda name=name: cluster.pool_counters(name) == unused)

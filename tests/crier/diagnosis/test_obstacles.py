@@ -2,8 +2,8 @@
 
 A speaker turns its decision into an obstacle (`explain_no_candidate`), and `crier` adds what it knows about
 the cluster (`explain_obstacle`).  A decision has an `objection` to the Service, and for each `excluded` node
-the reason; `WithoutSpeaker` is one such as a taint that keeps the speaker off the node.  `has_bgp`: the
-cluster has BGP peers.  `slice_of` builds an EndpointSlice.
+the reason: `WithoutSpeaker`, as with a taint, or `NOT_SELECTED` by an advertisement.  `has_bgp`: the cluster
+has BGP peers.  `slice_of` builds an EndpointSlice.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 The cluster has the nodes iris1 to iris3 and the Services s0 to s5, with pods on all nodes.  `placed` sets
 each Service's node, `local` its only pod under the policy Local, and `is_pinned_by_user` says that a user has
 chosen the node.  In `with_avoided_node`, the Services avoid a node for some `seconds`, because a move there
-has failed.  `drains` moves all VIPs off a node.  `overview` is what `crier status` shows.
+has failed.  `drains` bans VIPs from a node ("*": all).  `overview` is what `crier status` shows.
 """
 
 from __future__ import annotations
@@ -101,8 +101,8 @@ nodes = st.sampled_from("abcd")
 
 @given(st.lists(st.tuples(nodes, st.sets(nodes)), max_size=5), st.dictionaries(nodes, st.integers(0, 3)))
 def test_no_other_placement_is_more_even(drawn: list[tuple[str, set[str]]], fixed: Mapping[str, int]) -> None:
-    """Compare with all possible placements."""
-    # Each VIP has its present node, and the nodes that it may have.  `fixed` counts VIPs that cannot move.
+    """Compare with all possible placements.  `fixed` counts the VIPs of each node that cannot move."""
+    # Each group has one address (`size`), its present node, and the nodes to which it may move.
     vips: dict[AddressGroup, tuple[str, Mobility]] = {
         AddressGroup((str(number),), (str(number),)): (
             node,
@@ -124,7 +124,7 @@ def test_no_other_placement_is_more_even(drawn: list[tuple[str, set[str]]], fixe
 
 def test_nothing_moves_to_a_node_whose_interface_does_not_work() -> None:
     state = cluster(VIPS, placed=dict.fromkeys(VIPS, "iris1"))
-    state = change_vips(state, lambda node, _: {"has_interface": node != "iris2"})
+    state = change_vips(state, lambda node, _: {"has_interface": node != "iris2"})  # each speaker's report
     assert set(targets(state).values()) == {"iris3"}
 
 

@@ -1,13 +1,13 @@
 """Tests that an error about a Service decides the first line and exit status of `crier why`.
 
-The checks are those of `crier doctor`; `RULES` has them as "module.function".  `cluster()` builds a healthy
-cluster with the nodes iris1 to iris3 and the Service default/web, whose address is `WEB`.  `explain` computes
-the result: its `conclusion` is the first line, and the verdict `partial` means a fault although some
-connections work.  A finding's `subjects` are the objects that it is about.  `local` gives a Service its only
-pod, and `answering` sets the nodes that respond to ARP.
+`RULES` has the checks of `crier doctor` as "module.function".  `cluster()` builds the healthy nodes iris1 to
+iris3, each with a pod of default/web, whose address is `WEB`.  `local` gives a Service its only pod, `placed`
+and `owners` set the VIP's node, `answering` those that respond to ARP, and `silent` speakers do not answer
+`crier`.  `explain` computes the result: its `conclusion` is the first line, its `steps` are the further ones,
+and the verdict `partial` means a fault although some connections work.
 
-A finding's `grade` says whether its cause was `seen` or is only `possible`.  It can be the cause of another
-finding if it `explains` the `symptom` of that one.  `rank` sorts the most basic cause first.
+A finding is about its `subjects`, and its `grade` says whether its cause was `seen` or is only `possible`.
+It can be the cause of another finding if it `explains` that one's `symptom`.  `rank` sorts basic ones first.
 """
 
 from __future__ import annotations
@@ -195,13 +195,13 @@ OF_PODS = replace(OF_IRIS2, explains=Symptom.PODS_FAIL)
 RISK = replace(ERROR, severity="warning", explains=Symptom.CLIENTS_FAIL)
 BALANCED = change_documents(ON_IRIS1, balancing=BalancingStatus(enabled=True))
 UNREADY = replace(ON_IRIS1, slices=(slice_of("web", endpoint("iris1"), endpoint("iris2", ready=False)),))
-# The cluster, the only finding of its checks, and the states of the steps that show it.
+# Cluster, its only finding, and states of the steps that show it.  A node's error shows as a warning.
 ON_PATH = {
     "an effect of another fault": (ON_IRIS1, replace(OF_OWNER, is_effect=True), []),
     "a note stays a note": (ON_IRIS1, replace(OF_OWNER, severity="note"), ["ok"]),
     # The check `answers` has a step of its own, which is about this Service alone.
     "a warning that a step repeats": (ON_IRIS1, replace(RISK, check="answers"), []),
-    "a candidate that may serve": (BALANCED, OF_IRIS2, ["warn"]),
+    "a candidate that may serve": (BALANCED, OF_IRIS2, ["warn"]),  # balancing uses all candidate nodes
     "a candidate while none serves": (cluster(silent=NODES), OF_IRIS2, ["warn"]),
     "a remote pod with the policy Local": (with_web(ON_IRIS1, external_traffic_policy="Local"), OF_PODS, []),
     "a pod that is not ready": (UNREADY, OF_PODS, []),
@@ -215,7 +215,7 @@ def test_only_findings_on_the_path_of_the_packets_are_steps(state, finding, stat
     assert [step.state for step in steps if step.text == finding.text] == states
 
 
-WARNS, WORKS = "Other clients may fail: a fault", "."
+WARNS, WORKS = "Other clients may fail: a fault", "."  # "It works ..." ends with a period
 # The only finding, and how the first line ends if clients have got replies, and if this machine connects.
 RISKS = {
     "an observed risk": (RISK, WARNS, WARNS),
@@ -227,7 +227,7 @@ RISKS = {
 
 
 @pytest.mark.parametrize(("finding", "with_replies", "with_connection"), RISKS.values(), ids=RISKS)
-def test_the_proof_is_weighed_against_a_finding(finding, with_replies, with_connection, monkeypatch):
+def test_a_finding_is_weighed_against_working_clients(finding, with_replies, with_connection, monkeypatch):
     monkeypatch.setattr(service_path, "diagnose", lambda _: [finding])
     clients = {"iris1": [ClientFlows(WEB, "TCP", 80, replied=1)]}
     result = command.explain(ON_IRIS1, ON_IRIS1.services[KEY], clients=clients)
@@ -236,7 +236,7 @@ def test_the_proof_is_weighed_against_a_finding(finding, with_replies, with_conn
     assert run_why(ON_IRIS1, monkeypatch)[0].conclusion.endswith(with_connection)
 
 
-def test_only_a_failed_step_has_a_cause_and_egress_is_the_last_one():
+def test_only_a_failed_step_has_a_cause_and_egress_ranks_last():
     step = replace(ERROR, check="port", symptom=Symptom.PODS_FAIL)
     dead_node = replace(OF_PODS, grade="possible", symptom=Symptom.NODE_DOWN)
     assert find_cause(step, [dead_node]) is dead_node

@@ -1,8 +1,8 @@
 """Installs, tests, updates and uninstalls Crier on a real cluster, as the documents say.
 
 `make test-cluster` runs these tests.  Each one needs those before it in this file.  At the beginning, the
-cluster has neither Crier nor MetalLB.  `BLOCKS` are the shell blocks of the documents; those with the `mode`
-"kube" need a cluster.  `cluster.crier` asserts that the command succeeds, and returns its JSON.
+cluster has neither Crier nor MetalLB.  Of the documents' shell `BLOCKS`, the README's with the `mode` "kube"
+create a pool in 192.0.2.0/24 and the Service `web`.  `cluster.crier` asserts success, and returns the JSON.
 """
 
 from __future__ import annotations
@@ -37,7 +37,6 @@ def shell(tmp_path_factory: pytest.TempPathFactory) -> Shell:
 
 @pytest.fixture
 def no_warnings() -> Iterator[None]:
-    """Check that the test causes no Event of type Warning."""
     before = cluster.warnings()
     yield
     assert cluster.warnings() - before == set()
@@ -80,7 +79,7 @@ def test_the_controller_survives(fault: str, seconds: float) -> None:
     node = _api_server_node() if fault == "kube-apiserver" else _controller_node()
     before = cluster.restarts()
     if fault == "processor":
-        cluster.run_on_node(node, cluster.use_processor(20, seconds))  # 20 busy processes
+        cluster.run_on_node(node, cluster.use_processor(20, seconds))  # until 20 busy processes end
     else:
         cluster.run_on_node(node, cluster.stop_processes(fault, seconds))  # SIGSTOP, and then SIGCONT
     name = f"after-{fault}"
@@ -114,6 +113,7 @@ def test_an_update_keeps_all_addresses(shell: Shell) -> None:
 
 def test_the_uninstallation_leaves_the_services_their_addresses(shell: Shell) -> None:
     before = address_of("web")
+    # `set env` tells the speakers to remove their BPF programs.
     run_installation(shell, "kubectl -n metallb-system set env", "kubectl -n metallb-system delete")
     wait_until(lambda: "metallb-system" not in kubectl("get", "namespaces"), patience=cluster.PATIENCE)
     assert address_of("web") == before != ""

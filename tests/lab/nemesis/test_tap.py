@@ -1,7 +1,7 @@
 """Tests the decoder for the frames that the chaos test captures at the switch, with scapy as the reference.
 
 The VIPs are 192.0.2.1 and 2001:db8::1.  A `Frame` has: time, client's port, sender, receiver, whether it goes
-to the VIP, TTL, size, flags (D for data), sequence number, acknowledgement, and the start of a D-SACK
+to the VIP, TTL, size, flags (D: data; no A), sequence number, acknowledgement, and the start of a D-SACK
 (a SACK block below the acknowledgement).  For UDP, the sequence number is the number in the payload.
 """
 
@@ -62,5 +62,5 @@ def test_a_retransmitted_segment_was_not_lost_if_the_reply_has_a_dsack_for_it(du
     reply = Frame(1.2, 2000, "node-1", "client", False, 64, 64, acknowledged=900, duplicate=duplicate)
     flow = Flow(
         FlowStart(0.0, 2000, "TCP", "192.0.2.1"), False, [segment, segment._replace(at=1.1), reply], []
-    )
-    assert list(flow.find_retransmitted()) == ([segment] if is_lost else [])
+    )  # only the frames matter
+    assert list(flow.find_retransmitted()) == ([segment] if is_lost else [])  # skips needless retransmissions

@@ -1,11 +1,11 @@
 """Tests the public methods of `Member`, with real sockets on loopback.
 
-`with_drivers` runs a test with trio, with asyncio, and with a `BlockingMember`, or with the drivers that it
-names.  `config(name)` has settings for a free port on loopback, and `address_of(member)` is the text for
-`join`.  `PATIENCE` is a timeout that only a failing test reaches.  `open_cluster` opens members that have
-joined each other.  `next_event` skips `TIMING_EVENTS`, which a busy machine can cause at any time.  A
-`Delegate` has the application's hooks.  The *label* is the cluster's name in each packet, `watch` the fast
-failure detector, and an *incarnation* the version number of a member's state.
+`with_drivers` runs a test with trio, asyncio and a `BlockingMember`, or with those that it names.
+`config(name)` has settings for a free port, with the fast failure detector (`watch`); an interval of 0 turns
+a task off.  `open_cluster` opens members that have joined each other.  A member that closes does not `leave`,
+so it looks crashed.  `PATIENCE` is a timeout that only a failing test reaches.  `next_event` skips
+`TIMING_EVENTS`, which a busy machine can cause.  A `Delegate` has the application's hooks.  The *label* is
+the cluster's name in each packet, and an *incarnation* the version number of a member's state.
 """
 
 import dataclasses
@@ -226,7 +226,7 @@ async def test_a_join_fails_if_the_delegate_refuses_the_merge() -> None:
         def refuse_merge(self, nodes: tuple[Node, ...]) -> str:
             return "closed society"
 
-    # `a` accepts `b`, and would tell it its name by gossip
+    # `a` accepts `b`.  So `a` must send nothing else, or `b` would learn about it after all.
     silent = config("a", watch=False, probe_interval=0, gossip_nodes=0, push_pull_interval=0)
     async with open_member(silent) as a, open_member(config("b"), delegate=Strict()) as b:
         with pytest.raises(JoinError, match="merge refused: closed society"):
@@ -279,7 +279,7 @@ async def test_a_blocked_event_loop_causes_no_suspicion() -> None:
         members[1].send("a", b"after the stall")
         with anyio.fail_after(PATIENCE):
             assert isinstance(await next_event(events), UserMessage)
-        with anyio.move_on_after(0.4):  # two detection times
+        with anyio.move_on_after(0.4):  # twice the time that `watch` needs to detect a failure
             await anyio.sleep_forever()
         assert [event for event in observed if isinstance(event, Unreachable)] == []
         # `late_max` is the longest delay of a timer, so the members did notice the stall.
@@ -459,7 +459,7 @@ async def test_a_slow_reader_learns_how_many_events_it_missed() -> None:
     async with open_member(config("a")) as a:
         slow, quick = a.events(capacity=2), a.events()
         for number in range(5):
-            a._notify(UserMessage(b"%d" % number))
+            a._notify(UserMessage(b"%d" % number))  # publishes an event
         with anyio.fail_after(PATIENCE):
             assert [await anext(slow) for _ in range(3)] == [UserMessage(b"0"), UserMessage(b"1"), Lagged(3)]
             a._notify(UserMessage(b"5"))
@@ -569,7 +569,7 @@ async def test_a_message_to_many_members_leaves_in_bursts_and_reaches_all() -> N
         await until(lambda: a.node("b"))
         events, before = b.events(), a.statistics().packets_sent
         a.send_many(["b", "unknown"] * 3 * MAX_BURST, b"hello")
-        assert a.statistics().packets_sent - before == MAX_BURST
+        assert a.statistics().packets_sent - before == MAX_BURST  # the rest leaves after the call
         for _ in range(3 * MAX_BURST):
             while not isinstance(await next_event(events), UserMessage):
                 pass

@@ -2,12 +2,12 @@
 
 All others then send it packets, and its pings and acks queue behind those.  Neither side may take this delay
 for a failure.  A *watcher* is one of the three members that ping a member often, and its *vote* is a
-`Suspect` message.  While a member hears nobody, it is *isolated*, and counts all others as *lost*.
+`Suspect` message to all.  While a member hears nobody, it is *isolated*, and counts all others as *lost*.
 
-The first tests simulate a cluster; `crash` turns a host off, `kill` ends only the member's process, and
-`freeze` stops the process for some seconds.  `first_reports(simulation, Event)` has the time of the first
-such event for each pair (reporter, subject).  The last tests run one member without I/O; `drained=False`
-tells it that packets wait in its socket.
+The first tests simulate n0 to n7; `crash` turns a host off, `kill` ends only the member's process, and
+`freeze` stops it for some seconds.  With `ping_hosts`, ICMP tells a frozen process from a dead host.
+`first_reports(simulation, Event)` has the time of the first such event for each pair (reporter, subject).
+The last tests run one member without I/O; `drained=False` tells it that packets wait in its socket.
 """
 
 import pytest
@@ -29,7 +29,7 @@ def long_grace_period(monkeypatch):
 
 
 def cut_off_and_reconnect(seed, seconds=1.0, *, ping_hosts=True):
-    """Return a cluster at the moment in which the watchers of n0 have found it again."""
+    """Return a cluster at the moment in which all reach n0 again, after a cut of `seconds`."""
     simulation = start_cluster(seed, SIZE, ping_hosts=ping_hosts)
     others = simulation.running[1:]
     simulation.partition(["n0"], others)
@@ -86,11 +86,11 @@ def test_a_probe_that_was_lost_in_the_cut_accuses_no_member(seed):
 
 
 def isolate_and_reconnect(others):
-    """Return a member whose isolation has just ended, the time, and its pings to the lost members."""
+    """Return a member that was isolated from `others` silent peers until now, the time, and its pings."""
     core = start_core(watch=True, probe_interval=0, push_pull_interval=0)
     run_timers(add_members(core, *(f"n{number}" for number in range(others))), 0.0, 2.0)
     assert core.detector.isolated
-    # Any packet, such as this ack, ends the isolation.
+    # Any packet, such as this ack, ends the isolation.  The member then pings all lost members.
     return core, 2.0, [ping for _, ping in find_sent(Ping, core.handle_packet([Ack(0)], SENDER, 2.0))]
 
 

@@ -1,8 +1,9 @@
 """The key from `--key-file`: which machines form a cluster, also with earlier versions.
 
 `derive` hashes the file's secret, without comments and blanks.  Earlier versions used the file's first 32
-bytes, which stay as a second *form* of the key.  That form is guessable unless the file `begins_with_secret`.
-`metallb_key` makes the earlier key; `bytes` of it drops the further form that later MetalLB versions use.
+bytes, which stay as a second *form* of the key.  Current members accept that form only from earlier ones.  It
+is guessable unless the file `begins_with_secret`.  `metallb_key` makes the earlier key, with the whole file's
+hash as a further form, which `bytes` drops.
 """
 
 from __future__ import annotations
@@ -32,13 +33,12 @@ def current_keyring(content: bytes) -> Keyring:
 
 
 async def join_and_ping(joining: Keyring, joined: Keyring) -> None:
-    """Let one member join another one over TCP, and let each ping the other over UDP."""
     async with AsyncExitStack() as stack:
         a, b = [
             await stack.enter_async_context(open_member(config(name, keyring=ring), delegate=AllKeyForms()))
             for name, ring in (("a", joining), ("b", joined))
         ]
-        assert await a.join([b.address]) == 1
+        assert await a.join([b.address]) == 1  # over TCP; the pings use UDP
         await b.ping("a", PATIENCE)
         await a.ping("b", PATIENCE)
 

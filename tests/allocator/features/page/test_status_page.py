@@ -160,7 +160,7 @@ def test_text_from_the_cluster_is_escaped(one: str, two: str, three: str) -> Non
 
 def with_texts(usual: Overview, one: str, two: str, three: str) -> Overview:
     """Return the overview with one of these texts in each field that comes from the cluster."""
-    # The added characters keep a field from being empty, and two keys from being equal.
+    # The fields' order does not matter.  Added characters prevent empty fields and equal keys.
     vip = VipLine(
         one, (two,), three, (two,), one, (two,), (three,), (three,), (one,), (two,), "conflict", f"!{three}",
         {f"{one}1": 0.5, f"{two}2": 0.5},
@@ -209,7 +209,7 @@ def test_the_timeline_shows_every_announcement() -> None:
     (row,) = find_announcements(summary, now).values()
     assert [item.end - item.begin for item in row] == [300.0, 300.0]  # from 07:50 and from 07:55
     assert row[-1].end == now
-    drawn = draw(summary, {})
+    drawn = draw(summary, {})  # {}: the nodes' colours
     assert drawn.count("<rect") == 2 * drawn.count("<svg") == 4, "for a wide and for a narrow screen"
     assert draw(replace(summary, moves=()), {}) == ""
 
@@ -276,7 +276,7 @@ async def test_simultaneous_requests_read_the_cluster_once() -> None:
 
 
 async def test_the_leader_does_not_read_the_services_again() -> None:
-    """There can be a GiB of them."""
+    """The Services can take a GiB, and the leading controller has them in memory."""
     async with open_cluster() as cluster:
         await cluster.make(resources.SERVICE_ACCOUNTS, "crier-viewer", "metallb-system")
         web = service("web", "10.20.30.1")
@@ -341,13 +341,12 @@ async def test_a_new_service_does_not_inherit_the_events_of_a_deleted_one_with_i
             about = {"kind": "Service", "namespace": "default", "name": "web", "uid": uid}
             source = {"component": "metallb-controller"}
             await cluster.make(resources.EVENTS, name, "default", involvedObject=about, source=source)
-        # The client for the speakers' pods, of which none exists here.
-        pods = PodClient(cluster.api, "metallb-system", Via.NODE, 1.0)
-        found = await ClusterReader(cluster.api, "metallb-system", pods).read(OPTIONS)
+        pods = PodClient(cluster.api, "metallb-system", Via.NODE, 1.0)  # asks speakers; none exists here
+        found = await ClusterReader(cluster.api, "metallb-system", pods).read(OPTIONS)  # as the page reads
         assert [event.name for event in found.events] == ["new"]
 
 
-async def test_the_events_of_others_cost_little(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_only_criers_events_are_read_up_to_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     """Every user can create Events about their Services, of a MiB each, and under any name."""
     monkeypatch.setattr(reader, "MAX_EVENTS", 300_000)  # in bytes: three of the Events below
     async with open_cluster() as cluster:
@@ -367,7 +366,7 @@ async def test_the_events_of_others_cost_little(monkeypatch: pytest.MonkeyPatch)
             )
         pods = PodClient(cluster.api, "metallb-system", Via.NODE, 1.0)
         found = await ClusterReader(cluster.api, "metallb-system", pods).read(OPTIONS)
-        # Only the speakers' 20 Events count.  Messages are cut, and an incomplete list is reported.
+        # At least three of the speakers' 20 Events are read.  Messages are cut; a partial list is reported.
         assert 3 <= len(found.events) <= 20
         assert max(len(event.message) for event in found.events) <= 2048
         assert {event.component for event in found.events} == {"metallb-speaker"}

@@ -1,14 +1,14 @@
 """Tests that the controller makes the pods of a dead node unready, and ready again when the node returns.
 
 The API server runs in this process, with the nodes a to d and two pods on d (`DEAD`).  No speaker runs:
-`world.report(speakers, *down)` writes their reports, so three of them are a majority, and a call without
-nodes withdraws the reports.  `until_ready` waits for the condition Ready of each pod on d.  `cluster.rest()`
-waits until the controller has nothing left to do.  `DyingTransport` simulates a kill at its N-th request,
-which still takes effect if `applied`.  `FixedElection` says whether this replica leads.  `failover.handled`
-has the nodes whose pods the controller has made unready.  A *hiccup* is a node's short failure.
-The controller acts only while admission policies limit its right to patch pods.  `problem` says why it cannot
-act, and `why_inactive` why this cluster does not support it.  A report counts for `REPORT_LIFETIME`, and only
-with others of about the same time (`MAX_TIME_DIFFERENCE`).
+`world.report(speakers, *down)` writes their reports, of which three are a majority; without nodes, it
+withdraws them.  A report counts for `REPORT_LIFETIME`, and only with others of about the same time
+(`MAX_TIME_DIFFERENCE`).  `cluster.rest()` waits until the controller is idle, and `events_with(reason)` lists
+(object, message, count).  `DyingTransport` simulates a kill at its N-th request, which still takes effect if
+`applied`.  `FixedElection` says whether this replica leads; by default it does.  `failover.handled` has the
+nodes whose pods the controller has made unready.  A *hiccup* is a node's short failure.  The controller acts
+only while the admission `POLICIES` (its own and the speakers') have an effect.  `problem` says why it
+cannot act, and `why_inactive` why this cluster does not support it.
 """
 
 from __future__ import annotations
@@ -178,7 +178,7 @@ async def test_pods_that_the_kubelet_has_changed_stay_as_they_are() -> None:
         await until(lambda: world.cluster.events_with("NodeDown"))
         await world.set_ready("web-0", "True")
         await world.report(("a",), DEAD)
-        await world.report(("b", "c"))
+        await world.report(("b", "c"))  # one report is no majority, so the node has returned
         await until(lambda: not failover.handled)
         await world.cluster.rest()
         assert await world.read_ready(DEAD) == ["True", "False"]
@@ -356,7 +356,7 @@ async def test_a_new_controller_respects_the_decisions_of_kubernetes_and_the_kub
             status = {"status": {"conditions": [{"type": "Ready", "status": ready}]}}
             await world.cluster.api.patch(NODES, DEAD, status, subresource="status")
 
-        await set_node("Unknown")
+        await set_node("Unknown")  # a new controller restores pods only on a Ready node
         async with run_failover(world):
             await world.cluster.rest()
             assert await world.read_ready(DEAD) == ["False", "False"]
@@ -376,7 +376,7 @@ async def test_a_standby_undoes_the_work_of_a_leader_that_dies(monkeypatch: pyte
     ):
         await world.cluster.rest()
         await leave_pods_unready(world)
-        await until(lambda: standby._decide().make_unready)
+        await until(lambda: standby._decide().make_unready)  # the standby knows that the node is down
         await world.report(NAMES)
         assert not standby.handled
         await world.until_ready("True", "True")
@@ -460,7 +460,7 @@ async def test_a_killed_controller_leaves_the_pods_of_living_nodes_alone(ages: d
         assert fatal_request > 8
         await world.report(("a", "b", "c"), DEAD)
         await world.cluster.rest()
-        assert world.pods.objects == before
+        assert world.pods.objects == before  # no controller runs now
         async with run_failover(world):
             await world.until_ready("False", "False")
 

@@ -1,8 +1,8 @@
-"""Tests the `/host` document, and the checks of other speakers' gossip ports.
+"""Tests the `/host` document for `crier doctor`, and its checks of other speakers' gossip ports.
 
-`crier doctor` reads this page.  `MemberStatus` is (name, address, port, state, reachable).  `check_tcp`
-returns an error or "".  `check_udp` sends 20 pings, and returns (problem, pings up to the last reply, lost
-ones among them).
+`host.document` takes a speaker's `settings(node, *flags)` (by default without a key) and the gossip members.
+`MemberStatus` is (name, address, port, state, reachable).  `check_tcp` returns an error or "".  `check_udp`
+sends 20 pings, and returns (problem, pings up to the last reply, lost ones among them).
 """
 
 from __future__ import annotations
@@ -64,9 +64,8 @@ async def test_a_check_of_a_port_says_why_it_has_failed() -> None:
     assert await check_tcp(MemberStatus("x", "127.0.0.1", port, "alive", reachable=True)) == ""
     await listener.aclose()
     assert "refused" in await check_tcp(MemberStatus("x", "127.0.0.1", port, "alive", reachable=True))
-    # no process has the port, so the kernel refuses at once
     absent = MemberStatus("x", "not an address", free_port(), "alive", reachable=True)
-    assert (await check_udp(absent, settings())).problem
+    assert (await check_udp(absent, settings())).problem  # an invalid address raises no exception
 
 
 async def test_a_kernel_without_ipv6_is_a_reason_like_others(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -80,7 +79,7 @@ async def test_a_kernel_without_ipv6_is_a_reason_like_others(monkeypatch: pytest
 
 async def test_a_speaker_of_metallb_replies_whichever_key_it_derives(tmp_path: Path) -> None:
     (tmp_path / "secretkey").write_bytes(b"secret")
-    for key in (bytes(metallb_key(b"secret")), hashlib.sha256(b"secret").digest()):
+    for key in (bytes(metallb_key(b"secret")), hashlib.sha256(b"secret").digest()):  # old, new MetalLB
         config = Config.local(name="x", bind=("127.0.0.1", 0), keyring=Keyring([key]))
         async with open_member(config) as member:
             status = MemberStatus("x", *member.address, "alive", True)
@@ -124,7 +123,7 @@ def test_in_a_large_cluster_few_speakers_are_checked_and_they_check_back() -> No
     # Three neighbors on each side, in the ring of names.
     assert checked["n001"] == ["n002", "n003", "n004", "n098", "n099", "n000"]
     assert all(name in checked[other] for name, others in checked.items() for other in others)
-    members[50] = MemberStatus("n050", "127.0.0.1", 1, "alive", reachable=False)
+    members[50] = MemberStatus("n050", "127.0.0.1", 1, "alive", reachable=False)  # far away, but silent
     assert "n050" in [each.name for each in host._choose_speakers(settings("n001"), members, {})]
 
 
@@ -135,6 +134,7 @@ async def test_a_speaker_with_another_key_is_recognised(tmp_path: Path) -> None:
         config = Config.local(name="x", bind=("127.0.0.1", 0), keyring=keyring)
         async with open_member(config) as member:
             assert await has_other_key(MemberStatus("x", *member.address, "alive", True), ours)
+    # A closed port says nothing about the key.
     assert not await has_other_key(MemberStatus("x", "127.0.0.1", free_port(), "alive", reachable=True), ours)
 
 

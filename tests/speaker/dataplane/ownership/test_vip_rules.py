@@ -1,13 +1,18 @@
 """Tests the rare cases of the decisions about one VIP, as the LAN and the other speakers see them.
 
-A `Node` is one of the speakers a to d; strings have a letter for each node.  Its methods return effects, and
-`actions` leaves out events, records and the gratuitous ARP of a takeover.  `set_reachable` names the running
-speakers, and the nodes that work without theirs (`away`), lack an interface on a network (`unable`; the VIP's
-is 0), or whose ARP replies get lost (`unheard`).  `set_candidates` orders the nodes that may own the VIP.
-`recorded` is (owner, responder) in the VIP's record in gossip, as in `receive_record(owner, responder)`.
+A `Node` is one of the speakers a to d; strings have a letter for each node.  At first, all four run, and the
+`Node` has reached a peer (`joined`) but knows no VIP.  Its methods return effects, such as `STARTS` and
+`STOPS` for responding to ARP; `actions` leaves out events, records and the gratuitous ARP of a takeover.
+`set_reachable` names the running speakers, and the nodes that work without theirs (`away`), lack an interface
+on a network (`unable`; the VIP's is 0), or whose ARP replies get lost (`unheard`).  It also delivers the
+feature flags in `speakers`.  `set_candidates` orders the nodes that may own the VIP.
 
-`settled_speaker(me, candidates)` knows that a owns the VIP.  `handing_over()` is a after it has asked b to
-take the VIP (`handover_to`), and `stand_in()` is b while it does proxy ARP for a (`STANDS_IN`).  After a
+Gossip shares a *record* of (owner, responder), here `recorded`.  `receive_record` delivers a newer one, which
+comes directly from a peer only with `sender`.  `receive_arp(OTHER_HOST)` is a claim of the VIP by a host that
+is no speaker, from `MAC`; an `UNKNOWN_SENDER` may be a speaker.
+
+`settled_speaker(me, candidates="abcd")` knows that a owns the VIP.  `handing_over()` is a after it has asked
+b to take the VIP (`handover_to`), and `stand_in()` is b while it does proxy ARP for a (`STANDS_IN`).  After a
 failure, each candidate has a *turn* of `TURN_TIMEOUT`, 0.5 s.  A node is *fit* if its kube-proxy works and
 its replies arrive.  An owner *insists* by `RepeatGratuitous`: 1 frame, or a whole series for None.  `leave`
 is SIGTERM.  A *provisional* takeover is undone if the former owner returns.  `probe_time` enables ARP probes,
@@ -57,12 +62,10 @@ from tests.speaker.ownership_helpers import (
     record_receivers,
 )
 
-# ----------------------------------------------------------------------------------------------- failures
-
 
 def test_an_owner_waits_for_gossip_if_a_record_names_a_speaker_that_it_does_not_see() -> None:
     node = settled_speaker("b")
-    node.set_reachable("bd")
+    node.set_reachable("bd")  # b takes over from a; c stays unreachable
     node.set_reachable("abd")
     node.wait(2)
     for _ in range(2):
@@ -112,7 +115,7 @@ def test_each_failure_gives_the_next_candidate_its_full_time() -> None:
 def test_a_speaker_that_sends_its_record_and_does_not_return_is_replaced() -> None:
     node = settled_speaker("b")
     node.set_reachable("abd")
-    node.receive_record("c", "c", sender="c")
+    node.receive_record("c", "c", sender="c")  # so c counts as running for one turn
     node.set_reachable("bd")
     assert actions(node.wait(0.9 * TURN_TIMEOUT)) == []
     assert actions(node.wait(0.1 * TURN_TIMEOUT)) == [STARTS]
@@ -207,7 +210,7 @@ def test_the_event_names_the_change_that_caused_a_takeover() -> None:
 @pytest.mark.parametrize("leaves", [False, True])
 def test_after_a_partition_only_a_speaker_that_stays_insists(leaves: bool) -> None:
     node = settled_speaker("a")
-    node.set_reachable("abd")
+    node.set_reachable("abd")  # a is on the larger side, which keeps the VIP
     if leaves:
         node.ownership.leave(node.now)
     node.set_reachable("abcd")
@@ -224,13 +227,10 @@ def test_an_old_handover_does_not_count_after_a_later_partition() -> None:
     assert actions(node.receive_record("b", "b", sender="b")) == [RepeatGratuitous(VIP, None)]
 
 
-# ----------------------------------------------------------------------------------------------- new VIPs
-
-
 def test_probes_end_when_another_node_becomes_the_first_candidate() -> None:
     node = Node("a", probe_time=0.6)
     node.set_candidates("abcd")
-    assert actions(node.set_candidates("bacd") + node.wait(1)) == [STOPS]
+    assert actions(node.set_candidates("bacd") + node.wait(1)) == [STOPS]  # which also ends probes
 
 
 @pytest.mark.parametrize(("probing", "text"), [(False, "has it already"), (True, "also probes for it")])
@@ -279,14 +279,11 @@ def test_services_that_share_a_vip_combine_their_rules_for_interfaces() -> None:
     node.ownership.update_subnets(Subnets({lan: ("eth1",)}, links=frozenset({"eth0", "eth1"})), node.now)
     in_subnet = vip_entry("ac", in_subnet=True, subnets=("10.0.0.0/24",), network_id=7)
     entries = vip_entry("ab", interfaces=("eth0",)), in_subnet, vip_entry("ad", interfaces=("eth0",))
-    effects = node.ownership.apply_changes({VIP: entries}, node.now)
+    effects = node.ownership.apply_changes({VIP: entries}, node.now)  # `in_subnet` allows all interfaces
     assert actions(effects) == [StartResponding(VIP, frozenset({"eth1"}))]
     assert node.set_reachable("abcd", unable={"a": {7}}) == [], "an interface works for the first Service"
     moved = Subnets({lan: ("eth0",)}, links=frozenset({"eth0", "eth1"}))
     assert node.ownership.update_subnets(moved, node.now) == [StartResponding(VIP, frozenset({"eth0"}))]
-
-
-# ----------------------------------------------------------------------------------------------- election
 
 
 def test_a_handover_ends_when_the_kube_proxy_of_the_successor_fails() -> None:
@@ -346,13 +343,13 @@ def test_a_node_without_speaker_and_interface_does_not_keep_its_vip() -> None:
 
 
 def test_a_node_without_a_speaker_may_have_a_vip_but_gets_none_from_a_failed_node() -> None:
-    unknown, failed = Node("b"), settled_speaker("b", "acbd")
+    unknown, failed = Node("b"), settled_speaker("b", "acbd")  # `unknown` has no record of an owner
     unknown.set_reachable("bcd", away="a")
     assert actions(unknown.set_candidates("abcd")) == [STANDS_IN]
     assert actions(failed.set_reachable("bd", away="c")) == [STARTS]
 
 
-def test_only_the_speaker_that_stops_knows_that_its_node_keeps_its_vips() -> None:
+def test_a_stopping_speaker_whose_node_keeps_its_vips_still_follows_a_failover() -> None:
     node = settled_speaker("d")
     node.ownership.leave(node.now, node_stays=True)
     node.set_reachable("bcd")
@@ -362,11 +359,11 @@ def test_only_the_speaker_that_stops_knows_that_its_node_keeps_its_vips() -> Non
 def test_a_provisional_takeover_matters_only_while_this_node_has_the_vip() -> None:
     node = settled_speaker("b")
     node.set_reachable("b")
-    node.ownership.handle_frame_count(0, node.now)
+    node.ownership.handle_frame_count(0, node.now)  # b has no majority, so its takeover is provisional
     node.wait(0.5)
     node.set_reachable("abcd")
-    node.receive_record("c", "c", sender="c")
+    node.receive_record("c", "c", sender="c")  # b was alone, so it yields to c
     node.set_reachable("bcd")
     node.set_candidates("bacd")
-    node.receive_record("d", "d", sender="d")
+    node.receive_record("d", "d", sender="d")  # d takes over, although b is the first candidate
     assert "d" not in record_receivers(node.wait(2)), "it does not ask for the VIP"

@@ -1,14 +1,14 @@
 """Tests the ARP pings with which speaker a finds out whether node b works although its speaker is down.
 
-Such a node is *away*, and keeps its VIPs.  `nodes.macs_by_away_node` has the away nodes with their MAC
-address on each interface, and `nodes.running_speakers` those whose speaker still counts as running.  `update`
-takes the peers, the nodes that leave the cluster, and the time.
+Such a node is *away*, and keeps its VIPs.  `macs_by_away_node` has the away nodes with their MAC address on
+each interface.  `update` takes the changed peers (others stay as they were), the nodes that leave the
+cluster, and the time.  A `Peer` starts with (name, targets, reachable); a `Target` is (IP, MAC address).
 
-`nodes.running_speakers` also has a node until its first three pings, 8 ms apart, are over.  Later pings are
-30 ms apart, and six lost ones mean death.  An away node's *stand-in* does proxy ARP for it, for at most
-`stand_in_time` seconds.  A `Target` is a node's (IP address, MAC address), and a `Peer` starts with (name,
-targets, reachable).  `stands_in=False` is a speaker of MetalLB, which would take the VIPs anyway.  A peer can
-report an away node in `away_nodes` or by `handle_away_report`, which returns whether the report is news.
+A lost speaker stays in `running_speakers` until the first three pings, 8 ms apart, are over.  Later pings are
+30 ms apart, or 10 ms after a lost one, and six lost ones mean death.  An away node's *stand-in* does proxy
+ARP for it, for at most `stand_in_time` seconds.  `stands_in=False` is a speaker of MetalLB, which would take
+the VIPs anyway.  A peer can report an away node in `away_nodes` or by `handle_away_report`, which returns
+whether the report is news.  A node that has never replied gets one more try after a report.
 `handle_silent_speaker` starts pings after one lost gossip ping, and returns whether to tell the others.
 """
 
@@ -130,7 +130,7 @@ def test_a_suspected_node_is_pinged_before_gossip_has_decided() -> None:
     run_pings(nodes, 1.0, 1.1, is_silent)
     assert "b" in nodes.running_speakers
     nodes.update(peers(reachable=False), frozenset(), 1.1)
-    assert "b" not in nodes.running_speakers, "the reply is known already"
+    assert "b" not in nodes.running_speakers, "the reply is known already"  # there was none
     assert nodes.macs_by_away_node == {}
 
 
@@ -199,7 +199,7 @@ def started(*living: str) -> AwayNodes:
 
 
 def test_a_speaker_that_starts_learns_from_the_others_which_nodes_live() -> None:
-    nodes = started("a", "b")
+    nodes = started("a", "b")  # the report about a itself is ignored
     assert nodes.running_speakers == {"a", "b", "c"}, "it takes nothing over before it has asked b"
     run_pings(nodes, 1.0, 2.0, replies)
     assert nodes.macs_by_away_node == {"b": {"eth0": B.mac}}
@@ -233,7 +233,7 @@ def test_a_node_on_another_network_is_learned_again_only_once() -> None:
         now = 1.0 + number
         nodes.update([peers(reachable=False)[0], stand_in], frozenset(), now)
         count += run_pings(nodes, now, now + DETECTION_TIME, is_silent) > 0
-    assert count == 2
+    assert count == 2  # when gossip loses b, and after the first report
 
 
 def test_a_reply_counts_only_from_the_mac_address_that_gossip_names() -> None:

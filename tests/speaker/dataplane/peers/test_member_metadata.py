@@ -35,7 +35,7 @@ METADATA = st.builds(
     st.lists(st.integers(0, (1 << 32) - 1), max_size=MAX_UNABLE).map(tuple),
     ranks=st.lists(st.tuples(st.integers(0, (1 << 32) - 1), st.integers(1, 99)), max_size=4).map(tuple),
     follows_placement=st.booleans(),
-    passed_over=st.lists(st.integers(0, (1 << 32) - 1), max_size=4).map(tuple),
+    passed_over=st.lists(st.integers(0, (1 << 32) - 1), max_size=4).map(tuple),  # only old releases use it
 )
 AWAY_NODE = AwayNode("a-node-with-a-rather-long-name.example.org", bytes(16), b"123456")
 
@@ -48,7 +48,7 @@ def test_metadata_survives_encoding_and_fits_the_limit(metadata: MemberMetadata)
 
 
 def test_the_away_nodes_of_an_older_speaker_are_read() -> None:
-    metadata = MemberMetadata((b"123456",), (), (bytes(16),), away_nodes=(AWAY_NODE,))
+    metadata = MemberMetadata((b"123456",), (), (bytes(16),), away_nodes=(AWAY_NODE,))  # no longer sent
     assert member_metadata.decode(member_metadata.encode(metadata)) == metadata
 
 
@@ -81,7 +81,7 @@ def test_any_input_is_decoded_or_raises_bad_metadata(encoded: bytes, ours: bool)
 
 def test_metadata_beyond_its_bounds_is_refused() -> None:
     for bad in (
-        MemberMetadata((b"12345",)),  # no MAC address
+        MemberMetadata((b"12345",)),  # too short for a MAC address
         MemberMetadata((b"123456",) * 17),  # at most 16
         MemberMetadata((), (1,) * 65),  # at most 64
         MemberMetadata((), (-1,)),
@@ -98,7 +98,7 @@ def test_unreadable_metadata_of_a_later_version_do_not_change_the_election() -> 
     newer = member_metadata.encode(MemberMetadata()) + b"?"
     with pytest.raises(BadMetadata):
         member_metadata.decode(newer)
-    assert member_metadata.decode_or_default(newer).follows_placement
+    assert member_metadata.decode_or_default(newer).follows_placement  # or all would elect as MetalLB does
     assert not member_metadata.decode_or_default(b"").follows_placement, "a speaker of MetalLB"
 
 
@@ -112,7 +112,7 @@ def test_abilities_are_those_of_the_speaker_and_not_of_the_program() -> None:
     ours = MemberMetadata(abilities=int(ABILITIES | 1 << 20))  # a later version can do more
     assert find_abilities(member_metadata.encode(ours)) & ABILITIES == ABILITIES
     assert find_abilities(EIGHT_FIELDS) == Ability.HANDS_OVER | Ability.STANDS_IN  # what they all can do
-    assert find_abilities(None) == find_abilities(b"\x92") == Ability(0)
+    assert find_abilities(None) == find_abilities(b"\x92") == Ability(0)  # other programs
 
 
 def test_fields_of_later_versions_are_ignored() -> None:

@@ -1,8 +1,8 @@
 """Tests the self-check that sends ARP requests for VIPs, and reports missing, double and wrong replies.
 
-`A`, `B` and `C` are the speakers as senders of a reply.  `query(*senders)` runs one round with their replies.
-A fault needs two rounds in a row.  The owner does not hear its own reply, so it expects none.  `VipMonitor`
-takes (own name, seconds in which each VIP is queried once), and a `Query` is (VIP, owner, candidates).
+`A`, `B` and `C` are the speakers as senders of a reply.  A fault needs two rounds in a row.  The owner does
+not hear its own reply, but counts itself as a replier.  `VipMonitor` takes (own name, seconds in which each
+VIP is queried once), and a `Query` is (VIP, owner, candidates).  Rounds are 5 s apart, or 0.7 s if urgent.
 `evaluate(now, present_owner_of)` judges the queries whose time is up, and returns new and ended faults.
 `got_replies_only_from_others(vip, mac, since)` says that a later query got a reply, but not from `mac`.
 """
@@ -65,7 +65,7 @@ class MonitoredVip:
     ("me", "owner", "senders", "result", "mac"),
     [
         ("b", "a", (), CheckResult.UNANSWERED, ""),
-        ("b", "a", (A, C), CheckResult.TWICE, C.mac),
+        ("b", "a", (A, C), CheckResult.TWICE, C.mac),  # `mac`: the first sender that is not the owner
         ("b", "a", (A, STRANGER), CheckResult.TWICE, STRANGER.mac),
         ("b", "a", (B, C), CheckResult.TWICE, B.mac),
         ("b", "a", (C,), CheckResult.WRONG_HOST, C.mac),
@@ -102,7 +102,7 @@ def test_correct_replies_are_not_reported(senders: tuple[Sender, ...]) -> None:
 
 
 def test_silence_is_no_fault_for_a_node_that_is_no_candidate() -> None:
-    monitored = MonitoredVip("z", "a")
+    monitored = MonitoredVip("z", "a")  # z may be on another LAN, where no reply arrives
     for _ in range(5):
         assert monitored.query() == []
     (finding,) = monitored.query_twice(C)
@@ -146,7 +146,7 @@ def test_all_vips_are_queried_in_turn_at_a_bounded_rate(count: int, interval: fl
     monitor = VipMonitor("a", interval, random.Random(seed))
     addresses = {f"10.0.{n >> 8}.{n & 255}" for n in range(count)}
     asked: dict[str, int] = dict.fromkeys(addresses, 0)
-    round_takes = max(interval / ROUND_INTERVAL, count / MAX_QUERIES)
+    round_takes = max(interval / ROUND_INTERVAL, count / MAX_QUERIES)  # rounds for one query of each VIP
     for tick in range(int(2 * round_takes) + 3):
         chosen = monitor.choose_vips_to_query(addresses, tick * ROUND_INTERVAL)
         assert len(chosen) <= MAX_QUERIES
@@ -204,7 +204,7 @@ def test_each_vip_is_queried_once_per_interval() -> None:
     assert 57 <= number / len(vips) <= 63
 
 
-def test_each_query_has_its_time() -> None:
+def test_each_evaluation_is_noted_with_its_time() -> None:
     monitored = MonitoredVip("b", "a")
     assert monitored.monitor.evaluated_at(VIP) is None
     for _ in range(3):
@@ -233,7 +233,7 @@ def test_another_host_that_no_longer_replies_has_given_the_vip_up() -> None:
 def test_the_speakers_of_a_large_cluster_share_the_queries_and_ask_for_their_own_vips() -> None:
     monitor, vips = VipMonitor("b", 60.0, random.Random(1)), {str(number) for number in range(5000)}
     mine = {str(number) for number in range(50)}
-    # 1000 speakers; this one is responsible for `mine`.  Its share in 1000 s is 50 queries.
+    # 1000 speakers share 50 queries a second, so each sends 50 in 1000 s.  This one monitors only `mine`.
     chosen = [
         vip
         for now in range(0, 1000, 5)

@@ -1,6 +1,6 @@
 """Tests whether an interface's addresses and on-link route make a /64 an advertised or a static prefix.
 
-`refreshed` has the prefixes from router advertisements, each with the time of its address, or else its route.
+`refreshed` has each advertised prefix, and when its address was renewed, or else its route first seen.
 """
 
 from ipaddress import IPv6Network
@@ -12,11 +12,11 @@ from speaker.features.lan_prefix.evidence import InterfaceAddress, OnLinkRoute, 
 GLOBAL, UNIQUE_LOCAL, LINK_LOCAL = map(IPv6Network, ("2001:db8::/64", "fd00::/64", "fe80::/64"))
 ADDRESS_TIME, ROUTE_TIME = 20.0, 10.0
 SLAAC = InterfaceAddress(GLOBAL, 64, is_preferred=True, is_permanent=False, updated_at=ADDRESS_TIME)
-STATIC = SLAAC._replace(is_permanent=True)  # NetworkManager marks an infinite lifetime like this, too
+STATIC = SLAAC._replace(is_permanent=True)  # also NetworkManager's SLAAC with an infinite lifetime
 DEPRECATED = SLAAC._replace(is_preferred=False)
 DHCPV6 = SLAAC._replace(length=128)
 OF_MANAGER = OnLinkRoute(is_marked_ra=True, since=ROUTE_TIME)  # a network manager sets `proto ra`
-OF_KERNEL = OnLinkRoute(is_marked_ra=False, since=ROUTE_TIME)  # advertised, unless a static /64 explains it
+OF_KERNEL = OnLinkRoute(is_marked_ra=False, since=ROUTE_TIME)  # from an RA, or from a static /64 address
 
 
 @pytest.mark.parametrize(

@@ -1,10 +1,10 @@
 """Shows that a packet causes a bounded number of frames, whatever the maps contain.
 
-`OfflineLan` carries frames between the real BPF programs of the nodes a, b and c, without a network.  It
-returns a trace with the `hops` between nodes, and the place where the packet ends.  A node *searches* for an
-unknown flow by forwarding the packet to its peers in turn, with a `Signal` as its TTL: ASK in a first
-round that begins at a guess, ASK_LAST in a second, NO as the reply, and TAKE for "serve this".  A
-`stray_segment` belongs to no connection.
+`OfflineLan` carries frames between the real BPF programs of the nodes a, b and c, without a network.  Its
+trace has the `hops` as (receiver, TTL), and the place where the packet ends.  A node *searches* for an
+unknown flow by forwarding the packet to its peers in turn, with a `Signal` as its TTL: ASK in a first round
+that begins at a guessed node, ASK_LAST in a second, NO as the reply, and TAKE for "serve this".  A
+`stray_segment` belongs to no connection.  `NO_INTERFACE` is the nodes' fake interface index.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ def maps(draw):
 
     `members` maps MAC addresses to nodes.  A `Peer` is (MAC address, replies, takes new flows).  `orders` has
     the order of a search.  A `Block` has the first and second choice for 16 hashes of new flows, and a `Port`
-    is (table, rate limit, rows, flags).  A `Vip` is (former owner, flags).
+    is (name of its table of blocks, rate limit, the table's rows, flags).  A `Vip` is (former owner, flags).
     """
     right = {mac: node_id(name) for name, mac in MACS.items()}
     peers = {node: Peer(mac, 1, 1) for mac, node in right.items()}
@@ -85,7 +85,7 @@ def maps(draw):
 
 def make_packet(kind, vip, ttl):
     if kind == "error":
-        return too_big(vip, 9)
+        return too_big(vip, 9)  # ICMP, about the client's port 9
     return ip_to(vip, ttl) / UDP(sport=9, dport=PORT) if kind == "UDP" else stray_segment(vip, kind, ttl, 9)
 
 
@@ -123,7 +123,7 @@ def test_a_search_ends_at_a_booting_node_that_routes_the_frame_back(offline_node
     # A connection may be on a silent node, so a asks c, too, and resets nothing without its reply.
     lan["a"].set_peers(offline_nodes, silent="c")
     segment = stray_segment(vip)
-    for _ in range(2):
+    for _ in range(2):  # a retransmission must not cause a reset either
         trace = lan.send(segment, "a", booting="c")
         assert (trace.ends_at, trace.hops[-1]) == ("dropped", ("c", Signal.ASK_LAST))
 

@@ -1,15 +1,15 @@
 """Tests that open connections stay with their node when the VIP moves.
 
-The fixture `cluster` has a client and the nodes a, b and c in network namespaces, with the real program.
-`move` lets the client send to another node, at first a.  `connect(n)` opens n connections each to the IPv4
+The fixture `cluster` has a client and the nodes a, b and c in network namespaces, with the real BPF program.
+`move` lets the client send to another node, at first a.  `connect(n=1)` opens n connections each to the IPv4
 and the IPv6 VIP.  `serving_nodes` sends a byte on each, and returns the node that gets it or "reset".
-`udp_flow` returns a function that does the same with a datagram.  No node accepts the `IDLE_VIPS`.
+`udp_flow` returns a function that does the same with a datagram.  No node accepts the `IDLE_VIPS` (*201).
 
 A node *searches* for an unknown flow by forwarding its packet to the peers in turn; `questions` counts these
-frames.  `wire.hops` lists sender, receiver and TTL of each frame between nodes.  The TTL is a `Signal`, such
-as ASK_LAST (a question) or TAKE ("serve this").  `trace_search` sends a `stray_segment`, which belongs to no
-connection, and waits for its reset.  `set_peers` tells a node its peers and which are `silent`, and `silence`
-really drops their frames.
+frames.  `wire.send` goes from the client to a by default.  `wire.hops` lists sender, receiver and TTL of each
+frame between nodes.  The TTL is a `Signal`, such as ASK_LAST (a question) or TAKE ("serve this").
+`trace_search` sends a `stray_segment`, which belongs to no connection, and waits for its reset; by then,
+earlier frames are handled.  `set_peers` tells a node its living peers and which of them are `silent`.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ pytestmark = pytest.mark.root
 
 def test_without_the_program_a_move_resets_connections(cluster):
     opened = cluster.connect()
-    cluster["b"].detach()
+    cluster["b"].detach()  # removes b's BPF program
     cluster.move("b")
     assert serving_nodes(opened) == ["reset"] * 2
 
@@ -84,7 +84,7 @@ def test_an_ended_connection_is_forgotten(cluster, how):
     for each in opened:
         first, second = (each.client, each.server) if "client" in how else (each.server, each.client)
         each.abort(first) if "resets" in how else first.close()
-        wait_for_one([second])
+        wait_for_one([second])  # until the other end notices
         second.close()
     for attempt in eventually():
         with attempt:
@@ -115,7 +115,7 @@ def test_connections_wait_for_a_silent_node_and_delay_no_others(cluster):
     others = cluster.connect()
     cluster.move("b")
     cluster["b"].set_peers(cluster.nodes.values(), silent="a")
-    with cluster.silence("a"):
+    with cluster.silence("a"):  # the switch drops the frames for a
         for each in waiting:
             each.client.send(b"?")
         assert serving_nodes(others) == ["c", "c"]
@@ -127,7 +127,7 @@ def test_the_connections_of_a_dead_node_are_reset(cluster):
     opened = cluster.connect()
     cluster.move("b")
     assert serving_nodes(opened) == ["a", "a"]
-    cluster["b"].set_peers([cluster["c"]])
+    cluster["b"].set_peers([cluster["c"]])  # a has died
     assert serving_nodes(opened) == ["reset", "reset"]
 
 
@@ -142,8 +142,8 @@ def test_a_dead_node_that_is_in_all_lists_costs_one_frame(cluster, vip):
         wire.send(packet)
         for attempt in eventually():
             with attempt:
-                assert ("a", None, Signal.ASK_LAST) in wire.hops(packet)
-        cluster.connect()
+                assert ("a", None, Signal.ASK_LAST) in wire.hops(packet)  # None: the dead node
+        cluster.connect()  # gives further frames time to appear
         assert len(wire.hops(packet)) == 5  # two each for b and c, and one for the dead node
 
 
@@ -161,7 +161,7 @@ def test_no_frame_circles_among_nodes_that_disagree(cluster, vip):
     """Each knows only the next one, and balances all new flows to it."""
     for name, following in zip("abc", "bca", strict=True):
         cluster[name].set_peers([cluster[following]])
-        cluster[name].set_shares({following: 1})
+        cluster[name].set_shares({following: 1})  # the weights for new flows
     with cluster.watch() as wire:
         for name in NODES:
             packet = stray_segment(vip)
