@@ -18,7 +18,7 @@ pytestmark = pytest.mark.system
 
 
 async def read_timeouts(cluster):
-    """Return the owner, and the timeouts by (watcher, watched), less the extra time for earlier pauses."""
+    """Return the owner, and the timeouts by (watcher, watched), less what recent late replies have added."""
     owners, timeouts = [], {}
     for name in cluster.lan.nodes:
         status = await cluster.status(name)
@@ -41,7 +41,7 @@ async def test_a_short_time_applies_to_the_owner_while_all_keep_connections_and_
                 owner, timeouts = await read_timeouts(cluster)
                 assert {watched for (_, watched), seconds in timeouts.items() if seconds < 0.05} == {owner}
 
-        calm = min(set(cluster.lan.nodes) - {owner})
+        calm = min(set(cluster.lan.nodes) - {owner})  # the node that gets the long time
         await cluster.stop_speaker(calm)
         cluster.start_speaker(calm, {"CRIER_REMOVE_BPF": "true", "CRIER_FAILOVER_TIME": "2s"})
         async for attempt in eventually():

@@ -1,4 +1,4 @@
-"""Renders every component with the base, and every variant of the chart.
+"""Renders the kustomize base with each of its components, and every variant of the Helm chart.
 
 A real API server checks the resources, and Crier's programs check their flags.  `kustomize` and
 `helm.render` return the objects, and `helm.template` the finished process.
@@ -127,7 +127,7 @@ def documents(
 
 
 def pods(documents: tuple[Document, ...]) -> dict[str, dict[str, Any]]:
-    """Return the pod specs of controller and speaker by component."""
+    """Return the pod specs by their label `component`: controller or speaker."""
     return {
         document["spec"]["template"]["metadata"]["labels"].get("component")
         or document["spec"]["template"]["metadata"]["labels"]["app.kubernetes.io/component"]: document[
@@ -426,7 +426,7 @@ def test_the_examples_in_the_values_give_pools_with_a_nodes_address_dhcp_and_the
     entries = {
         entry for each in documents if each["kind"] == "IPAddressPool" for entry in each["spec"]["addresses"]
     }
-    assert entries >= {"192.0.2.11/32", "0.0.0.0/32", "::200-::250"}
+    assert entries >= {"192.0.2.11/32", "0.0.0.0/32", "::200-::250"}  # a node's, DHCP, the LAN's prefix
 
 
 def test_extra_flags_and_variables_override_the_charts(tmp_path):
@@ -542,7 +542,7 @@ def test_the_chart_refuses_wrong_values(values: dict[str, Any], complaint: str, 
 
 
 def test_the_chart_warns_of_limits_that_suit_metallb_but_are_too_low_for_crier(tmp_path: Path) -> None:
-    small = {"resources": {"limits": {"cpu": "100m", "memory": "100Mi"}}}
+    small = {"resources": {"limits": {"cpu": "100m", "memory": "100Mi"}}}  # each limit gets a warning
     assert helm.template({"speaker": small, "controller": small}, tmp_path).stdout.count("# WARNING") == 4
     done = helm.template({"speaker": {"resources": None}}, tmp_path)
     assert (done.returncode, done.stdout.count("# WARNING")) == (0, 0)
@@ -569,7 +569,7 @@ def test_the_values_for_connections(
 
 
 def read_egress(documents: tuple[Document, ...]) -> tuple[bool, str, list[str]]:
-    """Return the speaker's two settings for egress, and what it may do with the pods of all namespaces."""
+    """Return whether egress SNAT is on, for which pools, and the speaker's RBAC verbs on all pods."""
     spec = pods(documents)["speaker"]
     (container,) = spec["containers"]
     parsed = speaker_settings.parse(container["args"], read_environment(container))
@@ -603,7 +603,7 @@ def test_the_values_for_egress(egress: Document | None, expected: object, tmp_pa
 @pytest.mark.parametrize(
     ("values", "mounted"),
     [
-        ({"keepConnections": False}, ["/run/crier", "/run/crier-bpffs"]),  # to remove what is there
+        ({"keepConnections": False}, ["/run/crier", "/run/crier-bpffs"]),  # to remove earlier speakers' state
         ({"mountBPFFS": False}, ["/run/crier"]),
         ({"netAdmin": False}, []),
     ],
@@ -742,7 +742,7 @@ def test_the_same_workloads_by_kustomize_and_by_chart(tmp_path: Path) -> None:
 
 
 def test_workloads_are_found_for_the_lab() -> None:
-    workloads = Workloads(kustomize(), Path("/"))
+    workloads = Workloads(kustomize(), Path("/"))  # the lab starts its programs from these pod specs
     assert workloads.template("speaker")["hostNetwork"] is True
     assert workloads.template("controller")["serviceAccountName"] == "controller"
 
@@ -751,6 +751,6 @@ def test_the_schema_has_exactly_the_top_level_values() -> None:
     values = yaml.safe_load((helm.CHART / "values.yaml").read_text(encoding="utf-8"))
     schema = json.loads((helm.CHART / "values.schema.json").read_text(encoding="utf-8"))
     assert schema["additionalProperties"] is False
-    of_metallb = {"configInline", "frr-k8s", "psp"}
+    of_metallb = {"configInline", "frr-k8s", "psp"}  # values of MetalLB's chart that Crier does not need
     # Helm adds `global` and `enabled` for a subchart.  "USER-SUPPLIED VALUES" heads `helm get values`.
     assert schema["properties"].keys() == {*values, "global", "enabled", "USER-SUPPLIED VALUES", *of_metallb}

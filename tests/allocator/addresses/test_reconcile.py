@@ -3,7 +3,7 @@
 `simulate(pools, *services)` gives the allocator a simulated API server.  `put`, `change`, `annotate`,
 `delete` and `set_pools` edit its objects.  `settle` reconciles and writes until nothing changes, and `wait`
 also lets seconds pass.  `reconcile` only plans the writes, and `finish_write` applies one.
-`service(name, family, *ips)` is a LoadBalancer with these addresses in its status, which `cluster.ips(name)`
+`service(name, family="v4", *ips)` is a LoadBalancer with these addresses in its status, which `cluster.ips`
 reads.  `POOLS` includes `ONE` (192.0.2.0/31) and `SIX` (only IPv6).  `BOTH` has 203.0.113.0/31 and IPv6.  A
 case has `pools`, the Service default/s, and the expected `ips`, `pool` and `events`; `silent` expects no
 Event, and `untouched` no write.  A lost address stays reserved for its Service for `RESERVATION_DURATION`
@@ -162,7 +162,7 @@ def test_deleted_services_leave_nothing_behind() -> None:
     for number in range(3):
         names = [f"{kind}-{number}" for kind in ("sharing", "alone", "waiting")]
         for name, family in zip(names, ("v4", "v4", "v6"), strict=True):
-            cluster.allocator.trials.note_announced(f"default/{name}", addresses=())  # more to forget
+            cluster.allocator.trials.note_announced(f"default/{name}", addresses=())  # another cache entry
             cluster.put(service(name, family, external_ips=(f"10.0.0.{number}",)))
         cluster.annotate(names[0], share=names[0]).settle()
         for name in names:

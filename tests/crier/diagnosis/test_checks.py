@@ -1,13 +1,12 @@
 """Tests `crier doctor`: a healthy cluster passes every check, and each fault fails its check.
 
-`cluster()` is a healthy cluster with the nodes iris1 to iris3 and the Service default/web with 10.20.30.1.
-Its argument `dead` stops speakers, and `silent` makes them unreachable for `crier` only.  `with_host` changes
-what a speaker reports about its node.  `change_documents` changes the `/status` of all speakers; a function
-gets the node's name.  `with_gossip_ports` sets the result of each (sender, target) test of a gossip port.
-A `PortCheck(target, address, port)` is one such test; its `tcp` and `udp` are errors, and `node_answers` says
-whether the node replies on any port.  `doctor_checks` returns the results of `crier doctor`, and
-`worst_states` the worst by check.  `only_problem` returns a check's only result, which must be a warning or
-failure with advice.  `overview` is what `crier status` shows.
+`cluster()` is healthy, with the nodes iris1 to iris3 and the Service default/web with `WEB`, 10.20.30.1; its
+first argument sets other Services.  `dead` stops speakers, and `silent` hides them from `crier` only.
+`with_host` changes what a speaker reports about its node.  `change_documents` changes the `/status` of all
+speakers; a function gets the node's name.  `with_gossip_ports` sets the result of each (sender, target) test
+of the gossip port 192.0.2.1:7946.  A `PortCheck` is one such test: `tcp` and `udp` are errors, and
+`node_answers`, by default true, means a reply on any port.  `worst_states` has each check's worst result, and
+`only_problem` its only one, a warning or failure with advice.  `overview` is what `crier status` shows.
 """
 
 from __future__ import annotations
@@ -360,7 +359,7 @@ def test_a_network_policy_that_admits_no_client() -> None:
         checks = doctor_checks(replace(selected, surroundings=Surroundings(policies=tuple(policies))))
         (check,) = (each for each in checks if each.name == "network-policy")
         assert check.state == expected, policies
-        assert expected == "ok" or "default/closed" in check.text
+        assert expected == "ok" or "default/closed" in check.text  # the name from `network_policy`
 
 
 # The arguments of `cluster`, the check that looks at them, and its expected state.
@@ -392,7 +391,7 @@ def test_two_services_with_one_address_and_no_sharing_key() -> None:
 
 
 def test_a_vip_that_no_node_answers_for() -> None:
-    assert worst_states(doctor_checks(cluster(answering={})))["answers"] == "fail"
+    assert worst_states(doctor_checks(cluster(answering={})))["answers"] == "fail"  # no ARP replies
 
 
 def test_a_controller_is_not_missing_because_the_user_may_not_list_pods() -> None:

@@ -1,11 +1,11 @@
 """Tests the summary of a cluster that `crier status` and the status page show.
 
-`cluster()` is a healthy cluster with the nodes iris1 to iris3 and the Service default/web with 10.20.30.1.
-`answering` sets the nodes that respond to ARP for a VIP, `dead` stops speakers, and `silent` makes them
-unreachable for `crier` only.  `change_documents` and `change_vips` change the speakers' reports.
-`with_sessions` replaces layer 2 by a BGP session of each node with the peer `tor`.  A session has `wanted`
-routes, of which it has `sent` some; `withheld` lists IP versions that it cannot carry.  A VIP's `owner` is
-the node that should respond, and `candidates` those that may, in order.
+`cluster()` is healthy, with the nodes iris1 to iris3 and the Service default/web with 10.20.30.1; its first
+argument sets other Services.  `answering` sets the nodes that reply to ARP for a VIP, `dead` stops speakers,
+and `silent` hides them from `crier` only.  `change_documents` and `change_vips` change each speaker's report.
+`with_sessions` replaces layer 2 by each node's BGP session with `tor`.  A session has `wanted` routes, and
+has `sent` some; `withheld` lists IP versions that it cannot carry.  A VIP's `owner` should reply, and its
+`candidates` may, in order.
 """
 
 from __future__ import annotations
@@ -215,8 +215,8 @@ def test_a_fault_of_all_sessions_is_one_problem_with_the_addresses_of_all_nodes(
     assert not any("no router" in problem.text for problem in summary.problems[1:])
 
 
-def test_the_parts_of_an_error_count_and_not_its_text() -> None:
-    """The source addresses of the sessions need not be those of the Nodes."""
+def test_the_structured_fields_of_an_error_count_and_not_its_text() -> None:
+    """`with_error` sets both.  The fields have the source address, which need not be the Node's."""
     down = SpeakerBgpSession("tor", state="Active", wanted=2)
     sessions = {}
     for number, name in enumerate(NODES, 1):
@@ -229,7 +229,7 @@ def test_the_parts_of_an_error_count_and_not_its_text() -> None:
 
 
 def test_the_session_with_the_services_own_peer_is_blamed() -> None:
-    """The name of another peer can begin with that of this one."""
+    """The Service is announced only to `tor`, although the name `tor-2` begins alike."""
     state = with_sessions(cluster(), **dict.fromkeys(NODES, PREFIX_LIMIT))
     other = msgspec.structs.replace(PREFIX_LIMIT, peer="tor-2")
     found = overview(change_documents(state, bgp=(other, PREFIX_LIMIT))).problems

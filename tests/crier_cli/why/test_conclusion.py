@@ -4,7 +4,7 @@
 `placed` sets a Service's node, `local` that of its only pod, with the policy Local, and `answering` the nodes
 that respond to ARP.  A `LanConnection` counts the SYNs sent to a node, and those that it accepted; a
 `LocalProbe` has those from *this machine*, on which `crier` runs.  A `Connection` is a test by the VIP's own
-node.  `explain(state, service, syns_by_node, local_probes)` is the result; `healthy` means no fault.  An
+node.  `explain` is the result: `healthy` means no fault, and "partial" a fault with working connections.  An
 `Answer` has the MAC addresses that replied to this machine's ARP request, and the node of each, or "".
 `with_host` and `with_why` change what a speaker reports about its node and its own tests.
 """
@@ -52,7 +52,7 @@ def from_here(*accepted: int, answer: Answer | None = None) -> list[LocalProbe]:
 
 
 def verdict(state, own=(), tests=None) -> str:
-    """Return the first words of the conclusion about `web`, which must have a fault."""
+    """Return the conclusion up to its colon.  `own` has this machine's SYNs, and `tests` each node's."""
     result = explain(state, state.services["default/web"], tests or {}, own)
     assert not result.healthy
     return result.conclusion.partition(":")[0]
@@ -137,7 +137,7 @@ def test_speakers_may_exclude_a_node_without_a_speaker_before_gossip_does() -> N
 
 @pytest.mark.parametrize("answers_for_nodes", [True, False])
 def test_the_router_of_a_private_vlan_is_no_conflict(answers_for_nodes: bool) -> None:
-    """There, the router replies to all ARP requests, so iris1 has its MAC address even for iris2."""
+    """Such a router replies to all ARP requests, even for iris2.  `claimed_by`: it replied for the VIP."""
     router = "02:00:00:00:00:99"
     routes = KernelRoute("10.20.30.0/24", "eth0"), KernelRoute("0.0.0.0/0", "eth0", "10.20.30.254", router)
     other_node = PortCheck("iris2", mac=router if answers_for_nodes else "")
@@ -157,9 +157,9 @@ def test_the_router_of_a_private_vlan_is_no_conflict(answers_for_nodes: bool) ->
 def test_only_a_routed_client_tests_an_asymmetric_return_path(
     default: str, subnet: str, is_limited: bool
 ) -> None:
-    """The default route is on eth1, but the VIP on eth0.
+    """The VIP is on eth0, so the path is asymmetric if the `default` route is on eth1.
 
-    This machine, 10.20.31.9, is behind a router only with the /24.
+    This machine, 10.20.31.9, is behind a router only with the /24.  Without its test, nothing is confirmed.
     """
     routes = KernelRoute(subnet, "eth0"), KernelRoute("0.0.0.0/0", default, "10.9.9.1")
     result = explain(with_host(HEALTHY, "iris1", routes=routes), WEB, {}, from_here(3))

@@ -1,13 +1,12 @@
 """Tests that `crier why` says "It works" only with proof, and which finding its first line names.
 
-iris1, one of three nodes, has the address `WEB` of the Service.  Proof is a connection from this machine
-(`from_here`), or replies to real clients in a node's conntrack (`ClientFlows`).  The SYNs of other nodes,
-which always succeed here, prove nothing.  `with_host` changes what a speaker reports about its node.
-`explain` computes the result, whose `conclusion` is the first line.  Its verdict is `works`, `unconfirmed`
-(no fault, but no proof), `partial` (a fault, but some connections work) or `broken`.  `with_why` sets a
-speaker's own test connections, and `local` a Service's only pod.  A location's `doubt` says why a failed test
-from there proves nothing.  An "active" `GatewayStatus` means that the nodes send a pool's replies to that
-router.
+iris1, one of three nodes with a pod each, has the Service's address `WEB`, 10.20.30.1.  Proof is a connection
+from this machine (`from_here`), or replies to real clients in a node's conntrack (`ClientFlows`).  The SYNs
+of other nodes, which always succeed here, prove nothing.  The `conclusion` is the first line.  The verdict is
+`works`, `unconfirmed` (no fault, but no proof), `partial` (a fault, but some connections work) or `broken`.
+`with_host` changes what a speaker reports about its node, `with_why` its own test connections, and `local`
+sets a Service's only pod.  A location's `doubt` says why a failed test from there proves nothing.  An
+"active" `GatewayStatus(pool, router, interface)` means that the nodes send the pool's replies to that router.
 """
 
 from __future__ import annotations
@@ -127,6 +126,7 @@ def off_subnet() -> tuple[ClusterState, tuple[KernelRoute, ...]]:
 
 def test_a_pool_in_no_subnet_is_the_first_line() -> None:
     state, routes = off_subnet()
+    # This machine, 10.20.31.9, is on the nodes' LAN, because its subnet contains the API server.
     location = find_location(state, Machine(routes=routes, api_host="10.20.31.101"), WEB, "10.20.31.9")
     result = why(state, from_here(0, location))
     assert result.conclusion.startswith(f"It does not work: {WEB} is in no subnet")

@@ -1,11 +1,11 @@
 """Tests a running control plane with a Kubernetes API and a simulated data plane.
 
-The cluster has the nodes iris1 and iris2, the pool 10.20.30.0/24 and an L2Advertisement.  `running` runs the
-control plane of iris1 with a fake data plane, whose `send` reports to it.  `announcing` also creates the
-Service `web` with 10.20.30.2.  `wait_for_vips` waits until the desired state has exactly these VIPs, and
-confirms it.  `rest` waits until nothing changes any more.  `cluster` is the embedded API on a virtual clock,
-and then a real one.  `tiers=(2,)` makes both candidates of a VIP equally good, and `()` is MetalLB's election
-by a hash.  `seeds` are the addresses for gossip, and `generation` numbers the desired states.
+The cluster has the nodes iris1 and iris2 with speaker pods at 192.0.2.1 and 192.0.2.2, the pool `default`
+(10.20.30.0/24) and the L2Advertisement `all`.  `running` runs the control plane of iris1 with a fake data
+plane, whose last desired state had the number `generation`.  `announcing` also creates the Service `web` with
+10.20.30.2, for which the hash elects iris1.  `wait_for_vips` waits for exactly these VIPs, and confirms them.
+`rest` waits until nothing changes.  `cluster` is the embedded API on a virtual clock, and then a real one.
+`tiers=(2,)` makes both candidates of a VIP equally good, and `()` is MetalLB's election by a hash.
 """
 
 from __future__ import annotations
@@ -113,7 +113,7 @@ async def test_a_speaker_that_can_respond_for_nothing_is_not_ready() -> None:
             assert await speaker.fetch("/readyz") == (503, b"waiting for the Node iris3: check --node-name\n")
         async with running(cluster) as speaker:
             await speaker.dataplane.send(Members((), joined=False, problem="the port is in use"))
-            await speaker.dataplane.send(NodeAddresses(()))
+            await speaker.dataplane.send(NodeAddresses(()))  # the node has no usable interface
             await cluster.rest()
             assert await speaker.fetch("/readyz") == (503, b"waiting for gossip: the port is in use\n")
             status = json.loads((await speaker.fetch("/status"))[1])
@@ -184,9 +184,9 @@ async def test_after_a_change_of_a_node_the_control_plane_makes_no_lists_of_cand
 
 
 async def test_a_speaker_that_reaches_no_majority_reports_it(cluster: Cluster) -> None:
-    """So the controller does not place all VIPs on its node.  The others have no ConfigurationState yet."""
+    """So the controller does not place all VIPs on its node.  iris2 counts because it has a speaker pod."""
     async with running(cluster) as speaker:
-        await speaker.dataplane.send(NodeAddresses(()))
+        await speaker.dataplane.send(NodeAddresses(()))  # nothing is published before this report
         for names, expected in ((NODES[:1], "true"), (NODES, None)):
             members = tuple(MemberStatus(name, "192.0.2.9", 7946, "alive", reachable=True) for name in names)
             await speaker.dataplane.send(Members(members, joined=True))
@@ -205,7 +205,7 @@ async def test_many_changes_at_once_cause_few_plans(cluster: Cluster) -> None:
             for number in range(60):
                 nursery.start_soon(cluster.make_service, f"web-{number}", f"10.20.30.{number + 10}")
         await until(lambda: len(speaker.dataplane.addresses) == 60)
-        # three objects each; a plan for every one of them would be 180
+        # `make_service` writes EndpointSlice, Service and status; a plan for each write would be 180
         assert speaker.program.metrics.plans.value() < 180
         assert [each.generation for each in speaker.dataplane.desired_states] == sorted(
             {each.generation for each in speaker.dataplane.desired_states}
@@ -214,7 +214,7 @@ async def test_many_changes_at_once_cause_few_plans(cluster: Cluster) -> None:
 
 async def test_speakers_are_found_by_their_pods(cluster: Cluster) -> None:
     async with running(cluster) as speaker:
-        await until(lambda: speaker.dataplane.seeds == ("192.0.2.2",))
+        await until(lambda: speaker.dataplane.seeds == ("192.0.2.2",))  # the addresses that gossip joins
         await cluster.make(
             resources.PODS,
             "speaker-3",
@@ -342,7 +342,7 @@ async def test_an_invalid_configuration_changes_only_the_configuration_state(clu
             "metallb.io/component-type": "speaker",
             "metallb.io/node-name": "iris1",
         }
-        assert [each["name"] for each in good["metadata"]["ownerReferences"]] == ["speaker-iris1"]
+        assert [each["name"] for each in good["metadata"]["ownerReferences"]] == ["speaker-iris1"]  # the pod
         before = len(speaker.dataplane.desired_states)
         await cluster.make_pool("overlapping", "10.20.30.128/25")
         bad = await wait_for_config_state(cluster, result="Invalid")
@@ -460,7 +460,7 @@ async def test_the_status_document_lists_the_members_and_the_vips(cluster: Clust
         assert document["desired_state"] == {"generation": speaker.dataplane.desired_state.generation}
         assert document["members"][1] == {
             "name": "iris2",
-            "address": "192.0.2.9",
+            "address": "192.0.2.9",  # as the fake data plane reports for all members
             "port": 7946,
             "state": "alive",
             "reachable": True,

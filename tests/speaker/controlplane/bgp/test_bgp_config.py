@@ -1,8 +1,8 @@
 """Tests which BGP configuration is active: of each object, the last valid version.
 
-`peer` and `ad` build a BGPPeer (`tor`) and a BGPAdvertisement with valid defaults.  The pool is `default`.
-`active.ads_by_pool` has the advertisements of each pool.  A `Fault` is (kind, name, text), and `why_unusable`
-the reason why the speaker is not ready.  `since` is the last change of a spec; without it, an object is new.
+`peer` builds a valid BGPPeer (`tor`), each name with its own address, and `ad` a BGPAdvertisement (`ad`) for
+all pools.  The only pool is `default`.  A `Fault` is (kind, name, text), and `why_unusable` the reason why
+the speaker is not ready.  `since` is the last change of a spec; without it, an object is new.
 """
 
 from __future__ import annotations
@@ -118,7 +118,7 @@ def test_after_a_restart_only_invalid_objects_are_ignored() -> None:
         peer("x", holdTime="1s"),
         peer("y"),
         peer("z", bfdProfile="bad"),
-        profile("bad", minimumTtl=0, transmitInterval=300),
+        profile("bad", minimumTtl=0, transmitInterval=300),  # 0 is invalid, and 300 the default
         ad("p", aggregationLength=40),
         ad("q"),
         late,
@@ -148,7 +148,7 @@ def test_a_pool_that_an_aggregation_length_does_not_fit_keeps_its_routes() -> No
     config = ActiveBgpConfig()
     old = replace(ad(aggregationLength=24), since="2026-01-01T00:00:00Z")
     config.update(objects(peer(), old, ad("new", aggregationLength=24)), small, ME)
-    # a /24 is wider than the pool
+    # A /24 is wider than the pool `default`, whose VIPs get /32 routes instead.
     assert {each.name: each.length_v4 for each in config.active.ads_by_pool["default"]} == {
         "ad": 32,
         "new": 32,

@@ -1,9 +1,9 @@
 """Local Services that share an address, but have their pods on different nodes.
 
-The table has a list of *entries* for the address, and the first with a working node decides.  An entry is a
-`GroupedVip`: (address, Services, group of nodes, hashed address, preferred node, `only_on`), where `only_on`
-has the nodes with pods.  `replace` takes a Service with its old and new entries, and `merge_changes` a
-function for its age.
+The table has a list of *entries* for the address; the VIP's owner comes from the first with a working node.
+An entry is a `GroupedVip` (address, Services, ...), whose last field here, `only_on`, has the nodes with
+pods.  `replace` takes a Service with its old and new entries, and `merge_changes` a function for its creation
+time.
 """
 
 import pytest
@@ -27,7 +27,7 @@ from speaker.ipc.messages import GroupedVip
 def test_common_nodes_come_first_and_then_those_of_the_oldest_service(oldest_first, entries):
     table, created = VipTable(), {}
     for age, nodes in enumerate(oldest_first):
-        key = f"tenant-{9 - age}/web"
+        key = f"tenant-{9 - age}/web"  # the names sort in the opposite order
         created[key] = str(age)
         table.replace(key, (), (GroupedVip("192.0.2.1", (key,), 0, "192.0.2.1", "", nodes and tuple(nodes)),))
     table.merge_changes(created.get)

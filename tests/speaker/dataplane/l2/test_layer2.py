@@ -1,8 +1,8 @@
 """Tests on which interfaces `Layer2` replies for a VIP, sends gratuitous ARP and joins multicast groups.
 
 Floats are the time.  `start_responding` takes interfaces, and `schedule_gratuitous` a number of rounds; None
-means all.  A `Link` is (index, name, MAC address).  `pop_due_gratuitous(now, limit)` lists two frames for
-IPv4, a request and a reply, and one for IPv6.
+means all.  A `Link` is (index, name, MAC address), and `tables(index)` has its prepared replies.  A round has
+two frames for IPv4, a request and a reply, and one for IPv6.
 """
 
 from __future__ import annotations
@@ -107,9 +107,9 @@ def test_a_new_mac_address_is_announced_and_used_in_replies() -> None:
     core = Layer2()
     core.set_links([ETH0], 0.0)
     take_over(core, V4, 0.0)
-    core.pop_due_gratuitous(0.0, 10)
+    core.pop_due_gratuitous(0.0, 10)  # the time, and a limit
     changed = replace(ETH0, mac=b"\2\0\0\0\0\7")
-    assert core.set_links([changed], 0.5) == [OpenLink(changed)]
+    assert core.set_links([changed], 0.5) == [OpenLink(changed)]  # replaces the open link
     (send,) = core.pop_due_gratuitous(0.5, 10)
     assert send.frames[0][6:12] == changed.mac
     asked = arp_request(V4)
@@ -188,7 +188,7 @@ def test_no_arp_without_broadcast_and_no_ndp_without_a_link_local_address() -> N
 
 def test_counters_are_kept_as_long_as_the_vip_exists() -> None:
     core = Layer2()
-    core.set_vips([V4, V6])
+    core.set_vips([V4, V6])  # all VIPs of the cluster, whichever node responds
     take_over(core, V4, 0.0)
     core.counters[V4].requests_received = 7
     core.stop_responding(V4)

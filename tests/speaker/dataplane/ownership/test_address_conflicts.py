@@ -8,8 +8,8 @@ features (`ABILITIES`); any other peer runs MetalLB.  A *record* is the gossip t
 take the time, and return effects; `actions` leaves out events, gossip and the gratuitous ARP of a takeover.
 
 `RepeatGratuitous(VIP, 1)` is one defence, and None instead of 1 a whole series.  It waits for `DEFEND_DELAY`,
-0.2 s, because gossip may yet name the sender as the new owner.  `OTHER_HOST`, `SPEAKER_B` and
-`UNKNOWN_SENDER` are senders of an ARP frame.  `claimed_by` names a host that is no speaker.
+0.2 s, because gossip may yet name the sender as the new owner.  The `SENDERS` of ARP frames, all with `MAC`,
+are `OTHER_HOST`, `SPEAKER_B` and `UNKNOWN_SENDER`.  `claimed_by` names a host that is no speaker.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ from tests.speaker.ownership_helpers import (
 @pytest.mark.variants
 def test_the_owner_defends_its_vip_once_every_ten_seconds_without_end(sender: Sender) -> None:
     """RFC 5227 section 2.4, rule c: DEFEND_INTERVAL is 10 seconds."""
-    ownership = joined_speaker("a")
+    ownership = joined_speaker("a")  # without candidates, a is the only one
     defences = []
     for step in range(36_000):  # a conflicting announcement every 0.1 s for an hour
         now = 100.0 + step / 10

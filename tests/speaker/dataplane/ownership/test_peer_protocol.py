@@ -1,11 +1,11 @@
 """Tests the gossip messages about who responds for a VIP.  The test plays the peers of speaker a.
 
-`joined_speaker(me, *candidates)` returns an `Ownership` with one VIP.  A `Record` is (version, owner,
-responder).  Speakers of the `OLDER_RELEASE` keep no records, and confirm a handover by an `OwnershipReply`.
-An `OwnershipQuery` (number, sender, VIPs) asks for which of the VIPs the receiver responds; the sender either
-`wants_to_start`, or offers its own.  `set_reachable` sets the peers, and `apply_state` the candidates, of
-which the first should own the VIP.  `bytes(4)` is an unknown VIP.  A *push/pull* is gossip's exchange of the
-full state.  Node d is *away* if it replies to ARP while its speaker is down.
+`joined_speaker(me, *candidates, others=peers)` returns an `Ownership` with one VIP.  The first reachable
+candidate should own it; without candidates, `me`.  `set_reachable` changes the peers, and `apply_state` the
+candidates.  A `Record` is (version, owner, responder).  Peers of the `OLDER_RELEASE` keep no records, and
+confirm a handover by an `OwnershipReply`.  An `OwnershipQuery` (number, sender, VIPs) asks for which VIPs the
+receiver responds; the sender either `wants_to_start`, or offers its own.  `bytes(4)` is an unknown VIP.  A
+*push/pull* is gossip's full state sync.  Node d is *away* if it replies to ARP while its speaker is down.
 """
 
 from __future__ import annotations
@@ -135,7 +135,7 @@ def test_each_version_that_is_accepted_can_be_exceeded_a_moment_later():
         a.receive(Records(name, group_records({PACKED: Record(version, name, name)})), unix_time=unix_time)
         return a.ownership.record(VIP).node
 
-    assert receive_record(2**62 - 1, "c", 1.0) == ""
+    assert receive_record(2**62 - 1, "c", 1.0) == ""  # refused, so there is still no owner
     assert receive_record(VERSION_LIMIT_BASE + 1000, "c", 1.0) == "c"
     assert receive_record(VERSION_LIMIT_BASE + 1001, "b", 1.01) == "b"
 
@@ -153,8 +153,8 @@ AFTER_RETURN = {
 @pytest.mark.parametrize(("received", "delay", "announces"), AFTER_RETURN.values(), ids=AFTER_RETURN)
 def test_a_vip_is_announced_again_only_if_a_returning_speaker_has_responded(received, delay, announces):
     a = Speaker(joined_speaker("a", "a", "b"))
-    a.ownership.tick(1.0), a.ownership.tick(2.0)
-    set_reachable(a.ownership, {"b"}, 5.0)
+    a.ownership.tick(1.0), a.ownership.tick(2.0)  # a has finished its takeover, with record version 1
+    set_reachable(a.ownership, {"b"}, 5.0)  # b returns, and clients may have learned its MAC address
     if received is not None:
         for now in (5.0, 5.0 + RETURN_DELAY / 2):  # a repetition does not delay the announcement
             a.receive(Records("b", group_records({PACKED: received})), now + delay)
@@ -163,7 +163,7 @@ def test_a_vip_is_announced_again_only_if_a_returning_speaker_has_responded(rece
 
 def test_an_empty_record_counts_as_none_whether_it_comes_before_or_after_its_vip():
     a = Speaker(joined_speaker("a", "b", others="b"))
-    apply_state(a.ownership, desired_state(), 1.0)
+    apply_state(a.ownership, desired_state(), 1.0)  # removes the VIP
     for _ in range(2):
         assert a.receive(Records("b", group_records({PACKED: NO_RECORD}))) == []
         apply_state(a.ownership, desired_state("b"), 1.0)
@@ -200,7 +200,7 @@ def test_a_node_that_a_peer_reports_as_away_fails_when_any_speaker_finds_its_vip
     a = Speaker(joined_speaker("a"))
     assert a.peer_protocol.fail_away_node("d") == []
     a.receive(Records("b", (), (AwayNode("d", address=bytes(4), mac=bytes(6)),)))
-    while (now := a.peers.away_nodes.next_deadline()) < 1.1:
+    while (now := a.peers.away_nodes.next_deadline()) < 1.1:  # d replies to each of a's ARP pings
         for target in a.peers.tick(now):
             a.peers.away_nodes.handle_arp_reply(target, "eth0")
     assert a.peers.refresh(now).away == {"d"}

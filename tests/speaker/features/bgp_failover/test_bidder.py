@@ -22,7 +22,7 @@ from speaker.features.bgp_failover.bidder import EPISODE, FIRST_MED, Bidder, Spe
 from speaker.features.bgp_failover.publisher import TURN, Publisher
 from speaker.ipc.messages import MedBid
 
-PEERS, STALE_TIME, MED = 7, 90.0, 5000
+PEERS, STALE_TIME, MED = 7, 90.0, 5000  # `PEERS` stands for the hash
 ON = MedBid(PEERS, MED, is_sent=True)
 RUNNING, AWAY, STOPPED, FAILED = (
     Speaker(state, ON) for state in (State.RUNNING, State.AWAY, State.STOPPED, State.FAILED)
@@ -31,7 +31,7 @@ UNKNOWN = Speaker(State.UNKNOWN)
 
 
 def bidder_after(*views: Mapping[str, Speaker], earlier: MedBid | None = None) -> Bidder:
-    """Return a speaker that has seen these views, one each second."""
+    """Return a speaker that has seen these views, one each second.  `earlier`: its bid before a restart."""
     bidder = Bidder(earlier or MedBid())
     for now, view in enumerate(views):
         bidder.update(PEERS, view, STALE_TIME, now)
@@ -41,12 +41,12 @@ def bidder_after(*views: Mapping[str, Speaker], earlier: MedBid | None = None) -
 @pytest.mark.parametrize(
     ("states", "med"),
     [
-        ((FAILED,), MED - 1),
+        ((FAILED,), MED - 1),  # the states of b after RUNNING, one in each view
         ((FAILED, UNKNOWN), MED - 1),
         ((AWAY,), MED),
         ((STOPPED, UNKNOWN), MED),  # nothing shows that the node has failed
         ((AWAY, STOPPED), MED - 1),  # its kernel no longer replies
-        ((AWAY, Speaker(State.AWAY), UNKNOWN), MED - 1),
+        ((AWAY, Speaker(State.AWAY), UNKNOWN), MED - 1),  # the same, after gossip has dropped its bid
     ],
 )
 def test_only_a_failed_node_is_outbid(states: tuple[Speaker, ...], med: int) -> None:
@@ -54,13 +54,13 @@ def test_only_a_failed_node_is_outbid(states: tuple[Speaker, ...], med: int) -> 
 
 
 def test_a_node_is_outbid_once_although_its_metadata_still_arrives() -> None:
-    adopted = Speaker(State.FAILED, MedBid(PEERS, MED - 1, is_sent=True))
+    adopted = Speaker(State.FAILED, MedBid(PEERS, MED - 1, is_sent=True))  # b has adopted the new MED
     assert bidder_after({"b": RUNNING}, {"b": FAILED}, {"b": adopted}).med == MED - 1
 
 
 def test_the_small_side_of_a_partition_bids_only_once() -> None:
     adopted = MedBid(PEERS, MED - 1, is_sent=True)
-    cut = dict.fromkeys("cde", FAILED)
+    cut = dict.fromkeys("cde", FAILED)  # only two of five remain, so b's later failure causes no bid
     views = [{"b": Speaker(state, adopted), **cut} for state in (State.RUNNING, State.FAILED)]
     assert bidder_after(dict.fromkeys("bcde", RUNNING), *views).med == MED - 1
 
@@ -79,7 +79,7 @@ def test_the_med_never_reaches_that_of_a_route_without_one() -> None:
 
 
 def test_a_deleted_node_counts_until_its_routes_have_expired() -> None:
-    old = MedBid()
+    old = MedBid()  # b's routes have no MED
     bidder = bidder_after({"b": Speaker(State.RUNNING, old)}, {"b": Speaker(State.FAILED, old)}, {})
     assert (bidder.med, bidder.blocking_nodes, bidder.next_deadline()) == (None, ("b",), 1 + STALE_TIME)
     bidder.update(PEERS, {}, STALE_TIME, bidder.next_deadline())

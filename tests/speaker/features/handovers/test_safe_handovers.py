@@ -1,10 +1,10 @@
 """Tests to which node a speaker offers a VIP that should leave it, and how it tests that node first.
 
-A `Review` lists the handovers whose target has passed (`passed`), needs a test (`to_test`) or keeps failing
-(`failed`), in this order.  The test sends SYNs for the VIP to the target.  Strings have a letter for each
-node.  A VIP should leave if the node is cordoned, or all its ready pods are on one other node.  A `Handover`
-is (Services, VIPs, target).  `successors` get the VIPs if the speaker stops now, tested or not.
-`persistent_peers` would forward open connections back.  A *pinned* Service has a node that a user has chosen.
+A VIP should leave if the node is cordoned, or all its ready pods are on one other node.  A `Handover` is
+(Services, VIPs, target).  The best target is among the `persistent_peers`, which forward open connections
+back; then it has a ready pod, the fewest VIPs, and the first name.  Its test sends SYNs for the VIP to it.  A
+`Review` is (`passed`, `to_test`, `failed`, `successors`); `successors` get the VIPs if the speaker stops now,
+tested or not.  Strings have a letter for each node.  A *pinned* Service has a node that a user has chosen.
 """
 
 from __future__ import annotations
@@ -154,7 +154,7 @@ def test_a_local_vip_is_offered_to_a_ready_pod_while_its_own_terminates(a: NodeA
 def test_a_node_that_fails_its_test_is_passed_over_reported_and_tried_again(a: NodeA) -> None:
     a.put_service(ready="b")
     a.cordon()
-    review = a.run_tests(failing="b", seconds=0.1)
+    review = a.run_tests(failing="b", seconds=0.1)  # two failures, after which the next target is tried
     assert (targets(review.passed), review.failed, review.successors) == ("c", [], {VIP: "c"})
     assert a.run_tests(failing="b", seconds=FAILURES_TO_REPORT).failed == [TO_B]
     assert a.run_tests(seconds=RETEST_INTERVAL)[:3] == ([TO_B], [], [])
@@ -210,9 +210,9 @@ def test_a_target_must_accept_a_connection_unless_no_pod_is_ready(a: NodeA) -> N
 @pytest.mark.parametrize("untestable", [{"tcp_ports": ()}, {"has_source_ranges": True}], ids=str)
 def test_another_service_tests_the_target_of_one_to_which_no_node_can_connect(a: NodeA, untestable) -> None:
     a.put_service(ready="b", **untestable)
-    assert passes(a)
+    assert passes(a)  # there is nothing to test with
     a.put_service("other", "10.20.30.2", ready="c")
-    assert [passes(a), passes(a, refused=3)] == [False, True]
+    assert [passes(a), passes(a, refused=3)] == [False, True]  # any reply for `other` is enough
 
 
 @pytest.mark.parametrize(

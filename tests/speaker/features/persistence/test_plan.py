@@ -109,7 +109,7 @@ def test_terminating_endpoints_serve_if_no_other_is_ready():
 def test_nodes_that_may_not_announce_the_address_do_not_serve():
     only_two = make_plan(*SPREAD, ads=[ad_object(nodeSelectors=on_node("a", "b"))])
     assert shares(only_two)[HTTP].weights == (("a", 1), ("b", 1))
-    drained = make_plan(*SPREAD, found=[node("a", drain="*"), node("b"), node("c")])
+    drained = make_plan(*SPREAD, found=[node("a", drain="*"), node("b"), node("c")])  # "*": of all VIPs
     assert shares(drained)[HTTP].weights == (("b", 1), ("c", 1))
 
 
@@ -134,7 +134,7 @@ def terminating(name):
     ],
 )
 def test_a_cordoned_node_gets_a_share_only_if_it_is_needed(local, pods, cordon, serving, wanted):
-    found = [cordoned(name) if name in cordon else node(name) for name in ALL]
+    found = [cordoned(name) if name in cordon else node(name) for name in ALL]  # a letter for each node
     weights = shares(make_plan(*pods, local=local, found=found), able=frozenset(serving))[HTTP].weights
     assert "".join(dict(weights)) == wanted
 
@@ -170,7 +170,7 @@ def test_a_new_endpoint_waits_for_its_kube_proxy():
     planner, new = SharePlanner("a"), NewEndpoints()
     planner.plan(planned, ALL, frozenset())
     new.update(planner.find_health_check_ports().keys(), 0.0)
-    assert not new.waiting  # older than this speaker
+    assert not new.waiting  # the endpoints of the first update are older than this speaker
 
     more = make_plan(endpoint("a"), endpoint("b"), endpoint("c"), local=True, check_port=30123)
     planner.plan(more, ALL, new.waiting)
@@ -210,14 +210,14 @@ def test_an_annotation_turns_balancing_off_for_a_service():
     ("local", "here", "gone"),
     [
         (True, [], {"TCP", "UDP"}),
-        (True, [endpoint("a", ready=False, serving=False)], {"UDP"}),
+        (True, [endpoint("a", ready=False, serving=False)], {"UDP"}),  # kube-proxy ends only its UDP flows
         (True, [endpoint("a", ready=False, serving=True)], set()),
         (False, [], set()),
     ],
     ids=["no pod", "not ready", "terminating", "policy Cluster"],
 )
 def test_flows_must_leave_a_node_only_if_it_lacks_a_needed_pod(local, here, gone):
-    """The flag `GONE` makes the BPF program give up the flows of a port."""
+    """The flag `GONE` makes the BPF program give up the flows of a port.  `here` are the pods on node a."""
     planned = make_plan(
         endpoint("b"), *here, local=local, ports=(ServicePort("TCP", 80), ServicePort("UDP", 80))
     )
@@ -243,7 +243,7 @@ def test_a_node_is_tested_with_ports_that_it_would_serve_for_any_client():
     assert find(make_plan(endpoint("b")), owner="b").keys() == {"a", "c"}, "a switch lets the owner send"
 
 
-def test_a_node_tests_with_its_own_vips_if_it_has_one():
+def test_a_node_prefers_the_vips_that_it_owns_for_testing_a_peer():
     services = [
         replace(service(name, ip), ports=(ServicePort("TCP", 80),))
         for name, ip in (("web", IP), ("dns", "10.20.30.2"))
@@ -255,14 +255,14 @@ def test_a_node_tests_with_its_own_vips_if_it_has_one():
         ALL,
         frozenset(),
     )
-    assert planner.find_test_ports({4}, {IP: "a", "10.20.30.2": "c"})["b"] == [HTTP]
+    assert planner.find_test_ports({4}, {IP: "a", "10.20.30.2": "c"})["b"] == [HTTP]  # IP version, owners
 
 
 @pytest.mark.parametrize(
     ("planned", "is_kept", "is_pinged"),
     [
         (make_plan(*SPREAD), True, True),
-        (make_plan(*SPREAD, ads=[ad_object(ipAddressPools=["other"])]), True, True),
+        (make_plan(*SPREAD, ads=[ad_object(ipAddressPools=["other"])]), True, True),  # no L2Advertisement
         (make_plan(endpoint("a", ready=False, serving=True)), True, False),
         (make_plan(), True, False),
         (make_plan(endpoint("a"), ingress_ips=("192.168.99.1",)), False, False),

@@ -22,7 +22,7 @@ from tests.speaker.features.symmetric_routing.network import open_network
 from tests.tools.waiting import PATIENCE, wait_until
 
 pytestmark = pytest.mark.netns
-# The bits of the fwmark, the first routing table, and the first rule priority.
+# The bits of the fwmark (gateway N gets 0xN0 to 0xNc), the first routing table, and the first rule priority.
 LAYOUT = RoutingSettings(Marks(0x7C), 7946, 200)
 
 
@@ -34,7 +34,7 @@ def network():
 
 @pytest.fixture
 def write(network, tmp_path):
-    """Installs the rules for these paths, and removes all others.  Each call is a new speaker."""
+    """Install the rules for these paths, and remove all others.  Each call is a new speaker."""
 
     def write(paths, layout=LAYOUT, name="crier"):
         with closing(KernelRouting(name, tmp_path / name, layout)) as kernel:
@@ -46,7 +46,7 @@ def write(network, tmp_path):
 
 
 def test_replies_leave_by_the_network_of_the_request(network, write):
-    assert not any(network.try_flows("far", patience=0.5).values())
+    assert not any(network.try_flows("far", patience=0.5).values())  # the router drops asymmetric replies
     write(network.list_paths())
     network.check("near", ("pod", "host", "peer"))
     netns.set_sysctls(network.node, {"ipv4/conf/all/rp_filter": 1})
@@ -74,7 +74,7 @@ def test_what_others_delete_returns_and_nothing_remains_at_the_end(network, writ
     netns.nft(network.node, "delete table inet crier")
     write(paths)
     assert network.describe() == written
-    netns.nft(network.node, "flush ruleset\n" + network.run("nft", "list", "ruleset"))
+    netns.nft(network.node, "flush ruleset\n" + network.run("nft", "list", "ruleset"))  # save and restore
     network.check("far")
     write(paths, RoutingSettings(Marks(0x1F00), 5000, 300))
     network.check("far")
@@ -84,7 +84,7 @@ def test_what_others_delete_returns_and_nothing_remains_at_the_end(network, writ
 
 
 def test_other_programs_keep_their_bits_and_their_routes_to_pods(network, write):
-    netns.nft(
+    netns.nft(  # A CNI plugin sets bits outside of `LAYOUT`, and drops the packets on which they change.
         network.node,
         """table inet plugin {
             chain early { type filter hook prerouting priority -150
@@ -117,7 +117,7 @@ def test_the_flows_pass_the_reverse_path_filter_of_a_firewall(network, write, pr
 
 @pytest.mark.parametrize("conntrack_mark", [0x1BD10, 0x14, 0x18, 0xFFFF_FFFF], ids=hex)
 def test_a_foreign_flow_keeps_its_packet_mark_whatever_its_conntrack_mark_is(network, write, conntrack_mark):
-    """A NetBird routing peer masquerades the flows that have one exact packet mark."""
+    """A NetBird routing peer masquerades by an exact packet mark.  The conntrack marks resemble Crier's."""
     netns.nft(
         network.node,
         f"""table ip vpn {{
@@ -134,7 +134,7 @@ def test_a_foreign_flow_keeps_its_packet_mark_whatever_its_conntrack_mark_is(net
         server.bind(("10.70.0.100", 53))
         server.settimeout(PATIENCE)
         remote_user.sendto(b"query", server.getsockname())
-        assert server.recvfrom(99)[1][0] == "10.70.0.11"
+        assert server.recvfrom(99)[1][0] == "10.70.0.11"  # masqueraded: the node's address on lan0
 
 
 @pytest.mark.parametrize("rule", ["notrack", "ct mark set 0"])
@@ -162,7 +162,7 @@ def test_no_mark_outlasts_the_routing_even_without_a_marked_flow(network, write,
 def test_the_rule_of_a_vpn_shows_which_marks_are_taken(network, tmp_path):
     netns.ip(network.node, "rule add pref 110 not fwmark 0x1bd00 lookup 7120")
     with closing(KernelRouting("crier", tmp_path / "state", LAYOUT)) as kernel:
-        (path, _) = network.list_paths([1])
+        (path, _) = network.list_paths([1])  # Crier's own rules, as gateway 3, must not count
         netns.inside(network.node, lambda: kernel.write([path._replace(number=3)], [], {path.uplink.key: 3}))
         taken = netns.inside(network.node, kernel.read_foreign_marks)
     # NetBird also sets 0x1bd10 and 0x1bd20, which look like the marks of the gateways 1 and 2.

@@ -89,7 +89,7 @@ def test_any_text_can_be_parsed(text: str) -> None:
     assert said == [line.text for line in parse(text)]
 
 
-def test_old_lines_are_removed_in_reverse_order_without_criers() -> None:
+def test_old_lines_are_removed_in_reverse_order_except_those_that_crier_also_has() -> None:
     old = parse(f"{INDENTED}router bgp 65001\n no bgp default ipv4-unicast\n timers bgp 3 9\n")
     assert removal_lines(old, old, BASE) == restored_lines(old, old, BASE) == ()
     # The neighbor's route-map is replaced, not removed: without one, FRR would accept all routes.
@@ -123,8 +123,8 @@ def test_lines_of_crier_that_were_overwritten_are_restored(line, is_removed, res
     assert next(iter(of_neighbors), None) == restored
 
 
-def test_a_route_map_with_metallbs_name_is_attached_to_its_peer() -> None:
-    assert attached_route_maps(parse("route-map 10.9.0.7-in permit 10\n"), BASE) == ()
+def test_a_route_map_named_address_in_is_attached_to_that_peer_as_in_metallb() -> None:
+    assert attached_route_maps(parse("route-map 10.9.0.7-in permit 10\n"), BASE) == ()  # no such peer
     assert attached_route_maps(parse("route-map 10.9.0.1-in permit 10\n"), BASE) == (
         Line((ROUTER, FAMILY), "neighbor 10.9.0.1 route-map 10.9.0.1-in in"),
     )
@@ -174,9 +174,9 @@ async def test_incoming_routes_are_accepted_while_the_text_allows_it(tmp_path, n
         await until(lambda: router.prefixes() >= {"203.0.113.9/32"})
         await until(lambda: session(backend).state == "Established")
         before, since = await until(configuration), session(backend).since
-        assert taken() == set()
+        assert taken() == set()  # Crier's own route-map accepts no route
 
-        text = THEIRS
+        text = THEIRS  # the user's `bgpextras`
         apply(backend, peers, routes)
         await until(lambda: taken() == {"198.51.99.0/24"})
         await until(lambda: "neighbor 10.9.0.77 remote-as 65077" in configuration())

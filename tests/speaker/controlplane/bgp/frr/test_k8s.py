@@ -1,8 +1,8 @@
 """Tests FrrK8sBackend with the embedded API.  The test plays the role of FRR-K8s.
 
 The backend writes an FRRConfiguration for node-2.  `peer()` is `tor` at 10.9.0.1 in AS 65000, seen from AS
-65001, and `paths` builds routes to prefixes.  `apply` takes the peers, their routes and the Node, and `pause`
-is the least time between two writes.  With `secrets`, the spec names a peer's Secret, if it has one.
+65001, with a connect time of 1 s.  `apply` takes the peers, their routes (`paths`) and the Node.  `pause` is
+the least time between two writes.  With `secrets`, the spec names a peer's Secret, if it has one.
 """
 
 from __future__ import annotations
@@ -109,15 +109,15 @@ def test_every_field_of_peers_and_routes_reaches_the_object() -> None:
 
 
 @pytest.mark.parametrize(("local_asn", "written"), [(65009, 65009), (65001, None)])
-def test_the_local_as_number_of_a_peer_leaves_that_of_the_router(local_asn, written):
+def test_a_local_asn_is_written_at_the_neighbor_and_only_if_it_differs_from_my_asn(local_asn, written):
     tor = peer(local_asn=local_asn, connect_time=None, password=b"geheim")
     (router,) = document.build_spec([tor], {}, "node-2", secrets=True)["bgp"]["routers"]
     (neighbor,) = router["neighbors"]
     assert (router["asn"], neighbor.get("localASN")) == (65001, written)
-    assert (neighbor["connectTime"], neighbor["password"]) == ("30s", "geheim")
+    assert (neighbor["connectTime"], neighbor["password"]) == ("30s", "geheim")  # 30 s is the default
 
 
-def test_only_a_users_prepend_that_frr_k8s_lacks_is_a_fault() -> None:
+def test_a_prepend_is_no_fault_if_a_cordon_adds_it_or_frr_k8s_supports_it() -> None:
     # A cordoned node adds one prepend itself.  The set has the fields that this FRR-K8s lacks.
     cordoned = paths("203.0.113.9/32", path=RoutePath((GRACEFUL_SHUTDOWN,), prepend=1))
     assert not document.explain_ignored_setting(cordoned, {document.PREPEND})
@@ -224,7 +224,7 @@ async def test_peers_with_graceful_restart_outlive_the_speaker_unless_it_leaves(
     routes = {"tor": paths("203.0.113.9/32")}
     backend.apply(peers, routes, NODE)
     await cluster.wait_for_neighbors("10.9.0.1", "10.9.0.3")
-    backend.apply(peers, routes, dataclasses.replace(NODE, leaving=is_leaving))
+    backend.apply(peers, routes, dataclasses.replace(NODE, leaving=is_leaving))  # as after a cordon
     await backend.close()
     backend.apply(peers, {}, NODE)  # too late
     await trio.sleep(2 * WRITE_INTERVAL)
@@ -286,7 +286,7 @@ async def test_the_state_of_sessions_is_that_of_frr_k8s(cluster: Cluster, nurser
     backend = FrrK8sBackend(cluster.api, "node-2", SPACE, changed=changed, wall=trio.current_time)
     nursery.start_soon(backend.run)
     peers = [
-        peer("bad", "10.9.0.7", local_asn=65009, peer_asn="internal"),
+        peer("bad", "10.9.0.7", local_asn=65009, peer_asn="internal"),  # iBGP allows no other local AS
         peer("six", "fd09::1", bfd=BfdProfile(name="b")),
         peer("tor"),
         peer("twin"),  # the same address as tor
