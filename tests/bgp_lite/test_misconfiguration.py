@@ -19,7 +19,7 @@ from tests.tools.waiting import wait_until
 pytestmark = [pytest.mark.netns, pytest.mark.system]
 
 UNKNOWN, OTHER_AS, KEYED, IPV6_ONLY, LIMITED, SMALL_MTU, FAR = range(20, 27)
-"""The last byte of each host's address.  The host FAR is behind host 30."""
+"""The last byte of each host's address.  FAR is behind host 30, and blames any missing OPEN on that hop."""
 FAR_ADDRESS = "10.8.0.26"
 
 NO_NEIGHBOR = "before it sent an OPEN. Likely cause: it has no neighbor 10.9.0.20"

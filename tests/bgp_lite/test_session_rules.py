@@ -1,15 +1,15 @@
 """Tests the details of a BGP session without sockets: retries, timers, changed settings, next hops, errors.
 
-`Router` plays the peer (AS 65000, 10.0.0.1) of `router.session`, which has `OUR_CONFIG` (AS 65001, 10.0.0.2,
-hold time 9 s, a fixed next hop only for IPv6).  Other next hops are this host's address: `LOCAL`, or later
-`MOVED`, both IPv4.  `connect` opens the TCP connection, `establish` also exchanges OPEN and KEEPALIVE, `send`
-delivers messages to the session, and `wait` lets virtual time pass.  `perform` carries out the session's
-effects, and collects what it sends in `received_messages`.
+`Router` plays the peer (AS 65000, ID 10.0.0.1) of `router.session`, which has `OUR_CONFIG` (AS 65001, ID
+10.0.0.2, hold time 9 s, a fixed next hop only for IPv6); both offer IPv4 and IPv6.  Other next hops are this
+host's IPv4 address: `LOCAL`, or `MOVED` after `session.moved`.  `connect` opens the TCP connection,
+`establish` also exchanges OPEN and KEEPALIVE, and `send` delivers messages to the session.  `perform` carries
+out the session's effects (`Flush`: write, `Close`), and collects what it sends in `received_messages`.
 
 NOTIFICATIONs are given as (code, subcode): 1 is an error in the header, 2 in the OPEN and 3 in an UPDATE, 4
-the hold timer, 5 an unexpected message, and 6 Cease.  `RouteRefresh` takes AFI, SAFI and subtype.  The effect
-`Flush` tells the driver to write, and `Close` to close the connection.  `session.withheld()` says why routes
-are not sent, and `moved` reports new addresses of this host.
+the hold timer, 5 an unexpected message, and 6 Cease.  `RouteRefresh` takes AFI, SAFI (1: unicast) and subtype
+(0: request, 1 and 2: markers).  `withheld()` says why routes are not sent, and `synced` that nothing is left
+to write.  `restart_time` enables graceful restart.  "preferred" is the error that refuses a new connection.
 
 The pauses between attempts to connect grow from `FIRST_RETRY` (0.2 s) to `RETRY_EARLY_CAP` (5 s) in the first
 minute (`RETRY_EARLY`), and then to `connect_time`.  Each is shortened at random by up to a quarter.  After a
@@ -271,7 +271,7 @@ def test_each_message_of_the_handshake_restarts_the_hold_timer(
         ({"source": "10.0.0.2"}, True),
         ({"connect_time": 7}, True),
         ({"multihop": True}, True),
-        ({"restarted": True}, True),
+        ({"restarted": True}, True),  # only a flag in the first OPEN
         ({"peer_as": 64999}, False),
         ({"hold_time": 3}, False),
         ({"source": "10.0.0.9"}, False),
@@ -532,10 +532,9 @@ def test_the_counters_include_all_connections() -> None:
 # --------------------------------------------------------------------------------------------- collisions
 
 
-def test_a_connection_is_refused_if_the_session_stops_before_its_open_arrives() -> None:
+def test_a_session_that_is_not_started_refuses_a_connection_of_the_router() -> None:
     with pytest.raises(PeerError, match="preferred"):
-        # `choose` gets the first message of a connection that the router has opened.
-        Router().session.choose(ROUTER_OPEN)
+        Router().session.choose(ROUTER_OPEN)  # the first message on that connection
 
 
 def test_a_router_with_the_lower_id_can_replace_only_its_own_connection() -> None:
@@ -548,7 +547,7 @@ def test_a_router_with_the_lower_id_can_replace_only_its_own_connection() -> Non
     router.perform(router.session.lost(router.now))
     wait_for_retry(router)
     router.connect()
-    with pytest.raises(PeerError, match="preferred"):
+    with pytest.raises(PeerError, match="preferred"):  # this end has opened the present one
         connect_from_router(router)
 
 

@@ -37,7 +37,7 @@ def with_controllers(speakers: int = 3, **fields: Any) -> ClusterState:
         ),
         (with_controllers(pod_failover_enabled=True), []),
         (with_controllers(2, pod_failover_enabled=False), []),
-        (with_controllers(), []),
+        (with_controllers(), []),  # its documents lack these fields
     ],
     ids=["off", "inactive", "on", "off, but of no use", "earlier version"],
 )

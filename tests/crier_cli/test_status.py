@@ -5,7 +5,7 @@
 speakers; a function gets the node's name.  `overview` computes the summary, and `render` prints it.  `page`
 renders the controller's status page from it.  `HinderedServices(why, remedy, about, services)` is a speaker's
 reason not to announce Services.  `answering` sets the nodes that respond to ARP for a VIP, `dead` those whose
-speaker is down, and `AT` is the present time.
+speaker is down, and `AT` is the present time.  `with_sessions` replaces layer 2 by BGP.
 """
 
 from __future__ import annotations
@@ -154,7 +154,7 @@ def test_a_wrong_clock_of_the_user_makes_no_report_outdated(skew: float) -> None
         time=AT,
         kube_proxy=lambda node: KubeProxyStatus("silent" if node == "iris1" else "works", AT),
     )
-    summary = overview(replace(state, read_at=AT + skew))
+    summary = overview(replace(state, read_at=AT + skew))  # the time on the user's machine
     # The ARP replies of the owner, iris3 by the hash, still count.  So does the report about iris1.
     assert [vip.health for vip in summary.vips] != ["unknown"]
     errors = [problem for problem in summary.problems if problem.severity == "error"]
@@ -222,7 +222,7 @@ def test_help_begins_with_what_a_beginner_needs(capsys: pytest.CaptureFixture[st
     assert sorted(line.split()[0] for line in lines if line.startswith("  ")) == verbs()
 
 
-def test_a_node_with_an_old_and_a_new_pod_responds() -> None:
+def test_a_terminating_speaker_pod_is_no_problem() -> None:
     state = cluster()
     for name in ("a-old", "z-old"):  # listed before and after the new pod
         old = Speaker(replace(state.speakers[0].pod, name=name, terminating=True), error="it is gone")
@@ -230,7 +230,7 @@ def test_a_node_with_an_old_and_a_new_pod_responds() -> None:
         summary = overview(replace(state, speakers=tuple(speakers)))
         assert summary.problems == ()
         assert summary.nodes[0].responding
-    first, *others = state.speakers
+    first, *others = state.speakers  # now iris1 has only the old pod
     ended = Speaker(replace(first.pod, terminating=True), error="it is gone")
     summary = overview(replace(state, speakers=(ended, *others)))
     assert {problem.severity for problem in summary.problems} <= {"info"}

@@ -166,7 +166,7 @@ TIMES: dict[str, dict[str, Any]] = {
         "series": {
             'up{container="speaker",namespace="lb",pod="a"}': "0x20",
             'up{container="speaker",namespace="lb",pod="b"}': "1x20",
-            'up{container="speaker",namespace="music",pod="c"}': "0x20",
+            'up{container="speaker",namespace="music",pod="c"}': "0x20",  # not Crier's: no controller there
             'crier_controller_leading{namespace="lb"}': "1x20",
         },
         "labels": {"container": "speaker", "namespace": "lb", "pod": "a", "severity": "warning"},

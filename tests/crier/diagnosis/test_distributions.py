@@ -99,5 +99,5 @@ def test_strict_arp_is_set_where_kube_proxy_is_configured(name, words):
     state = with_host(
         cluster_of(name), "iris1", kube_proxy="ipvs", interfaces=(SpeakerInterface("kube-ipvs0"),)
     )
-    (finding,) = problems(state, "kube-proxy")
+    (finding,) = problems(state, "kube-proxy")  # of that check; by default, no node has strict ARP
     assert words in str(finding.remedy)

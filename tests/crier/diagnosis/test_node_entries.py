@@ -1,9 +1,9 @@
 """Tests what the speakers plan, and what `crier` says, for a Service on a node's own address.
 
-The pool has exactly the address of iris2, one of three nodes.  `elect` computes the speakers' plan;
-`vip_lines`, `doctor_checks`, `explain` and `preflight` are the results of `crier status`, `doctor`, `why` and
-`check --cluster`.  `local` gives a Service the policy Local and a pod on only that node.  The node's kernel
-replies for its own address, so no speaker announces it.
+`OWN` is the address of iris2, one of three nodes.  Its kernel replies to ARP, so no speaker announces `OWN`.
+`elect` computes the speakers' plan; `vip_lines`, `doctor_checks`, `explain` and `preflight` are the results
+of `crier status`, `doctor`, `why` and `check --cluster`.  `local` gives a Service the policy Local and a pod
+on only that node.  A `silent` speaker runs, unlike a `dead` one, but does not answer `crier`.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ def server(*addresses, ready=True, **options):
         state,
         pools={"server": POOL},
         nodes={**state.nodes, "iris2": replace(state.nodes["iris2"], internal_ips=(OWN,), ready=ready)},
-        # Its speaker reports the ports on which the node's own programs listen.
+        # Its speaker reports the ports that the node itself uses: only the one for gossip.
         leases=(NodeFacts(node="iris2", node_entry_report="gossip=7946"),),
     )
 

@@ -146,7 +146,7 @@ async def test_short_documents_show_the_same_as_those_of_older_speakers(cut: Any
 
 
 async def test_a_fresh_reply_to_any_one_speaker_shows_that_a_vip_works() -> None:
-    """In a large cluster, each speaker asks the LAN for few VIPs."""
+    """In a large cluster, each speaker asks the LAN for few VIPs.  Here one arbitrary speaker has asked."""
     speakers = Speakers(40)
     checker_of = {f"10.20.30.{number}": speakers.names[(7 - number) % 40] for number in range(1, 121)}
     speakers.age = lambda me, vip: 1.0 if checker_of[vip] == me else 1000.0

@@ -1,14 +1,14 @@
 """Tests that `crier why` does not blame a Service for refusing hosts that it is configured to refuse.
 
 `restricted_cluster(*network_policies, **service_fields)` has the nodes iris1 to iris3 in `NODE_NETWORK`, and
-the Service `web` (pods: app=web, port 8080) with `VIP` on iris1.  `CLIENTS` is another network.  Each policy
-has the name `closed`.  `with_why` and `with_host` change what a node's speaker reports.  A node that reports
-a `kube_proxy` mode is known to run one.  `problems` returns the errors and warnings.
+the Service `web` (policy Cluster; pods: app=web, port 8080) with `VIP` on iris1.  `CLIENTS` is another
+network.  Each NetworkPolicy is named `closed`.  `with_why` and `with_host` change a speaker's reports; the
+cluster has kube-proxy only if one reports a `kube_proxy` mode.  `problems` returns the errors and warnings.
 
-`explain(state, service, syns_by_sender)` is the result of `crier why`; `healthy` means that it has found no
-fault.  Its step `port` judges a `Connection` by iris1 itself, and `client` a `LanConnection(target_node,
-...)`, which counts the SYNs of another node.  A `grade` says whether a cause `follows` from the
-configuration, or is only `possible`.
+`explain(state, service, syns_by_sender)` is the result of `crier why`; `healthy` means no fault.  Its step
+`port` judges iris1's own `Connection`, to the VIP or to a pod on `node`; one without `error` has worked.
+`client` judges a `LanConnection(target_node, ...)`, which counts the SYNs of another node.  A `grade` says
+whether a cause `follows` from the configuration, or is only `possible`.
 """
 
 from __future__ import annotations
@@ -85,7 +85,7 @@ def test_failed_tests_of_nodes_inside_the_source_ranges_count() -> None:
     ],
 )
 def test_without_kube_proxy_a_node_is_no_client_of_itself(policies: Any, failed: Connection) -> None:
-    """A plugin with eBPF serves the packets where they arrive from the LAN."""
+    """An eBPF plugin may serve only packets from the LAN, and may keep their source on the way to a pod."""
     state = restricted_cluster(*policies)
     state = with_why(state, "iris1", connections=(Connection(VIP, 443), failed))
     tests = {"iris2": [LanConnection("iris1", VIP, 80, sent=3, accepted=3)]}
@@ -120,7 +120,7 @@ def test_a_client_that_connects_outweighs_the_node_itself(
     ("admitted", "is_healthy"),
     [
         (admitting(CLIENTS), True),
-        (admitting(CLIENTS, {"tier": "front"}), True),  # the pods may have this label, too
+        (admitting(CLIENTS, {"tier": "front"}), True),  # `crier` reads no pods; they may have this label
         (admitting(CLIENTS, {"app": "other"}), False),
         (admitting(NODE_NETWORK), False),
         (admitting("0.0.0.0/0"), False),
@@ -178,7 +178,7 @@ def test_nodes_that_a_policy_does_not_admit_say_nothing_about_clients() -> None:
     assert explain(state, state.services["default/web"], some_syns).healthy
 
 
-def test_the_exceptions_of_a_policy_are_shown() -> None:
+def test_the_exceptions_of_a_policy_for_all_pods_are_shown() -> None:
     rules = [{"from": [{"ipBlock": {"cidr": "0.0.0.0/0", "except": ["192.0.2.0/24"]}}]}]
     state = restricted_cluster(network_policy(ingress=rules))
     texts = [step.text for step in explain(state, state.services["default/web"]).steps]

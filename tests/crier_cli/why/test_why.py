@@ -226,7 +226,7 @@ def test_the_remedy_for_a_service_without_an_address_is_the_controllers() -> Non
 
 
 def test_an_address_that_routers_have_needs_no_layer_2() -> None:
-    routed = with_sessions(cluster(), **dict.fromkeys(NODES, ESTABLISHED))
+    routed = with_sessions(cluster(), **dict.fromkeys(NODES, ESTABLISHED))  # BGP instead of layer 2
     explanation = explain(routed, routed.services["default/web"])
     assert set(states(explanation).values()) == {"ok"}
     assert "layer 2" not in states(explanation)
@@ -247,7 +247,7 @@ def test_a_service_is_found_by_its_short_and_full_name() -> None:
 def test_the_routes_that_no_router_has_are_named() -> None:
     down = SpeakerBgpSession("tor", state="Active", last_error="cannot connect")
     up = SpeakerBgpSession("tor", state="Established", wanted=1, sent=1)
-    statuses = bgp_statuses("iris1", "iris2")
+    statuses = bgp_statuses("iris1", "iris2")  # only these should announce `web`, so iris3 does not count
     # iris1's session is down.  That is a warning while iris2's works, and otherwise a failure.
     for second, expected in ((up, ["ok", "warn"]), (down, ["fail", "fail"])):
         state = replace(with_sessions(cluster(), iris1=down, iris2=second, iris3=up), bgp_statuses=statuses)

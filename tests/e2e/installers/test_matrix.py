@@ -2,12 +2,12 @@
 
 `site` is a real API server and a user's shell.  `site.serve` runs the controller and returns a new Service's
 address; the pool begins at 192.0.2.200.  `site.conversion` is the conversion strategy of the BGPPeer CRD.
-`refusal_of` asserts that an action fails and changes nothing, and returns its output.  `check_workloads`
-asserts that the workloads equal newly installed ones.  `inject_ca` writes what MetalLB's running controller
-would.  `PREPARE`, `KEEP_FRR_K8S` and similar scripts are from docs/migrating.md.  `undisturbed` asserts that
-its block deletes no CRD, configuration, Service or Secret of the user, and that the rollout stops at most one
-speaker at a time.  `tool.apply(option, directory)` installs or upgrades Crier with one optional feature, and
-`kubelets.roll_out` completes the DaemonSets' rollouts.  `Metallb(version, mode)` defaults to frr-k8s.
+`inject_ca` writes its caBundle, as a controller with webhooks does.  Server-side apply can remove that only
+after `PREPARE`, a script from docs/migrating.md like `KEEP_FRR_K8S`.  `refusal_of` returns the output of an
+action that must fail and change nothing.  `check_workloads` compares the workloads with newly installed ones.
+`undisturbed` asserts that its block deletes no CRD, configuration, Service or Secret of the user, and that
+the rollout (`kubelets.roll_out`) stops at most one speaker at a time.  `tool.apply(option, directory)`
+installs or upgrades Crier with one optional feature.  `Metallb(version, mode)` defaults to frr-k8s.
 """
 
 import json
@@ -31,13 +31,13 @@ from tests.e2e.installers.tools import (
     PREPARE,
     README_POOL,
     TOOLS,
-    ClientSide,
+    ClientSide,  # kubectl apply
     Helm3,
     Helm4,
-    HelmRelease,
+    HelmRelease,  # as Flux runs Helm
     Metallb,
-    ServerSide,
-    Template,
+    ServerSide,  # as Flux applies manifests
+    Template,  # as Argo CD renders the chart
 )
 from tests.e2e.migration import releases
 
@@ -161,7 +161,7 @@ def test_turn_each_option_on_and_off(site, kubelets, tool):
         with site.undisturbed(kubelets):
             tool.apply(option)
         site.check_workloads(tool.manifests())
-        if option == "webhooks":
+        if option == "webhooks":  # the next step removes them
             site.inject_ca()
             site.run(PREPARE)
     assert site.conversion() == "None"

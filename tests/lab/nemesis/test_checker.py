@@ -2,10 +2,10 @@
 
 The guarantees: a connection ends only if a node that it needs was dead, or silent for over 5 s; a flow on
 healthy nodes loses nothing; at rest, each VIP has one owner that serves it.  A `Story` invents one flow on
-the nodes A, B and C; times are seconds.  `exchange(at, node)` is a request that this node, the *server*,
-passes to a pod.  `send`, `lose` and `reset` take the VIP's owner, then hops as (sender, receiver, TTL).
-`act` is an event that leaves the node's heartbeats alone; `fail` also silences them.  `judge` returns the
-broken guarantees (`HarmKind`), and `found` is its expected result.
+the nodes A, B and C (node-1 to node-3); times are seconds.  `exchange(at, node)` is a request that this node,
+the *server*, passes to a pod.  `send`, `lose` and `reset` take the time, the VIP's owner, and hops as
+(sender, receiver, TTL).  `act(kind, node, begin, end)` adds an event, `silence` removes a node's heartbeats,
+and `fail` does both.  `judge` returns the broken guarantees (`HarmKind`), and `found` is its expected result.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ CONFIRM = 16  # like ASK, but the owner keeps a copy of the datagram for 0.12 s
 
 
 def open_flow(protocol, *, pod=A, **settings):
-    story = Story(protocol, any_pod=pod != A, **settings)
+    story = Story(protocol, any_pod=pod != A, **settings)  # `any_pod`: the pod may be on another node
     story.exchange(9, A, pod=pod)
     return story
 
@@ -97,7 +97,7 @@ def test_a_planned_event_or_a_restart_excuses_no_lost_datagram(kind):
 
 
 @pytest.mark.parametrize(("at", "found"), [(10.5, []), (12, [HarmKind.LOST])])
-def test_a_node_that_starves_is_silent_without_an_event(at, found):
+def test_a_silence_without_an_event_excuses_only_a_loss_at_that_time(at, found):
     story = open_flow("UDP")
     story.silence(A, 10, 11)
     story.lose(at, A)
@@ -114,7 +114,7 @@ def test_a_new_flow_may_fail_with_another_node_only_if_balancing_chose_that_node
 
 @pytest.mark.parametrize(("small", "found"), [(A, []), (C, [HarmKind.LOST])])
 def test_a_small_mtu_excuses_only_a_node_that_the_flow_needs(small, found):
-    story = Story("UDP", mtu=9000, small_node=small)
+    story = Story("UDP", mtu=9000, small_node=small)  # that node has 1500
     story.lose(1, A, (A, C, ASK), size=8000)
     assert story.judge() == found
 
@@ -122,7 +122,7 @@ def test_a_small_mtu_excuses_only_a_node_that_the_flow_needs(small, found):
 @pytest.mark.parametrize(("is_drained", "found"), [(False, []), (True, [HarmKind.LOST])])
 def test_a_udp_flow_must_leave_a_drained_node_whose_pods_never_answer(is_drained, found):
     story = open_flow("UDP")
-    story.fail(A, 10, 40, Kind.PODS)
+    story.fail(A, 10, 40, Kind.PODS)  # other nodes notice a failure of A's pods only by a drain
     if is_drained:
         story.act(Kind.DRAIN, A, 11, 40)
     story.lose(30, B, (B, A, ASK))
@@ -176,9 +176,9 @@ def test_a_failure_shows_its_seed_its_events_and_the_last_frames():
     story.fail(C, 10, 11, Kind.PAUSE)
     story.reset(12, B, (B, C, 12), (C, B, 13))  # the signals ASK_LAST and NO_LAST
     lines = [" ".join(line.split()) for line in report.describe_failure(story.history, check(story.history))]
-    assert lines[0].startswith("seed 7: size 3")
+    assert lines[0].startswith("seed 7: size 3")  # each `Story` has this seed and three nodes
     assert lines[1] == "10.000 to 11.000 pause node-3"
-    assert lines[-3:] == [
+    assert lines[-3:] == [  # D: data, R: reset, 101: the sequence number
         "12.0001 node-2 > node-3 ASK_LAST 100 bytes D 101",
         "12.0002 node-3 > node-2 NO_LAST 100 bytes D 101",
         "12.0010 node-2 > client answer 99 bytes R ack 101",

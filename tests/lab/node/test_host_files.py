@@ -42,7 +42,7 @@ def test_only_the_programs_of_a_node_see_its_bpffs(tmp_path: Path) -> None:
     files.create()
     with open_lan(tmp_path) as (network, _, processes):
         holder = processes.start("bpffs", files.mount_command(), namespace=network.nodes["node-1"].netns)
-        wait_until(lambda: holder.has_logged(MOUNTED))
+        wait_until(lambda: holder.has_logged(MOUNTED))  # it then sleeps, to keep its mount namespace
 
         def run(*command: str) -> str:
             return subprocess.check_output([*seeing_mounts_of(holder.pid), *command], text=True)

@@ -2,8 +2,8 @@
 
 `Connections.keep` and `tcp.keep_connection` open them, and call back with True when one is open and with
 False when it has ended.  Each begins with a ping and its ack.  A listener holds at most `MAX_HELD_OPEN` of
-them, and closes further ones after the ack; `keep_connection` then returns False.  A *watcher* is the member
-that opens one.  `Wire()` means no encryption.
+them, and closes further ones after the ack; `keep_connection` then returns False without calling back.  A
+*watcher* is the member that opens one.  `Wire()` means no encryption.
 """
 
 import socket

@@ -192,7 +192,7 @@ def test_an_unreachable_member_may_return_from_another_address() -> None:
     assert isinstance(table.alive(alive(6), 1.3)[0], Conflict), "the old address lives after all"
 
 
-def test_with_watchers_a_dead_member_may_return_from_another_address_at_once() -> None:
+def test_with_the_fast_failure_detector_a_dead_member_may_change_its_address_at_once() -> None:
     table = table_with_x(watch=True)
     table.dead(Dead(1, "x", "y"), 1.0)
     table.alive(alive(5, addr=bytes((10, 0, 0, 3))), 1.1)
@@ -278,8 +278,8 @@ def test_the_messages_of_an_incarnation_reset_cause_no_conflict() -> None:
     table = table_with_x()
     table.alive(alive(7), 0.5)
     reset = IncarnationReset()
-    reset.start(2**32 - 1, alive(7), 1.0)
-    for message in reset.tick(100.0):
+    reset.start(2**32 - 1, alive(7), 1.0)  # x resets a forged incarnation that this table does not have
+    for message in reset.tick(100.0):  # all steps; the last is None, for the usual alive message
         if isinstance(message, Alive):
             assert table.alive(message, 100.0) == []
         elif message is not None:
@@ -564,14 +564,14 @@ def test_the_counters_for_caches_follow_joins_deaths_and_returns() -> None:
     assert counters == [(1, 1), (2, 2), (3, 2), (4, 2)]
 
 
-def test_a_member_is_reachable_unless_it_is_dead_or_its_watchers_have_lost_it() -> None:
+def test_a_member_is_reachable_unless_it_is_dead_or_marked_unreachable() -> None:
     table = table_with_x()
     member = table.members["x"]
     assert member.node().reachable
     member.unreachable = True
     assert not member.node().reachable
     table.dead(Dead(1, "x", "y"), 0.0)
-    assert not member.node().reachable
+    assert not member.node().reachable  # although the death has cleared `unreachable`
 
 
 def test_a_member_keeps_its_versions_until_it_announces_others() -> None:

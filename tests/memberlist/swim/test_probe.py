@@ -3,10 +3,10 @@
 `start_core` returns the protocol of the member "me" at 10.0.0.1, without I/O.  `add_members` lets it know
 others, at 10.0.0.2 and so on.  Packets come from `SENDER`, 10.9.9.9.  `run_timers(core, start, end)` lets
 virtual time pass, and returns the effects.  `find_sent(Type, effects)` lists the receiver and the content of
-each sent message of a type.  The health score is 0 while "me" is healthy.  A helper sends a *nack* if it
-cannot reach the target either, so missing nacks raise the score.  A score of N makes a probe last N + 1
-seconds.  `run_until_probe` returns the time, the ping and the effects of the first probe.  `Suspect(1, "x",
-"y")` means that y suspects x in its incarnation (version) 1; x refutes that by an `Alive` with a higher one.
+each sent message of a type.  Up to three helpers ping indirectly, and send a *nack* if they fail too.  Each
+missing nack adds 1 to the health score, which starts at 0.  A score of N makes a probe last N + 1 seconds.
+`run_until_probe` returns the time, the ping and the effects of the next probe.  `Suspect(1, "x", "y")` means
+that y suspects x in its incarnation (version) 1; x refutes that by an `Alive` with a higher one.
 """
 
 import pytest
@@ -182,7 +182,7 @@ def test_replies_to_other_probes_do_not_count() -> None:
 
 
 def test_only_direct_acks_measure_the_round_trip_time() -> None:
-    for delay, expected in ((0.25, 0.25), (0.75, 0)):
+    for delay, expected in ((0.25, 0.25), (0.75, 0)):  # after 0.5 s, the ack may come through a helper
         core = add_members(start_core(), "x")
         now, ping, _ = run_until_probe(core)
         run_timers(core, now, now + delay)
@@ -203,6 +203,6 @@ def test_the_probe_of_a_member_that_has_left_ends_and_no_suspect_is_asked_to_hel
 def test_a_member_in_its_grace_period_after_an_outage_is_not_suspected() -> None:
     core = add_members(start_core(), "x")
     now, _, _ = run_until_probe(core)
-    core.table.members["x"].grace_period_until = now + 0.1
+    core.table.members["x"].grace_period_until = now + 0.1  # covers each probe that starts before then
     run_timers(core, now, now + 1.0)
     assert core.node("x").state is State.ALIVE

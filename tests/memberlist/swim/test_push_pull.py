@@ -127,7 +127,7 @@ def test_a_single_member_leaves_at_once() -> None:
 
 def test_an_observer_probes_no_member_and_broadcasts_no_suspicion() -> None:
     core = add_members(start_core(observe=True, watch=True, push_pull_interval=0), "x", "y")
-    assert run_timers(core, 0.0, 60.0) == []
+    assert run_timers(core, 0.0, 60.0) == []  # not even for `watch`, the fast failure detector
     core.handle_packet([Suspect(1, "x", "y")], SENDER, 60.0)
     effects = run_timers(core, 60.0, 80.0)
     assert {type(m) for _, m in sent_messages(effects)} == {Suspect}, "what another says is passed on"

@@ -82,7 +82,7 @@ def test_a_configuration_without_the_address_of_an_announced_service_waits() -> 
     config.update(OTHER, [ad_object()], {}, [web])
     assert config.in_use is before
     assert config.condition.status == "False"
-    assert config.condition.reason == UNKNOWN_ERROR
+    assert config.condition.reason == UNKNOWN_ERROR  # no mistake in the configuration
     assert "'default/web' has not moved yet: 10.20.30.1 is in no pool" in config.condition.message
     # the controller moves it, and nothing else has to change
     config.update(OTHER, [ad_object()], {}, [service("web", "10.20.31.1")])
@@ -163,7 +163,7 @@ def test_a_configuration_without_a_valid_pool_or_advertisement_is_unusable() -> 
         assert config.why_unusable
         config.update(GOOD, [ad_object()], {}, [])
         assert not config.why_unusable
-        config.update(*things, {}, [])
+        config.update(*things, {}, [])  # "ad" had a valid version, but the pool "q" never had one
         assert bool(config.why_unusable) is (things[0] == [TYPO]), "the previous advertisement is in use"
 
 

@@ -67,5 +67,5 @@ def test_jobs_at_the_start_and_for_crier_doctor_leave_no_large_module(tmp_path: 
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     loaded = set(done.stdout.split())
-    assert "pyroute2.netlink" in loaded
+    assert "pyroute2.netlink" in loaded  # its message classes are small; its sockets would import asyncio
     assert not loaded & {"asyncio", "multiprocessing", "yaml", "memberlist", "cryptography"}

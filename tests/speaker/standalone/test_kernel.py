@@ -2,7 +2,7 @@
 
 The owner of a VIP adds it to `lo` as an address with a short lifetime, and removes it again.
 `enable_strict_arp` sets arp_ignore=1 and arp_announce=2, so that only the speaker replies to ARP, and returns
-whether it has changed them.  `lan` makes network namespaces on a bridge, in which the scripts run.
+whether it has changed them.  `lan` makes network namespaces in 10.77.0.0/24 and fd77::/64 for the scripts.
 """
 
 from __future__ import annotations

@@ -26,7 +26,7 @@ def test_each_decoder_keeps_exactly_the_declared_annotations(new_row):
     metadata = {"namespace": "a", "name": "b", "annotations": declared | {"example.org/other": "value"}}
     data = json.dumps({"metadata": metadata, "spec": {"type": "LoadBalancer"}}).encode()
     assert Service.decode(data).annotations == declared
-    assert Service.decode_for_speaker(data, set()).annotations == declared
+    assert Service.decode_for_speaker(data, set()).annotations == declared  # the set: labels to keep
     assert Service.decode_for_controller(data, set()).annotations == declared
 
 

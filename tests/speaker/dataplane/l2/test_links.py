@@ -61,12 +61,12 @@ UNUSABLE = {
     "down": link_seen(flags=BROADCAST),
     "no ARP": link_seen(flags=UP | BROADCAST | NOARP),
     "loopback": link_seen(flags=UP | LOOPBACK),
-    "no broadcast, no IPv6": link_seen(flags=UP),
+    "no broadcast, no IPv6": link_seen(flags=UP),  # ARP needs the one, and NDP the other
     "in a bridge": link_seen(master=7),
     "a tunnel": link_seen(hardware=65534),
     "no MAC": link_seen(mac=b""),
     "zero": link_seen(mac=bytes(6)),
-    "IB": link_seen(mac=bytes(20)),
+    "IB": link_seen(mac=bytes(20)),  # InfiniBand
 }
 
 
@@ -80,7 +80,7 @@ def test_metallbs_list_excludes_interfaces(name: str) -> None:
     assert qualified(link_seen(name=name), excluded=METALLB_EXCLUDED) == ()
     assert qualified(link_seen(name="eth0"), link_seen(3, "loop"), excluded=METALLB_EXCLUDED) == qualified(
         link_seen(), link_seen(3, "loop")
-    )
+    )  # the pattern for lo is ^lo$
 
 
 def test_patterns_match_anywhere_and_an_invalid_one_is_named() -> None:
@@ -91,7 +91,7 @@ def test_patterns_match_anywhere_and_an_invalid_one_is_named() -> None:
 
 
 @pytest.mark.parametrize("flags", [TENTATIVE, FAILED])
-def test_an_address_under_detection_is_not_used(flags: int) -> None:
+def test_an_address_that_has_not_passed_duplicate_address_detection_is_not_used(flags: int) -> None:
     news: list[NetlinkMessage] = [link_seen(), AddressSeen(2, LINK_LOCAL, flags)]
     assert not qualified(*news)[0].ndp
     assert qualified(*news, AddressSeen(2, LINK_LOCAL, 0))[0].ndp
@@ -128,9 +128,9 @@ def test_node_addresses_are_those_of_all_interfaces_but_loopback_and_dummy_ones(
         table.handle(link)
         for address in (bytes((192, 0, 2, link.index)), LINK_LOCAL):
             table.handle(AddressSeen(link.index, address, PERMANENT))
-    table.handle(AddressSeen(2, GLOBAL, FAILED))
+    table.handle(AddressSeen(2, GLOBAL, FAILED))  # a duplicate; link-local addresses do not count either
     assert table.addresses() == {"192.0.2.2": "eth0", "192.0.2.4": "docker0"}
-    version = table.version
+    version = table.version  # grows with each change of the table
     table.handle(AddressSeen(3, bytes(4), PERMANENT))
     assert table.version == version, "ten thousand VIPs of kube-proxy cause no work"
     table.handle(AddressGone(2, bytes((192, 0, 2, 2))))

@@ -2,8 +2,8 @@
 
 Strings have a letter for each node.  `Ownership` is one speaker's decision about the VIP; its *record* in
 gossip is (version, owner, responder).  `tiers` has the sizes of the groups of equally good candidates;
-without it, MetalLB's election applies.  `a=PROXY` runs speaker a with a working kube-proxy, `NO_PROXY`
-without, and `OLD` as a release that does not say.
+without it, the first running candidate wins, as in MetalLB.  `a=PROXY` runs speaker a with a working
+kube-proxy, `NO_PROXY` without, and `OLD` as a release that does not say.  A network ID identifies a LAN.
 
 In the second half, each `VipMonitor` sends ARP requests: a `Query` is (VIP, owner, candidates, interfaces,
 controls).  A *control* asks for a node's own address (a `Target`), to show whether the LAN works.  A
@@ -54,7 +54,7 @@ class Cluster:
         self.ownerships = {name: before.get(name) or Ownership(name, has_gossip=True) for name in running}
         records = [vip_record for each in before.values() for vip_record in each.records()]
         speakers = {name: ABILITIES | ability for name, ability in running.items()}
-        pairs = {(name, 0) for name in unheard}
+        pairs = {(name, 0) for name in unheard}  # 0 is the VIP's network ID
         effects = {}
         for name, each in self.ownerships.items():
             effects[name] = set_reachable(each, set(running), self.now, speakers=speakers, unheard=pairs)
@@ -96,7 +96,7 @@ def test_a_node_that_boots_gets_its_vip_when_its_kube_proxy_works(tiers: tuple[i
 
 
 @pytest.mark.parametrize(("a", "b"), [(NO_PROXY, NO_PROXY), (OLD, NO_PROXY), (PROXY, OLD)])
-def test_vips_move_without_kube_proxy_and_beside_older_speakers(a: Ability, b: Ability) -> None:
+def test_a_node_waits_only_if_it_lacks_kube_proxy_and_a_peer_has_one(a: Ability, b: Ability) -> None:
     assert Cluster("bac", a=a).run_speakers(a=a, b=b) == "b"
 
 
@@ -106,8 +106,8 @@ def test_metallbs_election_does_not_ask_for_kube_proxy() -> None:
 
 def test_a_move_by_a_user_waits_and_a_drain_passes_the_node_over() -> None:
     cluster = Cluster("abc", a=PROXY, b=NO_PROXY, c=PROXY)
-    assert cluster.set_candidates("bac") == "a"
-    assert cluster.set_candidates("bc") == "c"
+    assert cluster.set_candidates("bac") == "a"  # the user moves the VIP to b
+    assert cluster.set_candidates("bc") == "c"  # a is drained
     assert cluster.set_candidates("b") == "b", "no other one is left"
 
 
@@ -147,7 +147,7 @@ def lost_replies_test(*addresses: str, in_subnet: bool = True) -> tuple[LostRepl
 def send_control_request(monitor: VipMonitor, now: float, answers_on: str) -> None:
     """Let node a query its own VIP on eth0, and the own address of node b."""
     target = Target(bytes(4), bytes(6))
-    assert monitor.needs_control(VIP)
+    assert monitor.needs_control(VIP)  # after a report, if no peer has a VIP to query instead
     monitor.note_query_sent(Query(VIP, "a", tuple("abc"), frozenset({"eth0"}), (target,)), now)
     monitor.handle_control_reply(target, answers_on)
     monitor.evaluate(now + REPLY_TIMEOUT, lambda _: "a")  # the function returns the present owner
@@ -167,10 +167,10 @@ def test_an_owner_believes_two_candidates_at_about_the_same_time() -> None:
     test, monitor = lost_replies_test()
     assert test.handle_missing_reply_report(VIP, "b", SPEAKERS, 1.0) == ["c"]
     send_control_request(monitor, 1.0, "eth0")
-    for witness in ("b", "a", "stranger"):
+    for witness in ("b", "a", "stranger"):  # b again, the owner itself, and no candidate
         assert test.handle_missing_reply_report(VIP, witness, SPEAKERS, 2.0) == []
     assert not test.decide(SPEAKERS, set(), 2.0)
-    later = 1.0 + SUSPICION_TIMEOUT
+    later = 1.0 + SUSPICION_TIMEOUT  # b's report has expired
     assert test.handle_missing_reply_report(VIP, "c", SPEAKERS, later) == ["b"]
     send_control_request(monitor, later, "eth0")
     assert not test.decide(SPEAKERS, set(), later)
@@ -204,16 +204,16 @@ def test_an_owner_gives_up_only_if_another_one_is_heard(b_is_heard: bool) -> Non
 def test_a_witness_reports_no_fault_if_it_hears_no_node_at_all(control_works: bool) -> None:
     monitor, target, findings = VipMonitor("b", 60.0, random.Random(1)), Target(bytes(4), bytes(6)), []
     for now in range(3):
-        assert monitor.needs_control(VIP) is (now > 0)
+        assert monitor.needs_control(VIP) is (now > 0)  # after a query without a reply
         monitor.note_query_sent(Query(VIP, "a", tuple("abc"), None, (target,) if now else ()), now)
         if control_works:
             monitor.handle_control_reply(target, "eth0")
         findings += monitor.evaluate(now + REPLY_TIMEOUT, lambda _: "a")
     assert [each.why for each in findings] == (["no host answers; a should"] if control_works else [])
-    assert monitor.is_isolated(VIP) is not control_works
+    assert monitor.is_isolated(VIP) is not control_works  # neither query nor control got a reply
 
 
-def test_a_witness_reports_after_the_second_query_and_after_each_further_one() -> None:
+def test_a_witness_reports_from_the_second_unanswered_query_on() -> None:
     monitor, query, found = VipMonitor("b", 60.0, random.Random(1)), Query(VIP, "a", tuple("abc")), []
     for now in range(3):
         monitor.note_query_sent(query, now)

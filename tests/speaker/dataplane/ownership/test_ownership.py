@@ -1,11 +1,12 @@
 """Tests `Ownership`: which node responds for a VIP, and when it starts and stops.
 
-`joined_speaker(me, *candidates, others=...)` returns the `Ownership` of a speaker with one VIP.
-`set_reachable` says which peers gossip reaches, and `apply_state` sets the candidates.  Both take the time
-last, and return effects.  `actions` leaves out events, records and the gratuitous ARP of a takeover.  A
-`Record` is (version, owner, responder).  `away` names nodes that work without their speaker, and `unable` the
-IDs of the networks on which a node has no interface; that of the VIP is 0.  A speaker with `Ability(0)` is
-one of MetalLB.  `handle_frame` delivers a `Sender`'s ARP frame that claims the VIP.
+`joined_speaker(me, *candidates, others=...)` returns the `Ownership` of a speaker with one VIP; by default it
+is the only candidate, and no others run.  `set_reachable` says which peers run, and `apply_state` sets the
+candidates; both take the time, and return effects.  `actions` leaves out events, records and the gratuitous
+ARP of a takeover.  A `Record` is (version, owner, responder).  `away` names nodes that work without their
+speaker, and `unable` the IDs of the networks on which a node has no interface; the VIP's is 0.  A speaker
+with `Ability(0)` is MetalLB's.  `handle_frame` delivers an ARP frame that claims the VIP.  Its `SENDERS` are
+`SPEAKER_B`, `OTHER_HOST` (no speaker) and `UNKNOWN_SENDER` (perhaps one).
 
 The VIP goes to the first candidate that runs.  In a *handover*, the old owner stops its gratuitous ARP, and
 queries the new one until that confirms by a record, or by `handle_reply` if it is of the `OLDER_RELEASE`.  A
@@ -109,7 +110,7 @@ def test_a_speaker_waits_for_its_bpf_program_until_a_timeout_or_the_failure_of_a
     assert actions(start().handle_first_contact(5.0)) == [StartResponding(VIP, None)]
     assert actions(start().tick(0.1 + BPF_READY_TIMEOUT)) == [StartResponding(VIP, None)]
     after_failure = start()
-    assert actions(set_reachable(after_failure, {"b"}, 6.0)) == []
+    assert actions(set_reachable(after_failure, {"b"}, 6.0)) == []  # c fails
     assert actions(after_failure.tick(after_failure.next_deadline())) == [StartResponding(VIP, None)]
     assert after_failure.next_deadline() > 6.0
 
@@ -131,7 +132,7 @@ def test_a_starting_speaker_responds_when_it_has_joined_or_waited_long_enough() 
 
 def test_the_nodes_that_would_take_over_are_known_before_a_failure() -> None:
     ownership = joined_speaker("c", "a", "b", "c", others=["a", "b", "d"])
-    assert [ownership.list_successors(name) for name in "ab"] == [{"b"}, set()]
+    assert [ownership.list_successors(name) for name in "ab"] == [{"b"}, set()]  # b has no VIP to pass on
     ownership.handle_records([(VIP, Record(1, "a", "a"))], 0.5)
     assert (ownership.has_vips("b"), ownership.list_successors("b")) == (False, set())
     assert [ownership.pick_vip_per_owner(0, is_ipv6=each) for each in (False, True)] == [{"a": VIP}, {}]
@@ -179,14 +180,14 @@ def handing_over(abilities: Ability = ABILITIES) -> Ownership:
 def test_of_older_speakers_only_the_new_owner_can_confirm_and_only_during_the_handover() -> None:
     ownership = handing_over(OLDER_RELEASE)
     assert ownership.handle_reply([VIP, "198.51.100.1"], "c", 1.1, responds=True) == []
-    set_reachable(ownership, set(), 1.2)
+    set_reachable(ownership, set(), 1.2)  # b fails, which ends the handover
     assert ownership.handle_reply([VIP], "b", 1.3, responds=True) == []
     assert phase_of(ownership) is Owned
     assert StopResponding(VIP) in handing_over(OLDER_RELEASE).handle_reply([VIP], "b", 1.1, responds=True)
 
 
 @pytest.mark.parametrize("sender", SENDERS)
-def test_no_frame_ends_a_handover_to_a_speaker_that_confirms(sender: Sender) -> None:
+def test_no_frame_ends_a_handover_to_a_speaker_that_confirms_by_a_record(sender: Sender) -> None:
     ownership = handing_over()
     effects = [
         effect for number in range(1000) for effect in ownership.handle_frame(VIP, sender, 2.1 + number / 1e4)
@@ -371,7 +372,7 @@ def test_all_nodes_agree_on_the_first_candidate_that_works(rankings, unable):
 
 @pytest.mark.parametrize("policy", list(ConflictPolicy))
 @pytest.mark.parametrize("sender", [*SENDERS, Sender(MAC, "a"), Sender(MAC, "z")])
-@pytest.mark.parametrize("probing", [False, True])
+@pytest.mark.parametrize("probing", [False, True])  # whether the frame is only an ARP probe
 def test_no_frame_makes_an_owner_stop_responding(policy, sender, probing):
     """The better candidate `a` is dead; any host can send frames with its MAC address."""
     ownership = joined_speaker("b", "a", "b", "c", others={"a", "c"}, policy=policy)

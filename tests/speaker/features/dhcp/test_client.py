@@ -1,8 +1,8 @@
-"""Runs the DHCP client against scripted servers on a simulated clock.
+"""Runs the DHCP client, which holds leases for VIPs, against scripted servers on a simulated clock.
 
-The client holds leases for VIPs.  A `WantedLease` is the controller's order: (pool, client, Service, made-up
-MAC address, host name, revision).  Its `Grant` is (address, server, seconds).  A held lease is renewed by a
-REQUEST without a server, then by one that names it, and only then by a DISCOVER.  A lease's `problem` is None
+A `WantedLease` is the controller's order: (pool, client, Service, made-up MAC address, host name, revision).
+Its `Grant` is (address, server, seconds).  A held lease is renewed by a REQUEST without a server, then by one
+that names it, and only then by a DISCOVER; without a reply, each is sent twice.  A lease's `problem` is None
 during its first attempt, and "" after a success.  It `holds` its address unless that was refused or released.
 """
 
@@ -142,7 +142,7 @@ def test_a_reply_to_another_transaction_is_ignored():
 
 def test_the_controller_orders_decline_and_release():
     lan = Lan(HELD)
-    lan.client.set_wanted([replace(HELD, revision=2, declined=HELD.grant)], lan.now)
+    lan.client.set_wanted([replace(HELD, revision=2, declined=HELD.grant)], lan.now)  # another host has it
     assert lan.run(20, server(OTHER)) == [DECLINE, DISCOVER, REQUEST]
     lan.client.set_wanted([replace(HELD, revision=3, is_released=True)], lan.now)
     assert lan.run(1000, server(OTHER)) == [RELEASE, RELEASE]  # no server confirms it, so it is repeated
@@ -170,12 +170,12 @@ def test_many_leases_are_requested_one_after_the_other():
 def test_a_grant_of_another_speaker_is_renewed_at_once():
     lan = Lan(NEW)
     lan.run(100, silence)
-    lan.client.set_wanted([replace(HELD, revision=2)], lan.now)
+    lan.client.set_wanted([replace(HELD, revision=2)], lan.now)  # a grant that it never got itself
     assert lan.lease.problem is None
     assert lan.run(1, server(OURS)) == [REQUEST]
 
 
-def test_the_controllers_copy_of_the_own_grant_causes_no_message():
+def test_a_grant_that_the_controller_echoes_causes_no_message():
     lan = Lan(NEW)
     lan.run(10, server(OURS))
     lan.client.set_wanted([replace(HELD, revision=2)], lan.now)
@@ -207,7 +207,7 @@ def test_an_offered_address_is_released_because_its_ack_may_be_under_way():
     ids=["a successor declines it", "it has been replaced"],
 )
 def test_an_address_is_declined_until_it_has_been_replaced(grant, sent):
-    lan = Lan(replace(NEW, grant=grant, declined=HELD.grant))
+    lan = Lan(replace(NEW, grant=grant, declined=HELD.grant))  # a speaker that has just taken over
     assert lan.run(1, silence) == [sent]
 
 
@@ -259,7 +259,7 @@ def test_a_repeated_nak_does_not_skip_the_next_step():
     lan = Lan(HELD)
     lan.run(0, lambda _: (NAK, OURS))
     lan.client.handle_reply(Reply(NAK, lan.sent[-1][1].xid, HELD.chaddr, OURS, SERVER, 0), lan.now)
-    assert lan.run(1, silence) == [REQUEST]
+    assert lan.run(1, silence) == [REQUEST]  # the one that names the server, and no DISCOVER
 
 
 @pytest.mark.parametrize("offered", ["0.0.0.0", "127.0.0.1", "224.0.0.1", "240.0.0.1"])
