@@ -43,4 +43,4 @@ async def test_a_vip_leaves_a_tainted_node_without_a_speaker_and_returns_with_th
         api.merge(f"/api/v1/nodes/{first}", {"spec": {"taints": None}})
         cluster.kubelet.run_pod(speaker_pod(first), "speaker", cluster.lan.nodes[first])
         cluster.start_speaker(first)
-        await until(owners, lambda found: found == {first})
+        await until(owners, lambda found: found == {first})  # after a taint, `NODE` stays unchanged for 60 s

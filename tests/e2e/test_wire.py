@@ -1,7 +1,7 @@
 """Captures packets on the LAN of a whole cluster, and checks gossip, announcements and take-overs.
 
 Three nodes serve the Services web, voice and web6, and a client probes them.  `prober.result` returns its
-measurements by VIP, and its own delays; `lost_nothing` excuses lost probes if these are long.  `responders`
+measurements by VIP, and the lab's delays; `lost_nothing` excuses lost probes after long ones.  `responders`
 are the nodes that replied.  `steady` waits until the cluster has recovered.  Each speaker has two processes:
 the data plane answers ARP and gossips, and restarts the control plane.
 """
@@ -54,7 +54,7 @@ Shared: TypeAlias = Callable[[], AbstractAsyncContextManager["Lab"]]
 def shared() -> Iterator[Shared]:
     """A function that opens the one lab of this file.  Each test leaves it with all nodes and speakers."""
     with _cluster(ClusterSettings(3, parse_services("web,voice,web6"), GOSSIP_PORT)) as cluster:
-        yield partial(_steady, cluster, trio.run(_start, cluster, False))
+        yield partial(_steady, cluster, trio.run(_start, cluster, False))  # False: probe at the full rate
 
 
 async def test_gossip_is_encrypted_as_in_metallb(shared: Shared) -> None:
@@ -197,7 +197,7 @@ async def test_after_sigkill_another_speaker_answers_with_the_mac_of_the_living_
             return [status["node"] for status in statuses if status.get("serviceName") == "web"]
 
         await until(nodes, lambda found: found == [victim])
-        await lab.prober.connected()
+        await lab.prober.connected()  # the client's long-lived connections are open
         before = _events(lab, "speakerAway")  # another speaker replies to ARP for the node
         at = time.monotonic()
         lab.cluster.kill_speaker(victim)

@@ -73,7 +73,7 @@ def test_a_mistake_is_made_and_corrected(stage: Stage, fault: Any) -> None:
     assert contents(stage.api) == before
 
 
-def test_names_and_patterns_of_all_faults() -> None:
+def test_faults_have_unique_names_and_no_pattern_that_matches_everything() -> None:
     assert len({fault.name for fault in ALL}) == len(ALL) >= 40
     for fault in ALL:
         assert not re.search(fault.cause, ""), "it would match everything"
@@ -113,5 +113,5 @@ def test_the_command_of_a_remedy_runs_on_the_node_that_it_names(stage: Stage) ->
 def test_the_command_of_a_remedy_edits_the_object_that_it_names(stage: Stage) -> None:
     here = Stage(stage.cluster)
     here.remedy = "correct it: kubectl -n metallb-system edit ipaddresspool lan"
-    here.run_remedy("s/172.30.0.250/172.30.0.240/")
+    here.run_remedy("s/172.30.0.250/172.30.0.240/")  # the lab's pool is 172.30.0.200-172.30.0.250
     assert "172.30.0.200-172.30.0.240" in here.object("pool/lan")["spec"]["addresses"]

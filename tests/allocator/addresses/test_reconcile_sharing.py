@@ -374,6 +374,6 @@ def test_a_waiting_service_shares_the_address_of_the_api_server_but_of_no_other_
 @pytest.mark.parametrize("had", ["192.0.2.1", "192.0.2.2"], ids=["of a node", "ordinary"])
 def test_a_recreated_service_gets_the_address_of_a_node_only_if_it_had_it(had: str) -> None:
     cluster, own = simulate([pool("lan", "192.0.2.0/30")], service("s", "v4", had)), ip_address("192.0.2.1")
-    cluster.allocator.set_node_entries({own: NodeEntry(own, "node-1")})  # the allocator's last choice
+    cluster.allocator.set_node_entries({own: NodeEntry(own, "node-1")})  # used only if no other is free
     assert cluster.settle().delete("s").settle().put(service("s")).settle().ips("s") == (had,)
     assert cluster.wait(RESERVATION_DURATION).ips("s") == (had,)  # how long a lost address stays reserved

@@ -1,10 +1,9 @@
 """Tests that Crier's choice of a node is not taken for a user's after a backup and restore.
 
 The controller writes the node into `crier.dev/node`, and copies it into a second annotation, the *mark*.
-`is_pinned_by_user` means that a user has chosen the node.  `World` runs the placement without speakers:
-`allocate` creates a Service, and `run_pass` lets the controller decide and write.  A restore changes the
-field manager, by which Crier otherwise recognizes its own annotation.  `put` stores a changed Service, and
-`set_pods` says on which node its pod is.  `lose_writes` returns the due writes without applying them.
+`is_pinned_by_user` means that a user has chosen the node.  A restore changes the field manager, by which
+Crier otherwise recognizes its own annotation.  In `World`, `allocate` creates a Service, `put` changes it,
+`run_pass` lets the controller write, and `lose_writes` returns and drops the due writes.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ from tests.speaker.controlplane.builders import node, service
 @pytest.fixture
 def world() -> World:
     world = World()
-    world.configure()
+    world.configure()  # a pool, an L2Advertisement, and node-1 to node-5
     world.set_pods("web", node_1="ready")
     world.allocate("web", "10.20.30.1")
     return world
@@ -93,7 +92,11 @@ WRITES = {  # the Service (`placed_on`: its annotation), the node that announces
 
 @pytest.mark.parametrize(("before", "owner", "node", "mark"), WRITES.values(), ids=WRITES)
 def test_a_write_of_addresses_keeps_the_vip_in_place(world: World, before, owner, node, mark) -> None:
-    """`web` was placed on node-1, and its pod is on node-2 now.  `writes[0]` gives it 10.20.30.1 again."""
+    """`web` was placed on node-1, and its pod is on node-2 now.  `writes[0]` gives it 10.20.30.1 again.
+
+    With this address in its status, it keeps its annotation, even the deleted node `gone`, or else node-1.
+    Without, it gets the user's choice, else the announcing node if that exists, else the node of its pod.
+    """
     world.set_pods("web", node_2="ready")
     world.report_owner("web", *filter(None, [owner]))
     placed = world.placement.add_node_to_write(world.writes[0], before)

@@ -120,7 +120,7 @@ class Link:
             at, who = min(wakes, default=(float("inf"), -1))
             if min(at, arrival_at) > until:
                 break
-            # Handle all packets that have arrived before the deadlines, as the driver does.
+            # A session must get all packets that have arrived before its timers run in `tick`.
             self.now = min(at, arrival_at)
             if arrival_at <= at:
                 _, _, to, data = heapq.heappop(self._in_flight)
@@ -152,7 +152,7 @@ def test_two_ends_come_up_and_stay_up(seed: int, profile: Profile) -> None:
     link = Link(profile, FAST, seed=seed)
     link.run(5)
     assert link.states == [State.UP, State.UP]
-    # Each end goes from Down to Up, at most by way of Init.
+    # Each end goes from Down to Up, at most by way of Init.  That makes 4 changes; 1 more is a margin.
     assert len(link.changes) <= 5, link.changes
     settled = len(link.changes)
     link.run(20)
@@ -248,6 +248,6 @@ def test_a_restarted_peer_comes_up_again() -> None:
     ("field", "value"),
     [("transmit_interval", 0.009), ("receive_interval", 61), ("detect_multiplier", 1), ("minimum_ttl", 255)],
 )
-def test_bad_profiles_name_their_field(field: str, value: float) -> None:
+def test_a_value_just_out_of_range_is_refused_with_its_field(field: str, value: float) -> None:
     with pytest.raises(ValueError, match=f"^{field}: "):
         replace(FAST, **{field: value})  # type: ignore[arg-type]

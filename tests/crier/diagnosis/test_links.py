@@ -147,5 +147,5 @@ def test_a_firewall_that_drops_both_directions_is_not_blamed_on_the_other_nodes(
         ports = (PortCheck(name, "192.0.2.1", 7946, tcp="no answer", node_answers=True) for name in targets)
         state = with_host(state, asker, gossip=tuple(ports))
     found = [each for each in diagnose(state) if each.is_problem]
-    # one finding each for TCP and UDP
+    # One finding for each direction: to iris1, and from it.
     assert [each.subject_names("Node") for each in found] == [("iris1",), ("iris1",)]

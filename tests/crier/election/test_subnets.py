@@ -3,7 +3,8 @@
 The nodes are a to d.  Each reports its subnets as `SUBNET=INTERFACE`, where `-` means that it has lost the
 subnet.  A VIP with `in_subnet` is announced only on the interfaces in its subnet.  Its `network_id`
 identifies these interfaces, and is 0 if they are not restricted.  Its `subnets` are those of its LAN.  A
-*zone* is the set of subnets that contain an address.
+*zone* is the set of subnets that contain an address.  A subnet that only one node reports may be a VPN's:
+that node gets new VIPs, but a VIP that is `placed_on` a node which never had the subnet stays there.
 """
 
 from __future__ import annotations
@@ -169,7 +170,6 @@ def candidates(found: L2Plan) -> set[str]:
 
 @pytest.mark.parametrize("ip", [V4, V6])
 def test_an_address_that_appears_on_one_node_moves_no_vip_from_another(ip: str) -> None:
-    """A container engine, a VPN or a test may use a subnet around the pool."""
     reported = dict.fromkeys("abcd", "") | {"b": f"{IN_V4},{IN_V6}"}
     before = placed(dict.fromkeys("abcd", ""), "c", ip)
     assert placed(reported, "c", ip).vips == before.vips
@@ -226,7 +226,7 @@ def test_a_prefix_from_router_advertisements_needs_an_address_in_it() -> None:
     """Node a is on the same LAN as b, but ignores the router, and so has no route to the clients."""
     reports = {"a": parse_annotation("fd00::/64=bond1"), "b": parse_annotation(f"fd00::/64=bond1,{IN_V6}")}
     prefix = ip_network(f"{V6}/64", strict=False)
-    subnets = combine_reports(
+    subnets = combine_reports(  # {}: the Nodes list no addresses
         reports, {}, unknown=frozenset(), selected=frozenset("ab"), lan_prefixes=[prefix]
     )
     # Only b counts for the prefix, although subnets on one interface normally share their nodes.

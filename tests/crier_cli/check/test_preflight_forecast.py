@@ -1,9 +1,10 @@
 """Tests which nodes `crier check --cluster` expects to announce a Service, and what the command prints.
 
-`preflight(*services, **cluster)` judges a `snapshot` with the nodes n1 and n2, the pool 192.0.2.1 to .9, and
-a stock MetalLB 0.16.1.  `running=` sets other workloads, and `BGP` adds the peer `tor`.  `service(name,
-*ips)` has these addresses in its status; without EndpointSlices, it counts as running on all nodes.  `before`
-is what MetalLB announces, and `after` what Crier would.
+`preflight(*services, **cluster)` judges a `snapshot` with the nodes n1 and n2, a pool of 192.0.2.1 to .9 and
+2001:db8::/124, an L2Advertisement, and MetalLB 0.16.1 with native BGP.  No CRD is readable.  `running=` sets
+other workloads, and `BGP` adds an IPv4 peer.  `service(name, *ips)` has these addresses in its status;
+without EndpointSlices, it counts as running on all nodes.  `before` has MetalLB's nodes, and `after` Crier's,
+the preferred one first.
 """
 
 import io

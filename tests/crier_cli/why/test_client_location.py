@@ -28,7 +28,7 @@ from tests.crier.diagnosis.builders import with_host
 from tests.crier_cli.admission_states import CLIENTS, VIP, restricted_cluster
 
 NODE_MAC, OTHER_MAC, SOURCE = "02:00:00:00:00:01", "02:00:00:00:00:99", "10.20.30.50"
-STATE = with_host(
+STATE = with_host(  # without arguments, `restricted_cluster` is healthy and admits all clients
     restricted_cluster(), "iris1", interfaces=(SpeakerInterface("eth0", up=True, mac=NODE_MAC),)
 )
 DEFAULT, LAN = KernelRoute("0.0.0.0/0", "wlan0", "192.168.1.1"), KernelRoute("10.20.0.0/16", "eth0")

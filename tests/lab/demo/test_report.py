@@ -65,6 +65,7 @@ def _result(
 
 
 def _report(*results: VipResult) -> DemoReport:
+    # The event's time and its seconds until recovery; after the VIPs, the client's and backend's delays.
     phase = EventResult("kill -9 of the speaker on node-1", 12.5, 1.25, results, 0.4, 0.0)
     report = DemoReport(3, {"seed": 1}, {"kernel": "6"})
     report.scenarios.append(ScenarioResult("kill", 1, "node-1", phase, phase))
@@ -131,8 +132,7 @@ def test_a_vip_that_stays_has_no_gratuitous_frame_to_wait_for() -> None:
     assert "node-1 -> node-2" in describe(_result())
 
 
-# ------------------------------------------------------------------------------------- the picture
-
+# A `Segment` is (start, end, nodes).  A `Mark` is an event: time, label, and by VIP outage in ms and resets.
 _segments = st.lists(
     st.tuples(
         st.floats(0, 50),
@@ -174,7 +174,7 @@ def test_an_outage_is_visible_and_its_length_written() -> None:
 
 @pytest.mark.parametrize(("change_at", "span"), [(10.1, 1.0), (13.0, 3.6), (19.9, 10.0), (None, 1.0)])
 def test_the_magnified_part_shows_the_change(change_at: float | None, span: float) -> None:
-    """The part spans 1.2 times the time from the event to the change, but 1 to 10 s."""
+    """The part spans 1.2 times the time from the event, at 10 s, to a change before 25 s, but 1 to 10 s."""
     changes = [Segment(0, 30, ("node-1",))]
     if change_at is not None:
         changes = [Segment(0, change_at, ("node-1",)), Segment(change_at, 30, ("node-2",))]
@@ -318,9 +318,6 @@ def test_a_status_is_decoded_as_documented() -> None:
     assert status.vips[VIP.address].owner is None
     with pytest.raises(LabError, match="members"):
         decode_status({"node": "node-1", "joined": True})
-
-
-# --------------------------------------------------------------------------------------- the rest
 
 
 def test_the_chosen_node_owns_the_most_vips() -> None:

@@ -162,7 +162,7 @@ def test_a_run_id_is_six_hexadecimal_digits(name: str) -> None:
 
 
 @pytest.mark.netns
-def test_a_socket_stays_in_its_namespace_and_errors_are_raised(tmp_path: Path) -> None:
+def test_a_function_runs_in_another_namespace_and_its_errors_are_raised(tmp_path: Path) -> None:
     with run_directory.create(tmp_path) as run:
         netns.add(run.netns("one"))
         ours = os.stat("/proc/thread-self/ns/net").st_ino

@@ -49,7 +49,7 @@ def test_the_failure_of_a_host_is_detected_sooner(seed: int, size: int) -> None:
 
 @for_each_seed
 def test_those_that_need_a_vote_get_it_first(seed: int) -> None:
-    """The other watchers until a vote is decisive, then the members that must act, and all others later."""
+    """The first vote goes to the other watchers, the second to those that must act, and later to all."""
     must_act: list[str] = []
 
     class Application(Delegate):

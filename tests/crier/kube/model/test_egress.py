@@ -25,7 +25,7 @@ pytestmark = pytest.mark.parametrize(
     "decode",
     [
         Service.decode,
-        partial(Service.decode_for_controller, labels=frozenset()),
+        partial(Service.decode_for_controller, labels=frozenset()),  # keeps none of the Service's labels
         partial(Service.decode_for_speaker, labels=frozenset()),
     ],
     ids=["command", "controller", "speaker"],

@@ -1,8 +1,8 @@
 """Tests the HTTP server for probes, metrics and status pages: its responses, and its limits on clients.
 
 A `Queried` route has one handler for requests without a query, and one for those with a query.  `long_json`
-computes its body piece by piece.  A `_Page` caches a response so that computing it takes at most the share
-`MAX_LOAD` of the time, after a first `MAX_BURST` seconds.  `PATIENCE` is a generous timeout.
+computes its body piece by piece.  A `_Page` computes for at most the share `MAX_LOAD` of the time.  It caches
+a plain response, and slows long ones down after `MAX_BURST` seconds of CPU time.
 """
 
 from __future__ import annotations

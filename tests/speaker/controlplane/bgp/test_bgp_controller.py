@@ -2,7 +2,7 @@
 
 The cluster has the nodes iris1 and iris2, the pool 10.20.30.0/24 and an L2Advertisement.  `running` runs the
 control plane of iris1 with a fake data plane, whose `send` reports to it.  `announcing` also creates the
-Service `web` with 10.20.30.2.  `cluster.rest` waits until no object changes any more.
+Service `web` with 10.20.30.2.  `cluster.rest` waits until no object changes.  `SPACE` is Crier's namespace.
 """
 
 from __future__ import annotations
@@ -69,11 +69,11 @@ async def routed(cluster, monkeypatch):
     """Add the BGPPeer `tor` and a BGPAdvertisement, and give the speakers a `FakeBackend`."""
     monkeypatch.setattr("speaker.controlplane.bgp.controller.NativeBackend", FakeBackend)
     await cluster.make(resources.BGP_PEERS, "tor", SPACE, spec=peer_spec())
-    await cluster.make(resources.BGP_ADVERTISEMENTS, "all", SPACE, spec={})
+    await cluster.make(resources.BGP_ADVERTISEMENTS, "all", SPACE, spec={})  # all Services, localPref 0
 
 
 def peer_spec(**more: Any) -> dict[str, Any]:
-    # No router listens at this port, so the session fails.
+    # No router listens here.  Further peers need another port or VRF, or they are refused as duplicates.
     return {"myASN": 64500, "peerASN": 65000, "peerAddress": HERE, "peerPort": 1, "connectTime": "1s", **more}
 
 
@@ -111,7 +111,7 @@ async def test_only_the_secrets_that_peers_refer_to_are_read(cluster: Cluster) -
 
 async def test_a_secret_that_cannot_be_read_delays_only_its_peer(cluster, monkeypatch):
     monkeypatch.setattr(passwords, "SECRET_TIMEOUT", 0.05)
-    cluster.faults.set(FaultRule(verb="list", resource="secrets", status=503))
+    cluster.faults.set(FaultRule(verb="list", resource="secrets", status=503))  # until `set()`
     await make_secret(cluster, "tor")
     await cluster.make(resources.BGP_PEERS, "plain", SPACE, spec=peer_spec())
     signed = peer_spec(passwordSecret={"name": "tor"}, peerPort=2)
@@ -183,7 +183,7 @@ async def test_bfd_with_an_unnumbered_peer_begins_with_its_session_and_reaches_t
         assert backend.meds == {"link": 7}
 
 
-async def test_frr_supports_echo_mode(cluster, routed, monkeypatch):
+async def test_with_frr_a_bfd_profile_with_echo_mode_gets_no_warning(cluster, routed, monkeypatch):
     backend = FakeBackend(rng=None)
     monkeypatch.setattr("speaker.controlplane.bgp.frr.open_frr", lambda *_: backend)
     await cluster.make(resources.BFD_PROFILES, "echo", SPACE, spec={"echoMode": True})
@@ -308,7 +308,7 @@ async def test_a_service_gets_its_event_when_a_session_carries_its_route(cluster
 
 
 async def test_echo_mode_and_an_invalid_drain_are_reported_once(cluster, routed, caplog):
-    for name, has_echo in (("echo", True), ("plain", False)):
+    for name, has_echo in (("echo", True), ("plain", False)):  # the native backend has no echo mode
         await cluster.make(resources.BFD_PROFILES, name, SPACE, spec={"echoMode": has_echo})
         await cluster.make(resources.BGP_PEERS, name, SPACE, spec=peer_spec(bfdProfile=name, vrf=name))
     async with running(cluster):

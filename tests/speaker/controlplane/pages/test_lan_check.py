@@ -3,7 +3,7 @@
 `planned(*ports)` is a Service with the two `VIPS`.  The last test runs `CHECK` in a network namespace, and
 gets [sent, accepted, refused] for each node, VIP and port.  Each target gets three SYNs at its node's MAC
 address.  `owner` listens on port 80 only, `mute` lacks the VIPs, `far` is on another network, and `x` is no
-member.
+member of gossip.  A speaker tests neither such a node nor its own, `me`.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from tests.tools.waiting import wait_until
 
 
 def test_only_some_tcp_ports_of_addresses_in_a_pool_are_tested() -> None:
-    many = planned(("UDP", 53), *(("TCP", port) for port in range(80, 999)))
+    many = planned(("UDP", 53), *(("TCP", port) for port in range(80, 999)))  # `MAX_PORTS` is 128
     nodes = [f"n{number}" for number in range(10)]
     targets = find_targets(many, nodes * 2)
     assert len(set(targets)) == len(targets) == MAX_TARGETS

@@ -1,10 +1,10 @@
 """Tests speakers that are killed and restarted, with lost packets and slow machines.
 
 A VIP may lack replies only from the kill until the other nodes have detected it.  `SpeakerSimulation` runs
-the speakers n0, n1 and so on in virtual time.  `crash` ends only a speaker, not its node.  `responders(vip)`
-are the speakers that reply to ARP.  `outages` lists (VIP, begin, end).  `lateness` is the largest delay of a
-timer.  `DETECTION_TIME`, 0.26 s, is what gossip needs, and `EXTRA_TIME`, 0.24 s, is added for a speaker that
-was suspected just before.
+the speakers n0, n1 and so on in virtual time.  `crash` ends only a speaker, but here its VIPs fail over, and
+move back when it returns.  `responders(vip)` are the speakers that reply to ARP.  `outages` lists (VIP,
+begin, end).  `lateness` is the largest delay of a timer.  `DETECTION_TIME`, 0.26 s, is what gossip needs, and
+`EXTRA_TIME`, 0.24 s, is added for a speaker that was suspected just before.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ def kill_and_restart(lan: SpeakerSimulation, rng: random.Random, *, kills: int) 
 
 def check_first_candidates_respond(lan: SpeakerSimulation) -> None:
     """Check that in the end only the first candidate responds for each VIP."""
-    lan.end_load()
+    lan.end_load()  # no speaker freezes any more
     lan.network.loss = lan.tcp_delay = 0.0
     lan.run(40.0)
     for vip in lan.state.vips:
@@ -86,7 +86,7 @@ def test_a_returning_speaker_that_joins_slowly_causes_no_outage(seed: int, take:
     killed = lan.now
     lan.outages.clear()
     lan.crash(victim)
-    lan.run(RESTART_TIME)
+    lan.run(RESTART_TIME)  # 0.4 s, the fastest restart
     lan.start(victim)
     lan.run(12.0)
     assert [since for _, since, _ in lan.outages if since != killed] == [], f"seed {seed}"

@@ -6,8 +6,8 @@ that reply to ARP.  With `equal`, no candidate is preferred, so VIPs do not move
 `place_vips_on_owners(nodes)` does the controller's part: it makes each owner among these nodes the first
 candidate, and tells only them.  A node keeps its VIPs for `stand_in_time` without its speaker.  A `partition`
 leaves each side its clients, but `unplug` does not.  A takeover is provisional, and is undone later, while
-the new owner receives no frames.  `overlaps` lists (VIP, begin, end) of the times with two owners.  The
-*order* is that of a VIP's candidates.
+the new owner receives no frames.  `overlaps` lists (VIP, begin, end) of the times with two owners, and
+`moves` the changes of owner.  The *order* is that of a VIP's candidates.
 """
 
 from __future__ import annotations
@@ -247,7 +247,7 @@ def test_when_a_whole_cluster_boots_the_first_node_keeps_only_its_own_vips(seed:
     before = owners(lan)
     for name in ("n0", "n1", "n2"):
         lan.power_off(name)
-    for name in ("n0", "n1", "n2"):
+    for name in ("n0", "n1", "n2"):  # a VIP's very first owner yields when the first candidate starts
         lan.start(name)
         lan.run(8.0)
     assert owners(lan) == before, f"seed {seed}"

@@ -1,10 +1,10 @@
 """Nodes that do not hear each other on the clients' LAN, while gossip uses a second one.  Real speakers.
 
-The fixture `cluster` has a client and the data planes a, b and c in network namespaces; a owns `V4`.  `vip`
-and `events` return their reports, and `wait_for_arp` the MAC addresses that reply to the client.  The
-speakers check each VIP by their own ARP requests.  `is_isolated` says that not even a node's own address
-replies, `unanswered` that only the VIP does not, and `unheard` that the owner has found its own replies lost.
-`stand_in_for` names the node for which a speaker does proxy ARP.
+The fixture `cluster` has a client and the data planes a, b and c; a owns `V4`.  `vip` and `events` return
+their reports, and `wait_for_arp` the MAC addresses that reply to the client.  The speakers check each VIP by
+their own ARP requests.  `is_isolated` says that not even a node's own address replies, `unanswered` that only
+the VIP does not, and `unheard` that the owner has found its own replies lost.  `stand_in_for` names a living
+node without a speaker: another speaker is `answering` with that node's MAC address, so the VIP does not move.
 """
 
 from __future__ import annotations

@@ -36,7 +36,7 @@ class Node:
         self.server, self._socket = socket.socketpair(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
         self.socket_error, self.reports = None, []
         monkeypatch.setattr(transport.bpf, "open_socket", self._open_socket)
-        monkeypatch.setattr(transport, "_send_to_own_node", lambda *_: None)
+        monkeypatch.setattr(transport, "_send_to_own_node", lambda *_: None)  # a copy for a local DHCP server
         self.dataplane = DataPlaneState(hello_of("b", membership=has_gossip))
         self.dataplane.store_report(NodeAddresses((), tuple(InterfaceSubnet(*each) for each in SUBNETS)))
         self.pool = SimpleNamespace(name="home", uses_dhcp=True)

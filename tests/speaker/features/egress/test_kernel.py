@@ -114,7 +114,7 @@ class Network:
         return netns.inside(self.node, work)
 
     def write_table(self, *pods, services=None, published="", own=OWN, **others):
-        """Write the table.  By default `PODS` belong to the Service with egress, and `OTHER_PODS` do not."""
+        """Write the table.  By default only `PODS` have egress.  `published`: a speaker's LAN addresses."""
         pods = pods or (pod("mail", *PODS), pod("web", *OTHER_PODS, app="web"))
         update_planner(self.planner, sources_of(*services or [service()]), pods, **others)
         other = Node(name="b", internal_ips=OTHER_NODES, pod_ranges=("10.244.2.0/24", "fd00:244:2::/64"))
@@ -123,7 +123,7 @@ class Network:
         self.plan = WrittenPlan(
             self.planner.plan_snat(self.networks.boundary), self.planner.list_held_blocks()
         )
-        self.inside(lambda: self.table.write(rules.build_table(self.plan.snat_plan, 3600)))
+        self.inside(lambda: self.table.write(rules.build_table(self.plan.snat_plan, 3600)))  # valid for 1 h
 
     def sweep(self):
         return self.inside(lambda: self.stale.delete_stale(lambda: self.plan))
@@ -147,7 +147,6 @@ class Network:
         return address.removeprefix("::ffff:"), port
 
     def send(self, source, target=None, port=0, host=None):
-        """Return the source that the server sees on a new flow."""
         return self.send_on(self.open(host or self.pods, source, port), target)
 
     def send_on(self, sock, target=None):
@@ -275,7 +274,6 @@ def test_the_table_does_nothing_after_its_lease(network):
 
 
 def normalize_ruleset(text):
-    """Remove the differences between two ways to print the same ruleset."""
     text = re.sub(r" timeout \w+(?=,| })", "", text)  # Linux 6.1 reports it only if a rule added the element
     return re.sub(r"\b(\d+)-\1\b", r"\1", text)  # nft 1.1 loads a range of one port as that port
 
@@ -397,6 +395,7 @@ def test_a_flow_gets_its_own_port_when_the_other_node_has_no_pod_any_more(networ
     sock = network.open(network.pods, PODS[version], 500)
     assert network.send_on(sock)[1] != 500
     assert network.sweep() == 0
+    # This datagram's conntrack entry occupies the VIP's port 500, so the sweep must delete that entry too.
     network.listener.sendto(b"stray", (VIPS[1] if version else f"::ffff:{VIP}", 500))
     network.write_table()
     network.sweep()
@@ -483,7 +482,7 @@ def test_real_exhaustion_is_found(network):
                 sock.bind((PODS[0], port))
                 sock.sendto(b"?", (SERVERS[0], network.port))
 
-    for count in (0, 300):
+    for count in (0, 300):  # the first round only reads the kernel's counter of failures
         netns.inside(network.pods, lambda count=count: query(count))
         exhausted.update(network.scan(), ports, network.inside(count_failed_inserts), now=0)
     found = exhausted.recent[VIP]
