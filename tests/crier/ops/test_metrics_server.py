@@ -193,6 +193,8 @@ async def test_a_changed_certificate_is_loaded(
     )
     _, before = await fetch(port, "good", ssl.TLSVersion.TLSv1_2)
     (tmp_path / "tls.crt").write_text("half written")
+    await trio.sleep(5 * metrics_server.RELOAD_INTERVAL)
+    assert (await fetch(port, "good"))[1] == before
     write_certificate(tmp_path, "two")
     await until(lambda: fetch(port, "good"), lambda answer: answer[1] != before)
 

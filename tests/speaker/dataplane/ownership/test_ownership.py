@@ -77,14 +77,6 @@ UNCONFIRMED: list[Effect] = [
 ]
 
 
-def until_idle(ownership: Ownership, now: float) -> list[Effect]:
-    """Run `Ownership` until nothing is due any more."""
-    effects: list[Effect] = []
-    while (at := ownership.next_deadline()) < float("inf"):
-        effects += ownership.tick(max(now, at))
-    return effects
-
-
 def test_the_owner_responds_at_once_and_reports_the_cause() -> None:
     ownership = Ownership("a", has_gossip=False)
     assert apply_state(ownership, desired_state("a", "b"), 0.0) == [
