@@ -102,7 +102,7 @@ class Router:
         self.read(1)
 
     def refresh(self, family: Family) -> None:
-        self.perform(self.session.received(encode(RouteRefresh(family, 1)), self.now))
+        self.perform(self.session.received(encode(RouteRefresh(family, 1)), self.now))  # SAFI 1: unicast
 
     def lose(self) -> None:
         self.perform(self.session.failed(self.now, "lost"))

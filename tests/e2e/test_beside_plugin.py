@@ -45,7 +45,7 @@ async def settle(client: Client, *, without: str = "") -> str:
                 assert status is not None
                 assert status["joined"]
                 assert len(status["members"]) == len(cluster.lan.nodes)
-                assert status["keeping"]["problem"] == ""
+                assert status["keeping"]["problem"] == ""  # connection persistence works
                 assert list_owners_of_programs(cluster, name) == ["speaker", "plugin"]
                 owners += [name for vip in status["vips"] if vip["answering"]]
             assert (len(set(owners)), len(owners)) == (1, len(client.vips))
@@ -60,7 +60,7 @@ async def connect(client: Client) -> str:
         with attempt:
             owner = await settle(client)
             await client.connect(5, cluster.lan.nodes if cluster.settings.balance else ())
-            assert owner in client.opened.values()
+            assert owner in client.opened.values()  # the node that serves each connection
             assert await settle(client) == owner
     return owner
 

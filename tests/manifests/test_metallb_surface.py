@@ -1,4 +1,4 @@
-"""Tests that Crier has what MetalLB offers to its users, and that the comparison finds what is missing."""
+"""Tests that Crier has each flag, field, metric etc. of MetalLB's source, except for a list in `SCRIPT`."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_nothing_of_metallb_is_missing_without_a_reason(surface: dict[str, Any],
 
 
 def test_new_things_are_found(surface: dict[str, Any], tmp_path: Path) -> None:
-    """The source of an invented version that offers one new thing of each kind."""
+    """Invents a MetalLB source with one new thing of each kind.  Crier has `--port` and `logLevel`."""
     crd = MANIFESTS / "chart" / "files" / "crds" / "metallb.io_communities.yaml"
     theirs = yaml.safe_load(crd.read_text())
     theirs["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"][

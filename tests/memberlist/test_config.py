@@ -26,7 +26,7 @@ WRONG: list[tuple[str, Any]] = [
     ("delegate_version", (0, 0)),
     ("delegate_version", (2, 5, 1)),  # lowest, highest, current
     ("delegate_version", (0, 256, 0)),
-    ("udp_buffer_size", 100),
+    ("udp_buffer_size", 100),  # at least 512
     ("probe_interval", -1.0),
     ("probe_interval", float("nan")),
     ("probe_timeout", 0.0),
@@ -45,11 +45,11 @@ WRONG: list[tuple[str, Any]] = [
     ("dead_node_reclaim_time", -0.1),
     ("require_node_names", 1),
     ("cidrs_allowed", ("10.0.0.1/8",)),  # host bits are set
-    ("watch", 1),
+    ("watch", 1),  # this and the next two are switches
     ("observe", 0),
     ("ping_hosts", 1),
     ("watchers", 0),
-    ("watch_interval", 0.001),
+    ("watch_interval", 0.001),  # at least 0.01 s, like the next one
     ("failover_time", 0.001),
 ]
 

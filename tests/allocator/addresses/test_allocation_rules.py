@@ -1,14 +1,15 @@
 """Tests the rare cases of address allocation: removed pools, reservations, conflicts and remedies.
 
-`simulate(pools, *services)` gives the allocator a simulated API server.  `put`, `change`, `annotate`,
+`simulate(pools, *services)` starts the allocator on a simulated API server.  `put`, `change`, `annotate`,
 `delete` and `set_pools` edit its objects.  `settle` reconciles and writes until nothing changes, and `wait`
 also lets seconds pass.  `reconcile` only plans the writes, and `finish_write` applies one.
-`service(name, family, *ips)` is a LoadBalancer with these addresses in its status, which `cluster.ips(name)`
-reads.  An address that a Service has lost stays *reserved* for it: exclusively if its pool was removed
-(stored in an annotation), and otherwise only while other addresses are free (stored in a Lease).  After the
-removal of a pool, its Services first keep their addresses for `POOL_REMOVAL_GRACE_PERIOD`.  A reservation
-lasts `RESERVATION_DURATION` (600 s).  `annotate` takes `pool` and `ips`, which request a pool or addresses.
-`allocator.set_faulty_pools(names)` marks pools as invalid.  An Event's *remedy* says how to fix its cause.
+`service(name, family, *ips)` is a LoadBalancer (default: IPv4, port 80) with these addresses in its status,
+which `cluster.ips(name)` reads.  It gets the lowest free or sharable address of the first pool by name.
+An address that a Service has lost stays *reserved* for it for `RESERVATION_DURATION` (600 s): exclusively if
+its pool was removed (stored in `ANNOTATION`), and otherwise only while other addresses are free (stored in a
+Lease).  After the removal of a pool, its Services first keep their addresses for `POOL_REMOVAL_GRACE_PERIOD`.
+`annotate` takes `pool` and `ips`, which request a pool or addresses.  `set_faulty_pools` marks pools as
+invalid until the next `set_pools`.  An Event's *remedy* says how to fix its cause.
 """
 
 from __future__ import annotations
@@ -235,7 +236,7 @@ def test_the_limit_on_reservations_spares_those_of_removed_pools(monkeypatch: py
     for name in "abc":
         # 1.0 is the time at which it ends.  An exclusive reservation is that of a removed pool.
         table.reserve(Reservation(name, (ip_address(MAIN_0),), 1.0, exclusive=name == "c"))
-    assert list(table.reservations) == ["a", "c"]
+    assert list(table.reservations) == ["a", "c"]  # at the limit, b is not recorded
     changes = table.reservation_changes
     table.cancel_reservation("b")
     table.cancel_reservation("a")
@@ -268,7 +269,7 @@ def test_the_oldest_service_gets_or_keeps_an_address_whatever_its_name(status: t
 
 
 def test_services_that_had_an_address_are_written_first() -> None:
-    # `document` is the Service's JSON, which a write carries along.
+    # b lacks the annotation with its pool's name.  `document` is the Service's JSON, which a write carries.
     cluster = simulate([MAIN], service("a"), service("b", "v4", MAIN_0, document=b"{}"))
     writes = [(write.service, write.document) for write in cluster.reconcile().writes]
     assert writes == [("default/b", b"{}"), ("default/a", b"")]
@@ -287,7 +288,7 @@ def test_an_address_that_is_still_in_a_status_is_worth_waiting_for() -> None:
     table.set_pending_release("a", [address])
     table.set_node_addresses({ip_address(MAIN_1): NodeAddress("node")})
     table.configure(pools(MAIN))
-    # The best address of the pool, in IPv4, for Service b without ports and sharing key.
+    # The best IPv4 address for Service b, without ports and sharing key: a free one, and otherwise a's.
     assert str(table.find_best_address("main", 4, "b", frozenset(), NO_KEY)) == "192.0.2.2"
     table.configure(pools(pool("main", "192.0.2.0/31")))
     assert table.find_best_address("main", 4, "b", frozenset(), NO_KEY) == address
@@ -303,8 +304,7 @@ def test_a_change_of_the_nodes_does_not_hide_a_free_address() -> None:
 
 
 def test_after_a_restart_the_service_with_more_addresses_keeps_them() -> None:
-    # "" is a status entry without an IP address.
-    older = service("a", "v4", MAIN_0, "", created="1")
+    older = service("a", "v4", MAIN_0, "", created="1")  # "" is a status entry without an IP address
     cluster = simulate([DUAL], older, service("b", "dual", MAIN_0, IPV6_0, created="2")).settle()
     assert (cluster.ips("a"), cluster.ips("b")) == ((MAIN_1,), (MAIN_0, IPV6_0))
 
@@ -461,7 +461,7 @@ def test_pools_with_errors_are_not_blamed_for_an_address_in_use() -> None:
         ([pool("a", "192.0.2.0/30", serviceAllocation=ELSEWHERE)], "v4", "correct spec.service", "a"),
     ],
 )
-def test_the_remedy_names_the_change_and_the_pool(
+def test_if_no_pool_has_a_usable_address_the_remedy_names_the_change_and_the_pool(
     objects: list[PoolObject], family: str, change: str, name: str
 ) -> None:
     cluster = simulate(objects, service("first", "v4", MAIN_0), service("a", family)).settle()

@@ -1,9 +1,9 @@
 """Tests how the moves and outages of a Service are derived from its Events.
 
 `assigned_event(service, node, time)` says that a node has started to announce it.  `reconstruct_moves(events,
-owners)` returns `Move(time, service, node, protocol, previous_node, why, second_owner)`, the newest first.
-`owners` has each Service's present node.  An `Outage` is (service, begin, end, why).  `assigned` and
-`not_announced` are the speaker's own Events, whose `facts` repeat the message as fields.
+owners)` returns `Move(at, service, node, protocol, before, why, second)`, the newest first.  `owners` has
+each Service's present node; `second` announced it, too (split brain).  An `Outage` is (service, begin, end,
+why).  `assigned` and `not_announced` are the speaker's Events, whose `facts` repeat the message as fields.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ def test_an_outage_lasts_until_a_node_answers_again() -> None:
 
 
 def test_a_repeated_event_is_two_moves() -> None:
-    # a's Event came twice
+    # Kubernetes merges repeated Events, and keeps the first and the last time.
     events = [assigned_event("default/web", "a", LAST, first=FIRST), assigned_event("default/web", "b", THEN)]
     assert [move.node for move in reconstruct_moves(events)] == ["a", "b", "a"]
 

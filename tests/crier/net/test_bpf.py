@@ -96,8 +96,8 @@ def test_the_kernel_drops_frames_about_other_addresses() -> None:
         arp_frame("10.77.0.90"),
         arp_frame("10.77.0.112"),
         arp_frame("192.0.2.8"),
-        arp_frame("192.0.2.1", op=3),
-        arp_frame("192.0.2.1")[:40],
+        arp_frame("192.0.2.1", op=3),  # neither a request nor a reply
+        arp_frame("192.0.2.1")[:40],  # cut within the target address
     ]
     probe_reply = arp_frame("0.0.0.0", op=2)  # from any host
     wanted6 = [kind(text) for text in OURS6 for kind in (solicitation, advertisement)]

@@ -3,7 +3,8 @@
 The preflight is `crier check --cluster` on a cluster with MetalLB.  It prints the shell commands (steps) that
 migrate to Crier, and the objects that these delete.  Its errors name the objects that a plain upgrade would
 harm, and cause exit status 1.  The steps remove tight CPU limits, and raise tight memory limits to 512Mi.
-`source(version)` is the source tree of MetalLB.
+512Mi is also Crier's default.  `source(version)` is the source tree of MetalLB.  The latest chart runs
+FRR-K8s by default, which the steps keep only for a BGPPeer or a user's FRRConfiguration.
 """
 
 import json
@@ -42,7 +43,7 @@ spec: {}
 
 
 class User:
-    """A user's cluster, without nodes, and shell."""
+    """A user's cluster, without nodes, and a shell with Helm 3."""
 
     def __init__(self, kube, directory):
         self.kube, self.directory, self.shell = kube, directory, Shell(directory)
@@ -132,7 +133,7 @@ def test_a_release_with_default_values_needs_no_other_values(user, version):
     user.install_chart(source(version) / "charts/metallb", {})
     preflight = user.preflight()
     assert list_errors(preflight) == []
-    assert "crier-values.yaml" not in " ".join(preflight["installation"]["steps"])
+    assert "crier-values.yaml" not in " ".join(preflight["installation"]["steps"])  # the user's settings
     user.migrate(preflight)
 
 
@@ -159,8 +160,7 @@ def test_a_kind_that_may_not_be_listed_makes_the_result_incomplete(user):
         kubectl create clusterrolebinding reader --clusterrole=reader --serviceaccount=default:reader"""
     )
     finished = crier(user.kube.kubeconfig_of("default", "reader"), "check", "--cluster", "--timeout=60")
-    # Exit status 6 means a partial result.
-    assert (finished.returncode, "Could not read secrets, so" in finished.stdout) == (6, True)
+    assert (finished.returncode, "Could not read secrets, so" in finished.stdout) == (6, True)  # 6: partial
 
 
 @pytest.mark.parametrize("flags", ["", pytest.param("--server-side", marks=pytest.mark.long)])
@@ -173,7 +173,7 @@ def test_manifests_keep_all_own_settings(user, flags):
     }
     own_variables = [{"name": "METALLB_ML_BIND_ADDR", "value": "0.0.0.0"}, {"name": "TZ", "value": "UTC"}]
     text = (source(metallb.OLD_VERSIONS[0]) / "config/manifests/metallb-frr.yaml").read_text()
-    documents = list(yaml.load_all(text.replace("^veth.*", "^wg.*"), yaml.CSafeLoader))
+    documents = list(yaml.load_all(text.replace("^veth.*", "^wg.*"), yaml.CSafeLoader))  # in excludel2.yaml
     (template,) = (each["spec"]["template"] for each in documents if each["kind"] == "DaemonSet")
     speaker = template["spec"]["containers"][-1]
     speaker["args"] += ["--lb-class", "lan"]

@@ -2,8 +2,8 @@
 
 `open_home(n)` runs Crier on n nodes, beside an HTTP client and a home router.  `wait_until_served` waits
 until a Service has the address and responds there.  `fetch` returns the node that responds, and `messages`
-the texts of Events.  The pool entry 0.0.0.0/32 means "ask DHCP", and one speaker is the DHCP client.  The
-server at 172.30.0.1 offers .120 to .149; `count_acks` counts since its last start.
+the texts of Events.  The pool entry 0.0.0.0/32 means "ask DHCP"; the first live speaker by name is the DHCP
+client.  The server at 172.30.0.1 offers .120 to .149; `count_acks` counts since its last start.
 """
 
 from __future__ import annotations
@@ -116,7 +116,7 @@ async def test_a_server_on_the_node_of_the_client_grants_and_releases_a_lease(ki
         server = DhcpServer(home, kind, "node-1")
         await server.start()
         home.create_pool("0.0.0.0/32")
-        home.create_service("shop", "IPv4", loadBalancerIPs="0.0.0.0")
+        home.create_service("shop", "IPv4", loadBalancerIPs="0.0.0.0")  # this also means "ask DHCP"
         address = await home.wait_for_address("shop")
         await home.wait_until_served("shop", address)
         (lease,) = read_leases(home)

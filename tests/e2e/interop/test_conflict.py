@@ -1,7 +1,7 @@
 """Tests two members with the same name: other members report the conflict and keep the first one.
 
-`gather` starts and joins one process for each kind: `go` is a version of hashicorp/memberlist, and "python"
-is our library.  `departures` lists the members that a peer has seen die or leave.
+`gather` starts and joins one process for each kind: `go` is each tested version of hashicorp/memberlist, and
+"python" our library.  `mark` is a position in a peer's events; `departures` are the members that it has lost.
 """
 
 from __future__ import annotations

@@ -53,7 +53,7 @@ def objection(stage: Stage, node: str, service: str) -> str:
 def test_every_node_is_a_next_hop_and_serves(stage: Stage) -> None:
     stage.peers()
     stage.make("BGPAdvertisement", "ad")
-    stage.service("web", WEB, local=True)
+    stage.service("web", WEB, local=True)  # externalTrafficPolicy: Local
     stage.up()
     for router in stage.routers:
         stage.hops(router, WEB, stage.addresses)
@@ -67,7 +67,7 @@ def test_every_node_is_a_next_hop_and_serves(stage: Stage) -> None:
     routes = wait_until(lambda: stage.events("Service", "web"), lambda found: len(found) == 3)
     expected = {f'announcing from node "{node}" with protocol "bgp"' for node in stage.lan.nodes}
     assert {message for reason, message in routes if reason == "nodeAssigned"} == expected
-    for peer in ("172.30.0.120:179", "172.30.0.121:179"):
+    for peer in ("172.30.0.120:179", "172.30.0.121:179"):  # the two routers
         assert stage.metric("node-1", "metallb_bgp_session_up", f'peer="{peer}"') == 1
         assert stage.metric("node-1", "metallb_bgp_announced_prefixes_total", f'peer="{peer}"') == 1
         assert stage.metric("node-1", "metallb_bgp_pending_prefixes_total", f'peer="{peer}"') == 1
@@ -261,8 +261,7 @@ def test_a_session_over_ipv6_with_one_family_and_with_both(stage: Stage) -> None
         stage.frr.do(bgp, f"no {at}")
 
 
-def test_two_services_share_an_address(stage: Stage) -> None:
-    """The address is announced as long as one of the two Services exists."""
+def test_a_shared_address_is_announced_while_one_of_its_services_exists(stage: Stage) -> None:
     stage.make("BGPPeer", "frr", **stage.towards(stage.frr))
     stage.make("BGPAdvertisement", "ad")
     stage.service("web", WEB)
@@ -328,6 +327,7 @@ def test_a_drained_node_is_the_last_resort_and_an_excluded_one_withdraws(stage: 
     stage.service("db", DB)
     stage.hops(stage.bird, WEB, stage.addresses)
     node = "/api/v1/nodes/node-1"
+    # `crier drain` first lists addresses in this annotation, and at its end sets the label below.
     stage.rest.merge(node, {"metadata": {"annotations": {"crier.dev/drain": WEB}}})
     # BIRD prefers the other nodes by LOCAL_PREF.  It does not use the community.
     stage.hops(stage.bird, WEB, stage.at("node-2", "node-3"))
@@ -356,7 +356,6 @@ def drain(stage: Stage, verb: str, node: str, status: int, *more: str) -> dict[s
 
 
 def announced_by_all(stage: Stage) -> None:
-    """Create a Service, and wait until all nodes announce it."""
     stage.peers()
     stage.make("BGPAdvertisement", "ad")
     stage.service("web", WEB)
@@ -371,6 +370,7 @@ def test_drain_and_undrain_wait_until_the_routes_are_withdrawn_or_announced(stag
     (moved,) = found["moved"]
     assert (moved["addresses"], moved["after"], moved["unverified"]) == ([WEB], "node-2, node-3", "")
     assert "node-1 has withdrawn its BGP routes" in found["stderr"]
+    # `visible`: the speaker runs BGP itself, so it knows its routes.
     assert stage.document("node-1", "/routes") == {"node": "node-1", "visible": True, "routes": []}
     first = str(stage.lan.nodes["node-1"].ipv4)
     wait_until(
@@ -396,7 +396,7 @@ def test_a_node_whose_speaker_is_dead_is_not_undrained(stage: Stage) -> None:
         stderr = drain(stage, "undrain", "node-1", Exit.PARTIAL)["stderr"]
         assert "nothing was changed: the speaker on node-1 does not answer" in stderr
         node = (stage.rest.get("/api/v1/nodes/node-1") or {})["metadata"]
-        assert node["annotations"]["crier.dev/drain"] == "*"
+        assert node["annotations"]["crier.dev/drain"] == "*"  # all addresses
     finally:
         stage.start_speaker("node-1")
         drain(stage, "undrain", "node-1", 0, "--force")
@@ -431,7 +431,7 @@ def test_the_status_of_a_service_follows_its_peers(stage: Stage) -> None:
     wait_until(peers_by_node, lambda found: found == everywhere(stage, "frr"))
     stage.change("BGPAdvertisement", "ad", peers=None)
     wait_until(peers_by_node, lambda found: found == everywhere(stage, "bird", "frr"))
-    # A change by another client.
+    # The speaker restores a status that another client deletes.
     (one, *_) = stage.listed("ServiceBGPStatus")
     stage.rest.delete(f"{METALLB}/servicebgpstatuses/{one['metadata']['name']}")
     wait_until(peers_by_node, lambda found: found == everywhere(stage, "bird", "frr"))

@@ -157,7 +157,7 @@ async def test_too_many_requests_has_a_retry_after() -> None:
         assert reply.json["details"]["retryAfterSeconds"] == 7
 
 
-async def test_a_rule_may_lose_the_answer_only() -> None:
+async def test_with_applied_a_request_takes_effect_although_it_gets_an_error() -> None:
     async with open_api() as api:
         api.faults.set(FaultRule(verb="create", status=504, applied=True, times=1))
         assert (await call(api.url, "POST", MAPS, config_map("a"))).status == 504

@@ -1,6 +1,6 @@
 """Tests default values and validation of Services on each kind of API server.
 
-Each test runs against the lab's imitation (`lab.api`) and a real kube-apiserver, so both must behave alike.
+Each test runs against the lab's imitation and a real kube-apiserver.  Both are dual-stack, with IPv4 first.
 """
 
 from __future__ import annotations

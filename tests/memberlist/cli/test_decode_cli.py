@@ -3,7 +3,7 @@
 `Wire.seal` builds a packet, and `NACK` is an encoded nack with the sequence number 8.  A `Vector` is a packet
 or TCP stream that was recorded from hashicorp/memberlist, with its expected content.  A packet's *layers* are
 its wrappers: the label (the cluster's name), encryption, checksum, compression, and compound (several
-messages).  0x63 is no valid message type.
+messages).  0x63 is no valid message type.  `Vsn` has the default versions, as lowest-highest:current.
 """
 
 from __future__ import annotations
@@ -84,7 +84,7 @@ def test_recorded_streams_show_their_message_and_layers(cli: Cli, vector: Vector
 def test_layers_are_listed_from_the_outside(cli: Cli) -> None:
     wire = Wire(Keyring([KEY]), "blue")
     parts = [codec.encode(Alive(n, f"node-{n}", bytes((10, 0, 0, n)), 7946)) for n in range(5)]
-    sealed = wire.seal(parts, crc=True, nonce=NONCE)
+    sealed = wire.seal(parts, crc=True, nonce=NONCE)  # compresses by default, if that saves bytes
     (result,) = cli.json("--key", KEY.hex(), "--label", "blue", stdin=sealed.hex())
     assert result["layers"] == ["label", "encrypt", "crc", "compress", "compound"]
     assert [message["Node"] for message in result["messages"]] == [f"node-{n}" for n in range(5)]

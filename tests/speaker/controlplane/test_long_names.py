@@ -1,6 +1,6 @@
 """Tests the objects of nodes whose names fit into no label, or into no name of another object.
 
-`running` runs the control plane of a node with the embedded API, and `rest` waits until nothing changes.
+`running` runs a node's control plane, with a pool 10.20.30.0/24.  `rest` waits until nothing changes.
 """
 
 from __future__ import annotations
@@ -38,8 +38,7 @@ def test_each_name_fits_and_stays_distinct(start: str) -> None:
 
 
 def test_an_annotation_cannot_speak_for_another_node() -> None:
-    # The speaker's Lease.  An annotation has the node's full name, and counts only if it fits the Lease's
-    # name.
+    # An annotation of a speaker's Lease has the node's full name.  It counts only if the Lease's name fits.
     lease = report_document("a" * 253, "uid", {}, 0.0)
     lease["metadata"]["namespace"] = SPACE
     assert NodeReport.decode(msgspec.json.encode(lease)).speaker == "a" * 253

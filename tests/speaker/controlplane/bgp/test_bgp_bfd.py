@@ -51,7 +51,7 @@ def failures(changes: list[BfdChange]) -> list[str]:
 def test_a_profile_sets_the_session() -> None:
     far = peer(multihop=True, vrf="red", source=ip_address("192.0.2.9"))
     assert peer_bfd().wanted([far, peer("none", bfd=None)]) == (
-        # Address, source, device, multihop, receive, transmit, multiplier, passive, minimum TTL.
+        # Address, source, device, multihop, receive, transmit, multiplier, passive, default minimum TTL.
         BfdPeer("192.0.2.1", "192.0.2.9", "red", True, 50, 60, 4, True, 254),
     )
 

@@ -1,8 +1,8 @@
-"""Tests the log events and the metrics of BGP sessions.
+"""Tests the log events and the metrics of BGP sessions.  `native`: the speaker runs BGP itself, without FRR.
 
 `Routes` is (routes by peer, decision by Service).  A decision has the peers, or why there are none.  `update`
-returns the changes for the log, and `take_sent` the Services whose route a session carries for the first
-time: they get their Event.  A session has `withheld` the IP versions that the router does not get.
+returns the changes for the log; a new address is a withdrawal and an assignment.  `take_sent` returns the
+Services that are first sent now, and get their Event.  A session omits the IP versions in `withheld`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ WEB = "default/web"
         (RouteDecision(WEB, peers=("x",)), "loadBalancerIPChanged"),
         (RouteDecision(WEB, NotRouted.NO_ENDPOINT), "noEndpoints"),
         (RouteDecision(WEB, root_cause=NotRouted.OTHER_PEERS), "otherPeers"),
-        (RouteDecision(WEB), "noPeer"),
+        (RouteDecision(WEB), "noPeer"),  # no peers, and no other reason
         (None, "serviceDeleted"),
     ],
 )

@@ -13,9 +13,9 @@ from tests.tools.waiting import until
 
 
 async def test_slow_replies_of_the_lan_leave_time_for_udp_ports(virtual_clock, monkeypatch):
-    """The LAN does not reply, and a UDP port that works sends nothing back.
+    """`announcing` runs the speaker that has the VIP of default/web.  Its page `/why` tests that Service.
 
-    `/why` waits for ARP replies and for ICMP errors.  One after the other, they would exceed its timeout.
+    Here it waits in vain for ARP replies and ICMP errors.  In sequence, the waits would exceed its timeout.
     """
     tried = []
 

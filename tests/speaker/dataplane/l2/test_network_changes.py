@@ -46,7 +46,7 @@ SERVICES = {
     "second4": ("eth1", "10.1.0.200"), "second6": ("eth1", "fd01::200"), "elsewhere": ("eth0",
     "172.20.10.200"),
 }  # fmt: skip
-"""For each Service the interface of the LAN with its clients, and its addresses."""
+"""Each Service's interface to its clients, and its addresses.  The last is outside of the LANs' subnets."""
 USUAL = {"eth0": ("10.0.0.0/24", "fd00::/64"), "eth1": ("10.1.0.0/24", "fd01::/64")}
 MASKS = {"eth0": ("10.0.0.0/23", "fd00::/64"), "eth1": ("10.1.0.0/23", "fd01::/64")}  # other netmasks
 EXTRAS = ("172.16.0.0/12", "10.0.0.0/8", "fd01::/48")  # subnets of a VPN, which overlap the pools
@@ -55,13 +55,11 @@ OPTIONS = ServiceOptions()
 
 @dataclass
 class Station:
-    """A node and its interfaces."""
-
     subnets: dict[str, tuple[str, ...]] = field(default_factory=lambda: dict(USUAL))
     down: set[str] = field(default_factory=set)
     without_ipv6: set[str] = field(default_factory=set)
     carrier: CarrierMonitor = field(default_factory=CarrierMonitor)
-    found: Subnets = field(default_factory=Subnets)
+    found: Subnets = field(default_factory=Subnets)  # its `lost` has the LANs that the node has left
 
     def update(self, now: float, lans: AbstractSet[Subnet]) -> None:
         """Read the interfaces into `found`, as a speaker does.  `lans`: the subnets with VIPs."""
@@ -102,7 +100,7 @@ class Station:
         )
 
     def is_connected(self, interface: str, addresses: Iterable[str]) -> bool:
-        """Return whether the node can respond there, and has a route to the clients."""
+        """Return whether the node can respond there, and reaches the clients; "elsewhere" needs no route."""
         needs_ipv6 = any(":" in address for address in addresses)
         networks = [ip_network(text) for text in self.subnets[interface]]
         has_route = all(
@@ -134,7 +132,7 @@ class Cluster:
             case 2:
                 subnets = rng.choice((USUAL[interface], MASKS[interface], (), USUAL[interface]))
                 station.subnets[interface] = subnets
-            case 3:
+            case 3:  # a further subnet, which contains the VIP of "elsewhere"
                 station.subnets["eth0"] = (*USUAL["eth0"], "172.20.0.0/16")
             case _:  # a VPN on one node at a time
                 for other in self.stations.values():

@@ -1,4 +1,4 @@
-"""Tests the order in which `Balancer` plans the shares and chooses the ports for testing nodes.
+"""Tests that one call of `Balancer.plan` both plans the shares and chooses the ports for testing peers.
 
 With `--balance`, a peer gets a *share* of a port's new connections only while it accepts a test SYN.  So
 `plan`, which returns the shares by port, must also give `paths` the ports for these tests.  This is node
@@ -26,7 +26,7 @@ async def test_the_first_plan_already_gives_a_peer_its_test_port() -> None:
         {name: node(name) for name in "ab"},
         Configuration.read([pool_object("lan", "10.20.30.0/24")], [ad_object()])[0],
     )
-    addresses = [SimpleNamespace(address="10.20.0.1")]
+    addresses = [SimpleNamespace(address="10.20.0.1")]  # a test SYN needs a source of the VIP's IP version
     dataplane = SimpleNamespace(hello=SimpleNamespace(node="a"), own_addresses=addresses, vips=None)
     paths = MagicMock(**{"find_nodes_taking_new_flows.return_value": frozenset("b")})
     (port,) = Balancer(dataplane, paths, lambda: None).plan(plan(view, "a", ServiceOptions()), serves=True)

@@ -1,15 +1,15 @@
 """Tests to which peers the BPF program may forward packets, with simulated replies to test frames.
 
 A *path* leads from an interface to a MAC address of a peer, and counts once a test frame has returned.  A
-peer that stops replying is *silent*: its connections wait.  After `WAIT` it is *dead*, and they are reset.
-`search_order` lists the peers that are asked for an unknown flow.  A *share* is a part of the new flows.  A
-peer *serves* while it accepts a test SYN for one of its `set_ports`.  In its BPF entry, `answers` means
-that it is not silent.
+working peer without a path is *unreached*, and is looked for with exponential backoff.  A path is tested
+every 10 s, and a missed test is repeated after `RETRY_INTERVAL`, 0.2 s.  After two misses, or at once if
+gossip loses it, the peer is *silent* (not `answers`): its connections wait.  After `WAIT` it is *dead*, and
+they are reset; after an announced shutdown, within 0.8 s of its power-off.  `search_order` lists the peers
+that are asked for an unknown flow.
 
-A working path is tested every 10 s, and a missed test is repeated after `RETRY_INTERVAL`, 0.2 s; two misses
-make it silent.  A node that has announced its shutdown is dead within 0.8 s of its power-off.  `hears_lan` is
-False while this node receives no frame at all.  `keeps` says that a speaker has the program, and `balances`
-that it takes new flows from peers.  The BPF map `members` has the node of each MAC address.
+`keeps` says that a speaker has the program, and `balances` that it takes a *share* of the new flows.  If
+`set_ports` gives it ports, it must also accept a test SYN for one of them.  `hears_lan` is False while this
+node receives no `frames` at all.  The BPF map `members` has the node of each MAC address.
 """
 
 from __future__ import annotations
@@ -64,7 +64,8 @@ class Lan:
         self.paths.set_links(self.links)
         self.macs = {name: (mac(name),) for name in self.names}
         self.replying = {(link.index, mac(name)) for link in self.links for name in self.names}
-        # `refused`: the (MAC address, port) pairs that accept no test SYN.
+        # `refused`: the (MAC address, port) pairs that accept no test SYN.  `confirming`: the MAC addresses
+        # whose replies say that the peer can confirm a forwarded datagram.
         self.refused, self.sent, self.confirming = set(), [], set()
         self.gossip()
 
@@ -124,7 +125,6 @@ class Lan:
         return self.paths.list_entries() if len(self.names) < 100 else None
 
     def search_order(self, link=ETH0):
-        """Return the MAC addresses in the order of a search."""
         entries = self.paths.list_entries()
         nodes = Order.unpack(entries["orders"][index_key(link.index)]).nodes
         keys = [PeerKey(nodes[at : at + 8], link.index) for at in range(0, len(nodes), 8)]
@@ -339,7 +339,7 @@ def test_in_a_large_cluster_nodes_that_shut_down_cause_few_tests_and_wake_ups(co
     # In 10 s: the tests of the nodes that shut down, each at least once per interval, and the regular tests.
     assert len(lan.sent) <= 10 * (max(MAX_UNWATCHED_TEST_RATE, count / SHORT_TEST_INTERVAL) + MAX_TEST_RATE)
     assert len(wake_ups) <= 10 * 6  # per second: 5 for the nodes that shut down, and 1 for all others
-    assert lan.measure_death("n0") < (1.0 if count <= 20 else 3.0)
+    assert lan.measure_death("n0") < (1.0 if count <= 20 else 3.0)  # more nodes get rarer tests
 
 
 def test_a_pause_of_this_process_declares_no_node_dead():
@@ -427,6 +427,7 @@ def test_a_silent_node_gets_no_new_connections_and_one_without_a_speaker_does():
     lan.run(1.0)
     lan.cut("b")
     lan.gossip(unreachable="b", away="c")
+    # The BPF program skips b at once, but the shares are planned with b until it is dead.
     assert (lan.taking_new(), lan.paths.find_nodes_taking_new_flows()) == ("c", {"b", "c"})
     lan.run(WAIT + 1.0)
     assert lan.paths.find_nodes_taking_new_flows() == {"c"}
@@ -497,11 +498,8 @@ def test_a_second_interface_on_the_lan_listens_and_a_port_of_a_bond_does_not():
     assert (lan.search_order(), list(lan.map_entries()["listening"])) == (["b"], [mac("eth1")])
 
 
-def test_datagrams_get_spares_only_if_all_nodes_that_reply_would_say_yes():
-    """A *spare* is a copy that is resent unless a peer confirms the datagram.  Older peers confirm none.
-
-    The BPF program keeps spares if `confirms` is set in its map, so this test needs no datagram.
-    """
+def test_datagrams_are_resent_only_if_all_nodes_that_reply_can_confirm_them():
+    """With `confirms`, the BPF program resends a datagram that no peer confirms.  Old peers confirm none."""
     lan = Lan()
 
     def confirms():

@@ -39,7 +39,7 @@ def locate(text, *, bare=(), named=(), elsewhere=()):
 @pytest.mark.parametrize(
     ("text", "more", "interfaces"),
     [
-        ("10.1.0.1/24,\n fe80::1/64\n", {}, ["vlan1", "vlan1"]),
+        ("10.1.0.1/24,\n fe80::1/64\n", {}, ["vlan1", "vlan1"]),  # link-local: by the pool's subnet
         ("10.2.0.1/24", {}, [None]),  # wanted, but without an interface
         ("10.2.0.1/24", {"bare": ["vlan2"]}, ["vlan2"]),
         ("10.2.0.1/24", {"bare": ["vlan2", "vlan3"]}, [None]),  # ambiguous
@@ -74,7 +74,7 @@ def test_only_a_gateway_that_replies_is_used():
 
     def step(now, *, replies):
         paths = planner.plan(wanted, [wanted[0].uplink] * replies, now)
-        return len(paths), planner.list_statuses(wanted, "", now)[0].state
+        return len(paths), planner.list_statuses(wanted, "", now)[0].state  # "": no error of the kernel
 
     assert step(0, replies=False) == (0, "waiting")
     assert step(GATEWAY_GRACE_PERIOD, replies=False) == (0, "no_reply")
@@ -92,7 +92,7 @@ def test_an_uplink_keeps_its_number_and_gives_it_up_only_when_it_is_gone():
     assert numbers(0, new, old, late) == [2, 1]
     assert [planner.list_statuses([late], "", now)[0].state for now in (0, GATEWAY_GRACE_PERIOD)] == [
         "waiting",
-        "no_mark",
+        "no_mark",  # both numbers are in use
     ]
     assert numbers(GATEWAY_GRACE_PERIOD, new, late) == [2, 1]
 
@@ -126,7 +126,7 @@ def test_a_gateway_leaves_a_mark_to_another_program_and_names_it_if_none_is_left
 
     assert plan(2) == [1, 3]
     assert plan(2, 3) == [1]
-    planner.list_statuses(wanted, "", 0)
+    planner.list_statuses(wanted, "", 0)  # starts the grace period
     works, refused = planner.list_statuses(wanted, "", GATEWAY_GRACE_PERIOD)
     assert (works.state, works.error, refused.state) == ("active", "", "mark_conflict")
     assert "10.1.0.2/24, because KubeSpan uses fwmark 0x40/0x60" in refused.problem
