@@ -183,7 +183,7 @@ def write_certificate(directory: Path, name: str) -> None:
 
 
 async def test_a_changed_certificate_is_loaded(
-    nursery: trio.Nursery, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    nursery: trio.Nursery, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(metrics_server, "RELOAD_INTERVAL", 0.01)
     write_certificate(tmp_path, "one")
@@ -193,7 +193,7 @@ async def test_a_changed_certificate_is_loaded(
     )
     _, before = await fetch(port, "good", ssl.TLSVersion.TLSv1_2)
     (tmp_path / "tls.crt").write_text("half written")
-    await trio.sleep(5 * metrics_server.RELOAD_INTERVAL)
+    await until(lambda: "certificate_not_loaded" in caplog.text)
     assert (await fetch(port, "good"))[1] == before
     write_certificate(tmp_path, "two")
     await until(lambda: fetch(port, "good"), lambda answer: answer[1] != before)
