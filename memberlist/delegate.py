@@ -78,10 +78,10 @@ class Delegate:
         """Handle the reply to a direct probe of `node`, which took `rtt` seconds."""
 
     def reconnecting(self, address: str) -> None:
-        """Prepare for packets to this IP address, which has not replied for some time.
+        """Prepare for packets to a silent IP address, for example by refreshing the kernel's ARP entry.
 
-        It belongs to a seed that is not a member now, or to a member that has not replied since the local
-        member was cut off.
+        The address belongs to a seed that is not a member now, or to a member that has not replied since the
+        local member was cut off.
         """
 
     def inform_first(self, name: str) -> Collection[str]:  # noqa: ARG002

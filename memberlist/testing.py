@@ -1,6 +1,6 @@
 """Simulates a cluster in virtual time, with the real `Core` of each member and a network with faults.
 
-    cluster = Simulation(seed=7, size=5, watch=True)
+    cluster = Simulation(seed=7, size=5, watch=True)  # `watch` turns the fast failure detector on
     cluster.run(2.0)
     cluster.crash("n3")
     cluster.run(1.0)
@@ -465,7 +465,7 @@ class Simulation:
     ) -> None:
         """Simulate a TCP connection: send the request, and call `on_reply` with the reply.
 
-        `on_reply` is not called if the link is interrupted or the peer has crashed.
+        `on_reply` is not called if the link is cut, a member has ended, or `host` is frozen at the reply.
         """
         name = self._by_address.get(to[0], "")
 

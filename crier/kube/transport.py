@@ -54,9 +54,9 @@ def find_access(file: str = "") -> Access:
     else:
         tried = "the pod's service account" if in_cluster else "kubeconfig"
     try:
-        if in_cluster and not is_proxied(os.environ):
+        if in_cluster and not is_proxied(os.environ):  # with HTTPS_PROXY, use the official client
             return PodAccess()
-        from crier.kube import kubeconfig  # a slow import that pods do not need
+        from crier.kube import kubeconfig  # imports the official Kubernetes client, which is slow
 
         return kubeconfig.from_service_account() if in_cluster else kubeconfig.from_kubeconfig(given)
     except NoCluster as problem:

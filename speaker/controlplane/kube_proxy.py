@@ -1,8 +1,8 @@
 """Checks over HTTP whether this node's kube-proxy works.
 
-A node without a working kube-proxy cannot serve new Services.  So the speaker's control plane runs
-`KubeProxyWatch`, and passes each result to the data plane, which then takes no new VIPs or hands its VIPs
-over.
+A node without a working kube-proxy cannot serve new Services.  So `KubeProxyWatch` passes each result to the
+speaker's data plane, which elects the VIPs' nodes.  A bad result counts there only if another node's
+kube-proxy works, because some network plugins replace kube-proxy.
 """
 
 from __future__ import annotations
@@ -72,9 +72,7 @@ class KubeProxyWatch:
         self._bad_results = 0
         """Number of checks in a row in which kube-proxy did not work, for any reason."""
         self._failure_threshold = MAX_FAILURES
-        """The value of `_bad_results` at which kube-proxy counts as failed.  It is higher once kube-proxy has
-        worked.
-        """
+        """The `_bad_results` at which kube-proxy counts as failed; higher once kube-proxy has worked."""
         self._hold_down = HoldDown()
         """Dampens flapping: after repeated failures, it `is_down` until kube-proxy has worked for a while."""
         self._reported: KubeProxyState | None = None
@@ -133,5 +131,5 @@ class KubeProxyWatch:
 
     @property
     def problem(self) -> str:
-        """The reason why kube-proxy does not serve new and changed Services; "" if none is known."""
+        """Why kube-proxy does not work; "" if it does, or if its port is closed and it has never worked."""
         return kube_proxy_problem(self.status, unix_time())

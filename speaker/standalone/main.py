@@ -168,7 +168,6 @@ async def _find_own_address(peers: Sequence[Address], cancelled: trio.Event) -> 
 
 
 def _first(group: BaseExceptionGroup[SettingsError]) -> SettingsError:
-    """Return the first exception of a group, also from nested groups."""
     problem = group.exceptions[0]
     return _first(problem) if isinstance(problem, BaseExceptionGroup) else problem
 
@@ -196,7 +195,8 @@ def main(arguments: Sequence[str]) -> None:
     for why in find_without_effect(settings, vips):
         log.warning("setting_without_effect", why=why)
     keyring = Keyring([key.derive(secret)]) if secret else Keyring()
-    # The gossip key is a hash of the secret, but earlier versions use the file's first 32 bytes.
+    # The derived key is a hash of the secret, with the file's first 32 bytes as a fallback for earlier
+    # versions.  That fallback is guessable if the file begins with a comment.
     if secret and not key.begins_with_secret(secret):
         why = "the file's first 32 bytes are a key, too, for earlier versions; anyone can guess a comment"
         fix = "when all machines run this version, put the secret on the first line, and restart them"

@@ -107,7 +107,7 @@ class PodFailover:
         """Nodes whose pods are unready because of their reported failure, and the number of pods that this
         controller has changed."""
         self.refused: Mapping[str, str] = {}
-        """Failed nodes whose pods stay ready, with the reason."""
+        """Failed nodes whose pods stay ready, with the reason, such as that too many nodes are down."""
         self._started_at = math.inf
         """Time at which the policies and the reports were known."""
         self.pods_changed = Counter(
@@ -212,7 +212,8 @@ class PodFailover:
     def _evidence(self) -> Evidence:
         return Evidence(
             reports={report.speaker: report.down for report in self._reports.objects.values()},
-            # Above 60 speakers, they choose 30 reporters for each node by a hash, and 20 of these suffice.
+            # Above 60 speakers, a hash chooses 30 of them to report each node, and 20 reports suffice.
+            # `is_chosen` marks the speakers that follow this rule; older ones report all nodes.
             chosen={report.speaker for report in self._reports.objects.values() if report.is_chosen},
             speakers=self._count_speakers(),
             nodes={name: node.ready for name, node in self._nodes.objects.items()},
@@ -336,7 +337,6 @@ class PodFailover:
         return total, written.refused | written.invalid
 
     async def _write(self, pods: list[ReadyCondition], *, ready: bool) -> Written:
-        """Write in several threads."""
         total = Written()
         queue = deque(pods)
 

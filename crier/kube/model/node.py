@@ -22,7 +22,7 @@ from crier.kube.model.scheduling import Taint
 from crier.kube.model.wire import NO_LABELS, MetaWire, ObjectDecoder
 
 EXCLUDE_LABEL: Final = "node.kubernetes.io/exclude-from-external-load-balancers"
-"""A node with this label never owns a VIP. The label's value has no meaning."""
+"""A node with this label, whatever its value, owns no VIP unless `--ignore-exclude-lb` is set."""
 
 DRAIN_ANNOTATION: Final = known_annotations.DRAIN_ANNOTATION
 ALL_ADDRESSES: Final = "*"
@@ -123,7 +123,6 @@ class Node:
 
     @property
     def excluded(self) -> bool:
-        """True if the node must never own a VIP."""
         return EXCLUDE_LABEL in self.labels
 
     @classmethod

@@ -77,7 +77,7 @@ class BgpConfiguration(Struct, frozen=True, eq=False):
     ads_by_pool: Mapping[str, tuple[BgpAdvertisement, ...]]
     """The advertisements that select each pool, by the pool's name."""
     waiting: tuple[Fault, ...] = ()
-    """Errors that do not disable an object: references to missing objects, and BFD echo mode with IPv6."""
+    """Errors that leave an object valid: references to missing objects, and BFD echo mode with IPv6."""
 
     @classmethod
     def read(
@@ -110,7 +110,7 @@ class BgpConfiguration(Struct, frozen=True, eq=False):
 
     @property
     def is_empty(self) -> bool:
-        """True if the cluster does not use BGP: there is neither a peer nor an advertisement."""
+        """True if this node does not use BGP: it has neither a valid peer nor an advertisement for a pool."""
         return not self.peers and not any(self.ads_by_pool.values())
 
     def peers_of(self, node: Node) -> tuple[BgpPeer, ...]:

@@ -84,8 +84,7 @@ class Report:
 
     def _find_missing_shares(self) -> tuple[str, tuple[str, ...]]:
         """Return why some nodes get no new flows, and their names."""
-        if self._dataplane.can_serve() is False:  # as after a failure of kube-proxy; None means unknown
-            # The value is the reason, in words.
+        if self._dataplane.can_serve() is False:  # None means unknown; `value` is the reason in words
             return self._dataplane.availability.check_serving(self._dataplane.hello.node).value, ()
         if refusing := tuple(self._manager.paths.find_nodes_refusing_syns()):
             return f"a connection that it passes on to {short_list(refusing)} gets no answer", refusing
@@ -160,6 +159,7 @@ class Report:
         program, tables = self._manager.program, self._manager.tables
         if program is None or tables is None:
             return [((name,), 0) for name in MAP_OF_FLOW_SET]
+        # Two tables can grow by a second BPF map.  `full_size` includes that map even before it exists.
         sizes = {name: each.max_entries for name, each in program.maps.items()} | {
             "connections": tables.full_size,
             "streams": tables.streams.full_size,
