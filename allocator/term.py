@@ -57,7 +57,7 @@ class Term:
         features: Sequence[ReplicaFeature] = (),
     ) -> None:
         self.elector: LeaderElector | None = None
-        if settings.leader_elect and settings.webhook_mode != "onlywebhook":
+        if settings.leader_elect and settings.webhook_mode != "onlywebhook":  # that mode never runs a term
             # The fence refuses this controller's API writes unless it holds the Lease, by the clock `now`.
             fence = Fence(now)
             self.elector = LeaderElector(api, fence, namespace=settings.namespace, identity=identity, now=now)

@@ -5,8 +5,8 @@ The allocator (`allocate.py`) and `crier check` use it.  The texts of refusals s
 
 `choose_addresses` takes the first of these that applies:
 
-1. The addresses that the Service lost when their pool was removed, if a pool has them again.  They are
-   *reserved* for it *exclusively* for some minutes.
+1. The addresses that the Service lost when their pool was removed, if a pool has them again, and the Service
+   names no address and no other pool.  They are *reserved* for it *exclusively* for some minutes.
 2. The addresses that the Service names, or a refusal.
 3. The best free address of the pool that it names, or a refusal.
 4. The best free address of any pool: first of those whose serviceAllocation matches, by priority.

@@ -179,7 +179,7 @@ class LeaseCandidate:
         return []
 
     def handle_failure(self, now: float) -> list[LeaseEffect]:
-        """Handle a request without a valid response.  The next read shows if a WriteLease took effect."""
+        """Handle a request without a valid response.  If a write took effect, a repeat of it conflicts."""
         if self._end_request():
             period = RETRY_AS_LEADER if self.leading else RETRY_PERIOD
             self._next_at = now + period * (0.5 + self._rng.random())

@@ -223,7 +223,7 @@ async def _announce(
     async with anyio.create_task_group() as tasks:
         if arguments.bfd is not None:
             await tasks.start(bfd.run)
-            realtime.prioritize()
+            realtime.prioritize()  # real-time priority, and no automatic garbage collection, for BFD's timers
             tasks.start_soon(realtime.collect_garbage_periodically)
             for peer in peers:
                 if peer.config.interface is None:
@@ -347,7 +347,8 @@ async def _read_lines(
     """Apply the lines on stdin.  `expect_input_within` gets the seconds to wait for further routes."""
     rest = ""
     async for data in _read_stdin():
-        *lines, rest = LINE_END.split((rest + data).replace("\ufeff", ""))  # `cat` joins files
+        # After `cat a b`, a byte order mark can be in the middle of the input.
+        *lines, rest = LINE_END.split((rest + data).replace("\ufeff", ""))
         if len(rest) > MAX_LINE:
             report("bad_line", why=f"longer than {MAX_LINE} bytes")
             rest = ""
@@ -394,7 +395,6 @@ def _validate_flags(arguments: argparse.Namespace) -> None:
 
 def _find_without_effect(arguments: argparse.Namespace) -> Iterator[str]:
     """Yield a warning for each flag that was given, but has no effect with the other flags."""
-    # Each of the `conditions` has a flag, whether it is useless, and the end of the warning.
     options = " ".join(arguments.prefix)
     lacks_check = not arguments.check and "check=" not in options
     lacks_file = not arguments.disable_file and "disable-file=" not in options
@@ -478,7 +478,7 @@ def _wait_for_router_ids(configs: list[PeerConfig], report: Report) -> list[Peer
 def _router_id(config: PeerConfig) -> str:
     """Return the default router ID: this host's IPv4 address in the session, or "" if it has none yet.
 
-    If the peer has no IPv4 address, return any IPv4 address of this host.
+    If the peer has no IPv4 address, return any of this host that has global scope (`universal`).
     """
     if not config.peer or ":" in config.peer:
         for address in addresses.addresses():

@@ -115,4 +115,4 @@ TONES: Final[Mapping[str, str]] = {
     **dict.fromkeys(("left", "skipped", "no"), "plain"),
     "info": "info",
 }
-"""The colour of each value above, and of a node's gossip state, in the terminal and on the status page."""
+"""Colours for the terminal and the status page, also of gossip states.  Words not listed are plain."""

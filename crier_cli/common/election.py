@@ -145,7 +145,7 @@ class Election:
                 if avoided.name == node and self.at < avoided.until:
                     return f"a move there was undone, and it is avoided until {format_time(avoided.until)}"
             if (preferred := _find_preferred(decision)) is None:
-                continue
+                continue  # no node announces this Service, so it does not restrict the move
             if exclusion := decision.why_not_candidate(node):
                 return exclusion.text
             if node not in preferred:
@@ -256,8 +256,7 @@ def _plan(view: ClusterView, options: ServiceOptions, *, has_egress: bool) -> L2
 def _mark_nodes_without_speaker(cluster: ClusterState, speakers: Availability) -> Mapping[str, Node]:
     """Mark the nodes that have no speaker pod, and that gossip does not reach, as no candidates."""
     with_pod = {speaker.node for speaker in cluster.speakers}
-    # No speaker pod was found at all, which says nothing about single nodes.
-    if not with_pod:
+    if not with_pod:  # that says nothing about single nodes
         return cluster.nodes
     working = with_pod | speakers.working_nodes
     return {
@@ -344,7 +343,8 @@ def _find_majority(name: str, reports: Counter[SpeakerMember]) -> MemberStatus:
 def has_metallb_election(cluster: ClusterState) -> bool:
     """Return whether the speakers elect owners as MetalLB does, as at least one of them reports."""
     members = [member for _, member in cluster.members]
-    # Speakers without gossip list no members, and count as using MetalLB's election.
+    # Speakers without gossip list no members, and count as using MetalLB's election.  A member that is not a
+    # node is a tool such as `memberlist join`.
     return bool(cluster.speaker_reports) and (
         not members or any(member.metallb_election and member.name in cluster.nodes for member in members)
     )

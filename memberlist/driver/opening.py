@@ -1,7 +1,7 @@
 """Opens the sockets of a member, and runs the member until its `async with` block ends.
 
 The member's `Core` is the protocol without I/O, `Wire` encrypts and compresses its packets, and `Member` does
-the I/O.  The *delegate* has the hooks of the application.
+the I/O.  The *poller* waits for a UDP packet or a deadline.  The *delegate* has the application's hooks.
 """
 
 from __future__ import annotations

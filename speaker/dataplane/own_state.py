@@ -27,7 +27,7 @@ class OwnState:
         self.generation = 0
         """Serial number of the desired state that is in use."""
         self.network_ids: list[VipsByNetwork] = []
-        """Example VIPs by network ID, for the desired state in use and for one that is being applied."""
+        """Example VIPs by network ID and IP version, for the desired state in use and for the next one."""
         self.knows_members = False
         """True after gossip has received the list of members."""
         self.interfaces = LinkState()
@@ -59,7 +59,7 @@ class OwnState:
         # While this speaker is down, a peer responds with the node's first MAC address in each subnet.
         preferred = {names[0] for names in subnets.interfaces.values()}
         links = sorted(self.interfaces.links, key=lambda link: link.name not in preferred)
-        macs = member_metadata.list_macs(links, ipv4)
+        macs = member_metadata.list_macs(links, ipv4)  # maps each MAC address to an IP address of its link
         return MemberMetadata(
             macs=tuple(macs)[: member_metadata.MAX_MACS],
             # The failed network IDs or, if these are too many, a marker and the working ones.

@@ -172,7 +172,7 @@ def describe_egress_without_pod(service: Service) -> Finding:
 def requests_egress(cluster: ClusterState, service: Service) -> bool:
     """Return whether a Service of Crier has egress turned on.
 
-    Raises EgressMistake for an invalid request.
+    Raises EgressMistake for an invalid request, which includes any on a Service that is no LoadBalancer.
     """
     return (not service.is_load_balancer or cluster.serves_class_of(service)) and read_egress(
         service

@@ -160,7 +160,7 @@ class Allocation:
             or any(selector.matches(namespace_labels) for selector in self.namespace_selectors)
         ):
             return f'is not for namespace "{namespace}"'
-        if not any_matches(self.service_selectors, service_labels):
+        if not any_matches(self.service_selectors, service_labels):  # without selectors, all Services match
             return "no serviceSelector matches the service's labels"
         return ""
 

@@ -46,7 +46,7 @@ class NativeBackend:
         self._nursery: trio.Nursery | None = None
         self._closing = False
         self._leaving = False
-        """True if no next speaker may start here.  Then `close` withdraws routes despite graceful restart."""
+        """True if this speaker might not return.  Then `close` withdraws routes despite graceful restart."""
 
     def apply(self, peers: Sequence[BgpPeer], routes: Mapping[str, PeerRoutes], node: Node) -> None:
         """Start, change and end sessions, so that exactly these peers have one.

@@ -31,8 +31,8 @@ from speaker.dataplane.l2.links import Subnet
 
 _PROTOCOLS: Final = (2, 3, 4, 9, 16)
 """The origins of routes that can be on-link: the kernel, `ip route`, static routes, router advertisements and
-DHCP.  A node may have a million routes of a routing daemon.  They all have a gateway, so they are not
-requested."""
+DHCP.  A routing daemon's routes are not read, even for their gateways, because a node may have a million of
+them."""
 
 EVENTS: Final = bpf.route_events(NEWROUTE, DELROUTE, RTN_UNICAST, _PROTOCOLS)
 """Filter for a netlink socket that drops events about other routes."""

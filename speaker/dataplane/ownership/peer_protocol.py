@@ -66,8 +66,7 @@ class PeerProtocol:
     def handle(self, event: Event, now: float, unix_time: float) -> list[Effect]:
         """Handle an event of gossip.  Raises BadPeerMessage if it is an invalid message.
 
-        A change of a member waits for `apply_member_changes`, because the next event may concern the same
-        member.
+        A member's change waits for `apply_member_changes`, because the next event may concern it again.
         """
         match event:
             case UserMessage(payload):
@@ -189,6 +188,7 @@ class PeerProtocol:
     def route_effects(self, effects: Sequence[Effect], now: float) -> Iterator[Effect]:
         """Yield the local effects first, and then the gossip messages, each of which covers many VIPs."""
         # The VIPs to query, by peer and by whether this speaker wants to start responding or to stop.
+        # `Ownership` works in small batches, so one datagram is enough for each list.
         queries: dict[tuple[str, bool], list[bytes]] = {}
         # The records by receiver.  None means all peers but MetalLB's and old ones, which keep no records.
         records_to_send: dict[str | None, dict[bytes, Record]] = {}

@@ -43,8 +43,8 @@ class ServiceFacts(Struct):
     vips: dict[str, VipFlag] = field(default_factory=dict)
     """Each VIP, and whether it replies to pings."""
     ports: dict[Port, PortFlag] = field(default_factory=dict)
-    """The UDP ports, and those with the flag GONE: their externalTrafficPolicy is Local, and this node has no
-    pod for them.  These ports need an entry even if no `--balance` spreads connections over nodes.
+    """The UDP ports, because the program searches for UDP flows only on listed ports.  Also the ports with
+    the flag GONE: their externalTrafficPolicy is Local, and this node has no pod for them.
     """
     udp_vips: set[str] = field(default_factory=set)
     ping_ranges: dict[bytes, bytes] = field(default_factory=dict)

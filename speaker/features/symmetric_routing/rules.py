@@ -160,9 +160,9 @@ class _PathRules:
         """Return rules that unmark an admitted packet that is untracked or of an unmarked flow."""
         has_mark = self._has_routing(RoutingMode.GATEWAY)
         return (
-            has_mark + self.arrives_for_pool + self._clear(),
-            has_mark + self._has_arrived + self._is_to_pool + self._clear(),
-            has_mark + self._has_arrived + self._is_from_pool + self._clear(),
+            has_mark + self.arrives_for_pool + self._clear(),  # NAT has not changed its destination
+            has_mark + self._has_arrived + self._is_to_pool + self._clear(),  # a request, after DNAT
+            has_mark + self._has_arrived + self._is_from_pool + self._clear(),  # a reply to a SNATed flow
         )
 
     def classify(self) -> tuple[bytes, ...]:
@@ -178,7 +178,7 @@ class _PathRules:
         """Return the rules for both directions of a client's flow.
 
         A request needs a mark only to pass a strict rp_filter.  A VPN may have marked it for its tunnel
-        since `admit`, so these rules change only the bits that this gateway needs.
+        since `admit`, so these rules change only the bits that this gateway's marks can have.
         """
         number = self._path.number
         to_other_node = nft.fib_oifname(source=False) + self._is_interface

@@ -115,8 +115,8 @@ def removal_lines(
 ) -> tuple[Line, ...]:
     """Return the commands that remove the operator's old lines, in reverse order, or whole sections.
 
-    Lines that Crier also uses are not removed.  The incoming route-map of a peer is not removed either,
-    because without one FRR would accept all routes.  `restored_lines` replaces it by Crier's route-map.
+    Lines that Crier also uses are not removed.  Nor is a route-map detached from Crier's neighbors, because
+    without one FRR would filter no routes.  `restored_lines` replaces it by Crier's route-map.
     """
     own_neighbors = {neighbor.id for _, neighbor in peer_settings.neighbors}
     own_lines = {line for router in peer_settings.routers.values() for line in router.lines}
