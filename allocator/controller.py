@@ -136,7 +136,7 @@ class Controller:
         self.l2_advertisements: Mirror[L2AdvertisementObject] = Mirror(L2AdvertisementObject.decode)
         self.l2_statuses: Mirror[ServiceL2Status] = Mirror(ServiceL2Status.decode, keep_changes=True)
         self.slices: Mirror[SliceSummary] = Mirror(SliceSummary.decode, keep_changes=True)
-        """The EndpointSlices.  If RBAC does not allow reading them, no VIP goes to its pods."""
+        """The EndpointSlices.  If RBAC does not allow reading them, no VIP moves to its pods' node."""
         self.table_lock = trio.Lock()
         """Held during each pass.  Other tasks hold it while they read `allocator`."""
         self.problems: tuple[str, ...] = ()
@@ -363,10 +363,7 @@ class Controller:
         return _Changes(changed, received_at, moved, frozenset(self._queue.busy))
 
     def _read_configuration(self, now: float) -> Steps[bool]:
-        """Use the newest pools, namespaces, nodes and L2Advertisements.
-
-        Returns True if all Services must be reconciled.
-        """
+        """Use the newest pools, namespaces, nodes and L2Advertisements.  True: reconcile all Services."""
         # These objects must be read in the same batch as the Services: their selectors may need labels that
         # an older copy of the Services lacks.
         has_new_namespaces = self._read_namespaces()
@@ -466,7 +463,8 @@ class Controller:
         """Return the seconds for which the addresses of a Service may still count as untried."""
         if self._placement.is_announced(key):
             return ANNOUNCED_GRACE_PERIOD
-        # A Service may wait long for its first pod or its L2Advertisement, and no speaker probes before.
+        # No speaker probes before the first pod and the L2Advertisement exist, which may take long.  But BGP
+        # announces without a probe, so with a BGPPeer, clients may already use the address.
         return BGP_TRIAL_TIMEOUT if self._had_peers else inf
 
     def _send(self, write: StatusWrite, received_at: Mapping[str, float], now: float) -> None:

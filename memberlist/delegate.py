@@ -29,14 +29,12 @@ class Delegate:
     """Base class for the hooks of an application.  A hook that is not overridden does nothing.
 
     Hooks run inside the protocol and must return at once.  If a hook raises an exception or returns an
-    invalid value, the error is logged and the default value is used.
+    invalid value, the error is logged and the default value is used.  Only an invalid value of `node_meta`
+    makes the start or `Member.update` fail instead.
     """
 
     def node_meta(self, limit: int) -> bytes | None:  # noqa: ARG002
-        """Return the metadata to announce, at most `limit` bytes.
-
-        Called at the start and by `Member.update`.
-        """
+        """Return the metadata to announce, up to `limit` bytes, at the start and for `Member.update`."""
         return None
 
     def notify_message(self, payload: bytes) -> None:
@@ -124,7 +122,7 @@ class SafeDelegate:
         """None if the application does not override `refuse_alive`."""
 
     def node_meta(self) -> bytes | None:
-        """Return the metadata to announce.  Raises MemberlistError if it is too large."""
+        """Return the metadata to announce.  Raises MemberlistError if it is too large or not bytes."""
         meta = _call(lambda: self._delegate.node_meta(MAX_META), None)
         if meta is not None:
             check_octets("node_meta", meta)

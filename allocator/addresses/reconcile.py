@@ -319,7 +319,7 @@ class Allocator:
         self.reported_events.replace_and_list_new(key, ())
         self._state.forget_sequence_number(key)  # its place in the order in which Services got addresses
         self._existing.forget(key)
-        # While its addresses are reserved, remember that they were announced.
+        # If the Service returns while its addresses are reserved, those that were announced get no new trial.
         self.trials.forget(key, may_return=self.table.reservation(key) is not None)
         self._former.forget(key)
 

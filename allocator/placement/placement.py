@@ -6,7 +6,7 @@ annotation in four situations:
 
 - A Service gets an address, or its first L2Advertisement (`node_choice.py`).
 - Another node has announced the VIP for a while, for example after a failover (`displaced.py`).
-- The VIP should leave its node (`move_timing.py`), and no user has set the annotation.
+- The VIP should leave a cordoned node or follow its pods (`move_timing.py`), and no user has chosen its node.
 - Clients get no replies after such a move (`failed_moves.py`).
 
 Services that share an address form a *group*: they have one node, and their pods count together.  The

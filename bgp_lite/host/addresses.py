@@ -23,9 +23,9 @@ _RTM_NEWADDR, _RTM_GETADDR = 20, 22
 _IFA_ADDRESS, _IFA_LOCAL, _IFA_FLAGS = 1, 2, 8
 _TEMPORARY, _DAD_FAILED, _DEPRECATED, _TENTATIVE, _PERMANENT = 0x01, 0x08, 0x20, 0x40, 0x80
 _UNUSABLE: Final = _TEMPORARY | _DEPRECATED | _TENTATIVE
-"""Flags of addresses that must not be next hops.  Privacy addresses expire before the routes (RFC 8981).  The
-kernel does not use an address until duplicate address detection has finished.  For IPv4, the flag
-`_TEMPORARY` means "secondary address"."""
+"""Flags of poor next hops.  Privacy addresses expire before the routes (RFC 8981).  The kernel does not use
+an address until duplicate address detection has finished.  For IPv4, `_TEMPORARY` means only "secondary
+address", which works as a next hop."""
 _IFADDRMSG: Final = struct.Struct("=BBBBI")  # family, prefix length, flags, scope, interface index
 _GLOBAL_SCOPE: Final = 0
 

@@ -8,10 +8,12 @@ Each row is one port, and has an outcome for each of four places:
 - this machine, on which `crier` runs, has resolved the VIP by ARP or NDP, and connected to it.
 
 Speakers, Crier's pods on the nodes, have run the first three tests; `speaker.why` has a speaker's own
-connections.  The results also become steps, the lines of the output.  This module words those that have
-passed; `crier/diagnosis/checks/client/` explains a failure, and decides whether it is a fault or only
-inconclusive.  An outcome is `ok`, `partial`, `fail`, `inconclusive` (a client need not fail), or "" without a
+connections.  An outcome is `ok`, `partial`, `fail`, `inconclusive` (a client need not fail), or "" without a
 test.  A `LanConnection` counts the SYNs that were `sent` to one port of one node, and those `accepted`.
+
+The results also become steps, the lines of the output: `PORT` for a node's own connections, `REPLIES` for
+real clients, `CLIENT` for connections over the LAN, and `HERE` for a test from this machine that was not sent
+or proves nothing.  `FailureExplainer` words a failure, and decides whether it is a fault or inconclusive.
 """
 
 from __future__ import annotations
@@ -104,7 +106,6 @@ class ClientPath:
         """Says which source addresses the Service's policies may block."""
         self._explainer = FailureExplainer(cluster, vip, self._admission)
         self._rows: dict[tuple[str, int], PortRow] = {}
-        """By protocol and port."""
 
     def judge(
         self, tests: TestsBySender, local: LocalProbe | None, clients: Mapping[str, Sequence[ClientFlows]]
@@ -199,7 +200,6 @@ class ClientPath:
         return steps
 
     def _judge_this_machine(self, local: LocalProbe) -> list[Finding]:
-        """Enter the connections of this machine, and return the steps of its tests."""
         failures: list[tuple[int, Finding]] = []
         for result in (result for result in local.connections if result.sent):
             row = replace(self._get_row("TCP", result.port), this_machine="ok")

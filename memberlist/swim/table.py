@@ -63,7 +63,10 @@ class NotifySuspect:
 
 @dataclass(frozen=True, slots=True)
 class Unrefutable:
-    """Others may believe a forged incarnation that this member cannot exceed.  It must leave and return."""
+    """Others may believe a forged incarnation that this member cannot exceed.
+
+    It must *reset* the incarnation: members accept a lower one only if it leaves and returns on another port.
+    """
 
     incarnation: int
 
@@ -112,7 +115,6 @@ class MemberTable:
     def start(
         self, addr: bytes, meta: bytes | None, now: float, *, incarnation: int = 1
     ) -> list[MembershipEffect]:
-        """Add this member to the table."""
         incarnation = self._first_incarnation = min(max(incarnation, 1), MAX_ACCUSED_INCARNATION)
         message = Alive(incarnation, self._config.name, addr, self._port, meta, self._config.vsn)
         self._insert(_new_entry(message, now))
@@ -144,7 +146,7 @@ class MemberTable:
             return [Unrefutable(incarnation)]
         refuting = max(me.incarnation, incarnation) + 1
         if refuting > MAX_INCARNATION:
-            # In hashicorp/memberlist the number wraps to 0, and all members ignore the refutation.
+            # No higher number is left.  Go back to a low one, with which the member returns in the reset.
             me.incarnation = self._first_incarnation
             return [Unrefutable(MAX_INCARNATION)]
         me.incarnation = refuting
@@ -438,9 +440,7 @@ def _conflict(member: MemberEntry, message: Alive, now: float) -> list[Membershi
     """Report that another address uses a member's name, at most once in `CONFLICT_INTERVAL`."""
     is_detour = (message.addr, message.port) == (member.addr, detour_port(member.port))
     if is_detour and message.incarnation < member.incarnation:
-        # This is a step of `IncarnationReset`, in which the member briefly announces a neighboring port to
-        # get rid of a forged incarnation.
-        return []
+        return []  # no conflict: during a reset (`Unrefutable`), the member briefly announces this other port
     addr, port, at = member.conflict
     if (addr, port) == (message.addr, message.port) and now - at < CONFLICT_INTERVAL:
         return []

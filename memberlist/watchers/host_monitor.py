@@ -6,7 +6,7 @@ local member is one of the few that ping it often.  This module does no I/O: `dr
 pings.
 
 Many firewalls rate-limit ICMP.  So the silence of a host counts only after a *probation*: it must have
-replied to all pings for 0.5 s, and for twice as long after each silence.
+replied without a silence for 0.5 s, and for twice as long after each silence.
 
 `HostTiming` follows from the configured failover time.  By default a host is pinged every 40 ms (`interval`),
 again after 8 ms without a reply (`retry_interval`), and is silent after 22 ms without one (`silent_after`).

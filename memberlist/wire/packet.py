@@ -1,15 +1,15 @@
-"""Builds and opens UDP packets.  `Wire.seal` turns encoded messages into a packet, `Wire.open` does the
-reverse.
+"""Builds and opens UDP packets.  `Wire.seal` turns messages into a packet; `Wire.open` reverses that.
 
 A packet can have these layers around its messages, all of them optional:
 
     [f4 length label] [encrypted:] [0c crc32] [09 compressed:] [07 compound:] message
 
-A compound message contains several messages.
+A compound message contains several messages.  The *label* is the name of the cluster.
 
-The *label* is the name of the cluster, in front of each packet.  A *form* is the number of a variant of the
-key: versions of MetalLB derive different keys from one secret.  A function that returns `Steps` is a
-generator that pauses during long work, so that other tasks can run; `finish` runs it to its end.
+A *form* is the number of a variant of the key: versions of MetalLB derive different keys from one secret.
+With a `SuccessorKey`, form 0 is a new key, and form 1 the key that it replaces, which older members still
+use.  A function that returns `Steps` is a generator that pauses during long work, so that other tasks can
+run; `finish` runs it to its end.
 """
 
 from __future__ import annotations
@@ -112,14 +112,13 @@ class Wire:
         if self.keyring is None or self.keyring.forms < 2 or not self.verify_outgoing:
             return FIRST
         if not self.peer_forms.knows(to) and isinstance(self.keyring.primary, SuccessorKey):
-            return ALL  # this key has replaced the one from MetalLB's secret, and the peer may lack it
+            return ALL  # the peer may have only the replaced key
         return self.peer_forms.choose(to, now)
 
     def seal(self, parts: Sequence[bytes], *, crc: bool, nonce: bytes, form: int = 0) -> bytes:
         """Build a datagram from 1 to `MAX_PARTS` encoded messages.
 
         `crc` adds a checksum, which needs a receiver with protocol version 5.  Never use a `nonce` twice.
-        `form` selects the variant of the key.
         Raises ValueError if the number of messages or the length of one is invalid.
         """
         data = parts[0] if len(parts) == 1 else compound(parts)

@@ -55,7 +55,7 @@ def forward(interface: str, vip: Address, old_owner: Address) -> KernelTable:
 
 
 def _build_table(interface: str, vip: Address, old_owner: Address) -> Table:
-    """Build the rules shown above.  Each `nft` function returns expressions, and `+` joins them to a rule."""
+    """Build the rules shown above, for frames to this host's MAC address.  `+` joins expressions."""
     family, chain = nft.FAMILIES[vip.version], f"from-{interface}"
     to_vip = nft.meta_protocol(family) + nft.meta_pkttype_host() + nft.daddr(family) + nft.eq(vip.packed)
     tcp_to_vip, connection = to_vip + nft.meta_l4proto(IPPROTO_TCP), nft.saddr_sport_dport(family)

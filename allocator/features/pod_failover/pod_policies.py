@@ -107,7 +107,7 @@ class PolicyCheck:
                         f"there is no {kind.kind} {name}, which limits the permission to change pods; "
                         "apply Crier's manifests again, also after an upgrade to Kubernetes 1.30"
                     )
-            actions = (found.get("spec") or {}).get("validationActions", ["Deny"])
+            actions = (found.get("spec") or {}).get("validationActions", ["Deny"])  # of the binding
             if "Deny" not in actions:
                 return (
                     f"the {kind.kind} {name} forbids nothing; "

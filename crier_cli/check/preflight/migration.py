@@ -133,9 +133,7 @@ def _is_stock_file(text: str) -> bool:
 
 
 def report_migration(snapshot: Snapshot, migration: Migration) -> Iterator[ClusterFinding]:
-    """Yield the warnings and errors about the plan: settings, FRR-K8s, the user's objects, excluded
-    interfaces.
-    """
+    """Yield the warnings and errors about the plan."""
     for component, differences in migration.differences.items():
         yield from report_differences(snapshot.workloads[component], differences)
     yield from _report_frr_k8s(snapshot, migration)
@@ -159,6 +157,8 @@ def _report_frr_k8s(snapshot: Snapshot, migration: Migration) -> Iterator[Cluste
         yield ClusterFinding("error", "FRR-K8s", cause, fix)
     elif migration.keeps_frr_k8s and snapshot.configuration.peers:
         cause = "if Crier spoke BGP itself, FRR-K8s would keep the sessions, with routes that nobody updates"
+        # With a chart that is less likely: the user's values already select a separately installed FRR-K8s,
+        # and for one that came with MetalLB, Crier's chart refuses an upgrade without that value.
         yield ClusterFinding("warning" if migration.release else "error", "FRR-K8s", cause, fix)
     for peer in snapshot.configuration.peers if migration.keeps_frr_k8s else ():
         # Failover by gossip steers routers away from a dead node with the MED, which FRR-K8s cannot set.

@@ -7,9 +7,9 @@ be forged, so this speaker only sends node-3 its record.  The speaker with the l
 
 A VIP's *record* is a versioned value in gossip that names its *owner*, the node that gets the packets, and
 its *responder*, the speaker that replies to ARP for it.  An *ownership query* asks a peer by gossip whether
-it responds for a VIP.  In a *handover*, a running speaker passes a VIP to a peer, its *successor*.  A *legacy
-speaker* is one of MetalLB, or of an early Crier, and keeps no records.  An address is *untried* if the
-controller has just chosen it, and will replace it if another host has it.
+it responds for a VIP, before the sender starts (`wants_to_start`) or stops responding.  In a *handover*, a
+running speaker passes a VIP to a peer, its *successor*.  A *legacy speaker* is one of MetalLB, or of an early
+Crier, and keeps no records.  An *untried* address is new, and the controller replaces it if a host has it.
 
 A frame's sender is a known `speaker`, or certainly no speaker (`is_other_host`), or neither, if it may be a
 speaker whose MAC address is unknown.
@@ -63,7 +63,7 @@ class Inputs:
         self._legacy = LegacyReplies(context, self._actions, now)
 
     def handle(self, vip: VipState, event: Input) -> Cause | None:
-        """React to an input.  Return the cause for a new decision, if one is needed."""
+        """Return the cause for a new decision about the VIP, if the input needs one."""
         match event:
             case ForeignFrame():
                 return self._handle_frame(vip, event)
@@ -193,7 +193,7 @@ class Inputs:
             return None  # the reply belongs to a query that no longer matters
         if is_legacy(self._election, reply.speaker):
             return self._legacy.handle(vip, queries, reply)
-        if not reply.responds:  # the peer may have missed a record
+        if not reply.responds:  # the peer may have missed a record; a yes counts only through its record
             self._actions.send_record(vip, reply.speaker)
         return None
 

@@ -136,7 +136,7 @@ class Egress(Feature):
         self._exhausted_ports = ExhaustedPorts()
         self._built: tuple[SnatPlan, Table] | None = None
         self._written: WrittenPlan | None = None
-        """The plan in the kernel's table; None while the planner has a newer one."""
+        """The plan in the kernel's table, with this node's ports; None while the planner has a newer one."""
         self._return_paths: Sequence[ReturnPath] = ()
         self._has_claims = False
         """True once all nodes' claims have been read from the Leases."""
@@ -219,7 +219,7 @@ class Egress(Feature):
             planner.sources = sources
             planner.set_pods(self._pods.objects.values())
         if planner.knows_pods:
-            self._monitor.reset_if_idle()
+            self._monitor.reset_if_idle()  # without ports, it forgets its evidence about lost replies
             now = trio.current_time()
             planner.update_ports(self._find_dead(), now, self._find_restarting(now))
             self._claims.publish(planner.describe_claims(), self._lan_addresses_annotation)

@@ -2,8 +2,8 @@
 
 A VIP *waits* when it should leave this node, for example after a cordon.  A *handover* is its move to one
 *target* node, together with the Services that share the address.  That is *safe* if the target has accepted a
-test SYN, and if no connection would be reset: either the target forwards open connections back to this node,
-or the VIP is *idle* and has none.
+test SYN (or refused it as this node does, because the pods' port is closed), and if no connection would be
+reset: either the target forwards open connections back to this node, or the VIP is *idle* and has none.
 
 Each *round* runs the tests that `SafeHandovers` asks for, and writes the safe handovers into annotations of
 the Services' ServiceL2Statuses.  It also tells the data plane which node, the *successor*, gets each of these

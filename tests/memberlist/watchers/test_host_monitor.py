@@ -1,10 +1,10 @@
 """Tests `HostMonitor`, which decides when to ping hosts (ICMP), and reports them as responsive or silent.
 
-Firewalls often rate-limit pings.  So a host counts as responsive only after a *probation* in which it replies
-to all of them, and each silence doubles that time.  The first probation takes 0.5 s.  By default, a host is
-pinged every 40 ms (`INTERVAL`), a lost ping is repeated after 8 ms, and the host is silent after 22 ms.
-`FAST` has the times for a failover time of 20 ms, with a ping every 7 ms.  `tick(now)` is due at `due_at`,
-and returns the hosts to ping and the reports.  A report's `since` is the time of the first unanswered ping.
+By default, a host is pinged every 40 ms (`INTERVAL`), a lost ping is repeated after 8 ms, and the host is
+silent after 22 ms without a reply.  `FAST` pings every 7 ms, and a host is silent after 4 ms.  Firewalls
+often rate-limit pings.  So a host counts as responsive only after a *probation* without a silence, which
+takes 0.5 s at first, and doubles with each silence.  `tick(now)` is due at `due_at`, and returns the hosts to
+ping and the reports.  A report's `since` is the time of the first unanswered ping.
 """
 
 import itertools
@@ -94,7 +94,7 @@ def test_one_lost_ping_is_not_reported() -> None:
     monitor = HostMonitor()
     monitor.set_hosts(with_default_timing("a"), 0.0)
     pings = itertools.count()
-    reports = run(monitor, 9.0, lambda *_: next(pings) % 5 != 4)
+    reports = run(monitor, 9.0, lambda *_: next(pings) % 5 != 4)  # each repeated ping gets a reply
     assert [report.state for _, report in reports] == [HostState.RESPONSIVE]
 
 
@@ -115,7 +115,7 @@ def test_a_host_that_never_answers_is_not_reported_and_gets_few_pings() -> None:
 @pytest.mark.parametrize("rate", [1, 10, 30])
 @pytest.mark.variants
 def test_a_host_that_answers_only_some_pings_a_second_is_reported_once_at_most(rate: int, burst: int) -> None:
-    """Firewalls often limit pings.  Each false report would cause packets to many members."""
+    """Each false report would cause packets to many members."""
     monitor, tokens, before = HostMonitor(), float(burst), 0.0
 
     def answers(_: str, now: float) -> bool:
@@ -127,8 +127,7 @@ def test_a_host_that_answers_only_some_pings_a_second_is_reported_once_at_most(r
         return True
 
     monitor.set_hosts(with_default_timing("a"), 0.0)
-    # At most once responsive and once silent.
-    assert len(run(monitor, 600.0, answers)) <= 2
+    assert len(run(monitor, 600.0, answers)) <= 2  # responsive, then silent
 
 
 def test_a_host_that_falls_silent_again_and_again_must_answer_for_longer() -> None:
@@ -199,6 +198,7 @@ def test_a_firewall_that_drops_only_fast_pings_causes_few_reports() -> None:
         return answered_at == now
 
     monitor.set_hosts({"a": FAST}, 0.0)
+    # Jitter twice in 0.1 s does start a probation.  Seven fit in (0.5 to 32 s), with four reports after each.
     assert len(run(monitor, 100.0, answers)) < 40
 
 

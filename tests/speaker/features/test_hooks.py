@@ -81,7 +81,6 @@ class HookRecorder:
         return record
 
     def watch(self, owner, *names):
-        """Record the calls of these methods of a class."""
         for name in names:
             self._monkeypatch.setattr(owner, name, self._wrap_method(getattr(owner, name)))
 
@@ -94,7 +93,6 @@ class HookRecorder:
         return record
 
     def check(self, **expected):
-        """Assert that all hooks have run, and that those in `expected` have called these methods."""
         assert set(self.calls) == self.overridden
         assert {name for name in self.overridden if name.startswith("handle_")} == set(expected)
         for name, methods in expected.items():
@@ -120,6 +118,7 @@ async def report_gateway(annotations, *_):
 
 
 async def add_gateway(cluster):
+    """Give the pool a router for its replies.  Symmetric routing turns it into a route, a *return path*."""
     patch = {"metadata": {"annotations": {GATEWAYS_ANNOTATION: GATEWAY.gateway}}}
     await cluster.api.patch(resources.IP_ADDRESS_POOLS, "default", patch, namespace=SPACE)
 
@@ -171,6 +170,7 @@ async def test_the_hooks_of_connection_persistence_are_called(cluster, monkeypat
 
 
 async def test_the_hooks_of_handovers_are_called(cluster, monkeypatch):
+    """After a move, `ClientWatch` finds unanswered clients; `FormerOwner` confirms that it served them."""
     hooks = HookRecorder(monkeypatch, Handovers)
     hooks.watch(HandoverReporter, "handle_plan", "wake")
     hooks.watch(ClientWatch, "handle_plan", "wake")
@@ -207,6 +207,7 @@ async def test_symmetric_routing_is_loaded_for_the_first_gateway(cluster, monkey
 
 
 async def test_the_hooks_of_egress_are_called(cluster, monkeypatch):
+    """`ClaimsWriter` puts the node's SNAT ports into its Lease; steering forwards replies by these ports."""
     hooks = HookRecorder(monkeypatch, egress.Egress)
     hooks.watch(Wakeup, "set")
     hooks.watch(ClaimsWriter, "wake")

@@ -60,7 +60,7 @@ class NotLoaded(Exception):
 
 def load(pin_dir: Path, sizes: Sizes, *, balances: bool = True, has_egress: bool = True) -> Descriptors:
     """Load the program.  Reuse the previous speaker's flow tables if they are pinned.  Raises NotLoaded."""
-    # The sizes of the maps of TCP flows, UDP flows, and clients with session affinity.
+    # The sizes of the first maps of TCP and UDP flows (more may follow), and of that for session affinity.
     chosen = {"connections": sizes.connections, "streams": sizes.first_streams, "clients": sizes.clients}
     if not balances:
         chosen |= dict.fromkeys(_FOR_BALANCE, _UNUSED_SIZE)

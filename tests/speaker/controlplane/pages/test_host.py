@@ -1,8 +1,9 @@
 """Tests the `/host` document for `crier doctor`, and its checks of other speakers' gossip ports.
 
-`host.document` takes a speaker's `settings(node, *flags)` (by default without a key) and the gossip members.
-`MemberStatus` is (name, address, port, state, reachable).  `check_tcp` returns an error or "".  `check_udp`
-sends 20 pings, and returns (problem, pings up to the last reply, lost ones among them).
+`host.document` and `_choose_speakers` take a speaker's `settings(node, *flags)` (by default without a key),
+the gossip members, and the speakers' addresses that Kubernetes knows.  `MemberStatus` is (name, address,
+port, state, reachable).  `check_tcp` returns an error or "".  `check_udp` sends 20 pings, and returns
+(problem, pings up to the last reply, lost ones among them).
 """
 
 from __future__ import annotations
@@ -141,7 +142,7 @@ async def test_a_speaker_with_another_key_is_recognised(tmp_path: Path) -> None:
 async def test_a_speaker_that_gossip_has_forgotten_is_checked(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(host, "CHECKS_TIMEOUT", PATIENCE)
     ours = settings("iris1", "--ml-bindaddr=127.0.0.1", "--ml-labels=a=b", f"--ml-bindport={free_port()}")
-    # Gossip has no members, but Kubernetes knows the speakers' addresses.
+    # `--ml-bindaddr` and any `--ml-labels` turn gossip on.  It has no members, but Kubernetes knows iris2.
     found = await host.document(ours, (), {"iris1": "127.0.0.1", "iris2": "127.0.0.1"}, ping=ping)
     (port,) = found.gossip
     assert (port.name, port.node_answers) == ("iris2", True)  # a refusal is an answer
@@ -179,6 +180,7 @@ def test_the_drops_of_rp_filter_are_read_from_netstat(tmp_path: Path) -> None:
 
 
 async def test_the_data_plane_replies_to_each_request_and_survives_wrong_ones(tmp_path: Path) -> None:
+    """Connect a speaker's two processes: `PingRequests` asks, and the data plane's `GossipPings` pings."""
     (tmp_path / "secretkey").write_bytes(b"ours")
     pings = GossipPings(
         settings("iris1", f"--ml-secret-key-path={tmp_path}"), lambda done: requests.handle(done)
