@@ -110,7 +110,7 @@ def _bfd(stage: Stage, minimum: str, *more: str) -> Iterator[Path]:
 def test_ttl_security_refuses_only_a_router_that_does_not_use_it(
     stage: Stage, address: str, ours: bool, up: bool
 ) -> None:
-    """With TTL security, this end drops FRR's packets if FRR does not use it, because they have TTL 1."""
+    """TTL security requires TTL 255.  This end always sends 255, but FRR without TTL security sends 1."""
     ip("-n", stage.near, "addr", "replace", f"{address}/24", "dev", "eth0")
     words = ["--peer", FRR, "--source", address, "--hold", "9", *(["--ttl-security"] if ours else [])]
     announcer = Announcer(stage.lan, stage.near, *words)

@@ -28,7 +28,7 @@ MESSAGE = "waiting for speaker-iris1, at most 9 s\n"
 
 
 class SlowApi:
-    """An API server whose pods answer after some seconds."""
+    """An API server whose pods answer after some seconds.  `create` issues a token for the pods."""
 
     def __init__(self, seconds: float) -> None:
         self._seconds = seconds

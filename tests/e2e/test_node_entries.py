@@ -56,7 +56,7 @@ async def check_served_by_node(stage: Stage, addresses: list[str]) -> None:
 
 
 async def replace_controller(stage: Stage) -> None:
-    """Restart the controller, and wait until the new one has given a Service an address."""
+    """Restart the controller, and wait until it has given a new Service an address of the lab's own pool."""
     controller = stage.process("controller")
     controller.expected = True  # the lab must not report its end
     controller.send(signal.SIGTERM)
@@ -107,7 +107,7 @@ async def test_a_service_on_the_addresses_of_a_node(tmp_path: Path) -> None:
 
 async def test_a_plugin_that_would_cut_the_node_off_is_named(kube_programs: KubePrograms) -> None:
     """The API server is real, so the speaker has only the permissions of its role."""
-    plugin = PluginSettings(drops_other_ports=True)  # like Cilium: drops a VIP's ports that no Service has
+    plugin = PluginSettings(drops_other_ports=True)  # like Cilium 1.19.4, drops a VIP's non-Service ports
     settings = ClusterSettings(2, parse_services("dual"), kube=kube_programs, plugin=plugin)
     cluster = Cluster(run_directory.create(), settings)
     try:

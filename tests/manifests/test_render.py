@@ -1,7 +1,7 @@
 """Renders the kustomize base with each of its components, and every variant of the Helm chart.
 
-A real API server checks the resources, and Crier's programs check their flags.  `kustomize` and
-`helm.render` return the objects, and `helm.template` the finished process.
+A real API server checks the resources, and Crier's programs their flags.  `kustomize` and `helm.render`
+return the objects, and `helm.template` the finished process.  The release is `metallb` in `metallb-system`.
 """
 
 from __future__ import annotations
@@ -314,7 +314,7 @@ def test_each_object_that_a_manifest_refers_to_exists(documents: tuple[Document,
             if rule["resources"] == ["deployments"]
             for name in rule.get("resourceNames", ())
         ]
-        assert deployment in granted
+        assert deployment in granted  # the controller reads it, to make it the owner of the gossip Secret
 
 
 # ----------------------------------------------------------------------------------------- the chart
@@ -596,7 +596,7 @@ def test_only_the_component_egress_lets_speakers_read_all_pods() -> None:
     ],
 )
 def test_the_values_for_egress(egress: Document | None, expected: object, tmp_path: Path) -> None:
-    values = {"speaker": {"egress": egress}, "frrk8s": {"external": True}}
+    values = {"speaker": {"egress": egress}, "frrk8s": {"external": True}}  # FRR-K8s adds no verbs on pods
     assert read_egress(helm.render(values, tmp_path)) == expected
 
 

@@ -427,7 +427,7 @@ def test_without_a_usable_pool_only_services_that_wait_for_crier_get_an_event() 
     cluster = SimulatedCluster().put(
         service("a"),
         service("b", type="ClusterIP"),
-        service("c", cluster_ips=()),
+        service("c", cluster_ips=()),  # without a cluster IP, it needs no address
         service("d", load_balancer_class="other"),
         service("e"),
     )
@@ -566,7 +566,7 @@ def test_the_table_finds_the_same_address_as_a_search_through_the_whole_pool(see
         held = {each.addresses[0] for each in table.assignments.values()}
         assert table.usage("main").ipv4 == len(held)
         reserved = {each.addresses[0] for each in table.reservations.values()}
-        # An obstacle is a node or an exclusive reservation; a conflict is a holder that cannot share.
+        # Leave out a node's address, exclusive reservations, and addresses whose holders cannot share.
         possible = [
             each
             for each in addresses

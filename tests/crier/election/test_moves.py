@@ -95,7 +95,7 @@ def test_a_vip_on_a_deleted_node_fails_over_instead_of_moving() -> None:
 
 
 def test_routers_avoid_a_node_only_if_it_would_lose_new_connections() -> None:
-    """With BGP, no VIP moves.  A node asks the routers to avoid it, but only for an urgent reason."""
+    """With BGP, no VIP moves.  A node asks the routers to avoid it, for any reason but `PODS`."""
 
     def is_avoided(owner, pods: GroupMember) -> bool:
         return should_routers_avoid_node(owner, pods.service, pods.slices)

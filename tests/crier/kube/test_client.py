@@ -336,7 +336,7 @@ async def test_a_rotated_token_is_read_again(tmp_path: Path) -> None:
 async def test_a_slow_tls_handshake_ends_no_connection(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """Only the TCP handshake is limited to half of `dead_timeout`, here 1 s."""
+    """The TCP handshake gets half of `dead_timeout`, here 1 s.  The TLS handshake gets `CONNECT_TIMEOUT`."""
     context = service_account(tmp_path)  # writes token and CA, and returns the server's TLS context
     monkeypatch.setattr(transport, "CONNECT_TIMEOUT", 60.0)
 

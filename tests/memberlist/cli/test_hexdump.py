@@ -197,9 +197,8 @@ def pcapng(frame: bytes, order: str, *, old: bool = False, simple: bool = False)
         size = struct.pack(order + "I", 12 + len(content))
         return struct.pack(order + "I", kind) + size + content + size
 
-    # Option 9 of an interface is its time unit, here 10 ** -9 s.  The block types below: 1 is an interface, 5
-    # statistics (to be skipped), and 6 a packet; 2 and 3 are its `old` and its `simple` form, which has no
-    # time.
+    # Option 9 of an interface is its time unit, here 10 ** -9 s.  Block type 1 is an interface, 5 statistics
+    # (to be skipped), and 6 a packet; 2 is its `old` form, and 3 its `simple` form, which has no time.
     nanoseconds = struct.pack(order + "HHB3xHH", 9, 1, 9, 0, 0)
     units = 1_700_000_000_250_000_000
     times = units >> 32, units & 0xFFFFFFFF
@@ -231,6 +230,7 @@ def test_both_decoders_read_pcapng(
             assert PROGRAMS[data](["decode", "--json", str(file)]) == 0
             decoded = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
             assert DECODED[data].items() <= decoded[0].items()
+            # The packet is in both sections, but a repeated TCP segment is decoded only once.
             if data == NACK and capture != pcapng(frame, order, simple=True):
                 assert [each["time"] for each in decoded] == [1_700_000_000.25] * 2
             monkeypatch.setattr("sys.stdin", SimpleNamespace(buffer=io.BufferedReader(io.BytesIO(content))))

@@ -248,7 +248,7 @@ def test_all_fields_of_a_node() -> None:
 
 
 @pytest.mark.parametrize(
-    ("conditions", "expected"),
+    ("conditions", "expected"),  # ready, serving, terminating
     [
         (None, (True, True, False)),
         ({}, (True, True, False)),
@@ -277,7 +277,6 @@ def test_endpoint_conditions(conditions: dict[str, Any] | None, expected: tuple[
         )
     )
     assert endpoint_slice.service_key == "shop/web"
-    # `expected` is (ready, serving, terminating).
     assert endpoint_slice.endpoints == (Endpoint(("10.1.0.1",), "n1", *expected),)
     assert endpoint_slice.ports == (EndpointPort("http", "TCP", 8080),)
 
@@ -317,6 +316,7 @@ def test_a_pool_with_an_incomplete_status() -> None:
         encode({"metadata": {"name": "p", "namespace": "n"}, "spec": {}, "status": {"assignedIPv4": 1}})
     )
     assert pool.counters is not None
+    # -1 differs from every real count, so the controller writes the status again.
     assert pool.counters.available_ipv6 == -1, "what is missing equals no count, so it is written"
     assert PoolObject.decode(encode({"metadata": {"name": "p", "namespace": "n"}})).counters is None
 

@@ -189,8 +189,8 @@ async def test_a_changed_peer_gets_a_new_session() -> None:
         {"local_asn": 64500},
         {"router_id": IPv4Address("127.0.0.1")},  # the present one
         {"source": ip_address("127.0.0.1")},
-        {"multihop": True},
-        {"password_secret": "tor"},
+        {"multihop": True},  # the TTL is 255 in any case
+        {"password_secret": "tor"},  # only the Secret's name; the password stays the same
         {"name": "router"},
     ],
     ids=lambda change: next(iter(change)),

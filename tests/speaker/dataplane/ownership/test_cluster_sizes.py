@@ -42,7 +42,7 @@ SIZES = pytest.mark.parametrize("size", [3, 5, 10])
 
 
 def plans(names: list[str], count: int) -> dict[str, tuple[Vip, ...]]:
-    """Return each node's plan for the same cluster."""
+    """Return the VIPs and candidates that each node's control plane derives from `count` Services."""
     pools = [pool_object("p", "10.20.0.0/16")]
     services: list[Any] = [service(f"s{n}", f"10.20.0.{n}") for n in range(1, count + 1)]
     slices = [slice_of(f"s{n}", endpoint(names[n % len(names)])) for n in range(1, count + 1)]
@@ -61,7 +61,7 @@ class Cluster:
         self.update_members(0.0)
 
     def update_members(self, now: float) -> dict[str, list[Effect]]:
-        """Report all nodes as members to every speaker, and do everything that is due."""
+        """Report the nodes in `ownerships` as members to every speaker, and let the handovers finish."""
         effects: dict[str, list[Effect]] = {}
         for name, ownership in self.ownerships.items():
             effects[name] = set_reachable(ownership, set(self.ownerships), now)

@@ -3,8 +3,8 @@
 An address is *untried* while the controller would still choose another one for the Service.  `apply_state`
 gives speaker a its VIPs, and returns effects; `actions` leaves out events, records and gratuitous ARP.
 `set_reachable` names the running peers, and `receive_record_from` says that a peer owns the VIP.  A speaker
-may respond after `handle_first_contact`, but first sends ARP probes for a new address for `probe_time`
-seconds.  `handle_frame` is a reply from `MAC`.  The default policy, `DEFEND`, uses a tried address anyway.
+may respond after `handle_first_contact`.  It sends ARP probes for `probe_time` seconds; for a tried address
+only if it is new.  `handle_frame` is a reply from `MAC`.  The policy `DEFEND` uses a tried address anyway.
 """
 
 from __future__ import annotations

@@ -3,12 +3,12 @@
 When a node dies, the others *outbid* it: they lower their MED, so that its stale routes lose at the router.
 Each publishes its `MedBid` by gossip: a hash of its BGPPeers, the MED, and whether its routes have it.  A
 *view* has the states of the other speakers: an `AWAY` node works without its speaker, a `STOPPED` speaker has
-said that it stops, and an `UNKNOWN` one is not in gossip.  The lowest MED wins, and the first is `FIRST_MED`.
-A route without MED counts as 0, so no speaker sends one while a router may have such a route from the
-`blocking_nodes`.  Routers keep stale routes for `STALE_TIME`.
+said that it stops, and an `UNKNOWN` one is not in gossip.  The lowest MED wins, so a speaker begins with
+`FIRST_MED` and adopts any lower one in its view.  A route without MED counts as 0, so no speaker sends a MED
+while a router may have such a route from the `blocking_nodes`.  Routers keep stale routes for `STALE_TIME`.
 
-In a large cluster, a `Publisher` delays a changed bid: readiness by `TURN` for each node with an earlier
-name, and a new MED by at most 0.5 s.  Failures within `EPISODE`, 2 s, count as one.
+In a large cluster, `Publisher(node, last bid)` delays readiness by `TURN` for each earlier node name.  A new
+MED waits up to 0.5 s, and is dropped if another node publishes it.  Failures within `EPISODE` (2 s) are one.
 """
 
 from __future__ import annotations
