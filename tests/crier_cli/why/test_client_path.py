@@ -117,6 +117,7 @@ def test_no_firewall_is_said_to_admit_clients_if_this_machine_fails_too() -> Non
 
 
 def test_source_ranges_may_keep_the_nodes_out() -> None:
+    """The nodes report no InternalIP, so any range may exclude them."""
     web = replace(STATE.services["default/web"], source_ranges=("10.0.0.0/8",), has_source_ranges=True)
     for accepted in (0, 3):
         result = why(accepted, accepted, state=replace(STATE, services={web.key: web}))
@@ -126,8 +127,7 @@ def test_source_ranges_may_keep_the_nodes_out() -> None:
 
 
 def test_the_owner_is_not_blamed_for_the_answers_of_another_host() -> None:
-    """The health "conflict" means that another host uses the VIP."""
     (vip,) = vip_lines(STATE)
-    path = ClientPath(STATE, STATE.services["default/web"], replace(vip, health="conflict"))
+    path = ClientPath(STATE, STATE.services["default/web"], replace(vip, health="conflict"))  # duplicate IP
     (refused,) = path.judge({"iris2": [LanConnection("iris1", VIP, 80, sent=3, refused=3)]}, None, {}).steps
     assert refused.state == "skipped"

@@ -36,7 +36,7 @@ def everywhere(stage: Stage, *peers: str) -> dict[str, list[str]]:
 
 
 def marked(router: Router, prefix: str, *wanted: str) -> None:
-    """Wait until all paths to the prefix have exactly these communities."""
+    """Wait until all paths have exactly these communities."""
     wait_until(lambda: communities(router, prefix), lambda found: found == {frozenset(wanted)})
 
 
@@ -45,7 +45,7 @@ def communities(router: Router, prefix: str) -> set[frozenset[str]]:
 
 
 def objection(stage: Stage, node: str, service: str) -> str:
-    """Return why a node announces no route for a Service."""
+    """Return why a node announces no route."""
     decision = stage.document(node, "/why").get("services", {}).get(service, {})
     return str(decision.get("bgp", {}).get("objection"))
 
@@ -67,7 +67,7 @@ def test_every_node_is_a_next_hop_and_serves(stage: Stage) -> None:
     routes = wait_until(lambda: stage.events("Service", "web"), lambda found: len(found) == 3)
     expected = {f'announcing from node "{node}" with protocol "bgp"' for node in stage.lan.nodes}
     assert {message for reason, message in routes if reason == "nodeAssigned"} == expected
-    for peer in ("172.30.0.120:179", "172.30.0.121:179"):  # the two routers
+    for peer in ("172.30.0.120:179", "172.30.0.121:179"):  # the routers; "pending" includes sent prefixes
         assert stage.metric("node-1", "metallb_bgp_session_up", f'peer="{peer}"') == 1
         assert stage.metric("node-1", "metallb_bgp_announced_prefixes_total", f'peer="{peer}"') == 1
         assert stage.metric("node-1", "metallb_bgp_pending_prefixes_total", f'peer="{peer}"') == 1
@@ -193,7 +193,7 @@ def test_peer_node_and_service_selectors(stage: Stage) -> None:
 
 def test_a_peers_node_selector_and_another_as_per_node(stage: Stage) -> None:
     hostname = "kubernetes.io/hostname"
-    # FRR expects node-1, its first neighbor, in another AS.
+    # FRR expects node-1, its first neighbor, in another AS.  BFD stays as for the others: 3 x 50 ms.
     first, *others = stage.neighbours()
     stage.frr.configure([*others, type(first)(address=first.address, asn=64999, bfd=(50, 3))])
     stage.make(
@@ -367,7 +367,7 @@ def announced_by_all(stage: Stage) -> None:
 def test_drain_and_undrain_wait_until_the_routes_are_withdrawn_or_announced(stage: Stage) -> None:
     announced_by_all(stage)
     found = drain(stage, "drain", "node-1", 0)
-    (moved,) = found["moved"]
+    (moved,) = found["moved"]  # its "unverified" would say why the move could not be checked
     assert (moved["addresses"], moved["after"], moved["unverified"]) == ([WEB], "node-2, node-3", "")
     assert "node-1 has withdrawn its BGP routes" in found["stderr"]
     # `visible`: the speaker runs BGP itself, so it knows its routes.
@@ -431,7 +431,7 @@ def test_the_status_of_a_service_follows_its_peers(stage: Stage) -> None:
     wait_until(peers_by_node, lambda found: found == everywhere(stage, "frr"))
     stage.change("BGPAdvertisement", "ad", peers=None)
     wait_until(peers_by_node, lambda found: found == everywhere(stage, "bird", "frr"))
-    # The speaker restores a status that another client deletes.
+    # The speaker restores a deleted status.
     (one, *_) = stage.listed("ServiceBGPStatus")
     stage.rest.delete(f"{METALLB}/servicebgpstatuses/{one['metadata']['name']}")
     wait_until(peers_by_node, lambda found: found == everywhere(stage, "bird", "frr"))

@@ -325,7 +325,7 @@ async def test_control_planes_write_and_delete_their_statuses(kube: Kube) -> Non
         message = f'announcing from node "{owner}" with protocol "layer2"'
         await until(partial(announcements, rest), lambda result: message in result)
 
-        # the owner is gone: the next node takes over, and writes its own status
+        # the owner fails
         heir = next(node for node in NODES if node != owner)
         for speaker in speakers:
             speaker.dataplane.reachable.discard(owner)
@@ -364,7 +364,7 @@ DENIED: Final = [
         ("create", "rbac.authorization.k8s.io", "clusterroles", ""),
         ("impersonate", "", "users", ""),
     ]
-] + [
+] + [  # these ask for all objects; `resourceNames` may still grant single ones
     ("controller", "patch", "rbac.authorization.k8s.io", "roles", SYSTEM),
     ("speaker", "get", "", "configmaps", "kube-system"),
     ("speaker", "list", "apps", "daemonsets", ""),
@@ -452,7 +452,6 @@ def granted(rest: Rest, account: str) -> set[str]:
 def test_all_granted_permissions_are_used(
     kube: Kube, furnished: Accounts, account: str, request: pytest.FixtureRequest
 ) -> None:
-    """Compare the roles with the requests of the tests above."""
     assert furnished
     ran = {item.name for item in request.session.items if item.path == request.path}
     needed = (

@@ -3,8 +3,8 @@
 `check_serving(node, 0)` returns it for the network with the ID 0.  `find_owner` takes the view, the
 candidates, that ID, the sizes of the *tiers* of equally good candidates, and the present owner.
 `prefer_first` asks for a move to the first candidate.  `UNHEARD`: the node's ARP replies get lost.
-`CUT_OFF`: it also gets none.  `UNCONFIRMED`: its kube-proxy starts, so it keeps its VIPs but gets new ones
-only as a last resort; this state alone has the `can_serve` None instead of True or False.
+`CUT_OFF`: ARP fails in both directions.  `UNCONFIRMED` (`can_serve` None): its kube-proxy starts, so it keeps
+its VIPs, and gets only those that have lost their owner and have no healthy candidate.
 """
 
 from __future__ import annotations

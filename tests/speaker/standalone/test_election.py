@@ -100,7 +100,7 @@ def test_only_the_side_with_a_majority_has_the_vip() -> None:
     assert cluster.owners() == {"b"}, "the VIP does not move when the cut ends"
 
 
-def test_without_quorum_each_side_has_the_vip() -> None:
+def test_each_side_has_the_vip_if_no_majority_is_needed() -> None:
     cluster = Cluster("a", "b", needs_majority=False)
     cluster.update()
     cluster.sides["b"] = 1

@@ -83,7 +83,6 @@ async def state(cluster: Cluster) -> dict[str, Any]:
 
 
 async def list_events(cluster: Cluster) -> list[tuple[str, str, int]]:
-    """Return the object, reason and count of each Event in Crier's namespace."""
     events = await cluster.list_objects(resources.EVENTS, SPACE)
     return [(each["involvedObject"]["name"], each["reason"], each["count"]) for each in events]
 
@@ -221,7 +220,7 @@ async def test_an_unreachable_peer_has_its_reason_in_status(cluster: Cluster) ->
         assert (session["peer"], session["address"], session["port"]) == ("router", HERE, 1)
         assert session["state"] in ("Active", "Connect")
         assert session["last_error"].startswith("cannot connect to 127.0.0.1 port 1: ")
-        error = session["error"]
+        error = session["error"]  # `is_here`: a setting of this node may be wrong
         assert (error["remedy"], error["is_here"]) == ("start it, or correct the address or port", True)
 
 

@@ -134,7 +134,7 @@ class Cluster:
                 station.subnets[interface] = subnets
             case 3:  # a further subnet, which contains the VIP of "elsewhere"
                 station.subnets["eth0"] = (*USUAL["eth0"], "172.20.0.0/16")
-            case _:  # a VPN on one node at a time
+            case _:  # a VPN on one node at a time, because a subnet of two nodes counts as a LAN
                 for other in self.stations.values():
                     other.subnets.pop("vpn", None)
                 self.settle()
@@ -158,7 +158,7 @@ class Cluster:
             if owner is not None:
                 self.placed[key] = owner
             if key == "elsewhere" and owner not in connected:
-                continue  # the address shows no LAN, so an interface in any network keeps it
+                continue  # speakers cannot know its LAN, so any working interface keeps the VIP
             for address in addresses:
                 names = self.stations[owner].answers_on(vips[address]) if owner else frozenset()
                 if connected and (owner not in connected or (names is not None and interface not in names)):
@@ -166,7 +166,7 @@ class Cluster:
         return faults
 
     def _plan(self) -> dict[str, Vip]:
-        """Let each node report its subnets, and return the VIPs that a speaker plans from these reports."""
+        """Return the VIPs that a speaker plans from the nodes' reports."""
         known = {}
         for name, station in self.stations.items():
             subnets = tuple(
@@ -182,7 +182,7 @@ class Cluster:
         return {vip.address: vip for vip in plan(world, "a", OPTIONS).vips}
 
     def _availability(self, vips: Iterable[Vip]) -> Availability:
-        """Return the state that gossip would spread: for each node, the networks on which it has failed."""
+        """Return what gossip would spread: each node's failed networks."""
         unable = {
             name: frozenset(
                 vip.network_id for vip in vips if name in vip.candidates and station.has_failed(vip, self.now)

@@ -65,7 +65,7 @@ def test_the_time_between_two_queries_doubles() -> None:
 
 def test_only_the_reply_of_an_older_successor_ends_the_handover() -> None:
     node = handing_over(OLDER_RELEASE)
-    node.receive_arp(SPEAKER_B)
+    node.receive_arp(SPEAKER_B)  # any host can forge it
     assert set(node.wait(10)) == {QuerySuccessor(VIP, "b")}
 
 
@@ -138,7 +138,7 @@ def test_an_older_successor_has_the_vip_when_it_says_so() -> None:
     assert (node.recorded, node.vip.owner, node.vip.is_responding) == (("b", "b"), "b", False)
 
 
-def test_announcements_of_metallb_end_the_handover_however_many_there_are() -> None:
+def test_the_handover_ends_min_query_interval_after_the_first_gratuitous_arp_of_metallb() -> None:
     node = handing_over(METALLB)
     node.receive_arp(SPEAKER_B)
     node.wait(MIN_QUERY_INTERVAL / 2)
@@ -212,7 +212,7 @@ def test_the_kernel_responds_for_an_address_of_the_node() -> None:
 
 
 PREFERENCES = {
-    # the candidates, their tiers, the running speakers, the successor
+    # The control plane prefers c.  Candidates, tiers, running speakers, successor:
     "it can take the VIP": ("abc", (3,), "abc", "c"),
     "it is no candidate": ("ab", (2,), "abc", "b"),
     "its speaker is down": ("abc", (3,), "ab", "b"),

@@ -42,7 +42,7 @@ REMOTE_PODS, ROUTED_PODS = ("10.244.2.2", "fd00:244:2::2"), ("172.16.0.2", "fd00
 """The first are in the range of the other node.  Only a route leads to the others, as with Calico."""
 SECOND_ADDRESSES, PODS_BEHIND_THEM = ("10.20.30.202", "fe80::202"), ("172.16.1.2", "fd00:172:1::2")
 """The other node has the first ones, too, but its Node does not say so."""
-OWN = NodeAddresses((), links=(LanLink(0, "eth0", b""),))
+OWN = NodeAddresses((), links=(LanLink(0, "eth0", b""),))  # this node's LAN interfaces
 CLUSTER_IPS = ("10.96.0.10", "fd00:96::10")
 PLUGIN = f"""table inet plugin {{
     chain in {{ type nat hook prerouting priority dstnat
@@ -50,7 +50,7 @@ PLUGIN = f"""table inet plugin {{
         ip6 daddr {CLUSTER_IPS[1]} dnat ip6 to {SERVERS[1]}; }}
     chain out {{ type nat hook postrouting priority srcnat; oifname eth0 masquerade; }}
     chain cap {{ type filter hook forward priority 0; limit rate over 500/second burst 50000 packets drop; }}
-}}"""
+}}"""  # `cap` is only a safety limit for the packet rate
 TWO_NODES = {"b": ",".join(f"{vip}=1/ff00/0" for vip in VIPS)}
 both_versions = pytest.mark.parametrize("version", [0, 1], ids=["IPv4", "IPv6"])
 
@@ -313,7 +313,7 @@ def test_a_flow_that_is_ended_gets_the_address_of_the_node(network):
     network.inside(network.table.remove)
     assert "crier" not in network.nft("list", "ruleset")
     assert list_sources() == [VIPS[0]] * 2
-    # The scan deletes the flows for which the function returns False.
+    # A flow is deleted if the lambda returns False.
     network.inside(lambda: flows.scan([VIP], lambda source, _: str(source) != PODS[0]))
     assert list_sources() == [NODES[0], VIPS[0]]
 
@@ -395,7 +395,7 @@ def test_a_flow_gets_its_own_port_when_the_other_node_has_no_pod_any_more(networ
     sock = network.open(network.pods, PODS[version], 500)
     assert network.send_on(sock)[1] != 500
     assert network.sweep() == 0
-    # This datagram's conntrack entry occupies the VIP's port 500, so the sweep must delete that entry too.
+    # This datagram's entry occupies the VIP's port 500, so the sweep must delete it too.
     network.listener.sendto(b"stray", (VIPS[1] if version else f"::ffff:{VIP}", 500))
     network.write_table()
     network.sweep()

@@ -107,9 +107,8 @@ def test_an_invalid_destination_ends_no_open_flow():
     planner = planner_for(sources_of(service()), *pods)
     wrong = sources_of(service(to="192.0.2.0/33"))
     update_planner(planner, wrong, pods)
-    # A scan of conntrack finds a flow with the source port 40000.
     planner.claimers[VIP].begin_scan()
-    planner.claimers[VIP].end_scan({40000})
+    planner.claimers[VIP].end_scan({40000})  # a source port in conntrack
     update_planner(planner, wrong, pods)
     assert not planner.needs_table
     assert planner.may_keep_flows(ip_address(POD), VIP)
@@ -222,6 +221,8 @@ def test_a_pod_whose_node_has_booted_has_no_address():
 
 @pytest.mark.parametrize("policy", ["Cluster", "Local"])
 def test_all_nodes_may_announce_the_address_until_a_pod_is_ready(policy):
+    """A pod may need replies to become ready, so `UnreadySenders` adds an artificial endpoint."""
+
     def find_candidates(sending, *endpoints):
         sending = replace(sending, external_traffic_policy=policy)
         pieces, nodes = [builders.slice_of("mail", *endpoints)], builders.nodes("a", "b")

@@ -37,7 +37,7 @@ from speaker.controlplane.bgp.frr.running import RunningConfig, parse_bfdd, pars
 from tests.speaker.controlplane.bgp.frr.fake import FakeBgpd, RoutesByNeighbor
 
 NODE = Node(name="iris1", internal_ips=("10.9.0.2",))
-PLAIN = [  # the lines for `peer()`, with the default port and timers
+PLAIN = [  # the lines for `peer()`
     "neighbor 10.9.0.1 remote-as 65000",
     "neighbor 10.9.0.1 port 179",
     "neighbor 10.9.0.1 timers 30 90",
@@ -179,9 +179,8 @@ def test_the_router_id_is_set_only_if_it_is_given_or_the_node_has_no_ipv4() -> N
     assert not any("router-id" in line for line in render_peers([peer()], NODE).routers[""].lines)
     assert not any("router-id" in line for line in render_peers([peer()], Node(name="a")).routers[""].lines)
     only_six = Node(name="node-1", internal_ips=("fd09::2",))
-    assert (
-        "bgp router-id 95.28.242.19" in render_peers([peer()], only_six).routers[""].lines
-    )  # a hash of the name
+    # A hash of the name.
+    assert "bgp router-id 95.28.242.19" in render_peers([peer()], only_six).routers[""].lines
 
 
 @pytest.mark.parametrize(
@@ -307,6 +306,7 @@ def test_configuration_of_other_owners_stays(section, peers, removed):
     running = parse_bgpd(f"router bgp 65001\n{section}exit\n{THEIR_MAP}")
     wanted = build_config(render_peers(peers, NODE), {})
     commands = [line.split() for block in diff_config(running, wanted) for line in block.lines]
+    # `no bgp ...` only sets an option.
     assert [words[1] for words in commands if words[0] == "no" and words[1] != "bgp"] == removed
     for router in predict_running_config(running, wanted).routers.values():
         assert ("10.9.0.50" in router.neighbors) == (THEIRS in section and "router" not in removed)
