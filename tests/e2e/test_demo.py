@@ -35,7 +35,6 @@ pytestmark = pytest.mark.system
 
 
 def _check(report: dict[str, Any], *, services: int) -> None:
-    """Check that each VIP is served and has one owner at the end of each scenario."""
     for scenario in report["scenarios"]:
         assert len(scenario["vips"]) == services
         for vip in vips(scenario):
@@ -80,7 +79,7 @@ def test_the_default_scenarios_reset_connections_only_at_the_power_off(tmp_path:
     assert [scenario["name"] for scenario in report["scenarios"]] == list(STORY)
     _check(report, services=1)
     first, *others = (vip["connections_reset"] for each in report["scenarios"] for vip in vips(each))
-    assert 0 < first < 100
+    assert 0 < first < 100  # the power-off; balancing had put only some connections on that node
     assert set(others) == {0}
     assert "1 A node lost power:" in ElementTree.parse(tmp_path / "demo.svg").getroot().itertext()
 
@@ -200,6 +199,7 @@ def test_behind_a_router(
         assert vip["recovered"], vip
         assert vip["owners_after"] == [vip["to"]], vip
         assert (vip["arp_gap_ms"], vip["two_owners_ms"], vip["gratuitous_ms"]) == (None, None, None)
+    # Behind a router, `from` and `to` are the nodes that served the client's flow.
     assert any(vip["from"] == scenario["node"] for vip in scenario["vips"]), "it had a flow"
     assert scenario["node"] not in {vip["to"] for vip in scenario["vips"]}
 
@@ -248,7 +248,7 @@ def test_a_kept_lan_works_until_it_is_removed(tmp_path: Path) -> None:
             services = _output("kubectl", "--kubeconfig", kubeconfig, "get", "services", "-o", "name")
             assert services.split() == ["service/kubernetes", "service/web"]
             answer = _output(*enter.split(), "arping", "-C", "1", "-w", "30", "-I", "eth0", "172.30.0.200")
-            assert "from 02:c7:1e:07:00:0" in answer
+            assert "from 02:c7:1e:07:00:0" in answer  # the start of a node's MAC address
         finally:
             _output(CRIER, "demo", "--remove", run_id)
         assert left_of(run) == []

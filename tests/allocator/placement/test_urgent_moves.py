@@ -212,7 +212,7 @@ def test_a_deleted_service_leaves_nothing_behind(state: str) -> None:
     """The states `node_2` and `unknown_node` have a pod there, and so a move that is due or refused."""
     world, sizes = World(), []
     for name in "abc":
-        world.configure(announced=state != "unplaced", interfaces=[name])
+        world.configure(announced=state != "unplaced", interfaces=[name])  # a new L2Advertisement, or none
         world.allocate(name, VIP, annotated="node-1")
         if state == "displaced":  # the VIP is not on the annotated node
             world.report_owner(name, "node-2")

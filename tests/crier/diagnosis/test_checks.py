@@ -2,11 +2,11 @@
 
 `cluster()` is healthy, with the nodes iris1 to iris3 and the Service default/web with `WEB`, 10.20.30.1; its
 first argument sets other Services.  `dead` stops speakers, and `silent` hides them from `crier` only.
-`with_host` changes what a speaker reports about its node.  `change_documents` changes the `/status` of all
-speakers; a function gets the node's name.  `with_gossip_ports` sets the result of each (sender, target) test
-of the gossip port 192.0.2.1:7946.  A `PortCheck` is one such test: `tcp` and `udp` are errors, and
-`node_answers`, by default true, means a reply on any port.  `worst_states` has each check's worst result, and
-`only_problem` its only one, a warning or failure with advice.  `overview` is what `crier status` shows.
+`with_host` replaces a node's report by a healthy one with these fields.  `change_documents` changes each
+speaker's `/status`; a function gets the node's name.  `with_gossip_ports` sets the result of each (sender,
+target) test of the gossip port 192.0.2.1:7946.  A `PortCheck` is one such test: `tcp` and `udp` are errors,
+and `node_answers`, by default true, means a reply on any port.  `worst_states` has each check's worst result,
+and `only_problem` its only one, a warning or failure with advice.  `overview` is what `crier status` shows.
 """
 
 from __future__ import annotations
@@ -136,7 +136,7 @@ def test_only_layer_2_needs_strict_arp() -> None:
 
 
 def test_strict_arp_that_is_configured_without_effect() -> None:
-    """kube-proxy's ConfigMap (in `Surroundings`) has strictARP, but the node's sysctls lack it."""
+    """kube-proxy's ConfigMap (in `Surroundings`) has strictARP, so kube-proxy only needs a restart."""
     state = with_host(cluster(), "iris1", **IPVS)
     state = replace(state, surroundings=Surroundings(proxy_mode="ipvs", strict_arp=True))
     assert worst_states(doctor_checks(state))["kube-proxy"] == "warn"
@@ -371,7 +371,7 @@ CLUSTER_FAULTS: Mapping[str, tuple[dict[str, Any], str, str]] = {
     "other pool": ({"l2_advertisements": (ad_object(ipAddressPools=["x"]),)}, "advertisements", "warn"),
     "no controller": ({"controllers": ()}, "controller", "fail"),
     "no speakers": ({"speakers": ()}, "speakers", "fail"),
-    "node in pool": (
+    "node in pool": (  # the default pool is 10.20.30.0/24
         {"nodes": {"iris1": replace(node("iris1"), internal_ips=("10.20.30.9",))}}, "duplicates", "fail",
     ),
 }  # fmt: skip

@@ -194,7 +194,7 @@ def test_vips_of_groups_get_the_newest_candidates(states: list[GroupedVips]) -> 
 
 
 def test_with_many_nodes_fewer_vips_are_decoded_at_once() -> None:
-    """Ranking 500 nodes for a full batch of 32 VIPs would block the event loop for 20 ms."""
+    """A batch also ends after ranking `MAX_RANKED_PER_BATCH` nodes, here after each VIP: ranking is slow."""
     nodes = frozenset(f"node-{number}" for number in range(desired_state_decoder.MAX_RANKED_PER_BATCH))
     vips = tuple(GroupedVip(f"192.0.2.{number}", (), 0, "192.0.2.1") for number in range(9))
     message = encoded(DesiredState(1, (), grouped=GroupedVips(nodes, (NodeGroup((nodes,)),), vips)))
@@ -217,7 +217,7 @@ def test_an_invalid_group_is_named_in_the_error(cluster: GroupedVips, why: str) 
         decode_state(DesiredState(1, (), grouped=cluster))
 
 
-def test_entries_of_a_refused_message_are_not_remembered() -> None:
+def test_the_decoder_still_works_after_a_refused_message() -> None:
     decoder = DesiredStateDecoder("a")
     with pytest.raises(MessageError):
         decode_state(DesiredState(1, (*one_vip().vips, *one_vip(address="x").vips)), decoder)

@@ -276,7 +276,7 @@ async def test_an_ipv6_neighbor_is_refreshed_by_a_solicitation(fake_sockets: typ
     link = replace(ETH0, source=ip_to_bytes("fe80::1"))
     async with trio.open_nursery() as nursery:
         with driving(nursery, link) as (driver, _):
-            driver.refresh_neighbour(ip_to_bytes("fd77::2"), ())
+            driver.refresh_neighbour(ip_to_bytes("fd77::2"), ())  # only IPv4 needs its last MAC addresses
             ((name, frame),) = fake_sockets.sent
             asked = Ether(frame)
             assert (name, asked.dst, asked[IPv6].src) == ("eth0", "33:33:ff:00:00:02", "fe80::1")

@@ -202,7 +202,7 @@ def test_a_machine_that_stood_still_learns_at_once_that_others_have_its_vips(see
 
 @seeds
 def test_a_node_that_was_cut_off_takes_nothing_from_an_owner_with_an_older_order(seed: int) -> None:
-    """In the order that the new owner knows, it is the first, so no node comes before it."""
+    """The original owner replaces `second`.  Each of the two is first in the order that it knows."""
     lan = start_cluster(seed, 3)
     vip = lan.state.vips[0].address
     separate_owner(lan, vip)

@@ -12,7 +12,7 @@ After a failure, each candidate has a turn of `TURN_TIMEOUT`.  None means all in
 
 `settled_speaker(me, candidates="abcd")` knows that a owns the VIP.  `handing_over()` is a after
 `handover_to("b")`, which asks b to respond.  `stand_in()` is b while it does proxy ARP for a (`STANDS_IN`),
-and c is down.  `STARTS` and `STOPS` begin and end a speaker's ARP replies.
+and c is down.  `STARTS` begins a speaker's ARP replies, and `STOPS` ends its replies or its ARP probes.
 """
 
 from __future__ import annotations
