@@ -284,7 +284,7 @@ def test_a_rolling_upgrade_and_a_rollback_end_no_connection(lab, tmp_path):
 
 @pytest.mark.parametrize("release", [FIRST_WITH_EGRESS, pytest.param("a0bf7c2", marks=pytest.mark.long)])
 def test_new_connections_work_while_the_owners_new_speaker_is_held_back(lab, release, tmp_path):
-    """The other nodes, upgraded from an old commit, must keep to the source ports that the owner knows."""
+    """The other nodes, upgraded from a release's commit, must keep to the source ports the owner knows."""
     new = lab.cluster.programs
     lab.cleanup.callback(setattr, lab.cluster, "programs", new)
     lab.cluster.programs = releases.programs(release, tmp_path)

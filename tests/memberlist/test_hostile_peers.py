@@ -62,7 +62,7 @@ async def test_idle_connections_keep_no_member_out() -> None:
         (b"\xff" * 50, False),
         (b"\x0a\x7f\xff\xff\xff", False),  # a length of 2 GiB
         (b"\x09\xc1", False),  # 0xc1 is no valid MessagePack
-        (b"\x07\x01\x00\x01\x00", False),
+        (b"\x07\x01\x00\x01\x00", False),  # a compound is only valid over UDP
         (b"\x06\x83", True),  # the start of a map
         (b"", True),
     ],

@@ -1,7 +1,7 @@
 """Tests the controller's findings about advertisements, peers, BFD profiles and communities.
 
 A case is `{"kind name": spec}` and the expected messages.  The pools p and q and the nodes a and b always
-exist.  A reference to a missing object is reported, but leaves the configuration valid.
+exist.  A missing object is reported, but is no error.  A missing Secret is for the speakers to report.
 """
 
 from __future__ import annotations

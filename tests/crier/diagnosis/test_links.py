@@ -62,7 +62,7 @@ def test_clones_are_named_instead_of_a_closed_port() -> None:
 
 
 def test_all_that_follows_from_clones_has_their_remedy() -> None:
-    """Also iris1 misses their answers, and so do the API server and the router."""
+    """iris1, the API server and the router miss their answers too.  `lost_size`: large packets get lost."""
     cut = PortCheck("iris2", "192.0.2.1", 7946, tcp="no answer", node_answers=False)
     state = with_host(
         cloned_nodes("eth0"), "iris1", gossip=(cut, PortCheck("iris3", "192.0.2.1", 7946, lost_size=1500))

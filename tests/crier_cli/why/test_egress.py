@@ -38,8 +38,7 @@ from tests.speaker.controlplane.builders import endpoint, slice_of
 
 VIP = "10.20.30.1"
 EGRESS = {"crier.dev/egress": "true"}
-# The kinds of problems.  With host_network and two_services, only some pods are left out, which is a warning;
-# so is an unknown kind.
+# host_network and two_services leave out only some pods, so they are warnings.  So is an unknown kind.
 KINDS = (
     "pool", "host_network", "two_services", "no_ports", "no_rules", "bypassed", "no_path", "not_passed_on",
     "replies_dropped", "replies_not_forwarded", "no_replies", "ports_exhausted", "of_a_newer_speaker",
@@ -227,6 +226,7 @@ def test_many_nodes_give_one_finding_and_a_short_table() -> None:
     for node in (f"node-{number}" for number in range(100, 300)):
         problems = [EgressProblem("host_network", (), f"pod of {node}")] if node >= "node-250" else []
         report = sending(node, *problems, pods=tuple(f"{node}-{number}" for number in range(50)))
+        # `view="own"` is the short `/status` of large clusters, with only the node's own VIPs.
         speakers.append(Speaker(pod(node), change(document, node=node, vips=(), egress=report, view="own")))
     state = replace(state, speakers=(*state.speakers, *speakers))
     (step,) = [step for step in egress_steps(state) if step.state == "warn"]

@@ -3,9 +3,9 @@
 `HEALTHY` has the nodes iris1 to iris3, each with a pod of the Service default/web, whose address `WEB` the
 controller has placed on iris1.  It has kube-proxy; without that, a node's failed test of `WEB` is
 inconclusive.  `cluster` builds others: `dead` and `silent` stop speakers, or their replies to `crier`;
-`answering` lists who replies to ARP; `local` names the only node with a pod.  A `Connection` is a test by a
-speaker, and has a `node` if it goes to a pod.  A `LanConnection` counts SYNs over the LAN.  In a pattern, `*`
-stands for any text.
+`answering` lists who replies to ARP; `local` names the only node with a pod; `owners` puts an address on
+another node than the chosen one.  A `Connection` is a test by a speaker, and has a `node` if it goes to a
+pod.  A `LanConnection` counts SYNs over the LAN.  In a pattern, `*` stands for any text.
 """
 
 from dataclasses import replace
@@ -83,7 +83,7 @@ WITH_BGP = replace(HEALTHY, bgp_advertisements=(ad(),))
 # The address has moved from iris2 to iris1.  Then iris3 was a second owner, and another Service has moved.
 STARTS = [(KEY, "iris2"), (KEY, "iris1"), (KEY, "iris3"), ("a/db", "iris3"), ("a/db", "iris1")]
 MOVED = replace(HEALTHY, events=tuple(assigned_event(*each, at=str(at)) for at, each in enumerate(STARTS)))
-# Connection persistence (`keeping`) lets connections survive a move.  `KeepingStatus()` means off.
+# Connection persistence (`keeping`) lets connections survive a move.  `KeepingStatus()`, the default, is off.
 KEEPING = {"iris1": KeepingStatus(enabled=True), "iris2": KeepingStatus(enabled=True, problem="no BPF")}
 NO_KEEPING_ON_IRIS2 = change_documents(HEALTHY, keeping=lambda node: KEEPING.get(node, KeepingStatus()))
 IRIS2_SILENT, IRIS1_SILENT = (cluster(silent=[node], **ON_IRIS1) for node in ("iris2", "iris1"))
@@ -142,7 +142,7 @@ STEPS = {
     "only its own real move": (MOVED, "node", ["*moved there from iris2 at 1, and stay"]),
     "a hash ignores a cordon": (cordon(cluster(), *NODES), "node", ["*the address chose it"]),
     "a deleted owner": (replace(HEALTHY, nodes={"iris2": HEALTHY.nodes["iris2"]}), "node", ["warn *", "*"]),
-    # The text lists nodes: "without connection persistence on iris2, that is when no connection is open".
+    # "without connection persistence on NODES, that is when ..." lists only nodes whose speakers report that.
     "broken persistence": (with_pods(UNCHECKED, state=NO_KEEPING_ON_IRIS2), "node", ["*ce on iris2, that*"]),
     "unknown persistence": (with_pods(UNCHECKED, state=IRIS2_SILENT), "node", ["*ce on iris1, that*"]),
     "only tests of the address": (with_tests(Connection(WEB, 80), *NOT_TO_WEB), "port", ["*serves port 80"]),

@@ -66,7 +66,7 @@ async def test_a_node_says_that_it_never_had_the_interface_of_an_advertisement()
             for key, names in named.items()
         ),
     )
-    # Only network 1 names no interface that the node has: `eth*` matches eth0, and None means all.
+    # `eth*` matches eth0, and None means all.  Without `in_subnet`, `unable` needs an interface that failed.
     assert (published(plane).missing, published(plane).unable) == ((1,), ())
 
 

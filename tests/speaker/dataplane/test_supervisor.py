@@ -237,4 +237,4 @@ async def test_a_control_plane_that_ignores_sigterm_is_killed(monkeypatch: pytes
     (message,) = supervised.received
     assert isinstance(message, Seeds)
     with pytest.raises(ProcessLookupError):
-        os.kill(int(message.addresses[0]), signal.SIG_DFL)
+        os.kill(int(message.addresses[0]), signal.SIG_DFL)  # signal 0 only tests that the process exists

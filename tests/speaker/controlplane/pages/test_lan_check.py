@@ -2,8 +2,8 @@
 
 `planned(*ports)` is a Service with the two `VIPS`.  The last test runs `CHECK` in a network namespace, and
 gets [sent, accepted, refused] for each node, VIP and port.  Each target gets three SYNs at its node's MAC
-address.  `owner` listens on port 80 only, `mute` lacks the VIPs, `far` is on another network, and `x` is no
-member of gossip.  A speaker tests neither such a node nor its own, `me`.
+address.  `owner` listens on port 80 only, `mute` lacks the VIPs, and `far` is on another network, so it gets
+none.  The results omit `x`, which is no member of gossip, and the speaker's own node, `me`.
 """
 
 from __future__ import annotations

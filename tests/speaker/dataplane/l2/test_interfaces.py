@@ -48,7 +48,6 @@ def test_a_changed_list_of_interfaces_moves_the_replies(tmp_path: Path) -> None:
 
 
 def test_a_removed_interface_responds_again_after_its_return(tmp_path: Path) -> None:
-    """The interface is deleted and created again; then each address family returns alone."""
     with lan(["client", "a"]) as (client, a):
         a.attach("eth1", mac="02:00:00:00:0a:01")
         with dataplane(a, tmp_path / "a") as running:

@@ -3,8 +3,8 @@
 `link_seen` builds the netlink message for an interface, by default eth0 with the index 2 and a carrier.
 `link_table` returns a `LinkTable` that has handled such messages.  `master` is the index of a bridge, and
 `lower` that of a veth's peer or a VLAN's parent.  An interface *reaches* a `LAN`, a `TUNNEL` that a user has
-built, or only `PODS`.  A veth with a subnet leads to a LAN, because the node is a container then.  A tunnel
-without a subnet is a plugin's overlay.
+built, or only `PODS`.  A veth with a subnet leads to a LAN, because the node is a container then.  But if its
+peer is on this node, it leads where the peer's bridge does.  A tunnel without a subnet is a plugin's overlay.
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ BRIDGE_WITH_A_LOOP = (
         ((link_seen(kind="veth", lower=3), link_seen(3, "b", kind="veth", lower=2)), Reach.PODS, Reach.PODS),
         (VETH_INTO_BRIDGE, Reach.PODS, Reach.PODS),  # the bridge has no other port
         ((*VETH_INTO_BRIDGE, link_seen(5, "d", master=4)), Reach.LAN, Reach.LAN),  # no kind: a physical port
-        ((BRIDGE, link_seen(3, "b", kind="netkit", master=2)), Reach.PODS, Reach.PODS),
+        ((BRIDGE, link_seen(3, "b", kind="netkit", master=2)), Reach.PODS, Reach.PODS),  # always a pod's port
         ((BRIDGE, link_seen(3, "b", kind="vxlan", master=2)), Reach.PODS, Reach.TUNNEL),
         ((link_seen(kind="vlan", lower=3), link_seen(3, "b", kind="vxlan")), Reach.PODS, Reach.TUNNEL),
         ((link_seen(kind="vlan", lower=3), link_seen(3, "b", kind="veth")), Reach.PODS, Reach.LAN),

@@ -152,7 +152,7 @@ def test_an_address_left_to_another_host_can_be_removed_or_move() -> None:
         ownership = probing(ConflictPolicy.YIELD)
         ownership.handle_frame(VIP, OTHER_HOST, 1.1)
         assert apply_state(ownership, state, 2.0) == [StopResponding(VIP)]
-        receive_record_from(ownership, "b", 2.0)
+        receive_record_from(ownership, "b", 2.0)  # else a timer would keep reminding b to respond
         assert ownership.next_deadline() == float("inf")
 
 
@@ -193,7 +193,7 @@ def test_probing_ends_when_the_vip_is_removed_moves_or_the_speaker_leaves() -> N
     for state in (DesiredState(3, ()), desired_state("b", generation=3)):
         ownership = probing()
         assert apply_state(ownership, state, 1.1) == [StopResponding(VIP)]
-        receive_record_from(ownership, "b", 1.1)
+        receive_record_from(ownership, "b", 1.1)  # else a timer would keep reminding b to respond
         assert ownership.next_deadline() == float("inf")
     ownership = probing()
     assert ownership.leave(1.1) == [StopResponding(VIP)]

@@ -1,7 +1,6 @@
 """An event of one node costs the other speakers little, also in a large cluster.
 
-The speaker under test is "a", and its peers are n0, n1 and so on.  A VIP's *record* is the value in gossip
-that names its owner.  The helpers for `Ownership`, which decides who responds for a VIP:
+The speaker under test is "a", and its peers are n0, n1 and so on.  `Ownership` decides who responds for VIPs.
 
     joined_speaker(me, *candidates, others=...)   a speaker with one VIP, whose peers `others` are reachable
     set_reachable(ownership, peers, now)          gossip now reaches only these peers; returns the effects
@@ -11,10 +10,10 @@ that names its owner.  The helpers for `Ownership`, which decides who responds f
 
 `tiers=(n,)` makes all n candidates equally good, so that the VIP stays with its owner.  A cluster is large
 above `LARGE`, 50 nodes; there a node that reaches less than a tenth takes no VIPs.  Only the first
-`WITNESSES`, 10 candidates, test a VIP and remind its owner (`is_witness`).  A `Record` is (version, owner,
-responder).  `Peers` reads the members that `mark_member_changed` has marked at the next `refresh`; its `tick`
-returns ARP pings to their nodes.  A node is `away` if only its speaker is down.  `speakers` are the peers
-that gossip knows, reachable or not.  To *watch* a member is to ping it.
+`WITNESSES`, 10 candidates, test a VIP and remind its owner (`is_witness`).  Gossip shares a VIP's `Record`:
+(version, owner, responder).  At each `refresh`, `Peers` reads the members of `mark_member_changed`; its
+`tick` returns ARP pings to their nodes.  A node is `away` if only its speaker is down.  `speakers` are the
+peers that gossip knows, reachable or not.  To *watch* a member is to ping it.
 """
 
 from __future__ import annotations
@@ -114,7 +113,7 @@ def test_a_speaker_that_starts_does_not_search_the_candidates_before_it_knows_th
         apply_state(starting, desired_state(*peer_names(size), "a", tiers=(size + 1,)), 0.0)
         return count_calls(lambda: starting.handle_records([(VIP, Record(1, "n0", "n0"))], 0.0, sender))
 
-    cost(20)  # the first run may have one-time costs
+    cost(20)  # a warm-up
     assert cost(1000) == cost(20)
 
 
@@ -164,7 +163,7 @@ def test_a_member_that_returns_costs_no_work_for_the_vips_that_wait_for_a_decisi
         ownership.update_members(PeerView({"a", "n0"}), 1.0)
         return count_calls(lambda: ownership.update_members(PeerView({"a", "n0", "n1"}), 1.0))
 
-    cost(200)  # the first run may have one-time costs
+    cost(200)  # a warm-up
     assert cost(2000) == cost(200)
 
 
@@ -183,6 +182,7 @@ def test_a_member_that_gossip_has_removed_no_longer_counts():
     members.add("b", State.LEFT)
     peers.mark_member_changed("b")
     view = peers.refresh(1.0)
+    # b has left, so it keeps no records any more, but its feature flags are still known.
     assert (view.reachable, view.record_keepers, set(view.abilities)) == ({"a", "c"}, {"c"}, {"b", "c"})
     del members["b"]
     later = peers.refresh(2.0)
@@ -257,7 +257,6 @@ def test_a_node_that_was_alone_takes_over_a_second_after_the_last_member_has_ret
 
 
 SIDES = {
-    # the number of peers, how many a reaches, does it take over?
     "the majority of a large cluster": (100, 60, True),
     "a few of a small cluster": (40, 2, True),
     "a few of a large cluster": (100, 2, False),
@@ -278,7 +277,7 @@ def test_a_late_candidate_stays_out_only_if_it_reaches_few_of_a_large_cluster(si
 
 
 @pytest.mark.parametrize(("size", "is_witness"), [(WITNESSES - 1, True), (WITNESSES, False)])
-def test_a_node_that_is_no_candidate_watches_a_vip_only_in_a_small_cluster(size, is_witness):
+def test_a_node_that_is_no_candidate_is_a_witness_only_in_a_small_cluster(size, is_witness):
     """Among at most `WITNESSES` speakers, all are witnesses.  For an unknown VIP, they always are."""
     ownership = joined_speaker("a", "n0", others=peer_names(size))
     assert (ownership.is_witness(VIP), ownership.is_witness("192.0.2.99")) == (is_witness, True)
@@ -328,6 +327,7 @@ def test_a_gossip_member_that_reaches_only_one_peer_does_not_ping_all_others():
 def test_the_owners_of_a_large_cluster_send_no_records_to_a_restarted_speaker(
     size, only_speaker_was_down, receivers
 ):
+    """It gets all records when it joins gossip, and a packet from each owner would flood it."""
     others = set(peer_names(size))
     owner = joined_speaker("a", "a", "b", others=others)
     set_reachable(owner, others, 1.0, away={"b": {"eth0"}} if only_speaker_was_down else {})

@@ -127,6 +127,7 @@ def test_the_nodes_that_would_take_over_are_known_before_a_failure() -> None:
     assert [ownership.list_successors(name) for name in "ab"] == [{"b"}, set()]  # b has no VIP to pass on
     ownership.handle_records([(VIP, Record(1, "a", "a"))], 0.5)
     assert (ownership.has_vips("b"), ownership.list_successors("b")) == (False, set())
+    # One example VIP for each owner on network 0.
     assert [ownership.pick_vip_per_owner(0, is_ipv6=each) for each in (False, True)] == [{"a": VIP}, {}]
     set_reachable(ownership, {"a", "d"}, 1.0)
     assert ownership.list_successors("a") == {"c"}
@@ -184,7 +185,7 @@ def test_no_frame_ends_a_handover_to_a_speaker_that_confirms_by_a_record(sender:
     effects = [
         effect for number in range(1000) for effect in ownership.handle_frame(VIP, sender, 2.1 + number / 1e4)
     ]
-    assert effects == ([SendRecord(VIP, "b")] if sender is SPEAKER_B else [])
+    assert effects == ([SendRecord(VIP, "b")] if sender is SPEAKER_B else [])  # at most one in a second
     assert ownership.is_responding
 
 

@@ -90,7 +90,7 @@ def test_a_vip_is_defended_only_while_this_node_has_it(loses: bool) -> None:
     assert node.vip.owner == ("c" if loses else "a")
 
 
-def test_a_later_candidate_reminds_the_one_whose_turn_it_is() -> None:
+def test_a_later_candidate_reminds_the_first_running_one_after_half_a_second() -> None:
     node = settled_speaker("d")
     node.set_reachable("bcd")
     assert node.wait(1.5 * TURN_TIMEOUT) == [SendRecord(VIP, "b")]

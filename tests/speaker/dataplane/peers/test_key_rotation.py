@@ -66,8 +66,8 @@ def test_frequent_key_changes_do_not_fill_the_keyring(numbers: list[int]) -> Non
     ),
 )
 def test_all_nodes_can_decrypt_each_other_during_a_rotation(pauses, delays):
-    """Each kubelet updates its node's file after a different delay."""
-    # The Secret changes at these times.  `delays[node][change]` is the delay of a kubelet.
+    """`delays[node][change]`: a kubelet's delay.  Each node must read a key within half of `USE_AFTER`."""
+    # The Secret changes at these times.
     changes = [sum(pauses[: number + 1]) for number in range(len(pauses))]
     rings = [Keyring([OLD]) for _ in delays]
     rotations = [Rotation(ring) for ring in rings]

@@ -126,7 +126,7 @@ def test_a_node_that_has_got_only_the_syn_does_not_take_the_connection(lan, repl
         connection.node = "b"
         connection.reply("SA")
     set_search_order(lan, "bc")
-    assert connection.send(offset=100).ends_at == "dropped"
+    assert connection.send(offset=100).ends_at == "dropped"  # b's handshake waits for the first 100 bytes
     lan["b"].change_flows("recent", lambda flow: flow._replace(expires=0))
     assert connection.send(offset=100).ends_at == "c"
 
