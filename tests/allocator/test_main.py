@@ -57,8 +57,7 @@ def embedded() -> Iterator[Server]:
 @pytest.fixture(params=["embedded", "kube"])
 def api(request: pytest.FixtureRequest) -> Iterator[Server]:
     if request.param == "kube":
-        # A real kube-apiserver, and the service accounts from Crier's manifests.
-        kube, accounts = request.getfixturevalue("real")
+        kube, accounts = request.getfixturevalue("real")  # kube-apiserver, and Crier's service accounts
         clear(kube)
         yield Server(kube.kubeconfig, accounts.controller)
         return
@@ -114,6 +113,7 @@ def test_another_controller_takes_over(api: Server, number: signal.Signals) -> N
             one.until("service_written", service="default/before")
             standby = json.loads(two.ask("/status"))
             assert (standby["leading"], standby["synced"]) == (False, False)
+            # --pod-failover (for the pods of dead nodes) is off, so no reason says why it is inactive.
             assert (standby["pod_failover_enabled"], standby["pod_failover_inactive"]) == (False, "")
             assert json.loads(one.ask("/status"))["leading"] is True
             metrics = two.ask("/metrics").decode()

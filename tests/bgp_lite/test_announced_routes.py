@@ -289,7 +289,7 @@ async def test_the_end_of_rib_waits_for_the_input_and_its_checks(
 
 
 def test_the_command_waits_for_the_network_but_not_for_each_router(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The default router ID is the source address.  A session without one borrows that of another."""
+    """The source address replaces the placeholder router ID.  A session without one borrows another's ID."""
     pauses: list[float] = []
 
     def source_address(peer: str, *_: object) -> str:

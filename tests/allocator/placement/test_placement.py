@@ -174,7 +174,7 @@ def test_the_first_speaker_of_a_booting_cluster_does_not_keep_all_vips(world: Wo
         world.report_owner(key.partition("/")[2], found.annotations[NODE_ANNOTATION])
     world.wait(100.0)
     assert world.count_per_node() == before
-    world.report_owner("s0", NODES[0])
+    world.report_owner("s0", NODES[0])  # the hash of its address has placed it there anyway
     world.report_owner("s1", NODES[0])
     world.wait(SETTLE_DELAY)
     world.wait(MINORITY_DELAY - SETTLE_DELAY)  # the other speakers stay away, so the annotations follow

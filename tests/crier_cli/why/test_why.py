@@ -143,7 +143,7 @@ def test_a_subnet_that_only_another_node_reports_is_a_warning() -> None:
 
 
 def test_a_failed_connection_gets_the_remedy_of_its_cause() -> None:
-    state = with_host(cluster(), "iris1", kube_proxy="iptables")
+    state = with_host(cluster(), "iris1", kube_proxy="iptables")  # shows that the cluster uses kube-proxy
     key = "default/web"
     web = replace(state.services[key], selector={"app": "web"})
     owner = explain(state, web).owner
@@ -178,7 +178,6 @@ def test_faults_of_its_node_count_although_the_nodes_reach_it() -> None:
     web = state.services["default/web"]
     owner = explain(state, web).owner
     other = next(name for name in state.nodes if name != owner)
-    # Strict rp_filter on a node with two LANs, which has dropped 3 packets.
     strict = {"interfaces": TWO_NETWORKS, "sysctls": {"all": {"rp_filter": 1}}, "rp_filter_drops": 3}
     assert explain(with_host(state, other, **strict), web).steps == explain(state, web).steps
     explanation = explain(with_host(state, owner, **strict), web)
@@ -268,7 +267,7 @@ def test_the_remedy_of_a_shared_fault_is_for_this_service_and_its_node() -> None
         key: replace(each, annotations={**each.annotations, **wrong}) for key, each in state.services.items()
     }
     state = change_documents(replace(state, services=services), kube_proxy=KubeProxyStatus("silent", AT))
-    state = with_host(state, "iris1", kube_proxy="iptables")
+    state = with_host(state, "iris1", kube_proxy="iptables")  # shows that the cluster uses kube-proxy
     remedies = {step.step: step.remedy for step in explain(state, services["default/b"]).steps}
     assert remedies["annotations"].endswith("edit service b")
     assert remedies["kube-proxy"].endswith("spec.nodeName=iris3")
@@ -306,6 +305,7 @@ def test_the_short_form_has_every_step_that_fails() -> None:
 
 
 async def test_the_speakers_that_respond_test_the_service_and_the_owner_is_first(monkeypatch) -> None:
+    # A result is stored only for a speaker that has a view of the Service, even an empty one.
     state = with_why(with_why(cluster(placed={"web": "iris3"}, silent=["iris1"]), "iris3"), "iris2")
     result = WhyDocument("iris3", connections=(Connection("10.20.30.1", 80),))
     fetch = AsyncMock(return_value=({"iris1": result, "iris3": result}, {"iris2": "timeout"}))

@@ -110,7 +110,7 @@ def test_a_users_chart_has_a_pool_as_a_template(site, tool):
     tool.helm("install site own", {})
     tool.helm("upgrade site own")
 
-    change_crd(site, "own/charts/crier")
+    change_crd(site, "own/charts/crier")  # only a release named metallb owns the CRDs without a further step
     refusal = site.refusal_of(lambda: tool.helm("upgrade site own"))
     run_printed_step(site, refusal)
     tool.helm("upgrade site own" + "".join(re.findall("repeat the command with( --[a-z-]+)", refusal)))

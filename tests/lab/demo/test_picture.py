@@ -131,7 +131,7 @@ def test_a_datagram_that_icmp_quotes_is_no_answer() -> None:
     quoted = ICMPv6NDOptRedirectedHdr(pkt=IPv6(src=VIP, dst=VIP) / UDP(sport=9, dport=8000))
     ether = Ether(src="02:00:00:00:00:01", dst="02:00:00:00:00:02")
     redirect = Ether(bytes(ether / IPv6(src=VIP, dst=VIP) / ICMPv6ND_Redirect() / quoted))
-    assert describe(redirect, {ether.dst: "client"}, Wire(None), 7946) is None
+    assert describe(redirect, {ether.dst: "client"}, Wire(None), 7946) is None  # gossip's decoder and port
 
 
 def test_a_pod_serves_until_its_answers_pause_for_longer_than_the_given_gap() -> None:

@@ -1,9 +1,9 @@
 """Tests when a node asks the routers to prefer other nodes: after a cordon, or while its pods terminate.
 
-Such a node *yields*: its routes get worse attributes.  The routers then send its open connections to other
-nodes, which reset them, except for `persistent` nodes, which forward them back.  `working` nodes are up, and
-`serving` ones also have a speaker and kube-proxy.  Strings have a letter for each of the nodes a, b and c.
-`peer` and `ad` build a BGPPeer (`tor`) and a BGPAdvertisement.  `Path` takes a route's communities first.
+Such a node *yields*: its routes get worse attributes.  Its open connections then go to other nodes, which
+reset them, unless they are `persistent` and forward them back.  `working` nodes are up; `serving` ones also
+have a speaker and kube-proxy.  Strings have a letter for each node.  `peer` and `ad` build a BGPPeer (`tor`)
+and a BGPAdvertisement.  `Path` takes a route's communities first.
 """
 
 from __future__ import annotations
@@ -71,9 +71,9 @@ class Speaker:
         pytest.param(make_view(), {}, YIELDED, id="cordoned"),
         pytest.param(make_view(local=True), {}, YIELDED, id="cordoned, Local"),
         pytest.param(make_view([B], cordon=""), {}, NORMAL, id="only the pods are elsewhere"),
-        pytest.param(make_view([A]), {}, NORMAL, id="all pods are here"),
-        pytest.param(make_view([TERMINATING]), {}, YIELDED, id="they terminate"),
-        pytest.param(make_view([TERMINATING], local=True), {}, NORMAL, id="the last resort"),
+        pytest.param(make_view([A]), {}, NORMAL, id="all pods are here"),  # each connection needs a anyway
+        pytest.param(make_view([TERMINATING]), {}, YIELDED, id="they terminate"),  # a is still cordoned
+        pytest.param(make_view([TERMINATING], local=True), {}, NORMAL, id="the last resort"),  # no other pod
         pytest.param(make_view([TERMINATING, B], local=True, cordon=""), {}, YIELDED, id="a ready pod"),
         pytest.param(make_view(cordon="abc"), {}, NORMAL, id="all are cordoned"),
         pytest.param(make_view(local=True, cordon="ab"), {}, NORMAL, id="all with pods are cordoned"),

@@ -40,7 +40,7 @@ PROXY, NO_PROXY, OLD = Ability.HAS_KUBE_PROXY, Ability.LACKS_KUBE_PROXY, Ability
 
 
 class Cluster:
-    """The speakers of the nodes a, b and c.  No message is lost.  `order`: the candidates of the VIP."""
+    """Speakers that lose no message.  `order`: the candidates; the controller placed the VIP on the first."""
 
     def __init__(self, order: str, tiers: tuple[int, ...] = (3,), **running: Ability) -> None:
         self.now = 0.0

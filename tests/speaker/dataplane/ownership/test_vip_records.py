@@ -67,9 +67,8 @@ OTHERS = {"a", "b", "c"}
 
 
 def follower(me: str, *candidates: str, owner: str = "a", tiers: tuple[int, ...] = (3,)) -> Ownership:
-    """Return a speaker that knows from the record that another node has the VIP."""
     ownership = joined_speaker(me, *candidates, others=OTHERS - {me}, tiers=tiers)
-    ownership.handle_records([(VIP, Record(5, owner, owner))], 0.0)
+    ownership.handle_records([(VIP, Record(5, owner, owner))], 0.0)  # another node has the VIP
     assert phase_of(ownership) is Idle
     return ownership
 
@@ -136,6 +135,7 @@ def test_a_speaker_that_fails_right_after_its_offer_delays_no_later_handover() -
 
 
 def test_a_record_of_a_speaker_that_failed_ends_no_handover() -> None:
+    """While b, the stand-in, hands the VIP back to a, a record of the lost c arrives.  b outbids it."""
     ownership = follower("b", "a", "b", "c")
     set_reachable(ownership, {"c"}, 1.0, away={"a": {"eth0"}})
     assert QuerySuccessor(VIP, "a") in set_reachable(ownership, {"a"}, 2.0)

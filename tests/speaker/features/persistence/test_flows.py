@@ -205,7 +205,7 @@ def test_a_full_table_ends_no_connection_and_the_second_one_takes_more(lan):
         opened = [small_lan.connect(VIP) for _ in range(10)]
         assert {each.send(silent="c").ends_at for each in opened} == {"a"}
         assert small.program.was_flow_table_full()
-        assert small.counters.mine_full > 0
+        assert small.counters.mine_full > 0  # own connections that found no room
         small.tables.grow()
         assert (
             {each.send().ends_at for each in opened}
@@ -230,7 +230,7 @@ def test_a_sweep_adds_the_second_table_of_udp_flows(lan, monkeypatch):
             return [len(table.read()) for table in small.tables.streams.parts]
 
         assert send(range(9, 12)) == [3]
-        small.tables.sweep()
+        small.tables.sweep()  # the first table, for 4 flows, is more than half full
         assert send(range(9, 19)) == send(range(9, 19)) == [4, 6]
         assert (small.tables.streams.full_size, small.counters.streams_full) == (12, 0)
 

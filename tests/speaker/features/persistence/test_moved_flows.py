@@ -200,7 +200,7 @@ def test_flows_that_are_older_than_the_program_are_adopted_and_counted_until_the
     opened, send = cluster.connect(2), cluster.udp_flow(VIPS[0])
     send()
     cluster.start()  # the programs forget all flows
-    node.detach()  # as for the connections of a pod, whose packets pass no LAN interface
+    node.detach()  # so that only conntrack sees a connection end, as for a client in a local pod
     node.inside(node.tables.adopt_from_conntrack)
     assert node.inside(node.tables.count_connections_by_vip) == {address_key(vip): 2 for vip in VIPS}
     ended = opened.pop()

@@ -2,14 +2,14 @@
 
 A *path* leads from an interface to a MAC address of a peer, and counts once a test frame has returned.  A
 working peer without a path is *unreached*, and is looked for with exponential backoff.  A path is tested
-every 10 s, and a missed test is repeated after `RETRY_INTERVAL`, 0.2 s.  After two misses, or at once if
-gossip loses it, the peer is *silent* (not `answers`): its connections wait.  After `WAIT` it is *dead*, and
-they are reset; after an announced shutdown, within 0.8 s of its power-off.  `search_order` lists the peers
-that are asked for an unknown flow.
+every 10 s, or every 0.2 s after a miss (`RETRY_INTERVAL`) or while gossip lacks its peer (*unwatched*).
+After two misses, or at once if gossip loses it, the peer is *silent* (not `answers`): its connections wait.
+After `WAIT` it is *dead*, and they are reset; after an announced shutdown, within 0.8 s of its power-off.
+`search_order` lists the peers that are asked for an unknown flow.
 
 `keeps` says that a speaker has the program, and `balances` that it takes a *share* of the new flows.  If
-`set_ports` gives it ports, it must also accept a test SYN for one of them.  `hears_lan` is False while this
-node receives no `frames` at all.  The BPF map `members` has the node of each MAC address.
+`set_ports` gives it ports, one must accept a test SYN every 2 s (`SHORT_TEST_INTERVAL`).  `hears_lan` is
+False while this node receives no `frames` at all.  The BPF map `members` has the node of each MAC address.
 """
 
 from __future__ import annotations
@@ -213,7 +213,7 @@ def test_a_silent_node_is_asked_last_until_it_is_dead(silent):
         lan.run(seconds)
         assert lan.search_order() == [other, silent]
         assert lan.nodes_with("answers") == other
-        assert lan.paths.count_up_and_silent() == (1, 1)  # up, silent
+        assert lan.paths.count_up_and_silent() == (1, 1)
     lan.run(3 * RETRY_INTERVAL)
     assert (lan.search_order(), lan.nodes_with("mac")) == ([other], other)
     lan.heal(silent)

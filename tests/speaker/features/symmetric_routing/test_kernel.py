@@ -65,7 +65,7 @@ def test_an_interface_needs_no_address(network, write):
 
 
 def test_what_others_delete_returns_and_nothing_remains_at_the_end(network, write, tmp_path):
-    netns.set_sysctls(network.node, {"ipv4/conf/lan2/src_valid_mark": 1})
+    netns.set_sysctls(network.node, {"ipv4/conf/lan2/src_valid_mark": 1})  # Crier sets it too; must stay on
     network.try_flows("branch", lans=(1,))  # the kernel has finished with its own routes
     before, paths = network.describe(), network.list_paths()
     write(paths)
@@ -139,6 +139,7 @@ def test_a_foreign_flow_keeps_its_packet_mark_whatever_its_conntrack_mark_is(net
 
 @pytest.mark.parametrize("rule", ["notrack", "ct mark set 0"])
 def test_no_mark_outlasts_the_routing_even_without_a_marked_flow(network, write, rule):
+    """A request is marked on arrival.  Here another program leaves its flow untracked, or without a mark."""
     priority = -300 if rule == "notrack" else -130
     marked = "meta l4proto { tcp, udp } meta mark != 0"
     netns.nft(
@@ -172,8 +173,7 @@ def test_the_rule_of_a_vpn_shows_which_marks_are_taken(network, tmp_path):
 def test_the_rules_take_nothing_that_another_program_uses(network, write):
     paths = network.list_paths()
     for foreign, flag in (
-        # Each uses a table, a priority or mark bits of `LAYOUT`.  The error names the flag that avoids it.
-        ("route {} 192.0.2.0/24 dev lan0 table 7947", "table"),
+        ("route {} 192.0.2.0/24 dev lan0 table 7947", "table"),  # each uses a part of `LAYOUT`
         ("rule {} pref 201 lookup 5", "priority"),
         ("rule {} pref 9 fwmark 0x10 lookup 5", "mask"),
         ("rule {} pref 32500 fwmark 0x40/0x60 lookup 180", "mask"),

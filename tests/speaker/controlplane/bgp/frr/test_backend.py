@@ -168,7 +168,7 @@ async def test_peers_have_their_own_routes_and_do_not_affect_each_other(
     configuration = node_frr.show("show running-config")
     assert "neighbor 10.9.0.1 " in configuration
     assert "neighbor 10.9.0.3 " not in configuration
-    assert "neighbor eth0 " not in configuration, "half a session is none"
+    assert "neighbor eth0 " not in configuration, "half a session is none"  # FRR refused one line of `far`
     await until(lambda: session(backend, "one").sent == 2)
     assert session(backend, "one").since == since
 
