@@ -65,7 +65,7 @@ async def test_layer_2_connections_survive_moves_silences_and_changes_of_the_set
 
 
 async def test_connections_outlive_the_speaker_of_a_cordoned_node_and_are_reset_at_its_power_off():
-    """`--connection-wait` is ten minutes here, so only the notice of the shutdown explains the resets."""
+    """Connections wait ten minutes for a silent node here, so only its shutdown notice explains resets."""
     async with open_client(("IPv4",)) as client:
         cluster = client.cluster
         node = await client.settle()

@@ -1,5 +1,4 @@
-"""Tests the *trial* of a new address: until a node has announced it, it is *untried*, and is replaced if
-another host has it.
+"""Tests the *trial* of a new address: until it is announced, it is *untried*, and a conflict replaces it.
 
 `simulate(pools, *services)` gives the allocator a simulated API server; `settle` allocates, and `reconcile`
 only plans the writes.  `lb(family, *status, ip=, share=)` is the Service `s`, with loadBalancerIP and sharing
@@ -54,6 +53,7 @@ WARNINGS = {  # what is known about the only address, the Services, and whether 
     "no risk": ({}, [lb()], False),
     "a small risk": ({"pods": [FIRST]}, [lb()], True),
     "a small risk that a sharer has already": ({"pods": [FIRST]}, [lb(share="k"), SHARER], False),
+    # `SIX` does not fit an IPv4 Service, so its address is chosen again.
     "a small risk that it has already": ({"pods": [FIRST]}, [lb("v4", FIRST, SIX)], False),
     "a host has replied": ({"taken": [FIRST]}, [lb(share="k"), SHARER], True),
 }

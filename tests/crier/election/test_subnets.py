@@ -47,7 +47,7 @@ def planned(
     options: ServiceOptions = ServiceOptions(),  # noqa: B008 - frozen
     **spec: Any,
 ) -> L2Plan:
-    """Return the plan for one Service on the nodes a, b, c and d.  `subnets`: their annotations."""
+    """Return the plan for one Service.  `subnets`: the nodes' reports."""
     world = view(
         [service("web", *ips)],
         [slice_of("web", endpoint())],
@@ -68,7 +68,7 @@ def test_only_nodes_in_the_vips_subnet_are_candidates() -> None:
     assert set(found.candidates) == {"b", "d"}
     texts = {name: reason.text for name, reason in found.excluded.items()}
     assert texts == dict.fromkeys(("a", "c"), "it has no interface in 10.20.30.0/24")
-    assert (found.in_subnet, found.excluded["a"].reason) == ((V4,), "notOwner")
+    assert (found.in_subnet, found.excluded["a"].reason) == ((V4,), "notOwner")  # MetalLB's name for it
     assert set(decided(reported, V6).candidates) == {"c", "d"}
 
 

@@ -53,7 +53,7 @@ from tests.crier_cli.command import crier
 from tests.speaker.controlplane.builders import ad_object, endpoint, pool_object, slice_of, with_labels
 
 WEB = service("web", "192.0.2.1")
-EXCLUDED = {EXCLUDE_LABEL: ""}  # node.kubernetes.io/exclude-from-external-load-balancers
+EXCLUDED = {EXCLUDE_LABEL: ""}  # exclude-from-external-load-balancers
 EDGE = node("edge", {"role": "edge"}, taints=(Taint("edge", None, "NoSchedule"),))
 ON_EDGE = {
     "nodes": (node("n1"), EDGE),
@@ -181,7 +181,7 @@ def test_of_two_local_services_with_one_address_and_different_nodes_the_newer_on
 def test_local_services_whose_only_common_node_is_excluded_are_reported():
     slices = slice_of("old", endpoint("n1"), endpoint("n2")), slice_of("new", endpoint("n1"), endpoint("n3"))
     nodes = node("n1", EXCLUDED), node("n2", EXCLUDED), node("n3")
-    result = preflight(OLD, NEW, slices=slices, nodes=nodes)
+    result = preflight(OLD, NEW, slices=slices, nodes=nodes)  # MetalLB announces only `new`, from n3
     assert [(each.service, each.change) for each in result.changes] == [("default/new", "unannounced")]
 
 

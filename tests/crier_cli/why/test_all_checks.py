@@ -84,8 +84,9 @@ ERRORS: dict[str, Callable[[], ClusterState]] = {
         cluster({"web": ("10.20.30.0",)}), "iris1", routes=(KernelRoute("10.20.30.0/24", "eth0"),)
     ),
     "nodes.same_address": lambda: with_same_address(cluster(answering={WEB: NODES})),
+    # No pod has a port named "http".
     "ports.without_endpoints": lambda: with_web(cluster(), ports=(ServicePort("TCP", 80, "http"),)),
-    "programs.speakers": lambda: with_dead_node("iris3", placed={"web": "iris1"}),
+    "programs.speakers": lambda: with_dead_node("iris3", placed={"web": "iris1"}),  # its pod is still ready
 }
 """For each check that can have an error about a Service or its address, a cluster in which it has one."""
 
@@ -116,7 +117,6 @@ def run_why(state: ClusterState, monkeypatch: pytest.MonkeyPatch) -> tuple[comma
 def replace_check(
     rule: DeclaredCheck, subjects: tuple[Subject, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Let one check report an error about these subjects, instead of its real findings."""
     error = Finding("error", "it has a new fault", Remedy("repair it"), subjects, grade="seen")
     rules = [
         DeclaredCheck(rule.name, "", (), lambda _: [error]) if each is rule else each

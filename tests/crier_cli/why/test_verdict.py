@@ -1,8 +1,8 @@
 """Tests that `crier why` says "It works" only with proof, and which finding its first line names.
 
 iris1, one of three nodes with a pod each, has the Service's address `WEB`, 10.20.30.1.  Proof is a connection
-from this machine (`from_here`), or replies to real clients in a node's conntrack (`ClientFlows`).  The SYNs
-of other nodes, which always succeed here, prove nothing.  The `conclusion` is the first line.  The verdict is
+from this machine (`from_here`), or replies to most real clients in the owner's conntrack (`ClientFlows`).
+Other nodes' SYNs always succeed here, but prove nothing.  The `conclusion` is the first line.  The verdict is
 `works`, `unconfirmed` (no fault, but no proof), `partial` (a fault, but some connections work) or `broken`.
 `with_host` changes what a speaker reports about its node, `with_why` its own test connections, and `local`
 sets a Service's only pod.  A location's `doubt` says why a failed test from there proves nothing.  An

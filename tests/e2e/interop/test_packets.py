@@ -1,8 +1,8 @@
 """Tests that our library can decode all datagrams of real members, and encodes them to the same bytes.
 
 `gather` starts and joins members of hashicorp/memberlist in version `go`.  With `capture`, each reports its
-datagrams.  The test runs for each `wire`, an encryption key and a label (the cluster's name in each packet),
-with the versions `in_turn`.  Only events after a `mark` count.  The event "leave" also reports a crash.
+datagrams.  The test runs once for each `wire`: an encryption key and a label (the cluster's name in each
+packet).  The runs alternate between versions.  Only events after a `mark` count.  A crash is a "leave", too.
 """
 
 from __future__ import annotations

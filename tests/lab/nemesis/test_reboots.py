@@ -90,7 +90,7 @@ def test_a_client_with_a_long_retransmission_timeout_gets_its_reset_when_it_retr
 
 
 @pytest.mark.parametrize(("plugin", "found"), [(True, ["repeated-syn"]), (False, [HarmKind.LATE_RESET])])
-def test_a_plugin_that_has_seen_the_first_syn_can_delay_the_reset(plugin, found):
+def test_a_network_plugins_stale_entry_for_the_first_syn_excuses_a_late_reset(plugin, found):
     story = end_with_the_node(5, sent_at=21.1, reset_at=23.1)
     story.history.network = Network(plugin=plugin)
     story.fail(C, 3.9, 4.5)
@@ -111,13 +111,13 @@ def test_a_segment_that_exceeds_the_mtu_of_a_node_can_get_no_reset(small_node, s
 
 @pytest.mark.parametrize(("owner_before_cordon", "found"), [(B, ["new-pod"]), (A, [HarmKind.LOST])])
 def test_only_a_pending_move_to_the_node_may_be_ahead_of_kube_proxy(owner_before_cordon, found):
-    # The chaos test asks for the VIPs on A before the cordon.  If another flow shows that B kept the VIP,
-    # the move happens after the uncordon, when kube-proxy may not know A's new pod yet.
+    # Before the cordon, the chaos test pins the VIP to A.  If a request of another flow (from port 1) shows
+    # that B still had it then, it moves at the uncordon, and A may lose SYNs until kube-proxy knows its pod.
     story = reboot_story(38)
     story.history.services = {VIP: "local"}
     earlier_request = Frame(REBOOT.cordoned - 1, 1, "client", owner_before_cordon, True, 64, 60)
     story.history.flow_starts.append(story.history.flow_starts[0]._replace(port=1))
-    story.history.frames.append(earlier_request)  # the other flow, from port 1
+    story.history.frames.append(earlier_request)
     story.send(38, A, flags="S")
     story.send(39, A, flags="S")
     story.answer(39.001, A, "S")

@@ -89,7 +89,7 @@ def test_the_search_finds_a_mistake_in_the_table(monkeypatch, phase, result, act
     monkeypatch.setitem(ROWS, (phase, result), row._replace(actions=rest))
     with pytest.raises(BrokenPromise, match=f"\n= .*{words}") as found:
         explore(Bounds(3, 2))
-    # `explore` wraps any exception in a `BrokenPromise`.
+    # `explore` also wraps other exceptions.
     assert isinstance(found.value.__cause__, BrokenPromise), "and no exception of the product"
 
 
@@ -116,7 +116,7 @@ def test_the_search_finds_that_the_last_two_nodes_swap_without_the_frame_counter
     monkeypatch.setattr(LanActivity, "start", lambda *_: None)
     with pytest.raises(BrokenPromise) as found:
         explore(bounds)
-    assert list_events(found.value)[1:] == [
+    assert list_events(found.value)[1:] == [  # after "@ 2 nodes", or the dead node's loss of power
         "> node n1 is cut off",
         "> the partition ends",
         "= n0 has served all the time, but n1 has the VIP",

@@ -1,8 +1,9 @@
 """Tests the response to single ARP and NDP frames.  scapy encodes the requests and decodes the replies.
 
 This interface responds for `VIP4` and `VIP6`, and another one of this node for `ELSEWHERE4` and `ELSEWHERE6`.
-`Drop` is the reason for no reply: `ANNOUNCE_IP` means an unknown address, `OWN` a sender on this node, and
-`NO_SOURCE_LL` no MAC address to reply to.  `UsedByOther` reports another user of a VIP.
+`Drop` is the reason for no reply: `ANNOUNCE_IP` means an unknown address, `OWN` a sender on this node,
+`MESSAGE_TYPE` no solicitation, and `NO_SOURCE_LL` no MAC address to reply to, as in a probe for a free
+address.  `UsedByOther` reports another user of a VIP.
 """
 
 from __future__ import annotations
@@ -143,7 +144,6 @@ def test_a_solicitation_gets_an_advertisement(to: str, destination: str, option:
     assert (reply.dst, reply.src) == (CLIENT, OWN_MAC)
     assert (reply[IPv6].dst, reply[IPv6].hlim) == ("fe80::9", 255)
     advertisement = reply[ICMPv6ND_NA]
-    # router, solicited, override
     assert (advertisement.tgt, advertisement.R, advertisement.S, advertisement.O) == (VIP6, 0, 1, 0)
     assert advertisement[ICMPv6NDOptDstLLAddr].lladdr == OWN_MAC
 

@@ -1,8 +1,8 @@
 """Tests the ARP pings with which speaker a finds out whether node b works although its speaker is down.
 
 Such a node is *away*, and keeps its VIPs.  `macs_by_away_node` has the away nodes with their MAC address on
-each interface.  `update` takes the changed peers (others stay as they were), the nodes that leave the
-cluster, and the time.  A `Peer` starts with (name, targets, reachable); a `Target` is (IP, MAC address).
+each interface.  `update` takes the changed peers (others stay as they were), the `leaving` (e.g. cordoned)
+nodes, and the time.  A `Peer` starts with (name, targets, reachable); a `Target` is (IP, MAC address).
 
 A lost speaker stays in `running_speakers` until the first three pings, 8 ms apart, are over.  Later pings are
 30 ms apart, or 10 ms after a lost one, and six lost ones mean death.  An away node's *stand-in* does proxy
@@ -130,7 +130,7 @@ def test_a_suspected_node_is_pinged_before_gossip_has_decided() -> None:
     run_pings(nodes, 1.0, 1.1, is_silent)
     assert "b" in nodes.running_speakers
     nodes.update(peers(reachable=False), frozenset(), 1.1)
-    assert "b" not in nodes.running_speakers, "the reply is known already"  # there was none
+    assert "b" not in nodes.running_speakers, "the reply is known already"  # no reply
     assert nodes.macs_by_away_node == {}
 
 
@@ -153,7 +153,7 @@ def test_short_delays_of_this_process_do_not_add_up() -> None:
 @pytest.mark.parametrize(
     ("members", "leaving", "stand_in_time"),
     [
-        (peers(reachable=False, has_left=True), set[str](), 300.0),
+        (peers(reachable=False, has_left=True), set[str](), 300.0),  # b has left gossip on purpose
         (peers(reachable=False, stands_in=False), set[str](), 300.0),
         (peers(reachable=False), {"b"}, 300.0),
         (peers(reachable=False), set[str](), 0.0),

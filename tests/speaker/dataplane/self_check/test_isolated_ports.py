@@ -25,12 +25,11 @@ pytestmark = [pytest.mark.netns, pytest.mark.system]
 
 
 def add_second_lan(nodes: list[Station]) -> None:
-    """Give the nodes eth1 on another bridge, and let gossip use it."""
     switch = nodes[0].lan.bridge
     run("ip", "-n", switch, "link", "add", "br1", "up", "type", "bridge")
     for node in nodes:
         node.attach("eth1")
-        node.ipv4 = f"10.78.0.{node.number}"
+        node.ipv4 = f"10.78.0.{node.number}"  # the address for gossip
         node.ip("address", "add", f"{node.ipv4}/24", "dev", "eth1")
         run("ip", "-n", switch, "link", "set", f"{node.name}-eth1", "master", "br1")
 
@@ -38,6 +37,7 @@ def add_second_lan(nodes: list[Station]) -> None:
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[tuple[Station, list[DataPlane]]]:
     environ = {"CRIER_STAND_IN_TIME": "300", "CRIER_SELF_CHECK_INTERVAL": "1"}
+    # One tier of three equally preferred nodes, so the VIP does not move back to a.
     vip = {"address": V4, "candidates": [*"abc"], "interfaces": ["eth0"], "tiers": [3], "in_subnet": True}
     with lan(["client", "a", "b", "c"]) as (client, *nodes), ExitStack() as stack:
         add_second_lan(nodes)

@@ -148,7 +148,7 @@ def test_an_icmp_error_finds_its_connection_without_a_packet_of_the_client(lan, 
     assert [lan.send(error, name).ends_at for name in "abc"] == ["a"] * 3
     assert lan["b"].read("connections") == {}
     frame = make_frame(error, MACS["b"])
-    for length in range(14 + len(ip_to(vip)), len(frame) - 16):
+    for length in range(14 + len(ip_to(vip)), len(frame) - 16):  # cut before the end of the quoted ports
         assert lan["b"].receive(frame[:length])[:2] == (GO_ON, frame[:length])
 
 
@@ -240,9 +240,9 @@ def test_a_forged_frame_does_not_take_a_connection_from_its_node(lan, ttl, flags
 def test_in_a_flood_of_stray_packets_the_own_kernel_gets_them(lan):
     opened = lan.connect(IPV4)
     lan["a"].configure(questions=limit_rate(ONCE_A_DAY, 3))
-    # Two frames for each question, until the three are used up.  Then the limit ends each search.
+    # Two frames for each question, until the three are used up.  Later searches end as `not_asked`.
     assert [len(lan.send(stray_segment(IPV4)).hops) for _ in range(4)] == [4, 2, 0, 0]
-    assert lan["a"].counters.not_asked == 3  # the searches that the limit has ended
+    assert lan["a"].counters.not_asked == 3
     assert opened.send().ends_at == lan.connect(IPV4).node == "a"
 
 
