@@ -179,11 +179,10 @@ def test_an_owner_believes_two_candidates_at_about_the_same_time() -> None:
     assert (test.decide(SPEAKERS, {("b", 8)}, later), test.network_ids) == (VIP, (7,))
 
 
-def test_witnesses_that_may_be_on_another_lan_do_not_count() -> None:
-    test, _ = lost_replies_test(in_subnet=False)  # the nodes do not share the VIP's subnet
-    for witness in "bc":
-        test.handle_missing_reply_report(VIP, witness, SPEAKERS, 1.0)
-    assert not test.decide(SPEAKERS, set(), 1.0)
+@pytest.mark.parametrize(("in_subnet", "asked"), [(True, ["c"]), (False, [])])
+def test_a_witness_counts_only_if_it_shares_the_subnet_of_the_vip(in_subnet: bool, asked: list[str]) -> None:
+    test, _ = lost_replies_test(in_subnet=in_subnet)
+    assert test.handle_missing_reply_report(VIP, "b", SPEAKERS, 1.0) == asked  # for a second opinion
 
 
 @pytest.mark.parametrize("b_is_heard", [True, False])
