@@ -13,7 +13,8 @@ to write.  `restart_time` enables graceful restart.  "preferred" is the error th
 
 The pauses between attempts to connect grow from `FIRST_RETRY` (0.2 s) to `RETRY_EARLY_CAP` (5 s) in the first
 minute (`RETRY_EARLY`), and then to `connect_time`.  Each is shortened at random by up to a quarter.  After a
-rejection, the pause is at least 30 s.  A session is stable once it has lasted for a hold time.
+rejection, the pause is at least 30 s.  A session is stable once it has lasted for a hold time, or without one
+for `OPEN_HOLD` (30 s), the time for each step of the handshake.  `MIN_SEND_HOLD` is 30 s, too.
 """
 
 from __future__ import annotations
@@ -136,8 +137,7 @@ def test_pauses_are_short_in_the_first_minute_and_never_exceed_the_connect_time(
     connect_time: float, early: float
 ) -> None:
     pauses = fail_attempts(Router(replace(OUR_CONFIG, connect_time=connect_time)), 2000)
-    # The first 16 pauses fill the first minute.
-    assert 0.75 * early <= max(pauses[:16]) <= early
+    assert 0.75 * early <= max(pauses[:16]) <= early  # the first minute
     assert 0.75 * connect_time <= min(pauses[100:]) < max(pauses[100:]) <= connect_time
 
 

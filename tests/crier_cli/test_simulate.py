@@ -168,7 +168,7 @@ def test_routes_of_nodes_that_cannot_serve_do_not_save_an_address() -> None:
     assert shifts(state, "drain", "iris1")["default/web"].outcome == "lost"
 
 
-@pytest.mark.parametrize("drains", [{}, {"iris1": "10.20.30.99"}])
+@pytest.mark.parametrize("drains", [{}, {"iris1": "10.20.30.99"}])  # or another VIP is drained already
 def test_the_node_to_drain_is_not_said_to_have_a_label(drains: dict[str, str]) -> None:
     """The simulation marks the node as excluded from load balancers.  The reason must name the drain."""
     shift = shifts(cluster(local={"web": "iris1"}, drains=drains), "drain", "iris1")["default/web"]

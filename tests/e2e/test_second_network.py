@@ -37,7 +37,7 @@ FIREWALL = """table inet firewall { chain forward { type filter hook forward pri
 
 @pytest.fixture(scope="module")
 def lab():
-    with open_senders(MAIL, fabric=True, balance=True) as lab:
+    with open_senders(MAIL, fabric=True, balance=True) as lab:  # the speakers run with --balance
         lab.stage, router = Stage(lab.cluster), lab.lan.host("gateway").netns
         netns.ip(
             lab.lan.switch, f"link add gateway.1 up master fabric type veth peer name eth2 netns {router}"
@@ -45,7 +45,7 @@ def lab():
         addresses = f"addr add {MANAGEMENT[0]}/24 dev eth2", f"addr add {MANAGEMENT[1]}/64 dev eth2 nodad"
         netns.ip(router, "link set eth2 up", *addresses)
         netns.nft(router, FIREWALL)
-        servers = []
+        servers = []  # the pods of `add_service`: they reply with the client's address
         for name, host in lab.lan.nodes.items():
             netns.ip(host.netns, *(f"route replace default via {each}" for each in MANAGEMENT))
             netns.set_sysctls(host.netns, {"ipv4/conf/all/rp_filter": 1})

@@ -57,7 +57,7 @@ WRONG: list[tuple[str, Any]] = [
 @pytest.mark.parametrize(("field", "value"), WRONG, ids=lambda value: str(value)[:20])
 def test_a_wrong_setting_is_named(field: str, value: object) -> None:
     with pytest.raises(ConfigError, match=f"^{field}: "):
-        Config.lan(**{"watch": True, field: value})  # without it, some valid values are refused, too
+        Config.lan(**{"watch": True, field: value})  # `ping_hosts` and `failover_time` need `watch`
 
 
 def test_every_setting_is_checked() -> None:

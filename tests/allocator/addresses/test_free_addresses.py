@@ -240,7 +240,7 @@ async def test_a_tenant_cannot_move_or_split_an_address_with_external_ips() -> N
         await add_layer2_pool(cluster, "192.0.2.1-192.0.2.9")
         await cluster.add_service_and_wait("web", annotations=shared)  # port 80
         await cluster.add_service("other", type="ClusterIP", externalIPs=[FIRST])
-        await cluster.patch_service("web", {"spec": {"sessionAffinity": "ClientIP"}})
+        await cluster.patch_service("web", {"spec": {"sessionAffinity": "ClientIP"}})  # to reconcile it
         await cluster.add_service_and_wait("dns", annotations=shared, ports=[{"port": 53}])
         await cluster.rest()
         assert cluster.ips("web") == cluster.ips("dns") == [FIRST]

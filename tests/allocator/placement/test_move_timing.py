@@ -193,8 +193,7 @@ def test_the_annotation_of_a_user_wins(world: World) -> None:
     "pod_node",
     [
         node("node-2"),
-        # `drain` lists the VIPs that must leave the node, and `tier` is a label.
-        node("node-2", drain="*", tier="gold"),
+        node("node-2", drain="*", tier="gold"),  # `drain`: the VIPs that must leave; `tier`: a label
         node("node-2", drain=f"{VIP},10.20.30.2", tier="gold"),
         node("node-2", excluded=True, tier="gold"),
         replace(node("node-2", tier="gold"), leaving=True),
@@ -337,6 +336,7 @@ OBSTACLES = {
     "the pod has returned": lambda world: world.set_pods("web", node_1="ready"),
     "the L2Advertisement is gone": lambda world: world.configure(announced=False),
     "the pool is gone": lambda world: world.placement.configure((), ()),
+    # The state of a shared VIP's move is kept under its first Service, which is now another one.
     "a Service that sorts first shares it": lambda world: (world.allocate("a", VIP), world.set_pods("web")),
 }
 

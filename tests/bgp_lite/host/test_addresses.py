@@ -20,7 +20,7 @@ LINK_LOCAL = ipaddress.ip_address("fe80::2")
 
 
 def on_interface(ip: Ip, *, index: int = 2, preferred: bool = True) -> Address:
-    """Return an address of interface `index`.  It is not `preferred` if temporary, tentative or secondary."""
+    """Return an address.  It is not `preferred` if temporary, deprecated, tentative or secondary."""
     return Address(index, ip, 24, universal=not ip.is_link_local, preferred=preferred)
 
 
@@ -59,7 +59,7 @@ def test_temporary_addresses_are_not_next_hops() -> None:
     )
 
 
-def test_a_next_hop_stays_until_there_is_a_better_one() -> None:
+def test_a_deprecated_next_hop_stays_until_there_is_a_better_one() -> None:
     old, new = (
         on_interface(IPV6, preferred=False),
         on_interface(ipaddress.ip_address("fd10::2"), preferred=False),

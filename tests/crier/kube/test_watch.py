@@ -175,7 +175,7 @@ async def test_a_new_list_after_410_gone_keeps_the_objects() -> None:
 
 @pytest.fixture
 def listed(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """The token of each fetched page; "" starts a list.  Unlike `faults`, it omits checks for a restore."""
+    """Record each page's token; "" starts a list.  `faults` also counts lists that only read the version."""
     tokens: list[str] = []
     fetch = pages.Pager.fetch
 

@@ -2,7 +2,7 @@
 
 `stage` has speakers on node-1 to node-3, and a real FRR router, which `stage.frr.do` configures.  `make`
 creates a resource, and `towards` is a BGPPeer's spec.  `hops` waits for a route through the given nodes, here
-all (`addresses`).  A VIP is "unanswered" if no router has its route.  No test here uses 192.0.2.0/24.
+all (`addresses`).  A VIP is "unanswered" if no router has its route.
 """
 
 from __future__ import annotations
@@ -36,6 +36,7 @@ def health(stage: Stage) -> dict[str, str]:
 
 
 def problems(stage: Stage) -> str:
+    """Return the problems of `crier status`, except those about 192.0.2.0/24, which no test here uses."""
     return "\n".join(
         problem["text"] for problem in crier(stage, "status")["problems"] if "192.0.2" not in problem["text"]
     )
@@ -55,7 +56,6 @@ def bgp_steps(stage: Stage) -> dict[str, str]:
 
 @contextmanager
 def neighbor_commands(stage: Stage, *commands: str, undo: tuple[str, ...]) -> Iterator[None]:
-    """Run commands for each node's neighbor on the router, and undo them at the end."""
     try:
         for address in sorted(stage.addresses):
             stage.frr.do(f"router bgp {stage.frr.asn}", *(each.format(address) for each in commands))

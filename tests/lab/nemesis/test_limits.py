@@ -66,7 +66,7 @@ def test_a_udp_flow_may_return_only_to_a_node_that_it_has_left(node, found):
 
 @pytest.mark.parametrize(("fails", "found"), [(True, "former-node"), (False, HarmKind.LOST)])
 def test_a_former_node_may_have_chosen_the_pod_of_a_failed_node(fails, found):
-    """With `any_pod`, B may have chosen the pod on C at 11 s, and remembers that when the flow returns."""
+    """With the policy Cluster (`any_pod`), B may have chosen C's pod at 11 s, and remembers that at 20 s."""
     story = Story("UDP", any_pod=True)
     story.exchange(9, A)
     if fails:
@@ -138,7 +138,7 @@ def test_an_owner_with_an_old_release_may_reset_only_if_a_third_node_fails(old, 
 )
 def test_a_new_connection_may_be_reset_if_its_syns_have_reached_two_nodes(first, at, found):
     story = Story("TCP")
-    story.fail(first, 8.9, 9.1, Kind.LOSSY)
+    story.fail(first, 8.9, 9.1, Kind.LOSSY)  # its switch port drops some frames
     story.send(9, first, flags="S")
     story.exchange(10, A, flags="S")
     story.exchange(10.1, A)

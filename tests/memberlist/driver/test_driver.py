@@ -369,6 +369,7 @@ async def test_a_state_that_is_too_large_fails_the_join_but_not_the_member() -> 
                 await b.join([address_of(a)])
             with pytest.raises(JoinError, match="bytes encrypted; at most"):
                 await a.join([address_of(b)])
+        # In the first join, `a` has merged the list of `b`, and only its reply was too large.
         assert member_names(a) == ["a", "b"], "it has merged the answer"
 
 
@@ -540,8 +541,7 @@ async def test_statistics_count_what_happens() -> None:
                 statistics = a.statistics()
                 assert statistics.members == 2
                 assert set(statistics.rtts) == {"b"}
-                # b is watched, and not suspected.
-                assert statistics.watched == {"b": False}
+                assert statistics.watched == {"b": False}  # not suspected
                 assert not statistics.isolated
                 assert 0 < statistics.rtts["b"] < PATIENCE
                 assert statistics.probes >= 1

@@ -58,7 +58,7 @@ async def test_a_speaker_writes_and_finds_its_objects(size: int) -> None:
         await cluster.make(resources.BGP_ADVERTISEMENTS, "all", SPACE, spec={})
         async with running(cluster, node=node) as speaker:
             await cluster.rest()
-            watches = speaker.program.watches
+            watches = speaker.program.watches  # they restore a shortened `node_label` from an annotation
             assert [(each.node_label, each.node) for each in watches.bgp_statuses.objects.values()] == [
                 (node, node)
             ]

@@ -126,7 +126,7 @@ def test_a_short_failover_time_waits_for_the_bpf_programs_of_all_speakers() -> N
     lan.crash(lan.third)
     lan.bpf_delay = 3.0
     lan.start(lan.third)
-    # The default of 0.1 s applies after 2 s, and the setting after 4 s, when the program is ready.
+    # A short time causes false alarms, which reset connections without the program.  So 0.1 s applies first.
     for in_use in (0.1, 0.02):
         lan.run(2.0)
         assert lan.speakers[lan.second].core.own.failover_time.in_use == in_use
@@ -150,7 +150,7 @@ def test_a_node_without_a_speaker_loses_its_vip_if_the_lan_drops_the_replies_of_
     lan.run(1.0)
     assert lan.owners(lan.vip) == {lan.owner}
     lan.run(6.0)  # until self-checks have confirmed the fault
-    assert lan.owners(lan.vip) == {lan.second}
+    assert lan.owners(lan.vip) == {lan.second}  # the next candidate, although it still has the fault
 
 
 def test_a_vip_that_is_new_or_has_moved_does_not_wait_for_its_regular_self_check() -> None:

@@ -70,7 +70,7 @@ def first_answer(client: Station, *addresses: str) -> str:
 
 
 def test_the_kernel_accepts_vips_and_resets_their_connections() -> None:
-    """The server's socket is an IPv6 socket for both connections, as in the API server."""
+    """One IPv6 socket serves both VIPs, as in the API server.  A cluster must see them as node addresses."""
     with lan(["server", "client"]) as (server, client):
         vips = ("10.77.0.200", "fd77::200")
         mac = server.mac()

@@ -419,7 +419,7 @@ class LosingAnswers(Transport):
 async def test_all_pods_are_back_after_a_hiccup_during_which_the_api_fails(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(pod_failover, "backoff_seconds", lambda _: 10.0)
+    monkeypatch.setattr(pod_failover, "backoff_seconds", lambda _: 10.0)  # the node returns before a retry
     async with open_world() as world, run_failover(world, api=Api(LosingAnswers(world.cluster.access))):
         await world.cluster.rest()
         await world.report(("a", "b", "c"), DEAD)

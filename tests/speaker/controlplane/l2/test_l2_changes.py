@@ -102,7 +102,7 @@ def test_the_chosen_node_is_the_first_candidate_wherever_the_hash_puts_it():
 def test_a_service_outside_the_pools_keeps_its_address_for_the_status():
     l2_plan = plan(build_view(web=service("web", "203.0.113.1")), "a", ServiceOptions())
     assert l2_plan.decisions["default/web"].addresses == ("203.0.113.1",)
-    assert [vip.untried for vip in l2_plan.vips] == [False]  # mail's VIP; a conflict would not replace it
+    assert [vip.untried for vip in l2_plan.vips] == [False]  # mail's VIP stays even if another host has it
 
 
 def test_the_planner_lists_all_services_only_if_it_does_not_know_the_changes():

@@ -238,7 +238,7 @@ def test_subnets_that_are_reached_without_a_gateway_count() -> None:
         assert a.run(sys.executable, "-c", COMMON + show).strip() == str(expected).replace("'", '"')
         a.ip("route", "add", "fd77::/64", "dev", "eth0", "proto", "ra")
         a.ip("route", "add", "10.9.0.0/16", "via", "10.77.0.9")
-        # a routing daemon's routes do not count
+        # Neither a routing daemon's routes nor link-local subnets count.
         a.ip("route", "add", "10.8.0.0/16", "dev", "eth0", "proto", "bird")
         a.ip("route", "add", "169.254.0.0/16", "dev", "eth0")
         expected["fd77::/64"] = ["eth0"]

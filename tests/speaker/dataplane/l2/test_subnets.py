@@ -88,7 +88,7 @@ def test_one_interface_in_the_vips_subnet_responds(
     assert found == (None if wanted is None else frozenset(wanted))
 
 
-def test_a_vip_fails_with_all_interfaces_of_its_subnet() -> None:
+def test_a_vip_needs_a_working_interface_in_its_subnet() -> None:
     assert NODE.has_working_interface(ip_address("192.0.2.9").packed, None)
     assert not NODE.has_working_interface(ip_address("10.1.0.9").packed, None), "bond0 does not work"
     assert not NODE.has_working_interface(ip_address("203.0.113.9").packed, None), (

@@ -47,7 +47,7 @@ PACKED = ip_to_bytes(VIP)
 class Speaker:
     def __init__(self, ownership):
         self.ownership = ownership
-        _, self.peers = start_with_peers("b")
+        _, self.peers = start_with_peers("b")  # gossip shows a running speaker b
         self.peer_protocol = PeerProtocol(ownership, self.peers, random.Random(1))
         self.peer_protocol.vip_text_by_bytes = {PACKED: VIP}
 

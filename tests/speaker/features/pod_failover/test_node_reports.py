@@ -108,7 +108,7 @@ async def test_among_many_a_speaker_asks_and_reports_only_some_nodes() -> None:
         await speaker.dataplane.send(Members(tuple(members), joined=True))
 
     async with open_cluster() as cluster, running(cluster, "--pod-failover") as speaker:
-        await cluster.api.create(resources.NODES, {"metadata": {"name": lost}})
+        await cluster.api.create(resources.NODES, {"metadata": {"name": lost}})  # only Nodes are reported
         writer = speaker.find_feature(PodFailover).writer
         writer._list_speakers = lambda: names
         await until(lambda: lost in speaker.program.watches.nodes.objects)

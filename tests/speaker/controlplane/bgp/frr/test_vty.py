@@ -78,7 +78,7 @@ async def daemon(home: Path, serve: Serve, name: str = "bgpd") -> AsyncIterator[
 
 
 async def echo_commands(stream: trio.SocketStream) -> None:
-    """Reply with the command itself, in pieces like FRR.  Commands that begin with "no" are unknown."""
+    """Reply with the command itself.  Commands that begin with "no" are unknown."""
     rest = b""
     async for data in stream:
         *commands, rest = (rest + data).split(b"\0")
