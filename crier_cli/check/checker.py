@@ -8,7 +8,7 @@ compares the objects, for example for pools that overlap, or an L2Advertisement 
 `Fields` is a YAML mapping that knows the line of each key.  A `Source` is such a document with its file, and
 a `Remark` a warning about one line.  `Manifests` collects the decoded objects and the findings.  A reference
 to a missing object is an error only if the input has objects of that kind, and none was unreadable
-(`incomplete_kinds`).  BGPPeers have two API versions, `conversion.OLD` and `conversion.NEW`.
+(`incomplete_kinds`).  All kinds have the API version `conversion.OLD` (v1beta1); BGPPeers also have `NEW`.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ _FIX_ELSEWHERE: Final = "if it is defined elsewhere, check both files together"
 
 
 class Checker:
-    """Checks a set of manifests.  Call `read` for each file, then `finish` for the findings.  Does no I/O."""
+    """Checks a set of manifests.  Call `read` for each file, then `finish` for the findings."""
 
     def __init__(self, namespace: str = DEFAULT_NAMESPACE, lb_class: str = "") -> None:
         self.checked = self.seen = 0

@@ -251,6 +251,7 @@ class HostPings:
         """
         interval = monitor.shortest_interval
         interval_ms = round(1000 * interval)
+        # A ping is repeated if it has no reply after `retry_interval`, and that is the monitor's job.
         reply_timeout = min(timings[host.address].retry_interval for host in hosts)
         reply_timeout_ms = int(round(1000 * reply_timeout, 3))
         for due in itertools.cycle(_plan_rounds(hosts, timings, interval)):
@@ -303,7 +304,6 @@ class HostPings:
                 self._forward(monitor.port_unreachable_received(hosts[fd].address))
 
     def _now(self) -> float:
-        """Return the time on the event loop's clock."""
         return time.monotonic() + self._clock_offset
 
     def _forward(self, report: HostReport | None) -> None:

@@ -183,7 +183,7 @@ class ControlPlane:
             nursery.start_soon(collect_regularly, COLLECT_INTERVAL)
             nursery.start_soon(self.reporter.run)
             nursery.start_soon(self.bgp.run)
-            nursery.start_soon(self._kube_proxy.run, self._settings.balance)
+            nursery.start_soon(self._kube_proxy.run, self._settings.balance)  # `--balance`: check more often
             await nursery.start(self.features.run)
             await nursery.start(self.watches.run, self._api, listeners)
             # The line above returns when all objects that a plan needs have been read.
@@ -263,7 +263,7 @@ class ControlPlane:
                     self._handle_state(message)
 
     def _handle_state(self, message: _StateReport) -> None:
-        """Store a part of the data plane's state, and react to it."""
+        """Store a report of the data plane, and react to it."""
         if isinstance(message, BfdStatuses):
             self.bgp.handle_bfd(message)
         self._store_state(message)

@@ -173,13 +173,13 @@ class DesiredState(_Message, frozen=True):
     generation: int
     """Number that grows by one with each change.  A new control plane starts from the number in `Hello`."""
     vips: tuple[Vip, ...]
-    """VIPs that have a list of candidates each.  Without Kubernetes, these are all VIPs."""
+    """The VIPs of a speaker that runs without Kubernetes (`crier-speaker --vip`)."""
     bfd: tuple[BfdPeer, ...] = ()
     leaving: tuple[str, ...] = ()
     """Sorted names of the nodes that are cordoned, shut down or not ready.  They lose their VIPs as soon as
     their speaker does not run."""
     grouped: GroupedVips = GroupedVips()
-    """All other VIPs."""
+    """The VIPs of a speaker in Kubernetes."""
     claimed: tuple[str, ...] = ()
     """Sorted VIPs that another speaker reports as a host's own address.  Self-checks soon verify that."""
 
@@ -241,7 +241,7 @@ class KubeProxyState(_Message, frozen=True):
 
 
 class Successors(_Message, frozen=True):
-    """For each VIP that should leave this node, the node that gets it if this speaker stops."""
+    """For each VIP that should leave this node, as after a cordon, who gets it if this speaker stops."""
 
     nodes: dict[str, str]
 
@@ -304,7 +304,7 @@ class MemberStatus(msgspec.Struct, frozen=True):
     unable: tuple[int, ...] = ()
     """The network IDs for which the member has no working interface now."""
     away: bool = msgspec.field(default=False, name="living")
-    """True if the speaker does not run, but its node works and keeps its VIPs."""
+    """True if the speaker does not run, but its node works and keeps its VIPs.  `living` is an older name."""
     metallb_election: bool = False
     """True if the speaker runs and elects owners as MetalLB does, because it is MetalLB's or an old one."""
     balances: bool = False
@@ -384,9 +384,7 @@ class VipStatus(msgspec.Struct, frozen=True, gc=False):
     answered_at: float = 0.0
     """Unix time of the last self-check, whose replies are in `answered_by`; 0 if there was none."""
     is_isolated: bool = False
-    """True if that self-check got no reply, but no other node replies on its LAN either, so that it proves
-    nothing.
-    """
+    """True if that self-check got no reply, but proves nothing: no other node replies on its LAN either."""
 
 
 class VipStatuses(_Message, frozen=True):
@@ -514,7 +512,8 @@ class FailoverTime(msgspec.Struct, frozen=True):
 
     setting: float = 0.0
     in_use: float = 0.0
-    """The setting; but at least the default while some speaker lacks connection persistence."""
+    """The setting; but at least the default while some speaker lacks connection persistence, because a short
+    time causes false alarms, which would then reset connections."""
 
 
 class DataPlaneHealth(_Message, frozen=True):

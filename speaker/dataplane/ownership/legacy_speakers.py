@@ -39,7 +39,7 @@ def adapt_facts(election: OwnerElection, vip: VipState, facts: Facts, now: float
     if is_reached_by_gossip and ignores_queries(election, responder):
         # MetalLB's speaker stops silently as soon as its election names another node.
         facts.responder_runs = election.find_desired_node(vip) == responder
-        # At least one turn: the elected speaker gets time to start before this one does.
+        # `turn` counts the peers that may start before this speaker.  The elected one must get its chance.
         facts.turn = max(facts.turn, 1)
     # `node_stays`: this speaker stops, and expects a peer to do proxy ARP for its node without being asked.
     if facts.node_stays and facts.successor is not None and is_legacy(election, facts.successor):

@@ -1,8 +1,8 @@
 """Changes the gossip key without interruption when its Secret changes.
 
 The kubelets update the Secret's file on their nodes at different times.  So a speaker accepts a new key at
-once, but encrypts with it only when all other speakers have it.  It accepts the old key until no speaker can
-use that key any more.
+once, but encrypts with it only after a delay in which all other speakers get it.  It accepts the old key
+until no speaker can use that key any more.
 """
 
 from __future__ import annotations
@@ -37,8 +37,7 @@ MAX_RETIRED: Final = 8
 class Rotation:
     """Decides when to add, use and remove the keys in `keyring`.
 
-    The primary key of the keyring encrypts the packets of this node.  At the beginning it is the key in the
-    file.
+    The keyring's primary key encrypts this node's packets.  At first, it is the key in the file.
     """
 
     def __init__(self, keyring: Keyring) -> None:
@@ -94,7 +93,8 @@ class Rotation:
 async def wait_for_key(keyring: Keyring, file: Path) -> None:
     """Wait until the key file exists, and add its key to the empty keyring.
 
-    In a new cluster, the speakers start before the controller has created the Secret.
+    In a new cluster, the speakers start before the controller has created the Secret.  An empty file adds no
+    key, and gossip then runs unencrypted.
     """
     reported = False
     while True:

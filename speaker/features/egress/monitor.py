@@ -92,8 +92,7 @@ class EgressMonitor:
             for flow in self._evidence.list_watched():
                 if arrival := program.find_reply(_make_reply_key(flow)):
                     arrivals[flow.id] = arrival
-            # The pods that have sent a packet with their own address.  `key.vip` is that packet's
-            # destination.
+            # The pods that have sent a packet with their own address.  `key.vip` is its destination.
             for pod, key in program.take_untranslated().items():
                 if not conntrack.is_tracked(key):
                     untracked[parse_address(address_text(pod))] = parse_address(address_text(key.vip))
@@ -116,6 +115,7 @@ class EgressMonitor:
         """Update the problems, and record an Event for each new one.
 
         `kernel_error`: why the nftables table could not be written, or "".  `doubts` are by Service.
+        `exhausted`: the VIPs for which SNAT finds no free source port.
         """
         self._exhausted = exhausted
         await self._update_verdicts(
@@ -176,7 +176,7 @@ class EgressMonitor:
         planner = self._planner
         return report.Facts(
             pods=planner.pods,
-            ports=planner.ports if has_table else {},
+            ports=planner.ports if has_table else {},  # `has_table`: the nftables table was written
             used_ports={address: each.used_ports for address, each in planner.claimers.items()},
             problems=self._problems.of_services,
             verdicts=self._verdicts,

@@ -67,6 +67,7 @@ class MapWriter:
         self._takes_new_flows = takes_new_flows
         self._sees_replies = sees_replies
         self._due = Wakeup()
+        # `connection_wait`: the seconds for which open connections wait for a silent node.
         self.paths = Paths(dataplane.hello.node, settings.connection_wait, random.SystemRandom())
         self.path_tests = PathTests(self.paths, dataplane, self.wake)
         self.balancer = Balancer(dataplane, self.paths, self.wake) if settings.balance else None
@@ -74,9 +75,8 @@ class MapWriter:
         """The entries that each map must have.  Its `update_*` methods write no map."""
         self._plan: L2Plan | None = None
         self._steering = None if settings.egress else Steering()
-        """The entries for `--egress`; None until they are known.  A new program without them would lose the
-        replies of egress flows.  So no VIP is written until then, which leaves the previous speaker's program
-        in charge.
+        """The entries for `--egress`; None until known.  A new program without them would lose egress
+        replies.  So no VIP is written until then, which leaves the previous speaker's program in charge.
         """
         self._scope: TrafficScope | None = None
         self._members: Members | None = None

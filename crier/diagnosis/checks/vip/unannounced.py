@@ -52,8 +52,7 @@ def read_obstacles(cluster: ClusterState) -> dict[str, HinderedServices]:
     Service by either protocol.
     """
     documents = cluster.speaker_reports
-    # All speakers compute the same candidates for layer 2, so one speaker's list is enough.  For BGP, each
-    # node has its own reasons (`unrouted`).
+    # All speakers have the same list for layer 2, so one is enough.  For BGP, each node has its own reasons.
     groups = next(filter(None, (each.unannounced for each in documents.values())), ())
     obstacles = {key: group for group in groups for key in group.services}
     reports: dict[str, dict[str, HinderedServices]] = {}
@@ -107,6 +106,7 @@ def explain_obstacle(
     """
     # `fix` is None if the speaker's own remedy is complete, and needs no command for this Service.
     fix, service = read_fix(group), cluster.services[key]
+    # The symptom links this finding to that of another check, which may know the cause.
     symptom = Symptom.NO_ROUTE if fix in BGP_FIXES else Symptom.NONE
     if cause := find_refused_cause(cluster, refused, fix, pool):
         return replace(cause, symptom=symptom)

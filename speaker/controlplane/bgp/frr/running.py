@@ -42,7 +42,7 @@ class RunningRouter:
     neighbors: dict[str, str] = field(default_factory=dict)
     """The description of each neighbor, by its address or interface.  Crier did not configure all of them."""
     sent: dict[str, Neighbor] = field(default_factory=dict)
-    """The neighbors that this process has configured, by address or interface."""
+    """The neighbors that this process has sent to FRR, by address or interface.  Parsing leaves it empty."""
     networks: dict[str, int] = field(default_factory=dict)
     """For each prefix that Crier announces, the number of its class."""
 
@@ -58,8 +58,7 @@ class RunningConfig:
     classes: set[int] = field(default_factory=set)
     """The numbers of Crier's classes."""
     out_maps: dict[str, dict[int, int]] = field(default_factory=dict)
-    """For each outgoing route-map, the sequence numbers of its entries, and the tag that each entry
-    matches."""
+    """For each outgoing route-map, the tag that each entry matches, by the entry's sequence number."""
     profiles: dict[str, tuple[str, ...] | None] = field(default_factory=dict)
     """The lines of Crier's BFD profiles by their names; None for those that this process has not sent."""
     meds: dict[tuple[str, int], int] = field(default_factory=dict)
