@@ -171,7 +171,7 @@ def _find_spread_nodes(
             nodes = nodes.difference(avoided)
         # With externalTrafficPolicy Local, only nodes with a pod can serve it.
         if find_nodes_allowed_by_endpoints(member.service, member.slices):
-            nodes &= ready_nodes  # a node with only terminating pods is still a candidate
+            nodes &= ready_nodes  # the candidates also include nodes whose pods are all terminating
     return nodes if owner in nodes else nodes | {owner}
 
 

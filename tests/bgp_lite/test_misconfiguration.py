@@ -2,7 +2,6 @@
 
 The routers run in network namespaces at 10.9.0.3, .4 and .5.  Each test starts `bgp_lite announce` with AS
 65001 on the host for which they have one mistake.  `say` gives it 500 routes, enough to fill large packets.
-Its events must have the expected text for each router.
 """
 
 from __future__ import annotations
@@ -19,7 +18,8 @@ from tests.tools.waiting import wait_until
 pytestmark = [pytest.mark.netns, pytest.mark.system]
 
 UNKNOWN, OTHER_AS, KEYED, IPV6_ONLY, LIMITED, SMALL_MTU, FAR = range(20, 27)
-"""The last byte of each host's address.  FAR is behind host 30, and blames any missing OPEN on that hop."""
+"""The last byte of each host's address.  FAR is behind the router 10.9.0.30, so `announce` suspects a missing
+ebgp-multihop whenever no OPEN comes, even from BIRD, which does not know FAR."""
 FAR_ADDRESS = "10.8.0.26"
 
 NO_NEIGHBOR = "before it sent an OPEN. Likely cause: it has no neighbor 10.9.0.20"

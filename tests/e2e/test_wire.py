@@ -1,9 +1,9 @@
 """Captures packets on the LAN of a whole cluster, and checks gossip, announcements and take-overs.
 
 Three nodes serve the Services web, voice and web6, and a client probes them.  `prober.result` returns its
-measurements by VIP, and the lab's delays; `lost_nothing` excuses lost probes after long ones.  `responders`
-are the nodes that replied.  `steady` waits until the cluster has recovered.  Each speaker has two processes:
-the data plane answers ARP and gossips, and restarts the control plane.
+measurements by VIP, and how `late` the lab's own processes ran; if very late, `lost_nothing` excuses a loss.
+`responders` are the nodes that replied.  `steady` waits until the cluster has recovered.  Each speaker has
+two processes: the data plane answers ARP and gossips, and restarts the control plane.
 """
 
 from __future__ import annotations

@@ -310,7 +310,7 @@ class Actions:
             self._timers.set(step.vip.address, step.decision.until, Overdue())
 
     def note_takeover(self, step: Step) -> None:
-        """Remember the node from which this node takes the VIP in a failover."""
+        """Note a failover.  If this node itself turns out to be cut off, the VIP goes back later."""
         vip, node = step.vip, step.facts.record.node
         assert isinstance(vip.phase, Responding)
         is_other_node = node not in ("", self._me)
@@ -339,7 +339,7 @@ class Actions:
         """Outbid the record of a second responder, the *rival*, and win its clients back."""
         self.write_record(step)
         if step.facts.record.speaker != self._me:
-            step.vip.reasserted_at = self._now
+            step.vip.reasserted_at = self._now  # so that two rivals do not outbid each other forever
             # None: as many frames as after a takeover.
             self._effects.append(RepeatGratuitous(step.vip.address, rounds=None))
 
@@ -376,7 +376,7 @@ class Actions:
         if is_first:
             vip.first_candidate_at_takeover = node
         if self._election.has_gossip:
-            vip.written_at = self._now
+            vip.written_at = self._now  # after a partition, this shows who was the owner before it
             self._context.retransmitter.broadcast(vip.address, self._now, self._effects)
 
     def send_record(self, vip: VipState, speaker: str) -> None:

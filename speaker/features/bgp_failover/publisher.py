@@ -5,8 +5,8 @@ the same MED, or routers would not share the traffic among them.  A bid has the 
 readiness: to which BGPPeers it can send a MED (`peers`), and whether it does (`is_sent`).
 
 Each change of the metadata is a message to every speaker.  All speakers change their bids at the same moment,
-so 1,000 of them would send a million messages.  In a large cluster they therefore wait in the order of their
-names, and a speaker does not publish a MED that another one has published already.
+so 1,000 of them would send a million messages.  From `LARGE` (50) speakers on, they therefore wait in the
+order of their names, and a speaker does not publish a MED that another one has published already.
 """
 
 from __future__ import annotations

@@ -43,8 +43,8 @@ def find_boundary(
     """Return which addresses and next hops belong to the cluster.
 
     `gateways`: this node's default gateways, which lead to the outside even if they are nodes.
-    `lan_addresses`: the nodes' addresses that the speakers have published.  `subnets`: those of this node's
-    interfaces.
+    `interfaces`: those that lead to a LAN.  `lan_addresses`: the nodes' addresses that the speakers have
+    published.  `subnets`: those of this node's interfaces.
     """
     nodes, lans = tuple(nodes), frozenset(interfaces)
     addresses = frozenset(

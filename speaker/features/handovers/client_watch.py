@@ -163,7 +163,7 @@ class ClientWatch:
                 # When the report is removed, remove the former owner's confirmation too.
                 annotations |= {} if clients else {ANSWERED_BEFORE_ANNOTATION: ""}
                 if not await statuses.annotate(self._context, status, annotations):
-                    await trio.sleep(REPLY_TIMEOUT)
+                    await trio.sleep(REPLY_TIMEOUT)  # the write has failed; the next round repeats it
                     return
 
 

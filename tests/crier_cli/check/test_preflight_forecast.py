@@ -113,7 +113,7 @@ USERS_CHART = {"running": metallb(annotations=HELM), "members": [owned_object("S
 UNREAD = {"surroundings": Surroundings(unread={WEBHOOKS: "forbidden"})}
 ONLY_CONTROLLER = {"running": {"controller": workload(component="controller")}}
 # The Services, the cluster, the exit status, and a part of the output.  `z` would gain an address, and `DUAL`
-# a second one.  An address "" is a host name in the status.
+# a second one.  An address "" is a host name.  Only FRR mode before 0.15 sent IPv6 routes to an IPv4 peer.
 OUTPUTS = {
     "only LoadBalancers count": ([WEB, service("db", type="ClusterIP")], {}, Exit.OK, "change (1 checked)"),
     "no pods": ([WEB], {}, Exit.OK, "default/web (once it has pods) 192.0.2.1 layer 2 by n"),

@@ -1,10 +1,9 @@
 """Tests what `crier check --cluster` plans for the settings and the objects of an installation of MetalLB.
 
-`preflight(**cluster)` judges a cluster with a stock MetalLB 0.16.1.  `workload` is its DaemonSet with further
-settings, and `running` the cluster with that; `mode` sets its BGP backend.  `HELM` and `CHART` mark the Helm
-release `lb`.  In managedFields, an installer (`INSTALLER`: Helm) owns the selector; `editor` is an edit by
-hand.  `members` are further objects of the installation, `related` further facts, and `BGP` adds a peer.  The
-steps are the printed script, and `written_file` is the Helm values or the kustomization in it.
+`preflight(**cluster)` judges a stock MetalLB 0.16.1.  `workload` is its DaemonSet, `mode` its BGP backend.
+`HELM` and `CHART` mark the Helm release `lb`.  In managedFields, `INSTALLER` (Helm) owns the selector, and
+`editor` is an edit by hand.  `members` are further installed objects, `related` further facts, and `BGP` adds
+a peer.  The steps are the printed script; `written_file` is the Helm values or the kustomization in it.
 """
 
 import json
@@ -63,8 +62,8 @@ SIDECARS = {"containers": [{"name": "logs"}, {"name": "vault", "args": ["--token
 SIDECAR_EDITOR = {"manager": "kubectl", "fieldsV1": {"f:containers": {'k:{"name":"vault"}': {}}}}
 CRIER = {"command": ["crier-speaker"]}
 # The arguments of `workload`, and the fate of each setting that is not stock.  KEPT: it stays without a step.
-# CARRIED: the steps print it.  RELAXED: they raise or remove a limit.  DROPPED: Crier cannot use it.
-# LOST: Crier might need it, but the steps cannot carry it over.
+# CARRIED: the steps print it.  RELAXED: they raise or remove a limit (a controller needs 200m of CPU).
+# DROPPED: Crier cannot use it.  LOST: the steps cannot carry it over, or it may contain a secret.
 FATES = {
     "stock": ({"container": STOCK, "pod": {"volumes": [KEY, EXCLUSIONS]}}, ""),
     "a null field": ({"container": {"securityContext": None}}, ""),
@@ -79,7 +78,7 @@ FATES = {
     "a secret in an annotation": ({"pod": {"annotations": {"token": "1", "team": "a"}}}, "LOST CARRIED"),
     "manifests lose a sidecar with a secret": ({"pod": SIDECARS}, "CARRIED LOST"),
     "a chart takes a sidecar": ({"pod": {"containers": [{"name": "logs"}]}, "annotations": HELM}, "CARRIED"),
-    "a chart prints all sidecars or none": (
+    "a chart prints all sidecars or none": (  # logs is in the Helm values, vault was added by hand; then TZ
         {"pod": SIDECARS, "annotations": HELM, "managedFields": [SIDECAR_EDITOR], "env": variable("TZ")},
         "KEPT LOST CARRIED",
     ),
@@ -125,6 +124,7 @@ EDITORS = [editor("kubectl-rollout", "annotations"), editor("Reloader", "annotat
 TERRAFORM = {"manager": "terraform", "fieldsV1": {"f:selector": {}, "f:template": {}}}
 GOSSIP_FLAGS = {"env": [], "args": ["--ml-bindaddr=192.0.2.1", "--ml-labels=app=metallb"]}
 # The cluster, and for each finding a part of its cause, with its severity.  Known editors: kubectl, Helm.
+# MetalLB's metrics use HTTPS since 0.16, as Crier's do.
 FINDINGS = {
     "an unknown flag": (running("--enable-pprof"), {"would refuse --enable-pprof: unknown flag": "warning"}),
     "a flag that ends Crier": (running("--help"), {"would exit": "warning"}),

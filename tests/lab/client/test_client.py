@@ -239,7 +239,7 @@ def test_any_datagram_is_an_answer_or_a_value_error(data: bytes) -> None:
         assert isinstance(waited, float)
 
 
-def test_a_backends_answer_is_read() -> None:
+def test_a_backends_answer_has_its_node_its_delay_and_the_probes_first_64_bytes() -> None:
     from lab.node.backend import encode_udp_reply
 
     assert decode_reply(encode_udp_reply("node-1", "default/web", b"123", 0.25, "10.0.0.1 9")) == (

@@ -473,8 +473,7 @@ def test_a_single_member_probes_no_other() -> None:
     assert start_table().next_to_probe(0.0) is None
 
 
-def test_members_are_removed_some_time_after_their_death() -> None:
-    """That is after 30 s, when a new round of probes begins."""
+def test_a_new_round_of_probes_removes_the_members_that_died_or_left_over_30_s_ago() -> None:
     table = table_with_x()
     table.alive(alive(name="y", addr=bytes((10, 0, 0, 3))), 0.0)
     table.dead(Dead(1, "x", "z"), 0.0)
@@ -585,7 +584,8 @@ def test_old_messages_about_us_cause_no_refutation_but_another_address_is_a_conf
     table = start_table()
     table.update(b"new")
     assert table.alive(alive(1, "me", ME), 0.0) == []
-    for message in (alive(1, "me", X), alive(2, "me", ME, port=detour_port(7946))):  # the port of a reset
+    # A reset's port would be no conflict only with an incarnation below ours, which is 2.
+    for message in (alive(1, "me", X), alive(2, "me", ME, port=detour_port(7946))):
         assert [type(event) for event in table.alive(message, 0.0)] == [Conflict]
 
 

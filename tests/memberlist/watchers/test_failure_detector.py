@@ -209,8 +209,7 @@ def test_pings_due_soon_are_sent_after_a_received_packet() -> None:
     ack_pings(core, core.tick(core.next_deadline()), core.next_deadline())
     due = detector.next_deadline()
     early = due - COALESCING * 0.08
-    # `Ack(1)` is just any packet.
-    assert not find_sent(Ping, core.handle_packet([Ack(1)], SENDER, early - 0.001))
+    assert not find_sent(Ping, core.handle_packet([Ack(1)], SENDER, early - 0.001))  # just any packet
     pings = ack_pings(core, core.handle_packet([Ack(1)], SENDER, early + 0.001), early + 0.001)
     assert {ping.node for ping in pings} == set(detector.watched_names)
     assert detector.next_deadline() == pytest.approx(early + 0.001 + (1 + COALESCING) * 0.08)
@@ -305,6 +304,7 @@ def test_a_suspicion_is_sent_to_all_members_several_times() -> None:
 
 
 def test_after_one_lost_ping_an_answer_over_tcp_does_not_stop_the_pings() -> None:
+    """A silent host gets a TCP ping.  Only after three lost pings would its ack mean that UDP is blocked."""
     core, _ = start_detector(1)
     silent = core.host_reported(HostReport("10.0.1.1", HostState.SILENT, 0.0), 0.03)
     (stream_ping,) = [effect.ping for effect in silent if isinstance(effect, StartStreamPing)]
@@ -500,7 +500,7 @@ def test_the_deadline_for_a_silent_member_is_its_next_extra_ping_or_step(
     if checked_after is not None:
         check = watched.begin_check(silent_since + checked_after)
         check.until = check.indirect_sent_at + watched.indirect_timeout(check, check.indirect_sent_at)
-    watched.ping_at = 99.0
+    watched.ping_at = 99.0  # the next regular ping
     assert watched.next_deadline() == min(watched.urgent_ping_at(), watched.next_step_at())
 
 

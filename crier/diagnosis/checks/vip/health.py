@@ -233,7 +233,7 @@ def _explain_no_reply(observed: Observations, owner: str, testers: Sequence[str]
         "error",
         "its ARP or NDP replies reach no other node",
         tcpdump_arp_remedy("see whether requests arrive and replies leave", owner, observed.address),
-        grade="possible",
+        grade="possible",  # only the symptom was observed; `causes` are guesses
         about=owner,
         tested_from=tuple(testers),
         ruled_out=(cut_off,) if is_connected else (),
@@ -299,5 +299,5 @@ def _explain_missing_interface(observed: Observations, owner: str) -> VipHealth:
         text = f"{owner} has no interface {names}, unlike {short_list(nodes_with_it)}"
         words = f"give {owner} this interface, or leave it out with spec.nodeSelectors"
     remedy = Remedy(words, kubectl_edit_command("l2advertisements", observed.namespace))
-    cause = Finding("error", text, remedy, grade="seen", about="L2Advertisement")
+    cause = Finding("error", text, remedy, grade="seen", about="L2Advertisement")  # the cause was observed
     return unhealthy("unanswered", cause, f"{owner} has no interface {names}; no host answers")

@@ -46,7 +46,7 @@ def test_without_a_majority_the_side_with_the_clients_keeps_the_vip(speakers, si
     node = settled_speaker("a")
     node.speakers = dict.fromkeys(speakers, ABILITIES)
     node.set_reachable(side)
-    assert node.record.was_alone is (side == "a" and len(speakers) > 2)  # implied with two speakers
+    assert node.record.was_alone is (side == "a" and len(speakers) > 2)  # of two, both are alone
     read_frames(node, *frames)
     node.set_reachable(speakers)
     assert actions(node.receive_record("b", "b", sender="b")) == [result]
@@ -71,7 +71,7 @@ def test_away_nodes_count_for_a_side_only_while_they_reply_on_the_vips_lan(inter
     set_reachable(
         node.ownership, {"a"}, node.now, away={name: {interface} for name in "bd"}, speakers=node.speakers
     )
-    node.wait(2)
+    node.wait(2)  # a node that has returned counts for this side only after 1 s
     assert actions(node.receive_record("c", "c", sender="c")) == [result]
 
 

@@ -2,8 +2,8 @@
 
 All nodes SNAT to one VIP, so each claims blocks of 256 source ports in its Lease (built by `leases`).  The
 VIP's owner forwards each reply by its port.  A node that is alone holds `CATCH_ALL`, which stands for all
-unclaimed blocks.  A claim has a serial, and bitmasks of the `held` and the `requested` blocks.  A node's
-`flows` are the source ports in use.  New flows get `assignable` ports, or keep a `preserved` one.
+unclaimed blocks.  A claim has bitmasks of the `held` and the `requested` blocks, and a serial: the newer one
+wins a block.  `flows` are a node's ports in use.  New flows get `assignable` ports or keep a `preserved` one.
 
 With several nodes, half of the 252 blocks from port 1024 on are split evenly, and the rest goes to busy
 nodes.  An idle node's share beyond 8 blocks is its *reserve*: assignable, but only bursts reach it.  A new
@@ -334,7 +334,7 @@ def test_a_speaker_counts_as_restarting_until_its_maps_follow_the_leases(afterwa
 
 def test_a_node_asks_ahead_while_its_flows_grow():
     busy = with_pods(3).nodes[0]
-    busy.flows = set(sorted(busy.ports)[:2000])
+    busy.flows = set(sorted(busy.ports)[:2000])  # at 4 ports per flow, its 10752 suffice only without growth
     busy.scan_conntrack()
     assert busy.planner.claimers[VIP].claim.requested
 

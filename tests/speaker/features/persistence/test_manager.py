@@ -109,7 +109,7 @@ class Speaker:
             for name in names
         )
         self.receive(
-            Members(
+            Members(  # gossip knows all members (`complete`), but the data plane still waits for `READY`
                 members, joined=False, complete=True, macs={name: (self.cluster[name].mac,) for name in names}
             )
         )
