@@ -40,7 +40,7 @@ from crier.policy.node_entries import NodeEntry
 from crier.policy.other_hosts import AddressUser
 
 MAX_RESERVATIONS: Final = 10_000
-"""Largest number of reservations.  This limits the memory for Services that were deleted recently."""
+"""Beyond this number, only exclusive reservations are added.  This limits the memory for deleted Services."""
 MAX_REUSE_RISK: Final = Risk.EXTERNAL_IP
 """The highest risk at which a Service still gets its former address back, or shares an assigned one: the
 address is in a podCIDR or in spec.externalIPs, but no host is known to have it."""

@@ -164,7 +164,6 @@ class FailureDetector:
         return min(self._reassign_at, self._votes.decide_at, self._isolation.ping_lost_at, *deadlines)
 
     def tick(self, now: float) -> list[Effect]:
-        """Do everything that is due, and return the effects."""
         effects = self._reassign(now) if now >= self._reassign_at else []
         effects += self._send_due_pings(now)
         if now >= self._isolation.ping_lost_at:
@@ -322,7 +321,7 @@ class FailureDetector:
         is_first_evidence = not (watched.suspected or watched.has_evidence)
         effects: list[Effect] = [self._ping(watched, now)] if is_first_evidence else []
         check = watched.begin_check(now) if is_first_evidence else watched.state
-        assert isinstance(check, IndirectCheck)
+        assert isinstance(check, IndirectCheck)  # `Suspected` is a subclass
         check.evidence.connection_ended |= connection_ended
         check.evidence.port_closed |= port_closed
         if is_first_evidence:
@@ -406,12 +405,13 @@ class FailureDetector:
 
     def _send_ping(self, ping: Ping, member: MemberEntry, *, suspected: bool = False) -> SendPacket:
         if (suspected and member.name not in self._isolation.lost) or member.state is State.SUSPECT:
-            # Send the suspicion too, so that the member can refute it at once.
+            # Send the suspicion too, so that the member can refute it at once.  A lost member is spared that:
+            # the local member's own isolation has probably caused its silence.
             return SendPacket(member.ip_and_port, (ping, self._vote_sender.make_vote(member)))
         return SendPacket(member.ip_and_port, (ping,))
 
     def _new_ping(self, member: MemberEntry, purpose: Purpose, now: float) -> Ping:
-        """Return the next ping, and wait for its reply."""
+        """Return the next ping, and record it as pending."""
         me, seq_no = self._table.me, self._next_seq()
         self._pings.add(seq_no, purpose, member.name, now)
         return Ping(seq_no, member.name, me.addr, me.port, me.name)
@@ -633,7 +633,7 @@ class FailureDetector:
                 watched.timing = timing
                 has_changed = True
             if watched.needs_rtt_samples and watched.state is RESPONSIVE:
-                watched.ping_at = now
+                watched.ping_at = now  # only a few slow acks have raised its failover time, so measure again
         if not has_changed:
             return []
         return self._monitor_hosts()

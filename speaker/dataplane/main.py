@@ -150,7 +150,7 @@ def _configure_gossip(settings: Settings) -> Config | None:
 
 def read_excluded(file: Path) -> Excluded:
     """Read the list of interfaces that never announce VIPs.  Raises SettingsError if the file is invalid."""
-    patterns = read_patterns_in_child(file)
+    patterns = read_patterns_in_child(file)  # a child process, so that PyYAML takes no memory here
     # The empty regular expression matches every name.
     if "" in patterns:
         log.warning("every_interface_excluded", file=str(file), why="the list has an empty element")

@@ -42,7 +42,7 @@ class VipSettings:
     address: Address
     check: Check | None
     has_empty_check: bool = False
-    """True if its entry in `--vips-file` has an empty `check`, and `--check` does not apply."""
+    """True if its entry in `--vips-file` has an empty `check`, unless `--check` has filled it in."""
 
 
 def _addresses(text: str) -> tuple[Address, ...]:
@@ -254,7 +254,7 @@ def _read_vips(file: Path) -> list[VipSettings]:
             content = opened.read(_MAX_FILE + 1)
         if len(content) > _MAX_FILE:
             raise SettingsError(f"--vips-file: {file}: more than {_MAX_FILE} bytes")
-        document = yaml.safe_load(io.BytesIO(content))  # errors in a stream quote no line with a password
+        document = yaml.safe_load(io.BytesIO(content))  # with a stream, errors quote no line or password
     except OSError as problem:
         raise SettingsError(f"--vips-file: {file}: {problem.strerror}") from None
     except yaml.YAMLError as problem:

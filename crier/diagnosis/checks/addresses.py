@@ -89,10 +89,10 @@ def duplicates(survey: Survey) -> Iterator[Finding]:
     yield from (finding for finding in _group_vips_by_cause(survey) if finding.check == DUPLICATES_CHECK)
     yield from merge_findings("Address", _find_conflicting_hosts(survey))
     for address, node_address in find_node_addresses(cluster.nodes.values(), cluster.node_leases).items():
-        # A pool may offer a node's own address to Services.  For that, the kubelet must report the address
-        # (`is_from_kubelet`), and an entry of the pool must be exactly that address.
+        # A pool offers a node's address on purpose if an entry is exactly that, and the kubelet reports it.
         if node_address.is_from_kubelet and survey.pool_index.lists_as_single_address(address):
             continue
+        # If a Service has the address, its VIP's health has reported the conflict above.
         if (pool := survey.pool_index.pool_containing(address)) is not None and str(address) not in vips:
             text = f"{address} of pool {pool.name} is also an address of {node_address}"
             yield Finding(

@@ -52,7 +52,7 @@ def _find_undone_moves(survey: Survey) -> Iterator[tuple[tuple[str, str], Findin
         for node in service.avoided_nodes
         if cluster.read_at < node.until and node.name in cluster.nodes and key in owners
     ]
-    # Each Service avoids a node until another time.  Only the latest is named, so that their findings merge.
+    # Services avoid the same node until different times.  Name only the latest, so that their findings merge.
     latest = {node.name: node.until for _, node in sorted(avoided, key=lambda pair: pair[1].until)}
     for key, node in avoided:
         words = (

@@ -136,7 +136,7 @@ def _predict_speaker_setups(
         return (SpeakerSetup(metallb.nodes, ServiceOptions(lb_class)),) * 2
     differences, nodes = migration.differences["speaker"], snapshot.configuration.nodes
     return (
-        # The plain commands keep only the settings in the user's Helm values.
+        # A setting `survives` if the script keeps it.  The plain commands keep only those in the Helm values.
         SpeakerSetup.read([each.setting for each in differences if each.survives], nodes),
         SpeakerSetup.read([each.setting for each in differences if each.is_in_values], nodes),
     )

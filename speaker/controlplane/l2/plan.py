@@ -6,8 +6,8 @@ VIP 192.0.2.200 lies in a subnet that only node-1 and node-2 have, its *zone*.  
 candidates, and form a *group* that all VIPs with the same L2Advertisements and zones share.
 
 A cluster may have 10,000 Services.  So `L2Planner` reads only those again that have changed, and a change of
-a node changes only the groups, not the VIPs.  With *MetalLB's election*, as during a migration, only a hash
-orders the candidates: the node that the controller has chosen (`placed_on`) and the subnets are ignored.
+a node mostly changes only the groups, not the VIPs.  With *MetalLB's election*, as during a migration, only a
+hash orders the candidates: the node that the controller has chosen (`placed_on`) and the subnets are ignored.
 """
 
 from __future__ import annotations
@@ -382,8 +382,8 @@ class L2Planner:
     def _assign_groups(self, planned: PlannedService) -> PlannedService:
         """Set each VIP's group, and `not_on`: the nodes from which `crier drain` has removed the Service."""
         selection = self._selections[planned.selection_index]
-        # A subnet that only one node reports does not take a Service from its present node, and does
-        # not limit the interfaces (`in_subnet`).
+        # A subnet that only one node reports may be a VPN.  So it does not take a Service from its present
+        # node, and does not set `in_subnet`, which limits the replies to the interfaces in the subnet.
         zones = selection.subnets.find_zones(planned.ips, planned.placed_on)
         group = self._groups.setdefault((planned.selection_index, zones), len(self._groups))
         not_on = selection.find_drained_nodes(planned.addresses)

@@ -1,8 +1,8 @@
 """Finds out whether a host that conflicts with a VIP is one of the cluster's own nodes.
 
 Gossip knows only the MAC addresses of nodes with a speaker.  So a *lookup* sends the conflicting host unicast
-ARP requests or neighbor solicitations for the InternalIPs of all other nodes, and sees to which it replies.
-The node's Lease publishes the result, so that messages can name the node.
+ARP requests or neighbor solicitations for the InternalIPs of the remaining nodes, and sees to which it
+replies.  This node's Lease publishes the result, so that messages can name the host.
 """
 
 from __future__ import annotations

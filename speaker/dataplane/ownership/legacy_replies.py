@@ -100,7 +100,7 @@ class LegacyReplies:
         return None
 
     def yield_to_peer(self, vip: VipState, speaker: str | None, why: str) -> Cause:
-        """Write the record for the peer that responds now.  Return the cause that stops this speaker."""
+        """Write the peer's record for it, unless this speaker exits.  Return the cause to stop responding."""
         if speaker and not self._election.is_stopping:
             self._actions.write_next_record(vip, speaker, speaker)
         return Cause(why, Trigger.LET_GO)

@@ -88,24 +88,23 @@ class ReplyVerdict(NamedTuple):
     """The servers whose last flow has got no reply.  That alone is no fault."""
     faults: tuple[Fault, ...] = ()
     connections: int = 0
+    """The number of established TCP connections."""
     with_handshakes: frozenset[Network] = frozenset()
     """The networks among `replying` whose replies have certainly reached a pod."""
 
 
 class _Watch(NamedTuple):
-    """A watched flow, and when a scan first found it."""
+    """A watched flow as of the last scan, and when a scan first found it."""
 
     flow: Flow
-    """Its state in the last scan."""
     since: float
 
 
 class _Failure(NamedTuple):
-    """The last flow to a destination whose reply was lost."""
+    """The last flow to a destination whose reply was lost.  `pod` is the packed address of its sender."""
 
     loss: Loss
     pod: bytes
-    """The packed IP address of the pod that has opened the flow."""
     since: float
 
 
@@ -244,10 +243,7 @@ class ReplyEvidence:
         doubts: Collection[DoubtfulNetwork],
         alive: Iterable[Address],
     ) -> ReplyVerdict:
-        """Return what the history shows about the replies to one VIP.
-
-        `subnets`: the directly connected ones.  `alive`: the hosts that reply to this node's ARP or NDP.
-        """
+        """Judge one VIP.  `subnets` are directly connected; the hosts in `alive` reply to ARP or NDP."""
         # Servers are grouped by these networks.  A default route (prefix length 0) would group them all.
         known = {*subnets, *(each.network for each in doubts if each.network.prefixlen)}
         # The kind "other_interface" lies behind a router.  All other doubtful networks are directly
@@ -313,6 +309,8 @@ class _FaultFinder:
 
     def find(self) -> Iterator[Fault]:
         """Yield at most one fault for each kind of loss."""
+        # A later reply from any network refutes DROPPED.  But rp_filter depends on the route to the server,
+        # so only a reply from the same network refutes NOT_FORWARDED.
         dropped, not_forwarded, unexplained = [], [], []
         for each, failure in self._history.failures.items():
             network = self._networks[each.server]

@@ -57,14 +57,14 @@ class Steering(NamedTuple):
     """
 
     senders: Mapping[bytes, bytes] = {}
-    """The map `senders`: for each VIP, the node that has each block of source ports."""
+    """For each VIP, the node that has each block of source ports."""
     ports: Mapping[shares.Port, bytes] = {}
     """The ports on which Services of these VIPs listen.  Packets for them come from clients, and are no
     replies.  But a pod may also send from its Service's UDP port, as SIP does, if all such pods are on one
     node.  Then the value is that node's ID, and otherwise `NO_NODE`.
     """
     untranslated: Mapping[bytes, bytes] = {}
-    """The map `untranslated`: the pods for which the program notes packets that leave without SNAT."""
+    """The pods for which the program notes packets that leave without SNAT."""
 
 
 def list_hooks(links: Iterable[LanLink]) -> dict[int, LanLink]:
@@ -107,7 +107,7 @@ def list_vips(inputs: VipInputs) -> Entries:
         if address in inputs.settled:
             flags |= VipFlag.SETTLED.value
         if inputs.announced is not None and address not in inputs.announced:
-            flags |= VipFlag.ELSEWHERE.value
+            flags |= VipFlag.ELSEWHERE.value  # a client that sends here anyway uses this node as a router
         if inputs.scope is not None and inputs.scope.is_drained_of(address):
             flags |= VipFlag.DRAINED.value
         former_owner = inputs.former_owners.get(address, NO_NODE)

@@ -6,9 +6,8 @@ program starts in standby, adopts the open flows from conntrack, tests the paths
 *takes over*. The speaker renews the program's *lease*, an expiry time, every second, so that the program
 stops by itself some minutes after the last speaker.
 
-A *path* is a peer's MAC address that has returned a test frame.  The *plan* lists all Services and VIPs.  A
-*hook* is an interface to which the program is attached.  The *data plane* is the speaker's parent process,
-which runs ARP, NDP and gossip.
+A *path* is a peer's MAC address that has returned a test frame.  A *hook* is an interface with the program.
+The *data plane* runs ARP, NDP and gossip, and is the parent of this process, the *control plane*.
 """
 
 from __future__ import annotations
@@ -110,7 +109,8 @@ class ProgramManager:
         except OSError as problem:
             self._fail(f"the maps of the BPF program cannot be opened: {problem}")
             return
-        earlier = self.program.read_settings()  # those of the last control plane, if it had the same program
+        # If only the control plane has restarted, the program is the same, and must not return to standby.
+        earlier = self.program.read_settings()
         self._lifecycle.resume(Mode(earlier.mode), takes_new=bool(earlier.takes_new))
         self.program.forget_all_tests()  # the test frames of the last control plane
 
@@ -118,7 +118,7 @@ class ProgramManager:
         """Record why the program does not work.  Report it once, if persistence and gossip are turned on."""
         if self._settings.keep_connections and self._dataplane.hello.membership and why != self.error:
             log.warning("connections_not_kept", why=why)
-            if why != loader.NOT_TRIED:  # this control plane runs without a speaker around it
+            if why != loader.NOT_TRIED:  # no Event if no data plane has started this process
                 self._record(events.connections_not_kept(self._dataplane.hello.node, why))
         self.error = why
 
@@ -147,8 +147,8 @@ class ProgramManager:
     def _handle_first_interface(self) -> None:
         self._has_interface = True
         if self.program is not None:
-            self._writer.restore_paths()
-            self._lifecycle.note_first_interface()
+            self._writer.restore_paths()  # from the previous speaker's state file
+            self._lifecycle.note_first_interface()  # `is_ready` is False until the program forwards
             self._publish_state()
 
     def _note_links(self, hooks: dict[int, LanLink]) -> None:
@@ -279,16 +279,15 @@ class ProgramManager:
             return True
 
     def _may_take_over(self, program: PersistenceProgram) -> bool:
-        """Return whether the maps list the peers, and all have a path or the wait for that is over."""
+        """Return whether the map `orders` lists the peers, and all have a path or the wait is over."""
         return self._lifecycle.may_take_over(
             trio.current_time(),
             reaches_all=self._writer.has_paths_to_all_peers,
-            # The map `orders` lists the peers in the order in which the program searches them for a flow.
             has_nodes=self._writer.has_written(program, "orders"),
         )
 
     async def _take_over(self, attachments: Attachments) -> None:
-        """Let the new program forward packets, and detach its predecessor."""
+        """Let the new program forward packets.  Remove its predecessor, or an earlier release's nftables."""
         self._lifecycle.begin_takeover()
         self._renew()
         hooks = frozenset(list_hooks(self._writer.links))
@@ -320,6 +319,7 @@ class ProgramManager:
             return
         lifecycle = self._lifecycle
         lifecycle.note_can_serve(self._dataplane.can_serve())  # whether this node's kube-proxy works
+        # The predecessor shares the lease, and must expire if the new program cannot be attached.
         if lifecycle.may_renew(is_attached=self._hooks is not None and self._hooks.is_attached):
             # `stand_in_time`: the seconds for which a node keeps its VIPs without its speaker.
             program.renew_lease(self._list_settings(), self._settings.stand_in_time + LEASE_MARGIN)

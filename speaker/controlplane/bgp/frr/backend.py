@@ -100,10 +100,9 @@ def without_counters(view: SessionView) -> SessionView:
 
 @dataclass(frozen=True, slots=True)
 class FrrPaths:
-    """The paths of FRR's sockets and files."""
+    """The paths of the vty sockets (`run_dir`) and files that are shared with FRR's container."""
 
     run_dir: Path = Path("/var/run/frr")
-    """The directory of the vty sockets, shared with FRR's container."""
     config_file: Path = Path("/etc/frr_reloader/frr.conf")
     reloader_pid_file: Path = Path("/etc/frr_reloader/reloader.pid")
 
@@ -195,6 +194,7 @@ class FrrBackend:
             self._wakeup.set()
 
     def explain_no_med(self) -> str:
+        """Return why a MED cannot be changed at once, as a failover needs; "" if it can."""
         if self._reload.has_reloader and not self._paths.socket(BGPD).exists():
             return f"{self._paths.socket(BGPD)} does not exist, and FRR's reloader needs seconds for a change"
         return ""
@@ -206,7 +206,7 @@ class FrrBackend:
         """Return at once.  FRR sends the routes, and takes much longer than a caller would wait."""
 
     def announced_routes(self) -> None:
-        return None
+        return None  # unknown: this backend does not read which routes FRR has sent
 
     async def run(self) -> None:
         failures, rng = 0, random.Random()

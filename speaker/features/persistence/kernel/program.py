@@ -124,7 +124,7 @@ class PersistenceProgram:
     def write(self, contents: Mapping[str, Entries]) -> None:
         """Let these maps have exactly these entries.  A short value is filled with zeros.
 
-        All additions come before all deletions, so no entry refers to a missing one.
+        Unless a map is too full, additions come before deletions, so no entry refers to a missing one.
         """
         names = [
             name for name in WRITE_ORDER if name in contents and contents[name] is not self._written.get(name)
