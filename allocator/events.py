@@ -70,7 +70,7 @@ def suspect_replaced(service: str, address: Address, what: str, addresses: Seque
 
 
 def suspect_kept(service: str, address: Address, what: str, why: str) -> ServiceEvent:
-    """Return the Event for a Service that gets an address although it may be in use.  `what` says by what."""
+    """Return the Event for a risky address that a Service gets.  `what`: e.g. "the cluster IP of ns/web"."""
     message = f'"{address}" is {what}, but the Service gets it: {why}'
     return ServiceEvent(service, "Warning", "SuspectAddressAssigned", message)
 

@@ -27,9 +27,7 @@ DEFAULT_PORT: Final = 7946
 MAX_NAME: Final = 255
 """Limit for a member's name, in bytes.  hashicorp/memberlist has no limit."""
 MAX_MEMBERS: Final = 16384
-"""Limit for the members in the table, so that a faulty peer cannot fill the memory.
-
-hashicorp/memberlist has no limit."""
+"""Limit for the members, so that a faulty peer cannot fill the memory.  hashicorp/memberlist has none."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,6 +39,7 @@ class Config:
 
     name: str = field(default_factory=socket.gethostname)
     """The member's name, 1 to 255 bytes.  It must be unique in the cluster."""
+    # `Field[A, B]` is given as type A and stored as B.  `default` only hides its value from type checkers.
     bind: Field[tuple[Host, int], Address] = default(("0.0.0.0", DEFAULT_PORT))
     """The local address and port for UDP and TCP.  Port 0 chooses a port that is free for both."""
     advertise: Field[tuple[Host, int] | None, Address | None] = default(None)

@@ -56,7 +56,7 @@ class HostTiming:
     interval: float
     """Between two pings to a host that replies."""
     retry_interval: float
-    """Until a ping is repeated that the host has not replied."""
+    """From an unanswered ping until the next one."""
     silent_after: float
     """From the first unanswered ping until the host counts as silent.  By then, three are unanswered."""
 

@@ -74,7 +74,7 @@ class AddressRequest:
     listed_ports: tuple[ServicePort, ...] = ()
     """The Service's ports, even without sharing.  They decide whether it may have a node's own address."""
     tcp_ports: tuple[int, ...] = ()
-    """Its first TCP ports.  With the API server's port, it fronts that server, and may name its address."""
+    """The Service's first TCP ports.  If one is the API server's, it may request that server's address."""
     sharing_key: SharingKey = NO_KEY
     """What another Service must have in common with this one to share an address."""
     warnings: tuple[str, ...] = ()

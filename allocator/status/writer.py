@@ -199,7 +199,7 @@ class ConfigStatusWriter:
         except (NotFound, Conflict):
             self._wakeup.set()  # try again with the version that the watch delivers
         except Invalid as problem:
-            # Older API servers refuse every change of an object that was stored before the CRD forbade it.
+            # Before Kubernetes 1.30, even the status is refused if an old pool's spec violates a newer CRD.
             log.warning("counters_not_written", pool=pool_object.name, error=problem)
 
     # ------------------------------------------------------------- ConfigurationState

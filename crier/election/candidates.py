@@ -336,9 +336,9 @@ def _find_subnets(
 ) -> SubnetNodes:
     """Return the nodes in each subnet.
 
-    Only nodes and interfaces that the L2Advertisements select count.  For example, only a control-plane node
-    may have an address in a VLAN to which all workers are connected.  If it counted but never announced VIPs,
-    no node would announce the VLAN's VIPs.
+    Only nodes and interfaces that the L2Advertisements select count.  Suppose that all nodes are connected
+    to a VLAN, but only an unselected control-plane node has an address in it.  If that subnet counted, it
+    would exclude all workers, and no node would announce the VLAN's VIPs.
     """
     if not subnets:
         return SubnetNodes()

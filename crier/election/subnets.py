@@ -202,8 +202,8 @@ def combine_reports(
 
     `reports`: the subnets of each node.  `addresses`: the addresses of each node, as Kubernetes knows them.
     `unknown`, `selected`: see `SubnetNodes`.
-    `lan_prefixes`: the IPv6 prefixes that pools have taken from router advertisements.  A node without an
-    address in one ignores these and has no route to the clients, so its other subnets there do not count.
+    `lan_prefixes`: the IPv6 prefixes that pools have taken from router advertisements.  Being on the same
+    LAN is not enough for these: a node without an address in one ignores the router, and reaches no client.
     """
     reported = _ReportsBySubnet(reports)
     parsed = {node: list(parse_valid_addresses(texts)) for node, texts in addresses.items()}

@@ -43,7 +43,7 @@ class Unproven(Enum):
 
 @dataclass(frozen=True, slots=True)
 class PortRow:
-    """The outcomes of one port of one address.  An empty outcome means that there was no test."""
+    """The outcomes of one port of one address."""
 
     address: str
     """An address of the Service."""
@@ -67,6 +67,7 @@ class PortRow:
 
     @property
     def has_failed(self) -> bool:
+        # `clients` is never a failure: flows without a reply count as `inconclusive`.
         return not FAILURES.isdisjoint((self.this_machine, self.other_nodes, self.serving_nodes))
 
     @property

@@ -87,7 +87,7 @@ class RelatedObjects:
     """What the migration must know about the objects besides MetalLB's workloads and configuration."""
 
     has_admission_policies: bool = True
-    """False before Kubernetes 1.30; True if the version is unknown."""
+    """True if Kubernetes has ValidatingAdmissionPolicies (since 1.30), or its version is unknown."""
     has_bgp_extras: bool = False
     """True if the ConfigMap `bgpextras` has raw configuration for FRR."""
     excluded_interfaces: str = ""
@@ -182,8 +182,7 @@ class _Reader:
         return objects
 
     async def _note(self, kind: Resource, problem: Exception) -> None:
-        # The API server responds with 403 even for a kind that it does not have.  Such a kind is not worth a
-        # note.
+        # The API server responds with 403 even for a kind that it does not have.
         if not isinstance(problem, NotFound) and await self._may_exist(kind):
             self.unread.append(kind.plural)
 

@@ -568,8 +568,8 @@ def _find_why_not_served(
     """Return why the node must get no packets for a Service, whatever the advertisements say."""
     if node.network_unavailable:
         return NotRouted.NETWORK_UNAVAILABLE
-    # `excluded`: the label exclude-from-external-load-balancers.  On a drained node it marks the end of the
-    # drain, so `--ignore-exclude-lb` does not apply.
+    # `excluded`: the label exclude-from-external-load-balancers.  `crier drain` sets it last, to withdraw the
+    # routes, which must work even with `--ignore-exclude-lb`.
     if node.excluded and (not options.ignore_exclude_lb or _drains(node, ips)):
         return NotRouted.EXCLUDED
     slices = view.slices.get(service.key, ())

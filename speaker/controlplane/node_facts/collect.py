@@ -41,17 +41,14 @@ class FactCollector:
         self._configuration, self._bgp_sessions = configuration, bgp_sessions
 
     def collect(self) -> Annotations | None:
-        """Return the facts as values of annotations; None while they are not known.
-
-        They are unknown until the data plane process has reported the interfaces, and a configuration is in
-        use.
-        """
+        """Return the facts as annotation values; None until the interfaces and pools are known."""
         addresses, configuration = self._dataplane.addresses, self._configuration()
         if addresses is None or configuration is None:
             return None
         return make_annotations(
             addresses,
             configuration.pools,
+            # True if this speaker reaches at most half of all speakers, as in a partition.
             in_minority=self._dataplane.is_in_minority(self._watches.speaker_nodes()),
             bgp_sessions=self._bgp_sessions(),
         )
@@ -92,7 +89,8 @@ class FactCollector:
 
     def find_vips_to_verify(self, plan: L2Plan) -> tuple[str, ...]:
         """Return the VIPs to verify by ARP, because a Lease lists them as addresses of nodes or hosts."""
-        # No speaker announces such a VIP once a second speaker confirms it.  Skip this node's own addresses.
+        # Announcements stop once a speaker on another node than the Lease's finds the address in use on the
+        # LAN.  So this node's own addresses are skipped.
         claimed = (
             str(address)
             for address, user in self._watches.claimed_addresses.items()

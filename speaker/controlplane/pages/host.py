@@ -130,7 +130,7 @@ def _choose_speakers(
     # The port is 0 for a member that gossip has forgotten.
     others = {member.name: member for member in members if member.port}
     for name, address in speakers.items():
-        if settings.membership and name not in others:
+        if settings.membership and name not in others:  # `membership`: gossip is enabled
             others[name] = MemberStatus(name, address, settings.ml_bind_port, "dead", reachable=False)
     others.pop(settings.node_name, None)
     # The names in a circle, beginning after this node's.  So both ends of the list are its neighbors.

@@ -35,7 +35,7 @@ S = TypeVar("S", ServiceL2Status, ServiceBgpStatus)
 
 
 class PodReference(Struct, frozen=True):
-    """The speaker's Pod.  If it was not found, `pod` is None, and the objects get no owner."""
+    """The speaker's Pod.  If it was not found, the functions below get None, and write no owner."""
 
     name: str
     uid: str

@@ -61,9 +61,7 @@ BATCH_SIZE: Final = 32
 SUCCESSOR_SAMPLE_SIZE: Final = 128
 """Largest number of VIPs whose next owners are determined in advance.  All of 10,000 would take 25 ms."""
 BPF_READY_TIMEOUT: Final = 5.0
-"""Longest time in seconds that a starting speaker waits for the BPF program that keeps connections alive
-when a VIP moves.
-"""
+"""Seconds that a starting speaker waits at most for the BPF program that keeps a moved VIP's connections."""
 RECORD_SYNC_TIME: Final = 0.2
 """Seconds after the first contact with a peer in which a speaker waits for records.  If two speakers start at
 the same time, they may know only each other, and not yet the owner of a VIP.
@@ -112,7 +110,10 @@ class Ownership:
             self._may_respond_at, self._join_timeout = now + timeout, timeout
 
     def wait_for_bpf_program(self, now: float) -> None:
-        """Delay all responses until `handle_first_contact`, the failure of a peer, or `BPF_READY_TIMEOUT`."""
+        """Delay all responses until the program is ready, a peer fails, or `BPF_READY_TIMEOUT` has passed.
+
+        Call this at the first contact with a peer, and `handle_first_contact` only once the program is ready.
+        """
         if not self.may_respond:
             self._may_respond_at = now + BPF_READY_TIMEOUT
             self._waits_for_bpf_program = True
@@ -137,8 +138,7 @@ class Ownership:
         for address, entries in changes.items():
             if self.desired_entries(address) != entries:
                 self._changes.put(address, entries)
-            # The VIPs of the first desired state are probably in use already, so they do not count as new
-            # addresses, which get ARP probes.
+            # The VIPs of the first desired state are probably in use already, so they get no ARP probes.
             if not self._has_desired_state:
                 self._new_addresses.remember(address)
         self._has_desired_state = self._has_desired_state or not more
@@ -568,6 +568,5 @@ class Ownership:
         machine.remove(self._context, vip, now, effects)
         del self._vips[vip.address]
         if vip.record is not None:
-            # If the VIP returns, a record that starts at 1 would lose against the records that peers still
-            # have.
+            # If the VIP returns, a record that starts at version 1 would lose against the peers' records.
             self._unknown_vip_records.put(vip.address, vip.record.next_without_owner(), now)

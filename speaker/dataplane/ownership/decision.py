@@ -288,9 +288,9 @@ def _wins_partition(vip: VipState, facts: Facts, now: float) -> bool:
         # lost its cable, and its clients with it.
         return was_owner_before and facts.rival_was_alone and facts.had_lan_traffic
     if facts.record.was_alone:
-        return True  # the rival was alone; this speaker need not even have noticed the partition
+        return True  # the rival had lost all its peers; this speaker need not have noticed that
     if facts.partitioned_at is None:
-        return False  # it has never missed the rival: it has hung itself, or the rival stands in for it
+        return False  # no partition was seen: this speaker's process hung, or the rival stands in for it
     # `CONVERGENCE_TIME`: the seconds in which gossip notices all returns after a partition.
     if now < vip.reasserted_at + CONVERGENCE_TIME:
         return False  # it has just reasserted; two sides that both count a majority would do so forever
