@@ -75,7 +75,7 @@ NOTIFICATIONS: Final = {
         "turn off strict role mode for this neighbor on the router",
     ),
     (3, 8): ("it cannot reach the next hop", "check the next hop and the address this end connects from"),
-    (4, 0): _MTU,
+    (4, 0): _MTU,  # this end's KEEPALIVEs are stuck in TCP behind a large UPDATE that never arrives
     (6, 1): (
         "it accepts fewer prefixes from this neighbor than are announced",
         "raise the prefix limit on the router, or announce fewer prefixes",

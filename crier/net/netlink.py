@@ -54,7 +54,7 @@ _STRICT_CHECK: Final = 12
 
 def open_socket(protocol: int) -> socket.socket:
     """Open a blocking netlink socket.  Raises OSError."""
-    if not hasattr(socket, "AF_NETLINK"):  # the command also runs on macOS
+    if not hasattr(socket, "AF_NETLINK"):  # the CLI `crier` also runs on macOS
         raise OSError(errno.EAFNOSUPPORT, "only Linux has netlink")
     return socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol)
 

@@ -54,13 +54,13 @@ class MemberEntry:
     just been reconnected, and is busy with queued packets.
     """
     former: tuple[bytes, int] = (b"", 0)
-    """The member's previous address and port."""
+    """The member's previous address and port, so that an old message that names them is no name conflict."""
     conflict: tuple[bytes, int, float] = (b"", 0, 0.0)
     """Address and port of the last other host that used this member's name, and the time of the report."""
     rtt: float = 0.0
     """Smoothed round-trip time of direct probes in seconds (RFC 6298).  0 before the first reply."""
     piggyback_at: float = -1e18
-    """Time of the last ack to this member with broadcasts.  Frequent pings must not use all of them up."""
+    """Time of the last ack with broadcasts to this member.  One pinger must not get all their retransmits."""
     ip_and_port: Address = field(init=False)
     """Address and port for packets to this member."""
 

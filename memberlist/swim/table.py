@@ -166,7 +166,7 @@ class MemberTable:
         member = self.members.get(message.node)
         if member is not None and message.incarnation <= member.incarnation:
             endpoint = (message.addr, message.port)
-            # `former` is the member's previous address and port.
+            # `former` is its previous address.  From any other one, the member may have restarted there.
             if endpoint in ((member.addr, member.port), member.former):
                 return []  # the message is old, which is the most frequent case
         if self._refuse_alive is not None and self._refuse_alive(_new_entry(message, now).node()) is not None:
@@ -417,7 +417,7 @@ def _is_valid(message: Alive) -> bool:
         return False
     if not message.vsn:
         return True
-    if len(message.vsn) < 6:  # hashicorp/memberlist crashes if there are one or two
+    if len(message.vsn) < 6:  # fewer than six version bytes can crash hashicorp/memberlist
         return False
     # The lowest and the highest protocol version that the member supports.
     return 0 < message.vsn[0] <= message.vsn[1]

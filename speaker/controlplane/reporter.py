@@ -83,8 +83,8 @@ class Reporter:
             api,
             settings,
             watches.config_states,
-            # Whether the configuration is valid.  `planner.config.condition` omits the errors of BGP objects.
-            lambda: planner.condition,
+            lambda: planner.condition,  # whether the configuration is valid
+            # MetalLB's error text, if only BGP objects have errors.  `config.condition` omits their errors.
             lambda: metallb_error_summary(planner.config.condition, bgp.metallb_error_text),
             # The node facts as annotations, for older versions of Crier, or if the Lease cannot be used.
             lambda: facts.as_legacy_annotations(is_needed=self.node_lease.needs_annotations),

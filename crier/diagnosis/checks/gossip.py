@@ -88,7 +88,7 @@ def _explain_unreached(survey: Survey, node: str, peers: list[str]) -> Finding:
     pairs = (pair for peer in peers for pair in ((node, peer), (peer, node)))
     tests = [survey.gossip_tests[pair] for pair in pairs if pair in survey.gossip_tests]
     finding = Finding(
-        "warning" if tests else "error",
+        "warning" if tests else "error",  # with tests, the check `ports` reports their faults as errors
         f"its speaker and that of {short_list(peers)} do not reach each other",
         Remedy("test their ports", DOCTOR_COMMAND),
         make_subjects("Node", node),
@@ -99,7 +99,7 @@ def _explain_unreached(survey: Survey, node: str, peers: list[str]) -> Finding:
         suspects=make_subjects("Node", *peers),
         explains=Symptom.SPLIT_BRAIN,
     )
-    # Only port tests that have all succeeded rule out causes.  The check `ports` explains failed tests.
+    # Only port tests that have all succeeded rule out causes.
     if not tests or any(port.is_faulty for port in tests):
         return finding
     next_step = Remedy("read its log", kubectl(survey.cluster.namespace, "logs", survey.speaker_pod(node)))

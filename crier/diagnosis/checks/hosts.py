@@ -218,7 +218,7 @@ def interfaces(survey: Survey) -> Iterator[Finding]:
     )
     faults = []
     for node, host in survey.cluster.host_reports.items():
-        if why := host.exclude_l2_problem:
+        if why := host.exclude_l2_problem:  # the file has become invalid since the speaker's start
             faults.append(
                 (node, Finding("error", f"the speaker cannot start again: {why}", remedy, grade="seen"))
             )

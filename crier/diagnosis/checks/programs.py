@@ -143,7 +143,7 @@ def _find_faulty_speakers(survey: Survey) -> Iterator[tuple[str, Finding]]:
     for node in survey.nodes:
         pod, ports = pods.get(node.speaker), tests.get(node.name, [])
         if pod is None:
-            # `state` is the node's state in gossip.
+            # If gossip reports the node as "alive", a speaker runs there, although no pod is listed.
             if node.state != "alive" and node.name in survey.cluster.nodes:
                 yield node.name, Finding("note", "has no speaker pod", grade="seen")
             continue

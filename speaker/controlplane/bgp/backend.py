@@ -42,7 +42,7 @@ class BgpBackend(Protocol):
         """
 
     def set_meds(self, meds: Mapping[str, int]) -> None:
-        """Set the MED of all routes to each peer, by the peer's name.  Other peers get none."""
+        """Set the MED for each named peer, to steer its traffic away from dead nodes.  Others get no MED."""
 
     def explain_no_med(self) -> str:
         """Return why this backend cannot change a MED at once; "" if it can."""

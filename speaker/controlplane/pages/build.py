@@ -99,8 +99,7 @@ class Snapshot:
         """Capture the state.  `find_weights` returns the nodes that serve a Service with `--balance`."""
         self._dataplane, self._plan, self._find_weights = dataplane, plan, find_weights
         self._node = dataplane.hello.node
-        self._without_share: dict[tuple[Tiers, NodeWeights], tuple[str, ...] | None] = {}
-        """The cache of `_find_nodes_without_share`."""
+        self._without_share: dict[tuple[Tiers, NodeWeights], tuple[str, ...] | None] = {}  # a cache
 
     @cached_property
     def _states(self) -> dict[str, VipStatus]:
@@ -136,6 +135,7 @@ class Snapshot:
             unrouted = [each for each in decisions.values() if each.is_local]
         else:
             unannounced = yield from self._find_unannounced(has_bgp=bool(head.bgp))
+            # Only older versions of `crier` need these nodes, and they request no view.
             bypassed_nodes = set() if view == "all" else self._find_bypassed_nodes()
             members = tuple(
                 _describe_member(each, bypassed_nodes) for each in self._dataplane.member_statuses

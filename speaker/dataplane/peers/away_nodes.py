@@ -197,7 +197,7 @@ class _Away(Struct, frozen=True):
 
 
 class _Failed(Struct, frozen=True):
-    """The node keeps no VIP until its speaker runs again, whatever peers report."""
+    """The node keeps no VIP, whatever peers report.  The state lasts until its speaker or another returns."""
 
 
 class _Unknown(Struct, frozen=True):
@@ -383,7 +383,7 @@ class AwayNodes:
                 self._adopt_report(name, (target,), now)
 
     def _adopt_report(self, name: str, targets: tuple[Target, ...], now: float) -> None:
-        # A node that has failed stays so.  Otherwise two speakers could keep it alive by telling each other.
+        # No report revives a failed node.  Otherwise two speakers could keep it alive by telling each other.
         if self._is_unknown(name):
             self._enter(self._find_or_add(name), _Away(_ArpPinger(targets, now), now))
 

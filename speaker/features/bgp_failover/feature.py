@@ -44,8 +44,7 @@ class BgpFailover(Feature):
         self._context = context
         self._me = context.settings.node_name
         self._participants = Participants()
-        self._bidder: Bidder | None = None
-        """None until the other speakers are known."""
+        self._bidder: Bidder | None = None  # None until the other speakers are known
         self._publisher = Publisher(self._me, context.dataplane.own_med_bid)
         self._has_plan = False
         self._unsupported = ""
@@ -124,6 +123,7 @@ class BgpFailover(Feature):
             dataplane.member_statuses, context.cluster.speaker_nodes(), nodes
         )
         speakers.pop(self._me, None)
+        # `stale_route_time`: the longest time for which a router keeps the routes of a dead node.
         self._bidder.update(peers, speakers, participants.stale_route_time, now)
         med = self._bidder.med
         meds = {} if med is None else dict.fromkeys(participants.names, med)

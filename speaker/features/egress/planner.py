@@ -43,13 +43,11 @@ class EgressPlanner:
         """The Services with egress."""
         self.pods = NodePods()
         self.knows_pods = False
-        """False until the first `set_pods`."""
         self.claimers: dict[Address, PortBlockClaimer] = {}
-        """For each VIP, the state of this node's claim."""
         self.ports: dict[Address, SourcePorts] = {}
         """The addresses for which this node has ports for new flows."""
         self.pod_snats: dict[Address, PodSnat] = {}
-        """The SNAT of each pod, by its IP address."""
+        """By the pod's IP address."""
         self._pods_at_last_plan: NodePods | None = None
         self._pod_generation = 0
         """Grows when a pod appears whose IP address is not known yet.  The nftables table then drops the
@@ -152,6 +150,8 @@ class EgressPlanner:
         )
 
     def plan_steering(self, sources: Sources, dead: AbstractSet[str]) -> Steering:
-        """Return the entries of the BPF maps.  `sources`: the newest; `self.sources` waits for the pods."""
+        """Return the entries of the BPF maps.  `sources` can be newer than `self.sources`, which changes only
+        once the pods have been read with the labels that the new selectors need.
+        """
         sending = (pod for pod, pod_snat in self.pod_snats.items() if pod_snat.address is not None)
         return plan_steering(sources, self.claims, dead, sending)

@@ -14,7 +14,7 @@ The life of the path from eth0 to node-2, which loses power:
              If node-2 had announced its shutdown, that would happen after `SHUTDOWN_WAIT`.
 
 With `--balance`, a peer also gets new connections, but only while it *serves*: it accepts a test SYN for a
-Service over the path.
+Service over the path.  A peer without a Service port that can be tested serves untested.
 
 A switch sends the frames for a MAC address to the port where it has last seen it.  So no test is sent from or
 to a MAC address that several hosts share.

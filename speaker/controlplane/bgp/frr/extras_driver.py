@@ -51,8 +51,8 @@ class ExtrasDriver:
     def changes(self, peer_settings: PeerSettings) -> tuple[tuple[Line, ...], tuple[Line, ...]]:
         """Return the lines that undo the old text, and those of the new one.
 
-        `peer_settings`: Crier's own lines, which the undo must restore.  The new lines include those that
-        attach the operator's incoming route-maps to Crier's neighbors.
+        `peer_settings`: Crier's own lines, which the undo must restore.  If the text defines a route-map
+        `ADDRESS-in`, the new lines also attach it to that neighbor, as MetalLB's own configuration does.
         """
         wanted = (*self._lines, *attached_route_maps(self._lines, peer_settings))
         return undo_lines(self._sent, wanted, peer_settings), wanted

@@ -124,7 +124,7 @@ def build_object(
 
 
 def _router(vrf: str, peers: Sequence[BgpPeer], routes: Routes, secrets: bool) -> dict[str, Any]:
-    first = peers[0]
+    first = peers[0]  # the backend has refused peers whose AS number or router ID differs within a VRF
     prefixes = {str(prefix) for peer in peers for prefix in routes.get(peer.name, {})}
     router: dict[str, Any] = {
         "asn": first.my_asn,
