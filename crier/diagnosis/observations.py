@@ -6,7 +6,7 @@ request or neighbor solicitation for it (a self-check), and report which hosts r
 
 The owner is the node that gets the VIP's packets in layer 2.  In a speaker's report, `answering` says that
 the speaker responds for the VIP, `answered_by` lists the hosts that replied to its self-check, and `anomaly`
-is set if self-checks get a wrong reply or none.
+is set if self-checks get a wrong reply or none.  With `missing_interfaces`, no selected interface exists.
 """
 
 from __future__ import annotations
@@ -75,11 +75,11 @@ class Observations:
     obstacle: Finding | None = None
     """Why the configuration or the endpoints let no node announce the VIP; None if a node may."""
     kube_proxies: Mapping[str, KubeProxyStatus] = field(default_factory=dict)
-    """The state of each node's kube-proxy."""
+    """By node."""
     has_kube_proxy: bool = False
     """False if a network plugin replaces kube-proxy, or if no speaker has found kube-proxy."""
     distribution: Distribution = KUBEADM
-    """The Kubernetes distribution, on which some remedies depend."""
+    """Some remedies depend on it."""
     connections: Mapping[str, Sequence[Connection]] = field(default_factory=dict)
     """Each speaker's test connections for `crier why`, to the VIP and to the pods behind it.  Failures that
     prove nothing, for example because of a NetworkPolicy, are left out.

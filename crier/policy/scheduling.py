@@ -24,7 +24,7 @@ def can_run_on(pod: Scheduling, labels: Mapping[str, str], taints: Iterable[Tain
 
 
 def _matches_affinity(affinity: Affinity, labels: Mapping[str, str]) -> bool:
-    """Return whether all expressions of at least one required term match, or no term is required."""
+    # `matchFields` is ignored: the DaemonSet controller sets it in each pod, to bind the pod to one node.
     required = affinity.node_affinity.required if affinity.node_affinity else None
     if required is None or not required.node_selector_terms:
         return True

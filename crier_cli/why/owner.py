@@ -81,7 +81,7 @@ class OwnerExplainer:
             why_not = self._election.why_cannot_serve(decision, annotated_node)
         if why_not:
             return f"the controller placed the addresses on {annotated_node}, but {why_not}"
-        if decision.candidates[0] != annotated_node:
+        if decision.candidates[0] != annotated_node:  # it leads its group, so a better group exists
             return "preferredNodeSelectors prefers it"
         return f"the addresses stay there, although {annotated_node} is available again"
 
@@ -116,7 +116,7 @@ class OwnerExplainer:
         return text
 
     def _describe_stay_on_cordoned_node(self) -> str:
-        """Return why no move is due: all ready pods are on the owner, or a Local Service has none; or ""."""
+        """Return what the addresses on a cordoned owner wait for if no move is due, as a clause; or ""."""
         node = self._cluster.nodes.get(self._owner)
         if node is None or not node.cordoned or not self._decision.tiers:
             return ""

@@ -205,7 +205,7 @@ class DataPlaneCore:
 
         If the node is *leaving* (cordoned, shut down or not ready), other nodes take the VIPs over.
         Otherwise the node keeps its traffic: peers stand in, and respond with this node's MAC address.  Then
-        this speaker does not leave gossip, so that its peers treat it as after a crash.
+        this speaker stays in gossip and publishes `stopping`, so that its peers treat it as after a crash.
         """
         is_leaving = self._settings.node_name in self.peers.leaving
         node_stays = self.peers.away_nodes.are_stand_ins_possible and not is_leaving
@@ -293,7 +293,7 @@ class DataPlaneCore:
 
     def handle_gossip_open(self, now: float) -> Effects:
         timeout = LARGE_JOIN_TIMEOUT if self._has_many_nodes else JOIN_TIMEOUT
-        self.ownership.handle_gossip_start(now, timeout)
+        self.ownership.handle_gossip_start(now, timeout)  # after `timeout`, respond even without a peer
         for name in (self._settings.node_name, *self.peers.view.members):
             self.peers.mark_member_changed(name)
         yield from self._apply_member_changes(now)
@@ -383,7 +383,6 @@ class DataPlaneCore:
     # ---------------------------------------------------------------------------------- consequences
 
     def _publish_metadata(self, now: float) -> Effects:
-        """Send this node's interfaces and abilities to the other members if they have changed."""
         if not self._has_gossip:
             return
         metadata = msgspec.structs.replace(

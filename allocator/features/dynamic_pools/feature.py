@@ -6,7 +6,8 @@ speakers and the next controller know the pool of every address in a Service's s
 
 A pool is *dynamic* if it uses DHCP, or appends its IPv6 suffixes to the LAN's prefix.  The speakers *report*
 the DHCP leases and prefixes that they have learned.  The controller's *decision*, a `DynamicState`, has the
-prefix of each pool and the DHCP leases that it wants.
+prefix of each pool, the DHCP leases that it wants, and the *conflicts*: leased addresses that it has recently
+declined because another host uses them.
 """
 
 from __future__ import annotations
@@ -100,7 +101,6 @@ class DynamicPools(PassFeature):
         return ()
 
     def _decide(self, services: Mapping[str, Service], now: float) -> None:
-        """Decide anew, and schedule a write if the decision has changed."""
         allocator, namespaces = self._context.allocator, self._context.namespaces
         before = self._wanted or self._watch.state
         pools = allocator.table.pools.pools.values()

@@ -177,6 +177,7 @@ class BgpController:
         """Plan the routes for the present state of the cluster, and pass them to the backend."""
         if view.configuration is None or self._config.active is None:
             return
+        # If the Node was deleted, no next speaker comes, so `leaving` rules out a graceful restart.
         node = view.nodes.get(self._me, Node(name=self._me, leaving=True))
         self._node, self._configured_peers = node, self._config.active.peers_of(node)
         self._other_nodes.forget()  # stop polling them, unless this plan asks for alternatives again
@@ -272,7 +273,6 @@ class BgpController:
         return self._peers != before
 
     def _is_healthy_other_node(self, node: str) -> bool:
-        """Return whether another node works and its speaker is reachable."""
         node_object = self._watches.nodes.objects.get(node)
         is_reachable = self._dataplane.availability.is_reachable(node)
         return node != self._me and node_object is not None and node_object.ready and is_reachable

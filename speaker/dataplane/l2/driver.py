@@ -186,11 +186,10 @@ class Layer2Driver:
         self._send_once(sends)
 
     def resolve(self, address: bytes, interfaces: Interfaces) -> bool:
-        """Send an ARP request for an address.  `on_used` reports the replies.  Return False if nothing was
-        sent.
+        """Send an ARP request, whose replies `on_used` reports.  Return False if nothing was sent.
 
-        Routers with proxy ARP reply to normal requests, but not to probes.  So the request has this node's
-        address as its sender, if the node has one in the subnet.
+        The request must also detect routers that do proxy ARP for the address, and these ignore probes.  So
+        it has this node's address as its sender, if the node has one in the subnet.
         """
         is_sent = False
         for send in self.layer2.build_requests(address, interfaces):

@@ -196,7 +196,7 @@ class VipState:
     reasserted_at: float = LONG_AGO
     """When this speaker last kept the VIP against a second owner, by writing a higher record."""
     responder_spoke_at: float = LONG_AGO
-    """When the responder itself sent the record, while gossip still counted the responder as unreachable."""
+    """When a responder that gossip counts as unreachable sent the record, which shows that it runs."""
     owner: str | None = None
     """The node that has the VIP, or will have it soon; None if no candidate works.  `machine` sets it."""
     awaits_turn_since: float | None = None

@@ -4,9 +4,9 @@ Every few seconds, in a *round*, the data plane calls `evaluate` for the last qu
 for the next ones, and `note_query_sent` for each that it sends.  In between, it passes the replies to
 `handle_reply`.
 
-A *query* is an ARP probe or a neighbor solicitation for a VIP, which changes no host's neighbor table.  Each
-VIP is queried about once per interval, less often in a large cluster, and only by its *witnesses*: the first
-ten running speakers that could own it.  The owner queries its own VIPs too, and then no host should reply.
+A *query* is an ARP request or a neighbor solicitation for a VIP.  Each VIP is queried about once per
+interval, less often in a large cluster, and only by its *witnesses*: all speakers if at most ten run,
+otherwise the first ten that could own it.  The owner queries its own VIPs too, and then no host should reply.
 
 A fault is reported if two queries in a row find it while the owner is the same.  The time between them is
 longer than a planned move of a VIP takes, in which two nodes may reply.  After a missing reply, the next
@@ -205,7 +205,6 @@ class VipMonitor:
         )
 
     def note_query_sent(self, query: Query, now: float) -> None:
-        """Note that the query was sent."""
         self._open_queries[query.address] = _OpenQuery(query, now + REPLY_TIMEOUT)
 
     def handle_reply(self, address: str, sender: Sender) -> None:
@@ -271,7 +270,7 @@ class VipMonitor:
         return history is not None and history.control_works is False and not history.answered_by
 
     def got_replies_only_from_others(self, address: str, mac: str, since: float) -> bool:
-        """Return True if a query after `since` got a reply, but not from the MAC address `mac`."""
+        """Return True if a query after `since` got a reply, but not from `mac`, which is no speaker's."""
         history = self._histories.get(address)
         # A query is evaluated at least `REPLY_TIMEOUT` after it was sent.
         if history is None or history.evaluated_at <= since + REPLY_TIMEOUT:

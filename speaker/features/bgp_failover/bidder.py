@@ -75,7 +75,7 @@ class Bidder:
         """Start from the bid that this speaker has published before its BGP process restarted."""
         self.bid = earlier
         self.med: int | None = None
-        """The MED of the routes; None for none."""
+        """The MED of the routes, if they have one."""
         self.blocking_nodes: tuple[str, ...] = ()
         """The nodes because of which failover by gossip is not in effect."""
         self.lowest = earlier.med or FIRST_MED
@@ -87,10 +87,7 @@ class Bidder:
         """`lowest` before its last fall, and the time from which all running speakers have the new value."""
 
     def update(self, peers: int, speakers: Mapping[str, Speaker], stale_time: float, now: float) -> None:
-        """Update `med` and `bid`.
-
-        `peers`: this speaker's hash for its bid.  `stale_time`: how long routers keep a dead node's routes.
-        """
+        """Update `med` and `bid`.  Routers keep a dead node's routes for `stale_time` seconds."""
         self._follow(speakers, stale_time, now)
         working = sum(each.state in (State.RUNNING, State.AWAY) for each in speakers.values())
         has_half = 2 * (working + 1) >= len(speakers) + 1
@@ -163,15 +160,16 @@ class Bidder:
         }
         self.blocking_nodes = tuple(sorted((*unready, *stale)))
         is_in_effect = not self.blocking_nodes
-        # A speaker that starts on the small side of a partition must not win all traffic by sending no MED.
-        # It has never seen a bid of the lost speakers, so all values in `stale` are None.
+        # Exception to rule 5: a speaker that starts on the small side of a partition would win all traffic
+        # without a MED.  It sends one, although `is_sent` stays False.  It has seen no bid of the lost
+        # speakers, so all values in `stale` are None.
         has_started_cut_off = not has_half and not unready and not any(stale.values())
         is_ready = not stale or has_started_cut_off
         self.med = self.lowest if is_in_effect or has_started_cut_off else None
         self.bid = MedBid(peers if is_ready else 0, self.lowest, is_sent=is_in_effect)
 
     def _assume_med_of_unknown_speakers(self, peers: int) -> None:
-        """Assume that unknown speakers have sent the MED if a known one does, which has checked rule 5."""
+        """Assume that lost speakers without a bid sent the MED if a running one sends it under rule 5."""
         if any(_sends_med(bid, peers) for bid in (self.bid, *self._running.values())):
             assumed = MedBid(peers, self.lowest, is_sent=True)
             self._lost |= {

@@ -32,7 +32,7 @@ class SelectedPods:
 
 @dataclass(slots=True)
 class NodePods:
-    """This node's pods that get SNAT, by their Service and by their IP address."""
+    """This node's pods, by Service and by IP address."""
 
     of_services: dict[str, SelectedPods] = field(default_factory=dict)
     """By `namespace/name`; only the Services that select a pod here."""
@@ -42,7 +42,7 @@ class NodePods:
     """The UIDs of the pods with SNAT whose IP addresses are not known yet."""
 
     def list_snat_vips(self) -> list[Address]:
-        """Return the VIPs for which this node needs source ports."""
+        """Return the VIPs for which this node needs source ports, up to the limit for one node."""
         used = (each.source for each in self.of_services.values() if each.with_snat)
         return list(islice(dict.fromkeys(a for source in used for a in source.addresses), MAX_ADDRESSES))
 

@@ -4,7 +4,7 @@ NAT rules see only the first packet of a flow, and a UDP entry lives as long as 
 deletion, the next datagram gets the right source.  A TCP connection would not survive that, so it stays.
 
 Egress SNAT gives pods their Service's VIP as source.  All nodes share the VIP, so each *holds* its own blocks
-of source ports, as a bitmask in which `CATCH_ALL` means all unclaimed blocks.  A *sweep* is one pass over
+of source ports, as a bitmask.  A VIP's only sender holds `CATCH_ALL`, any port.  A *sweep* is one pass over
 conntrack.  A `Flow` has the source `pod` and `pod_port` before SNAT, and `address` and `port` after it.
 """
 
