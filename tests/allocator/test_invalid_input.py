@@ -1,6 +1,7 @@
 """Tests every field of every kind, and every annotation, with invalid values.
 
-Each invalid value must give one message that names the field, the value and what is valid.
+Each invalid value must give one message that names the field, the value and what is valid.  In the tables,
+"" is a part that is not checked.  Each object is named x.
 `lb(family, *ips_in_status)` builds the Service default/s, by default for IPv4.  Its keyword `ip` is
 spec.loadBalancerIP; `ips`, `pool` and `share` stand for MetalLB's annotations.
 `simulate(pools, service).settle()` runs the allocator until nothing changes.
@@ -44,7 +45,7 @@ from tests.tools.strict import ConfigError, read_attached, strict
 CRDS: Final = Path(__file__).parents[2] / "manifests" / "chart" / "files" / "crds"
 POOL: Final = {"addresses": ["192.0.2.0/24"]}
 PEER: Final = {"myASN": 64512, "peerASN": 64513, "peerAddress": "192.0.2.1"}
-INTERNAL: Final = {"myASN": 64512, "peerAddress": "192.0.2.1"}
+INTERNAL: Final = {"myASN": 64512, "peerAddress": "192.0.2.1"}  # valid only with a dynamicASN
 
 Parse = Callable[[bytes], object]
 
@@ -464,7 +465,7 @@ def test_every_annotation_has_a_row() -> None:
     read = {ADDRESS_POOL: "pool", LOAD_BALANCER_IPS: "ips", ALLOW_SHARED_IP: ""}  # the keywords of `lb`
     rows = {name for given, _ in ANNOTATIONS for name in given}
     assert rows == {name for name in read.values() if name}
-    # `list_with_old_prefix` returns the annotations with MetalLB's former prefix that Crier reads.
+    # `list_with_old_prefix` returns those that Crier reads with MetalLB's former prefix, metallb.universe.tf.
     old = {f"{OLD_PREFIX}{name}": "x" for name in read}
     assert list_with_old_prefix(old) == tuple(old), "all that are read"
 
@@ -496,7 +497,7 @@ def test_an_edited_pool_annotation_is_corrected() -> None:
 def test_an_invalid_request_keeps_the_address(annotations: dict[str, str]) -> None:
     cluster = simulate([pool("one", "192.0.2.0/24")], lb("v4", "192.0.2.7", **annotations)).settle()
     assert cluster.ips("s") == ("192.0.2.7",)
-    assert cluster.event_messages("LoadBalancerFailed")
+    assert cluster.event_messages("LoadBalancerFailed")  # the Warning about an invalid request
 
 
 def test_any_text_is_a_sharing_key() -> None:

@@ -1,8 +1,9 @@
 """Runs the controller as a process, with the embedded API server and a real one.
 
 `program(kubeconfig, *flags)` starts it as controller-0, with leader election.  `until(event)` reads its log
-up to this event; only the leader logs "started".  `ask(path)` gets a page from its health port, and
-`end(signal)` returns its exit status.  `POOL` is "one" with 192.0.2.0/30, and `SERVICE` is default/web.
+up to this event; each process logs "starting", and only the leader "started".  `ask(path)` gets a page from
+its health port, and `end(signal)` returns its exit status.  `POOL` is "one" with 192.0.2.0/30, and `SERVICE`
+is default/web.  A Service gets the lowest free address.
 """
 
 from __future__ import annotations
@@ -58,7 +59,7 @@ def embedded() -> Iterator[Server]:
 def api(request: pytest.FixtureRequest) -> Iterator[Server]:
     if request.param == "kube":
         kube, accounts = request.getfixturevalue("real")  # kube-apiserver, and Crier's service accounts
-        clear(kube)
+        clear(kube)  # the tests share this server
         yield Server(kube.kubeconfig, accounts.controller)
         return
     with embedded() as server:
@@ -113,7 +114,7 @@ def test_another_controller_takes_over(api: Server, number: signal.Signals) -> N
             one.until("service_written", service="default/before")
             standby = json.loads(two.ask("/status"))
             assert (standby["leading"], standby["synced"]) == (False, False)
-            # --pod-failover (for the pods of dead nodes) is off, so no reason says why it is inactive.
+            # --pod-failover is off.  `pod_failover_inactive` only says why it cannot work while it is on.
             assert (standby["pod_failover_enabled"], standby["pod_failover_inactive"]) == (False, "")
             assert json.loads(one.ask("/status"))["leading"] is True
             metrics = two.ask("/metrics").decode()
@@ -159,7 +160,7 @@ def test_a_pod_without_permission_sees_only_the_probes() -> None:
         running.until("started")
         assert b"<title>Crier</title>" in running.ask("/")
         for path in ("/", "/page.json", "/status", "/metrics", "/healthz", "/readyz"):
-            # Only the pod's own address is trusted, so 127.0.0.9 stands for another pod.
+            # A client with the server's own address, 127.0.0.1, is trusted.  127.0.0.9 plays another pod.
             connection = http.client.HTTPConnection(
                 "127.0.0.1", running.port, PATIENCE, source_address=("127.0.0.9", 0)
             )

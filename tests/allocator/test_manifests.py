@@ -1,6 +1,7 @@
 """Tests that the manifests match the controller's flags, fields and webhooks, and MetalLB's names.
 
-`kustomize(*components)` renders the manifests, and `find(objects, kind, name)` returns one object.
+`kustomize(*components)` renders the manifests, and `find(objects, kind, name)` returns one object.  `parse`
+reads the controller's settings from flags and variables.  `SYSTEM` is the namespace metallb-system.
 """
 
 from __future__ import annotations
@@ -102,12 +103,13 @@ def test_the_controller_understands_its_own_manifest(base: tuple[Document, ...])
     }
     settings = parse(container["args"], environ)
     assert (settings.namespace, settings.pod_name, settings.metrics_port) == (SYSTEM, "controller-0", 9120)
+    # The Secret with the speakers' gossip key, which the controller creates, and the Secret's owner.
     assert (settings.ml_secret_name, settings.deployment) == ("memberlist", "controller")
     assert settings.leader_elect
 
 
 def test_the_component_ha_runs_two_controllers(base: tuple[Document, ...]) -> None:
-    """The component changes only the controller's Deployment, and adds a PodDisruptionBudget."""
+    """The component `ha` changes only the controller's Deployment, and adds a PodDisruptionBudget."""
     built = kustomize("ha")
     budget = find(built, "PodDisruptionBudget", "controller")
     assert budget["spec"]["minAvailable"] == 1

@@ -30,7 +30,7 @@ CHECKOUT = MANIFESTS.parent
 pytestmark = pytest.mark.usefixtures("helm_program")
 OPERATOR = "monitoring.coreos.com"
 """API group of the Prometheus operator.  An API server without the operator does not know its kinds."""
-FOR_KEEPING = ["NET_ADMIN", "BPF", "PERFMON"]  # the capabilities for connection persistence
+FOR_KEEPING = ["NET_ADMIN", "BPF", "PERFMON"]  # for the BPF program that keeps connections when a VIP moves
 HOST_PATHS = {
     "/run/crier": ("/run/crier", "DirectoryOrCreate"),
     "/run/crier-bpffs": ("/sys/fs/bpf", "Directory"),
@@ -141,7 +141,7 @@ def pods(documents: tuple[Document, ...]) -> dict[str, dict[str, Any]]:
 def test_the_api_server_accepts_all_resources(
     kube: Kube, accounts: Accounts, documents: tuple[Document, ...]
 ) -> None:
-    assert accounts.speaker.exists()  # the fixture has created the namespace and the CRDs
+    assert accounts.speaker.exists()  # the fixture `accounts` has created the namespace and the CRDs
     known = [document for document in documents if not document["apiVersion"].startswith(OPERATOR)]
     assert known
     output = kube.kubectl(
@@ -251,10 +251,10 @@ def test_programs_take_the_flags_and_variables(documents: tuple[Document, ...]) 
             assert speaker.ml_secret_key_path is None or str(speaker.ml_secret_key_path) in mounts
             assert not speaker.metrics_cert_dir or speaker.metrics_cert_dir in mounts
             named = {port["name"]: port["containerPort"] for port in container["ports"]}
-            if speaker.membership:
+            if speaker.membership:  # gossip is on
                 assert named["memberlist-tcp"] == named["memberlist-udp"] == speaker.ml_bind_port
             assert named["metricshttps"] == speaker.metrics_port
-            assert named.get("metrics", 0) == speaker.plain_metrics_port
+            assert named.get("metrics", 0) == speaker.plain_metrics_port  # 0: no HTTP port
             assert container["securityContext"]["capabilities"]["add"] == [
                 "NET_RAW",
                 "SYS_NICE",
@@ -284,7 +284,7 @@ def test_each_object_that_a_manifest_refers_to_exists(documents: tuple[Document,
     for document in documents:
         by_kind.setdefault(document["kind"], set()).add(document["metadata"]["name"])
     specs = pods(documents)
-    made = {
+    made = {  # the Secret with the speakers' gossip key, which the controller creates
         container["value"]
         for spec in specs.values()
         for container in spec["containers"][0].get("env", ())
@@ -461,6 +461,7 @@ def test_values_of_metallb_0_16_2(tmp_path: Path) -> None:
     (speaker,) = workloads["DaemonSet"]["template"]["spec"]["containers"]
     assert {"--gratuitous-interval=1000000", "--frrk8s-secret-passthrough"} <= set(speaker["args"])
     monitors = [each["spec"]["podMetricsEndpoints"][0] for each in documents if each["kind"] == "PodMonitor"]
+    # The given `tlsConfig` is merged with the chart's default.
     assert [monitor["tlsConfig"] for monitor in monitors] == [{**tls, "insecureSkipVerify": True}] * 2
 
 
@@ -569,7 +570,7 @@ def test_the_values_for_connections(
 
 
 def read_egress(documents: tuple[Document, ...]) -> tuple[bool, str, list[str]]:
-    """Return whether egress SNAT is on, for which pools, and the speaker's RBAC verbs on all pods."""
+    """Return whether egress SNAT is on, for which pools ("": all), and the speaker's RBAC verbs on pods."""
     spec = pods(documents)["speaker"]
     (container,) = spec["containers"]
     parsed = speaker_settings.parse(container["args"], read_environment(container))
@@ -605,7 +606,7 @@ def test_the_values_for_egress(egress: Document | None, expected: object, tmp_pa
     [
         ({"keepConnections": False}, ["/run/crier", "/run/crier-bpffs"]),  # to remove earlier speakers' state
         ({"mountBPFFS": False}, ["/run/crier"]),
-        ({"netAdmin": False}, []),
+        ({"netAdmin": False}, []),  # no BPF program, so no state on the node
     ],
 )
 def test_the_values_for_the_nodes_directories(
@@ -644,6 +645,7 @@ def test_alerts_are_chosen_one_by_one(tmp_path: Path) -> None:
             "bgpSessionDown": {"labels": {"severity": "page"}},
         }
     )
+    # By default, `addressPoolUsage` is three alerts, one for each of these thresholds.
     gone = {"MetalLBConfigNotLoaded", *(f"MetalLBAddressPoolUsage{n}Percent" for n in (75, 85, 95))}
     assert usual.keys() - chosen.keys() == gone
     assert 'in_use_total{pool!~"a|b"} >=' in chosen["MetalLBAddressPoolExhausted"]["expr"]

@@ -1,13 +1,13 @@
 """Tests the addresses and Events that one Service gets, first for each row of the table `CASES`.
 
-`simulate(pools, *services)` gives the allocator a simulated API server.  `put`, `change`, `annotate`,
+`simulate(pools, *services)` starts an allocator with a simulated API server.  `put`, `change`, `annotate`,
 `delete` and `set_pools` edit its objects.  `settle` reconciles and writes until nothing changes, and `wait`
 also lets seconds pass.  `reconcile` only plans the writes, and `finish_write` applies one.
 `service(name, family="v4", *ips)` is a LoadBalancer with these addresses in its status, which `cluster.ips`
 reads.  `POOLS` includes `ONE` (192.0.2.0/31) and `SIX` (only IPv6).  `BOTH` has 203.0.113.0/31 and IPv6.  A
 case has `pools`, the Service default/s, and the expected `ips`, `pool` and `events`; `silent` expects no
 Event, and `untouched` no write.  A lost address stays reserved for its Service for `RESERVATION_DURATION`
-seconds.  `under_way` has the planned writes.
+seconds.  `under_way` has the planned writes.  Without a request, a Service gets the lowest free address.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ def test_cases_do_not_depend_on_each_other() -> None:
 
 
 def test_an_upgrade_of_crier_moves_no_service_to_its_external_address() -> None:
-    """Earlier versions ignored spec.externalIPs."""
+    """spec.externalIPs requests an address, but earlier versions ignored the field."""
     known = replace(service("default/s", "v4", "192.0.2.0"), external_ips=("192.0.2.1",))
     cluster = simulate(POOLS, known).settle()
     assert cluster.ips("s") == ("192.0.2.0",)
@@ -94,7 +94,7 @@ def test_a_second_address_waits_until_it_has_left_another_status() -> None:
     prefers = service("s", "dual", ip_family_policy="PreferDualStack")
     cluster = simulate([pool("one", "192.0.2.0/32", "2001:db8::/128")], service("old", "v6")).settle()
     assert cluster.put(prefers).settle().ips("s") == ("192.0.2.0",)
-    cluster.change("old", type="ClusterIP").reconcile()
+    cluster.change("old", type="ClusterIP").reconcile()  # the write that clears its status is only planned
     cluster.now += RESERVATION_DURATION + 1
     cluster.change("s").reconcile()  # an empty change: decide again
     assert cluster.under_way.keys() == {"default/old"}
@@ -106,7 +106,7 @@ def test_a_second_address_waits_until_it_has_left_another_status() -> None:
 def test_a_waiting_service_is_not_decided_again_while_its_write_is_under_way() -> None:
     """The decision would rest on a version that the write replaces."""
     cluster = simulate([pool("one", "192.0.2.0/32")], service("old")).settle()
-    cluster.put(service("s", "v4", "203.0.113.9")).reconcile()  # in no pool, so it is removed
+    cluster.put(service("s", "v4", "203.0.113.9")).reconcile()  # in no pool; the only address is taken
     assert cluster.under_way["default/s"].addresses == ()
     assert cluster.delete("old").reconcile().writes == ()
     cluster.finish_write("s")
@@ -135,6 +135,7 @@ def test_a_refusal_is_reported_once() -> None:
     for _ in range(3):
         cluster.put(cluster.services["default/s"]).settle()
     assert len(cluster.event_messages("AllocationFailed")) == 1
+    # The message lists the pools, so a further pool gives a new one.
     cluster.set_pools(SIX, pool("other", "2001:db8:5::/64")).settle()
     assert len(cluster.event_messages("AllocationFailed")) == 2, "another pool was considered"
 
@@ -146,6 +147,7 @@ def test_a_restart_ignores_no_external_address_that_is_in_use_or_overruled(held,
     Here it would not: the Service has that address, or the invalid loadBalancerIP takes precedence.
     """
     cluster = simulate([ONE], service("s", "v4", held, load_balancer_ip=named, external_ips=("192.0.2.1",)))
+    # Allocate anew.  If the field were ignored, the Service would get 192.0.2.0.
     cluster.settle().change("s", type="ClusterIP").wait(RESERVATION_DURATION)
     assert cluster.change("s", type="LoadBalancer", load_balancer_ip="").settle().ips("s") == ("192.0.2.1",)
 
@@ -162,7 +164,7 @@ def test_deleted_services_leave_nothing_behind() -> None:
     for number in range(3):
         names = [f"{kind}-{number}" for kind in ("sharing", "alone", "waiting")]
         for name, family in zip(names, ("v4", "v4", "v6"), strict=True):
-            cluster.allocator.trials.note_announced(f"default/{name}", addresses=())  # another cache entry
+            cluster.allocator.trials.note_announced(f"default/{name}", addresses=())  # a speaker's report
             cluster.put(service(name, family, external_ips=(f"10.0.0.{number}",)))
         cluster.annotate(names[0], share=names[0]).settle()
         for name in names:

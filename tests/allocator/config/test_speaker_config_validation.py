@@ -1,7 +1,9 @@
 """Tests the controller's findings about advertisements, peers, BFD profiles and communities.
 
 A case is `{"kind name": spec}` and the expected messages.  The pools p and q and the nodes a and b always
-exist.  A missing object is reported, but is no error.  A missing Secret is for the speakers to report.
+exist.  A missing object is reported, but is no error.  A missing Secret is for the speakers to report.  An
+advertisement without `ipAddressPools` applies to both pools.  A finding is an error only if its reason is
+`CONFIGURATION_ERROR`.
 """
 
 from __future__ import annotations
@@ -162,15 +164,14 @@ def check(specs: Specs, texts: list[str], result: str) -> None:
     assert any(finding.reason == CONFIGURATION_ERROR for finding in findings) == (result == "Invalid")
 
 
-def test_an_object_that_cannot_be_decoded() -> None:
+def test_an_object_that_cannot_be_decoded_is_an_error() -> None:
     undecoded = {resources.BGP_PEERS: {f"{SYSTEM}/r": 'spec.myASN: "x": expected `int`, got `str`'}}
     (finding,) = validate(ConfigObjects(undecoded=undecoded), POOLS)
     assert str(finding) == 'BGPPeer r: spec.myASN: "x": expected `int`, got `str`'
     assert finding.reason == CONFIGURATION_ERROR
 
 
-def test_settings_that_are_rarely_meant() -> None:
-    # The first CIDR has host bits set, and the second contains a node's address.
+def test_a_cidr_with_host_bits_and_a_pool_with_a_nodes_address_get_warnings() -> None:
     pools = (pool("p", "172.30.1.200/28"), pool("q", "192.0.2.0/24"))
     node = Node(name="n", internal_ips=("192.0.2.11",))
     findings = validate(ConfigObjects(pools=pools, nodes=(node,)), PoolIndex(strict(read_pools(pools))))

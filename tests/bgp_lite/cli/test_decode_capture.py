@@ -2,7 +2,8 @@
 
 The fixture `decode` writes TCP segments into a capture, and returns the exit status and the printed messages.
 Port 179 is that of 10.0.0.1, and port 40000 that of 10.0.0.2.  `ROUTER_OPEN` is an OPEN without ADD-PATH (RFC
-7911), the extension that puts a path identifier before each prefix.
+7911), the extension that puts a path identifier before each prefix.  A message has the time of its last
+segment.  An error is printed as an entry without a "type", and makes the exit status 1.
 """
 
 from __future__ import annotations
@@ -103,8 +104,8 @@ def test_path_identifiers_are_shown_with_or_without_the_opens(decode: Decode, op
 
 
 def test_path_identifiers_are_read_as_negotiated(decode: Decode) -> None:
-    """Only one side offers ADD-PATH, so the bytes are plain prefixes.  Without the OPENs, identifiers are
-    guessed.
+    """Only one side offers ADD-PATH, so the bytes are plain prefixes.  Without the OPENs, the bytes count as
+    identifiers, because as plain prefixes they would repeat the default route.
     """
     one, other = encode(OPEN_WITH_ADD_PATH), encode(ROUTER_OPEN)
     # No withdrawals, the attribute ORIGIN, one prefix, and its next hop.
@@ -124,7 +125,7 @@ def test_a_capture_with_a_gap_continues_with_the_next_message(decode: Decode) ->
     opened = encode(ROUTER_OPEN)
     status, messages = decode(
         (1, 179, 100, opened[40:] + KEEPALIVE),  # the capture begins within a message
-        (2, 179, 1000, opened[50:] + KEEPALIVE * 2),
+        (2, 179, 1000, opened[50:] + KEEPALIVE * 2),  # after a gap, the rest of a message is skipped
         (3, 179, 500_000_000, opened),  # a new connection between the same ports
     )
     assert status == 1
@@ -137,5 +138,6 @@ def test_a_stream_or_a_port_without_bgp_is_reported(
 ) -> None:
     status, messages = decode((1, 179, 1, b"GET / HTTP/1.1\r\n\r\n"))
     assert (status, messages[0]["error"]) == (1, "this stream has no BGP message")
+    # The capture that `decode` has just written has no segment with this port.
     assert main(["decode", str(tmp_path / "some.pcap"), "--port", "1790"]) == 0
     assert "no BGP messages from or to TCP port 1790" in capsys.readouterr().err

@@ -125,8 +125,7 @@ async def test_a_command_that_hangs_is_killed_with_its_children(tmp_path: Path) 
 async def test_no_further_command_starts_while_a_killed_one_has_not_ended() -> None:
     check = CommandCheck(("/bin/true",))
     async with await anyio.open_process(["/bin/cat"]) as process:
-        # `cat` plays a process that SIGKILL has not ended.
-        check._killed.append(process)
+        check._killed.append(process)  # until the block ends, `cat` plays a command that survives SIGKILL
         assert "has not ended" in await run_once(check, PATIENCE)
     assert await run_once(check, PATIENCE) == ""
 
@@ -183,7 +182,9 @@ def test_special_characters_are_accepted_if_quoted_or_meant_literally(text: str,
 
 
 @pytest.mark.parametrize(
-    "text", ["check-db", "tcp://db", "ftp://db/", "http://", "http://a/b c", "tcp://a:b", "tcp://a..b:80"]
+    # No absolute path, no port, an unknown scheme, no host, a space, an invalid port, an invalid host.
+    "text",
+    ["check-db", "tcp://db", "ftp://db/", "http://", "http://a/b c", "tcp://a:b", "tcp://a..b:80"],
 )
 def test_an_invalid_check_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match=r"\w"):
@@ -203,7 +204,7 @@ async def test_a_first_failure_is_retried_soon_and_only_the_second_is_reported(
     check: Callable[[], Awaitable[str]] = run
     with trio.move_on_after(7):
         await repeat(check, 1.0, lambda reason: reports.append((trio.current_time() - began, reason)))
-    # A first failure is retried after a quarter of the interval.
+    # A first failure (at 2 s and 3.25 s) is not reported, and is retried after a quarter of the interval.
     assert reports[:6] == [(0, ""), (1, ""), (2.25, ""), (3.5, "refused"), (4.5, "refused"), (5.5, "")]
 
 
@@ -226,13 +227,14 @@ async def test_credentials_are_sent_and_must_be_accepted() -> None:
     with server(b"HTTP/1.1 401 Unauthorized\r\n\r\n", requests=requests) as port:
         check = parse_check(f"http://me:p%40ss@127.0.0.1:{port}/")
         assert await run_once(check, PATIENCE) == "the server answers with status 401"
-    assert b"\r\nAuthorization: Basic bWU6cEBzcw==\r\n" in requests[0]
+    assert b"\r\nAuthorization: Basic bWU6cEBzcw==\r\n" in requests[0]  # me:p@ss
     assert f"\r\nHost: 127.0.0.1:{port}\r\n".encode() in requests[0]
     assert "p@ss" not in repr(check)
 
 
 @pytest.mark.parametrize(
     "text",
+    # An unescaped / or # ends the host part early.  A TCP check can use neither credentials nor a path.
     ["ftp://me:secret@db", "tcp://me:secret@db:1", "http://me:secret/1@db", "http://secret@db/a b",
      "http://me:secret#@db", "http://db:0/", "tcp://db:1/health"],
 )  # fmt: skip

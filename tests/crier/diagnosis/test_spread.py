@@ -2,8 +2,9 @@
 
 The cluster has the nodes iris1 to iris3 and the Services s0 to s5, with pods on all nodes.  `placed` sets
 each Service's node, `local` its only pod under the policy Local, and `is_pinned_by_user` says that a user has
-chosen the node.  In `with_avoided_node`, the Services avoid a node for some `seconds`, because a move there
-has failed.  `drains` bans VIPs from a node ("*": all).  `overview` is what `crier status` shows.
+chosen the node.  In `with_avoided_node`, the Services avoid a node for `seconds` (600), because a move there
+has failed.  `drains` bans VIPs from a node ("*": all).  `overview` is what `crier status` shows.  It reports
+uneven counts, but not the moves to pods or off a cordoned node, which the controller makes by itself.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ VIPS = {f"s{number}": (f"10.20.30.{number}",) for number in range(6)}
 
 
 def moves(**arguments: object) -> dict[str, tuple[str, str]]:
-    """Return the moves in a cluster of three nodes, by Service."""
+    """Return the old and the new node of each Service that `crier rebalance` would move."""
     state = cluster(VIPS, **arguments)  # type: ignore[arg-type]
     vips = vip_lines(state)
     relocations = plan_rebalancing(state, vips, node_lines(state, vips))
@@ -51,7 +52,7 @@ def test_nothing_moves_to_a_node_that_cannot_have_it() -> None:
 
 
 def test_nothing_moves_if_the_controller_has_placed_no_service() -> None:
-    assert moves(placed={}) == {}
+    assert moves(placed={}) == {}  # MetalLB's hash elects the owners then, and no move can override it
 
 
 def test_the_overview_names_the_command_only_if_the_vips_are_uneven() -> None:
@@ -135,7 +136,7 @@ def test_vips_leave_a_cordoned_node_unless_their_pods_need_it() -> None:
     state = cordon(cluster(VIPS, placed=EVEN), "iris1")
     assert targets(state) == {"s0": "iris2", "s3": "iris3"}
     assert overview(state).problems == (), "a cordon is no problem"
-    assert targets(cordon(state, *NODES)) == {}
+    assert targets(cordon(state, *NODES)) == {}  # all nodes are cordoned
     with_pods = with_pods_on("iris1", dict.fromkeys(VIPS, "iris1"))
     assert sorted(targets(cordon(with_pods, "iris1"))) == ["s4", "s5"]
 

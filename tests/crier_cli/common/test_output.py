@@ -40,11 +40,11 @@ def test_markup_and_control_characters_are_shown_as_text() -> None:
     out.say(HOSTILE, indent=4)
     written = stream.getvalue()
     assert all(char.isprintable() or char == "\n" for char in written)
-    assert written.count("[/x] [bold]loud[/bold] \\x1b]0;title\\x07") == 5
+    assert written.count("[/x] [bold]loud[/bold] \\x1b]0;title\\x07") == 5  # 2 rows and 3 arguments of `say`
 
 
 def test_only_output_writes_to_a_terminal() -> None:
-    """Text from a `print`, or from a rich object in another module, would not go through `escape_and_cut`."""
+    """Text from a `print`, or from a rich object in another module, would keep its control characters."""
     for path in Path(main_module.__file__).parent.rglob("*.py"):
         if path.name == "output.py":
             continue
@@ -130,7 +130,8 @@ def test_a_reader_that_stops_causes_no_error(stage: Stage, arguments: str) -> No
 @pytest.mark.system
 @EMBEDDED
 def test_streams_that_are_closed_or_full(stage: Stage) -> None:
-    done = run_shell("crier status >&-; echo $?", stage)  # `WRONG` is for the cluster, not the stream
+    # A closed stdout is no error.  The status is `WRONG` only because the cluster has problems.
+    done = run_shell("crier status >&-; echo $?", stage)
     assert (done.stdout, done.stderr) == (f"{Exit.WRONG.value}\n", "")
     done = run_shell("crier status --json >/dev/full; echo $?", stage)
     assert done.stdout == f"{Exit.WRONG.value}\n"
@@ -148,6 +149,7 @@ def test_a_full_disk_causes_no_traceback(arguments: str, status: Exit) -> None:
     with Path("/dev/full").open("wb") as full:
         command = [str(CRIER), *arguments.split()]
         done = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, text=True, check=False)
+        # With a full stderr instead, help and version succeed, and a usage error stays one.
         assert subprocess.run(command, stdout=subprocess.DEVNULL, stderr=full, check=False).returncode in (
             Exit.OK,
             status,

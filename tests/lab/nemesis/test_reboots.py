@@ -1,12 +1,12 @@
 """Tests how the checker of the chaos test judges a planned reboot.
 
 Node A reboots at the times of `REBOOT`.  Connections opened a second after the cordon must end only with
-their pod (else `NEEDS_CORDONED`).  Others must be reset within 2 s of the power-off, or 0.5 s of the first
-request from 21 s on, when A's failure is known.  New ones must open.  A `Story` invents one flow on the nodes
-A, B and C; times are seconds.  `exchange(at, node)` is a request that the node serves, by default with its
-own pod.  `send` and `reset` make a request to the VIP's owner, with hops as (sender, receiver, TTL).  `act`
-is an event; `fail` also silences the node.  `judge` returns the broken guarantees (`HarmKind`), and the names
-of the documented exceptions that excuse harm; `found` is expected.
+their pod (else `NEEDS_CORDONED`).  A connection that ends with A must be reset by 22 s, or within 0.5 s of
+its first request from 21 s on, when A's failure is known.  New ones must open.  A `Story` invents one flow on
+the nodes A, B and C; times are seconds.  `exchange(at, node)` is a request that the node serves, by default
+with its own pod.  `send(at, owner)` is a request without a response, with further hops as (sender, receiver,
+TTL); `reset` is one that gets an RST at once.  `act` is an event; `fail` also silences the node.  `judge`
+returns the broken guarantees (`HarmKind`), and the names of the documented exceptions that excuse harm.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ def reboot_story(opened_at, protocol="TCP", *, busy=0.5):
 
 
 def end_with_the_node(opened_at, *, pod=B, sent_at=21.1, reset_at=21.5, busy=0.5):
-    """Return the story of a connection that node A serves until it loses power."""
+    """Return the story of a connection that A serves until it loses power.  Then B owns the VIP."""
     story = reboot_story(opened_at, busy=busy)
     story.exchange(opened_at, A, pod=pod)
     story.send(sent_at, B)
@@ -103,7 +103,7 @@ def test_a_network_plugins_stale_entry_for_the_first_syn_excuses_a_late_reset(pl
 @pytest.mark.parametrize(("size", "found"), [(1500, ["small-mtu"]), (100, [HarmKind.LATE_RESET])])
 def test_a_segment_that_exceeds_the_mtu_of_a_node_can_get_no_reset(small_node, size, found):
     story = reboot_story(5)
-    story.history.network = Network(small_node=small_node)
+    story.history.network = Network(small_node=small_node)  # its MTU is 1450, and that of the others 1500
     story.exchange(5, A, pod=B)
     story.send(21.1, B, (B, C, 64), size=size)
     assert story.judge() == found
@@ -115,7 +115,7 @@ def test_only_a_pending_move_to_the_node_may_be_ahead_of_kube_proxy(owner_before
     # that B still had it then, it moves at the uncordon, and A may lose SYNs until kube-proxy knows its pod.
     story = reboot_story(38)
     story.history.services = {VIP: "local"}
-    earlier_request = Frame(REBOOT.cordoned - 1, 1, "client", owner_before_cordon, True, 64, 60)
+    earlier_request = Frame(REBOOT.cordoned - 1, 1, "client", owner_before_cordon, True, 64, 60)  # to the VIP
     story.history.flow_starts.append(story.history.flow_starts[0]._replace(port=1))
     story.history.frames.append(earlier_request)
     story.send(38, A, flags="S")
@@ -158,6 +158,7 @@ def test_a_lost_syn_is_harm_although_the_next_one_works():
     [(B, A, 12, []), (B, B, 12, [HarmKind.MOVED]), (A, B, 12, [HarmKind.MOVED]), (A, B, 17, ["shutdown"])],
 )
 def test_a_udp_flow_leaves_an_evicted_pod_and_a_node_that_shuts_down(server, pod, at, found):
+    # The flow may leave A's pod after the eviction, and node A itself only once its speaker has stopped.
     story = reboot_story(5, "UDP")
     story.exchange(at - 1.5, server, pod=pod)
     story.exchange(at, C)  # the flow has moved to C's pod
@@ -175,7 +176,7 @@ def test_a_udp_flow_leaves_an_evicted_pod_and_a_node_that_shuts_down(server, pod
 )
 def test_a_vip_that_a_user_has_just_pinned_may_stay_on_the_cordoned_node(service, at, found):
     story = end_with_the_node(12)
-    # The flow's Service is "cluster".  A pin counts from `REBOOT.begin` until the connection is opened.
+    # `MOVE` pins a Service to A; the flow's is "cluster".  It counts from `REBOOT.begin` to `opened_at`, 12.
     story.history.event_runs.append(EventRun(at, at + 0.1, Event(0.0, Kind.MOVE, A, service=service)))
     assert story.judge() == [found]
 
@@ -227,4 +228,5 @@ def test_an_old_speaker_on_the_new_owner_excuses_a_late_reset(node, found):
     ],
 )
 def test_a_busy_machine_gets_2_s_more(opened_at, reset_at, found):
+    # From 90 % CPU use on, the limit for opening moves from 11 s to 13 s, and for the reset from 22 s to 24.
     assert end_with_the_node(opened_at, reset_at=reset_at, busy=1.0).judge() == [found]

@@ -2,7 +2,7 @@
 
 A payload is the format's version, a nonce, the ciphertext and a tag.  Version 1 adds 29 bytes; version 0 also
 pads the text to a multiple of 16.  `aad` is data that is authenticated but not encrypted.  `ROWS` has
-payloads that hashicorp/memberlist was tried with.
+recorded payloads, each with the result of the Go library hashicorp/memberlist in "go_msgpack_0.5.5".
 """
 
 from __future__ import annotations
@@ -90,7 +90,7 @@ def test_decrypt_reverses_encrypt(text: bytes, key: bytes, aad: bytes, nonce: by
     payload = ring.encrypt(text, aad=aad, nonce=nonce, version=version)
     assert ring.decrypt(payload, aad=aad) == text
     assert len(payload) == len(text) + (29 if version else 29 + 16 - len(text) % 16)
-    assert len(payload) <= len(text) + OVERHEAD[version]
+    assert len(payload) <= len(text) + OVERHEAD[version]  # the most that a version adds
     with pytest.raises(DecodeError):
         ring.decrypt(payload, aad=aad + b"x")
 
@@ -169,7 +169,7 @@ def test_the_derived_key_is_that_of_metallb(secret: bytes, key: str) -> None:
 
 @given(st.binary(min_size=1, max_size=80))
 def test_the_secret_comes_first_and_is_never_hashed(secret: bytes) -> None:
-    """MetalLB 0.14 to 0.16.1 append the hash of the empty text to the secret, and take 32 bytes."""
+    """MetalLB 0.14 to 0.16.1 derive the key so: the secret and then SHA-256 of "", cut to 32 bytes."""
     key = metallb_key(secret)
     assert len(key) == 32
     assert key.startswith(secret[:32])
@@ -181,7 +181,7 @@ def test_an_empty_secret_means_no_encryption() -> None:
 
 
 def test_nonces_do_not_repeat() -> None:
-    some = list(itertools.islice(nonces(), 3 * NONCES_AT_ONCE))
+    some = list(itertools.islice(nonces(), 3 * NONCES_AT_ONCE))  # three batches of random bytes
     assert {len(one) for one in some} == {NONCE_SIZE}
     assert len(set(some)) == len(some)
     assert not set(some) & set(itertools.islice(nonces(), NONCES_AT_ONCE))

@@ -7,7 +7,8 @@ node.  `owners(vip)` are the nodes that get the packets, and `responders(vip)` t
 A node keeps its VIP without its speaker for `stand_in_time` seconds, while a peer, the *stand-in*, does proxy
 ARP for it.  A *self-check* is a speaker's own ARP request for a VIP.  The fault `UNHEARD` drops a node's
 frames about VIPs, and `CUT_OFF` all its frames but gossip.  The BPF program keeps connections alive when a
-VIP moves.
+VIP moves.  `failover_time` is the target for the outage after a node fails, by default 0.1 s.  Regular
+self-checks come every `self_check_interval` seconds; 0 turns all self-checks off.
 """
 
 from __future__ import annotations
@@ -72,12 +73,13 @@ def test_only_a_speaker_that_stops_on_a_cordoned_node_announces_a_shutdown(
     lan.set_leaving(*([lan.owner] if is_cordoned else []))
     getattr(lan, end)(lan.owner)
     lan.run(2.0)
+    # Peers count a node as shutting down if it is cordoned, and its speaker has left gossip on purpose.
     assert lan.speakers[lan.second].core.peers.view.list_shutting_down() == (
         (lan.owner,) if shuts_down else ()
     )
 
 
-def test_a_stand_in_notices_within_its_deadlines_that_the_owner_has_lost_power() -> None:
+def test_a_stand_in_takes_the_vip_within_200_ms_after_the_owner_has_lost_power() -> None:
     lan = Cluster()
     lan.crash(lan.owner)
     lan.run(10.0)
@@ -137,7 +139,7 @@ def test_the_self_checks_move_all_vips_from_a_node_that_the_lan_does_not_hear(fa
     lan = Cluster(vips=8, self_check_interval=5.0)
     lan.set_fault(lan.owner, fault)
     lan.run(30.0)
-    # 0 is the ID of the VIPs' network
+    # A peer has learned the fault.  0 is the ID of the VIPs' network.
     assert lan.speakers[lan.second].peers.view.check_serving(lan.owner, 0) is fault
     assert lan.speakers[lan.owner].answering == {}  # it replies for no VIP
 
@@ -172,7 +174,7 @@ def test_a_user_who_asks_gets_a_new_result_unless_self_checks_are_off(interval: 
     lan.run(20.0)
     speaker, began = lan.speakers[lan.second], lan.now
     for _ in range(10):
-        speaker.core.self_checks.check_on_request([lan.vip, "192.0.2.99"], lan.now)
+        speaker.core.self_checks.check_on_request([lan.vip, "192.0.2.99"], lan.now)  # .99 is no VIP
         lan._arm(speaker)  # set its timer to the new deadline
         lan.run(0.2)
     has_result = (speaker.core.self_checks.monitor.evaluated_at(lan.vip) or 0) > began

@@ -1,10 +1,10 @@
-"""Tests the supervision of control plane processes.  The processes are real, and the time is simulated.
+"""Tests the supervision of control plane processes.  They are real; the clock omits pauses of the machine.
 
 The data plane starts the control plane as a child, and talks to it over a socket pair.  It sends `Hello`
 (protocol, node, generation, gossip enabled, number of starts), and then what is in the `Outbox`: snapshots
 such as the health report "pulse", and events.  The scripts report back in `Seeds`, only because that message
 carries any strings.  `_wait_until_hung(socket, has_progress)` returns once the child has, for `HANG_TIMEOUT`
-(25 s), neither read a message nor made progress with its start.
+(25 s), neither read a message nor made progress.  Progress is any CPU use before the child's first message.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from tests.tools.waiting import until
 
 pytestmark = on_steady_clock
 
-HEALTH = DataPlaneHealth(1.0, 0.0, 0.0, 0, 0)
+HEALTH = DataPlaneHealth(1.0, 0.0, 0.0, 0, 0)  # the values do not matter
 
 PRELUDE = """
 import os, socket, sys, time
@@ -157,7 +157,7 @@ async def test_a_missing_program_is_tried_again_with_backoff(autojump_clock: tri
 
     await run_until(supervised, five_starts())
     waits = [after - before for before, after in itertools.pairwise(starts)]
-    # The simulated time advances only while all tasks sleep, so a pause is at least the backoff.
+    # The backoff begins at 0.1 s and doubles.  0.02 s allow for the polling above.
     assert all(wait >= backoff - 0.02 for wait, backoff in zip(waits, (0.1, 0.2, 0.4, 0.8), strict=True))
 
 
@@ -183,6 +183,7 @@ async def test_a_control_plane_that_reads_nothing_counts_as_hung(autojump_clock)
             why = await supervisor._wait_until_hung(ours, lambda: False)
     assert why == "read nothing for 25 s"
     last_read = slow_reads * (HANG_TIMEOUT - 1)
+    # The socket is checked every 2.3 s: at 96.6 s the last read is noticed, and at 121.9 s the hang.
     assert last_read + HANG_TIMEOUT <= trio.current_time() < last_read + HANG_TIMEOUT + 1
 
 

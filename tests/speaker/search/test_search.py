@@ -5,10 +5,12 @@ two nodes respond for too long, speakers disagree about the owner, or the VIP mo
 `Bounds` has the numbers of nodes and of faults and repairs; `hasty` ones come before the cluster is at rest,
 and `delays` let timers overtake messages.  `dead` nodes have no power from the start.  A `cut` is a
 partition; on a *second LAN*, the cut-off node's kernel still replies.  In a story, `@` is the setup, `>` an
-event, and `=` the broken promise.  The later tests plant mistakes, which the search must find.
+event, and `=` the broken promise.  The later tests plant mistakes, which the search must find.  Node n0
+owns the VIP at first, and must keep it through a partition if its side has at least half of the live nodes.
 
 `ROWS` is the state table of a VIP: its phase and the decision select the actions.  A *stand-in* does proxy
-ARP for a node whose speaker is down, and the *record* is the value in gossip that names the owner.
+ARP for a node whose speaker is down, and the *record* is the value in gossip that names the owner.  `FOLLOW`
+leaves the VIP to a peer, and `REASSERT` keeps it against a peer's newer record.
 """
 
 from __future__ import annotations
@@ -78,7 +80,7 @@ MISTAKES = {
     "a stand-in asks no successor": (StandingIn, Result.HAND_OVER, Actions.query_successor, "for the owner"),
     "a speaker follows a lost one for ever": (Idle, Result.FOLLOW, Actions.decide_later, "no node answers"),
 }
-"""The phase and the result of a row, the action that it loses, and words of the broken promise."""
+"""A row's phase and decision, the action that it loses, and words of the broken promise; "" matches any."""
 
 
 @pytest.mark.parametrize(("phase", "result", "action", "words"), MISTAKES.values(), ids=MISTAKES)
@@ -89,7 +91,7 @@ def test_the_search_finds_a_mistake_in_the_table(monkeypatch, phase, result, act
     monkeypatch.setitem(ROWS, (phase, result), row._replace(actions=rest))
     with pytest.raises(BrokenPromise, match=f"\n= .*{words}") as found:
         explore(Bounds(3, 2))
-    # `explore` also wraps other exceptions.
+    # `explore` also wraps a crash of the speaker's code in `BrokenPromise`.  That does not count.
     assert isinstance(found.value.__cause__, BrokenPromise), "and no exception of the product"
 
 
@@ -98,7 +100,7 @@ def list_events(problem: BrokenPromise) -> list[str]:
 
 
 def test_the_search_finds_that_a_second_lan_hides_a_partition(monkeypatch) -> None:
-    # The mistake: a node that replies on any interface counts for this side of the partition.
+    # The mistake: the cut-off n1 counts the nodes that it reaches on the second LAN for its own side.
     monkeypatch.setattr(partitions, "is_on_lan", lambda *_: True)
     with pytest.raises(BrokenPromise) as found:
         explore(Bounds(3, 2, has_second_lan=True, kinds=CUTS))

@@ -2,7 +2,8 @@
 
 A reference to a missing object ("later") is allowed, because objects come in any order.  `OLD` and `NEW` are
 the versions v1beta1 and v1beta2 of BGPPeer.  `renew(secret_data, dns_names, now)` returns the Secret's new
-data and whether it has changed.  It renews a certificate `LOOKAHEAD` before its end.
+data and whether it has changed.  It renews a certificate `LOOKAHEAD` before its end.  The data has the CA's
+certificate (`CA`, the newest first) and key, and the server's (`CERTIFICATE`, `KEY`).
 """
 
 from __future__ import annotations
@@ -211,6 +212,7 @@ def test_a_peer_is_converted_between_both_versions() -> None:
     rich = peer(NEW, passwordSecret={"name": "s"}, vrf="red", dualStackAddressFamily=True, connectTime="5s")
     assert convert(rich, OLD) == peer(OLD)  # v1beta1 lacks these fields
     by_interface = {**peer(NEW), "spec": {"myASN": 1, "dynamicASN": "external", "interface": "eth0"}}
+    # v1beta1 requires an AS number and an address, so both get empty values.
     assert convert(by_interface, OLD)["spec"] == {"myASN": 1, "peerASN": 0, "peerAddress": ""}
     assert "peerPort" not in convert(peer(OLD, peerPort=0), NEW)["spec"]
     assert convert({**old, "spec": None}, NEW)["spec"] is None
@@ -226,7 +228,7 @@ def test_a_peer_is_converted_between_both_versions() -> None:
         ({}, NEW),
     ],
 )
-def test_invalid_conversions(found: dict[str, Any], desired: str) -> None:
+def test_a_wrong_kind_version_or_structure_is_not_converted(found: dict[str, Any], desired: str) -> None:
     with pytest.raises(ConversionError):
         convert(found, desired)
 
@@ -331,11 +333,11 @@ def test_any_body_is_answered_or_refused(path: str, body: bytes) -> None:
         answer = trio.run(send)
     except InvalidReview:
         return
-    assert answer is None or json.loads(answer)["response"]["uid"] is not None
+    assert answer is None or json.loads(answer)["response"]["uid"] is not None  # None: an unknown path
 
 
 @pytest.mark.parametrize("body", [b"[" * 100_000, b'{"a":' * 100_000, b" " * (MAX_BODY + 1), b"\xff\xfe{}"])
-def test_bodies_have_bounds(body: bytes) -> None:
+def test_a_body_that_is_too_deep_too_long_or_not_utf_8_is_refused(body: bytes) -> None:
     with pytest.raises(InvalidReview):
         decode_admission(body)
 
@@ -475,7 +477,7 @@ def post(path: str, body: bytes) -> bytes:
     return b"POST %s HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s" % (path.encode(), len(body), body)
 
 
-REVIEW = msgspec.json.encode(admission("ipaddresspool", "x", {"addresses": []}))
+REVIEW = msgspec.json.encode(admission("ipaddresspool", "x", {"addresses": []}))  # a refusal has status 200
 
 
 @pytest.mark.parametrize(

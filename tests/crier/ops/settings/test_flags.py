@@ -16,7 +16,7 @@ from crier.ops.settings import flags
 from crier.ops.settings.common import CommonSettings
 from crier.ops.settings.flags import SettingsError
 
-POD = {"METALLB_POD_NAME": "pod", "METALLB_NAMESPACE": "metallb-system"}
+POD = {"METALLB_POD_NAME": "pod", "METALLB_NAMESPACE": "metallb-system"}  # `CommonSettings` needs them
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -71,7 +71,7 @@ def test_a_flag_overrides_its_variable_and_a_variable_the_default() -> None:
         (["--name=x", "--mode=fast"], {}, "--mode: 'fast' is not one of 'on', 'off'"),
         (["--name=x", "--fast=maybe"], {}, "--fast: 'maybe' is neither true nor false"),
         (["--name=x", "--bind=here"], {}, "--bind: 'here' is not an IP address"),
-        (["--name=x", "--por=1"], {}, "--por: unknown flag"),
+        (["--name=x", "--por=1"], {}, "--por: unknown flag"),  # no abbreviation of --port
         (["--name=x", "--nonsense"], {}, "--nonsense: unknown flag"),
         (["--name=x", "more"], {}, "more: the program takes flags only"),
         (["--name"], {}, "--name: expected one argument"),
@@ -84,8 +84,8 @@ def test_an_error_names_the_flag_or_variable(argv: list[str], environ: dict[str,
     assert str(caught.value) == message
 
 
-def test_a_long_dash_is_two_short_ones() -> None:
-    """Editors and chats replace them."""
+def test_an_en_dash_or_em_dash_counts_as_two_hyphens() -> None:
+    """Editors and chats turn a pasted `--` into such a dash."""
     assert parse(["\u2013name=x", "\u2014count", "5"]).count == 5
     assert flags.flag_names(["--lb-class", "vip", "\u2013web-port=1", "-fast"]) == {
         "lb-class",
@@ -95,15 +95,14 @@ def test_a_long_dash_is_two_short_ones() -> None:
 
 
 def test_space_around_a_value_means_nothing() -> None:
-    """Kubernetes makes variables of files, with the newline at their end."""
+    """A variable from a Secret or ConfigMap that was created from a file ends with a newline."""
     settings = parse(["--count= 5 "], NAME="node\n", PORT="81\n")
     assert (settings.name, settings.web_port, settings.count) == ("node", 81, 5)
 
 
-def test_several_equal_flags() -> None:
-    """With `adds_up`, the values of a flag and its alias are joined.
-
-    Otherwise the last one counts, or with `repeated=False` different values are an error.
+def test_a_repeated_flag_is_joined_overridden_or_refused() -> None:
+    """With `adds_up`, the values of --names and its alias --name are joined.  Otherwise the last value
+    counts, or with `repeated=False` different values are an error.
     """
 
     @dataclass(frozen=True, kw_only=True)
@@ -161,7 +160,7 @@ def test_common_settings_have_metallbs_names_and_defaults() -> None:
 
 
 def test_the_namespace_defaults_to_the_pods(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    file = tmp_path / "namespace"
+    file = tmp_path / "namespace"  # the file that Kubernetes mounts with a pod's service account
     monkeypatch.setattr(common_settings, "SERVICE_ACCOUNT_NAMESPACE", file)
     with pytest.raises(SettingsError, match=r"--namespace \(or METALLB_NAMESPACE\)"):
         parse(["--name=x"], METALLB_NAMESPACE="")

@@ -73,7 +73,7 @@ async def routed(cluster, monkeypatch):
 
 
 def peer_spec(**more: Any) -> dict[str, Any]:
-    # No router listens here.  Further peers need another port or VRF, or they are refused as duplicates.
+    # No router listens on port 1.  Further peers need another port or VRF, or they are refused as duplicates.
     return {"myASN": 64500, "peerASN": 65000, "peerAddress": HERE, "peerPort": 1, "connectTime": "1s", **more}
 
 
@@ -109,7 +109,7 @@ async def test_only_the_secrets_that_peers_refer_to_are_read(cluster: Cluster) -
 
 
 async def test_a_secret_that_cannot_be_read_delays_only_its_peer(cluster, monkeypatch):
-    monkeypatch.setattr(passwords, "SECRET_TIMEOUT", 0.05)
+    monkeypatch.setattr(passwords, "SECRET_TIMEOUT", 0.05)  # how long all peers wait for a Secret
     cluster.faults.set(FaultRule(verb="list", resource="secrets", status=503))  # until `set()`
     await make_secret(cluster, "tor")
     await cluster.make(resources.BGP_PEERS, "plain", SPACE, spec=peer_spec())
@@ -125,7 +125,7 @@ async def test_a_secret_that_cannot_be_read_delays_only_its_peer(cluster, monkey
 
 
 async def test_a_speaker_that_may_not_read_its_passwords_is_not_ready(cluster: Cluster) -> None:
-    """Otherwise an update of the speakers before the controller would end the sessions of all nodes."""
+    """The controller grants the access.  A rollout of speakers without it would end all nodes' sessions."""
     cluster.faults.set(FaultRule(verb="list", resource="secrets", status=403))
     await make_secret(cluster, "tor")
     signed = peer_spec(passwordSecret={"name": "tor"})
@@ -139,7 +139,7 @@ async def test_a_speaker_that_may_not_read_its_passwords_is_not_ready(cluster: C
         await until(lambda: not speaker.program.watches.passwords.unread)
         assert (await speaker.fetch("/readyz"))[0] == 200
         cluster.faults.set(FaultRule(verb="list", resource="secrets", status=403))
-        later = peer_spec(passwordSecret={"name": "new"}, peerPort=2)
+        later = peer_spec(passwordSecret={"name": "new"}, peerPort=2)  # once ready, a speaker stays ready
         await cluster.make(resources.BGP_PEERS, "later", SPACE, spec=later)
         await until(lambda: speaker.program.watches.passwords.unread == ["new"])
         assert (await speaker.fetch("/readyz"))[0] == 200, "a new peer does not concern the others"
@@ -147,7 +147,7 @@ async def test_a_speaker_that_may_not_read_its_passwords_is_not_ready(cluster: C
 
 async def test_layer_2_does_not_wait_for_the_bgp_kinds(cluster: Cluster) -> None:
     cluster.faults.set(FaultRule(verb="list", resource="bgppeers.metallb.io", status=503))
-    async with announcing(cluster) as speaker:
+    async with announcing(cluster) as speaker:  # waits until the data plane has got the VIP
         assert not speaker.program.bgp.has_configuration
         assert speaker.program.bgp.awaited_objects == ["the BGPPeers"]
 
@@ -178,7 +178,7 @@ async def test_bfd_with_an_unnumbered_peer_begins_with_its_session_and_reaches_t
         await speaker.dataplane.send(BfdStatuses((up,)))
         await cluster.rest()
         assert (backend.bfd_change.peer, backend.bfd_change.state) == ("link", "Up")
-        speaker.program.bgp.set_meds({"link": 7})
+        speaker.program.bgp.set_meds({"link": 7})  # a peer's MED also reaches the backend
         assert backend.meds == {"link": 7}
 
 
@@ -200,8 +200,7 @@ async def test_a_new_controlplane_ends_no_bfd_session_before_it_knows_the_peers(
     await cluster.make(resources.BGP_PEERS, "router", SPACE, spec=peer_spec(bfdProfile="fast"))
     cluster.faults.set(FaultRule(verb="list", resource="bgppeers.metallb.io", status=503))
     async with running(cluster) as speaker:
-        # The fields: address, device, multihop, state, diagnostic, since, ups, downs, sent, received.
-        kept = BfdStatus(HERE, "", False, "Up", "No Diagnostic", 0.0, 1, 0, 9, 9)
+        kept = BfdStatus(HERE, "", False, "Up", "No Diagnostic", 0.0, 1, 0, 9, 9)  # a session with `router`
         await speaker.dataplane.send(BfdStatuses((kept,)))
         await until(lambda: speaker.program.planner.plan.vips)
         assert speaker.dataplane.desired_states == []
@@ -228,7 +227,7 @@ async def test_an_invalid_peer_is_in_state_events_and_metrics(cluster: Cluster) 
     await cluster.make(resources.BGP_PEERS, "good", SPACE, spec=peer_spec())
     async with running(cluster) as speaker:
         await until(lambda: state(cluster), lambda found: found.get("result") == "Valid")
-        bad = peer_spec(holdTime="1s", peerPort=2)
+        bad = peer_spec(holdTime="1s", peerPort=2)  # BGP allows only 0, or at least 3 s
         await cluster.make(resources.BGP_PEERS, "bad", SPACE, spec=bad)
         found = await until(lambda: state(cluster), lambda found: found.get("result") == "Invalid")
         assert found["errorSummary"].startswith("configuration error: bad: spec.holdTime: invalid hold time")
@@ -255,6 +254,7 @@ async def test_a_label_that_makes_advertisements_contradict_is_reported(cluster,
     await cluster.make(resources.BGP_ADVERTISEMENTS, "gold", SPACE, spec=gold)
     async with running(cluster) as speaker:
         await until(lambda: speaker.program.bgp.announced)
+        # With the label, both advertisements select `web`: `all` with localPref 0, and `gold` with 500.
         for tier, result in (("gold", "Invalid"), ("iron", "Valid")):
             labels = {"metadata": {"labels": {"tier": tier}}}
             await cluster.api.patch(resources.SERVICES, "web", labels, namespace="default")
@@ -264,7 +264,7 @@ async def test_a_label_that_makes_advertisements_contradict_is_reported(cluster,
             assert ("all has 0 for Service default/web" in found.get("errorSummary", "")) is (tier == "gold")
             assert list(speaker.program.bgp.announced) == ["default/web"]
             assert await list_events(cluster) == [("gold", "configurationError", 1)]
-            await cluster.make_service(f"plain-{tier}")  # it causes another plan
+            await cluster.make_service(f"plain-{tier}")  # the routes are planned again, without a new report
             await cluster.rest()
             assert caplog.messages.count("bgp_object_not_used") == 1
 
@@ -281,7 +281,8 @@ async def test_routes_follow_whether_this_node_can_serve(cluster, routed):
 
     async with announcing(cluster) as speaker:
         await until(lambda: speaker.program.bgp.announced)
-        # Without `kube_proxy_failed`, kube-proxy may only be restarting, so the last decision stays.
+        # iris1 withdraws its routes at `kube_proxy_failed`.  `lacks_kube_proxy` alone may be a restart of
+        # kube-proxy, so the last decision stays.
         assert await report(lacks_kube_proxy=True), "not known yet"
         assert not await report(lacks_kube_proxy=True, kube_proxy_failed=True)
         assert not await report(lacks_kube_proxy=True), "not known again"
@@ -291,13 +292,13 @@ async def test_routes_follow_whether_this_node_can_serve(cluster, routed):
 async def test_a_service_gets_its_event_when_a_session_carries_its_route(cluster, routed):
     async def list_assigned():
         await cluster.rest()
-        return [name for name, _, message, _ in await cluster.events() if '"bgp"' in message]
+        return [name for name, _, message, _ in await cluster.events() if '"bgp"' in message]  # Services
 
     async with announcing(cluster) as speaker:
         bgp = speaker.program.bgp
         assert await list_assigned() == []
         assert bgp.peers_by_announced_service() == {"default/web": ("tor",)}
-        assert (bgp.has_peers(Node(name="iris1")), bgp.has_peers(None)) == (True, False)
+        assert (bgp.has_peers(Node(name="iris1")), bgp.has_peers(None)) == (True, False)  # None: no Node
         bgp.backend.connect()
         assert await list_assigned() == ["web"]
         await cluster.make_service("mail", "10.20.30.3")
@@ -331,6 +332,7 @@ async def test_the_other_nodes_learn_each_step_of_a_renewal_that_fails(cluster, 
         await cluster.rest()
         await cluster.api.patch(resources.BGP_PEERS, "tor", {"spec": {"holdTime": "30s"}}, namespace=SPACE)
         steps = {"pending": START_DELAY / 2, "changing": START_DELAY, "failed": SESSION_TIMEOUT}
+        # The node waits `START_DELAY` and reconnects.  `FakeBackend` never establishes the new session.
         for step, pause in steps.items():
             await trio.sleep(pause)
             (published,) = speaker.program.watches.list_node_facts()
@@ -343,7 +345,7 @@ async def test_the_other_nodes_learn_each_step_of_a_renewal_that_fails(cluster, 
     ids=["iris1 is healthy", "iris1 is not ready", "iris1 is not reachable"],
 )
 async def test_a_session_is_renewed_after_those_of_healthy_nodes(cluster, routed, ready, is_reachable, waits):
-    """iris1 is the first by name, and its new session does not come up."""
+    """Nodes reconnect one at a time, in the order of their names.  iris1's new session does not come up."""
     await cluster.set_status(
         resources.NODES, "iris1", None, {"conditions": [{"type": "Ready", "status": ready}]}
     )

@@ -2,6 +2,7 @@
 
 The control plane of node iris1 runs with a BGPPeer.  iris2 is another healthy node.  kube-proxy's health
 check of the Service gives `kube_proxy.state`: "unhealthy" (no pod), "works", or "absent" (nothing listens).
+A route waits only while the state is "unhealthy" and another node announces it, for up to `MAX_WAIT` (30 s).
 """
 
 from dataclasses import replace
@@ -103,15 +104,15 @@ async def test_the_only_route_does_not_wait(cluster, speaker):
     ("pods", "changed", "waits"),
     [
         pytest.param(["b", "ab"], {}, True, id="the first pod"),
-        pytest.param(["ab", "aab"], {}, False, id="a second pod"),  # the pods of the first state are not new
+        pytest.param(["ab", "aab"], {}, False, id="a second pod"),  # a has a pod from the start
         pytest.param(["b", "ab", "b"], {}, False, id="the pod has gone"),
         pytest.param(["b", "ab", "ab"], {"external_traffic_policy": "Cluster"}, False, id="no longer Local"),
         pytest.param(["b", "ab"], {"health_check_node_port": 0}, False, id="no health check"),
     ],
 )
 async def test_only_the_first_pod_on_the_node_waits(pods, changed, waits):
-    """`pods`: their nodes in each state of the cluster, as node a sees it.  The last one has `changed`."""
-    new_pods = NewPods("a", replan=lambda: None)
+    """`pods`: successive states, with a letter for each pod's node.  In the last, the Service is changed."""
+    new_pods = NewPods("a", replan=lambda: None)  # on node a; `find_waiting` returns the waiting Services
     web = replace(service("web", local=True), health_check_node_port=HEALTH_CHECK_PORT)
     for nodes, each in zip(pods, [web] * (len(pods) - 1) + [replace(web, **changed)], strict=True):
         waiting = new_pods.find_waiting(cluster_view(each, slices=[slice_of("web", *map(endpoint, nodes))]))
@@ -125,13 +126,13 @@ async def test_a_pod_is_new_only_once(kube_proxy, autojump_clock, nursery):
     for nodes, waits in (("b", False), ("ab", True), ("abb", False)):
         waiting = new_pods.find_waiting(cluster_view(web, slices=[slice_of("web", *map(endpoint, nodes))]))
         assert bool(waiting) == waits
-        await trio.sleep(1)  # the wait ends, because node a has no address for a health check
+        await trio.sleep(1)  # the wait ends, because `cluster_view` gives node a no address to check
 
 
 async def test_a_service_may_be_deleted_while_it_waits(cluster, speaker):
     await set_pods(cluster, "iris1", "iris2")
     assert not await is_announced(speaker)
     await cluster.api.delete(resources.SERVICES, "web", namespace="default")
-    await cluster.make_service("mail", "10.20.30.3")
+    await cluster.make_service("mail", "10.20.30.3")  # policy Cluster, so its route never waits
     await trio.sleep(3)
     assert list(speaker.program.bgp.announced) == ["default/mail"]

@@ -127,15 +127,15 @@ def test_one_session_after_the_other_is_renewed(delays: list[float]) -> None:
     assert [node.turns.states for node in cluster.nodes] == [{}] * 4
 
 
-def test_what_the_router_does_not_notice_waits_for_nobody() -> None:
+def test_a_change_that_needs_no_new_session_applies_at_once_on_all_nodes() -> None:
     cluster = Cluster()
-    cluster.edit(bfd=BfdProfile(name="fast"), password_secret="tor")  # only the Secret's name changes
+    cluster.edit(bfd=BfdProfile(name="fast"), password_secret="tor")  # BFD starts; the password is the same
     cluster.run(RECHECK_INTERVAL)
     assert len(cluster.have(password_secret="tor")) == 4
 
 
 def test_bfd_begins_in_a_running_session_but_its_end_needs_a_new_one() -> None:
-    with_bfd = replace(TOR, bfd=BfdProfile(name="fast"), keepalive_time=7)
+    with_bfd = replace(TOR, bfd=BfdProfile(name="fast"), keepalive_time=7)  # changes without a new session
     assert (needs_new_session(TOR, with_bfd), needs_new_session(with_bfd, TOR)) == (False, True)
 
 
@@ -148,7 +148,7 @@ def test_a_setting_that_the_router_refuses_costs_one_session() -> None:
     assert cluster.nodes[2].turns.why_held == {
         "tor": "the session of node-0 did not come up with the new ones"
     }
-    cluster.edit(connect_time=7)  # a change in place is not held up
+    cluster.edit(connect_time=7)  # needs no new session, so no further session goes down
     cluster.run(RECHECK_INTERVAL)
     assert cluster.most_down == 1
     # The router gets the new AS number, and ends the old sessions.
@@ -219,6 +219,7 @@ def choose(turns, peers, now, up=BOTH, **changed):
 def test_how_long_node_b_keeps_the_old_settings_of_tor(together, inputs, seconds):
     turns = Turns("b", together=together)
     choose(turns, (TOR, SPINE), 0)
+    # `others`: the other nodes' entries.  `up`: b's sessions that are up.  `seconds` None: b never renews.
     renewed = (now for now in range(60) if choose(turns, RENEWED, now, **inputs)[0] != TOR)
     assert next(renewed, None) == seconds
 
@@ -239,15 +240,15 @@ def test_a_node_never_passes_over_itself():
     only_tor = (RENEWED[0], SPINE)
     for peers, now in (((TOR, SPINE), 0), (only_tor, 0), (only_tor, 1), (RENEWED, 2), (RENEWED, 3)):
         choose(turns, peers, now)
-    choose(turns, RENEWED, 2 * TURN_TIMEOUT)
+    choose(turns, RENEWED, 2 * TURN_TIMEOUT)  # `tor` is changing since 1 s, and `spine` pending since 2 s
     assert turns.why_held == {"spine": "another session of this node is renewed first"}
 
 
 def test_a_new_session_must_stay_up_for_the_settle_time():
-    turns = Turns("b", settle=3)
+    turns = Turns("b", settle=3)  # both sessions are renewed at 1 s, and are up from 2 s on
     for peers, now in (((TOR, SPINE), 0), (RENEWED, 0), (RENEWED, 1), (RENEWED, 2)):
         choose(turns, peers, now)
-    choose(turns, RENEWED, 3, up={"spine"})
+    choose(turns, RENEWED, 3, up={"spine"})  # `tor` goes down, so at 5 s only `spine` has been up for 3 s
     choose(turns, RENEWED, 5)
     assert turns.states == {"tor": CHANGING}
 

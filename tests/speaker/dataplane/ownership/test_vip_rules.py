@@ -15,8 +15,9 @@ is no speaker, from `MAC`; an `UNKNOWN_SENDER` may be a speaker.
 b to take the VIP (`handover_to`), and `stand_in()` is b while it does proxy ARP for a (`STANDS_IN`).  After a
 failure, each candidate has a *turn* of `TURN_TIMEOUT`, 0.5 s.  A node is *fit* if its kube-proxy works and
 its replies arrive.  An owner *insists* by `RepeatGratuitous`: 1 frame, or a whole series for None.  `leave`
-is SIGTERM.  A *provisional* takeover is undone if the former owner returns.  `probe_time` enables ARP probes,
-which look for another host with a new address.
+is SIGTERM.  A *provisional* takeover is undone if the former owner returns.  Otherwise a VIP moves from a
+working owner only if the first candidate changes.  Only with `probe_time` do ARP probes look for another host
+with a new address.
 """
 
 from __future__ import annotations
@@ -68,7 +69,7 @@ def test_an_owner_waits_for_gossip_if_a_record_names_a_speaker_that_it_does_not_
     node.set_reachable("bd")  # b takes over from a; c stays unreachable
     node.set_reachable("abd")
     node.wait(2)
-    for _ in range(2):
+    for _ in range(2):  # b waits one turn for c to appear, and then insists
         assert node.receive_record("c", "c") + node.wait(0.9 * TURN_TIMEOUT) == []
         assert actions(node.wait(2)) == [RepeatGratuitous(VIP, None)]
         assert node.recorded == ("b", "b")
@@ -83,7 +84,7 @@ def test_a_candidate_without_a_speaker_gets_no_turn() -> None:
 @pytest.mark.parametrize("loses", [False, True])
 def test_a_vip_is_defended_only_while_this_node_has_it(loses: bool) -> None:
     node = settled_speaker("a")
-    node.receive_arp(OTHER_HOST)
+    node.receive_arp(OTHER_HOST)  # the defence follows 0.2 s later
     if loses:
         node.receive_record("c", "d")
     assert actions(node.wait(1)) == ([] if loses else [RepeatGratuitous(VIP, 1)])
@@ -141,7 +142,7 @@ def test_only_a_takeover_from_a_failed_node_is_provisional() -> None:
     assert [node.ownership.frame_count_due_at < inf for node in nodes] == [False, False, False, True]
 
 
-def test_the_status_follows_each_change_of_the_owner() -> None:
+def test_each_change_of_the_owner_and_the_removal_raise_the_count_of_decisions() -> None:
     node = settled_speaker("c")
     first = node.ownership.decision_count
     node.receive_record("b", "b")
@@ -168,7 +169,7 @@ def test_each_change_of_a_vip_reaches_the_report_to_the_control_plane() -> None:
 def test_events_that_do_not_concern_a_vip_cause_no_decision_about_it() -> None:
     owner, follower = settled_speaker("a"), settled_speaker("b")
     before = owner.ownership.decision_count, follower.ownership.decision_count
-    owner.speakers = dict.fromkeys("abc", ABILITIES)
+    owner.speakers = dict.fromkeys("abc", ABILITIES)  # only the feature flags of d change
     owner.set_reachable("abcd")
     owner.ownership.update_subnets(Subnets(), owner.now)
     follower.set_reachable("abc")
@@ -182,7 +183,7 @@ def test_a_starting_speaker_goes_on_waiting_after_other_changes_of_the_members(w
     node = Node("a", joined=False)
     node.set_reachable("abc")
     if waits_for_bpf:
-        node.ownership.wait_for_bpf_program(node.now)
+        node.ownership.wait_for_bpf_program(node.now)  # up to 5 s, unless a peer fails after this call
         node.set_reachable("abcd")
     node.wait(1)
     assert not node.ownership.may_respond
@@ -220,7 +221,7 @@ def test_after_a_partition_only_a_speaker_that_stays_insists(leaves: bool) -> No
 
 
 def test_an_old_handover_does_not_count_after_a_later_partition() -> None:
-    node = handing_over()
+    node = handing_over()  # during the handover, a would not insist against b
     node.receive_record("b", "b")
     assert actions(node.set_reachable("acd")) == [STARTS]
     node.wait(5)
@@ -279,7 +280,8 @@ def test_services_that_share_a_vip_combine_their_rules_for_interfaces() -> None:
     node.ownership.update_subnets(Subnets({lan: ("eth1",)}, links=frozenset({"eth0", "eth1"})), node.now)
     in_subnet = vip_entry("ac", in_subnet=True, subnets=("10.0.0.0/24",), network_id=7)
     entries = vip_entry("ab", interfaces=("eth0",)), in_subnet, vip_entry("ad", interfaces=("eth0",))
-    effects = node.ownership.apply_changes({VIP: entries}, node.now)  # `in_subnet` allows all interfaces
+    # The entry `in_subnet` lists no interfaces, so the lists do not count, and the VIP's subnet decides.
+    effects = node.ownership.apply_changes({VIP: entries}, node.now)
     assert actions(effects) == [StartResponding(VIP, frozenset({"eth1"}))]
     assert node.set_reachable("abcd", unable={"a": {7}}) == [], "an interface works for the first Service"
     moved = Subnets({lan: ("eth0",)}, links=frozenset({"eth0", "eth1"}))
@@ -291,7 +293,7 @@ def test_a_handover_ends_when_the_kube_proxy_of_the_successor_fails() -> None:
     node.speakers = {**node.speakers, "b": ABILITIES | Ability.LACKS_KUBE_PROXY}
     effects = node.set_reachable("abcd")
     assert actions(effects) == [STARTS]
-    assert AnnounceTakeover(VIP) in effects
+    assert AnnounceTakeover(VIP) in effects  # gratuitous ARP
 
 
 def test_nodes_without_a_speaker_count_for_the_larger_side_of_a_partition() -> None:
@@ -365,5 +367,5 @@ def test_a_provisional_takeover_matters_only_while_this_node_has_the_vip() -> No
     node.receive_record("c", "c", sender="c")  # b was alone, so it yields to c
     node.set_reachable("bcd")
     node.set_candidates("bacd")
-    node.receive_record("d", "d", sender="d")  # d takes over, although b is the first candidate
+    node.receive_record("d", "d", sender="d")  # b is first already, so it must not remind d to hand over
     assert "d" not in record_receivers(node.wait(2)), "it does not ask for the VIP"

@@ -2,9 +2,9 @@
 
 A network plugin's program would reset connections that it does not know.  `LoadedProgram` loads two *copies*
 of ours, so that one can go to the front before the other is detached.  Each test gets eth0 of a new network
-namespace, with tcx and with classic tc.  `put_first` returns where the program was before.  `MISSING` and
-`OVERTAKEN` mean that it is first now, and `BEHIND` that it cannot be.  A state file lists the programs of an
-installation (one deployment of Crier), so that `leftovers` removes only these.
+namespace, with tcx and with classic tc.  `put_first` attaches the program, and returns where it was before:
+after `FIRST`, `MISSING` and `OVERTAKEN` it is first, and `BEHIND` means that it cannot be.  A state file
+lists the programs of an installation (one deployment of Crier), so that `leftovers` removes only these.
 """
 
 from __future__ import annotations
@@ -52,6 +52,7 @@ class Interface:
         return netns.inside(self.station.namespace, lambda: function(*arguments, **more))
 
     def start_speaker(self, number=0, installation=None):
+        """Record the programs of load `number` in the state file.  Only `put_first` attaches them."""
         installation = installation or self.installation
         made = Attachments(installation, self._copies[number], use_tcx=self.kind is Tcx)
         file = StateFile(installation.state_file)
@@ -86,6 +87,7 @@ def test_the_program_overtakes_a_later_one_without_a_gap(interface, monkeypatch)
     ours, seen, detach = interface.start_speaker(), [], interface.kind.detach
     interface.put_first(ours)
     interface.add_plugin()
+    # After each detach, `seen` gets the program that is first at that moment.
     monkeypatch.setattr(
         interface.kind,
         "detach",
@@ -123,7 +125,7 @@ def test_two_installations_neither_overtake_nor_remove_each_other(interface):
 def test_a_filter_of_another_kind_with_the_first_priority_is_reported(interface):
     interface.station.run("tc", "qdisc", "add", "dev", "eth0", "clsact")
     u32 = "filter add dev eth0 ingress prio 1 protocol ip u32 match u32 0 0"
-    interface.station.run("tc", *u32.split())
+    interface.station.run("tc", *u32.split())  # a priority has only one kind of filter, so ours goes behind
     ours = interface.start_speaker()
     assert [interface.put_first(ours) for _ in range(2)] == [Position.BEHIND] * 2
     assert sum(each in ours.ids for each in interface.list_ids()) == 1
@@ -131,7 +133,7 @@ def test_a_filter_of_another_kind_with_the_first_priority_is_reported(interface)
 
 @pytest.mark.parametrize("interface", [ClassicTc], indirect=True)
 def test_the_older_qdisc_gets_only_the_program_for_the_ingress(interface, copies):
-    interface.station.run("tc", "qdisc", "add", "dev", "eth0", "ingress")
+    interface.station.run("tc", "qdisc", "add", "dev", "eth0", "ingress")  # unlike clsact, no egress hook
     assert interface.put_first(interface.start_speaker()) == Position.MISSING
     assert interface.list_ids() == [copies[0][0].ingress.id]
 

@@ -2,9 +2,10 @@
 
 `view` builds what a control plane knows of the cluster.  `slice_of(name, endpoint("a"))` gives a Service a
 pod on node a, and `ad_object` is an L2Advertisement.  The nodes are a, b and c, and a plans.  The last tests
-cover what the BPF program learns about each VIP.  `able` are the nodes that can serve for others, and
-`waiting` the new endpoints whose kube-proxy has not confirmed them on the health check port.  A `Share` has
-(node, weight) pairs.
+cover what the BPF program learns about each VIP.  `able` are the nodes that accept connections which a VIP's
+owner forwards, and `waiting` the new endpoints whose kube-proxy has not confirmed them on the health check
+port.  A `Share` has (node, weight) pairs.  With the policy Cluster, the default, all nodes get equal weights,
+but a node that has all pods serves alone, which saves a hop.
 """
 
 from __future__ import annotations
@@ -134,7 +135,8 @@ def terminating(name):
     ],
 )
 def test_a_cordoned_node_gets_a_share_only_if_it_is_needed(local, pods, cordon, serving, wanted):
-    found = [cordoned(name) if name in cordon else node(name) for name in ALL]  # a letter for each node
+    # A letter for each node.  A cordoned node is needed if it has all ready pods, or no other can serve.
+    found = [cordoned(name) if name in cordon else node(name) for name in ALL]
     weights = shares(make_plan(*pods, local=local, found=found), able=frozenset(serving))[HTTP].weights
     assert "".join(dict(weights)) == wanted
 
@@ -151,7 +153,7 @@ def test_a_cordon_and_an_uncordon_each_cause_new_shares():
     slices, configured = [slice_of("web", *SPREAD)], configuration(ad_object())
     for first, wanted in ((node("a"), "ab"), (cordoned("a"), "b"), (node("a"), "ab")):
         planned = l2_planner.plan(view([web], slices, [first, node("b")], configured))
-        assert planner.read_plan(planned)
+        assert planner.read_plan(planned)  # True: the shares must be planned again
         planner.plan(planned, ALL, frozenset())
         assert "".join(dict(planner.shares[HTTP].weights)) == wanted
 
@@ -227,8 +229,8 @@ def test_flows_must_leave_a_node_only_if_it_lacks_a_needed_pod(local, here, gone
 
 
 def test_a_node_is_tested_with_ports_that_it_would_serve_for_any_client():
-    """A test is a SYN to a VIP through a peer, whose SYN-ACK comes from the VIP.  A switch may let only the
-    VIP's owner send from it, so a test of the owner would prove nothing.
+    """A node becomes `able` by answering a forwarded SYN from the VIP.  A switch may let only the VIP's owner
+    send from it, so a test of the owner would prove nothing.  `find` returns the ports for each node's test.
     """
 
     def find(planned, ip_version=4, owner=None):
@@ -297,8 +299,8 @@ def test_the_owner_of_a_vip_remembers_the_one_before():
 
 
 def test_a_vip_settles_when_no_other_node_can_have_had_it_for_a_while():
-    """A new UDP flow of a settled VIP is not searched for on other nodes.  `update` takes this node's VIPs,
-    the nodes that it reaches, and the time.
+    """Other nodes are not asked about an unknown UDP flow of a *settled* VIP.  `update` takes this node's
+    VIPs, the nodes that it reaches, and the time.  It returns the settled VIPs.
     """
     settled, later = vips.SettledVips(), vips.SETTLE_TIME
     assert settled.update({IP}, ALL, 0.0) == settled.update({IP}, {"a"}, later - 1) == set()
