@@ -7,9 +7,10 @@
 - *pending release*: a Service has lost it, but it is still in that Service's status in the API.
 - *avoided*, because a node or another host has it, or may have it (`avoided.py`).
 
-The `Risk` that another host uses an address runs from NONE to CERTAIN.  An `AddressRange` is a part of a pool
-that has one base risk, for example because it lies in a podCIDR.  An address with a higher risk than its
-range is avoided.  Finding a free address takes the same time however many addresses are in use.
+The `Risk` of a conflict rises from NONE via POD_RANGE, EXTERNAL_IP, TAKEN (a host has replied to an ARP
+probe) and SUBNET_ADDRESS to CERTAIN (a node's or a gateway's address, or a cluster IP).  The search never
+returns a CERTAIN one.  An `AddressRange` is a part of a pool that has one base risk, for example in a
+podCIDR.  An address with a higher risk than its range is avoided.  A free one is found in constant time.
 
 The table also notices when an address may have become free or shareable.  The allocator asks for that with
 `take_may_have_free_address`, and then tries the Services again that are waiting for an address.
@@ -182,10 +183,10 @@ class AllocationTable:
     ) -> Address | None:
         """Return the best address of the pool for a Service, of those with a risk below `below`, or None.
 
-        The first choice is the address that the Service had before.  The second choice is the lowest address
-        that is free or can be shared, in the order of the pool's networks.  Then comes an address that is
-        reserved for another Service, but not exclusively, or that is pending release.  Avoided addresses are
-        last, in the order of their risks.
+        The first choice is the address that the Service had before.  Then, for each base risk from the lowest
+        up: the lowest address that is free or can be shared, in the order of the pool's networks; or else one
+        that is reserved for another Service, but not exclusively, or is pending release.  Avoided addresses
+        are last, in the order of their risks.
         """
         ranges = [each for each in self._ranges.get(pool, ()) if each.version == version]
 

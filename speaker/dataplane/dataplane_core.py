@@ -229,6 +229,7 @@ class DataPlaneCore:
         yield from self._apply_vips(state, clock)
         self.own.network_ids = [state.network_ids]
         yield from self._publish_metadata(clock())
+        # `claimed`: VIPs that another node reports as its own addresses.  See who really replies.
         self.self_checks.check_vips_that_nodes_list_as_own(state.claimed, clock())
         if self._has_gossip and self.peers.leaving != state.leaving:
             self.peers.leaving = state.leaving
@@ -258,11 +259,12 @@ class DataPlaneCore:
             yield from self._emit(self.ownership.tick(clock()), clock())
 
     def set_kube_proxy(self, state: KubeProxyState, now: float) -> Effects:
+        """Publish whether this node's kube-proxy works, which the node needs to serve a VIP."""
         self.own.kube_proxy = state
         yield from self._publish_metadata(now)
 
     def set_bid(self, bid: MedBid, now: float) -> Effects:
-        """Publish the MED of this node's BGP routes."""
+        """Publish the MED of this node's BGP routes.  If a node dies, the others underbid its MED."""
         self.own.bid = bid
         yield from self._publish_metadata(now)
 
@@ -365,8 +367,7 @@ class DataPlaneCore:
     ) -> Effects:
         """Apply the node's own IP addresses.  `addresses`: the interface of each.
 
-        `has_lost_gossip_address`: True if the address that gossip uses was replaced.  Then this speaker
-        responds for no VIP.
+        `has_lost_gossip_address`: gossip's address was replaced, so this speaker responds for no VIP.
         """
         self.own.addresses = addresses
         if self._has_gossip:
@@ -387,7 +388,7 @@ class DataPlaneCore:
             return
         metadata = msgspec.structs.replace(
             self.own.build_metadata(now),
-            failover_ms=self.failover.setting_for_gossip,
+            failover_ms=self.failover.setting_for_gossip,  # `--failover-time`; 0 for the default
             # The speaker obeys the controller's choice of a node for each VIP.
             follows_placement=not self._settings.metallb_election,
             # The LANs on which this node's ARP replies get lost, and those on which it gets none either.
@@ -470,7 +471,8 @@ class DataPlaneCore:
             yield SetPacketFilter(self.desired.blocks, pinged)
 
     def _update_failover_time(self) -> None:
-        """Choose the failover time that is safe with these peers, and time the ARP pings to match."""
+        """Choose the time within which a dead node is detected, and time the ARP pings to match."""
+        # `in_use` is the `setting`, but a short one risks false alarms, and needs the BPF program everywhere.
         self.failover.update(self.peers.view)
         self.peers.away_nodes.times = self.failover.derive_arp_ping_times()
         self.own.failover_time = FailoverTime(self.failover.setting, self.failover.in_use)

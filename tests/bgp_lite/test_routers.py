@@ -6,8 +6,9 @@ and `bird.count` counts its routes.  `ask` runs a router's show command, and `do
 `routers.line` is the route for a prefix in a router's kernel; `routers.has` waits until it contains a text.
 
 An `Announcer` is a process of `bgp_lite announce` in AS 65001; `to` builds its flags.  `say` writes lines to
-its stdin ("+ PREFIX" announces).  It prints JSON `events`: `states` lists its sessions' states so far, and
-`whys` the reasons.  `wait_up(n)` waits until sessions have come up n times in total.
+its stdin ("+ PREFIX" announces).  It prints JSON `events`, with the time in "t" and a session's state in
+"new": `states` lists the BGP states so far, and `whys` the reasons.  `wait_up(n)` waits until sessions have
+come up n times in total, and `stop` sends SIGTERM.  `--bfd 50x3` is the interval in ms and the multiplier.
 """
 
 from __future__ import annotations
@@ -277,6 +278,7 @@ def test_the_session_with_a_frozen_router_ends_after_the_hold_time(
         assert "ACTIVE" in announcer.states()
         stopped = next(e["t"] for e in announcer.events if e.get("why", "").startswith(HOLD_EXPIRED))
         up = max(e["t"] for e in announcer.events if e.get("new") == "ESTABLISHED" and e["t"] < stopped)
+        # The session must not end early: the bound is the hold time, less about one keepalive interval.
         assert stopped - up >= 1.9, "three seconds after it was last heard of, and it speaks every second"
     finally:
         process.send_signal(signal.SIGCONT)
@@ -403,7 +405,7 @@ def test_bfd_removes_the_failed_one_of_two_paths(routers: Routers, started: Exit
     assert is_realtime == may_be_realtime, "with BFD on board it is not to wait for a processor"
     wait_until(lambda: bfd_states() == {FRR: "UP", BIRD: "UP"})
     states = first.states()
-    for command, state in (("shutdown", "DOWN"), ("no shutdown", "UP")):
+    for command, state in (("shutdown", "DOWN"), ("no shutdown", "UP")):  # AdminDown must not end BGP
         routers.frr.do("configure terminal", "bfd", "profile fast", command)
         wait_until(lambda state=state: bfd_states()[FRR] == state)  # type: ignore[misc]
     assert first.states() == states, "the router ended BFD on purpose: its path is as good as before"
@@ -448,7 +450,7 @@ def test_an_unnumbered_peer_gets_routes_and_bfd(routers: Routers, started: ExitS
     """Both ends find each other by router advertisements.  IPv4 routes have an IPv6 next hop (RFC 8950)."""
     us = routers.host(UNNUMBERED)
     router = getattr(routers, name)
-    routers.lan.link(us, router.host)
+    routers.lan.link(us, router.host)  # a direct link, eth1 at both ends
     words = ("--interface", "eth1", "--router-id", "10.255.0.1", "--bfd", "50x3", "--hold", "9")
     announcer = announce(started, routers, UNNUMBERED, *words, peer_as="external")
     announcer.say("+ 203.0.113.28", "+ 2001:db8::28")
@@ -484,12 +486,12 @@ def test_twenty_sessions_of_one_process_announce_to_a_range_of_neighbors(
 
 def test_graceful_shutdown_comes_before_the_withdrawal(routers: Routers, started: ExitStack) -> None:
     words = to(FRR, BIRD, GOBGP, source=address(OTHER))
-    announcer = announce(started, routers, OTHER, *words, "--graceful-shutdown", "20")
+    announcer = announce(started, routers, OTHER, *words, "--graceful-shutdown", "20")  # waits 20 s
     announcer.say("+ 203.0.113.31")
     announcer.wait_up(3)
     wait_until(lambda: routers.bird.count("n_other") == 1)
     announcer.process.send_signal(signal.SIGTERM)
-    wait_until(lambda: "(65535,0)" in routers.bird.routes("n_other"))
+    wait_until(lambda: "(65535,0)" in routers.bird.routes("n_other"))  # the community GRACEFUL_SHUTDOWN
     shown = wait_until(lambda: routers.frr.ask("show bgp ipv4 unicast 203.0.113.31/32"))
     assert "graceful-shutdown" in json.dumps(shown)
     assert routers.line("bird", "203.0.113.31"), "it is still there for whoever has no other way"

@@ -7,7 +7,9 @@ pass.  `perform` logs the session's `effects`, and reads all its output into `re
 
 NOTIFICATIONs are given as (code, subcode): 1 is an error in the header, 2 in the OPEN and 3 in an UPDATE, 4
 the hold timer, 5 an unexpected message, and 6 Cease.  `RouteRefresh` takes AFI, SAFI and subtype.
-`session.withheld()` says why routes are not sent, and `last_error` why the last connection ended.
+`session.withheld()` says why routes are not sent, and `last_error` why the last connection ended.  `lost`
+tells the session that the peer has closed the connection, and `failed` of a failed attempt.  `rib` has the
+routes to announce.  KEEPALIVEs leave at least every third of the hold time.
 """
 
 from __future__ import annotations
@@ -201,7 +203,7 @@ def test_retries_are_quick_at_first_and_bounded_later() -> None:
             router.perform(router.session.failed(router.now, "refused"))
         router.wait(0.01)
     pauses = [b - a for a, b in itertools.pairwise(attempts)]
-    # Pauses grow from 0.2 s to `connect_time`, and are shortened at random by up to a quarter.
+    # Pauses grow from 0.2 s to `connect_time` (30 s), and are shortened at random by up to a quarter.
     assert pauses[0] <= 0.22
     assert max(pauses) <= OUR_CONFIG.connect_time + 0.02
     assert min(pauses[-5:]) >= 0.75 * OUR_CONFIG.connect_time - 0.02
@@ -231,7 +233,7 @@ def test_after_a_rejection_the_next_attempt_is_later() -> None:
         "the router sent Cease/Administrative Shutdown (6/2): later. Likely cause: an administrator"
     )
     router.wait(RETRY_REJECTED - 1)
-    assert router.effects.count(Connect()) == 1
+    assert router.effects.count(Connect()) == 1  # only that of `establish`
     router.wait(10)
     assert router.effects.count(Connect()) == 2
 
@@ -257,9 +259,9 @@ def test_bfd_ends_the_connection_and_is_named_as_the_reason() -> None:
     assert not router.effects, "there is no connection to end"
     router.establish()
     router.perform(router.session.bfd_down(router.now))
-    assert router.notifications()[-1] == (6, 10)
+    assert router.notifications()[-1] == (6, 10)  # BFD Down
     assert router.session.last_error == "BFD: the path to the router failed"
-    router.wait(0.2)
+    router.wait(0.2)  # `FIRST_RETRY`
     assert router.session.state is State.CONNECT
 
 
@@ -269,7 +271,7 @@ def test_a_router_of_other_families_gets_no_ipv4_routes() -> None:
     router.session.rib.announce(parse_prefix("203.0.113.1"), Path())
     router.connect()
     router.send(replace(ROUTER_OPEN, capabilities=evpn))
-    assert router.notifications() == [(2, 7)]
+    assert router.notifications() == [(2, 7)]  # Unsupported Capability
     assert "only AFI 25 SAFI 70. Remedy: activate IPv4 unicast" in router.session.last_error
 
 

@@ -1,7 +1,8 @@
 """Tests the admission policies of components/pod-failover on a real API server.
 
 When speakers report a node as dead in their Leases, the controller sets `Ready` of its pods to False.  The
-policies must allow that and its undoing, and nothing else.
+policies must allow that and its undoing, and nothing else.  The controller marks its change with `REASON` in
+the condition, and may undo only a change with that mark.
 """
 
 from __future__ import annotations
@@ -131,7 +132,7 @@ def wait_for_policy(api: Api) -> None:
 def test_the_controller_makes_pods_unready_and_ready_again(accounts: Accounts, web: Object) -> None:
     api = accounts.controller
     (condition,) = [pod for pod in list_ready_conditions(api, NODE, cached=False) if pod.pod == "web"]
-    # `Written` counts the changed pods.
+    # `Written` counts the changed pods, and has in `invalid` those that changed after they were read.
     assert write_conditions(api, deque([condition]), ready=False, now=0.0) == Written(1)
     unready = accounts.kube.rest.get("/api/v1/namespaces/default/pods/web") or {}
     assert ready(unready)["status"] == "False"
@@ -147,7 +148,7 @@ def test_the_controller_makes_pods_unready_and_ready_again(accounts: Accounts, w
     assert "reason" not in ready(restored)
 
 
-READY = "/status/conditions/1"
+READY = "/status/conditions/1"  # the second condition of `web`
 OURS = {"type": "Ready", "status": "False", "reason": REASON}
 REFUSED: dict[str, Any] = {
     "address": {"status": {"podIP": "192.0.2.66", "podIPs": [{"ip": "192.0.2.66"}]}},
@@ -201,7 +202,7 @@ def test_other_accounts_may_still_change_pods(accounts: Accounts, web: Object) -
 
 
 def report(api: Api, speaker: str) -> NodeReport:
-    """Write the Lease of the node `speaker`, which says since when node-9 is down."""
+    """Write the Lease of the node `speaker`, which says since which Unix time node-9 is down."""
     body = report_document(speaker, f"uid-{speaker}", {"node-9": 1e9 + 0.5}, 1e9)
     path, query = LEASES.path(SYSTEM, PREFIX + speaker), {"fieldManager": "test", "force": "true"}
     answer = api.call("PATCH", path, query=query, body=body, content_type=PatchType.APPLY.value)
@@ -253,7 +254,7 @@ async def test_the_controller_has_all_permissions_that_it_needs(accounts: Accoun
         nursery.start_soon(failover.run, FixedElection())  # this controller is the leader
         now = time.time()
         for name in others:
-            lease = report_document(name, f"uid-{name}", {NODE: now}, now)
+            lease = report_document(name, f"uid-{name}", {NODE: now}, now)  # `NODE` is down since now
             await trio.to_thread.run_sync(rest.create, LEASES.path(SYSTEM), lease)
         condition = await trio.to_thread.run_sync(
             wait_until, look, lambda condition: condition["status"] == "False"

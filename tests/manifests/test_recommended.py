@@ -83,7 +83,7 @@ def test_the_spread_of_the_controllers_allows_for_tainted_nodes(dist: Path) -> N
 def test_an_upgrade_adds_the_permission_and_the_documented_step_removes_it(
     kube_programs: KubePrograms, tmp_path: Path
 ) -> None:
-    shell = Shell(tmp_path)
+    shell = Shell(tmp_path)  # writes dist/ there, as `make image` does, and runs scripts beside it
     with start_kube(kube_programs) as kube:
 
         def may_patch_pods() -> bool:
@@ -102,6 +102,7 @@ def test_an_upgrade_adds_the_permission_and_the_documented_step_removes_it(
         assert not may_patch_pods()
         shell("kubectl apply -f dist/crier.yaml", kube.kubeconfig)
         wait_until(may_patch_pods)
+        # Run the document's code block that mentions this file, which turns pod failover off.
         shell(find_block("docs/pod-failover.md", "dist/crier-base.yaml"), kube.kubeconfig)
         wait_until(lambda: not may_patch_pods())
         assert controller() == before

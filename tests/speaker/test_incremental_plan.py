@@ -150,6 +150,7 @@ def transmit(message, decode):
 
 
 async def fill(maps, l2_plan):
+    """Return the entries of the BPF maps for a plan at time 0, without BGP, egress or `--balance`."""
     await maps.update_services(l2_plan)
     await maps.update_vips(frozenset(), (), None, 0.0)
     await maps.update_ports({}, 0.0)
@@ -157,6 +158,7 @@ async def fill(maps, l2_plan):
 
 
 def describe(state):
+    """Return a state's VIPs and indexes, without the arbitrary example VIP of each LAN and address length."""
     examples = {network: set(by_length) for network, by_length in state.network_ids.items()}
     return state.entries, state.vip_text_by_bytes, state.blocks, state.vip_subnets, examples
 

@@ -11,8 +11,9 @@ is down.
 
 The *desired state* is the list of VIPs from the speaker's control plane process.  Each *entry* (`Vip`) has an
 address and its *candidates*: the nodes that may own it, best first.  An address has several entries if
-Services with different candidates share it.  A VIP's *phase* is the state of its state machine: `Owned` if
-this node owns it and responds, `Probing` during its ARP probes, `Idle` if this speaker leaves it alone.
+Services with different candidates share it.  Then `machine.advance` sets `vip.entry` to the first for which a
+speaker can respond.  A VIP's *phase* is the state of its state machine: `Owned` if this node owns it and
+responds, `Probing` during its ARP probes, `Idle` if this speaker leaves it alone.
 
 A dead node may have had 10,000 VIPs, and ARP requests and gossip's pings must get replies meanwhile.  So each
 call decides about at most `BATCH_SIZE` VIPs, and `tick` continues with the rest.  For the same reason, a
@@ -369,7 +370,7 @@ class Ownership:
         effects = self._decide_batch(now)
         for address, reason in self._context.timers.pop_due(now, BATCH_SIZE):
             self._handle(self._vips[address], reason, now, effects)
-        self._context.retransmitter.tick(now, effects, BATCH_SIZE)
+        self._context.retransmitter.tick(now, effects, BATCH_SIZE)  # sends records again, in case of loss
         # Repeated gratuitous ARP is the least urgent.  `rounds=None`: as many frames as after a takeover.
         if not effects:
             again = self._context.gratuitous_timers.pop_due(now, BATCH_SIZE)

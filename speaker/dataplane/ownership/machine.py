@@ -140,6 +140,7 @@ def _may_have_responded(context: Context, vip: VipState, returned: frozenset[str
 
 def _needs_another_step(facts: Facts, decision: Decision, *, has_new_record: bool) -> bool:
     """Return whether a step has written a record after which the VIP may still be on the wrong node."""
+    # `decision.owner` has the VIP after this step, and `facts.desired_node` should have it in the end.
     if decision.result is Result.RESPOND:
         return has_new_record and decision.owner != facts.desired_node
     return decision.result in (Result.REASSERT, Result.ASSIGN)
@@ -155,7 +156,7 @@ def _find_awaited(context: Context, vip: VipState, facts: Facts) -> str | None:
         speaker = facts.record.speaker if facts.desired_node == facts.me else None
     else:
         # The next responder may have missed the last record.  Reminders from all speakers would flood it.
-        # So only the first ten running candidates remind it.
+        # So only the *witnesses*, the first ten running candidates, remind it.
         speaker = election.find_speaker(vip.entry) if election.is_witness(vip.entry) else None
     if speaker is None or speaker == facts.me or legacy_speakers.is_legacy(election, speaker):
         return None

@@ -233,6 +233,7 @@ class ProgramManager:
         nursery.start_soon(self._renew_regularly)
         if self.balancer is not None:
             nursery.start_soon(self.balancer.run)
+        # Attach when the map of VIPs is filled, or at once if only this process has restarted.
         await self._wait_until(lambda: lifecycle.may_attach(has_vips=writer.has_written(program, "vips")))
 
         restored = partial(self._record, events.rules_restored(self._dataplane.hello.node))
@@ -253,6 +254,7 @@ class ProgramManager:
             await self._adopt_flows(tables, max_flows=None)
 
         nursery.start_soon(cleaning.sweep_regularly, program, tables)
+        # That happens only if persistence is turned off, and no flow has needed the program for 5 minutes.
         await self._wait_until(lambda: lifecycle.must_be_removed(trio.current_time()))
 
     async def _wait_until(self, condition: Callable[[], bool]) -> None:
@@ -279,11 +281,11 @@ class ProgramManager:
             return True
 
     def _may_take_over(self, program: PersistenceProgram) -> bool:
-        """Return whether the map `orders` lists the peers, and all have a path or the wait is over."""
+        """Return whether the program knows the peers, and all have a path or were tested for a second."""
         return self._lifecycle.may_take_over(
             trio.current_time(),
             reaches_all=self._writer.has_paths_to_all_peers,
-            has_nodes=self._writer.has_written(program, "orders"),
+            has_nodes=self._writer.has_written(program, "orders"),  # the peers to search for a flow, in order
         )
 
     async def _take_over(self, attachments: Attachments) -> None:

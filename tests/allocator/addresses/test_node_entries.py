@@ -3,7 +3,7 @@
 Services may use such an address, except on the ports that the node needs.  The node's speaker reports these
 in its Lease: `gossip=7946,ipvs` is its gossip port and kube-proxy's mode.  The tests write that Lease.
 `open_cluster` starts an in-process API server, and `open_controller` a controller.  `cluster.ips(name)` reads
-a Service's status, and `rest()` waits until the controller is idle.
+a Service's status, and `rest()` waits until the controller is idle.  A Service has TCP port 80 by default.
 """
 
 from __future__ import annotations
@@ -31,6 +31,7 @@ async def add_node(cluster, name, address):
 
 
 async def write_speaker_lease(cluster, text="gossip=7946"):
+    # Node, its UID and annotations; no former or confirmed addresses.  An empty `text` is no report.
     body = facts_document("a", "uid", {NODE_ENTRY_REPORT_ANNOTATION: text}, {}, ())
     await cluster.api.apply(resources.LEASES, body, namespace=SYSTEM, field_manager="test")
 
@@ -70,9 +71,9 @@ async def test_services_share_the_address_without_a_probe_or_a_warning():
         assert UNTRIED_ANNOTATION.encode() not in await cluster.api.get(
             resources.SERVICES, "web", namespace="default"
         )
-        assert not cluster.events_with("SuspectAddressAssigned")
+        assert not cluster.events_with("SuspectAddressAssigned")  # the warning for a risky address
         await cluster.add_service("third", ports=ports(81))
-        # without the sharing key; the Event names the holders
+        # `third` lacks the sharing key, so the Event names a Service that has the address.
         await until_refused(cluster, "third", "default/")
 
 

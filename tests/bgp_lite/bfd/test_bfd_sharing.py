@@ -77,8 +77,8 @@ def count(router: Frr, counter: str) -> int:
 def test_the_nodes_own_frr_keeps_its_packets(lan: Rig) -> None:
     router, other = frr(lan, ROUTER, "10.9.0.2", bfd=False), frr(lan, OTHER, "10.9.0.2")
     node = frr(lan, NODE, "10.9.0.1", bfd=False)
-    # FRR replaces its BFD session when BGP connects.  After one packet of the first session, its peer would
-    # wait for that one for 100 s.  So BFD starts after BGP.
+    # FRR replaces its BFD session when BGP connects.  The peer would wait 100 s for the old session: the
+    # multiplier, times the interval of 1 s before a session is up.  So BFD starts after BGP.
     ends = ((node, NODE, "10.9.0.1"), (router, ROUTER, "10.9.0.2"))
     wait_until(lambda: all(end.neighbor(peer).get("bgpState") == "Established" for end, _, peer in ends))
     for end, number, peer in ends:
@@ -100,7 +100,7 @@ def test_the_nodes_own_frr_keeps_its_packets(lan: Rig) -> None:
     wait_until(lambda: "another program on this host" in duplicate.whys())
     assert duplicate.states() == {}
     received = count(node, "control-packet-input")
-    wait_until(lambda: count(node, "control-packet-input") > received + 3)
+    wait_until(lambda: count(node, "control-packet-input") > received + 3)  # FRR still gets its packets
     assert (count(node, "session-down"), count(router, "session-down")) == before
     assert ours.states() == {"10.9.0.3": "UP"}
     node.do("configure terminal", "no router bgp 65002")  # its BFD session ends, too
@@ -128,7 +128,7 @@ def test_a_numbered_peer_beside_an_unnumbered_one(lan: Rig) -> None:
 
 def test_a_session_follows_this_hosts_address(lan: Rig) -> None:
     """The node gets another address, for which the router has a session, too."""
-    other = frr(lan, OTHER, "10.9.0.2", "10.9.0.22", multiplier=3)
+    other = frr(lan, OTHER, "10.9.0.2", "10.9.0.22", multiplier=3)  # so that our session times out soon
     node = lan.host(NODE)
     ours = Bfd(lan, node, "10.9.0.3")
     wait_until(lambda: ours.states() == {"10.9.0.3": "UP"})
@@ -138,6 +138,6 @@ def test_a_session_follows_this_hosts_address(lan: Rig) -> None:
 
 
 def test_the_reason_is_named_if_the_peer_does_not_answer(lan: Rig) -> None:
-    lan.host(OTHER)
+    lan.host(OTHER)  # a host without BFD, whose kernel sends ICMP port unreachable
     ours = Bfd(lan, lan.host(NODE), "10.9.0.3")
     wait_until(lambda: "10.9.0.3 rejects UDP port 3784. Likely cause: BFD does not run there" in ours.whys())

@@ -1,6 +1,8 @@
 """Tests the client of the Kubernetes API: errors, requests, timeouts, credentials and TLS.
 
-`open_api` starts the lab's API server in this process, whose `faults` delay or fail requests.
+`open_api` starts the lab's API server in this process, whose `faults` delay or fail requests.  It has the
+namespace `default`.  `Api.at` takes a URL and no credentials.  `Api.connect` gets both from `find_access`:
+from a kubeconfig, or else from the pod's service account.
 """
 
 from __future__ import annotations
@@ -72,7 +74,7 @@ def status(reason: str, **more: Any) -> bytes:
         (500, status("InternalError"), ApiError),
         (502, b"<html>", Unavailable),
         (503, b"", Unavailable),
-        (503, status("x", details={"retryAfterSeconds": 2}), TooManyRequests),
+        (503, status("x", details={"retryAfterSeconds": 2}), TooManyRequests),  # it asks for a pause
         (504, status("Timeout"), Unavailable),
     ],
 )
@@ -122,7 +124,7 @@ def test_any_response_gives_an_api_error(code: int, body: bytes, header: str | N
     ],
 )  # fmt: skip
 def test_paths_of_resources(resource: Resource, arguments: tuple[Any, ...], expected: str) -> None:
-    assert resource.path(*arguments) == expected
+    assert resource.path(*arguments) == expected  # namespace, name, subresource
 
 
 async def test_create_replace_patch_and_delete() -> None:
@@ -305,7 +307,7 @@ async def test_credentials_from_a_kubeconfig(monkeypatch: pytest.MonkeyPatch, tm
 
 
 async def test_a_rotated_token_is_read_again(tmp_path: Path) -> None:
-    """The kubelet replaces the pod's token file, and the new token is used within a minute."""
+    """The kubelet replaces the pod's token file.  The client caches a token for `TOKEN_LIFETIME` seconds."""
     now = [1000.0]
     token = tmp_path / "token"
     token.write_text("first\n")

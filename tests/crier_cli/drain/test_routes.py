@@ -3,10 +3,10 @@
 A drain first adds the community GRACEFUL_SHUTDOWN, so that the peers x and y prefer node b, and then
 withdraws the routes.  The speakers' documents are stubs.  A check returns the nodes or peers that it has
 found, its fault ("" after a success), and the seconds.  Routes are not `visible` if FRR runs the sessions.
-`wait_for_check` repeats a check every `POLL_INTERVAL` until it succeeds or times out.  A route's
-`graceful_shutdown` lists the peers that get the community; the others are `normal_peers`.  A `BgpPlacement`
-has the peers to which a speaker intends to announce a Service, or its `objection`.  `EXCLUDED` means that it
-still sees the drain's label on its node.
+`wait_for_check` repeats a check every `POLL_INTERVAL` until it succeeds, times out, or finds the routes not
+visible (`ROUTES_UNKNOWN`).  A route's `graceful_shutdown` lists the peers that get the community; the others
+are `normal_peers`.  A `BgpPlacement` has the peers to which a speaker intends to announce a Service, or its
+`objection`.  `EXCLUDED` means that it still sees the drain's label on its node.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ async def test_a_route_may_be_an_aggregate(prefix: str) -> None:
     state = await routes.read_announcements(command, speakers, (WEB, WEB6))
     assert state.announcement_by(WEB, "a").peers == frozenset({"x", "y"})
     assert state.announcement_by(WEB, "a").normal_peers == frozenset({"x"})
-    assert state.list_other_nodes(GROUP, "b") == ("a",)
+    assert state.list_other_nodes(GROUP, "b") == ("a",)  # the nodes except b that have normal peers
     assert not state.announcement_by(WEB6, "a").peers
     assert state.list_other_nodes(GROUP, "a") == ()
 
@@ -205,7 +205,7 @@ async def wait_for_return(
 async def test_it_waits_until_all_established_sessions_announce_it_normally(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    """A session that is not established does not count."""
+    """The session with y is not established, so the check does not wait for it, but still names it."""
     web = f"{WEB}/32"
     command, speakers = stub_node_a(
         (BgpPlacement(objection=NotRouted.EXCLUDED.text), UP, announcing("a")),
@@ -237,8 +237,8 @@ async def test_a_service_without_bgp_routes_needs_no_wait(objection: str | None)
         ((PLACED, UP, announcing("a")), f"{WEB} is not yet announced to x", True),
         ((PLACED, DOWN, announcing("a")), "a has no established session with x, y", True),
         ((BgpPlacement(objection=NotRouted.EXCLUDED.text), UP, announcing("a")), "does not know yet", True),
-        ((PLACED, UP, RoutesDocument("a", visible=False)), ROUTES_UNKNOWN, False),
-        ("refused", "the speaker on a does not answer: refused", False),
+        ((PLACED, UP, RoutesDocument("a", visible=False)), ROUTES_UNKNOWN, False),  # waiting cannot help
+        ("refused", "the speaker on a does not answer: refused", False),  # an exception ends the wait
     ],
 )
 async def test_the_reason_why_it_is_not_announced(

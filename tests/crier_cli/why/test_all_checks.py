@@ -72,7 +72,7 @@ def overwritten() -> ClusterState:
 
 ERRORS: dict[str, Callable[[], ClusterState]] = {
     "addresses.answers": lambda: cluster(answering={WEB: ("iris1", "iris2")}),
-    "addresses.duplicates": lambda: sharing(key=""),
+    "addresses.duplicates": lambda: sharing(key=""),  # one address, but no sharing key
     "addresses.other_load_balancers": overwritten,
     "addresses.sharing": without_a_pod_on_the_owner,
     "addresses.waiting": lambda: cluster({"web": ()}),
@@ -191,14 +191,14 @@ def test_an_error_about_another_service_does_not_appear(name: str, monkeypatch: 
 ON_IRIS1 = cluster(placed={"web": "iris1"})
 ERROR = Finding("error", "a fault", subjects=make_subjects("Service", KEY), grade="seen", check="new")
 OF_OWNER, OF_IRIS2 = (replace(ERROR, subjects=make_subjects("Node", node)) for node in ("iris1", "iris2"))
-OF_PODS = replace(OF_IRIS2, explains=Symptom.PODS_FAIL)
+OF_PODS = replace(OF_IRIS2, explains=Symptom.PODS_FAIL)  # counts only if a pod on iris2 can get packets
 RISK = replace(ERROR, severity="warning", explains=Symptom.CLIENTS_FAIL)
 BALANCED = change_documents(ON_IRIS1, balancing=BalancingStatus(enabled=True))
 UNREADY = replace(ON_IRIS1, slices=(slice_of("web", endpoint("iris1"), endpoint("iris2", ready=False)),))
 # Cluster, its only finding, and states of the steps that show it.  A node's error shows as a warning.
 ON_PATH = {
-    "an effect of another fault": (ON_IRIS1, replace(OF_OWNER, is_effect=True), []),
-    "a note stays a note": (ON_IRIS1, replace(OF_OWNER, severity="note"), ["ok"]),
+    "an effect of another fault": (ON_IRIS1, replace(OF_OWNER, is_effect=True), []),  # only a cause is shown
+    "a note stays a note": (ON_IRIS1, replace(OF_OWNER, severity="note"), ["ok"]),  # printed as "ok"
     # The check `answers` has a step of its own, which is about this Service alone.
     "a warning that a step repeats": (ON_IRIS1, replace(RISK, check="answers"), []),
     "a candidate that may serve": (BALANCED, OF_IRIS2, ["warn"]),  # balancing uses all candidate nodes
@@ -222,6 +222,7 @@ RISKS = {
     "a connection disproves a guess": (replace(RISK, grade="possible"), WARNS, WORKS),
     "a hint is no risk": (replace(RISK, severity="hint"), WORKS, WORKS),
     "a node's error that spares clients": (OF_OWNER, WORKS, WORKS),
+    # "It works only in part: a fault", and "Clients get through, but it has a fault: a fault".
     "replies may predate an error": (replace(RISK, severity="error"), "in part: a fault", "a fault: a fault"),
 }
 
@@ -237,6 +238,7 @@ def test_a_finding_is_weighed_against_working_clients(finding, with_replies, wit
 
 
 def test_only_a_failed_step_has_a_cause_and_egress_ranks_last():
+    """`find_cause` returns the finding that explains a step, or else the step itself."""
     step = replace(ERROR, check="port", symptom=Symptom.PODS_FAIL)
     dead_node = replace(OF_PODS, grade="possible", symptom=Symptom.NODE_DOWN)
     assert find_cause(step, [dead_node]) is dead_node

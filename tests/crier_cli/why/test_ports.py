@@ -4,9 +4,10 @@ iris1 has the address `WEB` of the Service; iris1 to iris3 have a pod each.  The
 (`here`), the real clients, seen in a node's conntrack (`ClientFlows`), other nodes, and the serving node.
 They are the columns of the table of ports, in this order.  Only the first two can prove that a port works.
 The verdict is `works` (all ports are proven), `unconfirmed` (no fault, but no proof), `partial` (a fault, but
-some connections work) or `broken`.  `FAR` is a machine whose failures prove nothing.  At most `MAX_PORTS`
-(128) ports are tested.  In `cluster`, `silent` speakers do not reply to `crier`, `local` is the node of the
-only pod, and `answering` are the nodes that reply to ARP.
+some connections work) or `broken`.  `FAR` is behind a router: its failure is a fault only if it reaches
+another port, or real clients get replies.  At most `MAX_PORTS` (128) ports are tested.  In `cluster`,
+`silent` speakers do not reply to `crier`, `local` is the node of the only pod, `placed` that of the address,
+and `answering` are the nodes that reply to ARP.
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ def why(
     location: ClientLocation = ON_LAN,
     nodes: int = 3,
 ) -> Explanation:
-    """Explain `web`.  `here` has the accepted connections of 3 for each port, and `nodes` those of a node."""
+    """Explain `web`.  Of 3 SYNs to a port, `here[port]` succeed from this machine, and `nodes` from iris2."""
     syns = tuple(LanConnection("", WEB, port, sent=3, accepted=count) for port, count in here.items())
     own = LocalProbe(WEB, location, connections=syns)
     tests = {"iris2": [LanConnection("iris1", WEB, port, sent=3, accepted=nodes) for port in here]}
@@ -120,7 +121,8 @@ def test_the_ports_beyond_the_limit_are_named() -> None:
 
 def test_the_first_line_names_each_kind_of_port_without_proof() -> None:
     result = why(serving([80], [53, 54]), {80: 0}, ClientFlows(WEB, "UDP", 54, unreplied=1), location=FAR)
-    assert re.findall(r"port (\d+)", result.conclusion) == ["80", "54", "53"]
+    assert re.findall(r"port (\d+)", result.conclusion) == ["80", "54", "53"]  # fails, no reply, no client
+    # TCP port 80 is not tested at all, which the first line omits because it has a more specific reason.
     result = why(serving([80], [54]), {}, ClientFlows(WEB, "UDP", 54, unreplied=1))
     assert result.conclusion.endswith("UDP port 54"), "a test that was not sent yields to a better reason"
 

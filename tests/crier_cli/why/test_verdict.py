@@ -5,8 +5,9 @@ from this machine (`from_here`), or replies to most real clients in the owner's 
 Other nodes' SYNs always succeed here, but prove nothing.  The `conclusion` is the first line.  The verdict is
 `works`, `unconfirmed` (no fault, but no proof), `partial` (a fault, but some connections work) or `broken`.
 `with_host` changes what a speaker reports about its node, `with_why` its own test connections, and `local`
-sets a Service's only pod.  A location's `doubt` says why a failed test from there proves nothing.  An
-"active" `GatewayStatus(pool, router, interface)` means that the nodes send the pool's replies to that router.
+sets a Service's only pod, with the policy Local.  From a location with a `doubt`, a failure is no fault
+unless real clients get replies.  An "active" `GatewayStatus(pool, router, interface)` means that the nodes
+send the pool's replies to that router.  `from_here(n)`: n of 3 connections succeed.
 """
 
 from __future__ import annotations
@@ -108,6 +109,7 @@ def test_only_its_own_client_can_test_udp() -> None:
 def test_only_a_udp_reply_to_a_routed_client_on_an_asymmetric_return_path_is_no_proof() -> None:
     udp, tcp = (with_host(serving(protocol), "iris1", routes=ASYMMETRIC) for protocol in ("UDP", "TCP"))
     routed, gateway = change(UDP_REPLIES, is_routed=True), GatewayStatus("default", WEB, "eth0", "active")
+    # Conntrack sees a UDP reply leave, but not arrive.  A TCP handshake proves the arrival.
     assert why(udp, iris1=routed).verdict == "unconfirmed"
     assert "clients behind a router" in why(udp, iris1=UDP_REPLIES).untested
     assert why(udp, iris1=UDP_REPLIES).verdict == why(serving("UDP"), iris1=routed).verdict == "works"
@@ -159,7 +161,7 @@ def test_a_dead_node_without_its_pods_does_not_appear() -> None:
     assert (result.verdict, {step.state for step in result.steps}) == ("works", {"ok"})
 
 
-def test_the_return_path_of_another_service_does_not_appear() -> None:
+def test_the_return_path_of_another_service_or_pool_does_not_appear() -> None:
     state = cluster({"web": (WEB,), "other": (SECOND,)}, placed={"web": "iris1", "other": "iris2"})
     state = with_host(state, "iris2", routes=ASYMMETRIC)
     state = change_documents(state, gateways=(GatewayStatus("dmz", "192.0.2.1/24", "eth2", "no_reply"),))
@@ -190,7 +192,7 @@ def test_replies_may_be_older_than_an_error_of_their_node() -> None:
 
 
 def test_bgp_brings_a_shared_address_to_a_node_without_the_pod() -> None:
-    """All nodes announce the address, but `web` has a pod only on iris1."""
+    """All nodes announce the address by BGP (`with_sessions`), but `web` has a pod only on iris1."""
     state = cluster({"web": (WEB,), "other": (WEB,)}, local={"web": "iris1", "other": "iris2"})
     shares = {
         key: replace(each, annotations={"metallb.io/allow-shared-ip": "a"})
@@ -200,7 +202,7 @@ def test_bgp_brings_a_shared_address_to_a_node_without_the_pod() -> None:
     assert "has the policy Local, but no pod on iris2, iris3" in why(state).conclusion
 
 
-def test_a_fault_of_the_address_comes_before_one_of_its_node() -> None:
+def test_an_address_in_no_subnet_comes_before_the_rp_filter_drops_of_its_node() -> None:
     state, routes = off_subnet()
     strict = {"interfaces": TWO_NETWORKS, "sysctls": {"all": {"rp_filter": 1}}, "rp_filter_drops": 3}
     assert (

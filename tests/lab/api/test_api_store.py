@@ -126,7 +126,8 @@ def thing(name: str) -> dict[str, Any]:
 
 @given(limit=st.integers(1, 5), writes=st.integers(0, 40), start=st.integers(0, 45))
 def test_the_history_is_bounded_and_has_no_holes(limit: int, writes: int, start: int) -> None:
-    store = Store(history=limit)
+    """A watch from a revision gets all later changes, or `Forgotten` if some were dropped."""
+    store = Store(history=limit)  # keeps at least the last `limit` changes; each adds 1 to the revision
     first = store.revision
     for number in range(writes):
         store.put("things", ("", str(number)), thing(str(number)))  # the key is (namespace, name)

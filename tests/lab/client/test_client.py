@@ -319,7 +319,7 @@ async def test_the_client_measures_a_failover(tmp_path: Path) -> None:
         assert 0 < record.probes.lost < record.probes.sent
         assert record.probes.recovered
         assert record.requests.lost > 0
-        for each in records.values():  # all long-lived connections ended with the failover
+        for each in records.values():  # `COUNT` TCP connections were open at the start, and all have ended
             assert each.connections == ConnectionCounts(open=COUNT, reset=COUNT)
         assert [who for _, who in record.announcements] == ["node-2"]
         assert record.probes.outage > record.arp_requests.outage, (
@@ -328,6 +328,8 @@ async def test_the_client_measures_a_failover(tmp_path: Path) -> None:
         assert late.client >= 0  # the longest scheduling delay
         assert late.backend >= 0
         segments = (await prober.segments(0.0))[str(VIP4)]
+        # The nodes that replied to the UDP probes in each period; () is an outage.  After node-1's last
+        # period come an outage and node-2.  On a busy machine, late replies can add further outages.
         served = [s.responders for s in segments.served]
         moved = served[max(n for n, who in enumerate(served) if who == ("node-1",)) + 1 :]
         assert moved[:2] == [(), ("node-2",)]

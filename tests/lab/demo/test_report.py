@@ -3,8 +3,9 @@
 The demo waits before and after each fault until the lab is steady.  `find_problem` gets a snapshot of the
 speakers' `/status` and of the client's view, and the nodes that should be alive.  It returns why the lab is
 not steady yet, or None.  A speaker lists in `keeping` the nodes that keep connections when a VIP moves, and
-in `balancing` those to which it passes connections on.  `fails_over` says for each BGP session whether the
-router learns quickly of a dead node.  `good_since` is the time since which no UDP probe was lost.
+in `balancing` those to which it passes connections on; by default that is None (off), and is not checked.
+`fails_over` says for each BGP session whether the router learns quickly of a dead node.  A `VipView` is (VIP,
+time since which no UDP probe was lost, nodes that reply to ARP, node that served the last probe).
 """
 
 from __future__ import annotations
@@ -207,7 +208,7 @@ def _snapshot(
 ) -> Snapshot:
     both = {node: _status(node) for node in sorted(NODES)}
     return Snapshot(
-        100.0,
+        100.0,  # the present time
         {**both, **(speakers or {})},
         {VIP.address: VipView(VIP.address, good_since, owners, "node-1")},
     )

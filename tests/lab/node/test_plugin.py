@@ -1,7 +1,8 @@
 """Sends real traffic through the lab's imitation of an eBPF network plugin, which replaces kube-proxy.
 
 Its BPF programs translate port 80 of the VIPs to a backend.  The flow table is pinned in the node's bpffs, so
-it survives a restart of the plugin.  A backend replies with the name of its node.
+it survives a restart of the plugin.  A packet for another node's backend gets this node's source address.  A
+backend replies with the name of its node.  The programs attach by tcx or by a classic tc filter (`HOOKS`).
 """
 
 from __future__ import annotations
@@ -79,6 +80,7 @@ class Stage:
         assert done.returncode == 0, done.stderr
 
     def send_to(self, node: Host) -> None:
+        """Let the client send the VIPs' packets to this node, as after the node's gratuitous ARP."""
         netns.ip(self.client.netns, *(f"neigh replace {vip} lladdr {node.mac} dev eth0" for vip in VIPS))
 
     def connect(self, stack: ExitStack) -> list[socket.socket]:
@@ -88,7 +90,7 @@ class Stage:
         return netns.inside(self.client.netns, connect)
 
     def ask_udp(self) -> list[str]:
-        answers = (ask_udp(self.client, vip, 80, source_port=5000) for vip in VIPS)
+        answers = (ask_udp(self.client, vip, 80, source_port=5000) for vip in VIPS)  # always the same flows
         return [json.loads(answer or b"")["node"] for answer in answers]
 
 
@@ -122,7 +124,7 @@ def ask(connection: socket.socket) -> str:
 
 @pytest.mark.parametrize("hook", HOOKS)
 @pytest.mark.variants
-def test_flows_keep_their_backend_over_a_restart(hook: str, tmp_path: Path) -> None:
+def test_tcp_keeps_a_removed_backend_over_a_restart_but_udp_does_not(hook: str, tmp_path: Path) -> None:
     with open_stage(tmp_path, hook) as stage, ExitStack() as stack:
         here, there = stage.nodes
         stage.send_to(here)
@@ -140,7 +142,7 @@ def test_flows_keep_their_backend_over_a_restart(hook: str, tmp_path: Path) -> N
         assert before != after  # the IDs of the programs
 
         assert str(stage.client.ipv4) not in inside(there, "ss", "-tn").stdout, "the source is translated"
-        assert inside(here, "nft", "list", "ruleset").stdout == ""
+        assert inside(here, "nft", "list", "ruleset").stdout == ""  # BPF alone has done the NAT
         assert pings(stage.client, here.ipv4), "other packets pass"
 
 

@@ -2,7 +2,8 @@
 
 `bgp_lite` and `memberlist` are the `main` functions of both commands.  `FORMS` has a function for each form,
 such as Wireshark's or xxd's, which prints bytes as that program does.  `hexdump.read(file, is_whole)` yields
-each packet or an error text; `is_whole` tells it whether some bytes are a complete packet.
+each packet or an error text; `is_whole` says whether bytes are a complete packet, to decide if lines of bare
+digits belong together.  Exit status 1 means a bad packet, and 2 an unusable file or command line.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ def as_characters(raw: bytes) -> str:
 
 
 def dump(data: bytes, offset: str, width: int = 1, *, characters: str = "{}", end: str = "") -> str:
-    """Format a dump.  `offset`: the format of an offset.  `width`: bytes in each group."""
+    """Format a dump in groups of `width` bytes, with formats for offset, ASCII column and final length."""
     lines = []
     for at in range(0, len(data), 16):
         part = data[at : at + 16]
@@ -184,21 +185,22 @@ def test_both_decoders_have_the_same_messages_and_statuses(
         assert capsys.readouterr().err.endswith(f"decode: {file}: {text}\n")
     assert program(["decode", "/nowhere"]) == 2
     assert capsys.readouterr().err.endswith("decode: /nowhere: No such file or directory\n")
+    # Only a named file is refused as a whole.  On stdin, such a line counts as a bad packet.
     monkeypatch.setattr("sys.stdin", SimpleNamespace(buffer=io.BufferedReader(io.BytesIO(b"zz\n"))))
     assert program(["decode"]) == 1
     assert capsys.readouterr().out == "error: not hexadecimal\n"
 
 
 def pcapng(frame: bytes, order: str, *, old: bool = False, simple: bool = False) -> bytes:
-    """Return a capture with two sections.  The second interface counts nanoseconds."""
+    """Return a capture with the frame in each of two sections.  `order` is the byte order."""
 
     def block(kind: int, content: bytes) -> bytes:
         content += bytes(-len(content) % 4)
         size = struct.pack(order + "I", 12 + len(content))
         return struct.pack(order + "I", kind) + size + content + size
 
-    # Option 9 of an interface is its time unit, here 10 ** -9 s.  Block type 1 is an interface, 5 statistics
-    # (to be skipped), and 6 a packet; 2 is its `old` form, and 3 its `simple` form, which has no time.
+    # The frame is from interface 1, whose option 9 sets the time unit to 1 ns.  Block type 1 is an interface,
+    # 5 statistics (skipped), and 6 a packet; 2 is its `old` form, and 3 its `simple` form, without a time.
     nanoseconds = struct.pack(order + "HHB3xHH", 9, 1, 9, 0, 0)
     units = 1_700_000_000_250_000_000
     times = units >> 32, units & 0xFFFFFFFF

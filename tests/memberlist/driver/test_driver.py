@@ -5,7 +5,8 @@
 a task off.  `open_cluster` opens members that have joined each other.  A member that closes does not `leave`,
 so it looks crashed.  `PATIENCE` is a timeout that only a failing test reaches.  `next_event` skips
 `TIMING_EVENTS`, which a busy machine can cause.  A `Delegate` has the application's hooks.  The *label* is
-the cluster's name in each packet, and an *incarnation* the version number of a member's state.
+the cluster's name in each packet, and an *incarnation* the version number of a member's state.  `members()`
+and `member_names` omit the members that are dead or have left; `nodes()` includes them.
 """
 
 import dataclasses
@@ -302,7 +303,7 @@ async def test_metadata_that_is_too_large_is_a_clear_error() -> None:
     async with open_member(config("a"), delegate=meta) as a:
         meta.size = 513
         with pytest.raises(MemberlistError, match=f"^{error}$"):
-            await a.update()
+            await a.update()  # reads `node_meta` again, to gossip it
         assert [node.meta for node in a.members()] == [bytes(512)]
 
 
@@ -369,7 +370,7 @@ async def test_a_state_that_is_too_large_fails_the_join_but_not_the_member() -> 
                 await b.join([address_of(a)])
             with pytest.raises(JoinError, match="bytes encrypted; at most"):
                 await a.join([address_of(b)])
-        # In the first join, `a` has merged the list of `b`, and only its reply was too large.
+        # In the first join, `a` has received and merged the list of `b`.  Only sending its own has failed.
         assert member_names(a) == ["a", "b"], "it has merged the answer"
 
 
@@ -414,7 +415,7 @@ async def test_other_tasks_run_during_a_large_message(monkeypatch: pytest.Monkey
 @with_drivers("trio")
 async def test_the_member_list_is_not_built_for_a_refused_connection() -> None:
     """It takes 10 ms among 1,000 members, and a member dials a missing one five times a second."""
-    asked = []
+    asked = []  # building the list also calls `local_state`
 
     class Asked(Delegate):
         def local_state(self, join: bool) -> bytes:
@@ -512,7 +513,7 @@ async def test_a_ping_returns_the_round_trip_time() -> None:
         async with anyio.create_task_group() as tasks:
             for _ in range(20):
                 tasks.start_soon(b.ping, "a", PATIENCE)
-        assert not a._pending_pings
+        assert not a._pending_pings  # neither the driver nor the protocol keeps a finished ping
         assert not a._core._pings
 
 

@@ -38,7 +38,7 @@ class TimesByName(Delegate):
 
 
 def test_the_default_is_100_ms() -> None:
-    default, explicit = Timing.derive(None, 0.08), Timing.derive(0.1, 0.08)
+    default, explicit = Timing.derive(None, 0.08), Timing.derive(0.1, 0.08)  # None: 1.25 watch intervals
     assert default.host == explicit.host
     assert default.silent_host.timeout == pytest.approx(explicit.silent_host.timeout)
     assert default.silent_process == explicit.silent_process
@@ -56,7 +56,7 @@ def test_a_host_has_time_to_reply_with_the_shortest_failover_time(round_trip: fl
 
 @pytest.mark.parametrize("settings", [{"failover_time": 0.009}, {"failover_time": 11}, {"watch": False}])
 def test_a_time_out_of_range_or_without_watchers_is_refused(settings: dict[str, Any]) -> None:
-    with pytest.raises(ConfigError, match="failover_time"):
+    with pytest.raises(ConfigError, match="failover_time"):  # the range is 0.01 to 10 s
         Config(**{"watch": True, "failover_time": 1.0, **settings})
 
 
@@ -73,7 +73,7 @@ def test_all_members_know_of_a_failure_after_the_failover_time(
     simulation.run(failover_time + 0.015)  # the votes reach most members with a delay of 10 ms
     unreachable = first_reports(simulation, Unreachable)
     assert set(unreachable) == {(who, "n1") for who in simulation.running}
-    # The first ping without an answer may be on its way already.
+    # No member reports it too early.  The first unanswered ping may have left just before the crash.
     timeout = Timing.derive(
         failover_time, simulation.hosts["n0"].core.config.watch_interval
     ).silent_host.timeout
@@ -127,6 +127,8 @@ def test_slow_replies_during_the_start_do_not_delay_the_first_failover(seed: int
 
 
 def test_a_slow_network_is_not_measured_again_and_again() -> None:
+    """A round trip that stretches the failover time must not cause extra packets forever."""
+
     def count_packets(latency: float) -> int:
         simulation = Simulation(seed=0, size=3, watch=True, ping_hosts=True, failover_time=0.01)
         simulation.network.latency = (latency, latency)
@@ -142,7 +144,7 @@ def test_a_slow_network_is_not_measured_again_and_again() -> None:
 def test_the_application_can_change_the_time_of_one_member(seed: int) -> None:
     times: dict[str, float] = {}
     simulation = start_with_host_pings(seed, 4, delegate=lambda _: TimesByName(times))
-    times |= {"n1": 0.02, "n2": 2.0}
+    times |= {"n1": 0.02, "n2": 2.0}  # the failover times that all members apply to these two
     simulation.run(2.0)
     simulation.log.clear()
     simulation.pause("n2", 1.0)

@@ -94,7 +94,6 @@ def find_withheld(wanted: Mapping[Prefix, RoutePath], versions: Collection[int])
 
 
 def without_counters(view: SessionView) -> SessionView:
-    """Return a copy without counters, for comparisons."""
     return msgspec.structs.replace(view, counters={})
 
 
@@ -189,6 +188,7 @@ class FrrBackend:
         self._wakeup.set()
 
     def set_meds(self, meds: Mapping[str, int]) -> None:
+        """Set the MED for each named peer, to steer its traffic away from dead nodes.  Others get no MED."""
         if meds != self._meds:
             self._meds = meds
             self._wakeup.set()
@@ -502,7 +502,8 @@ class FrrBackend:
         undo, lines = self._extras.changes(peer_settings)  # `undo` removes extras that were deleted
         extra_text = self._extras.render(peer_settings)
         try:
-            # First the whole configuration, for MetalLB's reloader.  Then only the changes, for vtysh.
+            # `put` writes only one text: the whole configuration if MetalLB's reloader (a sidecar that
+            # applies frr.conf) runs, and otherwise the changes, for `vtysh -f`.
             await self._reload.put(
                 render_file([head, *diff_config(RunningConfig(), wanted)]) + extra_text,
                 render_file([head, *diff_config(self._running, wanted), *to_blocks(undo)]) + extra_text,

@@ -5,7 +5,8 @@ plan with its generation.  `is_current`: such a report has come, and the speaker
 `vip_status` takes address and owner, and `announces` names the Services that this node owns.  `Announced` is
 (addresses, interfaces or () for all).  `Assigned` begins an announcement, and `Withdrawn` (Service,
 addresses, MetalLB's reason, text) ends it; `no_successor`: no other node can take over.  A speaker *stands
-in* with proxy ARP for a node whose speaker is down.
+in* with proxy ARP for a node whose speaker is down.  The *status* is the ServiceL2Status of each Service,
+which the speaker writes from `announced.interfaces`, and from `stand_in_nodes` if it names another node.
 """
 
 from __future__ import annotations

@@ -5,7 +5,8 @@ why it has none.  `view` builds what a control plane knows of the cluster.  `sli
 gives a Service a pod on node a, and `ad_object` is an L2Advertisement.  `vips` has the entries for the data
 plane with their candidates, and `grouped` the same in a compact form, with shared *groups* of nodes.
 `sort_by_metallb_hash` orders nodes by a hash with the address.  `placed_on` is the controller's choice of a
-node, and `with_changes` marks what differs from the previous view.
+node, and `with_changes` marks what differs from the previous view.  `plan(view, me, options)` plans on the
+node `me`.  A node is `excluded` from load balancers by a label, and `drain` names VIPs that it must give up.
 """
 
 from __future__ import annotations
@@ -243,7 +244,7 @@ def test_the_loss_of_a_node_that_owns_nothing_moves_no_vip(names, address, data)
 
 @given(views())
 def test_a_removed_node_does_not_change_the_order_of_the_others(world: ClusterView) -> None:
-    world = replace(world, subnets={})  # the last node in a subnet makes a difference
+    world = replace(world, subnets={})  # a subnet that only the removed node had would no longer count
     before = plan(world, "a", ServiceOptions())
     for gone in world.nodes:
         rest = {name: each for name, each in world.nodes.items() if name != gone}
@@ -255,7 +256,6 @@ def test_a_removed_node_does_not_change_the_order_of_the_others(world: ClusterVi
 
 @given(views())
 def test_only_healthy_nodes_are_candidates(world: ClusterView) -> None:
-    """The test states the rule for each candidate, and not for each excluded node as the code does."""
     for decision in plan(world, "a", ServiceOptions()).decisions.values():
         for name in decision.candidates:
             here: Node = world.nodes[name]
@@ -304,7 +304,9 @@ def view_with_subnet_on(names: str) -> ClusterView:
 @example(view_with_subnet_on("ab"))
 @given(views())
 def test_a_vip_in_a_subnet_belongs_to_the_nodes_there(world: ClusterView) -> None:
-    """The subnets of an excluded node count only if it is drained, because then it will return."""
+    """`in_subnet` says that several nodes report a subnet around the VIP.  The subnets of an excluded node
+    count only if it is drained, because then it will return.
+    """
     configured = world.configuration.ads_by_pool.values() if world.configuration else ()
     if world.metallb_election or any(ad.interfaces or ad.node_selectors for ads in configured for ad in ads):
         return  # other tests cover this
@@ -327,7 +329,7 @@ def test_the_random_clusters_cover_all_decisions() -> None:
 
     How many clusters this needs depends on hypothesis, which also uses constants of our modules.
     """
-    # Each reason, and 0 to 3 candidates.
+    # Each reason or none, 0 to 3 candidates, with and without a list of interfaces, in and out of a subnet.
     missing: set[object] = {
         *NodeExclusion, *L2Objection, *NotAnnounceable, UsedByNode, None, 0, 1, 2, 3,
         "interfaces True", "interfaces False", "0 of 1 in a subnet", "1 of 1 in a subnet",

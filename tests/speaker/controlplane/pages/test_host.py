@@ -3,7 +3,8 @@
 `host.document` and `_choose_speakers` take a speaker's `settings(node, *flags)` (by default without a key),
 the gossip members, and the speakers' addresses that Kubernetes knows.  `MemberStatus` is (name, address,
 port, state, reachable).  `check_tcp` returns an error or "".  `check_udp` sends 20 pings, and returns
-(problem, pings up to the last reply, lost ones among them).
+(problem, pings up to the last reply, lost ones among them).  `has_other_key` asks over TCP whether a member
+encrypts gossip differently.  The document's `gossip` has the results for each checked speaker.
 """
 
 from __future__ import annotations
@@ -124,7 +125,7 @@ def test_in_a_large_cluster_few_speakers_are_checked_and_they_check_back() -> No
     # Three neighbors on each side, in the ring of names.
     assert checked["n001"] == ["n002", "n003", "n004", "n098", "n099", "n000"]
     assert all(name in checked[other] for name, others in checked.items() for other in others)
-    members[50] = MemberStatus("n050", "127.0.0.1", 1, "alive", reachable=False)  # far away, but silent
+    members[50] = MemberStatus("n050", "127.0.0.1", 1, "alive", reachable=False)  # no neighbor, but suspect
     assert "n050" in [each.name for each in host._choose_speakers(settings("n001"), members, {})]
 
 
@@ -145,7 +146,7 @@ async def test_a_speaker_that_gossip_has_forgotten_is_checked(monkeypatch: pytes
     # `--ml-bindaddr` and any `--ml-labels` turn gossip on.  It has no members, but Kubernetes knows iris2.
     found = await host.document(ours, (), {"iris1": "127.0.0.1", "iris2": "127.0.0.1"}, ping=ping)
     (port,) = found.gossip
-    assert (port.name, port.node_answers) == ("iris2", True)  # a refusal is an answer
+    assert (port.name, port.node_answers) == ("iris2", True)  # the port is closed, and the kernel says so
     assert "refused" in port.tcp
 
 
@@ -162,7 +163,7 @@ async def test_concurrent_tasks_share_a_reading_of_the_neighbor_table_but_get_no
         for _ in range(10):
             nursery.start_soon(shared.read)
     last = shared.macs
-    assert int(last["reading"]) <= 1
+    assert int(last["reading"]) <= 1  # a task that came during reading 0 needs one that begins later
     assert await shared.read() != last
 
 
@@ -195,6 +196,7 @@ async def test_the_data_plane_replies_to_each_request_and_survives_wrong_ones(tm
         running.start_soon(pings.run)
         good = PingMember("x", *member.address)
         async with trio.open_nursery() as asking:
+            # A host name is not resolved, and the last port is out of range.
             for each in (good, good, PingMember("y", "a.name", 1), PingMember("z", "127.0.0.1", 1 << 20)):
                 asking.start_soon(ask, each)
         running.cancel_scope.cancel()

@@ -143,6 +143,7 @@ def test_the_smallest_subnet_with_the_vip_counts(
     parts = [(ip_interface(str(each)).network, name) for each, (name,) in near.items()]
     containing = [(network.prefixlen, name) for network, name in parts if ip_address(address) in network]
     wanted = frozenset({max(containing)[1]}) if containing else None
+    # This node has no `links`, so `in_subnet=False` adds no interfaces outside of the subnet.
     assert Subnets(near).select_interfaces(address, None, in_subnet=False) == wanted
 
 

@@ -90,7 +90,7 @@ def test_no_vip_moves_while_only_speakers_die_and_return(seed: int, size: int) -
 @seeds
 @pytest.mark.parametrize("size", [3, 5])
 def test_no_vip_moves_while_one_speaker_runs(seed: int, size: int) -> None:
-    """A speaker that starts does not know that other nodes live without their speakers.  The others do."""
+    """A starting speaker must learn from the running ones which nodes work without their speakers."""
     rng = random.Random(f"several away {seed} {size}")
     lan = SpeakerSimulation(seed=seed, size=size, vips=3, stand_in_time=300.0)
     lan.run(5.0)
@@ -114,7 +114,9 @@ def test_no_vip_moves_while_one_speaker_runs(seed: int, size: int) -> None:
 @pytest.mark.parametrize("whole", [False, True], ids=["speakers", "nodes"])
 @pytest.mark.variants
 def test_no_vip_moves_while_speakers_or_nodes_stand_still(seed: int, size: int, whole: bool) -> None:
-    """A busy speaker gets 0.5 s, because the kernel of its node responds.  A whole node gets 50 ms."""
+    """`freeze` stops only the speaker, and 0.5 s are tolerated because its kernel still replies.  `pause`
+    stops the whole node, for less than the failover time of 0.1 s.
+    """
     rng = random.Random(f"stand still {seed} {size} {whole}")
     lan = SpeakerSimulation(seed=seed, size=size, vips=3, stand_in_time=300.0)
     lan.run(5.0)
@@ -154,8 +156,8 @@ def test_a_node_without_power_loses_its_vips_at_once(seed: int, loss: float, lat
 @seeds
 @pytest.mark.parametrize("size", [3, 10])
 def test_the_new_owner_responds_as_soon_as_gossip_has_lost_the_old_one(seed: int, size: int) -> None:
-    """It has already sent ARP pings to the old owner's kernel, even if it is not one of the three peers
-    that watch the old owner by gossip pings.
+    """Its ARP pings, which tell a dead node from a dead speaker, are over by then.  With 10 nodes, that also
+    holds if it is not one of the three peers that watch the old owner by gossip pings.
     """
     lan = SpeakerSimulation(seed=seed, size=size, vips=3, stand_in_time=300.0)
     lan.run(5.0)

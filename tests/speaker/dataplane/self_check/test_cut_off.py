@@ -3,7 +3,8 @@
 Strings have a letter for each node: `lan.run(90, "a", "bc")` keeps a in another VLAN than b and c for 90 s.
 Each speaker sends ARP requests (*queries*) for the VIPs, and compares the results with its peers by gossip.
 It is cut off if it gets no replies, while a third speaker does.  Fewer than half of the speakers may conclude
-that.
+that.  It then lists the LAN in `cut_off_networks`, and also in `faulty_networks`, which covers any fault of
+its ARP traffic.  Gossip spreads `faulty_networks` as `unheard`, and other nodes would take its VIPs.
 """
 
 from __future__ import annotations
@@ -66,7 +67,7 @@ class Lan:
     def _do_round(self, name: str, vlan: str) -> None:
         """Let a speaker read its peers' faults, evaluate its last queries, and send the next ones."""
         speaker = self.speakers[name]
-        # `unheard`: the nodes that have given up their VIPs.  Each speaker counts them, so that few do.
+        # Imitate gossip.  A speaker must know how many peers report a fault, to stay below half of all.
         unheard = {
             (other, network)
             for other, each in self.speakers.items()

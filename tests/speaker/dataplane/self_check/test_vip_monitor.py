@@ -5,6 +5,7 @@ not hear its own reply, but counts itself as a replier.  `VipMonitor` takes (own
 VIP is queried once), and a `Query` is (VIP, owner, candidates).  Rounds are 5 s apart, or 0.7 s if urgent.
 `evaluate(now, present_owner_of)` judges the queries whose time is up, and returns new and ended faults.
 `got_replies_only_from_others(vip, mac, since)` says that a later query got a reply, but not from `mac`.
+`last_repliers_and_fault` returns the last query's senders (by name, or else MAC) and the open fault or "".
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ from speaker.dataplane.self_check.monitor import (
 VIP = "192.0.2.1"
 A, B, C = (Sender(f"02:00:00:00:00:0{n}", name) for n, name in enumerate("abc"))
 A_TOO = Sender("02:00:00:00:01:00", "a")  # a second interface of a
-# A host that is no speaker, and one that may be a speaker.
+# A host that is no speaker, and one that may be a speaker, even the owner, so that its reply is no fault.
 STRANGER, UNKNOWN = Sender("02:00:00:00:00:99"), Sender("02:00:00:00:00:98", certain=False)
 
 
@@ -153,11 +154,12 @@ def test_all_vips_are_queried_in_turn_at_a_bounded_rate(count: int, interval: fl
         assert len(chosen) == len(set(chosen))
         for address in chosen:
             asked[address] += 1
+    # The loop lasts a little longer than two queries of each VIP, in a new random order each time.
     assert all(1 <= times <= 3 for times in asked.values()), "as good as equally often"
 
 
 def test_a_suspected_fault_is_queried_again_soon_and_first() -> None:
-    monitor = VipMonitor("b", 3600.0, random.Random(1))
+    monitor = VipMonitor("b", 3600.0, random.Random(1))  # so long that no regular query is due
     monitor.note_query_sent(Query(VIP, "a", ("a", "b")), 0.0)
     assert monitor.evaluate(ROUND_INTERVAL, lambda _: "a") == []
     assert monitor.choose_vips_to_query({VIP, "192.0.2.2"}, ROUND_INTERVAL + RECHECK_AFTER - 0.1) == []
@@ -187,7 +189,7 @@ def test_the_next_round_comes_sooner_while_replies_are_awaited_or_a_vip_must_be_
     assert monitor.time_to_next_round() < 1, "no host has replied, so the VIP is queried again"
     assert monitor.choose_vips_to_query({VIP}, RECHECK_AFTER + REPLY_TIMEOUT) == [VIP]
     assert monitor.time_to_next_round() > 1
-    monitor.check_soon(VIP, 9.0)
+    monitor.check_soon(VIP, 9.0)  # requests a query at 9 s
     assert monitor.time_to_next_round() < 1
 
 

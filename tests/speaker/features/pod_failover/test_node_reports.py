@@ -1,9 +1,10 @@
 """Tests how a speaker probes the nodes that gossip has lost, and reports the dead ones in its Lease.
 
 `running` runs the control plane of iris1 with the embedded API and a fake data plane.  The gossip port of
-iris2, which it probes by TCP, is a socket on loopback.  With many speakers, each probes only the nodes of
-`choose_nodes_to_report`, and its report says so in `is_chosen`.  `MemberStatus` is (name, address, port,
-state, reachable).
+iris2, which it probes by TCP, is a socket on loopback.  Only a timeout means a dead node; a refusal comes
+from a living kernel.  With over 60 speakers, each probes only the 30 nodes of `choose_nodes_to_report`, and
+its report says so in `is_chosen`.  `MemberStatus` is (name, address, port, state, reachable).  The writer's
+`_lost` tracks the probed `_nodes`, and has the dead ones in `down_since`.
 """
 
 from __future__ import annotations
@@ -132,11 +133,11 @@ async def test_a_node_without_a_speaker_is_not_reported() -> None:
         with listening(port):
             await report_members(speaker, port, reachable=True)
             await wait_for_first_answer(speaker)
-        await report_members(speaker, port, reachable=False)
+        await report_members(speaker, port, reachable=False)  # the port is closed now
         lost = speaker.find_feature(PodFailover).writer._lost
         await until(lambda: not lost._nodes["iris2"].reachable and not lost._nodes["iris2"].is_being_probed)
         assert lost.down_since == {}
-        await wait_for_report(cluster)  # without failures, too, so that the controller knows this speaker
+        await wait_for_report(cluster)  # an empty report still tells the controller of this speaker
 
 
 async def test_the_node_owns_the_report() -> None:

@@ -3,8 +3,10 @@
 The node has its default route on lan0 (10.70.0.0/24), and VIPs on lan1 and lan2, behind a stateful router.
 The client `far` is behind that router, `near` on lan0, and `branch` behind another host of lan1.  The
 backends are a `pod`, the node itself (`host`) and a pod of another node (`peer`).  `check(client, backends)`
-asserts that TCP and UDP work, and `list_paths(lans)` returns the IPv4 and IPv6 gateways of lan1 and lan2.
-`try_flows` returns for each flow whether it works, and `describe` all rules, routes and sysctls.
+asserts that TCP and UDP work, by default to `pod` and `host` on both LANs.  `list_paths(lans)` returns the
+IPv4 and IPv6 gateways of lan1 and lan2, with the numbers 1 and 2.  `try_flows` returns for each flow whether
+it works, and `describe` all rules, routes and sysctls.  `resolve_neighbor` starts ARP or NDP if necessary,
+and returns whether the MAC address is known.
 """
 
 import socket
@@ -22,7 +24,7 @@ from tests.speaker.features.symmetric_routing.network import open_network
 from tests.tools.waiting import PATIENCE, wait_until
 
 pytestmark = pytest.mark.netns
-# The bits of the fwmark (gateway N gets 0xN0 to 0xNc), the first routing table, and the first rule priority.
+# The fwmark bits (gateway N gets 0xN0 to 0xNc), gateway 1's routing table, and the first of 3 priorities.
 LAYOUT = RoutingSettings(Marks(0x7C), 7946, 200)
 
 
@@ -93,7 +95,7 @@ def test_other_programs_keep_their_bits_and_their_routes_to_pods(network, write)
                 ct status dnat meta mark != 0x4083 drop; ct status dnat ct mark & 0x83 != 0x80 drop; }
         }""",
     )
-    pods = "10.70.8.0/24 dev to-pod"
+    pods = "10.70.8.0/24 dev to-pod"  # their route moves to a table whose rule comes after Crier's
     netns.ip(
         network.node, f"route delete {pods}", f"route add {pods} table 52", "rule add pref 5270 lookup 52"
     )
@@ -185,7 +187,7 @@ def test_the_rules_take_nothing_that_another_program_uses(network, write):
         netns.ip(network.node, foreign.format("delete"))
     write(paths)
     with pytest.raises(OSError, match="another program"):
-        write(paths, name="second")
+        write(paths, name="second")  # another installation of Crier, with the same `LAYOUT`
     write([], name="second")
     network.check("far")
 

@@ -1,7 +1,8 @@
 """Tests FrrBackend with real FRR daemons and routers.
 
-`Speaker` runs FRR's daemons for the node 10.9.0.2, and `Bird` and `Frr` are routers at 10.9.0.N, all in
-network namespaces.  `apply` gives the backend peers and routes, and `session` returns its view of a session.
+`Speaker` runs FRR's daemons for the node 10.9.0.2, and `Bird` and `Frr` are routers at 10.9.0.N and fd09::N,
+by default in AS 65000, all in network namespaces.  `apply` gives the backend peers and routes: the same for
+all, or by the peer's name.  `session` returns the backend's view of a session, by default that with `tor`.
 `peer()` is `tor` at 10.9.0.1 in AS 65000, seen from AS 65001.  `paths(...)` builds routes, a router's
 `count` is the number that it has, and `Speaker.paths` locates FRR's files.  In the view, `wanted` and `sent`
 count routes, `since` is the last change of state, and `withheld` has the IP versions that are not sent.
@@ -83,7 +84,7 @@ async def test_routes_reach_a_router_change_and_go(lan: Rig, nursery: trio.Nurse
     bird, node_frr = Bird(lan, 1, local_as=65001), Speaker(lan)
     backend = FrrBackend(node_frr.paths)
     nursery.start_soon(backend.run)
-    peers = [peer(dual_stack=True, hold_time=9, peer_asn="internal")]
+    peers = [peer(dual_stack=True, hold_time=9, peer_asn="internal")]  # IPv4 and IPv6 routes in one session
     apply(backend, peers, paths("203.0.113.9/32", "2001:db8::9/128", path=WITH_ATTRIBUTES))
     await until(lambda: bird.count() == 2)
     routes = bird.routes()
@@ -238,7 +239,7 @@ async def test_the_router_sees_the_settings_of_each_peer(lan: Rig, nursery: trio
     await until(lambda: session(backend, "four").bfd == "Up")
     seen = frr.neighbor("10.9.0.22")
     assert (seen["bgpTimerHoldTimeMsecs"], seen["gracefulRestartInfo"]["remoteGrMode"]) == (30_000, "Restart")
-    assert seen["gracefulRestartInfo"]["ipv4Unicast"]["fBit"] is True
+    assert seen["gracefulRestartInfo"]["ipv4Unicast"]["fBit"] is True  # forwarding survives a restart
     assert seen["peerBfdInfo"]["type"] == "multi hop"
     route = frr.ask("show bgp ipv6 unicast 2001:db8::9/128")["paths"][0]
     assert route["aspath"]["string"] == "65077"
@@ -285,6 +286,7 @@ async def test_vtysh_is_used_without_sockets(
     """Without FRR's vty sockets, the backend configures FRR by a file, and cannot read the sessions."""
     bird, node_frr = Bird(lan, 1, extra="bfd on;"), Speaker(lan)
     node_frr.install_vtysh(tmp_path / "bin", monkeypatch)
+    # The directory of the sockets and the PID file of MetalLB's reloader do not exist.
     backend = FrrBackend(
         FrrPaths(tmp_path / "nowhere", tmp_path / "frr.conf", tmp_path / "pid"), debounce=0.1
     )

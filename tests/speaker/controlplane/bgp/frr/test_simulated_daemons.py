@@ -112,7 +112,7 @@ async def test_each_change_is_sent_at_once_and_only_once(frr):
     await frr.apply(peer())
     frr.extras = "ip forwarding"
     assert set(await frr.apply(peer())) == {"ip forwarding"}
-    frr.backend.set_meds({"tor": 7})
+    frr.backend.set_meds({"tor": 7})  # the MED of the routes to `tor`; "soft out" sends them again
     await trio.sleep(MOMENT)
     assert frr.received[-2:] == ["set metric 7", "clear bgp vrf default ipv4 unicast 10.9.0.1 soft out"]
 
@@ -120,16 +120,16 @@ async def test_each_change_is_sent_at_once_and_only_once(frr):
 async def test_only_peers_with_graceful_restart_outlive_the_speaker(frr):
     await frr.apply(peer(graceful_restart=True), SPINE)
     await frr.backend.close()
-    await frr.apply(SPINE)  # too late
+    await frr.apply(SPINE)  # a closed backend ignores this
     assert frr.list_routes() == {"10.9.0.1": [WEB]}
 
 
 async def test_a_refused_peer_is_removed_and_does_not_affect_others(frr):
     frr.refused = "password"
     await frr.apply(peer(password=b"secret"), SPINE, peer("twin"))
-    assert await frr.apply(peer(password=b"secret"), SPINE, peer("twin")) == []
+    assert await frr.apply(peer(password=b"secret"), SPINE, peer("twin")) == []  # no retry yet
     assert frr.list_routes() == {"10.9.0.3": [WEB]}
-    view = await frr.report(UP)
+    view = await frr.report(UP)  # a refused peer is Idle, whatever bgpd shows
     assert (view.state, view.last_error) == ("Idle", "FRR refuses 'neighbor 10.9.0.1 password ***': no")
     assert session(frr.backend, "spine").last_error == ""
     assert "already exists (tor)" in session(frr.backend, "twin").last_error
@@ -206,6 +206,7 @@ async def test_the_listener_hears_of_a_new_state_but_not_of_new_counters(frr):
 )
 async def test_frr_gets_a_log_level(frr, nursery, flag, level):
     flags = ("--bgp-type=frr", f"--frr-run-dir={frr.paths.run_dir}", flag)
+    # A second backend, made from flags, without API client, listener or extra lines.
     nursery.start_soon(open_frr(settings("iris1", *flags), None, lambda: None, lambda: "").run)
     await trio.sleep(MOMENT)
     assert f"log stdout {level}" in frr.received
@@ -244,9 +245,9 @@ async def test_invalid_json_is_logged_once_and_the_reconnects_back_off(frr, capl
 @pytest.mark.parametrize("has_socket", [False, True])
 @pytest.mark.parametrize("has_reloader", [False, True])
 def test_only_the_reloader_is_too_slow_for_a_med(tmp_path, has_socket, has_reloader):
-    """Without bgpd's socket, the backend writes frr.conf, which FRR's reloader needs seconds to apply."""
+    """Without bgpd's socket, the backend writes frr.conf, which MetalLB's reloader needs seconds to apply."""
     frr = Frr(tmp_path)
     for file, exists in ((frr.paths.socket(BGPD), has_socket), (frr.paths.reloader_pid_file, has_reloader)):
         if exists:
             file.touch()
-    assert bool(frr.backend.explain_no_med()) == (has_reloader and not has_socket)  # "" if a MED works
+    assert bool(frr.backend.explain_no_med()) == (has_reloader and not has_socket)  # "": fit for a failover
