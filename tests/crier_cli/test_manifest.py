@@ -2,7 +2,9 @@
 
 The form `api-server` is a static pod for the VIP of the API server, and `systemd` a unit for any VIP.  The
 other flags are the speaker's: `--peers` are the hosts that may have the VIP, and `--check` tests a host's
-health.  The fixture `real` is a kube-apiserver.
+health.  `--vips-file` lists further VIPs, each with an optional check.  By default, the pod checks the API
+server, reads the gossip key from /etc/kubernetes/crier-key, and has its state in /var/lib/crier.  The fixture
+`real` is a kube-apiserver.
 """
 
 from __future__ import annotations
@@ -50,7 +52,7 @@ def test_the_unit_quotes_the_check(capsys: pytest.CaptureFixture[str]) -> None:
     flags = [*FLAGS, "--check=/usr/bin/check 'at 50%' '$HOME'", "--key-file=/etc/key"]
     assert manifest.main(["systemd", "--program=/opt/crier-speaker", *flags]) == Exit.OK
     lines = capsys.readouterr().out.splitlines()
-    check = "\"--check=/usr/bin/check 'at 50%%' '$$HOME'\""
+    check = "\"--check=/usr/bin/check 'at 50%%' '$$HOME'\""  # systemd reads %% as %, and $$ as $
     assert f"ExecStart=/opt/crier-speaker {' '.join(FLAGS)} {check} --key-file=/etc/key" in lines
     assert "Description=Crier: virtual IP address 192.0.2.10" in lines
 
@@ -85,7 +87,7 @@ def test_a_check_on_several_lines_stays_on_one_line_of_the_unit(capsys: pytest.C
 
 
 def test_the_static_pod_gets_the_check_as_typed(capsys: pytest.CaptureFixture[str]) -> None:
-    """Kubernetes makes one $ of two."""
+    """Kubernetes turns $$ in `args` into $, so the manifest doubles each $."""
     manifest.main(["api-server", IMAGE, *FLAGS, "--check=/usr/bin/python3.11 -c 'open(\"/run/$$\")'"])
     (container,) = yaml.safe_load(capsys.readouterr().out)["spec"]["containers"]
     assert "--check=/usr/bin/python3.11 -c 'open(\"/run/$$$$\")'" in container["args"]
@@ -106,7 +108,7 @@ def test_a_mistake_is_reported_before_the_manifest_is_in_use(capsys: pytest.Capt
         ("systemd --program=bin/crier-speaker", "--program: bin/crier-speaker is relative"),
         ("systemd --image=crier:1", "--image: has no effect with systemd"),
         ("api-server --program=/opt/crier-speaker", "--program: has no effect with api-server"),
-        ("api-server --check=/etc/check.sh", "the pod has no /etc/check.sh"),
+        ("api-server --check=/etc/check.sh", "the pod has no /etc/check.sh"),  # the image has only Python
         ("api-server", "--image: name an image"),
     ],
 )
@@ -130,7 +132,7 @@ def test_the_api_server_is_checked_by_default_if_a_vip_of_the_file_has_no_check(
 def test_an_api_server_accepts_the_static_pod(
     real: tuple[Kube, Accounts], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    manifest.main(["api-server", IMAGE, "--vips-file=/etc/vips", *FLAGS])
+    manifest.main(["api-server", IMAGE, "--vips-file=/etc/vips", *FLAGS])  # refused: there is no such file
     kube, _ = real
     assert "/etc/vips" in capsys.readouterr().err, "the file must exist here, so that mistakes are found now"
     manifest.main(["api-server", IMAGE, *FLAGS])
@@ -143,7 +145,7 @@ def test_an_empty_check_in_the_file_is_refused(tmp_path: Path, capsys: pytest.Ca
     vips.write_text("- address: 192.0.2.20\n  check:\n")
     assert manifest.main(["systemd", f"--vips-file={vips}", FLAGS[1]]) == Exit.USAGE
     assert "the check of 192.0.2.20 is empty" in capsys.readouterr().err
-    # The speaker's own parser is lenient, and returns the VIPs.
+    # The speaker's own parser accepts the file, so that a restart does not fail.  It returns settings, VIPs.
     assert parse([f"--vips-file={vips}", FLAGS[1]])[1], "a speaker that runs with this file starts again"
 
 
@@ -151,7 +153,7 @@ def test_an_empty_check_in_the_file_is_refused(tmp_path: Path, capsys: pytest.Ca
     ("flag", "words"),
     [("--check=", "is empty"), ("--check-interval=500", "without --check"), ("--interface=${NIC}", "${NIC}")],
 )
-def test_a_flag_without_effect_gets_a_warning(
+def test_an_empty_or_useless_flag_or_an_unexpanded_variable_gets_only_a_warning(
     flag: str, words: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert manifest.main(["systemd", *FLAGS, flag]) == Exit.OK

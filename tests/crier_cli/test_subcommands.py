@@ -5,6 +5,8 @@ iris1 and iris2, the layer 2 pool `one` (192.0.2.0/30), a BGPPeer 192.0.2.9, and
 (no address) and `web` (192.0.2.1), with an Event that iris1 announces `web`.  `SECRETS` are planted in these.
 `crier` runs the command; `crier_json` also checks the exit status.  `Exit.WRONG` means that a problem was
 found, and `Exit.PARTIAL` that a pod did not answer.  `ARGUMENTS` has valid arguments for each subcommand.
+`--force` lets `drain` and `undrain` change the Node without a speaker's confirmation.  `stage.as_account`
+creates a service account with the given roles, and returns its kubeconfig.
 """
 
 from __future__ import annotations
@@ -37,7 +39,7 @@ def test_status_if_no_speaker_answers(stage: Stage) -> None:
     assert not any(node["responding"] for node in output["nodes"])
     assert [(vip["address"], vip["health"]) for vip in output["vips"]] == [("192.0.2.1", "unknown")]
     wrong = {problem["about"] for problem in output["problems"]}
-    assert {"controller", ", ".join(NODES)} <= wrong
+    assert {"controller", ", ".join(NODES)} <= wrong  # one problem is about both speakers
     assert output["moves"][0]["node"] == "iris1"  # from the Event
     text = crier(stage.kubeconfig, "status", "--timeout", TIMEOUT).stdout
     for word in ("iris1", "192.0.2.1", "default/waits", "no address", "did not answer"):
@@ -79,13 +81,13 @@ def test_pools_shows_the_addresses_of_other_hosts(stage: Stage) -> None:
             row.split()[:3] for row in crier(stage.kubeconfig, "pools").stdout.splitlines()
         ]
     finally:
-        stage.rest.delete(f"{leases}/speaker-prober")
+        stage.rest.delete(f"{leases}/speaker-prober")  # the Lease of the node "prober"
 
 
 def test_simulate_lists_the_services(stage: Stage) -> None:
     output = crier_json(stage, "simulate", "drain", "iris1", status=Exit.OK)
     assert output["node"] == "iris1"
-    assert [shift["service"] for shift in output["shifts"]] == ["default/web"]
+    assert [shift["service"] for shift in output["shifts"]] == ["default/web"]  # what the drain would affect
 
 
 def test_drain_changes_nothing_if_no_speaker_answers(stage: Stage) -> None:
@@ -96,7 +98,7 @@ def test_drain_changes_nothing_if_no_speaker_answers(stage: Stage) -> None:
     assert "crier.dev/drain" not in node["metadata"].get("annotations", {})
 
 
-def test_undrain_changes_nothing_if_no_speaker_answers(stage: Stage) -> None:
+def test_undrain_needs_force_if_no_speaker_answers(stage: Stage) -> None:
     crier(stage.kubeconfig, "drain", "iris1", "--force", "--timeout", TIMEOUT, "--move-timeout", "1")
     before = (stage.rest.get("/api/v1/nodes/iris1") or {})["metadata"]
     done = crier(stage.kubeconfig, "undrain", "iris1", "--timeout", TIMEOUT)
@@ -145,7 +147,7 @@ def test_doctor_names_the_missing_controller(stage: Stage) -> None:
     assert by_name["services"]["state"] == "fail"
     assert by_name["services"]["text"].startswith("default/waits: no address")
     assert by_name["services"]["text"].endswith("there is no controller pod")
-    assert by_name["nodes"]["state"] == "skipped"
+    assert by_name["nodes"]["state"] == "skipped"  # that check needs reports from the speakers
     assert sum(output["counts"].values()) == len(output["checks"])
 
 
@@ -169,7 +171,7 @@ def test_doctor_finds_configuration_in_another_namespace(stage: Stage) -> None:
         half = stage.as_account("half-a-doctor", role="crier-viewer")
         output = json.loads(crier(half, "doctor", "--json", "--timeout", TIMEOUT).stdout)["checks"]
         (check,) = [each for each in output if each["name"] == "namespace"]
-        assert check["state"] == "skipped"
+        assert check["state"] == "skipped"  # it cannot read the other namespaces
 
 
 def of_name(stage: Stage, name: str) -> dict[str, Any]:
@@ -198,14 +200,14 @@ def test_a_support_bundle_has_no_secrets(stage: Stage, tmp_path: Path) -> None:
         "objects/bgppeers.json",
     } <= contents.keys()
     everything = b"\n".join(contents.values())
-    for secret in SECRETS:
+    for secret in SECRETS:  # a BGP password, the gossip key and a token
         assert secret.encode() not in everything, secret
     for part in SECRETS[2].split("."):  # a JWT
         assert part.encode() not in everything
     peer = json.loads(contents["objects/bgppeers.json"])[0]
     assert peer["spec"]["password"] == "(removed)"
     assert peer["spec"]["peerAddress"] == "192.0.2.9"
-    assert b"speaker iris1: " in contents["README.txt"]
+    assert b"speaker iris1: " in contents["README.txt"]  # it lists what could not be collected
 
 
 def test_the_roles_allow_only_what_they_promise(stage: Stage) -> None:
@@ -215,7 +217,7 @@ def test_the_roles_allow_only_what_they_promise(stage: Stage) -> None:
         return  # the embedded API server has no permissions
     viewer = stage.as_account("viewer", cluster_role="crier-viewer", role="crier-viewer")
     operator = stage.as_account("operator", cluster_role="crier-operator", role="crier-viewer")
-    stranger = stage.as_account("stranger")  # the kubeconfig of an account without roles
+    stranger = stage.as_account("stranger")  # without roles
     half = stage.as_account("half", role="crier-viewer")  # lacks the ClusterRole
     for subcommand in ("status", "why", "simulate", "pools", "events"):
         done = crier(viewer, subcommand, *ARGUMENTS.get(subcommand, []), "--timeout", TIMEOUT)
@@ -293,7 +295,7 @@ def test_wrong_usage_prints_one_line(arguments: list[str], tmp_path: Path) -> No
 
 
 def test_kubectl_runs_the_plugin(stage: Stage) -> None:
-    environment = {
+    environment = {  # `CRIER.parent` has the program kubectl-crier
         "PATH": f"{CRIER.parent}:{os.environ['PATH']}", "HOME": "/nonexistent",
         "KUBECONFIG": str(stage.kubeconfig),
     }  # fmt: skip

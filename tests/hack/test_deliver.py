@@ -40,21 +40,21 @@ def calls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
     def build(made: Any, arch: str, _: Path) -> Any:
         assert arch == "arm64"
-        made.archive(arch).write_text("archive")
+        made.archive(arch).write_text("archive")  # the image's tar file; the log shows it as "<archive"
         return made.archive(arch)
 
     monkeypatch.setattr(deliver, "build", build)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
     monkeypatch.setenv("SOURCE_DATE_EPOCH", "0")  # hack/deliver.py sets it; this restores it afterwards
-    monkeypatch.chdir(tmp_path)
+    monkeypatch.chdir(tmp_path)  # so `dist/` is there
     return tmp_path / "calls"
 
 
 def make(line: str) -> None:
-    """Run hack/deliver.py with the arguments that the Makefile gives it."""
+    """Run hack/deliver.py with the Makefile's arguments.  It writes to `dist/` in the current directory."""
     command = [*shlex.split(line, comments=True), "--dry-run", "--no-print-directory"]
     recipe = subprocess.run(command, cwd=CHECKOUT, capture_output=True, text=True, check=True).stdout
-    deliver.main(shlex.split(recipe.splitlines()[-1])[2:])
+    deliver.main(shlex.split(recipe.splitlines()[-1])[2:])  # without "python3 hack/deliver.py"
 
 
 @pytest.mark.parametrize(
@@ -69,7 +69,7 @@ def test_all_files_name_the_image_that_the_nodes_got(
     line: str, name: str, expected: list[str], calls: Path, tmp_path: Path
 ) -> None:
     make(line)
-    # An empty `speaker:` makes the chart use files/defaults.json, which must name the image, too.
+    # An empty `speaker:` in the values makes the chart use files/defaults.json, which must name the image.
     chart = helm.template({"speaker": None}, tmp_path, chart=tmp_path / "dist/manifests/chart").stdout
     files = [(tmp_path / "dist" / name).read_text() for name in ("crier.yaml", "crier-base.yaml")]
     lines = "".join([chart, *files]).splitlines()
@@ -115,6 +115,7 @@ def test_nodes_without_a_shell_need_a_registry(calls: Path, tmp_path: Path) -> N
 
 
 def test_the_chart_of_a_checkout_asks_for_an_image(tmp_path: Path) -> None:
+    # `helm.CHART` is the chart's source, which names no image.  {}: the user sets no values.
     assert "run `make image`" in helm.template({}, tmp_path, chart=helm.CHART).stderr
 
 
@@ -133,4 +134,5 @@ def test_the_ctr_of_a_running_distribution_loads_the_image(ctr, runs, calls, tmp
     program.parent.mkdir(parents=True, exist_ok=True)
     program.write_text(f"#!/bin/sh\nexit {int(not runs)}\n")
     program.chmod(0o755)
+    # `find_ctr` returns a distribution's own `ctr` if that works on the node, and otherwise plain `ctr`.
     assert " ".join(deliver.find_ctr(["ssh", "a"])) == (f"{tmp_path}/{ctr}" if runs else "ctr")

@@ -47,16 +47,16 @@ class Scenario(SpeakerSimulation):
             self_check_interval=3.0,  # seconds between the speakers' own ARP requests for the VIP
             has_isolated_ports="isolated ports" in setup,
         )
-        self.has_second_lan = "a second LAN" in setup
+        self.has_second_lan = "a second LAN" in setup  # the kernels also reach each other on eth1
         self.run(CONVERGENCE_TIME)
         self.lines.clear()
 
     def _make_vips(self, count: int, tiers: tuple[int, ...]) -> tuple[Vip, ...]:
-        (vip,) = super()._make_vips(count, tiers)
+        (vip,) = super()._make_vips(count, tiers)  # `tiers`: the sizes of groups of equal candidates
         return (msgspec.structs.replace(vip, candidates=tuple(self._names)),)
 
     def _launch(self, name: str) -> Speaker:
-        """Describe the speaker's effects before its records and queries are encoded."""
+        """Start a speaker, and log its effects as they enter `route_effects`, which encodes the messages."""
         speaker = super()._launch(name)
         address = speaker.core.peer_protocol.route_effects
 
@@ -71,8 +71,9 @@ class Scenario(SpeakerSimulation):
         vip = speaker.ownership.vip_state(self.state.vips[0].address)
         # The record, if this speaker has just written it.
         written = vip.record if vip is not None and vip.written_at == self.now else None
+        # `describe` yields texts such as "stops answering: ...", and "asks n1 to answer".
         lines = [f"{speaker.host.name} {line}" for line in describe(effects, written)]
-        self.lines += [line for line in lines if line not in self.lines]  # it repeats queries
+        self.lines += [line for line in lines if line not in self.lines]  # retries are listed once
 
     def perform(self, what: str) -> list[str]:
         """Perform an input.  Return the effects and the state after that."""
@@ -90,7 +91,7 @@ class Scenario(SpeakerSimulation):
             r"node (\w+) loses power": self.power_off,
             r"node (\w+) gets power": self.start,
             r"speaker (\w+) crashes": self.crash,
-            r"speaker (\w+) stops": self.stop,
+            r"speaker (\w+) stops": self.stop,  # SIGTERM
             r"speaker (\w+) starts": self.start,
             r"node (\w+) is cordoned": self.set_leaving,
             r"the pods are on (\w+), as (\w+) knows": self._prefer_successor,
@@ -119,8 +120,8 @@ class Scenario(SpeakerSimulation):
             self.heal()
 
     def _cut_one_way(self, senders: Sequence[str], receivers: Sequence[str]) -> None:
-        self._cut_off(min(senders, receivers, key=len)[0])
-        # `cut` has the directions in which packets are lost.
+        self._cut_off(min(senders, receivers, key=len)[0])  # first cut the single node off in both directions
+        # Of the directions in which packets are lost (`cut`), keep only those from senders to receivers.
         self.network.cut &= {(sender, receiver) for sender in senders for receiver in receivers}
 
     def _place(self, name: str, *readers: str) -> None:
@@ -128,10 +129,10 @@ class Scenario(SpeakerSimulation):
         (vip,) = self.state.vips
         others = (other for other in vip.candidates if other != name)
         new = msgspec.structs.replace(vip, candidates=(name, *others))
-        self.state = DesiredState(self.state.generation + 1, (new,))
+        self.state = DesiredState(self.state.generation + 1, (new,))  # what the API says about the VIPs
         for speaker in self.speakers.values():
             if speaker.host.running and (not readers or speaker.host.name in readers):
-                self._configure(speaker)
+                self._configure(speaker)  # give it `self.state`
 
     def _state(self, side: frozenset[str]) -> str:
         address = self.state.vips[0].address

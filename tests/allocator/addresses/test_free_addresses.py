@@ -5,7 +5,9 @@ speaker sends an ARP probe.  If a host replies, the address is *taken*, and the 
 speaker runs here: the tests write its Lease and ServiceL2Status.  `open_cluster` starts an in-process API
 server, and `open_controller` a controller.  `cluster.rest()` waits until the controller is idle.
 `cluster.ips(name)` reads a Service's status, and `events_with(reason)` lists (object, message, count).
-`facts_document(node, uid, annotations, ...)` builds a speaker's Lease.
+`facts_document(node, uid, annotations, ...)` builds a speaker's Lease; the empty arguments do not matter.
+A Service gets the first free address of a pool.  `add_layer2_pool` advertises all pools in layer 2, while
+`cluster.add_pool` creates no L2Advertisement.
 """
 
 from __future__ import annotations
@@ -61,7 +63,7 @@ async def announce(cluster: Cluster, name: str) -> None:
     """Report that a node announces the Service, and wait until that has ended the trial."""
     labels = {"metallb.io/service-name": name, "metallb.io/service-namespace": "default"}
     await create(cluster, resources.SERVICE_L2_STATUSES, f"l2-{name}", metadata={"labels": labels})
-    await trio.sleep(ANNOUNCED_GRACE_PERIOD)
+    await trio.sleep(ANNOUNCED_GRACE_PERIOD)  # from the announcement to the end of the trial
     await until(lambda: not untried_address(cluster, name))
 
 
@@ -122,7 +124,7 @@ async def test_services_that_share_a_taken_address_share_the_next_one() -> None:
 
 @pytest.mark.parametrize("how", ["announced", "routed", "requested", "requested later"])
 @on_virtual_clock
-async def test_no_reply_moves_an_address_that_has_worked_or_is_requested(how: str) -> None:
+async def test_an_arp_reply_does_not_replace_an_address_that_has_worked_or_is_requested(how: str) -> None:
     async with open_cluster() as cluster, open_controller(cluster):
         await add_layer2_pool(cluster, "192.0.2.1-192.0.2.9")
         await cluster.add_service_and_wait("web", load_balancer_ip=FIRST if how == "requested" else "")
@@ -151,7 +153,7 @@ async def test_a_service_that_only_bgp_announces_has_no_trial() -> None:
         spec = {"myASN": 64500, "peerASN": 64501, "peerAddress": "198.51.100.1"}
         await create(cluster, resources.BGP_PEERS, "tor", spec=spec)
         async with open_controller(cluster):
-            await cluster.add_pool("routed", "192.0.2.1-192.0.2.9")
+            await cluster.add_pool("routed", "192.0.2.1-192.0.2.9")  # the L2Advertisement omits this pool
             await cluster.add_service_and_wait("web")
             assert untried_address(cluster, "web") == ""
 
@@ -168,7 +170,7 @@ async def test_forged_replies_do_not_use_up_a_pool() -> None:
         assert cluster.ips("web") == [FIRST]
         assert cluster.ips("next") == [SECOND]
         assert untried_address(cluster, "next") == ""
-        await until(lambda: len(cluster.events_with("TakenAddressAssigned")) == 2)
+        await until(lambda: len(cluster.events_with("TakenAddressAssigned")) == 2)  # one for each Service
 
 
 @on_virtual_clock
@@ -191,7 +193,7 @@ async def test_a_host_that_replies_to_every_probe_does_not_keep_a_service_moving
             answered.append(address)
             await report_taken(cluster, *answered)
             await until(lambda: untried_address(cluster, "web") != answered[-1])
-        assert (len(answered), cluster.ips("web")) == (MAX_RETRIES + 1, answered[-1:])
+        assert (len(answered), cluster.ips("web")) == (MAX_RETRIES + 1, answered[-1:])  # it keeps the last
 
 
 @on_virtual_clock
@@ -199,7 +201,7 @@ async def test_a_pod_range_is_the_last_choice() -> None:
     async with open_cluster() as cluster:
         await create(cluster, resources.NODES, "a", spec={"podCIDRs": ["10.244.0.0/24", "fd00:244::/64"]})
         async with open_controller(cluster):
-            await cluster.add_pool("pods", "10.244.0.10-10.244.1.0", "fd00:244::/63")
+            await cluster.add_pool("pods", "10.244.0.10-10.244.1.0", "fd00:244::/63")  # partly pod ranges
             await cluster.add_service_and_wait("web", **DUAL)
             assert cluster.ips("web") == ["10.244.1.0", "fd00:244:0:1::"]
             await cluster.add_pool("spare", f"{FIRST}/32")
@@ -209,7 +211,7 @@ async def test_a_pod_range_is_the_last_choice() -> None:
             assert (cluster.ips("next"), cluster.ips("late")) == ([FIRST], ["10.244.0.10"])
             ((_, message, _),) = await until(lambda: cluster.events_with("SuspectAddressAssigned"))
             assert '"10.244.0.10" is in the pod range 10.244.0.0/24 of node a' in message
-            await report_taken(cluster, "10.244.0.10")
+            await report_taken(cluster, "10.244.0.10")  # a taken address is even worse
             await until(lambda: cluster.ips("late") == ["10.244.0.11"])
 
 
@@ -219,7 +221,7 @@ def test_a_pod_range_that_contains_the_address_of_a_node_is_ignored() -> None:
         Node(name=f"n{n}", internal_ips=(f"192.168.1.1{n}",), pod_ranges=(f"192.168.{n}.0/24",))
         for n in range(3)
     ]
-    assert list(find_pod_ranges(nodes).values()) == ["n0", "n2"]
+    assert list(find_pod_ranges(nodes).values()) == ["n0", "n2"]  # the node of each range
 
 
 @on_virtual_clock
@@ -272,7 +274,7 @@ async def test_a_recreated_service_insists_only_on_an_announced_address(was_anno
         await cluster.api.delete(resources.SERVICES, "web", namespace="default")
         await cluster.rest()
         await cluster.add_service_and_wait("web")
-        assert cluster.ips("web") == [FIRST]  # a new trial, unless this address was announced before
+        assert cluster.ips("web") == [FIRST]  # its old address, with a new trial unless it was announced
         await report_taken(cluster, FIRST)
         await cluster.rest()
         assert cluster.ips("web") == [address]
@@ -298,7 +300,7 @@ async def test_a_node_that_replies_for_every_address_does_not_use_up_the_pool() 
         ((_, message, _),) = await until(lambda: cluster.events_with("TakenAddressAssigned"))
         assert message.startswith("node gpu-1")
         assert "strictARP" in message
-        assert cluster.ips("web") == [SECOND]
+        assert cluster.ips("web") == [SECOND]  # one node has replied for two addresses, so no third is tried
 
 
 @on_virtual_clock

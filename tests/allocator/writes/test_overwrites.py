@@ -3,10 +3,11 @@
 `OverwriteDetector.find_pause` is called before each write, and counts the last write as undone if the same
 content is needed again within `UNDO_WINDOW` seconds.  The second time, the status becomes shared.  From the
 third time on (`MAX_UNDONE`), it returns a pause of 10 s that doubles up to 300 s.  A status is *shared* while
-the controller keeps another client's entries in it.  `open_any_cluster` runs a test with the embedded API
-server on a virtual clock, and with a real kube-apiserver.  `open_controller` runs a controller.
-`cluster.rest()` waits until the controller has nothing left to write.  `cluster.patch` returns when the
-test's own watch has seen the patch.
+the controller keeps another client's entries in it (`keeps_foreign_addresses`).
+
+`open_any_cluster` runs a test with the embedded API server on a virtual clock, and with a real
+kube-apiserver.  `cluster.rest()` waits until the controller has nothing left to write.  `cluster.patch`
+returns when the test's own watch has seen the patch.  `events_with(reason)` lists (object, message, count).
 """
 
 from __future__ import annotations
@@ -51,14 +52,14 @@ def test_the_third_undone_write_causes_a_pause_that_doubles() -> None:
             assert detector.find_pause(*WRITE, now) is None
         detector.record_write(*WRITE, now)
         now += 0.1
-    assert pauses == [FIRST_PAUSE * 2**n for n in range(5)] + [MAX_PAUSE] * 2
+    assert pauses == [FIRST_PAUSE * 2**n for n in range(5)] + [MAX_PAUSE] * 2  # before the writes 4 to 10
     assert detector.undone == 9  # all writes but the last
 
 
 def test_other_writes_and_writes_that_lasted_cause_no_pause() -> None:
     detector, now = OverwriteDetector(), 1000.0
     for number in range(20):
-        write = ("default/s", number % 2)
+        write = ("default/s", number % 2)  # each content differs from the last one
         assert detector.find_pause(*write, now) is None
         detector.record_write(*write, now)
         now += 0.1
@@ -90,7 +91,7 @@ def test_managed_fields_name_the_other_client() -> None:
         ("crier", "2026-01-01T00:00:10Z", "status"),
         ("old", "2025-01-01T00:00:00Z", "status"),
     )
-    # The last writer of the status other than Crier, unless one client owns the field `ingress`.
+    # The latest writer but Crier is named, in a tie that of the status.  The owner of `ingress` beats both.
     assert name_last_writer(document(*writers)) == 'The client "other-lb"'
     owner = b'{"manager":"k3s","time":"2020-01-01T00:00:00Z","fieldsV1":{"f:status":{"f:ingress":{}}}},'
     assert name_last_writer(document(*writers).replace(b"[", b"[" + owner, 1)) == 'The client "k3s"'
@@ -102,7 +103,7 @@ def test_managed_fields_name_the_other_client() -> None:
 async def undo(cluster: Cluster, address: str) -> None:
     """Remove the controller's annotation, and write another address if one is given, after each write."""
     while True:
-        await until(lambda: cluster.pool_of("s"))
+        await until(lambda: cluster.pool_of("s"))  # the annotation `ALLOCATED_FROM` is back
         pointer = ALLOCATED_FROM.replace("/", "~1")
         patch: list[dict[str, Any]] = [{"op": "remove", "path": f"/metadata/annotations/{pointer}"}]
         if address:
@@ -117,7 +118,7 @@ async def undo(cluster: Cluster, address: str) -> None:
 async def test_the_controller_stops_to_fight_and_names_the_other_client(
     open_any_cluster: OpenCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(overwrites, "FIRST_PAUSE", overwrites.MAX_PAUSE)
+    monkeypatch.setattr(overwrites, "FIRST_PAUSE", overwrites.MAX_PAUSE)  # so no pause ends during the test
     for address in ("", "203.0.113.9"):
         async with open_any_cluster() as cluster, open_controller(cluster) as controller:
             await cluster.add_pool("one", "192.0.2.0/30")
@@ -129,13 +130,13 @@ async def test_the_controller_stops_to_fight_and_names_the_other_client(
                 document = await cluster.api.get(SERVICES, "s", namespace="default")
                 assert name == "s"
                 assert message.startswith(f"{name_last_writer(document)} undid 3 writes")
-                assert "If it only removes annotations" in message
+                assert "If it only removes annotations" in message  # its advice
                 # The Event can name the client only if the API server has put it into managedFields.
                 assert ("other-lb" in str(document)) == ('The client "other-lb"' in message)
                 before = controller.writes
                 await cluster.rest()
-                assert controller.writes == before == 3
-                assert cluster.ips("s") == [address or "192.0.2.0"]
+                assert controller.writes == before == 3  # no fourth write during the pause
+                assert cluster.ips("s") == [address or "192.0.2.0"]  # the status stays as `undo` left it
                 nursery.cancel_scope.cancel()
 
 
@@ -176,7 +177,7 @@ async def test_addresses_of_two_load_balancers_stay_in_one_status(open_any_clust
         ((_, message, _),) = cluster.events_with("StatusShared")
         assert '["192.0.2.0"] continues to work' in message
         before = controller.writes
-        await cluster.patch_service("s", {"metadata": {"labels": {"a": "b"}}})
+        await cluster.patch_service("s", {"metadata": {"labels": {"a": "b"}}})  # an unrelated change
         await cluster.rest()
         assert (ingress(cluster), controller.writes) == (both, before)
         nursery.cancel_scope.cancel()
@@ -193,7 +194,7 @@ async def test_a_host_name_that_is_written_only_once_is_removed(open_any_cluster
 async def test_a_fight_about_the_configuration_state_ends(open_any_cluster: OpenCluster) -> None:
     """Another controller overwrites the result in the ConfigurationState each time."""
     async with open_any_cluster() as cluster, open_controller(cluster):
-        await until(lambda: cluster.condition("poolReconcilerValid"))
+        await until(lambda: cluster.condition("poolReconcilerValid"))  # the controller has written its state
         for _ in range(MAX_UNDONE):
             await until(lambda: cluster.configuration_state().get("result") == "Valid")
             await cluster.patch(

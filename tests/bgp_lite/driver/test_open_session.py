@@ -28,7 +28,7 @@ from tests.bgp_lite.simulated_router import ROUTER_OPEN
 from tests.tools.places import free_port
 from tests.tools.waiting import PATIENCE, wait_until
 
-STOPPED = Notification(6, Cease.ADMIN_SHUTDOWN)
+STOPPED = Notification(6, Cease.ADMIN_SHUTDOWN)  # 6 is the error code Cease
 Open: TypeAlias = Callable[[PeerConfig], AbstractContextManager[BlockingDriver]]
 
 
@@ -38,7 +38,7 @@ def in_loop(backend: str, config: PeerConfig) -> Iterator[BlockingDriver]:
         start_blocking_portal(backend) as portal,
         portal.wrap_async_context_manager(open_session(config)) as driver,
     ):
-        yield BlockingDriver(driver, portal)
+        yield BlockingDriver(driver, portal)  # lets the test call the async driver from its own thread
 
 
 @pytest.fixture(params=["trio", "asyncio", "blocking"])
@@ -127,8 +127,8 @@ def test_an_error_in_the_block_is_raised_as_it_is(opened: Open, router: Router) 
 
 
 def test_a_router_that_does_not_answer_is_named(opened: Open) -> None:
-    with opened(config(free_port())) as driver:
-        while not driver.last_error:
+    with opened(config(free_port())) as driver:  # nothing listens there
+        while not driver.last_error:  # until the first connection attempt has failed
             with suppress(Timeout):
                 driver.wait_sent(0.01)
         with pytest.raises(Timeout, match=r"127\.0\.0\.1.*Connection refused"):
@@ -136,7 +136,7 @@ def test_a_router_that_does_not_answer_is_named(opened: Open) -> None:
 
 
 def test_an_asyncio_program_opens_and_closes_in_different_tasks(router: Router) -> None:
-    """The task that has opened the session is also cancelled, as Ctrl-C does."""
+    """The second half cancels the task that has opened a session, as Ctrl-C does."""
 
     async def main() -> None:
         session = open_session(config(router.port))

@@ -7,6 +7,8 @@ speaker's `/status`; a function gets the node's name.  `with_gossip_ports` sets 
 target) test of the gossip port 192.0.2.1:7946.  A `PortCheck` is one such test: `tcp` and `udp` are errors,
 and `node_answers`, by default true, means a reply on any port.  `worst_states` has each check's worst result,
 and `only_problem` its only one, a warning or failure with advice.  `overview` is what `crier status` shows.
+All speakers have the address 192.0.2.1.  `doctor_checks` returns the results of all checks; their `state` is
+`ok`, `skipped`, `warn` or `fail`.  `with_host(..., kube_proxy=MODE)` says that the speaker found kube-proxy.
 """
 
 from __future__ import annotations
@@ -56,8 +58,7 @@ def test_a_healthy_cluster_passes_every_check() -> None:
 
 def test_bgp_sessions_are_checked() -> None:
     why = "it has no neighbor. Remedy: configure one"
-    # the problem and the remedy as fields, which replace the text
-    parts = Explanation("it has no neighbor", "configure one")
+    parts = Explanation("it has no neighbor", "configure one")  # the same as fields, which replace the text
     sessions = (
         (SpeakerBgpSession("tor", state="Established"), {"bgp": "ok"}),
         (SpeakerBgpSession("tor", state="Active", last_error=why), {"bgp": "fail"}),
@@ -99,7 +100,7 @@ NODE_FAULTS: Mapping[str, tuple[dict[str, Any], str, str]] = {
     "ipvs, loose": (IPVS, "kube-proxy", "fail"),
     "ipvs, strict": (IPVS | {"sysctls": {"all": {"arp_ignore": 1, "arp_announce": 2}}}, "kube-proxy", "ok"),
     "rp_filter": ({"interfaces": TWO_NETWORKS, "sysctls": {"all": {"rp_filter": 1}}}, "rp_filter", "warn"),
-    "rp_filter, loose": (
+    "rp_filter, loose": (  # strict mode (1) matters on a node with several networks; loose mode does not
         {"interfaces": TWO_NETWORKS, "sysctls": {"all": {"rp_filter": 2}}},
         "rp_filter",
         "ok",
@@ -149,7 +150,7 @@ def test_a_clock_that_differs() -> None:
         replace(each, skew=skew) for each, skew in zip(state.speakers, (0.0, -2.5, 60.0), strict=True)
     )
     clocks = [each for each in doctor_checks(replace(state, speakers=speakers)) if each.name == "clock"]
-    assert [(check.state, check.text.split()[3]) for check in clocks] == [
+    assert [(check.state, check.text.split()[3]) for check in clocks] == [  # "the clock of NODE"
         ("fail", "iris3"),
         ("warn", "iris2"),
     ]
@@ -184,7 +185,7 @@ def test_a_closed_port_is_no_dead_node() -> None:
 
 
 def test_a_speaker_with_another_port_is_named_and_not_the_others() -> None:
-    """It looks for the others at its own port, because gossip does not know them."""
+    """iris2 uses 7947, and tests the others there.  Unless it reports that port, a firewall is blamed."""
     refused = {"tcp": "Connection refused", "udp": "Connection refused"}
     pairs = {(asker, "iris2"): refused for asker in ("iris1", "iris3")}
     pairs |= {("iris2", target): refused | {"port": 7947} for target in ("iris1", "iris3")}
@@ -237,7 +238,7 @@ def test_a_node_that_got_another_address_is_not_down() -> None:
 
 
 def test_there_is_no_advice_about_a_deleted_node() -> None:
-    gone = PortCheck("gone", "192.0.2.9", 7946, node_answers=True, **SILENT)
+    gone = PortCheck("gone", "192.0.2.9", 7946, node_answers=True, **SILENT)  # only gossip knows this node
     state = with_host(cluster(), "iris1", gossip=(gone,))
     dead = SpeakerMember("gone", "192.0.2.9", 7946, "dead")
     assert (
@@ -263,7 +264,7 @@ def test_another_gossip_key_is_no_closed_port() -> None:
     assert check.advice.endswith(": kubectl -n metallb-system delete pod speaker-iris2")
 
 
-# Both signs show that packets from iris2 still arrive at iris1: its SYNs, or its ARP replies.
+# Both signs show that packets from iris2 still arrive at iris1: its SYNs, or its ARP requests.
 @pytest.mark.parametrize("sign", ["is_heard", "is_neighbour"])
 def test_the_direction_in_which_packets_get_lost(sign: str) -> None:
     lost = SILENT | {"node_answers": False}
@@ -285,7 +286,7 @@ def test_a_smaller_mtu_is_named_with_its_interface() -> None:
         "iris2",
         gossip=second.gossip,
         interfaces=(SpeakerInterface("eth0", up=True, mtu=1500),),
-        routes=(KernelRoute("192.0.2.0/24", "eth0"),),
+        routes=(KernelRoute("192.0.2.0/24", "eth0"),),  # so eth0 leads to the other speakers
     )
     check = only_problem(doctor_checks(small), "mtu")
     assert "packets of 9000 bytes from iris1, iris3 do not reach iris2" in check.text
@@ -394,7 +395,7 @@ def test_a_vip_that_no_node_answers_for() -> None:
     assert worst_states(doctor_checks(cluster(answering={})))["answers"] == "fail"  # no ARP replies
 
 
-def test_a_controller_is_not_missing_because_the_user_may_not_list_pods() -> None:
+def test_the_controller_is_not_called_missing_if_the_user_may_not_list_pods() -> None:
     state = cluster({"web": ()}, speakers=(), controllers=(), read_errors={"pods": "forbidden"})
     check = only_problem(doctor_checks(state), "services")
     assert check.text == "default/web: no address: the controller could not be asked: forbidden"
@@ -456,7 +457,7 @@ def test_the_controller_passes_the_summary_of_its_event() -> None:
 
 
 def test_a_mistake_in_a_pool_is_no_other_load_balancer() -> None:
-    """The Service's address is in no valid pool, but that does not make it foreign."""
+    """An Event of 60 s ago needs a foreign address.  An address whose pool is invalid is not foreign."""
     state = cluster(pools={"default": pool_object("default", "10.20.30.9-10.20.30.1")})
     old = event(
         "default/web", "StatusOverwritten", "kube-vip undid 3 writes", format_time(state.read_at - 60)
@@ -474,6 +475,7 @@ def test_a_vip_that_namespaces_share() -> None:
 
 
 def test_a_local_service_without_a_pod_on_the_node_of_its_shared_vip() -> None:
+    # `local`: the Service has the policy Local, and its only pod on this node.  `owners`: the VIP's node.
     state = cluster({"a": (WEB,), "b": (WEB,)}, local={"a": "iris1", "b": "iris2"}, owners={WEB: "iris1"})
     text = only_problem(doctor_checks(state), "sharing").text
     assert text.startswith("default/b has the policy Local, but no pod on iris1")
@@ -510,8 +512,8 @@ def test_an_external_ip_that_no_node_answers_for() -> None:
     assert check.text == "default/web: Crier does not announce 192.0.2.170 of its spec.externalIPs"
 
 
-def test_a_service_without_a_selector_needs_no_pods() -> None:
-    state = cluster({"web": (WEB,), "other": ("10.20.30.2",)})
+def test_a_service_without_a_selector_is_advised_to_get_an_endpoint_slice() -> None:
+    state = cluster({"web": (WEB,), "other": ("10.20.30.2",)})  # these Services have no selector
     # The speakers' reason for not announcing `web`, whose EndpointSlice the next line removes.
     why = HinderedServices("no endpoint is ready", services=("default/web",), fix="START_PODS")
     state = change_documents(replace(state, slices=state.slices[1:]), unannounced=(why,), vips=())
@@ -537,6 +539,6 @@ def test_every_declared_check_runs() -> None:
 def test_findings_are_joined_only_if_nothing_but_the_remedy_differs() -> None:
     fault = Finding("error", "drops packets", Remedy("look at a"), evidence="3 so far")
     found = {"a": fault, "b": replace(fault, remedy=Remedy("look at b")), "c": replace(fault, evidence="")}
-    both, other = merge_findings("Node", found.items())
+    both, other = merge_findings("Node", found.items())  # a, b and c are the names of Nodes
     assert (both.subject_names("Node"), both.remedy) == (("a", "b"), fault.remedy)
     assert (other.subject_names("Node"), other.evidence) == (("c",), "")

@@ -2,9 +2,11 @@
 
 The *owner* n1 responds to ARP for the VIP (`answering`).  The speakers on n2 and n3 send ARP requests for it,
 and report who has replied (`answered_by`), and when.  `judge` starts from these healthy reports.  The
-result's `health` is `ok`, `unknown`, or a fault: `unanswered` (no reply), `anomaly` (missing or extra replies
-at some nodes), `several` (two nodes respond), `conflict` (another host has the address), `moving`, or
-`unserved` (ARP works, but connections fail).  A reply counts for `MAX_REPLY_AGE` (180 s).
+result's `health` is `ok`, `unknown` (no proof either way), or a fault: `unanswered` (no reply), `anomaly`
+(missing or extra replies at some nodes), `several` (two nodes respond), `conflict` (another host has the
+address), `moving`, or `unserved` (ARP works, but connections fail).  A reply counts for `MAX_REPLY_AGE`,
+180 s.  `reporting_nodes` have returned a status, with or without this VIP.  `connections` has each node's
+test connections: to the VIP, or to a pod on `node`.  One without an `error` has worked.
 """
 
 from __future__ import annotations
@@ -98,7 +100,7 @@ def test_speakers_ask_less_often_if_there_are_many_vips() -> None:
 
 
 def test_an_older_speaker_does_not_say_when_it_asked() -> None:
-    assert judge({node: {"answered_at": None} for node in NODES}).health == "ok"
+    assert judge({node: {"answered_at": None} for node in NODES}).health == "ok"  # then it counts as recent
 
 
 def test_nobody_else_can_ask_for_the_vip_of_a_single_node() -> None:
@@ -148,14 +150,14 @@ def test_another_host_that_answers_is_named(host: str, about: str) -> None:
 
 
 def test_an_interface_that_no_node_has() -> None:
-    lacks = {"missing_interfaces": True, "wanted_interfaces": ("eth9",)}
+    lacks = {"missing_interfaces": True, "wanted_interfaces": ("eth9",)}  # as the L2Advertisement names it
     result = judge({"n1": lacks})
     assert result.health == "unanswered"
     assert result.note == "n1 has no interface eth9; no host answers"
     assert result.cause
     assert "spec.interfaces" in str(result.cause.remedy)
     others = {"n2": {"owner": "n2", **lacks}, "n3": {"owner": "n2"}}
-    again = judge({**others, "n1": {"owner": "n2", "answering": False}})
+    again = judge({**others, "n1": {"owner": "n2", "answering": False}})  # the VIP has moved to n2
     assert again.note.startswith("n2 has no interface eth9")
     assert again.cause == result.cause, "one mistake is one cause on all nodes"
     alone = judge({"n1": lacks}, hosts={"n2": HostDocument("n2", (SpeakerInterface("eth9"),))}).cause
@@ -163,7 +165,7 @@ def test_an_interface_that_no_node_has() -> None:
     assert alone.remedy.words.startswith("give n1 this interface"), "the others have it"
 
 
-def test_why_no_node_may_announce_it() -> None:
+def test_an_obstacle_is_the_cause_only_if_no_node_responds() -> None:
     # An `obstacle` is the reason why no node may announce the VIP.
     cause = Finding("error", "no L2Advertisement selects its pool")
     assert judge(reports=None, obstacle=cause).health == "ok", "speakers announce it all the same"
@@ -173,11 +175,11 @@ def test_why_no_node_may_announce_it() -> None:
 
 def test_an_owner_whose_speaker_sends_no_report_may_still_answer_arp() -> None:
     others = {node: report(node) for node in NODES[1:]}
-    result = judge(reports=None, reporting_nodes=frozenset(NODES[1:]))  # those that returned a status
+    result = judge(reports=None, reporting_nodes=frozenset(NODES[1:]))  # n1 is missing here
     assert result.health == "ok"
     result = judge_only(reports=others, reporting_nodes=frozenset(NODES[1:]))
     assert result.note == "n1 answers, although its speaker did not respond"
-    old = {node: report(node, answered_at=0.0) for node in NODES[1:]}
+    old = {node: report(node, answered_at=0.0) for node in NODES[1:]}  # they have never asked
     assert judge_only(reports=old, reporting_nodes=frozenset(old)).health == "unknown"
 
 
@@ -219,7 +221,7 @@ def test_the_kube_proxy_of_the_owner_counts() -> None:
         ("", "works", 1, "ok"),  # no report yet
     ],
 )
-def test_a_missing_kube_proxy_is_a_fault_if_other_nodes_have_one(
+def test_the_health_is_unknown_if_the_owner_lacks_a_working_kube_proxy_that_others_have(
     state: Any, others: Any, age: float, health: str
 ) -> None:
     # `cluster()` has the nodes iris1 to iris3 and the time `AT`. iris1 owns the VIP and has the odd state.
@@ -265,7 +267,7 @@ def test_a_second_responder_or_owner_changes_the_health() -> None:
     assert (result.health, result.note) == ("several", "n1, n2 answer")
     result = judge({"n2": {"claimed_by": STRANGER}})  # that host has sent ARP from the VIP
     assert result.health == "conflict"
-    assert judge(node_with_address=NodeAddress("n2", "eth0")).health == "conflict"
+    assert judge(node_with_address=NodeAddress("n2", "eth0")).health == "conflict"  # its own address
     assert judge({node: {"owner": "n3"} for node in NODES}).health == "moving"  # but n1 still responds
 
 

@@ -2,8 +2,9 @@
 
 The helpers return YAML documents of five lines: `---`, apiVersion, kind, metadata and spec.  So line 10 is
 the spec of the second one.  A row of a table has the text, the line, and a part of the message.
-`crier.dev/egress` makes a Service's pods send from its address.  `ON_ANY_KIND` has all known annotations with
-the kind that they belong on, and `CRIER_EQUIVALENTS` those of other load balancers that Crier can replace.
+`crier.dev/egress` makes a Service's pods send from its address; `egress-to` and `egress-except` limit the
+destinations.  `crier.dev/node` places a Service on a node.  `ON_ANY_KIND` has all known annotations with the
+kind that they belong on, and `CRIER_EQUIVALENTS` those of other load balancers that Crier can replace.
 """
 
 from __future__ import annotations
@@ -98,7 +99,7 @@ MISTAKES = [
     (SHOP + service("a", REQUESTS_IP, "namespace: other"), 10, "not for namespace"),
     (service("a", REQUESTS_IP) + service("b", REQUESTS_IP), 10, "in use by default/a"),
     (service("a", "loadBalancerIP: 192.0.2"), 5, "must be an IP address"),
-    (OLD_CONFIG_MAP, 5, "create an IPAddressPool"),  # beside a pool, it is only a warning
+    (OLD_CONFIG_MAP, 5, "create an IPAddressPool"),  # MetalLB 0.12; beside a pool, it is only a warning
     (
         service("a", meta="labels: {metallb.io/loadBalancerIPs: 192.0.2.1}"),
         4,
@@ -118,7 +119,7 @@ MISTAKES = [
     (service("a", meta="labels: {a.b/c: 1}"), 4, "metadata.labels"),
     ("a: 1\nb: \x01\n", 2, "control character"),
     (b"a: 1\n# \xe4\n", 2, "UTF-8"),
-    ("[" * 5000, 1, "levels"),
+    ("[" * 5000, 1, "levels"),  # nested too deeply
     # The lines at which the expanded size exceeds 64 MiB, and the depth 100.
     (ALIAS_BOMB, 7, "aliases"),
     (ALIAS_CHAIN, 100, "aliases"),
@@ -130,7 +131,7 @@ def test_a_mistake_is_one_error_at_its_line(text: str | bytes, line: int, words:
     (finding,) = check(text)
     assert (finding.severity, finding.line) == ("error", line)
     assert words in f"{finding.cause} {finding.fix}"
-    assert "hunter2" not in repr(finding)
+    assert "hunter2" not in repr(finding)  # no message may show a password
 
 
 @pytest.mark.parametrize(
@@ -148,16 +149,16 @@ def test_a_mistake_is_one_error_at_its_line(text: str | bytes, line: int, words:
         # Egress does not work with hostNetwork, but the Service does not select these pods.
         egress() + workload("hostNetwork: true", "app: mail"),
         "".join(egress(name, "crier.dev/egress: 'true', metallb.io/allow-shared-ip: a") for name in "ab")
-        + workload(),
-        egress(meta="namespace: other") + egress() + workload(),
+        + workload(),  # two Services may select the same pods if they share their address
+        egress(meta="namespace: other") + egress() + workload(),  # only one of them selects the pods
         egress() + workload("hostNetwork: true", "app: [mail]") + manifest("Pod", "", "labels: 1", "v1"),
         service("a", "internalTrafficPolicy: Local, clusterIP: None, allocateLoadBalancerNodePorts: false"),
         # The key of an annotation is right as a label here, because the pool selects by that label.
         SHOP.replace("namespaces: [shop]", "serviceSelectors: [{matchLabels: {metallb.io/address-pool: a}}]")
         + service("a", meta="labels: {metallb.io/address-pool: a}"),
         service("a", REQUESTS_IP, "annotations: {metallb.io/address-pool: elsewhere, empty: }"),
-        service("a", "loadBalancerIP: '2001:db8::1'"),  # without a pool in the input, no request is judged
-        POOL + service("a", "loadBalancerIP: 203.0.113.1, loadBalancerClass: other"),
+        service("a", "loadBalancerIP: '2001:db8::1'"),  # with no pool in the input, any address may be valid
+        POOL + service("a", "loadBalancerIP: 203.0.113.1, loadBalancerClass: other"),  # not for Crier
         POOL + service("a", meta="annotations: {metallb.io/address-pool: lan}") + service("b", REQUESTS_IP),
     ],
     ids=lambda _: "",
@@ -181,6 +182,7 @@ def test_what_the_input_cannot_decide_is_a_warning(text: str) -> None:
     [
         (POOL + OLD_CONFIG_MAP, 10, "MetalLB 0.12"),
         (service("a", meta="annotations: {kube-vip.io/loadbalancerIPs: 192.0.2.1}"), 4, "metallb.io/loadB"),
+        # Unlike other annotations among the labels, this is no error: a pool elsewhere may select by it.
         (service("a", meta="labels: {metallb.io/address-pool: lan}"), 4, "as a label"),
         (service("a", "loadbalancerIP: 192.0.2.1"), 5, "write spec.loadBalancerIP"),
         (service("a", "annotations: {metallb.io/address-pool: lan}"), 5, "write metadata.annotations"),
@@ -369,13 +371,13 @@ def annotated(kind: str, key: str, value: str = "x", field: str = "annotations")
 def test_each_annotation_is_known_on_each_kind(name: str) -> None:
     last = name.partition("/")[2]
     for kind in SPECS:
-        for wrong in (name[:-1], f"metallb.io/{last}", f"crier.io/{last}", f"cirer.dev/{last}"):
+        for wrong in (name[:-1], f"metallb.io/{last}", f"crier.io/{last}", f"cirer.dev/{last}"):  # misspelled
             (text,) = annotated(kind, wrong)
             assert wrong in text
-            assert name in text.replace(wrong, "", 1)
+            assert name in text.replace(wrong, "", 1)  # the right name is suggested
         if kind != SET_BY_USERS[name]:
             (text,) = annotated(kind, name)
-            assert f"the {SET_BY_USERS[name]}" in text
+            assert f"the {SET_BY_USERS[name]}" in text  # the finding names the right kind
     assert annotated(SET_BY_USERS[name], name, "Not a value!"), "a value without effect"
     assert "as a label" in annotated(SET_BY_USERS[name], name, field="labels")[0]
 

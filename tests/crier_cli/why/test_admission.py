@@ -7,8 +7,10 @@ cluster has kube-proxy only if one reports a `kube_proxy` mode.  `problems` retu
 
 `explain(state, service, syns_by_sender)` is the result of `crier why`; `healthy` means no fault.  Its step
 `port` judges iris1's own `Connection`, to the VIP or to a pod on `node`; one without `error` has worked.
-`client` judges a `LanConnection(target_node, ...)`, which counts the SYNs of another node.  A `grade` says
-whether a cause `follows` from the configuration, or is only `possible`.
+`client` judges a `LanConnection(target_node, ...)`, which counts another node's SYNs: `sent`, and `accepted`
+(default 0).  A `grade` says whether a cause `follows` from the configuration, or is only `possible`.  A
+failed connection to the VIP is no fault if the configuration may block its sender, or if iris1 itself has
+tried it without kube-proxy.
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ from tests.crier.diagnosis.findings import problems
 from tests.crier_cli.admission_states import CLIENTS, NODE_NETWORK, VIP, restricted_cluster
 from tests.crier_cli.builders import with_why
 
-POD_RANGE = "10.1.0.0/16"
+POD_RANGE = "10.1.0.0/16"  # contains the pods of `web`
 REMOTE_POD = Connection("10.1.2.1", 8080, node="iris2", error="no answer")
 
 
@@ -72,7 +74,7 @@ def test_failed_tests_of_nodes_inside_the_source_ranges_count() -> None:
     result = fail_from_nodes(with_host(state, "iris1", kube_proxy="iptables"))
     assert [step.step for step in result.steps if step.state == "fail"] == ["port", "client"]
     assert result.grade == "possible"
-    result = fail_from_nodes(state)
+    result = fail_from_nodes(state)  # without kube-proxy
     assert [step.step for step in result.steps if step.state == "fail"] == ["client"]
     assert "kube-proxy" not in result.conclusion + result.remedy, "nothing shows that there is one"
 
@@ -90,7 +92,7 @@ def test_without_kube_proxy_a_node_is_no_client_of_itself(policies: Any, failed:
     state = with_why(state, "iris1", connections=(Connection(VIP, 443), failed))
     tests = {"iris2": [LanConnection("iris1", VIP, 80, sent=3, accepted=3)]}
     assert explain(state, state.services["default/web"], tests).healthy
-    state = with_host(state, "iris2", kube_proxy="iptables")
+    state = with_host(state, "iris2", kube_proxy="iptables")  # a report of any node counts for all
     assert not explain(state, state.services["default/web"], {}).healthy
 
 
@@ -119,14 +121,14 @@ def test_a_client_that_connects_outweighs_the_node_itself(
 @pytest.mark.parametrize(
     ("admitted", "is_healthy"),
     [
-        (admitting(CLIENTS), True),
+        (admitting(CLIENTS), True),  # the policy explains why the nodes fail
         (admitting(CLIENTS, {"tier": "front"}), True),  # `crier` reads no pods; they may have this label
-        (admitting(CLIENTS, {"app": "other"}), False),
-        (admitting(NODE_NETWORK), False),
+        (admitting(CLIENTS, {"app": "other"}), False),  # it is for other pods, so the failure is real
+        (admitting(NODE_NETWORK), False),  # it admits the nodes, so the failure is real
         (admitting("0.0.0.0/0"), False),
     ],
 )
-def test_with_the_policy_local_a_network_policy_may_block_only_the_nodes(
+def test_with_the_traffic_policy_local_a_network_policy_may_block_only_the_nodes(
     admitted: NetworkPolicy, is_healthy: bool
 ) -> None:
     state = restricted_cluster(admitted, external_traffic_policy="Local")
@@ -134,12 +136,12 @@ def test_with_the_policy_local_a_network_policy_may_block_only_the_nodes(
     assert not problems(state)
 
 
-def test_with_the_policy_cluster_the_pods_see_the_address_of_a_node() -> None:
+def test_with_the_traffic_policy_cluster_the_pods_see_the_address_of_a_node() -> None:
     state = restricted_cluster(admitting(CLIENTS))
     assert [each.grade for each in problems(state)] == ["possible"], "a plugin may keep the client's address"
     state = with_host(state, "iris1", kube_proxy="iptables")
     assert "but NetworkPolicy default/closed admits only" in fail_from_nodes(state).conclusion
-    result = fail_from_nodes(state, REMOTE_POD)
+    result = fail_from_nodes(state, REMOTE_POD)  # kube-proxy SNATs clients, so they fail as iris1 does
     assert "the nodes' networks and the pod range" in result.remedy
     assert result.conclusion.startswith(
         f"It does not work: NetworkPolicy default/closed admits only {CLIENTS}"
@@ -154,7 +156,7 @@ def test_with_the_policy_cluster_the_pods_see_the_address_of_a_node() -> None:
      ([{"port": 8000, "endPort": 9000}], False)],
 )  # fmt: skip
 def test_a_rule_counts_only_for_the_ports_of_the_pods(ports: list[Any], blocks_all_clients: bool) -> None:
-    """A named port may be the pods' port 8080, so it counts as a match."""
+    """The pods have TCP port 8080; 80 is the Service's.  A named port may be 8080, so it matches."""
     assert bool(problems(restricted_cluster(admitting("0.0.0.0/0", ports=ports)))) == blocks_all_clients
 
 

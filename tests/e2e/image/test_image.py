@@ -1,6 +1,7 @@
 """Checks the content of the image, and that all of our modules can be loaded in it.
 
 The fixture `image` is a directory with the image's file system, as hack/rootfs.py builds it.
+`crier-lb` is the name of Crier's own Python distribution.
 """
 
 from __future__ import annotations
@@ -58,7 +59,7 @@ def inside(root: Path, *command: str) -> subprocess.CompletedProcess[str]:
 
 def test_the_image_is_small(image: Path) -> None:
     size = sum(path.lstat().st_size for path in files(image))
-    assert 50_000_000 < size < LARGEST, f"{size / 1e6:.0f} MB"
+    assert 50_000_000 < size < LARGEST, f"{size / 1e6:.0f} MB"  # a smaller one is incomplete
 
 
 @pytest.mark.system
@@ -81,7 +82,7 @@ def test_every_program_is_there(image: Path, program: str) -> None:
 def test_libbpf_loads_in_the_image(image: Path) -> None:
     script = "import ctypes; print(ctypes.CDLL('libbpf.so.1').libbpf_major_version())"
     done = inside(image, "/usr/bin/python3.11", "-B", "-c", script)
-    assert (done.stdout, done.stderr) == ("1\n", "")
+    assert (done.stdout, done.stderr) == ("1\n", "")  # libbpf 1.x
 
 
 def test_the_bpf_programs_are_in_the_image(image: Path) -> None:
@@ -102,7 +103,7 @@ def test_the_image_has_no_other_programs_and_no_setuid_or_world_writable_files(i
         assert stat.S_ISLNK(mode) or not mode & stat.S_IWOTH, path
 
 
-def test_nothing_is_compiled_at_run_time(image: Path) -> None:
+def test_the_main_packages_have_their_bytecode(image: Path) -> None:
     """The image is read-only at run time, so a module without bytecode would be compiled at every start."""
     for path in (image / SITE).rglob("*.py"):
         if path.relative_to(image / SITE).parts[0] in ("speaker", "allocator", "trio", "msgspec", "urllib3"):
@@ -115,7 +116,7 @@ def packages(file: str) -> dict[str, str]:
     return {re.sub(r"[-_.]+", "-", name).lower(): version for name, version in lines}
 
 
-def test_python_packages_are_pinned_with_hashes(image: Path) -> None:
+def test_the_installed_python_packages_are_exactly_the_pinned_ones(image: Path) -> None:
     pinned = packages("hack/image-requirements.txt")
     installed = {
         re.sub(r"[-_.]+", "-", distribution.metadata["Name"]).lower(): distribution.version
@@ -137,7 +138,7 @@ def test_the_image_has_neither_the_lab_nor_packages_for_the_lab_and_the_tests(im
     assert "blessed" in extras  # any one of them, to show that the list was read
     assert not {*extras, "scapy"} & installed
     assert not (image / SITE / "lab").exists()
-    done = inside(image, "/usr/bin/crier", "demo")
+    done = inside(image, "/usr/bin/crier", "demo")  # it needs the lab, so it prints a one-line usage error
     assert (done.returncode, done.stdout, done.stderr.count("\n")) == (2, "", 1)
     assert "make demo" in done.stderr
 
@@ -150,7 +151,7 @@ def test_the_bill_of_materials_is_complete(image: Path) -> None:
     installed = {distribution.metadata["Name"] for distribution in distributions(path=[str(image / SITE)])}
     packages = {
         email.parser.Parser().parsestr(file.read_text(encoding="utf-8"))["Package"]
-        for file in (image / "var/lib/dpkg/status.d").iterdir()
+        for file in (image / "var/lib/dpkg/status.d").iterdir()  # a file for each Debian package
         if file.suffix != ".md5sums"
     }
     assert document["metadata"]["component"]["name"] == "crier-lb"
@@ -164,7 +165,7 @@ def test_the_bill_of_materials_is_complete(image: Path) -> None:
 
 
 def test_the_bill_of_materials_and_the_guide_name_each_changed_file(image: Path) -> None:
-    """The build empties the `__init__.py` of some third-party packages (`EMPTIED`)."""
+    """The build empties the `__init__.py` of some third-party packages (`EMPTIED`), and prunes them."""
     components = json.loads((image / "usr/share/crier/sbom.cdx.json").read_bytes())["components"]
     properties = [(each["name"], each["value"]) for part in components for each in part.get("properties", ())]
     changed = {path for name, path in properties if name == "crier:changed"}
@@ -177,7 +178,7 @@ def test_the_bill_of_materials_and_the_guide_name_each_changed_file(image: Path)
 
 def test_the_dockerfile_adds_nothing_to_the_tested_files() -> None:
     lines = (CHECKOUT / "Dockerfile").read_text(encoding="utf-8").splitlines()
-    stages = [n for n, line in enumerate(lines) if line.startswith("FROM ")]
+    stages = [n for n, line in enumerate(lines) if line.startswith("FROM ")]  # build, crier, demo, default
     assert lines[stages[-1] :] == ["FROM crier"], "the default target"
     image = lines[stages[1] : stages[2]]
     words = [line.split()[0] for line in image if line and not line.startswith("#")]
@@ -190,5 +191,5 @@ def test_the_dockerfile_adds_nothing_to_the_tested_files() -> None:
 
 def test_the_docker_context_has_all_sources() -> None:
     kept = {line[1:] for line in (CHECKOUT / ".dockerignore").read_text().split() if line.startswith("!")}
-    ours = runpy.run_path(str(CHECKOUT / "hack" / "rootfs.py"))["OURS"]
+    ours = runpy.run_path(str(CHECKOUT / "hack" / "rootfs.py"))["OURS"]  # the packages that the build copies
     assert kept >= {*ours, "hack", "setup.cfg", "constraints.txt", "pyproject.toml", "README.md", "LICENSE"}

@@ -54,7 +54,7 @@ def test_the_process_prints_its_addresses() -> None:
 
 @pytest.mark.system
 def test_sigterm_ends_the_process_with_open_watches() -> None:
-    with start_api_process() as api, contextlib.ExitStack() as open_connections:
+    with start_api_process() as api, contextlib.ExitStack() as open_connections:  # on 127.0.0.1
         address = api.url.removeprefix("http://")
         for _ in range(5):
             connection = http.client.HTTPConnection(address, timeout=PATIENCE)
@@ -66,7 +66,7 @@ def test_sigterm_ends_the_process_with_open_watches() -> None:
 
 
 @pytest.mark.system
-def test_it_ends_with_its_parent() -> None:
+def test_the_process_ends_with_its_parent() -> None:
     """A parent that was killed cannot end its children, so the kernel must do it."""
     code = (
         "import subprocess, sys, os, time\n"
@@ -84,14 +84,14 @@ def test_it_ends_with_its_parent() -> None:
         stream = watching.getresponse()
         parent.kill()
         parent.wait()
-        # the server's end closes the stream; nothing else can within the socket's timeout
+        # The stream closes when the server exits.  If it lives on, `read` raises a timeout.
         with stream, contextlib.suppress(http.client.IncompleteRead, ConnectionResetError):
             assert stream.read() == b""
         watching.close()
 
 
 @pytest.mark.system
-def test_the_kubeconfig_is_private_and_leads_there() -> None:
+def test_the_kubeconfig_is_private_and_names_the_server() -> None:
     with start_api_process() as api:
         assert api.kubeconfig.stat().st_mode & 0o777 == 0o600
         config = json.loads(api.kubeconfig.read_text())
@@ -103,11 +103,11 @@ def test_the_kubeconfig_is_private_and_leads_there() -> None:
     ("arguments", "message"),
     [
         (["--listen", "nonsense"], "'nonsense' is not HOST:PORT"),
-        (["--listen", "203.0.113.1:0"], "203.0.113.1:0: "),
+        (["--listen", "203.0.113.1:0"], "203.0.113.1:0: "),  # not an address of this machine
         (["--listen-netns", "/run/netns/none-such=127.0.0.1:0"], "/run/netns/none-such: No such file"),
     ],
 )
-def test_wrong_arguments_are_reported_in_one_line(arguments: list[str], message: str) -> None:
+def test_wrong_arguments_are_reported_in_the_last_line(arguments: list[str], message: str) -> None:
     done = subprocess.run([*COMMAND, *arguments], capture_output=True, text=True, timeout=PATIENCE)
     assert done.returncode == 2
     assert message in done.stderr.splitlines()[-1]
@@ -115,7 +115,7 @@ def test_wrong_arguments_are_reported_in_one_line(arguments: list[str], message:
 
 @pytest.mark.system
 def test_a_failed_start_has_a_reason() -> None:
-    with pytest.raises(ApiStartError, match="--seed"), start_api_process("--seed", "many"):
+    with pytest.raises(ApiStartError, match="--seed"), start_api_process("--seed", "many"):  # takes an int
         pass
 
 
@@ -132,8 +132,8 @@ def test_endpoints() -> None:
 
 @pytest.fixture
 def netns() -> Iterator[Path]:
-    with run_directory.create() as run:
-        name = run.netns("api")
+    with run_directory.create() as run:  # deletes the namespace at the end
+        name = run.netns("api")  # only a unique name
         subprocess.run(["ip", "netns", "add", name], check=True)
         subprocess.run(["ip", "-n", name, "link", "set", "lo", "up"], check=True)
         subprocess.run(["ip", "-n", name, "address", "add", "192.0.2.1/32", "dev", "lo"], check=True)
@@ -144,7 +144,7 @@ def netns() -> Iterator[Path]:
 @pytest.mark.system
 def test_one_process_serves_a_namespace_and_loopback(netns: Path) -> None:
     with start_api_process("--listen-netns", f"{netns}=192.0.2.1:0") as api:
-        here, there = api.urls
+        here, there = api.urls  # on 127.0.0.1, which is the default, and in the namespace
         assert get(here, "/healthz") == (200, b"ok")
         fetch = f"import urllib.request as u; print(u.urlopen('{there}/healthz', timeout=30).read().decode())"
         seen = subprocess.run(

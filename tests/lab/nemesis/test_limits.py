@@ -6,6 +6,7 @@ request that the node serves.  `send` (no reply), `lose` and `reset` take the no
 `restart` are events of a node, with begin and end; POWER restarts the node, and UPGRADE its speaker.  `found`
 is what `judge` must return: a broken guarantee (a connection ENDED, a packet was LOST, a UDP flow MOVED to
 another pod), or the name of the exception that excuses it, such as "repeat": TCP retransmits the segment.
+`fail` cuts a node off.  In `exchange`, the serving node is also the owner, unless `owner` is given.
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ def test_the_manual_names_each_exception_and_no_other(title, limits):
 )
 def test_a_reset_is_excused_just_after_the_owners_plugin_has_added_a_tc_filter(hook, node, at, found):
     """A network plugin that restarts (PROXY) runs ahead of Crier for up to 2 s, but not with tcx."""
-    story = Story("TCP", plugin=True, hook=hook)
+    story = Story("TCP", plugin=True, hook=hook)  # `hook`: how Crier attaches its BPF program
     story.exchange(9, A)
     story.act(Kind.PROXY, node, 10, 11)
     story.reset(at, B)
@@ -58,7 +59,7 @@ def test_a_udp_flow_may_return_only_to_a_node_that_it_has_left(node, found):
     story = Story("UDP")
     story.exchange(9, A)
     story.fail(A, 10, 11)
-    story.exchange(10.5, B)
+    story.exchange(10.5, B)  # the flow leaves A, which remembers it for 120 s
     story.exchange(19, B)
     story.exchange(20, node)
     assert story.judge() == [found]
@@ -125,7 +126,7 @@ def test_a_reset_is_excused_only_while_the_owner_boots(kind, node, at, found):
 )
 def test_an_owner_with_an_old_release_may_reset_only_if_a_third_node_fails(old, fails, found):
     story = Story("TCP")
-    story.history.speaker_starts.append(SpeakerStart(0.0, old, is_old=True))
+    story.history.speaker_starts.append(SpeakerStart(0.0, old, is_old=True))  # this node runs the old release
     story.exchange(9, A)
     if fails:
         story.fail(C, 10, 11)
@@ -137,6 +138,7 @@ def test_an_owner_with_an_old_release_may_reset_only_if_a_third_node_fails(old, 
     ("first", "at", "found"), [(C, 11, "handshake"), (A, 11, HarmKind.ENDED), (C, 20, HarmKind.ENDED)]
 )
 def test_a_new_connection_may_be_reset_if_its_syns_have_reached_two_nodes(first, at, found):
+    # Excused for 5 s after the last SYN, if the first SYN went to another node than the second.
     story = Story("TCP")
     story.fail(first, 8.9, 9.1, Kind.LOSSY)  # its switch port drops some frames
     story.send(9, first, flags="S")
@@ -153,7 +155,7 @@ def test_a_new_connection_may_be_reset_if_its_syns_have_reached_two_nodes(first,
 def test_a_udp_flow_may_move_if_a_node_fails_while_a_speaker_of_the_flow_restarts(node, fails, found):
     story = Story("UDP")
     story.exchange(9, A)
-    story.restart(Kind.UPGRADE, node, 9.5, 12)
+    story.restart(Kind.UPGRADE, node, 9.5, 12)  # the flow's speakers are A (it serves) and B (the new owner)
     if fails:
         story.fail(C, 9.9, 11)
     story.exchange(10, B)
@@ -162,8 +164,8 @@ def test_a_udp_flow_may_move_if_a_node_fails_while_a_speaker_of_the_flow_restart
 
 @pytest.mark.parametrize(("tries", "found"), [(3, ["repeat"]), (6, [HarmKind.LOST, "repeat"])])
 def test_a_node_with_a_smaller_mtu_may_lose_a_segment_only_four_times(tries, found):
-    story = Story("TCP", small_node=C)
+    story = Story("TCP", small_node=C)  # its MTU is below 1500
     story.exchange(9, A)
     for number in range(tries):
         story.send(10 + number, B, (B, C, ASK), size=1500)
-    assert story.judge() == found
+    assert story.judge() == found  # the first four losses are excused, and any further ones are LOST

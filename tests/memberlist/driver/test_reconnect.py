@@ -2,8 +2,9 @@
 
 The first tests run a `Reconnector` in virtual time, against the fake `Cluster`.  `choose(missing, members,
 rng)` picks the seeds that one member dials in one round.  In each round, about `DIALS` members of the cluster
-dial `DIALS` seeds each.  `replace` sets the seeds.  A seed that refuses is left alone for `REFUSAL_DELAY`
-seconds.  The last tests use real members on loopback; `config(name)` has their settings.
+dial `DIALS` seeds each.  A round takes about 0.2 s.  `replace` sets the seeds.  A seed that is down is
+dialled in each round, but one that refuses the join (`JoinError`) is left alone for `REFUSAL_DELAY` seconds.
+The last tests use real members on loopback; `config(name, bind_host)` has their settings.
 """
 
 import random
@@ -25,7 +26,7 @@ class Cluster:
     """Fakes the seeds: `alive` ones can be joined, `refusing` ones have another key, the rest are down."""
 
     def __init__(self) -> None:
-        self.members: set[Address] = {("10.0.0.1", 7946)}
+        self.members: set[Address] = {("10.0.0.1", 7946)}  # at first only this member
         self.alive: set[Address] = set()
         self.refusing: set[Address] = set()
         self.dialled: list[Address] = []
@@ -41,7 +42,7 @@ class Cluster:
         if address not in self.alive:
             raise ConnectionRefusedError
         self.members.add(address)
-        return True
+        return True  # False would mean that the address is this member's own
 
     async def _resolve(self, host: str, port: int) -> list[Address]:
         if host not in self.names:
@@ -69,7 +70,7 @@ async def test_a_seed_is_joined_again_after_a_partition(autojump_clock: MockCloc
 
 
 async def test_a_seed_that_refuses_us_is_dialled_rarely(autojump_clock: MockClock) -> None:
-    """Each refused attempt writes a line into its log."""
+    """Each refused attempt writes a line into the seed's log."""
     cluster, seed = Cluster(), ("10.0.0.2", 7946)
     cluster.refusing.add(seed)
     async with trio.open_nursery() as nursery:
@@ -111,7 +112,7 @@ async def test_a_seed_that_starts_late_is_joined() -> None:
     port = free_port()
     async with open_member(config("a")) as a:
         with pytest.raises(JoinError):
-            await a.join([f"127.0.0.1:{port}"])
+            await a.join([f"127.0.0.1:{port}"])  # it fails, but the seed is remembered
         async with open_member(config("late", port=port)):
             await until(lambda: member_names(a) == ["a", "late"])
 
@@ -120,7 +121,7 @@ async def test_silent_seeds_do_not_delay_a_live_one() -> None:
     with socket.create_server(("127.0.0.1", 0)) as first, socket.create_server(("127.0.0.1", 0)) as second:
         mute = [f"127.0.0.1:{server.getsockname()[1]}" for server in (first, second)]
         async with (
-            open_member(config("a", tcp_timeout=10 * PATIENCE)) as a,
+            open_member(config("a", tcp_timeout=10 * PATIENCE)) as a,  # far longer than `until` waits
             open_member(config("b")) as b,
             trio.open_nursery() as nursery,
         ):
@@ -132,4 +133,4 @@ async def test_silent_seeds_do_not_delay_a_live_one() -> None:
 async def test_joining_our_own_other_address_counts_as_no_member() -> None:
     settings = config("a", "0.0.0.0", advertise=("127.0.0.1", 0))
     async with open_member(settings) as a:
-        assert await a.join([f"127.0.0.2:{a.address[1]}"]) == 0
+        assert await a.join([f"127.0.0.2:{a.address[1]}"]) == 0  # the number of members joined

@@ -5,7 +5,9 @@ The cluster has the nodes iris1 and iris2 with speaker pods at 192.0.2.1 and 192
 plane, whose last desired state had the number `generation`.  `announcing` also creates the Service `web` with
 10.20.30.2, for which the hash elects iris1.  `wait_for_vips` waits for exactly these VIPs, and confirms them.
 `rest` waits until nothing changes.  `cluster` is the embedded API on a virtual clock, and then a real one.
-`tiers=(2,)` makes both candidates of a VIP equally good, and `()` is MetalLB's election by a hash.
+`tiers=(2,)` makes both candidates of a VIP equally good, and the default `()` is MetalLB's hash election.
+To confirm, the fake reports the first `reachable` candidate as the owner.  `make_service` also creates the
+ready EndpointSlice NAME-1.  `config_is_stale` means that an older configuration is still in use.
 """
 
 from __future__ import annotations
@@ -80,7 +82,7 @@ async def test_a_new_controlplane_sends_nothing_before_all_lists_are_complete(cl
     for plural in ("services", "endpointslices.discovery.k8s.io", "nodes", "ipaddresspools.metallb.io"):
         cluster.faults.set(FaultRule(verb="list", resource=plural, status=503))
         async with running(cluster, generation=7) as speaker:
-            await until(lambda: len(speaker.program.watches.unsynced) == 1)
+            await until(lambda: len(speaker.program.watches.unsynced) == 1)  # only the failing list
             status, body = await speaker.fetch("/readyz")
             assert status == 503
             assert plural.split(".")[0] in body.decode()
@@ -88,7 +90,7 @@ async def test_a_new_controlplane_sends_nothing_before_all_lists_are_complete(cl
             cluster.faults.clear()
             await until(lambda: speaker.dataplane.desired_states)
             assert [(each.generation, len(each.vips)) for each in speaker.dataplane.desired_states] == [
-                (8, 1)
+                (8, 1)  # the next generation, and already with the VIP
             ]
             await speaker.until_ready()
 
@@ -136,7 +138,7 @@ async def test_the_dataplane_learns_that_kube_proxy_works(monkeypatch: pytest.Mo
 
 
 async def test_the_startup_probe_waits_for_the_gossip_key(cluster, tmp_path, monkeypatch):
-    """The kubelet refreshes the Secret's volume when the probe succeeds, and then up to 90 s later."""
+    """Once /healthz succeeds, the kubelet mounts a new key up to 90 s late.  `KEY_TIMEOUT` ends the wait."""
     async with running(cluster, f"--ml-secret-key-path={tmp_path}") as speaker:
         await until(lambda: speaker.dataplane.desired_states)
         answers: list[int] = []
@@ -159,7 +161,7 @@ async def test_the_annotated_node_comes_first_until_a_speaker_of_metallb_joins(c
     async with announcing(cluster) as speaker:
         dataplane = speaker.dataplane
         hashed = dataplane.desired_state.vips[0].candidates
-        placed = {"metadata": {"annotations": {NODE_ANNOTATION: hashed[1]}}}
+        placed = {"metadata": {"annotations": {NODE_ANNOTATION: hashed[1]}}}  # places the Service on iris2
         await cluster.api.patch(resources.SERVICES, "web", placed, namespace="default")
         await until(lambda: dataplane.desired_state.vips[0].candidates == hashed[::-1])
         assert dataplane.desired_state.vips[0].tiers == (2,)
@@ -187,7 +189,7 @@ async def test_a_speaker_that_reaches_no_majority_reports_it(cluster: Cluster) -
     """So the controller does not place all VIPs on its node.  iris2 counts because it has a speaker pod."""
     async with running(cluster) as speaker:
         await speaker.dataplane.send(NodeAddresses(()))  # nothing is published before this report
-        for names, expected in ((NODES[:1], "true"), (NODES, None)):
+        for names, expected in ((NODES[:1], "true"), (NODES, None)):  # the annotation in its Lease
             members = tuple(MemberStatus(name, "192.0.2.9", 7946, "alive", reachable=True) for name in names)
             await speaker.dataplane.send(Members(members, joined=True))
 
@@ -260,7 +262,7 @@ async def test_after_an_interruption_of_the_network_the_watches_start_again(clus
 
     A partition of gossip for `MIN_PARTITION_TIME` restarts the watch, which makes two requests in all.
     """
-    counted = cluster.faults.counted
+    counted = cluster.faults.counted  # the number of requests, by verb and resource
     async with announcing(cluster) as speaker:
         await cluster.rest()
         for seconds, watches in ((MIN_PARTITION_TIME / 2, 1), (MIN_PARTITION_TIME * 2, 2)):
@@ -330,7 +332,7 @@ async def test_without_its_dataplane_the_controlplane_ends(cluster: Cluster) -> 
 
 # -------------------------------------------------------------------------------- configuration
 
-WRONG_SELECTOR = {"nodeSelectors": [{"matchLabels": {"-rack": "1"}}]}
+WRONG_SELECTOR = {"nodeSelectors": [{"matchLabels": {"-rack": "1"}}]}  # a label must not start with "-"
 
 
 async def test_an_invalid_configuration_changes_only_the_configuration_state(cluster: Cluster) -> None:
@@ -344,7 +346,7 @@ async def test_an_invalid_configuration_changes_only_the_configuration_state(clu
         }
         assert [each["name"] for each in good["metadata"]["ownerReferences"]] == ["speaker-iris1"]  # the pod
         before = len(speaker.dataplane.desired_states)
-        await cluster.make_pool("overlapping", "10.20.30.128/25")
+        await cluster.make_pool("overlapping", "10.20.30.128/25")  # it overlaps `default`
         bad = await wait_for_config_state(cluster, result="Invalid")
         (condition,) = bad["status"]["conditions"]
         assert (condition["type"], condition["status"]) == ("configReconcilerValid", "False")
@@ -380,7 +382,7 @@ async def test_without_a_valid_configuration_the_speaker_is_not_ready(cluster: C
     """So a rollout stops, and the data plane keeps the desired state of the previous control plane."""
     await cluster.make_service("web", "10.20.30.2")
     await cluster.api.delete(resources.L2_ADVERTISEMENTS, "all", namespace=SPACE)
-    await cluster.make(resources.L2_ADVERTISEMENTS, "wrong", SPACE, spec=WRONG_SELECTOR)
+    await cluster.make(resources.L2_ADVERTISEMENTS, "wrong", SPACE, spec=WRONG_SELECTOR)  # the only one
     async with running(cluster, generation=5) as speaker:
         await wait_for_config_state(cluster, result="Invalid")
         assert speaker.dataplane.desired_states == []
@@ -406,7 +408,7 @@ async def test_a_removed_pool_stays_until_its_service_has_another_address(cluste
 async def test_an_overwritten_status_stops_neither_the_vip_nor_new_pools(cluster: Cluster) -> None:
     """Another load balancer replaces the address, which then lies in no pool."""
     async with announcing(cluster) as speaker:
-        await cluster.assign("web", "203.0.113.9")
+        await cluster.assign("web", "203.0.113.9")  # the speaker keeps announcing the old address
         await cluster.make_pool("new", "10.20.31.0/24")
         await cluster.make_service("db", "10.20.31.1")
         await speaker.wait_for_vips("10.20.30.2", "10.20.31.1")
@@ -429,7 +431,7 @@ async def test_a_deleted_configuration_state_comes_back(cluster: Cluster) -> Non
 
 @on_virtual_clock
 async def test_labels_count_as_soon_as_an_advertisement_selects_them() -> None:
-    """Speakers keep only the labels that selectors use.  Meanwhile, no other VIP may fall silent."""
+    """Speakers keep only the labels that selectors use.  While they fetch others, `db` must stay."""
     async with open_cluster() as cluster:
         await cluster.make_service("web", "10.20.30.1")
         await cluster.make_service("db", "10.20.30.2")
@@ -458,7 +460,7 @@ async def test_the_status_document_lists_the_members_and_the_vips(cluster: Clust
         assert document["node"] == "iris1"
         assert document["joined"] is True
         assert document["desired_state"] == {"generation": speaker.dataplane.desired_state.generation}
-        assert document["members"][1] == {
+        assert document["members"][1] == {  # the fake leaves all fields from "unable" on unset
             "name": "iris2",
             "address": "192.0.2.9",  # as the fake data plane reports for all members
             "port": 7946,
@@ -524,7 +526,7 @@ async def test_the_metrics_follow_the_announced_services(cluster: Cluster) -> No
         await until(fetch, lambda answer: b"metallb_speaker_announced{" not in answer[1])
 
 
-async def test_without_gossip_the_first_candidate_announces(cluster: Cluster) -> None:
+async def test_without_gossip_the_vip_is_still_planned_and_gets_its_l2_status(cluster: Cluster) -> None:
     await cluster.make_service("web", "10.20.30.2")
     async with running(cluster, membership=False) as speaker:
         speaker.dataplane.reachable = {"iris1"}
@@ -532,7 +534,7 @@ async def test_without_gossip_the_first_candidate_announces(cluster: Cluster) ->
         await wait_for_l2_statuses(cluster, {("iris1", "web")})
 
 
-async def test_a_port_in_use_does_not_stop_the_announcements(cluster: Cluster) -> None:
+async def test_a_health_probe_port_in_use_does_not_stop_the_announcements(cluster: Cluster) -> None:
     await cluster.make_service("web", "10.20.30.2")
     async with running(cluster) as first, running(cluster, f"--health-probe-port={first.port}") as second:
         await second.wait_for_vips("10.20.30.2")

@@ -57,7 +57,7 @@ def test_a_majority_of_all_speakers_must_report_the_node() -> None:
 def cut_off(count: int, side: set[str], *, are_older_speakers: bool = False) -> Evidence:
     """Return the reports of the speakers on one side of a partition about the nodes on the other."""
     names = frozenset(f"n{number}" for number in range(count))
-    # Speakers of older releases report all nodes, as do those of a small cluster (None).
+    # Older speakers report all nodes.  In a small cluster all do: `choose_nodes_to_report` returns None.
     watched = {
         name: names if are_older_speakers else choose_nodes_to_report(name, names) or names for name in side
     }
@@ -73,7 +73,7 @@ def test_in_a_large_cluster_few_speakers_report_a_node_until_it_returns() -> Non
     reported = cut_off(200, {f"n{number}" for number in range(1, 200)})
     assert sum(map(len, reported.reports.values())) == 30
     assert unready_nodes(reported) == ("n0",)
-    assert decide(replace(reported, handled={"n0"}), MAX_DOWN, NOW + 100) == Decision()
+    assert decide(replace(reported, handled={"n0"}), MAX_DOWN, NOW + 100) == Decision()  # no action
     assert decide(replace(reported, handled={"n0"}, reports={}), MAX_DOWN, NOW).make_ready == ("n0",)
 
 
@@ -82,8 +82,9 @@ def test_the_smaller_side_of_a_partition_decides_nothing_even_with_all_reporters
     are_older_speakers: bool,
 ) -> None:
     reporters = cut_off(200, {f"n{number}" for number in range(1, 200)}).reports
-    side = {name for name, down in reporters.items() if down}
-    # Each of these speakers reports most of its nodes at once, which marks it as cut off, so it is ignored.
+    side = {name for name, down in reporters.items() if down}  # the 30 reporters of n0
+    # A chosen speaker that reports over a third of its nodes counts as cut off, and is ignored.  Older ones
+    # need a majority.  60 is a `--max-nodes-down` that is too high to be the reason.
     assert decide(cut_off(200, side, are_older_speakers=are_older_speakers), 60, NOW) == Decision()
 
 
@@ -169,7 +170,7 @@ def test_pods_return_when_no_majority_reports_the_node_any_more() -> None:
 
 @dataclass
 class Node:
-    """A node with its speaker.  `core` probes by TCP each peer that gossip has lost; only timeouts count."""
+    """A node with its speaker.  `core` reports a peer that gossip has lost if a TCP probe times out, too."""
 
     core: LostNodes
     powered: bool = True
@@ -218,7 +219,7 @@ class Cluster:
             MemberStatus(other, "192.0.2.1", 7946, "alive", reachable=self.is_reachable(name, other))
             for other in self.names
         ]
-        node.core.update(members, self.names, self.now)
+        node.core.update(members, self.names, self.now)  # `names`: the nodes that Kubernetes knows
         for question in node.core.take_due_probes(self.now):  # the TCP probes to send
             node.core.handle_result(question, self.answer(name, question), self.now, self.now)
         if node.has_api:
@@ -248,9 +249,9 @@ class Cluster:
                 node.core = LostNodes(name)
                 node.core.down_since = dict(node.lease)
                 node.speaker, node.gossips = ConnectResult.ACCEPTED, True
-            case 3:
+            case 3:  # one link fails
                 self.cut = frozenset({name, other})
-            case 4:
+            case 4:  # the node loses or regains the API
                 node.has_api = not node.has_api
             case 5:  # a new controller
                 self.handled = set()
@@ -271,11 +272,11 @@ def test_accidents_without_a_dead_node_change_no_pod(seed: int, size: int) -> No
 @pytest.mark.parametrize("seed", range(5))
 def test_a_dead_node_is_found_and_a_returned_one_restored(seed: int, size: int) -> None:
     cluster = Cluster(seed, size, loss=0.0003)
-    for _ in range(20):
+    for _ in range(20):  # a timeout counts only if the peer has replied to a probe before
         cluster.step()
     dead = cluster.rng.choice(cluster.names)
     cluster.nodes[dead].powered = False
-    for _ in range(25):
+    for _ in range(25):  # 2.5 s
         cluster.step()
     assert cluster.failed == [dead]
     for _ in range(100):

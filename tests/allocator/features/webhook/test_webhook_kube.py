@@ -1,7 +1,7 @@
 """Tests the webhook with a real API server and the manifests of components/webhooks.
 
-The API server cannot reach the Service's cluster address in this test.  So the test gives the Service a type
-that the API server resolves by name.
+The API server cannot reach the Service's cluster address in this test.  So the test makes the Service an
+ExternalName for localhost.  `until(look, accept)` repeats `look` until its result is accepted, or is true.
 """
 
 from __future__ import annotations
@@ -70,10 +70,11 @@ def port(kube: Kube) -> int:
 
 @asynccontextmanager
 async def running(kube: Kube, port: int) -> AsyncIterator[None]:
-    """Run the webhook with the controller's service account until the API server trusts it."""
+    """Run the webhook with the controller's service account, and wait until the API server trusts it."""
     kubeconfig = await trio.to_thread.run_sync(kube.kubeconfig_of, SYSTEM, "controller")
     api = Api(Transport(from_kubeconfig(kubeconfig)))
     async with trio.open_nursery() as nursery:
+        # With `directory=""`, the webhook creates its own certificate, and keeps it in the Secret.
         nursery.start_soon(
             partial(
                 app.serve_webhook, api, Tls(), namespace=SYSTEM, port=port,
@@ -153,23 +154,23 @@ async def test_admission_and_conversion(kube: Kube, port: int) -> None:
         found = await trio.to_thread.run_sync(kube.rest.get, f"{PEERS}/old")
         assert found is not None
         assert (found["apiVersion"], found["spec"]["holdTime"]) == ("metallb.io/v1beta2", "90s")
-        assert "keepaliveTime" not in found["spec"]
+        assert "keepaliveTime" not in found["spec"]  # the conversion adds no value for an unset field
         found = await trio.to_thread.run_sync(kube.rest.get, f"{OLD_PEERS}/router")
         assert found is not None
         assert found["apiVersion"] == "metallb.io/v1beta1"
         assert found["spec"]["bfdProfile"] == "fast"
-        assert "vrf" not in found["spec"]
+        assert "vrf" not in found["spec"]  # v1beta1 has no such field
 
 
 async def test_a_rotated_certificate_keeps_working(
     kube: Kube, port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(app, "CHECK_INTERVAL", 0.2)
+    monkeypatch.setattr(app, "CHECK_INTERVAL", 0.2)  # seconds between its checks of the Secret
     now = datetime.datetime.now(datetime.UTC)
     async with running(kube, port):
         for lifetime in (LIFETIME, AUTHORITY_LIFETIME):
             # Store a certificate, and then an authority, that expires tomorrow.  The webhook must replace it.
-            ending, _ = renew({}, NAMES, now - lifetime + datetime.timedelta(days=1))
+            ending, _ = renew({}, NAMES, now - lifetime + datetime.timedelta(days=1))  # backdated Secret data
             data = {name: base64.b64encode(value).decode() for name, value in ending.items()}
             await trio.to_thread.run_sync(kube.rest.merge, SECRET, {"data": data})
 

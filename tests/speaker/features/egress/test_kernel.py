@@ -5,7 +5,8 @@ returns the source address and port that the server sees, and `sweep` the number
 deletes.  Pairs of addresses are (IPv4, IPv6).  A node's claim of source ports reads
 VIP=SERIAL/HELD/REQUESTED, with a hexadecimal bit for each block of 256 ports.  `b=claim` gives node b one;
 with `TWO_NODES`, a is not alone, and so cannot keep the pods' source ports.  Without Crier's SNAT, the
-network plugin masquerades to `NODES`.
+network plugin masquerades to `NODES`.  The Service's `to` and `except_to` limit the destinations that see the
+VIP.  A `pod` without addresses is new.  A UDP entry is *stale* if a new flow would get another source.
 """
 
 from __future__ import annotations
@@ -175,7 +176,7 @@ def test_only_the_outside_sees_the_address_and_only_from_pods_of_the_service(net
     network.write_table()
     assert network.send(PODS[version])[0] == VIPS[version]
     assert network.send(OTHER_PODS[version])[0] == NODES[version]
-    for inside in (OTHER_NODES, REMOTE_PODS, ROUTED_PODS, CLUSTER_IPS):
+    for inside in (OTHER_NODES, REMOTE_PODS, ROUTED_PODS, CLUSTER_IPS):  # destinations in the cluster
         assert network.send(PODS[version], inside[version])[0] == NODES[version], inside
 
 
@@ -205,7 +206,7 @@ def test_connections_and_pings_get_ports_of_the_node(network, version):
     assert {address for address, _ in seen} == {VIPS[version]}
     assert usage.ports >= {port for _, port in seen}
     assert all(any(port in each for each in ranges) for port in usage.ports)
-    assert all(usage.ports.intersection(each) for each in ranges if len(each) > 300)
+    assert all(usage.ports.intersection(each) for each in ranges if len(each) > 300)  # 200 flows hit these
 
 
 @both_versions
@@ -216,8 +217,8 @@ def test_on_a_single_node_a_source_port_stays_if_it_is_free(network, version):
         assert network.send(PODS[version], port=port) == (VIPS[version], port)
         address, other_port = network.send(OTHER_PODS[version], port=port)
         assert address == VIPS[version]
-        assert other_port not in (port, 5060, 8080)
-    assert network.send(PODS[version], port=8080)[1] != 8080
+        assert other_port not in (port, 5060, 8080)  # one is in use now, and two are the Service's
+    assert network.send(PODS[version], port=8080)[1] != 8080  # the Service has it only for TCP
 
 
 @both_versions
@@ -285,7 +286,7 @@ def test_nft_saves_and_loads_the_table(network, others):
     network.write_table(
         pod("mail", *PODS), pod("new"), services=[service(to="10.0.0.0/8,fc00::/7", ports=ports)], **others
     )
-    assert network.is_held(network.open(network.pods, OTHER_PODS[0]))
+    assert network.is_held(network.open(network.pods, OTHER_PODS[0]))  # it may be the new pod
     saved = network.nft("--stateless", "list", "ruleset")
     netns.nft(network.node, f"flush ruleset\n{saved}")
     loaded = network.nft("--stateless", "list", "ruleset")
@@ -312,7 +313,7 @@ def test_a_flow_that_is_ended_gets_the_address_of_the_node(network):
     assert list_sources() == [VIPS[0]] * 2
     network.inside(network.table.remove)
     assert "crier" not in network.nft("list", "ruleset")
-    assert list_sources() == [VIPS[0]] * 2
+    assert list_sources() == [VIPS[0]] * 2  # conntrack keeps the SNAT
     # A flow is deleted if the lambda returns False.
     network.inside(lambda: flows.scan([VIP], lambda source, _: str(source) != PODS[0]))
     assert list_sources() == [NODES[0], VIPS[0]]
@@ -333,7 +334,7 @@ def test_a_large_table_is_one_transaction(network):
 
 @both_versions
 def test_a_route_by_an_address_that_only_the_speaker_of_a_node_publishes_gets_no_snat(network, version):
-    def publish():
+    def publish():  # returns what the speaker of node b publishes: `SECOND_ADDRESSES`
         link = LanLink(socket.if_nametoindex("eth0"), "eth0", b"")
         return describe_lan_addresses(
             NodeAddresses((InterfaceAddress(SECOND_ADDRESSES[0], "eth0"),), links=(link,))
@@ -341,7 +342,7 @@ def test_a_route_by_an_address_that_only_the_speaker_of_a_node_publishes_gets_no
 
     network.write_table()
     early, target = network.open(network.pods, PODS[version]), PODS_BEHIND_THEM[version]
-    assert network.send_on(early, target)[0] == VIPS[version]
+    assert network.send_on(early, target)[0] == VIPS[version]  # the gateway looks like an outside router
     network.write_table(published=netns.inside(network.server, publish))
     assert network.send(PODS[version], target)[0] == NODES[version]
     assert network.sweep() == 1
@@ -349,7 +350,7 @@ def test_a_route_by_an_address_that_only_the_speaker_of_a_node_publishes_gets_no
 
 
 def test_replies_are_in_doubt_if_the_default_route_of_the_pods_avoids_the_interface_of_the_vip(network):
-    def list_doubts():
+    def list_doubts():  # returns the destinations whose replies may get lost, with the outgoing interface
         (found,) = network.inside(
             lambda: find_doubts(network.planner.pods, network.networks.boundary)
         ).values()
@@ -384,7 +385,7 @@ def test_udp_flows_follow_the_plan_and_all_others_stay(network, version):
 
     for exception, source in ((None, VIPS), (SERVERS[version], NODES)):
         network.write_table(services=[service(except_to=exception)])
-        assert network.sweep() == 1
+        assert network.sweep() == 1  # only the entry of `tunnel`
         assert network.send_on(tunnel) == (source[version], 5182)
         assert network.sweep() == 0
 
@@ -405,7 +406,8 @@ def test_a_flow_gets_its_own_port_when_the_other_node_has_no_pod_any_more(networ
 @pytest.mark.parametrize(("status", "is_deleted"), [(0, True), (IPS_SEEN_REPLY, False)])
 def test_an_inbound_flow_loses_its_port_only_if_it_has_got_no_reply(monkeypatch, status, is_deleted):
     pod_address, server = (ip_address(each).packed for each in (PODS[0], "192.0.2.2"))
-    # The fields: source, source and port after SNAT, server, its port, protocol.
+    # The fields: source, source and port after SNAT, server, its port, protocol.  `inbound` occupies the port
+    # that `rewritten` should get back.  `_list_stale` returns the entries to delete for that.
     rewritten = flows.Flow(pod_address, VIP.packed, 20000, server, 500, socket.IPPROTO_UDP)
     inbound = flows.Flow(server, server, 500, VIP.packed, 500, socket.IPPROTO_UDP)._replace(status=status)
     monkeypatch.setattr(flows, "find_port_holder", lambda _: inbound)
@@ -416,7 +418,7 @@ def test_an_inbound_flow_loses_its_port_only_if_it_has_got_no_reply(monkeypatch,
 def test_a_flow_gets_its_own_port_when_the_pod_that_had_it_has_gone(network, version):
     services, new = [service(ports=[("UDP", 5060)])], pod("new", *PODS)
     network.write_table(pod("old", *OTHER_PODS), new, services=services)
-    network.send(OTHER_PODS[version], port=5060)
+    network.send(OTHER_PODS[version], port=5060)  # the old pod occupies the port
     sock = network.open(network.pods, PODS[version], 5060)
     assert network.send_on(sock)[1] != 5060
     assert network.sweep() == 0
@@ -445,7 +447,7 @@ def test_a_flow_whose_source_other_rules_decide_is_not_deleted_for_ever(network)
     for _ in range(MAX_TRIES + 2):
         assert network.send_on(sock)[0] == NODES[0]
         deletions += network.sweep()
-    assert deletions == MAX_TRIES
+    assert deletions == MAX_TRIES  # priority 50 runs before Crier's SNAT, so the entry is stale each time
 
 
 # ------------------------------------------------------------------------------------------- port exhaustion
@@ -465,7 +467,7 @@ def test_3000_short_connections_to_one_server_lose_no_syn_while_two_nodes_send(n
         accepted.close()
         return source
 
-    before = network.inside(count_failed_inserts)
+    before = network.inside(count_failed_inserts)  # conntrack's count of packets that found no free port
     sources = netns.inside(network.pods, lambda: {connect(port) for port in range(10000, 13000)})
     assert network.inside(count_failed_inserts) == before
     assert {address for address, _ in sources} == {VIPS[0]}
@@ -487,4 +489,4 @@ def test_real_exhaustion_is_found(network):
         exhausted.update(network.scan(), ports, network.inside(count_failed_inserts), now=0)
     found = exhausted.recent[VIP]
     assert (str(found.server), found.server_port, found.ports) == (SERVERS[0], network.port, 256)
-    assert exhausted.drops[VIP] == 300 - found.flows
+    assert exhausted.drops[VIP] == 300 - found.flows  # the datagrams that got no port

@@ -3,11 +3,13 @@
 All nodes SNAT to one VIP, so each claims blocks of 256 source ports in its Lease (built by `leases`).  The
 VIP's owner forwards each reply by its port.  A node that is alone holds `CATCH_ALL`, which stands for all
 unclaimed blocks.  A claim has bitmasks of the `held` and the `requested` blocks, and a serial: the newer one
-wins a block.  `flows` are a node's ports in use.  New flows get `assignable` ports or keep a `preserved` one.
+wins a block.  `flows` are a node's ports in use.  New flows get `assignable` ports; only on a node that is
+alone do they keep the pod's port, if that is in the `preserved` ranges.
 
 With several nodes, half of the 252 blocks from port 1024 on are split evenly, and the rest goes to busy
-nodes.  An idle node's share beyond 8 blocks is its *reserve*: assignable, but only bursts reach it.  A new
-block is used only after `PROPAGATION_TIME`, and after all `restarting` speakers have read the claim.
+nodes.  An idle node's share beyond 8 blocks is its *reserve*: assignable, but only bursts reach it.  A node
+uses its first blocks at once, but further ones only after `PROPAGATION_TIME`, and after all `restarting`
+speakers have read the claim.
 """
 
 from __future__ import annotations
@@ -234,7 +236,7 @@ def keep_busy(cluster, node, count):
         cluster.rest()
 
 
-@pytest.mark.parametrize(("count", "ports"), [(2, 16128), (3, 10752), (10, 3072)])
+@pytest.mark.parametrize(("count", "ports"), [(2, 16128), (3, 10752), (10, 3072)])  # 126 // count blocks
 def test_an_idle_node_has_ports_for_a_burst(count, ports):
     assert {len(node.ports) for node in with_pods(count).nodes} == {ports}
 
@@ -254,10 +256,10 @@ def test_a_busy_node_gets_the_free_ports_and_returns_them(count):
 def test_a_busy_node_uses_new_ports_only_when_the_others_know_them():
     cluster = with_pods(10)
     busy = cluster.nodes[0]
-    busy.flows = busy.ports
+    busy.flows = busy.ports  # all ports are in use, so it claims more
     cluster.rest()
     assert busy.ports == busy.flows
-    cluster.now = busy.planner.next_deadline(cluster.now)
+    cluster.now = busy.planner.next_deadline(cluster.now)  # `PROPAGATION_TIME` later
     busy.decide()
     assert busy.ports > busy.flows
 
@@ -278,12 +280,12 @@ def with_small_claims():
 def test_new_flows_stay_in_the_ports_that_a_restarting_owner_knows(change, owner_stops):
     cluster = with_small_claims()
     node, *others = cluster.nodes
-    find_node_at_owner = cluster.steering()
+    find_node_at_owner = cluster.steering()  # the claims that the owner knows before its restart
     if change == "other pods leave":
         cluster.history.append(cluster.history[-1] | {each.name: "" for each in others})
     node.flows = set(range(63488, 65000)) if change == "many flows" else set()
     cluster.restarting = {"owner"} if owner_stops == "before" or change == "second restart" else set()
-    node.restart()
+    node.restart()  # for "upgrade", this is all: the new speaker wants a reserve
     cluster.rest([node])
     cluster.restarting = {"owner"}
     node.decide()
@@ -315,7 +317,7 @@ def test_a_speaker_that_stops_after_it_has_read_the_claim_delays_nothing():
     ("afterwards", "delay"),
     [
         ({"reachable": True, "keeps": True}, PROPAGATION_TIME),  # `keeps`: its BPF program works
-        ({"reachable": True, "keeps": False}, STARTUP_TIMEOUT),
+        ({"reachable": True, "keeps": False}, STARTUP_TIMEOUT),  # it gets 180 s to load the program
         ({"reachable": False}, 0),
     ],
     ids=["it has loaded the BPF program", "it cannot", "its node fails"],
@@ -334,7 +336,7 @@ def test_a_speaker_counts_as_restarting_until_its_maps_follow_the_leases(afterwa
 
 def test_a_node_asks_ahead_while_its_flows_grow():
     busy = with_pods(3).nodes[0]
-    busy.flows = set(sorted(busy.ports)[:2000])  # at 4 ports per flow, its 10752 suffice only without growth
+    busy.flows = set(sorted(busy.ports)[:2000])  # it needs 8000 of its 10752 ports, but expects more flows
     busy.scan_conntrack()
     assert busy.planner.claimers[VIP].claim.requested
 
@@ -346,7 +348,7 @@ def test_late_nodes_get_ports_although_bursts_have_left_flows_in_all_reserves():
         cluster.rest(cluster.nodes[: number + 1])
         assert node.ports
         for each in cluster.nodes[: number + 1] if number else ():
-            each.flows |= {port for port in each.ports if port % 256 == 0}
+            each.flows |= {port for port in each.ports if port % 256 == 0}  # one flow in each block
     cluster.check_flows()
 
 
@@ -365,7 +367,7 @@ def test_a_dead_node_loses_its_ports_and_gets_others_when_it_returns():
     old_port = min(dead.ports)
     living.dead = {dead.name}
     cluster.settle([living])
-    assert living.keeps_source_ports
+    assert living.keeps_source_ports  # it is alone now
     living.flows = {old_port}
     cluster.check_flows()
 

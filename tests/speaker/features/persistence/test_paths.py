@@ -3,13 +3,14 @@
 A *path* leads from an interface to a MAC address of a peer, and counts once a test frame has returned.  A
 working peer without a path is *unreached*, and is looked for with exponential backoff.  A path is tested
 every 10 s, or every 0.2 s after a miss (`RETRY_INTERVAL`) or while gossip lacks its peer (*unwatched*).
-After two misses, or at once if gossip loses it, the peer is *silent* (not `answers`): its connections wait.
-After `WAIT` it is *dead*, and they are reset; after an announced shutdown, within 0.8 s of its power-off.
-`search_order` lists the peers that are asked for an unknown flow.
+After two misses, or at once if gossip loses it, the peer is *silent* (not `answers`) until it replies, and
+its connections wait.  After `WAIT` (the *long wait*) it is *dead*, and they are reset.  After an announced
+shutdown, it is dead within 0.8 s of its power-off.  `search_order` lists the peers asked for an unknown flow.
 
 `keeps` says that a speaker has the program, and `balances` that it takes a *share* of the new flows.  If
 `set_ports` gives it ports, one must accept a test SYN every 2 s (`SHORT_TEST_INTERVAL`).  `hears_lan` is
-False while this node receives no `frames` at all.  The BPF map `members` has the node of each MAC address.
+False while this node receives no `frames` at all; that time does not count as a peer's silence.  The BPF map
+`members` has the node of each MAC address.  `lan.now += ...` is a pause of this process, without any test.
 """
 
 from __future__ import annotations
@@ -79,7 +80,7 @@ class Lan:
                 "",
                 0,
                 "left" if name in shut_down else "alive",
-                name not in (*unreachable, *away, *shut_down),
+                name not in (*unreachable, *away, *shut_down),  # `reachable`
                 away=name in away,
                 **states,
             )
@@ -97,7 +98,7 @@ class Lan:
         end = self.now + seconds
         while (due := max(self.now, self.paths.next_deadline())) <= end:
             self.now, before = due, (self.paths.version, self.map_entries())
-            tests = self.paths.tick(
+            tests = self.paths.tick(  # returns the tests to send
                 due, {link.index: self.frames for link in self.paths.find_links_with_silent_paths()}
             )
             self.frames += self.hears_lan
@@ -122,7 +123,7 @@ class Lan:
         return self.now - begin
 
     def map_entries(self):
-        return self.paths.list_entries() if len(self.names) < 100 else None
+        return self.paths.list_entries() if len(self.names) < 100 else None  # the BPF maps; slow if large
 
     def search_order(self, link=ETH0):
         entries = self.paths.list_entries()
@@ -140,7 +141,7 @@ class Lan:
         )
 
     def taking_new(self):
-        return self.nodes_with("takes_new")
+        return self.nodes_with("takes_new")  # the peers to which the BPF program sends new flows
 
 
 def test_a_node_is_asked_only_after_it_has_replied():
@@ -233,7 +234,7 @@ def test_a_node_whose_kernel_replies_keeps_its_connections_without_a_speaker():
     assert "b" in lan.search_order()
     assert mac("b") in lan.map_entries()["members"]
     lan.cut("b")
-    lan.run(WAIT + 3.0)
+    lan.run(WAIT + 3.0)  # the wait begins after two misses
     assert lan.search_order() == ["c"]
 
 
@@ -269,7 +270,7 @@ def test_a_node_that_has_shut_down_keeps_its_connections_although_it_misses_some
     for _ in range(20):
         lan.cut("b")
         lan.sent.clear()
-        while sum(test.mac == mac("b") for test in lan.sent) < MIN_SHUTDOWN_MISSES - 1:
+        while sum(test.mac == mac("b") for test in lan.sent) < MIN_SHUTDOWN_MISSES - 1:  # too few for death
             lan.run(0.01)
         lan.heal("b")
         lan.run(1.0)
@@ -311,7 +312,7 @@ def test_after_a_fault_of_the_switch_a_node_that_shuts_down_gets_the_long_wait_o
     assert "b" in lan.search_order()
     lan.heal("b")
     lan.run(1.0)
-    assert lan.measure_death("b") < 1.0
+    assert lan.measure_death("b") < 1.0  # its reply has restored the short wait
 
 
 @pytest.mark.parametrize("delay", [2.0, 2.5, 3.1])
@@ -374,7 +375,7 @@ def test_a_path_that_fails_is_noticed_although_gossip_uses_another_network():
     lan.run(1.0)
     assert lan.taking_new() == "bc"
     lan.cut("b")
-    lan.run(11.0)
+    lan.run(11.0)  # the next regular test, and a second miss
     assert (lan.taking_new(), lan.search_order()) == ("c", ["c", "b"])
 
 
@@ -416,7 +417,7 @@ def test_a_node_keeps_its_share_if_only_one_of_its_services_is_broken():
     lan = Lan(balances=True)
     lan.paths.set_ports({"b": [WEB, DNS]})
     lan.run(1.0)
-    lan.refused = {(mac("b"), WEB)}
+    lan.refused = {(mac("b"), WEB)}  # after a miss, the next SYN goes to the other port
     for _ in range(100):
         lan.run(0.1)
         assert lan.taking_new() == "bc"
@@ -435,15 +436,15 @@ def test_a_silent_node_gets_no_new_connections_and_one_without_a_speaker_does():
 
 def test_in_a_large_cluster_tests_and_searches_stay_bounded():
     lan = Lan([f"n{number}" for number in range(1000)])
-    assert len(lan.paths.tick(0.0, {})) == MAX_TESTS
+    assert len(lan.paths.tick(0.0, {})) == MAX_TESTS  # the limit for one call
     lan.run(1.0)
     lan.sent.clear()
     lan.run(200.0)
-    assert 1000 <= len(lan.sent) <= 200 * MAX_TEST_RATE
+    assert 1000 <= len(lan.sent) <= 200 * MAX_TEST_RATE  # each node, but at most 20 tests a second
     lan.paths.search_first([node_id("n500")], lan.now)  # as after it has lost a VIP
     lan.gossip(unreachable=["n7"])
     order = lan.search_order()
-    assert (len(order), order[0], order[-1]) == (MAX_ASKED, "n500", "n7")
+    assert (len(order), order[0], order[-1]) == (MAX_ASKED, "n500", "n7")  # a search asks only so many
 
 
 @given(
@@ -470,7 +471,7 @@ def test_no_test_leaves_by_an_interface_that_no_advertisement_uses():
     lan.paths.limit_to_interfaces({"eth1"})
     lan.run(30.0)
     assert ({test.link for test in lan.sent}, lan.paths.find_unreached_nodes()) == ({ETH1}, [])
-    lan.paths.limit_to_interfaces(None)
+    lan.paths.limit_to_interfaces(None)  # all interfaces
     lan.run(1.0)
     assert sorted(lan.search_order(ETH0)) == ["b", "c"]
 
@@ -479,7 +480,7 @@ def test_no_test_leaves_by_an_interface_that_no_advertisement_uses():
     ("shared", "users"), [(b"shared", "abc"), (b"shared", "ab"), (bytes.fromhex("00005e000133"), "a")]
 )
 def test_no_frame_has_a_mac_address_that_other_hosts_use_too(shared, users):
-    """00:00:5e:00:01:33 is a virtual MAC address of VRRP."""
+    """The nodes in `users` report `shared` in gossip.  00:00:5e:00:01:33 is a virtual MAC address of VRRP."""
     lan = Lan(links=(ETH0, LanLink(3, "vrrp.51", shared)))
     lan.macs = {name: (shared,) * (name in users) + (mac(name),) for name in "abc"}
     lan.gossip()
@@ -507,7 +508,7 @@ def test_datagrams_are_resent_only_if_all_nodes_that_reply_can_confirm_them():
 
     for knowing, expected in (("b", False), ("bc", True), ("c", False)):
         lan.confirming = {mac(name) for name in knowing}
-        lan.run(11.0)
+        lan.run(11.0)  # every path is tested again
         assert confirms() == expected
 
 
@@ -518,7 +519,7 @@ def test_a_node_looks_for_missing_paths_as_soon_as_its_interface_works_again(sig
     lan.run(1.0)
     lan.cut("c")
     lan.hears_lan = False
-    lan.run(70.0)
+    lan.run(70.0)  # the backoff for b grows far beyond 1 s
     assert lan.paths.find_unreached_nodes() == ["b"]
     for name in "bc":
         lan.heal(name)

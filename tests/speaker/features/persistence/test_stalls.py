@@ -2,8 +2,10 @@
 
 The fixture `lan` carries frames between the real BPF programs of the nodes a, b and c.  Datagrams arrive at
 a, the new owner of the VIP, and `ends_at` is the node that serves them: b while it keeps the flow.  A flow
-has *stalled* if its client has sent in three different seconds, and has had no reply for 5 s.  A moved flow
-then leaves b if it used to get replies, or if b is `drained` of the VIP (`*`: of all).
+has *stalled* if its client has sent in three different seconds, and has had no reply for 5 s.  It then leaves
+b only if it has *moved* (it arrives at a), and either it has always got its replies in time, or b is
+`drained` of the VIP (`*`: of all).  `lan.connect(vip, node="a")` opens a TCP connection; with
+`sees_server=False`, the program misses the SYN-ACK.  `VIPS` has an IPv4 and an IPv6 address.
 """
 
 from __future__ import annotations
@@ -61,7 +63,7 @@ class Stream:
 def test_a_moved_flow_leaves_a_node_that_has_stopped_replying(lan, vip):
     stream = Stream(lan, vip)
     assert stream.try_for(2) == "b"
-    assert stream.try_for(4) == "a"
+    assert stream.try_for(4) == "a"  # 6 s without a reply
 
 
 def test_a_flow_that_gets_replies_stays(lan):
@@ -75,7 +77,7 @@ def test_a_burst_after_a_pause_gives_the_pod_time_to_reply(lan):
     stream = Stream(lan, VIPS[0])
     stream.send()
     stream.wait(25)
-    assert {stream.send() for _ in range(9)} == {"b"}
+    assert {stream.send() for _ in range(9)} == {"b"}  # with the first one, only two different seconds
 
 
 @pytest.mark.parametrize("replies", ["never", "rarely"])
@@ -84,7 +86,7 @@ def test_a_flow_that_needs_no_replies_leaves_only_a_drained_node(lan, replies, d
     lan.connect(VIPS[0], "b")  # the program sees the replies of other flows
     stream = Stream(lan, VIPS[0], has_reply=False)
     lan["b"].write_vips(scope=TrafficScope(drained=frozenset(drained)))
-    assert stream.try_for(9, owner="b") == "b"
+    assert stream.try_for(9, owner="b") == "b"  # stalled, but not moved
     if replies == "rarely":
         stream.reply()  # a reply after a stall shows that the flow is normally silent
     assert stream.try_for(9) == end
@@ -112,11 +114,11 @@ def test_a_flow_whose_replies_end_stays_if_a_plugin_hides_replies(lan):
 def test_the_servers_fin_is_not_lost_while_another_cpu_gets_the_clients_acks(lan, rounds):
     """Both directions update the same entry.  `run` passes a frame through a BPF program."""
     connection, node = lan.connect(VIPS[0]), lan["a"]
-    ingress, egress = node.program.copies[0]
+    ingress, egress = node.program.copies[0]  # the node's two BPF programs
     ack = make_frame(ip_to(VIPS[0]) / connection.segment(), MACS["a"])
     fin = make_frame(ip_from(VIPS[0]) / TCP(sport=PORT, dport=connection.port, flags="F"), CLIENT_MAC)
     table, is_done = node.program.maps["connections"], threading.Event()
-    ((key, fresh),) = table.read().items()
+    ((key, fresh),) = table.read().items()  # the connection's entry before the FIN
     cpus = sorted(os.sched_getaffinity(0))
 
     def acknowledge():
