@@ -7,7 +7,8 @@ controller has nothing left to write.  `events_with(reason)` lists (object, mess
 returns a pool's status, each count as (IPv4, IPv6).  `requests` counts the controller's requests.
 `add_service_and_wait` waits for an address.  `ips`, `pool_of` and `node_of` read a Service's status and the
 controller's annotations.  The ConfigurationState is the object in which the controller says if the pools are
-valid.  The lowest free address is allocated first.
+valid; while one is not, it keeps the last valid pools.  The lowest free address is allocated first.  With
+nodes and an L2Advertisement, the controller also writes a node for each VIP into `crier.dev/node`.
 """
 
 from __future__ import annotations
@@ -99,7 +100,7 @@ async def test_labels_count_as_soon_as_a_pool_selects_them() -> None:
             spec = {"spec": {"serviceAllocation": allocation}}
             await cluster.api.patch(IP_ADDRESS_POOLS, "one", spec, namespace=SYSTEM)
             fits = value in ("blue", "x")
-            await until(lambda fits=fits: bool(cluster.ips("web")) is fits)
+            await until(lambda fits=fits: bool(cluster.ips("web")) is fits)  # no match: it loses its address
 
 
 @on_virtual_clock
@@ -186,7 +187,7 @@ async def test_a_vip_gets_a_node_with_its_address_and_the_annotation_follows_a_f
         async with open_controller(cluster):
             await cluster.add_service_and_wait("web")
             await cluster.add_service_and_wait("db")
-            assert {cluster.node_of("web"), cluster.node_of("db")} == nodes
+            assert {cluster.node_of("web"), cluster.node_of("db")} == nodes  # VIPs are spread evenly
             assert cluster.requests["PUT services status"] == 2, "the address and the node are one write"
             other = cluster.node_of("db")
             # With this ServiceL2Status, the speaker of the other node says that it announces `web` now.
@@ -237,7 +238,7 @@ async def test_a_vip_goes_to_its_pod_unless_a_user_has_named_its_node(open_any_c
             assert cluster.node_of("pinned") == chosen
 
             # Another client creates both again, as from a backup.  Now their pods are on the other nodes.
-            # managedFields no longer help, but the controller has marked its own choice by an annotation.
+            # managedFields are new, but a second annotation shows that the controller chose `late`'s node.
             for name, pod_node in (("late", "pods-2"), ("pinned", avoided)):
                 saved = json.loads(await cluster.api.get(SERVICES, name, namespace="default"))
                 await cluster.api.delete(SERVICES, name, namespace="default")
@@ -510,7 +511,7 @@ async def test_a_controller_with_a_class_serves_only_that_class(open_any_cluster
         assert cluster.ips("theirs") == []
 
 
-async def test_a_write_applies_only_to_the_version_of_the_decision(open_any_cluster: OpenCluster) -> None:
+async def test_a_write_is_stale_if_the_service_has_changed_meanwhile(open_any_cluster: OpenCluster) -> None:
     async with open_any_cluster() as cluster:
         await cluster.add_service("s")
         seen = Service.decode(await cluster.api.get(SERVICES, "s", namespace="default"))
@@ -525,7 +526,7 @@ async def test_a_write_applies_only_to_the_version_of_the_decision(open_any_clus
         await cluster.patch_service("s", {"metadata": {"labels": {"a": "b"}, "annotations": old}})
         now = Service.decode(await cluster.api.get(SERVICES, "s", namespace="default"))
         stale = partial(write_service, cluster.api, write)
-        assert await cluster.api.in_thread(stale) == Stale(now.resource_version)
+        assert await cluster.api.in_thread(stale) == Stale(now.resource_version)  # nothing was written
         again = replace(write, uid=now.uid, resource_version=now.resource_version)
         outcome = await cluster.api.in_thread(partial(write_service, cluster.api, again))
         assert isinstance(outcome, Done)
@@ -554,7 +555,7 @@ async def test_a_status_cleared_by_hand_is_filled_again(open_any_cluster: OpenCl
 
 
 @on_virtual_clock
-async def test_the_controller_stops_during_an_outage() -> None:
+async def test_a_controller_that_waits_for_the_api_can_be_cancelled() -> None:
     async with open_cluster() as cluster:
         cluster.faults.set_outage(True)
         with trio.move_on_after(0.2) as scope:
@@ -574,7 +575,7 @@ async def test_a_replaced_pool_costs_no_write() -> None:
         await until(lambda: not controller.allocator.table.pools.pools)
         await cluster.rest()
         await cluster.add_pool("one", "192.0.2.0/30")
-        await until(lambda: controller.allocator.table.assignments)
+        await until(lambda: controller.allocator.table.assignments)  # the address is adopted again
         await cluster.rest()
         assert cluster.ips("s") == ["192.0.2.0"]
         assert cluster.requests["PUT services status"] == 1

@@ -35,7 +35,7 @@ POOL_SPECS: list[list[str]] = [
 
 
 class RepeatingTransport(Transport):
-    """Delivers some watch events several times."""
+    """Delivers some watch events again, later and out of order."""
 
     def __init__(self, access: Access, rng: random.Random) -> None:
         super().__init__(access)
@@ -148,6 +148,7 @@ def check_statuses(cluster: Cluster, assigned: Mapping[str, tuple[str, ...]]) ->
             f"{key}: the status is not what the allocation table says"
         )
         for address in held:
+            # Only addresses of `POOL_SPECS` remain, not those from `edit_status` or `request`.
             assert address.startswith(("192.0.2.", "198.51.100.", "2001:db8::")), f"{key}: {address}"
             holders.setdefault(address, []).append(key)
         assert stored["spec"]["type"] == "LoadBalancer" or not held
@@ -165,7 +166,7 @@ def check_statuses(cluster: Cluster, assigned: Mapping[str, tuple[str, ...]]) ->
 
 async def at_rest(cluster: EmbeddedCluster, controller: Controller) -> dict[str, tuple[str, ...]]:
     """Wait until nothing changes any more.  Return the addresses of each Service."""
-    await cluster.server.rest(pacing.MAX + 1)  # a watch that has failed often pauses for so long
+    await cluster.server.rest(pacing.MAX + 1)  # quiet for longer than a failed watch's longest backoff
     assert not controller._queue.busy  # no write is under way
     return {
         key: tuple(str(address) for address in assignment.addresses)
@@ -173,7 +174,7 @@ async def at_rest(cluster: EmbeddedCluster, controller: Controller) -> dict[str,
     }
 
 
-@with_seeds(8 * len(SEEDS))
+@with_seeds(8 * len(SEEDS))  # runs the test so often, on a virtual clock
 async def test_addresses_are_consistent_after_faults(monkeypatch: pytest.MonkeyPatch) -> None:
     # Seconds for which a Service keeps an address that its pool has lost.
     monkeypatch.setattr(former_addresses, "POOL_REMOVAL_GRACE_PERIOD", 0.2)

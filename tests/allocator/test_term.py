@@ -2,7 +2,8 @@
 
 A *term* lasts from the candidacy in the leader election to such an event.  `open_terms` runs the controller
 with the election; `terms.current` is the present term.  `open_cluster` starts an in-process API server.  Its
-`ips` and `node_of` read the address and node that the controller has given a Service.
+`ips` and `node_of` read the address and node that the controller has given a Service; it allocates the lowest
+free address.  Each term calls `gc.unfreeze`, `gc.collect` and `gc.freeze` to free the previous one's objects.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ async def patch_lease(cluster: Cluster, holder: str) -> None:
 async def test_a_controller_that_lost_its_lease_waits_for_the_next_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(gc, "unfreeze", lambda: None)  # a collection of all pytest's objects takes a second
+    monkeypatch.setattr(gc, "unfreeze", lambda: None)  # collecting pytest's objects would take a second
     async with open_cluster() as cluster:
         await cluster.add_pool("one", "192.0.2.0/30")
         async with open_terms(cluster) as terms:
@@ -62,7 +63,7 @@ async def test_a_controller_that_lost_its_lease_waits_for_the_next_one(
             await trio.sleep(2)  # the thief's Lease lasts for 15 s
             assert not terms.current.is_leading()
             assert cluster.ips("after") == []
-            await patch_lease(cluster, "")
+            await patch_lease(cluster, "")  # the thief releases it
             await until(lambda: cluster.ips("after"))
             assert (cluster.ips("before"), cluster.ips("after")) == (["192.0.2.0"], ["192.0.2.1"])
         lease = Lease.decode(await cluster.api.get(LEASES, LEASE_NAME, namespace=SYSTEM))
@@ -91,6 +92,7 @@ async def test_a_suspended_controller_leads_again_at_once(caplog: pytest.LogCapt
 
 @pytest.mark.parametrize("mode", ["disabled", "onlywebhook"])
 def test_only_a_controller_that_allocates_is_a_candidate(mode: str) -> None:
+    """With `onlywebhook`, the process serves webhooks and allocates nothing; `disabled` is the opposite."""
     environ = {"METALLB_NAMESPACE": SYSTEM, "METALLB_POD_NAME": "controller-0"}
     settings = parse(["--leader-elect", f"--webhook-mode={mode}"], environ)
     term = Term(Api.at("http://127.0.0.1:1"), settings, "controller-0")
@@ -122,7 +124,7 @@ async def test_the_controller_pauses_while_metallbs_pod_exists(elect, prefix, mo
         await cluster.add_pool("one", "192.0.2.0/30")
         await cluster.api.create(PODS, pod, namespace=SYSTEM)
         async with open_terms(cluster, elect=elect) as terms:
-            await check_pause("migration")
+            await check_pause("migration")  # the name of a new Service
             await cluster.api.create(PODS, pod, namespace=SYSTEM)
             await until(lambda: not terms.is_leading())
             await check_pause("way-back")
@@ -144,7 +146,7 @@ async def test_a_controller_that_may_not_list_pods_warns_and_allocates(monkeypat
 
 @on_virtual_clock
 async def test_a_controller_that_a_drain_evicts_still_moves_the_vips_of_the_cordoned_node() -> None:
-    """`stop` delays the exit, so the controller still sees the Service's pod start on the other node."""
+    """While a cordoned node has a VIP, `stop` waits 3 s.  So the VIP still follows the Service's new pod."""
     async with open_cluster() as cluster:
         for name in ("a", "b"):
             await cluster.api.create(NODES, {"metadata": {"name": name}})

@@ -3,7 +3,8 @@
 The router loses the session, requests all routes again, or reads nothing for a while.  In the end, it must
 have exactly the wanted routes.  No message may be longer than 4,096 bytes.  The session does no I/O:
 `next_octets` returns its next bytes to write, and it is `synced` when none are left.  Its `rib` has the
-`wanted` and the `sent` routes.
+`wanted` and the `sent` routes, each a prefix with a `Path` of attributes.  Its methods return effects, of
+which only `Close` matters here.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from bgp_lite.wire.codec import Framer, decode, encode
 from bgp_lite.wire.messages import Keepalive, Notification, Open, RawAttribute, RouteRefresh, Update
 
 OUR_CONFIG = PeerConfig(peer="10.0.0.1", local_as=65001, peer_as=65000, router_id="10.0.0.2", hold_time=90)
-LOCAL = {Family.IPV4: bytes((10, 0, 0, 2)), Family.IPV6: bytes(15) + b"\x02"}
+LOCAL = {Family.IPV4: bytes((10, 0, 0, 2)), Family.IPV6: bytes(15) + b"\x02"}  # the session's own addresses
 PREFIXES = [parse_prefix(f"10.{n >> 8}.{n & 255}.0/24") for n in range(1600)] + [
     parse_prefix(f"2001:db8:{n:x}::/48") for n in range(600)
 ]
@@ -59,17 +60,16 @@ class Router:
     def connect(self) -> None:
         if self.session.state is State.IDLE:
             self.perform(self.session.start(self.now))
-        while self.session.state is not State.CONNECT:
+        while self.session.state is not State.CONNECT:  # skip the pause before the next attempt
             self.now = self.session.next_deadline()
             self.perform(self.session.tick(self.now))
         self.perform(self.session.connected(self.now, LOCAL))
         open_message = self.session.open_message()
-        theirs = replace(open_message.capabilities, asn=65000, extended_message=False)
+        theirs = replace(open_message.capabilities, asn=65000, extended_message=False)  # so 4,096 bytes
         message = Open(65000, 90, 0x0A000001, theirs)  # AS, hold time, router ID, capabilities
         self.perform(self.session.received(encode(message) + encode(Keepalive()), self.now))
 
     def read(self, writes: int) -> None:
-        """Read the bytes of the session's next writes."""
         for _ in range(writes):
             data = self.session.next_octets(self.now)
             if not data:
@@ -155,7 +155,7 @@ def test_the_router_ends_with_the_wanted_routes(seed: int, steps: list[str]) -> 
             case "read all":
                 router.read_all()
                 assert_router_has_wanted_routes(router.session, router)
-            case _:
+            case _:  # "change routes", or a step that is impossible in this state
                 change(router.session, rng)
     router.read_all()
     assert_router_has_wanted_routes(router.session, router)
@@ -165,12 +165,13 @@ def test_a_route_that_is_withdrawn_before_it_was_sent_is_never_announced() -> No
     """The router reads some of the routes.  Then the others are withdrawn before they were sent."""
     session = Session(OUR_CONFIG, rng=random.Random(1))
     router = Router(session)
+    # Mixed paths: routes with different attributes need separate UPDATE messages.
     session.rib.replace({prefix: PATHS[number % 97 % 4] for number, prefix in enumerate(PREFIXES)})
     router.connect()
     router.read(4)
     sent_before = dict(session.rib.sent)
     assert 0 < len(sent_before) < len(PREFIXES)
-    session.rib.replace(dict.fromkeys(list(sent_before)[::2], PATHS[1]))
+    session.rib.replace(dict.fromkeys(list(sent_before)[::2], PATHS[1]))  # only half of the sent routes stay
     while not session.synced:
         router.read(1)
         assert router.routes.keys() <= sent_before.keys()

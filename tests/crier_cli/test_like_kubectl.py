@@ -1,9 +1,9 @@
 """Tests what users of kubectl expect: -n, -o, flags before the subcommand, --watch and completion.
 
-The fixture `stage` is an API server without a controller or speaker.  It has the nodes iris1 and iris2, the
-pool `one` in metallb-system, and in `default` Events and the Services `web` and `waits`.  `crier` runs the
-command in this process, and `crier_json` returns its JSON output.  `Exit.PARTIAL` means that no speaker has
-answered.  `verbs()` lists the subcommands.
+The fixture `stage` is an API server.  It has the nodes iris1 and iris2, in metallb-system the pool `one` and
+speaker pods that never answer, and in `default` Events and the Services `web` and `waits`.  `crier` runs the
+command in this process; `crier_json` asserts the exit `status` and returns the JSON output.  `Exit.PARTIAL`
+means that no speaker has answered.  `verbs()` lists the subcommands.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from tests.crier_cli.command import TIMEOUT, crier, crier_json
 from tests.crier_cli.conftest import Stage
 from tests.tools.waiting import PATIENCE
 
-embedded = pytest.mark.parametrize("stage", ["embedded"], indirect=True)
+embedded = pytest.mark.parametrize("stage", ["embedded"], indirect=True)  # only the fake API server
 
 
 def test_flags_may_stand_before_the_subcommand() -> None:
@@ -46,7 +46,7 @@ def test_flags_may_stand_before_the_subcommand() -> None:
         ["-n", "status", "--json", "web"],
     )
     assert split_subcommand(["--context=a", "-ojson", "pools"]) == ("pools", ["--context=a", "-ojson"])
-    assert split_subcommand(["-n", "status"])[0] == ""
+    assert split_subcommand(["-n", "status"])[0] == ""  # "status" is the value of -n
     # To find the subcommand, `split_subcommand` must know all common flags that take a value.
     actions = subcommand_parser("")._actions
     assert {flag for each in actions if each.nargs != 0 for flag in each.option_strings} == FLAGS_WITH_VALUE
@@ -79,6 +79,7 @@ def test_wide_shows_all(stage: Stage) -> None:
 def test_n_names_the_namespace_of_the_service_or_that_of_crier(
     stage: Stage, usual: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """If Crier's speaker pods are in the namespace, -n names Crier's, and otherwise the Service's."""
     expected = crier_json(stage, "why", "web", status=Exit.PARTIAL)["steps"]
     monkeypatch.setenv("METALLB_NAMESPACE", usual)  # where the command first looks for Crier
     for namespace in ("default", "metallb-system"):
@@ -135,6 +136,7 @@ def choices(line: str, kubeconfig: Path | str = "/dev/null") -> list[str]:
 @pytest.mark.system
 @pytest.mark.parametrize("subcommand", verbs())
 def test_tab_never_runs_a_subcommand(subcommand: str) -> None:
+    """Completion enters the subcommand to get its parser, and must stop it there."""
     assert choices(f"crier {subcommand} --hel") == ["--help"]
 
 

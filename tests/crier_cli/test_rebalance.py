@@ -35,7 +35,7 @@ from tests.crier_cli.builders import cluster
 
 
 async def test_a_service_that_was_deleted_meanwhile_does_not_stop_the_others() -> None:
-    """The API server has neither of the two Services."""
+    """The API server has neither of the two Services.  `complete` only means that no move is stuck."""
     options: Any = Namespace(move_timeout=0.0, lan=None)
     text = io.StringIO()
     async with open_cluster() as api_server:
@@ -63,7 +63,8 @@ async def test_no_vip_moves_to_the_node_that_its_annotation_still_names(
         placed={name: node.replace("2", "1") for name, node in owners.items()},
         owners={services[name][0]: node for name, node in owners.items()},
     )
-    # `_plan` polls until the controller has changed them to iris2.  In the second call, that never happens.
+    # An even spread moves one of them back.  `_plan` polls until the controller has written iris2 into the
+    # annotations.  In the second call, that never happens.
     states = [early, early, settled := cluster(services, placed=owners)]
 
     async def read_cluster(*_: object) -> object:
@@ -125,6 +126,7 @@ async def open_command(
     ids=["the test passes", "it cannot be run", "it fails through the owner, too"],
 )
 async def test_a_move_is_marked_as_criers_choice(accepted: Mapping[str, int]) -> None:
+    """SYNs stop a move only if they fail through the new node (iris2), and not through the old one."""
     async with open_command(accepted) as (command, speakers):
         result = await rebalance(command, cluster(), (MOVE,), dry_run=False)
         assert await speakers.read_annotations() == {

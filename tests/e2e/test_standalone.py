@@ -2,7 +2,8 @@
 
 `lab.speakers.start` runs a standalone speaker with `VIP4` and the other machines as its peers.  A candidate
 is a machine that may take the VIP; `CHECK` makes that depend on its web server.  A `silent` cut drops all
-frames but keeps the carrier.  A machine that has once reached a majority takes no VIP without one.
+frames but keeps the carrier.  A machine that has once reached a majority takes no VIP without one, even after
+a restart.  The owner puts the VIP on `lo`, where it expires within 3 s if the speaker dies or is stopped.
 """
 
 from __future__ import annotations
@@ -152,7 +153,8 @@ async def test_the_vip_moves_to_a_machine_that_works() -> None:
             before = lab.holders()[0]
             lab.speakers.signal(before, number)
             after = await lab.until_held(*{*NODES} - {before})
-            # The new owner forwards open connections to the previous one.
+            # After SIGTERM, the old machine accepts the VIP for 2 s more, and the new owner forwards the open
+            # connections to it.
             forwards = "old_connections_forwarded" in lab.log(after)
             assert forwards is (number == signal.SIGTERM), "only if the old machine can finish its requests"
             lab.speakers.start(before, CHECK)
@@ -171,7 +173,7 @@ async def test_ipv6_and_a_lost_carrier() -> None:
     async with machines() as lab:
         peers = ",".join(str(lab.host(node).ipv6) for node in NODES)
         for node in NODES:
-            lab.speakers.start(node, CHECK, f"--vip={VIP6}", f"--peers={peers}")
+            lab.speakers.start(node, CHECK, f"--vip={VIP6}", f"--peers={peers}")  # added to the IPv4 ones
         await lab.until(lambda: len(lab.holders(VIP6)) == 1, "one machine has the IPv6 VIP")
         await lab.until_candidates(3)
         (owner,) = lab.holders(VIP6)
@@ -198,7 +200,7 @@ async def test_the_address_moves_to_a_bridge_as_with_some_cni_plugins() -> None:
 
 
 async def test_an_address_of_another_host_and_a_wrong_key() -> None:
-    """Two machines that do not understand each other never have the VIP at the same time."""
+    """A speaker takes no VIP for which an unknown host replies to ARP, such as a peer with another key."""
     async with machines() as lab:
         client = lab.host("client").netns
         netns.ip(client, f"addr add {VIP4}/24 dev eth0")
@@ -207,7 +209,7 @@ async def test_an_address_of_another_host_and_a_wrong_key() -> None:
         assert lab.holders() == []
         netns.ip(client, f"addr del {VIP4}/24 dev eth0")
         await lab.until_held("node-1")
-        lab.speakers.start("node-2", CHECK, secret="another one")
+        lab.speakers.start("node-2", CHECK, secret="another one")  # the gossip key
         await lab.until(lambda: "has it already" in lab.log("node-2"), "node-1 is another host for it")
         assert "no installed keys could decrypt the message" in lab.log("node-2")
         assert lab.holders() == ["node-1"]

@@ -1,4 +1,7 @@
-"""Runs a cluster in two subnets with a router between them, and checks where its VIPs are announced."""
+"""Runs a cluster in two subnets with a router between them, and checks where its VIPs are announced.
+
+Only nodes with an interface in a VIP's subnet are its candidates.  `cluster.status` is a speaker's report.
+"""
 
 from __future__ import annotations
 
@@ -116,7 +119,7 @@ def make_services() -> Iterator[PoolService]:
     families = {"v4": ("IPv4",), "v6": ("IPv6",), "more": ("IPv4",), "dual": ("IPv4", "IPv6")}
     wanted = [(pool, name) for pool in ("a", "b") for name in families]
     for port, (pool, name) in enumerate([*wanted, ("both", "dual")], 8100):
-        ports = (ServicePort("http", "TCP", PORT, port),)
+        ports = (ServicePort("http", "TCP", PORT, port),)  # `port` is the backends'
         yield PoolService(f"{pool}-{name}", families[name], ports, "Cluster", "", pool)
 
 
@@ -131,7 +134,7 @@ class Lab:
     cluster: Cluster
     lan: TwoSubnets
     services: dict[str, str] = field(default_factory=dict)
-    """The name of the Service with each VIP."""
+    """The name of the Service with each VIP: POOL-KIND, as in `make_services`."""
 
     async def until(self, condition: Callable[[], Any], why: str) -> None:
         """Wait until the condition is true.  It may block for a short time."""
@@ -208,7 +211,7 @@ class Lab:
                 connection.close()
 
         try:
-            return b"service" in netns.inside(self.lan.host(client).netns, get)
+            return b"service" in netns.inside(self.lan.host(client).netns, get)  # a key of the backend's JSON
         except OSError:
             return False
 
@@ -226,8 +229,7 @@ class Lab:
 @asynccontextmanager
 async def open_lab() -> AsyncIterator[Lab]:
     run = run_directory.create()
-    # Five nodes.  `fabric` adds eth1.
-    cluster = Cluster(run, ClusterSettings(5, tuple(make_services()), fabric=True))
+    cluster = Cluster(run, ClusterSettings(5, tuple(make_services()), fabric=True))  # `fabric` adds eth1
     lan = cluster.lan = TwoSubnets(run, 5, fabric=True)
     try:
         with trio.fail_after(240):
@@ -246,7 +248,7 @@ def announced(file: str) -> set[str]:
 
 
 async def capture(lab: Lab, client: str) -> str:
-    """Capture ARP and neighbor messages at a client.  Return the name of the file."""
+    """Start tcpdump at a client.  Return the name of its file."""
     file = str(lab.cluster.run.directory / f"{client}.pcap")
     command = [
         "tcpdump",
@@ -284,7 +286,7 @@ async def test_each_vip_is_announced_in_its_subnet_and_reached_from_both() -> No
 
         placed = await lab.until_placed()
         assert all(place in PLACES[subnet_of(address)] for address, place in placed.items())
-        both = {placed[address] for address in services["both-dual"]}
+        both = {placed[address] for address in services["both-dual"]}  # only node-3 is in both VIPs' subnets
         assert both == {("node-3", "eth0"), ("node-3", "eth2")}, "the two addresses are on two interfaces"
 
         changes: tuple[tuple[str, Callable[[], None], str], ...] = (

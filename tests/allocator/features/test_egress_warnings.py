@@ -57,7 +57,7 @@ def test_no_warning_while_speakers_start_or_one_has_the_flag() -> None:
     warnings = make_feature()
     run_speakers(warnings, 0, "")  # only the controller
     assert new_event_reasons(warnings, 0, MAIL) == new_event_reasons(warnings, 1000) == []
-    run_speakers(warnings, 1000, "a", "b")  # they have not written their Leases yet
+    run_speakers(warnings, 1000, "a", "b")  # the 30 s begin only now that speakers run, without the flag
     assert new_event_reasons(warnings, 1000 + WARNING_GRACE_PERIOD - 1) == []
     run_speakers(warnings, 1000 + WARNING_GRACE_PERIOD - 1, "a", "b", with_egress="b")
     assert (new_event_reasons(warnings, 2000), warnings.next_at) == ([], inf)  # no timer is left
@@ -65,13 +65,13 @@ def test_no_warning_while_speakers_start_or_one_has_the_flag() -> None:
 
 def test_the_lease_of_a_speaker_that_has_ended_does_not_count() -> None:
     warnings = make_feature()
-    run_speakers(warnings, 0, "a", with_egress="b")
+    run_speakers(warnings, 0, "a", with_egress="b")  # b's Lease has the flag, but only a's speaker runs
     assert new_event_reasons(warnings, 100, MAIL) == []
     assert new_event_reasons(warnings, 110, MAIL) == [], "a change of the Service does not delay the warning"
     assert warnings.next_at == 100 + WARNING_GRACE_PERIOD
     assert new_event_reasons(warnings, 100 + WARNING_GRACE_PERIOD) == ["EgressOff"]
     assert new_event_reasons(warnings, 200, MAIL) == new_event_reasons(warnings, 1000) == []
-    assert len(warnings.list_warnings()) == 1
+    assert len(warnings.list_warnings()) == 1  # the Event is sent once, but the warning still applies
 
 
 def test_a_warning_ends_with_its_reason() -> None:
@@ -86,7 +86,7 @@ def test_a_warning_ends_with_its_reason() -> None:
 
 
 def test_a_service_of_another_class_gets_no_warning() -> None:
-    warnings = make_feature("other")
+    warnings = make_feature("other")  # serves only this loadBalancerClass, and MAIL has none
     run_speakers(warnings, 0, "a")
     assert (
         new_event_reasons(warnings, 0, MAIL, replace(MAIL, name="b", selector={}))
@@ -102,7 +102,7 @@ async def test_a_wrong_annotation_gets_an_event_and_the_service_its_address() ->
         await cluster.add_service_and_wait("right", annotations=EGRESS, selector=PODS)
         await cluster.add_service_and_wait("word", annotations={"crier.dev/egress": "on"}, selector=PODS)
         await cluster.add_service("inner", annotations=EGRESS, selector=PODS, type="ClusterIP")
-        await cluster.rest()
+        await cluster.rest()  # until no object changes any more
         inner, word = cluster.events_with("InvalidEgress")
         assert inner[0] == "inner"
         assert inner[1].endswith("a Service of the type ClusterIP gets none; write LoadBalancer")
@@ -116,6 +116,7 @@ async def test_a_wrong_annotation_gets_an_event_and_the_service_its_address() ->
 @on_virtual_clock
 async def test_a_missing_component_gets_an_event_until_a_speaker_has_the_flag() -> None:
     async with open_cluster() as cluster, open_controller(cluster):
+        # This object shows that a speaker runs on node a.
         state = {"apiVersion": CONFIGURATION_STATES.api_version, "kind": CONFIGURATION_STATES.kind}
         metadata = {"name": "speaker-a", "labels": {NODE_NAME_LABEL: "a"}}
         await cluster.api.create(CONFIGURATION_STATES, {**state, "metadata": metadata}, namespace=SYSTEM)
@@ -125,7 +126,7 @@ async def test_a_missing_component_gets_an_event_until_a_speaker_has_the_flag() 
         ((name, message, _),) = cluster.events_with("EgressOff")
         assert name == "mail"
         assert "add the component egress" in message
-        await trio.sleep(EVENT_REPEAT_INTERVAL)
+        await trio.sleep(EVENT_REPEAT_INTERVAL)  # the controller repeats warnings that still apply
         await until(lambda: sum(count for *_, count in cluster.events_with("EgressOff")) == 2)
         # Now the speaker of node a says that it has the flag.
         lease = facts_document("a", "uid-a", {EGRESS_PORTS_ANNOTATION: ""}, {}, ())

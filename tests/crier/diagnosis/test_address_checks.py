@@ -46,7 +46,7 @@ LAN = KernelRoute("10.20.30.0/24", "eth0")
 
 
 def test_an_address_that_a_node_has_on_an_interface() -> None:
-    state = addresses_of_iris2(f"{WEB}=eth1,10.20.30.7=eth0")
+    state = addresses_of_iris2(f"{WEB}=eth1,10.20.30.7=eth0")  # a VIP, and a free address of the pool
     checks = doctor_checks(cluster(states=(state,)))
     service, pool = (check for check in checks if check.name == "duplicates")
     assert service.text == f"{WEB} (default/web): it is also an address of node iris2 (interface eth1)"
@@ -74,7 +74,8 @@ def test_the_name_of_an_interface_is_quoted_in_the_command() -> None:
     )
 
 
-def test_a_second_node_that_answers_is_named() -> None:
+def test_if_several_nodes_answer_the_advice_is_to_look_for_the_address_on_them() -> None:
+    # kube-proxy's IPVS mode without strictARP would be a cause, but this cluster does not use IPVS.
     state = with_report(cluster(), answered_by=("iris1", "iris2", "iris3"), anomaly="answered_twice")
     check = only_problem(doctor_checks(state), "answers")
     assert f"ip address show to {WEB}" in check.advice
@@ -91,7 +92,7 @@ def test_a_router_with_proxy_arp() -> None:
 
 
 def test_another_host_may_be_a_router_or_another_cluster() -> None:
-    two = {"web": (WEB,), "mail": ("10.20.30.2",)}
+    two = {"web": (WEB,), "mail": ("10.20.30.2",)}  # no node has a route, so `MAC` is no known router
     state = with_report(cluster(two), answered_by=("iris1", MAC), anomaly="answered_twice")
     check = only_problem(doctor_checks(state), "duplicates")
     assert check.text == f"host {MAC}: it uses addresses of Services; it affects 2 addresses of pool default"
@@ -129,6 +130,7 @@ def test_a_vip_that_the_node_has_no_route_back_to() -> None:
     # A host route to a neighbor of the VIP is enough.
     router = KernelRoute("10.20.30.254/32", "net1")
     assert worst_states(doctor_checks(with_host(cluster(), "iris1", routes=(away, router))))["routes"] == "ok"
+    # With only the default route, replies would take a detour through the router.
     check = only_problem(doctor_checks(with_host(cluster(), "iris1", routes=routes(away))), "routes")
     assert check.text.startswith(f"{WEB} is in no subnet of iris1")
     assert worst_states(doctor_checks(with_host(cluster(), "iris1", routes=routes(LAN))))["routes"] == "ok"
@@ -141,7 +143,7 @@ def test_an_edge_of_the_subnet_as_a_vip(address: str, kind: str) -> None:
     check = only_problem(doctor_checks(state), "subnets")
     assert check.state == "fail"
     assert f"default/web: {address} is the {kind} address" in check.text
-    check = only_problem(
+    check = only_problem(  # now no Service has the address, so the pool is named
         doctor_checks(with_host(cluster(pools=pools), "iris1", routes=routes(LAN))), "subnets"
     )
     assert check.text.startswith(f"pool p: {address} is the {kind} address")

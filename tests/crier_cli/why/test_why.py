@@ -4,9 +4,10 @@
 `placed` sets a Service's node.  `local` gives it the policy Local and a pod on only that node, `drains`
 drains nodes, and `silent` speakers do not answer `crier`.  `with_host` changes what a speaker reports about
 its node, and `with_why` its view of a Service, with its test connections.  `explain(state, service,
-syns_by_node, local_probes)` computes the result; `healthy` means no fault.  A node's `rank` is its place
-among the candidates for the VIP, its `objection` says why it is none, and `answers` refers to ARP.
-`change_documents` and `change_vips` change the speakers' reports.  `network_policy()` admits nothing.
+syns_by_node, local_probes)` computes the result, which is `healthy` also with warnings or without a client's
+test.  A node's `rank` is its place among the VIP's candidates, its `objection` says why it is none, and
+`answers` refers to ARP.  `change_documents` and `change_vips` change the speakers' reports.
+`network_policy()` is default/closed, which selects all pods and admits nothing.
 """
 
 from __future__ import annotations
@@ -116,7 +117,7 @@ def test_each_other_node_has_the_reason_why_it_is_not_a_candidate() -> None:
 
 
 def reporting(**subnets: str) -> tuple[ConfigurationState, ...]:
-    """Return the objects in which the speakers report these subnets of their nodes."""
+    """Return the objects in which the speakers report their nodes' subnets, as SUBNET=INTERFACE."""
     return tuple(
         ConfigurationState(namespace="n", name=f"speaker-{name}", node=name, node_subnets=text)
         for name, text in subnets.items()
@@ -149,7 +150,7 @@ def test_a_failed_connection_gets_the_remedy_of_its_cause() -> None:
     owner = explain(state, web).owner
 
     def tried(error: str, proxy: str, *policies: NetworkPolicy) -> Explanation:
-        """Explain `web` after the owner's own test has had this error, with its kube-proxy in this state."""
+        """Explain `web` after the owner's test had `error` ("": none).  `proxy`: its kube-proxy's health."""
         connections = (Connection("10.20.30.1", 80, error=error),)
         status, works = KubeProxyStatus(proxy, AT), KubeProxyStatus("works", AT)  # type: ignore[arg-type]
         tested = change_documents(state, kube_proxy=lambda node: status if node == owner else works)
@@ -173,7 +174,7 @@ def test_a_failed_connection_gets_the_remedy_of_its_cause() -> None:
     assert states(late)["kube-proxy"] == "warn"
 
 
-def test_faults_of_its_node_count_although_the_nodes_reach_it() -> None:
+def test_drops_by_rp_filter_are_a_warning_only_on_the_vips_node() -> None:
     state = cluster()
     web = state.services["default/web"]
     owner = explain(state, web).owner
@@ -218,7 +219,7 @@ def test_the_remedy_for_a_service_without_an_address_is_the_controllers() -> Non
     # The reason, the remedy, the object to change, and the Services.
     refusal = HinderedServices("no available IPs", "add addresses", "", ("default/db",))
     document = ControllerDocument(leading=True, refusals=(refusal,))
-    state = cluster({"db": ()}, controllers=(Controller(pod("c", "controller"), document),))
+    state = cluster({"db": ()}, controllers=(Controller(pod("c", "controller"), document),))  # no address
     explanation = explain(state, state.services["default/db"])
     assert explanation.conclusion == "It does not work: no address: no available IPs"
     assert explanation.remedy == "add addresses"
@@ -284,7 +285,8 @@ def test_a_healthy_service_takes_ten_lines_and_the_verdict_is_first() -> None:
         LocalProbe(each, here, connections=(LanConnection("", each, 80, sent=3, accepted=3),))
         for each in addresses
     ]
-    # Each speaker reports why its connections would not survive a move.
+    # `tests` are iris2's SYNs to iris1, and `own` this machine's; all were accepted.  In `hinted`, each
+    # speaker also reports why its connections would not survive a move.
     hinted = change_documents(
         state, keeping=lambda node: KeepingStatus(enabled=True, problem=f"a reason of {node}")
     )
@@ -297,7 +299,7 @@ def test_a_healthy_service_takes_ten_lines_and_the_verdict_is_first() -> None:
     assert sum("a reason of" in line for line in short) == 1  # only the owner's hint
 
 
-def test_the_short_form_has_every_step_that_fails() -> None:
+def test_the_short_form_names_all_nine_nodes_that_accept_no_syn() -> None:
     state = cluster(placed={"web": "iris1"})
     tests = {"iris2": [LanConnection(f"n{number}", "10.20.30.1", 80, sent=3) for number in range(9)]}
     lines = printed_lines(explain(state, state.services["default/web"], tests))
@@ -305,7 +307,7 @@ def test_the_short_form_has_every_step_that_fails() -> None:
 
 
 async def test_the_speakers_that_respond_test_the_service_and_the_owner_is_first(monkeypatch) -> None:
-    # A result is stored only for a speaker that has a view of the Service, even an empty one.
+    # A result is stored only for a speaker with a view of the Service.  `fetch` returns (results, errors).
     state = with_why(with_why(cluster(placed={"web": "iris3"}, silent=["iris1"]), "iris3"), "iris2")
     result = WhyDocument("iris3", connections=(Connection("10.20.30.1", 80),))
     fetch = AsyncMock(return_value=({"iris1": result, "iris3": result}, {"iris2": "timeout"}))

@@ -1,6 +1,7 @@
 """Tests what only a release of Helm has: the ownership of CRDs, parent charts, and refusals.
 
-`site` is a real API server and a shell.  `serve` runs the controller and returns a new Service's address;
+`site` is a real API server and a shell, whose directory has the built chart.  `metadata(field, *paths)` maps
+the names of objects to that field.  `serve` runs the controller and returns a new Service's address;
 `POOL` and `README_POOL` begin at 192.0.2.200.  `refusal_of` returns the output of an action that must fail
 and change nothing.  `create_unchecked` bypasses webhooks.  `Metallb()` includes FRR-K8s, and `tool.migrate`
 upgrades its release to Crier.  `inject_ca` writes the caBundle as MetalLB's controller would; the manual's
@@ -77,7 +78,7 @@ def has_changed_crd(site):
     return site.rest.get(f"{CRDS}/ipaddresspools.metallb.io")["spec"]["names"].get("shortNames") == ["later"]
 
 
-def run_printed_step(site, refusal):
+def run_printed_step(site, refusal):  # the chart's error message says which command makes the upgrade work
     site.run(re.findall("kubectl .*", refusal)[0])
 
 
@@ -113,6 +114,7 @@ def test_a_users_chart_has_a_pool_as_a_template(site, tool):
     change_crd(site, "own/charts/crier")  # only a release named metallb owns the CRDs without a further step
     refusal = site.refusal_of(lambda: tool.helm("upgrade site own"))
     run_printed_step(site, refusal)
+    # With Helm 4, the message also names a flag for the second attempt.
     tool.helm("upgrade site own" + "".join(re.findall("repeat the command with( --[a-z-]+)", refusal)))
     assert has_changed_crd(site)
 
@@ -132,7 +134,7 @@ def test_an_upgrade_from_a_chart_without_pools(site, tool):
     assert has_changed_crd(site)
     assert site.serve("web") == "192.0.2.200"
     tool.helm("rollback lb 1")
-    assert len(site.list(CRDS)) == 9  # the rollback has deleted none of Crier's CRDs
+    assert len(site.list(CRDS)) == 9  # all of Crier's CRDs: the rollback has deleted none
 
 
 @pytest.mark.parametrize("alias", [pytest.param("crier", marks=pytest.mark.long), "metallb"])
@@ -159,7 +161,7 @@ def test_a_migration_with_the_printed_step_and_recreate(site):
         assert ("metallb:speaker-before-upgrade" in site.metadata("uid", *ROLES)) == has_old_roles
 
     tool.apply()
-    site.run(ROLLBACK)
+    site.run(ROLLBACK)  # `helm rollback` to MetalLB
     assert site.metadata("uid", POOLS).keys() == {"lan"}, "a pool from Crier's values survives the rollback"
 
 
@@ -168,12 +170,12 @@ def test_frr_k8s_is_deleted_only_if_it_is_unused_or_the_user_agrees(site, tool):
     site.run(PREPARE)
     selector = {"nodeSelector": {"matchLabels": {"kubernetes.io/hostname": "node-1"}}}
     of_speaker = OWN_FRR_CONFIGURATION | {"metadata": {"name": "metallb-node-1"}, "spec": selector}
-    site.create_unchecked(FRR_CONFIGURATIONS, of_speaker)
+    site.create_unchecked(FRR_CONFIGURATIONS, of_speaker)  # named metallb-NODE: a speaker's, not the user's
     site.create_unchecked(BGP_PEER_OBJECTS, PEER)
     assert "and so end all BGP sessions; keep it" in site.refusal_of(tool.migrate)
 
     site.rest.request("DELETE", f"{BGP_PEER_OBJECTS}/router")
-    site.create_unchecked(FRR_CONFIGURATIONS, OWN_FRR_CONFIGURATION)
+    site.create_unchecked(FRR_CONFIGURATIONS, OWN_FRR_CONFIGURATION)  # the user's
     assert "and so delete your FRRConfigurations" in site.refusal_of(lambda: tool.migrate(frr_k8s=True))
     site.run(f"kubectl -n {SYSTEM} annotate daemonset metallb-frr-k8s helm.sh/resource-policy=keep")
     assert "and so delete your FRRConfigurations" in site.refusal_of(tool.migrate), "the CRD is not kept"
@@ -190,7 +192,7 @@ def test_speakers_take_over_a_kept_frr_k8s_and_can_leave_it_later(site, tool):
     site.run(KEEP_FRR_K8S)  # the manual's script that stops Helm from deleting FRR-K8s
     assert "frrk8s.external: set `true`" in site.refusal_of(tool.migrate)
     tool.migrate(frr_k8s=True)  # with frrk8s.external=true
-    # These values no longer have FRR-K8s, but the running speakers still use it.
+    # These values no longer have FRR-K8s, but the running speakers need its role to clean up.
     tool.helm(f"upgrade metallb {CHART} --set speaker.updateStrategy.type=OnDelete")
     assert "metallb:speaker-frr-k8s" in site.metadata("uid", *ROLES), (
         "speakers delete their FRRConfigurations"
@@ -227,11 +229,11 @@ def test_helm_4_migrates_a_release_of_helm_3_without_preparation(site):
 
 
 def test_a_trial_beside_metallb(site, tool):
-    """Both speakers use the node's ports.  MetalLB's webhook, which has no pod here, must not be asked."""
+    """The speakers' host ports must differ.  The last line fails if it calls MetalLB's absent webhook."""
     tool.install_metallb(Metallb())
     site.inject_ca()
     trial = find_block("docs/trying.md", "helm install")
-    site.refusal_of(lambda: site.run(trial.replace("crds: {enabled: false}", "")))
+    site.refusal_of(lambda: site.run(trial.replace("crds: {enabled: false}", "")))  # MetalLB owns the CRDs
     site.run(trial)
     pods = [each["spec"]["template"]["spec"] for each in site.list("/apis/apps/v1/daemonsets")]
     ours, *others = (

@@ -45,10 +45,7 @@ MAC = "02:c7:1e:07:00:0b"
 
 
 def _attempts(pattern: str, interval: float = 0.005) -> list[Attempt]:
-    """Return one attempt for each character of `pattern`.
-
-    The character says which nodes answer, after a millisecond: `.` node a, `b` node b, `+` both, `x` none.
-    """
+    """Return an attempt for each character.  After 1 ms, `.` node a answers, `b` b, `+` both, `x` none."""
     who = {".": ("a",), "b": ("b",), "+": ("a", "b"), "x": ()}
     return [
         Attempt(n * interval, None if c == "x" else n * interval + 0.001, who[c])
@@ -56,7 +53,7 @@ def _attempts(pattern: str, interval: float = 0.005) -> list[Attempt]:
     ]
 
 
-def _summary(pattern: str) -> Summary:
+def _summary(pattern: str) -> Summary:  # `outage` and `shared` are the longest such times, in seconds
     return summarize(_attempts(pattern), len(pattern) * 0.005)
 
 
@@ -124,6 +121,7 @@ def test_a_log_has_the_same_result_for_any_order_of_answers(
 
 
 def test_a_log_forgets_the_oldest_and_ignores_unknown_numbers() -> None:
+    """Attempt n is sent at time n.  `record_reply(n, time, node)` returns whether the reply counts."""
     log = AttemptLog(0.1, capacity=4)
     for n in range(10):
         log.send(n * 1.0)
@@ -132,7 +130,7 @@ def test_a_log_forgets_the_oldest_and_ignores_unknown_numbers() -> None:
     assert log.record_reply(9, 9.05, "a")
     assert not log.record_reply(8, 9.05, "a"), "too late"
     log.decide(100.0)
-    assert log.summary(0, 100).sent == 4
+    assert log.summary(0, 100).sent == 4  # only as many as `capacity`
 
 
 @pytest.mark.parametrize(
@@ -153,10 +151,10 @@ def test_a_move_is_counted_when_a_node_other_than_the_home_node_begins_to_answer
 
 def test_newest_finds_the_last_attempt_number_with_a_remainder() -> None:
     log = AttemptLog(0.1)
-    assert log.newest(64, 3) is None
+    assert log.newest(64, 3) is None  # (divisor, remainder)
     for n in range(70):
         log.send(float(n))
-    assert log.newest(64, 3) == 67  # 67 % 64 == 3
+    assert log.newest(64, 3) == 67
     assert log.newest(64, 6) == 6
 
 
@@ -242,6 +240,7 @@ def test_any_datagram_is_an_answer_or_a_value_error(data: bytes) -> None:
 def test_a_backends_answer_has_its_node_its_delay_and_the_probes_first_64_bytes() -> None:
     from lab.node.backend import encode_udp_reply
 
+    # The arguments: node, Service, the probe (its number), the delay, and the probe's source.
     assert decode_reply(encode_udp_reply("node-1", "default/web", b"123", 0.25, "10.0.0.1 9")) == (
         123,
         "node-1",
@@ -308,14 +307,14 @@ async def test_the_client_measures_a_failover(tmp_path: Path) -> None:
             await _owned_by(prober, both.address, "node-2", green=False)
         # The queries changed no neighbor cache: the client still sends to the node that is gone.
         before = (await prober.state())[str(VIP4)]
-        assert before.good_since is None
+        assert before.good_since is None  # UDP probes get no replies
         assert one.mac in inside(lan.client, "ip", "neigh", "show", str(VIP4)).stdout
         inside(two, "arping", "-c", "1", "-U", "-I", "eth0", "-S", str(VIP4), str(VIP4))
         await _owned_by(prober, str(VIP4), "node-2")
         assert two.mac in inside(lan.client, "ip", "neigh", "show", str(VIP4)).stdout
         records, late = await prober.result(steady_at, 1e12)  # from then until now
         record = records[str(VIP4)]
-        assert record.probes.responders == ("node-1", "node-2")
+        assert record.probes.responders == ("node-1", "node-2")  # `probes` are UDP, and `requests` HTTP
         assert 0 < record.probes.lost < record.probes.sent
         assert record.probes.recovered
         assert record.requests.lost > 0
@@ -333,11 +332,12 @@ async def test_the_client_measures_a_failover(tmp_path: Path) -> None:
         served = [s.responders for s in segments.served]
         moved = served[max(n for n, who in enumerate(served) if who == ("node-1",)) + 1 :]
         assert moved[:2] == [(), ("node-2",)]
+        # More gaps may follow, if node-2's backend is so busy that a reply comes too late.
         assert set(moved) == {(), ("node-2",)}, "a busy backend may be passed over once more"
-        lan.heal("node-1")
+        lan.heal("node-1")  # now both nodes have the VIPs
         await _owned_by(prober, str(VIP6), "node-1", "node-2", green=False)
         assert prober.connections is not None
-        for process in (prober.process, prober.connections):
+        for process in (prober.process, prober.connections):  # the client's programs end with their input
             assert process.popen.stdin is not None
             process.popen.stdin.close()
             assert await process.wait(PATIENCE) == 0

@@ -1,6 +1,7 @@
-"""Tests that a real API server accepts Crier's CRDs, and that they refuse the same objects as MetalLB's.
+"""Tests the validation rules of Crier's CRDs, which have MetalLB's kinds, on a real API server.
 
-The fixtures `system` and `kube` are an administrator's access to a server with Crier's manifests.
+The fixtures `system` (HTTP) and `kube` (kubectl) are an administrator's access to a server with Crier's
+manifests.  A row of `REFUSED` has the resource, the spec, and a part of the expected message.
 """
 
 from __future__ import annotations
@@ -103,7 +104,7 @@ REFUSED: list[tuple[str, dict[str, Any], str]] = [
     *(
         ("ipaddresspools", {"addresses": [text]}, f"such as 192.0.2.10-192.0.2.20; not {text!r}")
         for text in (
-            "192.0.2.1",
+            "192.0.2.1",  # a single address needs /32
             "nonsense",
             "192.0.2.0/33",
             "300.0.2.0/24",
@@ -114,7 +115,7 @@ REFUSED: list[tuple[str, dict[str, Any], str]] = [
             "192.0.2.1-192.0.2.2-192.0.2.3",
             "192.168.1.240-250",
             "192.168.001.240-192.168.001.250",
-            "192.168.01.0/24",
+            "192.168.01.0/24",  # a leading zero
             "192.168.1.240-192.168.1.2500",
             "192.0.2.0/24 ",
             "2001:db8::1",
@@ -139,6 +140,7 @@ REFUSED: list[tuple[str, dict[str, Any], str]] = [
         for texts in (
             ["10.1.0.0/24", "10.1.0.5/32"],
             ["2001:db8::/64", "10.0.0.0/9", "9.0.0.0-10.0.0.0"],
+            # The rule compares at most 32 entries.
             [f"10.0.{number}.0/24" for number in range(31)] + ["10.0.30.255-10.0.31.0"],
         )
     ),
@@ -178,7 +180,7 @@ REFUSED: list[tuple[str, dict[str, Any], str]] = [
     ("bgppeers", {**PEER, "interface": "eth0"}, "peer has both Address and Interface specified"),
     ("bgppeers", {**PEER, "localASN": 0}, "spec.localASN"),
     ("bgppeers", {**PEER, "peerPort": 0}, "spec.peerPort"),
-    ("bgppeers", {**PEER, "peerPort": 16385}, "spec.peerPort"),
+    ("bgppeers", {**PEER, "peerPort": 16385}, "spec.peerPort"),  # the maximum is 16384
     ("bgppeers", {**PEER, "peerAddress": "1.1.1"}, "invalid BGPPeer address '1.1.1': must be an IP address"),
     ("bgppeers", {**PEER, "peerAddress": "10.0.0.1:179"}, "'10.0.0.1:179': must be an IP address; write"),
     ("bgppeers", {**PEER, "peerAddress": "[2001:db8::1]:179"}, "must be an IP address; write the port"),
@@ -187,6 +189,7 @@ REFUSED: list[tuple[str, dict[str, Any], str]] = [
     ("bgppeers", {**PEER, "routerID": "::1"}, "invalid router ID '::1': must be an IPv4 address"),
     ("bgppeers", {**PEER, "routerID": "0.0.0.0"}, "invalid router ID '0.0.0.0'"),
     ("bgppeers", {**PEER, "holdTime": "20h"}, "'20h': must be 0 or >=3s, such as 90s, and at most 65535s"),
+    # The default hold time, three times as long, would exceed 65535 s.
     ("bgppeers", {**PEER, "keepaliveTime": "6h4m6s"}, "without holdTime, keepaliveTime must be at most"),
     ("bgppeers", {**PEER, "holdTime": "2s"}, "invalid hold time '2s': must be 0 or >=3s, such as 90s"),
     ("bgppeers", {**PEER, "holdTime": "soon"}, "invalid hold time 'soon': must be 0 or >=3s, such as 90s"),
@@ -248,16 +251,13 @@ def thing(plural: str, name: str, spec: Any, version: str = "") -> dict[str, Any
 
 
 def create(server: ApiServer, plural: str, spec: Any) -> tuple[int, str]:
-    """Let the server check an object without storing it.
-
-    Return the status code, and the text or the error.
-    """
+    """Let the server check an object without storing it.  Return the status code, and the body or error."""
     answer = server.call("POST", collection(plural, newest(plural)) + "?dryRun=All", thing(plural, "a", spec))
     return answer.status, answer.text if answer.status == 201 else answer.json["message"]
 
 
 @pytest.mark.parametrize(("plural", "spec"), ACCEPTED)
-def test_objects_that_metallb_accepts_are_accepted(
+def test_valid_objects_are_accepted_by_the_api_server(
     system: ApiServer, plural: str, spec: dict[str, Any]
 ) -> None:
     status, said = create(system, plural, spec)
@@ -265,7 +265,7 @@ def test_objects_that_metallb_accepts_are_accepted(
 
 
 @pytest.mark.parametrize(("plural", "spec", "reason"), REFUSED)
-def test_objects_that_metallb_refuses_are_refused(
+def test_invalid_objects_are_refused_with_an_explanation(
     system: ApiServer, plural: str, spec: dict[str, Any], reason: str
 ) -> None:
     status, said = create(system, plural, spec)
@@ -275,7 +275,7 @@ def test_objects_that_metallb_refuses_are_refused(
 
 
 @pytest.mark.parametrize(("text", "reason"), COMMUNITY_FAULTS)
-def test_the_crd_and_the_programs_use_the_same_words(text: str, reason: str) -> None:
+def test_criers_own_parser_uses_the_words_of_the_crd(text: str, reason: str) -> None:
     with pytest.raises(ValueError, match=re.escape(reason)):
         parse_community_value(text)
 

@@ -4,7 +4,8 @@ A `Vector` has the recorded bytes in `hex`, their meaning in `decoded`, and the 
 Each test decodes the bytes, and encodes the result to the same bytes again, with the recorded nonce.  `Wire`
 holds key and label (the cluster's name); `examine` opens a packet, and `seal` builds one.  `describe` gives a
 message the form of `decoded`, and `inner_messages` removes the recorded wrappers.
-`python_reencode_identical` is the recording's note that the same bytes are expected.
+`layers` lists the wrappers that were found.  The recording's note `python_reencode_identical` says that the
+same bytes are expected.  Without a key, the encryption's version and nonce are unused.
 """
 
 from __future__ import annotations
@@ -59,8 +60,8 @@ def test_tcp_streams_are_decoded_and_encoded_as_recorded(vector: Vector) -> None
     data = bytes.fromhex(vector["hex"])
     dialling = vector["kind"] == "tcp-stream-c2s"  # client to server; only this side sends the label
     wire = wire_of(vector)
-    for step in (1, 7, 1 << 20):
-        reader = stream.Reader(wire, accepted=dialling)  # the reader is at the connection's other end
+    for step in (1, 7, 1 << 20):  # bytes in each piece; `feed` returns None until the message is complete
+        reader = stream.Reader(wire, accepted=dialling)  # `accepted`: it reads as the server
         pieces = [data[at : at + step] for at in range(0, len(data), step)]
         assert [reader.feed(piece) for piece in pieces[:-1]] == [None] * (len(pieces) - 1)
         message = reader.feed(pieces[-1])
@@ -89,7 +90,7 @@ HEADERS: dict[str, StructCodec[Any]] = {
 def test_single_structs_are_decoded_and_encoded_as_recorded(vector: Vector) -> None:
     data = bytes.fromhex(vector["hex"])
     kind = vector["name"].removeprefix("codec ").split(".")[0]
-    if kind == "compound":  # its parts are no messages
+    if kind == "compound":  # a container; these recorded parts are only bytes, not messages
         parts, lost = packet.parts_of(data)  # `lost`: the number of truncated parts
         assert ([part.hex() for part in parts], lost) == (vector["decoded"]["parts"], 0)
         return
@@ -104,8 +105,9 @@ def test_single_structs_are_decoded_and_encoded_as_recorded(vector: Vector) -> N
     # An entry of a member list has no type byte.
     body = data if kind == "pushnodestate" else data[1:]
     # go-msgpack 0.5 encodes Go's ints unsigned.  This library reads that, and encodes like go-msgpack v2.
+    # Where v2's bytes differ, the vector has them too.
     v2: str = vector.get("hex_msgpack_v2") or vector["hex"]
-    ours = bytes.fromhex(v2)[len(data) - len(body) :]
+    ours = bytes.fromhex(v2)[len(data) - len(body) :]  # without the type byte, like `body`
     if vector["decoded"].get("Nodes", 0) > codec.MAX_NODES:  # 2^24, more than 0.6.0 allows
         with pytest.raises(DecodeError, match="Nodes"):
             layout.decode(body)

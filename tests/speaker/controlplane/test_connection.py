@@ -1,4 +1,8 @@
-"""Tests the control plane's end of the socket to the data plane: framing, errors, and a slow reader."""
+"""Tests the control plane's end of the socket to the data plane, the speaker's other process.
+
+A frame is a length of 4 bytes and MessagePack.  `send` only queues a message, at the end, and drops a queued
+one of the same type; `send_waiting` writes the queue.  `Seeds` serves as a small message.
+"""
 
 from __future__ import annotations
 
@@ -26,8 +30,7 @@ from speaker.ipc.messages import (
     Vip,
 )
 
-# The fields: protocol, node, generation of the desired state, gossip enabled, number of starts.
-HELLO = Hello(messages.PROTOCOL, "iris1", 3, True, 1)
+HELLO = Hello(messages.PROTOCOL, "iris1", 3, True, 1)  # node, generation, gossip enabled, number of starts
 
 
 def vip(number: int, candidates: int) -> Vip:
@@ -63,7 +66,7 @@ async def test_messages_can_arrive_byte_by_byte() -> None:
         (b"\xff\xff\xff\xff", MessageError),  # too long a frame
         (b"\x00\x00\x00\x01\xc1", MessageError),  # no MessagePack
         (messages.encode(Seeds(())), MessageError),  # only the control plane sends it
-        (messages.encode(Members((), joined=True)), MessageError),
+        (messages.encode(Members((), joined=True)), MessageError),  # valid, but no Hello
         (messages.encode(Hello(messages.PROTOCOL + 1, "iris1", 0, True, 1)), MessageError),
     ],
 )
@@ -127,8 +130,7 @@ async def test_a_dataplane_that_goes_is_noticed_while_sending() -> None:
         await link.send_waiting()
 
 
-async def test_a_message_that_is_too_long_ends_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The data plane keeps the last desired state."""
+async def test_a_too_long_message_is_dropped_and_the_next_one_sent(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(messages, "MAX_FRAME", 100)
     ours, theirs = trio.testing.memory_stream_pair()
     link = DataPlaneConnection(theirs)
@@ -141,7 +143,7 @@ async def test_a_message_that_is_too_long_ends_nothing(monkeypatch: pytest.Monke
 
 
 def test_ten_thousand_vips_with_their_own_lists_of_nodes_fit_into_one_frame() -> None:
-    nodes = tuple(f"ip-10-0-100-{number}.eu-central-1.compute.internal" for number in range(50))
+    nodes = tuple(f"ip-10-0-100-{number}.eu-central-1.compute.internal" for number in range(50))  # long names
     vips = tuple(GroupedVip(f"10.0.{n >> 8}.{n & 255}", (), 0, "", only_on=nodes) for n in range(10_000))
     messages.encode(DesiredState(1, (), grouped=GroupedVips(vips=vips)))  # raises if it is too long
 
@@ -157,5 +159,5 @@ async def test_messages_are_sent_in_the_order_of_the_calls() -> None:
         nursery.start_soon(link.send_waiting)
         await trio.testing.wait_all_tasks_blocked()
         nursery.cancel_scope.cancel()
-    expected = messages.encode(wait) + messages.encode(DesiredState(2, ()))
+    expected = messages.encode(wait) + messages.encode(DesiredState(2, ()))  # state 2 has replaced state 1
     assert await ours.receive_some() == expected

@@ -143,6 +143,7 @@ def test_an_interface_added_later_responds_and_announces(pair: tuple[Station, St
     wait_until(lambda: running.vip(V4)["interfaces"] == ["eth0"])
     assert wait_for_arp(client) == {a.mac()}
     assert wait_until(lambda: running.events("interface_removed"))[-1]["subject"] == "eth1"
+    # A conflict is another host's claim of the VIP.
     assert not running.events("conflict"), "our own announcements, heard on our other interface, are none"
 
 
@@ -237,7 +238,7 @@ def test_a_killed_data_plane_leaves_no_process_address_or_group(
     assert arping(client) == set()
     assert V4 not in a.ip("address")
     assert V6 not in a.ip("address")
-    wait_until(lambda: "ff02::1:ff00:100" not in a.ip("maddr", "show", "dev", "eth0"))  # the group is left
+    wait_until(lambda: "ff02::1:ff00:100" not in a.ip("maddr", "show", "dev", "eth0"))  # V6's NDP group
 
 
 @pytest.mark.parametrize("how", [signal.SIGTERM, signal.SIGINT, signal.SIGQUIT])
@@ -270,7 +271,7 @@ def test_a_full_log_pipe_does_not_block_the_data_plane(tmp_path: Path) -> None:
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[tuple[Station, dict[str, DataPlane]]]:
-    """Yield a client and three joined nodes a, b, c, which are candidates in this order."""
+    """Yield a client and joined nodes a, b, c.  The first that runs has the VIPs, and takes them back."""
     with three_nodes(tmp_path, stand_in_time=0) as nodes:  # the VIPs of a dead speaker move at once
         yield nodes
 
@@ -295,7 +296,7 @@ def test_a_leaving_node_responds_until_the_next_one_does(
     unanswered = set(prober.requests) - {asker for asker, _ in prober.replies}
     assert not unanswered, "a answered until b did"
     assert {who for _, who in prober.replies} == {mac["a"], mac["b"]}
-    assert "b answers" in nodes["a"].log.read_text()
+    assert "b answers" in nodes["a"].log.read_text()  # a's reason to stop responding
     wait_until(lambda: "took_over" in event_names())
     assert event_names().index("member_left") < event_names().index("took_over"), (
         "the duration of a take-over is measured between them"
@@ -336,7 +337,7 @@ def watched_by(node: DataPlane) -> set[tuple[str, bool]]:
 def test_the_vip_gets_replies_while_a_returning_node_cannot_join_yet(
     cluster: tuple[Station, dict[str, DataPlane]],
 ) -> None:
-    """The returning node replies to pings, but its TCP port, over which it gets the members, is blocked."""
+    """The returning node replies to gossip's UDP pings, but cannot get the list of members over TCP."""
     client, nodes = cluster
     mac = {name: node.station.mac() for name, node in nodes.items()}
     returning = nodes["a"]
@@ -349,6 +350,7 @@ def test_the_vip_gets_replies_while_a_returning_node_cannot_join_yet(
         returning.station.run("nft", nft + "add rule ip deaf input meta l4proto tcp drop")
         begun = len(prober.requests)
         returning.start()
+        # After a timeout, node a responds although it has not joined.
         prober.probe_until(lambda: mac["a"] in {who for _, who in prober.replies[begun:]})
         returning.station.run("nft", "delete table ip deaf")
         prober.probe_until(lambda: prober.last_replies_from(mac["a"]))
@@ -387,7 +389,7 @@ def test_a_flood_of_requests_makes_no_member_look_dead(
     for node in nodes.values():
         assert reachable_members(node) == {"a", "b", "c"}
         assert not node.events("member_died")
-    # on a machine that starves it the owner may be passed over for a moment, but not for good
+    # If node a gets too little CPU, another node may have the VIP for a moment.
     wait_until(lambda: arping(client) == {nodes["a"].station.mac()})
 
 

@@ -2,7 +2,8 @@
 
 `lan` makes network namespaces on a bridge, in which the scripts below run.  `forward(interface, vip, old
 owner)` creates an nftables table, which lasts until it is closed.  It forwards the TCP packets whose SYN this
-machine has not seen.  `add_to_loopback` puts a VIP on `lo` for 3 s, so it is repeated.
+machine has not seen.  `add_to_loopback` puts a VIP on `lo` for 3 s, so it is repeated.  For each input line,
+`CLIENT` prints who replies on its two first connections and on two new ones.
 """
 
 from __future__ import annotations
@@ -108,11 +109,11 @@ def test_the_old_owner_serves_its_connections_while_packets_are_forwarded() -> N
             assert read_line(before) == read_line(after) == "ready"
             with start(client, CLIENT, *VIPS) as calling:
                 assert read_line(calling) == "['from old', 'from old']"
-                assert read_line(after, f"{old.ipv4} {old.ipv6}") == "ready"
+                assert read_line(after, f"{old.ipv4} {old.ipv6}") == "ready"  # starts the forwarding
                 send_to(new)
                 assert read_line(calling, "") == "['from old', 'from old', 'from new', 'from new']"
                 assert expressions(new) <= COMMON, "some distributions have no others"
-                assert read_line(after, "") == "ready"
+                assert read_line(after, "") == "ready"  # ends the forwarding
                 assert read_line(calling, "") == "['reset', 'reset', 'from new', 'from new']"
                 for process in (calling, before, after):
                     process.kill()
@@ -165,5 +166,5 @@ def test_the_first_takeover_forwards_and_does_not_import_pyroute2() -> None:
     """The import would take 12 MiB.  `accept(vip, old owner)` calls `forward`."""
     with lan(["a"]) as (a,):
         printed = a.run(sys.executable, "-c", TAKE_OVER).splitlines()
-        # Without the log lines: pyroute2 is not imported, and there is one table.
+        # Without the log lines: pyroute2 is not imported, and only the IPv4 VIP has added a table.
         assert [line for line in printed if not line.startswith("{")] == ["False 1", "False 1"]

@@ -99,12 +99,12 @@ def test_a_speaker_waits_for_its_bpf_program_until_a_timeout_or_the_failure_of_a
         assert actions(ownership.tick(5.0)) == []
         return ownership
 
-    assert actions(start().handle_first_contact(5.0)) == [StartResponding(VIP, None)]
+    assert actions(start().handle_first_contact(5.0)) == [StartResponding(VIP, None)]  # the program is ready
     assert actions(start().tick(0.1 + BPF_READY_TIMEOUT)) == [StartResponding(VIP, None)]
     after_failure = start()
     assert actions(set_reachable(after_failure, {"b"}, 6.0)) == []  # c fails
     assert actions(after_failure.tick(after_failure.next_deadline())) == [StartResponding(VIP, None)]
-    assert after_failure.next_deadline() > 6.0
+    assert after_failure.next_deadline() > 6.0  # so it began at the failure, not at the timeout (5.1)
 
 
 def test_a_starting_speaker_responds_when_it_has_joined_or_waited_long_enough() -> None:
@@ -125,7 +125,7 @@ def test_a_starting_speaker_responds_when_it_has_joined_or_waited_long_enough() 
 def test_the_nodes_that_would_take_over_are_known_before_a_failure() -> None:
     ownership = joined_speaker("c", "a", "b", "c", others=["a", "b", "d"])
     assert [ownership.list_successors(name) for name in "ab"] == [{"b"}, set()]  # b has no VIP to pass on
-    ownership.handle_records([(VIP, Record(1, "a", "a"))], 0.5)
+    ownership.handle_records([(VIP, Record(1, "a", "a"))], 0.5)  # a confirms that it has the VIP
     assert (ownership.has_vips("b"), ownership.list_successors("b")) == (False, set())
     # One example VIP for each owner on network 0.
     assert [ownership.pick_vip_per_owner(0, is_ipv6=each) for each in (False, True)] == [{"a": VIP}, {}]
@@ -142,7 +142,7 @@ def test_the_successor_of_a_stand_in_is_known_too() -> None:
 
 
 def test_the_search_for_successors_is_short(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It delays the votes against the failed node.  The last VIPs count, too."""
+    """A long search would delay the failover.  It samples all VIPs: only the later half would go to c."""
     candidates = [("a", "b", "c")] * 5 * SUCCESSOR_SAMPLE_SIZE + [("a", "c", "b")] * 5 * SUCCESSOR_SAMPLE_SIZE
     vips = (Vip(f"10.0.{i >> 8}.{i & 255}", ("ns/svc",), order) for i, order in enumerate(candidates))
     ownership = joined_speaker("c", others=["a", "b"])
@@ -172,10 +172,10 @@ def handing_over(abilities: Ability = ABILITIES) -> Ownership:
 
 def test_of_older_speakers_only_the_new_owner_can_confirm_and_only_during_the_handover() -> None:
     ownership = handing_over(OLDER_RELEASE)
-    assert ownership.handle_reply([VIP, "198.51.100.1"], "c", 1.1, responds=True) == []
+    assert ownership.handle_reply([VIP, "198.51.100.1"], "c", 1.1, responds=True) == []  # not from b
     set_reachable(ownership, set(), 1.2)  # b fails, which ends the handover
     assert ownership.handle_reply([VIP], "b", 1.3, responds=True) == []
-    assert phase_of(ownership) is Owned
+    assert phase_of(ownership) is Owned  # a responds, and hands over no more
     assert StopResponding(VIP) in handing_over(OLDER_RELEASE).handle_reply([VIP], "b", 1.1, responds=True)
 
 
@@ -185,7 +185,8 @@ def test_no_frame_ends_a_handover_to_a_speaker_that_confirms_by_a_record(sender:
     effects = [
         effect for number in range(1000) for effect in ownership.handle_frame(VIP, sender, 2.1 + number / 1e4)
     ]
-    assert effects == ([SendRecord(VIP, "b")] if sender is SPEAKER_B else [])  # at most one in a second
+    # b claims the VIP without having confirmed, so a sends it the record, at most once a second.
+    assert effects == ([SendRecord(VIP, "b")] if sender is SPEAKER_B else [])
     assert ownership.is_responding
 
 
@@ -201,7 +202,7 @@ def test_a_speaker_of_metallb_that_has_just_started_gets_the_time_it_may_need_to
     ownership = handing_over(Ability(0))
     while UNCONFIRMED[0] not in ownership.tick(now := ownership.next_deadline()):
         assert ownership.is_responding
-    assert now == 1.0 + RETURN_TIMEOUT
+    assert now == 1.0 + RETURN_TIMEOUT  # `JOIN_TIMEOUT` and one second
 
 
 def test_one_of_criers_speakers_has_all_the_time_it_needs_to_confirm() -> None:
@@ -230,7 +231,7 @@ def test_a_leaving_speaker_hands_over_and_stops_where_no_node_can_take_over() ->
 
 def test_a_handover_to_a_speaker_of_metallb_ends_when_it_announces_the_vip() -> None:
     for sender, ends in (
-        (Sender(MAC, "b"), True),
+        (Sender(MAC, "b"), True),  # a MAC address, and the speaker that is known to have it
         (UNKNOWN_SENDER, True),
         (Sender(MAC, "c"), False),
         (OTHER_HOST, False),
@@ -243,7 +244,8 @@ def test_a_handover_to_a_speaker_of_metallb_ends_when_it_announces_the_vip() -> 
 def test_during_a_handover_to_a_speaker_of_metallb_the_old_owner_asks_the_lan() -> None:
     """MetalLB's speaker may have announced the VIP before gossip knew it, and repeats that after 1.1 s."""
     ownership = joined_speaker("a", "b", "a")
-    assert ResolveVip(VIP, None) in set_reachable(ownership, {"b"}, 1.0, speakers={})  # as MetalLB's
+    # Without an entry in `speakers`, b counts as MetalLB's.  `ResolveVip` is an ARP request for the VIP.
+    assert ResolveVip(VIP, None) in set_reachable(ownership, {"b"}, 1.0, speakers={})
     ownership.handle_frame(VIP, Sender(MAC, "b"), 1.1)  # its reply
     assert StopResponding(VIP) in ownership.tick(1.1 + MIN_QUERY_INTERVAL)
 

@@ -5,9 +5,10 @@
 that reply to ARP.  With `equal`, no candidate is preferred, so VIPs do not move back.
 `place_vips_on_owners(nodes)` does the controller's part: it makes each owner among these nodes the first
 candidate, and tells only them.  A node keeps its VIPs for `stand_in_time` without its speaker.  A `partition`
-leaves each side its clients, but `unplug` does not.  A takeover is provisional, and is undone later, while
-the new owner receives no frames.  `overlaps` lists (VIP, begin, end) of the times with two owners, and
-`moves` the changes of owner.  The *order* is that of a VIP's candidates.
+leaves each side its clients, but `unplug` does not.  A takeover is provisional, and is undone when the first
+candidate returns, if the new owner has received no frames or had no majority; a few seconds with frames make
+it final.  `overlaps` lists (VIP, begin, end) of the times with two owners, and `moves` the changes of owner.
+The *order* is that of a VIP's candidates: all nodes, shuffled for each VIP.
 """
 
 from __future__ import annotations
@@ -63,7 +64,7 @@ def test_a_node_that_loses_power_and_returns_takes_no_vip_back(seed: int, size: 
     lan.moves.clear()
     lan.start("n0")
     lan.run(6.0)
-    for name in [name for name in lan.running if name != "n0"]:  # the others remember it while they restart
+    for name in [name for name in lan.running if name != "n0"]:  # restarts of the other speakers move nothing
         lan.crash(name)
         lan.run(2.0)
         lan.start(name)
@@ -131,7 +132,7 @@ def test_of_two_nodes_the_one_that_clients_reached_keeps_all_vips(seed, cut_off,
 @pytest.mark.parametrize("older", ["n0", "n1", "n2"])
 def test_one_owner_remains_beside_a_speaker_whose_takeovers_are_all_final(seed: int, older: str) -> None:
     lan = start_cluster(seed, 3)
-    lan.speakers[older].ownership._election.provisional.add = lambda *_: None
+    lan.speakers[older].ownership._election.provisional.add = lambda *_: None  # as in an older release
     lan.unplug(*lan.speakers)
     lan.run(2.0)
     lan.heal()
@@ -189,7 +190,7 @@ def test_after_a_partition_two_owners_with_different_orders_find_each_other(seed
 @seeds
 @pytest.mark.parametrize("size", [3, 5])
 def test_a_machine_that_stood_still_learns_at_once_that_others_have_its_vips(seed: int, size: int) -> None:
-    """It has missed the packets that were sent meanwhile, as after a live migration."""
+    """The machine loses the packets that were queued meanwhile, as after a live migration."""
     lan = start_cluster(seed, size)
     lan.pause("n0", 1.0)  # stops the whole machine, and queues its packets
     lan.run(0.999)
@@ -202,7 +203,7 @@ def test_a_machine_that_stood_still_learns_at_once_that_others_have_its_vips(see
 
 @seeds
 def test_a_node_that_was_cut_off_takes_nothing_from_an_owner_with_an_older_order(seed: int) -> None:
-    """The original owner replaces `second`.  Each of the two is first in the order that it knows."""
+    """`third` is the original owner again.  It and `second` are each first in the order that they know."""
     lan = start_cluster(seed, 3)
     vip = lan.state.vips[0].address
     separate_owner(lan, vip)

@@ -9,8 +9,9 @@ The fixture `cluster` has a client and the nodes a, b and c in network namespace
 `move` lets the client send to another node, at first a.  `connect(n)` opens n connections to both `VIPS`.
 `serving_nodes` sends a byte on each, and returns the node that gets it or "reset".  The speakers run on node
 a, on a virtual clock.  `speaker.sent` has their messages to the data plane, which takes no VIP while
-`WAITING`.  `node.speaker` loads a new program, and `node.control_plane` goes on with the loaded one.  The
-fixture's own program on a is detached, and plays a network plugin's in some tests.
+`WAITING`.  `node.speaker` loads a new program, and `node.control_plane` goes on with the loaded one.  A new
+program stands by until gossip has listed the members (`join`); then it *takes over* from its predecessor.
+The fixture's own program on a is detached, and plays a network plugin's in some tests.
 """
 
 from __future__ import annotations
@@ -128,7 +129,7 @@ class Speaker:
 
 
 class Node:
-    """Node a, on which speakers come and go."""
+    """Node a.  By default it has no bpffs, in which BPF maps would outlive a speaker."""
 
     def __init__(self, cluster, directory, bpffs, monkeypatch):
         self.cluster, self.monkeypatch = cluster, monkeypatch
@@ -222,7 +223,7 @@ async def test_a_node_attracts_packets_only_when_it_can_ask_the_others(node, clu
         assert speaker.sent == [WAITING]
         await speaker.take_over()
         assert (speaker.problem, speaker.metric("crier_keep_working")) == ("", {(): 1})
-        assert speaker.metric("crier_keep_paths") == {("answers",): 2, ("silent",): 0}
+        assert speaker.metric("crier_keep_paths") == {("answers",): 2, ("silent",): 0}  # to b and c
         assert (
             speaker.metric("crier_keep_set_full_total").keys()
             == speaker.metric("crier_keep_set_limit").keys()
@@ -254,7 +255,7 @@ async def test_a_node_serves_for_other_nodes_only_while_its_kube_proxy_works(nod
 
 
 async def check_upgrade(node, cluster):
-    """Node a serves idle connections, and passes on those of c, whose speaker the new one does not know."""
+    """Check that connections to a and to c survive a new speaker on a, although its gossip lacks c."""
     async with node.speaker() as first:
         await first.take_over()
         opened = cluster.connect(2)
@@ -265,7 +266,7 @@ async def check_upgrade(node, cluster):
         await second.take_over("ab")
         assert len(node.list_programs()) == len(node.list_programs(Direction.EGRESS)) == 1
         assert node.list_programs() != before
-        assert await second.manager.count_connections() == dict.fromkeys(VIPS, 2)
+        assert await second.manager.count_connections() == dict.fromkeys(VIPS, 2)  # only a's own
         for name in "ba":
             cluster.move(name)
             assert serving_nodes(opened) == ["a"] * 4 + ["c"] * 4
@@ -292,7 +293,7 @@ async def test_beside_the_maps_of_its_predecessor_a_speaker_adopts_only_the_flow
         await first.take_over()
         opened = cluster.connect(5)
     node.monkeypatch.setattr(memory, "count_flows_beside_predecessor", lambda _: 3)
-    remove_programs, beside_predecessor = leftovers.remove_programs, []
+    remove_programs, beside_predecessor = leftovers.remove_programs, []  # detaches the predecessor
 
     def count_and_remove(*arguments, **options):
         beside_predecessor.append(second.manager.tables.count_connections_by_vip().total())
@@ -362,7 +363,7 @@ async def test_a_program_that_is_removed_is_attached_again(node, cluster):
         assert node.list_programs() == []
         await trio.sleep(hook_watch.CHECK_INTERVAL + 0.2)
         assert node.list_programs() == before
-        assert [event.reason for event in speaker.events] == ["BalancingRulesDeleted"]
+        assert [event.reason for event in speaker.events] == ["BalancingRulesDeleted"]  # about the program
 
 
 @on_node_a
@@ -393,7 +394,7 @@ async def test_the_commands_of_the_manual_limit_incoming_traffic_beside_the_prog
 
 @on_node_a
 async def test_a_drain_ends_no_udp_flow_beside_a_plugin_that_may_hide_the_replies(node, cluster):
-    """With the flag `DRAINED`, the program lets a UDP flow leave the node if it sees no replies."""
+    """`DRAINED` lets a UDP flow without replies leave the node.  Beside a plugin, the speaker clears it."""
     async with node.speaker() as speaker:
 
         def is_drained():
@@ -446,7 +447,7 @@ async def test_a_program_that_is_turned_off_stays_while_connections_need_it(node
         opened = cluster.connect()
     cluster.move("b")
     async with node.speaker("--keep-connections=false") as speaker:
-        await speaker.take_over()
+        await speaker.take_over()  # `READY` with `keeps`, despite the flag: b still forwards to a
         for _ in range(3):
             await trio.sleep(15.0)
             assert serving_nodes(opened) == ["a", "a"]
@@ -540,7 +541,7 @@ async def test_the_table_of_connections_grows_before_it_is_full(node, cluster):
     opened = []
     async with node.speaker() as speaker:
         await speaker.take_over()
-        for _ in range(10):
+        for _ in range(10):  # 20 connections for a table of at first 8
             opened += cluster.connect()
             await trio.sleep(1.1)
         assert not any(speaker.metric("crier_keep_set_full_total").values())

@@ -107,7 +107,7 @@ async def like_mgmtd(stream: trio.SocketStream) -> None:
 
 
 async def test_mgmtd_gets_one_command_after_the_other(tmp_path: Path) -> None:
-    async with daemon(tmp_path, like_mgmtd, "mgmtd") as path:
+    async with daemon(tmp_path, like_mgmtd, "mgmtd") as path:  # `Vty` knows the daemon by the socket's name
         vty = await Vty.open(path)
         commands = ["end", "configure terminal", "ip prefix-list ours permit 10.20.0.0/16"]
         with trio.fail_after(TIMEOUT / 2):
@@ -183,11 +183,12 @@ def neighbor_state(**more: Any) -> NeighborState:
 def test_state_and_counters_of_a_session_are_decoded() -> None:
     found = neighbor_state()
     assert (found.state, found.established_at, found.error, found.sent) == ("Established", 1795444598, "", 7)
+    # The counters have the names of MetalLB's metrics, here for `updatesSent` and `totalRecv`.
     assert (found.counters["updates_total"], found.counters["total_received"]) == (169, 7)
     assert neighbor_state(bgpState="Clearing").state == "Idle"  # a state that only FRR has
     assert neighbor_state(bgpState="Active").established_at is None
     assert neighbor_state(bgpTimerUpEstablishedEpoch=0).established_at is None
-    # A router without this capability has only IPv4.
+    # `versions` are the IP versions that the router accepts; without this capability, only IPv4.
     only_ipv6 = {"multiprotocolExtensions": {"ipv6Unicast": {"advertisedAndReceived": True}}}
     assert (found.versions, neighbor_state(neighborCapabilities=only_ipv6).versions) == ((4,), (6,))
     assert neighbor_state(lastResetDueTo="No route").error == "", "it never went down"
@@ -207,7 +208,7 @@ def test_the_reason_for_the_end_of_a_session_is_decoded() -> None:
         "connectionsDropped": 1,
         "lastResetDueTo": "BGP Notification received",
         "lastNotificationReason": "Cease/Administrative Shutdown",
-        "lastShutdownDescription": "bye\n\x1b[31m!!",
+        "lastShutdownDescription": "bye\n\x1b[31m!!",  # the router's control characters become spaces
     }
     assert neighbor_state(**fields).error == (
         "BGP Notification received: Cease/Administrative Shutdown: bye  [31m!!"
@@ -215,11 +216,12 @@ def test_the_reason_for_the_end_of_a_session_is_decoded() -> None:
     assert neighbor_state(bgpState="Idle", lastResetDueTo="Waiting for Peer IPv6 LLA").error == (
         "Waiting for Peer IPv6 LLA"
     )
+    # "Waiting for peer OPEN" in `NEIGHBOR` is only FRR's default while no connection was dropped.
     assert neighbor_state(bgpState="Active").error == "", "it never was up, and nothing is wrong yet"
 
 
 def test_a_notification_from_the_router_is_explained() -> None:
-    fields = {"localAs": 65001, "connectionsDropped": 1, "lastErrorCodeSubcode": "0202"}
+    fields = {"localAs": 65001, "connectionsDropped": 1, "lastErrorCodeSubcode": "0202"}  # hex: 2/2
     error = neighbor_state(**fields, lastResetDueTo="BGP Notification received").error
     assert "Bad Peer AS (2/2). Likely cause: it expects another AS number than 65001 from" in str(error)
     assert "from this node" in str(error)
