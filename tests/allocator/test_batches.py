@@ -3,7 +3,7 @@
 A *pass* reconciles all changed Services, and pauses after each batch.  It fills the allocator's `table`,
 which has each Service's addresses.  `open_cluster` starts an in-process API server, and `open_controller` a
 controller.  `open_terms` adds the leader election; `terms.current` is replaced when the Lease is lost.
-`pool_counters` returns a pool's status, each count as (IPv4, IPv6).
+`pool_counters` returns a pool's status, each count as (IPv4, IPv6).  Time is virtual in all tests.
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ NAMES = [f"s{number:02}" for number in range(30)]
 
 @pytest.fixture
 def slow_cpu(monkeypatch: pytest.MonkeyPatch) -> Callable[[float], None]:
-    """Pause a pass after each Service.  Return a function that sets the virtual seconds for each."""
+    """Pause a pass after each Service.  Return a function that sets the seconds that each Service takes."""
 
     def slow_down(seconds: float) -> None:
-        read_request = reconcile.read_request
+        read_request = reconcile.read_request  # a pass calls it for each Service
 
         def read_slowly(*arguments):
             trio.lowlevel.current_clock().jump(seconds)
@@ -64,7 +64,7 @@ async def test_a_pass_that_outlasts_the_lease_does_not_lose_it(slow_cpu, monkeyp
             # `synced`: the first pass is over
             await until(lambda: first.controller.synced or terms.current is not first)
             assert first.is_leading()
-            assert len(first.controller.allocator.pending) == len(names)
+            assert len(first.controller.allocator.pending) == len(names)  # the pass has seen every Service
 
 
 async def start_long_pass(cluster: Cluster, controller: Controller) -> None:
@@ -93,7 +93,7 @@ async def test_nothing_is_written_from_an_incomplete_table(pauses, monkeypatch) 
         async with open_controller(cluster) as controller:
             await until(lambda: cluster.pool_counters("one")["assigned"][0] == len(NAMES))
             await trio.sleep(30)  # until the controller is idle
-            # Record each set of counters that is computed for the pool's status.
+            # Record each set of counters for the pool's status.  An incomplete table would give too few.
             before, counted, count = (
                 {name: cluster.ips(name) for name in NAMES},
                 [],
@@ -118,6 +118,7 @@ async def test_services_may_change_and_disappear_during_a_pass(pauses) -> None:
         async with open_controller(cluster) as controller:
             await until(lambda: all(map(cluster.ips, NAMES)))
             await trio.sleep(30)
+            # A second range, from which a Service requests an address during the pass.
             patch = {"spec": {"addresses": ["198.51.100.0/24", "192.0.2.0/24"]}}
             await cluster.api.patch(IP_ADDRESS_POOLS, "one", patch, namespace=SYSTEM)
             await start_long_pass(cluster, controller)

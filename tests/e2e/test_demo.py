@@ -1,9 +1,10 @@
 """Runs the demo, and checks its report and that nothing is left afterwards.
 
-`run_demo` asserts that `crier demo` succeeds and leaves nothing, and returns its report.  The default
-scenarios (`STORY`) have the Service `web`, at 172.30.0.200; others have three Services.  Each strikes one
-`node`, while a client keeps 100 connections open.  `from` and `to` are a VIP's owners before and after.
-`left_of` lists a run's remaining namespaces, files and processes; `sweep` removes those of all ended runs.
+`run_demo` asserts that `crier demo` succeeds and leaves nothing, and returns its report.  Without
+`--services`, the default scenarios (`STORY`) have only the Service `web`, at 172.30.0.200, and others have
+three.  Each strikes one `node`, while a client sends UDP probes and HTTP requests, and keeps 100 connections
+open.  `from` and `to` are a VIP's owners before and after.  `left_of` lists a run's remaining namespaces and
+files, and those of the given processes that still run.  `sweep` removes the remains of all ended runs.
 
 "stop" and "kill" end the node's speaker, "update" restarts all speakers, "hiccup" cuts the node off for 1 s,
 and "return" boots it after "power-off".  `afterwards` has the results of undoing a fault; `vips` lists both.
@@ -46,7 +47,7 @@ def _check(report: dict[str, Any], *, services: int) -> None:
             for vip in scenario["vips"]:
                 assert vip["to"] == vip["from"] != scenario["node"], "no VIP moves back"
             continue
-        failed = [vip for vip in scenario["vips"] if vip["requests_failed_ms"] > 0]
+        failed = [vip for vip in scenario["vips"] if vip["requests_failed_ms"] > 0]  # 0 if no request failed
         assert failed == [vip for vip in scenario["vips"] if vip["requests_lost"]]
         assert struck, "the node that was struck owned something"
         if scenario["name"] in ("stop", "kill", "update"):
@@ -55,7 +56,7 @@ def _check(report: dict[str, Any], *, services: int) -> None:
                 assert vip["connections_reset"] == 0, vip
             continue
         if scenario["name"] == "hiccup":
-            continue  # on a busy machine, the node is back before the others miss it
+            continue  # the VIPs need not move: on a busy machine, the node is back before others miss it
         for vip in scenario["vips"]:
             assert vip["to"] != scenario["node"]
             assert vip in struck or vip["to"] == vip["from"], "who was not struck keeps what it has"
@@ -148,7 +149,7 @@ def test_keys_cause_faults_in_a_terminal(tmp_path: Path) -> None:
         press(b"b", rf"{node} boots +\d")
         press(b"1d", r"node-1 is cordoned +\d")
         press(b"\x1b[Bk", r"speaker on node-2 +\d")
-        press(b"3c", "node-3 is the last healthy node")
+        press(b"3c", "node-3 is the last healthy node")  # refused: the other two still have their faults
         press(b"q", "failover.pcap")
         assert process.wait(PATIENCE) == 0
         assert termios.tcgetattr(theirs) == modes
@@ -199,7 +200,7 @@ def test_behind_a_router(
         assert vip["recovered"], vip
         assert vip["owners_after"] == [vip["to"]], vip
         assert (vip["arp_gap_ms"], vip["two_owners_ms"], vip["gratuitous_ms"]) == (None, None, None)
-    # Behind a router, `from` and `to` are the nodes that served the client's flow.
+    # Behind a router, no ARP is measured, and `from` and `to` are the nodes that served the client's flow.
     assert any(vip["from"] == scenario["node"] for vip in scenario["vips"]), "it had a flow"
     assert scenario["node"] not in {vip["to"] for vip in scenario["vips"]}
 
@@ -208,7 +209,7 @@ def test_behind_a_router(
 def test_an_interrupted_demo_leaves_nothing(tmp_path: Path, moment: str) -> None:
     with demo(tmp_path, "--nodes", "2", "--scenario", "kill") as process:
         run = run_of(process)
-        read_until(process, moment)
+        read_until(process, moment)  # reads the output up to these words
         processes = run.processes()
         process.send_signal(signal.SIGINT)
         process.communicate(timeout=DEMO_SECONDS)
@@ -226,7 +227,7 @@ def test_a_killed_demo_is_cleaned_up_by_the_next(tmp_path: Path) -> None:
         assert len(run.namespaces()) == 5  # switch, client, control plane and two nodes
         sweep()
         assert left_of(run) == before, "a living run is not touched"
-        assert len(left_of(run, processes)) > len(before) + 8  # commands such as `ip` end by themselves
+        assert len(left_of(run, processes)) > len(before) + 8  # nor are its processes
         with run_directory._locked(run_directory.BASE):  # so that no other test's lab removes the remains
             process.kill()
             process.communicate(timeout=DEMO_SECONDS)

@@ -2,8 +2,9 @@
 
 Three nodes serve the Services web, voice and web6, and a client probes them.  `prober.result` returns its
 measurements by VIP, and how `late` the lab's own processes ran; if very late, `lost_nothing` excuses a loss.
-`responders` are the nodes that replied.  `steady` waits until the cluster has recovered.  Each speaker has
-two processes: the data plane answers ARP and gossips, and restarts the control plane.
+`responders` are the nodes that replied; for ARP, the nodes whose MAC address was in the replies.  `steady`
+waits until the cluster has recovered.  Each speaker has two processes: the data plane answers ARP and
+gossips, and restarts the control plane, which talks to the Kubernetes API.
 """
 
 from __future__ import annotations
@@ -63,6 +64,7 @@ async def test_gossip_is_encrypted_as_in_metallb(shared: Shared) -> None:
         ports = f"udp port {GOSSIP_PORT} or udp port {DEFAULT_GOSSIP_PORT}"
         packets = await lab.capture(node, "gossip", ports, count=50).end()
         secret = (lab.cluster.kubelet.secret_directory("node-1") / "secretkey").read_bytes()
+    # The cluster is configured with `GOSSIP_PORT`, so no speaker may use the default port.
     assert not [p for p in packets if DEFAULT_GOSSIP_PORT in (p[UDP].sport, p[UDP].dport)], "not asked for"
     gossip = [bytes(p[UDP].payload) for p in packets if GOSSIP_PORT in (p[UDP].sport, p[UDP].dport)]
     # MetalLB's key: the first 32 bytes of the secret's text followed by the SHA-256 of the empty string.
@@ -74,7 +76,7 @@ async def test_gossip_is_encrypted_as_in_metallb(shared: Shared) -> None:
         kinds.add(ours.decrypt(datagram[1:13], datagram[13:], b"")[0])  # version, nonce, ciphertext
         with pytest.raises(InvalidTag):
             other.decrypt(datagram[1:13], datagram[13:], b"")
-    assert kinds <= set(range(14)), "memberlist's message types"
+    assert kinds <= set(range(14)), "memberlist's message types"  # the first byte of the plaintext
     assert kinds
 
 
@@ -145,7 +147,7 @@ async def test_after_all_control_planes_are_killed_only_the_vips_of_a_failed_nod
         victim = next(iter(owners.values()))[0]
         lab.cluster.lan.cut(victim, silent=True)  # its frames are lost, but the carrier stays
         cut_at = time.monotonic()
-        await until_moved(lab, victim)
+        await until_moved(lab, victim)  # until other nodes serve all its VIPs
         records, late = await lab.prober.result(cut_at, time.monotonic())
         for address, record in records.items():
             if owners[address] != (victim,):
@@ -198,7 +200,7 @@ async def test_after_sigkill_another_speaker_answers_with_the_mac_of_the_living_
 
         await until(nodes, lambda found: found == [victim])
         await lab.prober.connected()  # the client's long-lived connections are open
-        before = _events(lab, "speakerAway")  # another speaker replies to ARP for the node
+        before = _events(lab, "speakerAway")  # comes when another speaker replies to ARP for the node
         at = time.monotonic()
         lab.cluster.kill_speaker(victim)
         await lab.cluster.speaker(victim).wait(PATIENCE)

@@ -81,13 +81,13 @@ class RandomCluster:
 
     def change_service(self, number):
         rng = self.rng
-        ips = [f"10.20.30.{number + (rng.random() < 0.1)}"]
+        ips = [f"10.20.30.{number + (rng.random() < 0.1)}"]  # a tenth take the next Service's address
         ips += [f"fc00:f853:ccd:e799::{number}"] if rng.random() < 0.2 else []
         made = service(f"s{number}", *ips, local=rng.random() < 0.5, placed_on=rng.choice(NODES))
         self.services[number] = replace(made, ports=(ServicePort(rng.choice(("TCP", "UDP")), number + 1),))
 
     def change_one(self):
-        rng, number = self.rng, self.rng.randrange(12)
+        rng, number = self.rng, self.rng.randrange(12)  # the other Services never change
         match rng.choices(("endpoints", "service", "delete", "nodes"), (20, 4, 2, 1))[0]:
             case "endpoints":
                 found = (
@@ -115,7 +115,7 @@ class Speaker:
         self.planner = L2Planner("a", ServiceOptions())
         self.dataplane = DataPlane(DataPlaneSettings("a"), None, Excluded(()))
         self.dataplane.l2.layer2.list_responding_interfaces = lambda _: ("eth0",)
-        self.reported = DataPlaneState(hello_of("a", membership=False))
+        self.reported = DataPlaneState(hello_of("a", membership=False))  # without gossip
         self.reported.store_report(NodeAddresses((InterfaceAddress("10.20.30.250", "eth0"),)))
         self.announced = AnnouncedServices("a")
         self.maps = self.new_maps()
@@ -152,13 +152,14 @@ def transmit(message, decode):
 async def fill(maps, l2_plan):
     """Return the entries of the BPF maps for a plan at time 0, without BGP, egress or `--balance`."""
     await maps.update_services(l2_plan)
-    await maps.update_vips(frozenset(), (), None, 0.0)
-    await maps.update_ports({}, 0.0)
+    await maps.update_vips(frozenset(), (), None, 0.0)  # BGP VIPs, VIPs on several nodes, traffic scope, time
+    await maps.update_ports({}, 0.0)  # no port's connections are spread over nodes
     return maps.maps
 
 
 def describe(state):
-    """Return a state's VIPs and indexes, without the arbitrary example VIP of each LAN and address length."""
+    """Return a state's VIPs and its indexes, such as the address `blocks` for the packet filter."""
+    # `network_ids` has an arbitrary example VIP for each LAN and address length.  Keep only the lengths.
     examples = {network: set(by_length) for network, by_length in state.network_ids.items()}
     return state.entries, state.vip_text_by_bytes, state.blocks, state.vip_subnets, examples
 
@@ -221,7 +222,7 @@ async def test_an_endpoint_costs_only_the_work_for_its_service(autojump_clock, m
         key for key in speaker.announced.services if speaker.plan.services[key].service.has_local_policy
     )
     number = int(owned.removeprefix("default/s"))
-    cluster.slices[number] = slice_of(f"s{number}", endpoint("b"))
+    cluster.slices[number] = slice_of(f"s{number}", endpoint("b"))  # with Local, the VIP follows its only pod
     await speaker.handle(cluster.next_view())
     (address, *_) = speaker.plan.services[owned].addresses
     assert find_entries(speaker.reported.vip_statuses, address)[0].owner == "b"
@@ -231,7 +232,8 @@ async def test_an_endpoint_costs_only_the_work_for_its_service(autojump_clock, m
 
 @pytest.mark.parametrize("wrong", [{"previous_generation": 7}, {"addresses": ()}])
 async def test_changes_that_do_not_fit_are_refused(wrong):
-    # Generation 1 follows 0, replaces this address, and has this new entry for it.
+    # Valid as it is: generation 1 follows 0, and replaces this address with this entry.  `wrong` names a
+    # generation that the data plane does not have, or leaves the entry's address out of the list.
     changes = DesiredStateChanges(1, 0, ("10.20.30.1",), (GroupedVip("10.20.30.1", (), 0, "10.20.30.1"),))
     with pytest.raises(MessageError, match=r"not in use|missing in the list"):
         await Speaker().dataplane.handle(msgspec.structs.replace(changes, **wrong))

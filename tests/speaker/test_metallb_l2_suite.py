@@ -1,11 +1,12 @@
 """Repeats cases of MetalLB's L2 end-to-end suite with a running control plane.
 
 The cluster has the nodes iris1 and iris2, the pool `default` (10.20.30.0/24) and the L2Advertisement `all`.
-`make_service` adds the EndpointSlice NAME-1, too.  `running` runs the control plane of iris1 with a fake data
-plane; `announcing` also creates the Service `web` and waits for `IP`.  The data plane's *desired state* has
-the VIPs with their *candidates*, the nodes that may own them, best first; a hash puts iris1 first for `IP`.
-After `confirm_state`, the owner writes its Event and its ServiceL2Status.  `wait_for_vips` waits for exactly
-these VIPs and confirms them, and `wait_for_l2_statuses` waits for exactly these (node, Service) pairs.
+`make_service` also adds the EndpointSlice NAME-1, with a ready pod on iris1.  `running` runs the control
+plane of iris1 with a fake data plane; `announcing` also creates the Service `web` and waits for `IP`.  The
+data plane's *desired state* has the VIPs with their *candidates*, the nodes that may own them, best first; a
+hash puts iris1 first for `IP`.  `confirm_state` reports that the first candidate owns each VIP, and that node
+then writes its Event and its ServiceL2Status.  `wait_for_vips` waits for exactly these VIPs and confirms
+them, and `wait_for_l2_statuses` waits for exactly these (node, Service) pairs.
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ def tier(*names: str) -> list[dict[str, Any]]:
 
 
 async def advertise(cluster: Cluster, name: str, **spec: Any) -> None:
-    """Create the advertisement, or change its spec."""
+    """Create the advertisement, or replace its spec: the merge patch removes the fields that are None."""
     if await cluster.get_object(resources.L2_ADVERTISEMENTS, name, SPACE) is None:
         await cluster.make(resources.L2_ADVERTISEMENTS, name, SPACE, spec=spec)
         return
@@ -166,7 +167,7 @@ async def test_a_service_of_another_class_is_not_ours(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("how", ["another type", "deleted"])
-async def test_a_service_that_ends_takes_its_status_and_series_with_it(cluster: Cluster, how: str) -> None:
+async def test_a_service_that_ends_loses_its_l2_status_and_its_metric(cluster: Cluster, how: str) -> None:
     async with announcing(cluster) as speaker:
         await wait_for_l2_statuses(cluster, {("iris1", "web")})
 
@@ -184,8 +185,8 @@ async def test_a_service_that_ends_takes_its_status_and_series_with_it(cluster: 
         await until(announced, lambda found: not found)
 
 
-async def test_mass_endpoint_churn_moves_nothing_it_need_not(cluster: Cluster) -> None:
-    """As long as one endpoint is usable, changes of other endpoints have no effect."""
+async def test_many_changes_of_endpoints_cause_no_new_desired_state(cluster: Cluster) -> None:
+    """With the default policy, Cluster, all nodes stay candidates as long as any endpoint is ready."""
     async with announcing(cluster) as speaker:
         before = len(speaker.dataplane.desired_states)
         for first in range(1, 200, 20):

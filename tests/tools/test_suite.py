@@ -1,9 +1,10 @@
 """Tests the rules of the suite itself: the guard, skips, second tries, imports and hypothesis.
 
 hack/tests.py runs a part of the suite: `test`, `extended` or `system`.  It repeats a failed system test, and
-calls it unsteady if it then passes.  The guard fails other tests that start a real program such as helm.
-`test` runs only a test's first seeds, small `size`s, a tenth of its examples (at least 10), and the first of
-its `variants`; `extended` runs the rest.
+calls it unsteady if it then passes.  The guard fails other tests that start a real program such as helm;
+`real_program` finds its name in a command.  `test` runs only the first tenth of a test's seeds (rounded up),
+a `size` up to 3, a tenth of its examples (at least 10), and the first of its `variants`; `extended` runs the
+other cases, and all examples.  `--no-skips` turns each skip into a failure.
 """
 
 from __future__ import annotations
@@ -71,7 +72,7 @@ def test_other_tests_get_no_second_try(tmp_path: Path) -> None:
 
 
 @pytest.mark.extended
-def test_a_test_that_runs_alone_is_last_and_the_last_line_names_the_rest(tmp_path: Path) -> None:
+def test_a_test_that_runs_alone_is_last_and_the_last_line_counts_omitted_system_tests(tmp_path: Path) -> None:
     source = """
 @pytest.mark.alone
 def test_alone(request): assert request.path.with_name("other").exists()
@@ -165,7 +166,7 @@ def test_examples_do_not_depend_on_imported_modules(
     monkeypatch.syspath_prepend(tmp_path)
     importlib.import_module("more_constants")
     same = examples() == before
-    # Only the profile "random" takes examples from the constants of imported modules.
+    # Hypothesis takes examples from the constants of imported modules.  Only the profile "random" allows it.
     assert same != (pytestconfig.getoption("hypothesis_profile") == "random")
 
 

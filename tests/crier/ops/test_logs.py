@@ -38,7 +38,7 @@ def captured(level: str = "all", *, blocking: bool = True) -> Iterator[tuple[int
         root.handlers[:] = handlers
         root.setLevel(threshold)
         logging.raiseExceptions = raising
-        for name in ("urllib3", "kubernetes", "requests"):
+        for name in ("urllib3", "kubernetes", "requests"):  # `configure` has set their levels, too
             logging.getLogger(name).setLevel(logging.NOTSET)
 
 
@@ -105,7 +105,7 @@ class Colour(Enum):
     ("value", "shown"),
     [
         (b"hunter2", "(7 bytes)"),
-        (Settings(), "(Settings)"),
+        (Settings(), "(Settings)"),  # of an unknown object, only the type is shown
         ("Authorization: Bearer hunter2hunter2", "Authorization: (hidden)"),
         ("https://me:hunter2@example.org/", "https://(hidden)@example.org/"),
         ("redis://:hunter2@example.org/", "redis://(hidden)@example.org/"),
@@ -117,7 +117,7 @@ class Colour(Enum):
         (ip_address("192.0.2.1"), "192.0.2.1"),
         (Colour.RED, "RED"),
         (float("inf"), "inf"),
-        (1 << 70, "0x400000000000000000"),
+        (1 << 70, "0x400000000000000000"),  # beyond 63 bits, a number becomes text
         ({3, 1}, [1, 3]),
     ],
 )
@@ -179,7 +179,7 @@ anything = st.recursive(
 @given(st.text(max_size=100), st.dictionaries(st.text(), anything))
 def test_any_event_is_one_short_line_of_json(event: str, fields: dict[str, object]) -> None:
     record = logging.LogRecord("x", logging.INFO, "f.py", 1, event, None, None)
-    record.crier_fields = fields
+    record.crier_fields = fields  # where `log.info(event, **fields)` puts them
     line = logs.encode(record)
     assert len(line) <= logs.MAX_LINE
     assert line.endswith(b"\n")
@@ -213,6 +213,7 @@ def test_lines_dropped_by_a_full_pipe_are_counted() -> None:
 
 
 def test_the_shared_file_description_stays_blocking() -> None:
+    """The parent and the children share stdout, so the sink opens the pipe again to set O_NONBLOCK."""
     reading, writing = os.pipe()
     try:
         sink = NonBlockingSink(writing)
@@ -228,7 +229,7 @@ def test_the_shared_file_description_stays_blocking() -> None:
 def test_a_full_socket_never_splits_a_line() -> None:
     ours, theirs = socket.socketpair()
     with ours, theirs:
-        ours.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1)
+        ours.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1)  # the kernel's smallest buffer
         sink = NonBlockingSink(ours.fileno())
         written = 0
         while not sink.dropped:

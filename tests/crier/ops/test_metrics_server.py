@@ -119,6 +119,7 @@ async def test_requests_are_refused_while_the_api_is_unavailable() -> None:
 
 async def test_the_cache_is_limited() -> None:
     reviewer = Reviewer(FakeApi())
+    # Each bad token comes from another client, so that none gets a 429, which is not cached.
     for number in range(metrics_server.MAX_REMEMBERED + 50):
         await reviewer.review(request_with(f"Bearer {number}", f"client {number}"))
     assert len(reviewer._decisions) == metrics_server.MAX_REMEMBERED
@@ -145,7 +146,7 @@ async def test_bad_tokens_cannot_flood_the_api(autojump_clock: trio.testing.Mock
 async def test_good_tokens_have_no_limit() -> None:
     reviewer = Reviewer(FakeApi())
     for number in range(3 * metrics_server.MAX_REFUSALS):
-        reviewer._decisions.clear()
+        reviewer._decisions.clear()  # empties the cache, so that each request asks the API
         assert await reviewer.review(request_with("Bearer good")) is None, number
 
 
@@ -177,7 +178,7 @@ async def test_serving_with_a_self_signed_certificate(nursery: trio.Nursery) -> 
 
 
 def write_certificate(directory: Path, name: str) -> None:
-    pem = selfsigned.make(name, datetime.datetime.now(datetime.UTC))
+    pem = selfsigned.make(name, datetime.datetime.now(datetime.UTC))  # the key, and then the certificate
     (directory / "tls.key").write_bytes(pem)
     (directory / "tls.crt").write_bytes(pem[pem.index(b"-----BEGIN CERT") :])
 
@@ -260,6 +261,7 @@ def test_gos_cipher_suites_are_known_to_openssl() -> None:
 def test_a_program_that_makes_certificates_ends_quietly_without_its_parent(
     program: list[str], task: bytes
 ) -> None:
+    # Each helper writes its certificate to the parent's pipe.  Here that pipe has no reader any more.
     reading, writing = os.pipe()
     os.close(reading)
     with os.fdopen(writing, "wb") as closed:

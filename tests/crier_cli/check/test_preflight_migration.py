@@ -1,9 +1,10 @@
 """Tests what `crier check --cluster` plans for the settings and the objects of an installation of MetalLB.
 
-`preflight(**cluster)` judges a stock MetalLB 0.16.1.  `workload` is its DaemonSet, `mode` its BGP backend.
-`HELM` and `CHART` mark the Helm release `lb`.  In managedFields, `INSTALLER` (Helm) owns the selector, and
-`editor` is an edit by hand.  `members` are further installed objects, `related` further facts, and `BGP` adds
-a peer.  The steps are the printed script; `written_file` is the Helm values or the kustomization in it.
+`preflight(**cluster)` judges a stock MetalLB 0.16.1, from manifests and without BGP peers.  `workload` builds
+its speaker DaemonSet, or another `component`; `mode` sets the BGP backend.  `HELM` and `CHART` mark the Helm
+release `lb`.  In managedFields, `INSTALLER` (Helm) owns the selector, and `editor` is an edit by hand.
+`members` are further installed objects (kind, name, namespace), `related` further facts, and `BGP` adds a
+peer.  The steps are the printed script; `written_file` is the Helm values or the kustomization in it.
 """
 
 import json
@@ -102,7 +103,7 @@ def test_settings_that_were_edited_by_hand_become_the_charts_values():
     assert written_file(preflight(running={"controller": controller, "speaker": speaker})) == secrets | {
         "loadBalancerClass": "lan",
         "controller": pod,
-        "speaker": pod | claims | {"tolerateMaster": False, "extraArgs": flags},
+        "speaker": pod | claims | {"tolerateMaster": False, "extraArgs": flags},  # 1 of 2 stock tolerations
     }
 
 
@@ -110,7 +111,7 @@ def test_a_patch_removes_the_other_source_of_a_variable_that_crier_may_set():
     (own,) = env = variable("METALLB_ML_BIND_PORT", valueFrom={"configMapKeyRef": {"key": "port"}})
     (patch,) = written_file(preflight(**running(env=env)))["patches"]
     (container,) = yaml.safe_load(patch["patch"])["spec"]["template"]["spec"]["containers"]
-    assert container["env"] == [own | {"value": None}]
+    assert container["env"] == [own | {"value": None}]  # `value` and `valueFrom` exclude each other
 
 
 FRR, FRR_K8S = running(env=mode("frr")), running(env=mode("frr-k8s"))
@@ -207,6 +208,7 @@ def test_only_what_crier_does_not_replace_is_deleted():
     speaker = workload(name="lb-speaker", annotations=HELM, pod={"serviceAccountName": "robot"})
     replaced = [owned_object("DaemonSet", "lb-speaker"), owned_object("ServiceAccount", "robot")]
     own = [("FRRConfiguration", "frr-k8s"), ("Secret", "robot"), ("ServiceAccount", "backup")]
+    # Crier has no such Role.  The `origin` of an object that neither MetalLB nor FRR-K8s ships is "user".
     members = [*replaced, owned_object("Role", "lb-pod-lister"), *(owned_object(*each) for each in own)]
     result = preflight(running={"speaker": speaker}, members=members, **BGP)
     assert [(each.kind, each.name) for each in result.deletions if each.origin == "user"] == own
@@ -252,7 +254,7 @@ async def test_related_objects_show_forced_cpu_limits_and_the_users_frr_configur
     specs = {
         "LimitRange": {name: {"limits": [{"max": {name: "1"}}]} for name in ("cpu", "memory")},
         "ResourceQuota": {name: {"hard": {name: "1"}} for name in ("limits.cpu", "pods")},
-        "FRRConfiguration": {"metallb-n1": on_n1, "mine": on_n1},
+        "FRRConfiguration": {"metallb-n1": on_n1, "mine": on_n1},  # a speaker names its own metallb-NODE
     }
 
     async def list_pages(resource, namespace):
@@ -266,4 +268,4 @@ async def test_related_objects_show_forced_cpu_limits_and_the_users_frr_configur
     forcing = [name for name, forces_cpu_limit in related.resource_policies.items() if forces_cpu_limit]
     assert forcing == ["LimitRange cpu", "ResourceQuota limits.cpu"]
     assert related.own_frr_configurations == (f"{SYSTEM}/mine",)
-    assert (related.has_admission_policies, related.unread) == (False, ())
+    assert (related.has_admission_policies, related.unread) == (False, ())  # the policies need 1.30

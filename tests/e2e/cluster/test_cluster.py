@@ -3,6 +3,7 @@
 `make test-cluster` runs these tests.  Each one needs those before it in this file.  At the beginning, the
 cluster has neither Crier nor MetalLB.  Of the documents' shell `BLOCKS`, the README's with the `mode` "kube"
 create a pool in 192.0.2.0/24 and the Service `web`.  `cluster.crier` asserts success, and returns the JSON.
+`Shell` first writes the release (manifests and chart) to `dist/`, and then runs scripts beside it.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ def shell(tmp_path_factory: pytest.TempPathFactory) -> Shell:
 
 @pytest.fixture
 def no_warnings() -> Iterator[None]:
-    before = cluster.warnings()
+    before = cluster.warnings()  # the Events of type Warning
     yield
     assert cluster.warnings() - before == set()
 
@@ -68,7 +69,7 @@ def test_every_service_works_and_a_restarted_speaker_is_hardly_noticed() -> None
     assert {"speakers", "address", "announcement", "service", "lan", "failover"} <= {
         check["name"] for check in checks if check["state"] == "ok"
     }
-    assert "crier-verify" not in kubectl("get", "namespaces")
+    assert "crier-verify" not in kubectl("get", "namespaces")  # `verify` has removed its own namespace
 
 
 @pytest.mark.parametrize(
@@ -77,9 +78,9 @@ def test_every_service_works_and_a_restarted_speaker_is_hardly_noticed() -> None
 def test_the_controller_survives(fault: str, seconds: float) -> None:
     """It does not restart, and afterwards a new Service gets its address at once."""
     node = _api_server_node() if fault == "kube-apiserver" else _controller_node()
-    before = cluster.restarts()
+    before = cluster.restarts()  # the restart count of each container of Crier
     if fault == "processor":
-        cluster.run_on_node(node, cluster.use_processor(20, seconds))  # until 20 busy processes end
+        cluster.run_on_node(node, cluster.use_processor(20, seconds))  # 20 busy loops; waits for the end
     else:
         cluster.run_on_node(node, cluster.stop_processes(fault, seconds))  # SIGSTOP, and then SIGCONT
     name = f"after-{fault}"
@@ -103,7 +104,7 @@ def _api_server_node() -> str:
 
 @without_warnings
 def test_an_update_keeps_all_addresses(shell: Shell) -> None:
-    before = {name: address_of(name) for name in ("web", "after-processor")}
+    before = {name: address_of(name) for name in ("web", "after-processor")}  # from earlier tests
     run_installation(shell, "mkdir -p my-crier")  # installs again, with kustomize
     kubectl("rollout", "restart", "deployment/controller", "daemonset/speaker", *SYSTEM)
     run_installation(shell, WAIT)

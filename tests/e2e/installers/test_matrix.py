@@ -8,6 +8,7 @@ action that must fail and change nothing.  `check_workloads` compares the worklo
 `undisturbed` asserts that its block deletes no CRD, configuration, Service or Secret of the user, and that
 the rollout (`kubelets.roll_out`) stops at most one speaker at a time.  `tool.apply(option, directory)`
 installs or upgrades Crier with one optional feature.  `Metallb(version, mode)` defaults to frr-k8s.
+`tool.manifests()` is what the tool has applied last.  `kubelets` are simulated, so no pod really runs.
 """
 
 import json
@@ -94,7 +95,7 @@ def set_up_metallb(site, tool, kubelets, start):
     site.inject_ca()
     site.add_secrets("memberlist", "metallb-memberlist")
     pool, advertisement = yaml.safe_load_all(README_POOL)
-    site.create_unchecked(POOLS, pool)
+    site.create_unchecked(POOLS, pool)  # bypasses the webhooks, which no pod serves
     site.create_unchecked(L2_ADVERTISEMENTS, advertisement)
     if start.mode != "native":
         site.create_metallb_peer()
@@ -114,18 +115,18 @@ def test_migrate_and_go_back(site, kubelets, tool, start):
     has_frr_k8s = start.mode == "frr-k8s"
     with site.undisturbed(kubelets, may_delete=partial(is_unused, start)):
         if has_frr_k8s:
-            site.run(KEEP_FRR_K8S)
+            site.run(KEEP_FRR_K8S)  # annotates the objects of FRR-K8s, so that no tool prunes them
         if words := UNPREPARED.get(type(tool)):
             assert words in site.refusal_of(lambda: tool.migrate(has_frr_k8s))
         site.run(PREPARE)
         site.inject_ca()  # MetalLB's controller reacts to each change of the CRD
         tool.migrate(has_frr_k8s)
-        site.run(DELETE_WEBHOOKS)
+        site.run(DELETE_WEBHOOKS)  # the guide's command that deletes MetalLB's validating webhooks
         for resource in ("namespaces", "secrets"):
             assert site.speaker_may_watch(resource), "MetalLB's speakers run until they are replaced"
     assert "crier-speaker" in tool.manifests()
     site.check_workloads(tool.manifests())
-    assert site.conversion() == "None"
+    assert site.conversion() == "None"  # by default, Crier has no conversion webhook
     assert site.serve("web") == "192.0.2.200"
 
     with site.undisturbed(kubelets):
@@ -138,7 +139,7 @@ def test_migrate_and_go_back(site, kubelets, tool, start):
 @pytest.mark.long
 @pytest.mark.parametrize("option", [None, "pod-failover"])
 def test_upgrade_and_roll_back(site, kubelets, tool, option):
-    releases.unpack(releases.RELEASES[-1], site.directory / "old")
+    releases.unpack(releases.RELEASES[-1], site.directory / "old")  # Crier's latest release
     tool.apply(option, "old")
     site.add_secrets("memberlist", "metallb-memberlist")
     kubelets.roll_out()
@@ -161,7 +162,7 @@ def test_turn_each_option_on_and_off(site, kubelets, tool):
         with site.undisturbed(kubelets):
             tool.apply(option)
         site.check_workloads(tool.manifests())
-        if option == "webhooks":  # the next step removes them
+        if option == "webhooks":  # prepare for the next step, which removes the conversion webhook
             site.inject_ca()
             site.run(PREPARE)
     assert site.conversion() == "None"

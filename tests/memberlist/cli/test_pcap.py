@@ -1,7 +1,8 @@
 """Tests the reader of pcap files, and `memberlist decode FILE`, with frames that scapy has built.
 
 `capture` puts frames into a pcap file; its `link` is pcap's link type, such as 1 for Ethernet.  `NACK` is the
-encoded gossip message nackResp with SeqNo 8.  A `Datagram` is (time, source, port, destination, port, data).
+encoded gossip message nackResp with SeqNo 8.  A `Datagram` is (time, source as "IP:port", source port, the
+same two for the destination, data).
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ ETHER = Ether(src="02:00:00:00:00:01", dst="02:00:00:00:00:02")
 V4 = IP(src="10.0.0.1", dst="10.0.0.2")
 V6 = IPv6(src="fd00::1", dst="fd00::2")
 GOSSIP = UDP(sport=7946, dport=7947) / NACK
-TIME = 1_700_000_000.25
+TIME = 1_700_000_000.25  # 22:13:20.25 UTC; `capture` gives every frame this time
 NAMES_V4 = ("10.0.0.1:7946", "10.0.0.2:7947")
 NAMES_V6 = ("[fd00::1]:7946", "[fd00::2]:7947")
 
@@ -102,7 +103,7 @@ def test_incomplete_packets_are_reported() -> None:
     whole = bytes(ETHER / V4 / GOSSIP)
     (datagram,) = read_all(capture(whole[:-1]))
     assert datagram.problem == "captured only in part"
-    (datagram,) = read_all(capture(whole[: 14 + 20 + 7]))
+    (datagram,) = read_all(capture(whole[: 14 + 20 + 7]))  # Ethernet, IP, and 7 of the 8 bytes of UDP
     assert datagram.problem == "captured only in part"
 
 
@@ -117,7 +118,7 @@ def test_incomplete_packets_are_reported() -> None:
         (capture(link=105), "link type 105"),  # Wi-Fi
         (capture(b"x")[:-1], "ends within"),
         (capture(b"x")[:-5], "ends within"),
-        (capture() + struct.pack("<4I", 0, 0, MAX_CAPTURE + 1, 0), "at most"),
+        (capture() + struct.pack("<4I", 0, 0, MAX_CAPTURE + 1, 0), "at most"),  # a packet beyond the limit
     ],
 )
 def test_other_files_are_refused(data: bytes, reason: str) -> None:
@@ -136,7 +137,7 @@ def test_the_command_prints_each_datagram_with_its_time_and_addresses(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = tmp_path / "gossip.pcap"
-    dns = ETHER / V4 / UDP(sport=5353, dport=53) / b"\x63?"
+    dns = ETHER / V4 / UDP(sport=5353, dport=53) / b"\x63?"  # the first byte, 99, is read as a message type
     file.write_bytes(capture(bytes(ETHER / V4 / GOSSIP), bytes(ETHER / V6 / GOSSIP), bytes(dns)))
     assert main(["decode", "--json", str(file)]) == 1  # the DNS packet is no gossip message
     first, second, third = map(json.loads, capsys.readouterr().out.splitlines())

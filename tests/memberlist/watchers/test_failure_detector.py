@@ -1,14 +1,16 @@
 """Tests the fast failure detector of the single member n0, without I/O.  test_simulation.py has clusters.
 
 Three *watchers* ping each member every 80 ms.  After 160 ms without an ack, a watcher *votes* against it by a
-`Suspect(incarnation, suspect, voter)`, and two votes make it unreachable.  A silence that has ended is
-remembered as a *pause*, and lengthens the member's timeout to `PAUSE_MARGIN` (1.5) times the pause.  If the
-member's host is silent, too (`HostReport`), the vote comes after 56 ms (`with_host`).  Such a sign is
-*evidence*.  A ping may be early or late by the fraction `COALESCING` of its interval, to save a wake-up.
+`Suspect(incarnation, suspect, voter)`.  The votes of half its watchers, usually two, make it unreachable.  A
+silence that has ended is remembered as a *pause*, and lengthens the member's timeout to `PAUSE_MARGIN` (1.5)
+times the pause.  If the member's host is silent, too (`HostReport`), the vote comes after 56 ms
+(`with_host`).  Such a sign is *evidence*.  To save a wake-up, a ping may be early or late by the fraction
+`COALESCING` of its interval.
 
 `start_detector(N)` returns n0, which knows n1 to nN at 10.0.1.1 and so on.  `core.tick` and `run_timers` let
 virtual time pass.  `find_sent(Type, effects)` lists the receiver and the content of the sent messages of a
-type.  `WatchedMember` is a watcher's state for one member.  The failover time is 0.1 s by default.
+type.  `WatchedMember` is a watcher's state for one member: `AwaitingAck`, `IndirectCheck` (others ping it,
+too), then `Suspected`, each with the time at which the silence began.  The default failover time is 0.1 s.
 """
 
 import random
@@ -183,7 +185,7 @@ def test_a_suspected_watcher_has_no_vote() -> None:
     assert ("Unreachable", victim) in reachability_events(effects)
 
 
-def test_a_member_that_answers_us_stays_reachable_to_us() -> None:
+def test_a_member_that_answers_us_stays_reachable_although_its_only_other_watcher_votes() -> None:
     core, _ = start_detector(2)
     now = core.next_deadline()
     for _, ping in find_sent(Ping, core.tick(now)):
@@ -300,7 +302,7 @@ def test_a_suspicion_is_sent_to_all_members_several_times() -> None:
     assert set(receivers) == addresses, "the suspect too, so that it can refute"
     assert min(receivers.values()) >= 4
     assert {name for name, accused in detector.suspected().items() if accused} == {silent}
-    assert set(detector.suspected()) == set(detector.watched_names)
+    assert set(detector.suspected()) == set(detector.watched_names)  # it has a bool for each watched member
 
 
 def test_after_one_lost_ping_an_answer_over_tcp_does_not_stop_the_pings() -> None:
@@ -333,7 +335,7 @@ def time_of_vote_against_silent_host(core: Core, vote_at: float) -> float:
 
 
 def test_watchers_agree_at_once_if_the_host_is_silent_for_both() -> None:
-    # Alone, n0 votes 56 ms after 0.03.
+    # Alone (n2's vote at 9.0 is too late), n0 votes 56 ms after 0.03.
     assert time_of_vote_against_silent_host(start_detector(5)[0], 9.0) == pytest.approx(0.086)
     assert time_of_vote_against_silent_host(start_detector(5)[0], 0.075) == pytest.approx(0.075)
 
@@ -359,7 +361,7 @@ def test_with_a_short_failover_time_one_helper_is_asked_and_the_tcp_ping_follows
 
 
 def test_a_member_that_has_paused_before_gets_its_time_from_each_watcher() -> None:
-    """n1's host has paused for 80 ms before.  So n0 waits for that long, although another watcher votes."""
+    """n1's host has paused for 80 ms before.  So n0 waits 1.5 times that, although n2 votes at 0.075."""
     core, detector = start_detector(5)
     detector._watched["n1"].host_pauses.add(0.08, 0.0, 1.0)  # length, time, longest pause that counts
     assert time_of_vote_against_silent_host(core, 0.075) == pytest.approx(0.03 + PAUSE_MARGIN * 0.08)
@@ -383,7 +385,7 @@ def test_a_silent_member_gets_extra_pings_after_40_ms_and_indirect_ones_after_80
     watched = make_watched()
     assert watched.urgent_ping_at() == pytest.approx(10.04)
     assert watched.next_step_at() == pytest.approx(10.08)
-    assert watched.indirect_timeout(watched.begin_check(10.08), 10.08) == pytest.approx(0.08)
+    assert watched.indirect_timeout(watched.begin_check(10.08), 10.08) == pytest.approx(0.08)  # until 160 ms
 
 
 def test_a_long_round_trip_time_extends_the_steps() -> None:
@@ -414,7 +416,7 @@ def test_a_pause_of_this_process_during_its_first_ping_does_not_delay_the_detect
         state=IndirectCheck(10.0, indirect_sent_at=10.0, evidence=Evidence(connection_ended=True))
     )
     watched.add_rtt(3.0)  # the sample contains the pause
-    assert watched.failure_timeout(10.0, with_host=True) < 0.5
+    assert watched.failure_timeout(10.0, with_host=True) < 0.5  # round trips add at most 4 * 80 ms
 
 
 def pause_until_suspected(
@@ -431,7 +433,7 @@ def test_a_pause_of_the_same_length_causes_no_second_suspicion() -> None:
     watched = make_watched()
     assert watched.failure_timeout(100.0, with_host=False) == pytest.approx(0.16)
     pause_until_suspected(watched, 0.4, 100.0)
-    assert watched.failure_timeout(500.0, with_host=False) > 0.5
+    assert watched.failure_timeout(500.0, with_host=False) > 0.5  # 1.5 * 0.4
     assert watched.failure_timeout(500.0, with_host=True) == pytest.approx(0.056), (
         "its host did not stand still"
     )
@@ -448,7 +450,7 @@ def test_a_failure_is_no_pause() -> None:
 
 def test_the_longest_pause_is_remembered_while_similar_ones_follow() -> None:
     pauses = PauseHistory()
-    for number in range(10):  # a pause of at least 75 % of the longest restarts its lifetime, last at 4.5
+    for number in range(10):  # 75 % of the longest pause restarts its lifetime; last after 4.5 lifetimes
         pauses.add(0.2 if number == 0 else 0.16, number * PAUSE_LIFETIME / 2, limit=1.0)
     assert pauses.expected(5 * PAUSE_LIFETIME, limit=1.0) == pytest.approx(PAUSE_MARGIN * 0.2)
     pauses.add(0.01, 5 * PAUSE_LIFETIME, limit=1.0)
@@ -459,11 +461,11 @@ def test_the_longest_pause_is_remembered_while_similar_ones_follow() -> None:
 
 def test_pauses_delay_a_failover_by_at_most_ten_failover_times() -> None:
     watched = make_watched()
-    for number, seconds in enumerate((0.5, 0.9, 1.3, 1.9, 2.6)):  # each is a little longer than the timeout
+    for number, seconds in enumerate((0.5, 0.9, 1.3, 1.9, 2.6)):  # those above 1 s are not remembered
         watched.state = IndirectCheck(100.0 * number, indirect_sent_at=100.0 * number)
         watched.mark_alive(100.0 * number + seconds)
-    assert watched.failure_timeout(500.0, with_host=False) == pytest.approx(1.0)
-    assert watched.time_for_pauses(500.0, with_host=False) == pytest.approx(1.0 - 0.16)
+    assert watched.failure_timeout(500.0, with_host=False) == pytest.approx(1.0)  # not 1.5 * 0.9
+    assert watched.time_for_pauses(500.0, with_host=False) == pytest.approx(1.0 - 0.16)  # the extra time
 
 
 def test_a_pause_that_is_too_long_to_wait_for_delays_no_failover() -> None:

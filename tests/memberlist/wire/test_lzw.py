@@ -17,7 +17,7 @@ from memberlist.errors import DecodeError
 from memberlist.wire import lzw
 from tests.memberlist.wire.lzw_codes import pack
 
-LIMIT = 1 << 22
+LIMIT = 1 << 22  # the most bytes that `decompress` may return
 
 
 def codes_of(text: bytes) -> list[tuple[int, int]]:
@@ -33,7 +33,7 @@ def codes_of(text: bytes) -> list[tuple[int, int]]:
         highest += 1
         if highest == overflow:
             width, overflow = width + 1, overflow * 2
-        if highest == 4095:
+        if highest == 4095:  # the table is full
             codes.append((256, width))
             width, highest, overflow = 9, 257, 512
             table.clear()
@@ -76,7 +76,7 @@ def test_the_codes_equal_those_of_a_simple_implementation(text: bytes) -> None:
 
 
 # Without a repeated pair of bytes, each byte is a code of its own.  These sizes end near each change of the
-# width and near the clear code (codes 511, 1023, 2047 and 4094 of the table).
+# width (table entries 511, 1023, 2047), near the clear code (4094), and near the first change after that.
 EDGES = [edge + offset for edge in (254, 766, 1790, 3837, 3838 + 254) for offset in range(-3, 4)]
 
 
@@ -128,9 +128,9 @@ def test_a_full_table_without_a_clear_stays_as_it_is() -> None:
     [
         b"",
         b"\x00",
-        lzw.compress(b"hello")[:-1],
+        lzw.compress(b"hello")[:-1],  # the end code is cut
         pack([(256, 9), (258, 9), (257, 9)]),  # an undefined code
-        pack([(256, 9), (97, 9), (300, 9), (257, 9)]),
+        pack([(256, 9), (97, 9), (300, 9), (257, 9)]),  # beyond the next entry, 258
         pack([(97, 9), (98, 9), (256, 9), (258, 9), (257, 9)]),  # defined, but before the clear
     ],
 )

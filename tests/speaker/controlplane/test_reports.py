@@ -2,11 +2,12 @@
 
 The cluster has the nodes iris1 and iris2, the pool 10.20.30.0/24 and an L2Advertisement.  `running` runs the
 control plane of iris1 with a fake data plane, whose `send` reports to it.  `announcing` also creates the
-Service `web` with 10.20.30.2.  `wait_for_vips` waits until the desired state has exactly these VIPs, and
-confirms it.  There, the first candidate in `dataplane.reachable` owns a VIP.  `wait_for_l2_statuses` takes
-pairs of node and Service.  `wait_for_events` waits for exactly these (Service, reason, message, count).
+Service `web` with 10.20.30.2.  The *desired state* lists the VIPs with their candidate nodes; `confirm_state`
+reports that the first candidate in `dataplane.reachable` owns each.  `wait_for_vips` waits for exactly these
+VIPs, and confirms.  `wait_for_l2_statuses` takes pairs of node and Service.  `wait_for_events` waits for
+exactly these (Service, reason, message, count); `assigned_event(service)` says that iris1 announces it.
 `NodeAddresses` is (addresses, subnets), which a speaker publishes in its Lease.  A *stand-in* does proxy ARP
-for a node whose speaker is down.  `assigned_event(service)` says that iris1 announces it.
+for a node whose speaker is down.  `embedded_api_only` leaves out the run with a real API server.
 """
 
 from __future__ import annotations
@@ -143,13 +144,13 @@ async def test_a_status_that_is_deleted_before_the_reply_to_its_creation_comes_b
         if kind is resources.SERVICE_L2_STATUSES and not deleted:
             deleted.append(decode_meta(answer).name)
             await cluster.api.delete(kind, deleted[0], namespace=SPACE)
-            await cluster.rest()
+            await cluster.rest()  # until the control plane has seen the deletion
         return answer
 
     monkeypatch.setattr(Api, "create", create_and_lose)
     async with announcing(cluster):
         (found,) = await wait_for_l2_statuses(cluster, {("iris1", "web")})
-        assert [found["metadata"]["name"]] != deleted != []
+        assert [found["metadata"]["name"]] != deleted != []  # each new status gets a generated name
 
 
 async def test_a_status_lists_the_configured_interfaces(cluster: Cluster) -> None:
@@ -185,10 +186,10 @@ async def test_missing_interfaces_and_conflicts_cause_events(cluster: Cluster) -
         await speaker.dataplane.confirm_state()
         await wait_for_events(cluster, assigned_event("web"), failed)
         for _ in range(4):  # Events begin with the third: a healed partition causes one or two conflicts
-            await speaker.dataplane.report_event("conflict", "10.20.30.2", "heard")
+            await speaker.dataplane.report_event("conflict", "10.20.30.2", "heard")  # any reason
         used = ("web", "addressConflict", 'LB IP "10.20.30.2" is also in use by another host: heard', 2)
         await wait_for_events(cluster, assigned_event("web"), failed, used)
-        mac = "02:00:00:00:00:99"
+        mac = "02:00:00:00:00:99"  # a report with the other host's MAC address is counted under that address
         await speaker.dataplane.report_event("conflict", "10.20.30.2", "heard", mac)
         await until(lambda: speaker.program.metrics.conflicts.value("10.20.30.2", mac))
 
@@ -226,7 +227,7 @@ async def test_a_vip_belongs_to_the_nodes_in_its_subnet(cluster: Cluster) -> Non
                 await until(
                     lambda: [vip.candidates for vip in speaker.dataplane.desired_state.vips] == [wanted]  # noqa: B023
                 )
-        assert not await state_annotations(cluster, "iris1")
+        assert not await state_annotations(cluster, "iris1")  # only older programs need the subnets there
         assert not await state_annotations(cluster, "iris2")
 
 
@@ -278,7 +279,7 @@ async def test_a_speaker_corrects_what_others_write_about_its_node(cluster: Clus
         )
         change = {"metadata": {"annotations": {**claims, "crier.dev/confirmed-node-addresses": "10.20.30.2"}}}
         await cluster.api.patch(resources.LEASES, "speaker-iris1", change, namespace=SPACE)
-        former = "crier.dev/former-node-addresses"  # the node seems to have had the address until now
+        former = "crier.dev/former-node-addresses"  # ignored: it now lists the forged address as lost
         await until(look, lambda found: {**found, former: ""} == before)
 
 

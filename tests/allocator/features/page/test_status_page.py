@@ -152,7 +152,7 @@ def test_text_from_the_cluster_is_escaped(one: str, two: str, three: str) -> Non
     usual = overview_with_a_move()
     usual_tags = [tag for tag, _ in Reader(html.page(with_texts(usual, "a", "b", "c"), "1")).elements]
     page = html.page(with_texts(usual, one, two, three), "1")
-    assert "\u202e" not in page
+    assert "\u202e" not in page  # it reverses the direction of the text that follows
     parsed = Reader(page)
     assert [tag for tag, _ in parsed.elements] == usual_tags
     assert not parsed.inside
@@ -196,7 +196,7 @@ def test_all_text_has_enough_contrast(mode: str) -> None:
     pairs = [(text, ground) for text in ("ink", "soft", "accent") for ground in ("ground", "card")]
     pairs += [(tone, f"{tone}-back") for tone in ("good", "warn", "bad", "info")] + [("soft", "track")]
     shades = [(found[text], found[ground]) for text, ground in pairs]
-    shades += [("#ffffff", found[f"n{number}"]) for number in range(html.PALETTE)]
+    shades += [("#ffffff", found[f"n{number}"]) for number in range(html.PALETTE)]  # the nodes' colours
     for one, other in shades:
         brighter, darker = sorted((luminance(one), luminance(other)), reverse=True)
         ratio = (brighter + 0.05) / (darker + 0.05)
@@ -210,6 +210,7 @@ def test_the_timeline_shows_every_announcement() -> None:
     assert [item.end - item.begin for item in row] == [300.0, 300.0]  # from 07:50 and from 07:55
     assert row[-1].end == now
     drawn = draw(summary, {})  # {}: the nodes' colours
+    # There are two drawings, each with one bar (`rect`) for each announcement.
     assert drawn.count("<rect") == 2 * drawn.count("<svg") == 4, "for a wide and for a narrow screen"
     assert draw(replace(summary, moves=()), {}) == ""
 
@@ -224,7 +225,7 @@ def test_the_timeline_shows_when_no_node_served() -> None:
         (announcements,) = find_announcements(replace(summary, outages=(outage,)), now).values()
         return [(each.node, (each.end - each.begin) / 60) for each in announcements]
 
-    owner = summary.moves[0].node
+    owner = summary.moves[0].node  # the node to which the VIP came at 07:55
     assert minutes_per_node("52", "55") == [("iris1", 2), ("", 3), (owner, 5)]
     assert minutes_per_node("57", "58") == [("iris1", 5), (owner, 2), ("", 1), (owner, 2)]
     assert minutes_per_node("58", "") == [("iris1", 5), (owner, 3), ("", 2)]
@@ -235,7 +236,7 @@ def test_the_timeline_shows_when_no_node_served() -> None:
 
 
 def test_many_vips_are_in_groups_and_can_be_filtered() -> None:
-    few = Reader(html.page(overview_with_a_move(), "1"))
+    few = Reader(html.page(overview_with_a_move(), "1"))  # the search field, id="find", needs over 20 VIPs
     assert "hidden" in next(item for item in few.all("p") if item.get("id") == "find")
     services = {f"s{number:03}": (f"10.20.30.{number}",) for number in range(100)}
     # No node answers for three of the 100 VIPs.
@@ -243,7 +244,7 @@ def test_many_vips_are_in_groups_and_can_be_filtered() -> None:
     many = Reader(html.page(summary, "1"))
     assert "hidden" not in next(item for item in many.all("p") if item.get("id") == "find")
     groups = [item["id"] for item in many.all("details") if (item["id"] or "").startswith("vips-")]
-    assert groups[0] == "vips-unanswered-default", "what is broken comes first"
+    assert groups[0] == "vips-unanswered-default", "what is broken comes first"  # vips-HEALTH-POOL
     assert not [item for item in many.all("details") if "open" in item]
 
 
@@ -366,7 +367,8 @@ async def test_only_criers_events_are_read_up_to_a_limit(monkeypatch: pytest.Mon
             )
         pods = PodClient(cluster.api, "metallb-system", Via.NODE, 1.0)
         found = await ClusterReader(cluster.api, "metallb-system", pods).read(OPTIONS)
-        # At least three of the speakers' 20 Events are read.  Messages are cut; a partial list is reported.
+        # The limit is checked after each page of the list, so 3 to all 20 of the speakers' Events are read.
+        # Messages are cut to 2048 characters, and a partial list is reported.
         assert 3 <= len(found.events) <= 20
         assert max(len(event.message) for event in found.events) <= 2048
         assert {event.component for event in found.events} == {"metallb-speaker"}

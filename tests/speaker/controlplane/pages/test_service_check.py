@@ -79,8 +79,8 @@ async def test_each_reply_of_kube_proxy_gives_its_state(answer, reply, monkeypat
     await serve(answer, use)
 
 
-async def test_a_kube_proxy_is_broken_after_several_queries(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A busy one may reply late."""
+async def test_a_kube_proxy_is_broken_only_after_max_failures(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A busy one may reply late, so the state stays "works" until the last of the silent checks."""
     replies = [Reply("works"), *[Reply("silent")] * kube_proxy.MAX_FAILURES, Reply("works")]
 
     async def ask(_host: str, _port: int, path: str) -> Reply:
@@ -145,7 +145,7 @@ def test_a_node_tries_what_its_kube_proxy_would_use() -> None:
     six = replace(pods, endpoints=(Endpoint(("fd00::1",), "n4"),))  # ignored: the VIP is IPv4
     address, dns = Connection("192.0.2.200", 80), Connection("192.0.2.200", 53, protocol="UDP")
     near, far = Connection("10.1.1.1", 8080, "n1"), Connection("10.1.2.1", 8080, "n2")
-    # Each port of the VIP, and one ready pod on each node, over TCP if possible.
+    # Each TCP or UDP port of the VIP, and one ready pod on each node, on one port: TCP if there is one.
     assert find_targets(web, [pods, six], "n1") == [address, dns, near, far]
     local = replace(web, external_traffic_policy="Local")
     assert find_targets(local, [pods, six], "n1") == [address, dns, near]
@@ -176,7 +176,7 @@ def test_the_status_page_asks_first_for_the_vips_with_the_oldest_replies() -> No
         return vip_status(f"192.0.2.{number}", owner, answered_at=now - age)
 
     statuses = [status(number, 20 + number) for number in range(40)]
-    # Left out: a result of the last 10 s, and a VIP without an owner.
+    # Left out: a result of the last 10 s, a VIP without an owner, and all beyond the oldest `MAX_VIPS` (25).
     found = find_vips_to_query([*statuses, status(50, 5), status(51, 99, None)], now)
     assert found == [f"192.0.2.{number}" for number in range(39, 39 - MAX_VIPS, -1)]
 
@@ -200,6 +200,7 @@ async def test_a_query_of_the_lan_waits_for_the_data_plane_until_a_timeout(autoj
     began = trio.current_time()
     state.store_report(VipStatuses(1, (old,)))
     await request_arp_checks(state, sent.append, ["192.0.2.1"])  # this time, the data plane reports nothing
+    # No result ever comes for a VIP that the data plane does not know, so the wait must end by itself.
     assert trio.current_time() - began == pytest.approx(LAN_TIMEOUT), (
         "a node that is no candidate gets no reply"
     )

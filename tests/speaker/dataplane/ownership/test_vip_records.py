@@ -1,19 +1,21 @@
 """Tests what the records decide: who responds for a VIP after failures, returns and partitions.
 
 A VIP's `Record` is (version, owning `node`, responding `speaker`); gossip spreads it, and the highest wins.
-`joined_speaker(me, *candidates, others=...)` has one VIP, for which by default only `me` is a candidate.
-`set_reachable` says which peers gossip reaches, and `apply_state` sets the candidates; both take the time
-last.  `actions` are effects without events, records and a takeover's gratuitous ARP.  `record_receivers` has
-None for all.  `away` nodes work without their speaker; `speakers` has the abilities of all peers, even lost
-ones.  `tiers` has the sizes of the groups of equally good candidates, the best first.
+`joined_speaker(me, *candidates, others=...)` has one VIP, by default with only `me` as a candidate.  The
+first candidate responds at once, with version 1; a speaker that does not respond is `Idle`.  `set_reachable`
+says which peers gossip reaches, and `apply_state` sets the candidates; both take the time last.  `actions`
+are effects without events, records and a takeover's gratuitous ARP.  `record_receivers` has None for all.
+`away` nodes work without their speaker; `speakers` has the abilities of all peers, even lost ones.  `tiers`
+has the sizes of the groups of equally good candidates, the best first.  Within a tier, a working owner keeps
+the VIP until the API names another first candidate.
 
 `handle_records(records, now, sender)` has no sender in gossip's periodic push/pull.  After a failure, each
 candidate has a *turn* of `TURN_TIMEOUT`, 0.5 s.  In a handover, the owner sends `QuerySuccessor`; the
-successor gets this *offer* in `handle_query`, which returns (VIPs for which it responds, effects).  With
-`wants_to_start`, the query is `QueryPredecessor`, "do you respond?", whose answer goes to `handle_reply`.  A
-*stand-in* does proxy ARP for an away node.  An `OLDER_RELEASE` keeps no records, and `Ability(0)` is MetalLB.
-`unable` names the networks on which a node has no interface; the VIP's is 0.  A record with "" *releases* the
-VIP.  `handle_first_contact` lets a new speaker respond, and `handle_frame` delivers a gratuitous ARP.
+successor gets this *offer* in `handle_query`, which returns (VIPs for which it responds, effects), and starts
+after `OFFER_DELAY`.  With `wants_to_start`, the query is `QueryPredecessor`, "do you respond?", whose answer
+goes to `handle_reply`.  A *stand-in* does proxy ARP for an away node.  An `OLDER_RELEASE` keeps no records,
+and `Ability(0)` is MetalLB.  `unable` names the networks on which a node has no interface; the VIP's is 0.  A
+record with "" *releases* the VIP.  `handle_first_contact` lets a new speaker respond.
 """
 
 from __future__ import annotations
@@ -107,7 +109,7 @@ def test_a_vip_stays_when_the_failed_node_returns() -> None:
     effects = set_reachable(ownership, {"a", "c"}, 9.0)
     assert (actions(effects), record_receivers(effects)) == ([], ["a"]), "the returned node learns who has it"
     effects = apply_state(ownership, desired_state("b", "a", "c", tiers=(3,), generation=2), 12.0)
-    assert actions(effects) == [], "the API names the new node"
+    assert actions(effects) == [], "the API names the new node"  # b is the first candidate now
     effects = apply_state(ownership, desired_state("a", "b", "c", tiers=(3,), generation=3), 20.0)
     assert actions(effects) == [StopGratuitous(VIP), QuerySuccessor(VIP, "a")], "a user moves it back"
 
@@ -251,14 +253,14 @@ def test_announcements_of_another_speaker_cause_one_message_a_second() -> None:
         for number in range(300)
         for effect in ownership.handle_frame(VIP, Sender(MAC, "b"), 5.0 + number / 100)
     ]
-    assert effects == [SendRecord(VIP, "b")] * round(3.0 / CONFLICT_INTERVAL)
+    assert effects == [SendRecord(VIP, "b")] * round(3.0 / CONFLICT_INTERVAL)  # 300 gratuitous ARPs in 3 s
 
 
 # ---------------------------------------------------------------------------------------------------- starts
 
 
 def test_a_record_can_come_before_its_vip() -> None:
-    for seconds, responds in ((1.0, False), (UNKNOWN_VIP_TTL, True)):
+    for seconds, responds in ((1.0, False), (UNKNOWN_VIP_TTL, True)):  # then b's record has expired
         ownership = joined_speaker("a", others={"b"})
         apply_state(ownership, DesiredState(2, ()), 1.0)  # generation 2 has no VIPs
         ownership.handle_records([(VIP, Record(5, "b", "b"))], 2.0)
@@ -377,10 +379,10 @@ def test_another_speaker_writes_the_record_for_one_that_keeps_none() -> None:
     assert record_of(ownership) == Record(6, "b", "b")
 
 
-def test_if_an_older_speaker_responds_too_the_first_by_name_remains() -> None:
+def test_after_a_gratuitous_arp_of_an_older_speaker_the_first_by_name_keeps_responding() -> None:
     for name, other in ("ab", "ba"):
         ownership = joined_speaker(name, name, other, others={other}, abilities=OLDER_RELEASE)
-        if phase_of(ownership) is Waiting:
+        if phase_of(ownership) is Waiting:  # before it responds, a new speaker asks the older one
             ownership.handle_reply([VIP], other, 0.1, responds=False)
         assert actions(ownership.handle_frame(VIP, Sender(MAC, other), 2.0)) == [QueryPredecessor(VIP, other)]
         assert ownership.handle_query([VIP], other, 2.0, wants_to_start=True) == ([VIP], [])

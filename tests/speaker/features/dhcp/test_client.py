@@ -1,9 +1,11 @@
 """Runs the DHCP client, which holds leases for VIPs, against scripted servers on a simulated clock.
 
 A `WantedLease` is the controller's order: (pool, client, Service, made-up MAC address, host name, revision).
-Its `Grant` is (address, server, seconds).  A held lease is renewed by a REQUEST without a server, then by one
-that names it, and only then by a DISCOVER; without a reply, each is sent twice.  A lease's `problem` is None
-during its first attempt, and "" after a success.  It `holds` its address unless that was refused or released.
+Its `Grant` is (address, server, seconds).  A lease that begins with a grant renews it at once, and counts the
+seconds from then.  It renews by a REQUEST without a server; after a NAK or silence, by one that names the
+server, and only then by a DISCOVER.  Without a reply, each is sent twice, 4 s (`REPLY_TIMEOUT`) apart.  A
+lease's `problem` is None during its first attempt, and "" after a success.  It `holds` its address unless
+that was refused or released.
 """
 
 from __future__ import annotations
@@ -111,7 +113,7 @@ def test_a_nak_for_an_offer_does_not_refuse_the_present_address():
     def offer_and_take_back(message):
         if message.type is DISCOVER:
             return OFFER, OURS
-        return (NAK, IPv4Address(0)) if lan.sent[-2:][0][1].type is DISCOVER else None
+        return (NAK, IPv4Address(0)) if lan.sent[-2:][0][1].type is DISCOVER else None  # ignores renewals
 
     lan = Lan(HELD)
     lan.run(60, offer_and_take_back)
@@ -122,8 +124,8 @@ def test_a_nak_for_an_offer_does_not_refuse_the_present_address():
 def test_a_server_that_returns_during_a_discover_does_not_move_an_expired_lease():
     lan = Lan(HELD)
     lan.run(7200, silence)
-    # Run until the first DISCOVER of an attempt, so that the server has missed the REQUESTs.
-    while lan.run(1, silence) != [DISCOVER] or lan.sent[-2][1].type is DISCOVER:
+    # The server misses the REQUESTs of an attempt.  So the lease skips one offer, and requests `OURS` again.
+    while lan.run(1, silence) != [DISCOVER] or lan.sent[-2][1].type is DISCOVER:  # to its first DISCOVER
         pass
     lan.run(60, lambda message: (OFFER, OTHER) if message.type is DISCOVER else (ACK, message.address))
     assert (lan.lease.grant, lan.lease.problem) == (HELD.grant, "")
@@ -155,7 +157,7 @@ def test_a_new_lease_does_not_take_the_address_of_one_that_the_server_has_forgot
     lan.client.set_wanted([HELD, replace(NEW, mac="02:00:00:00:00:02")], lan.now)
     # The new lease is offered `OURS`.  The client drops this offer, and renews the old lease at once.
     assert lan.run(1, server(OURS)) == [DISCOVER, REQUEST]
-    assert lan.sent[-1][1].chaddr == HELD.chaddr
+    assert lan.sent[-1][1].chaddr == HELD.chaddr  # the MAC address
 
 
 def test_many_leases_are_requested_one_after_the_other():
@@ -197,7 +199,7 @@ def test_an_offered_address_is_released_because_its_ack_may_be_under_way():
     lan = Lan(NEW)
     lan.run(1, lambda message: (OFFER, OURS) if message.type is DISCOVER else None)
     lan.client.set_wanted([replace(NEW, revision=2, is_released=True)], lan.now)
-    assert lan.run(1, silence) == [RELEASE]
+    assert lan.run(1, silence) == [RELEASE]  # the repetition is not due yet
     assert lan.sent[-1][1].address == OURS
 
 
@@ -221,7 +223,7 @@ def test_a_refusal_ends_with_the_next_ack():
 
 def test_a_renewal_postpones_the_expiry():
     lan = Lan(HELD)
-    lan.run(3500, server(OURS))
+    lan.run(3500, server(OURS))  # renews at least every 5 minutes, each time for 3600 s
     lan.run(3000, server(OTHER))
     assert lan.lease.grant == HELD.grant
 

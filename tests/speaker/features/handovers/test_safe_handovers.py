@@ -1,10 +1,11 @@
 """Tests to which node a speaker offers a VIP that should leave it, and how it tests that node first.
 
-A VIP should leave if the node is cordoned, or all its ready pods are on one other node.  A `Handover` is
-(Services, VIPs, target).  The best target is among the `persistent_peers`, which forward open connections
-back; then it has a ready pod, the fewest VIPs, and the first name.  Its test sends SYNs for the VIP to it.  A
-`Review` is (`passed`, `to_test`, `failed`, `successors`); `successors` get the VIPs if the speaker stops now,
-tested or not.  Strings have a letter for each node.  A *pinned* Service has a node that a user has chosen.
+A VIP should leave if the node is cordoned, if all its ready pods are on one other node, or if it has the
+policy Local and ready pods only elsewhere.  A `Handover` is (Services, VIPs, target).  The best target is
+among the `persistent_peers`, which forward open connections back; then it has a ready pod, the fewest VIPs,
+and the first name.  Its test sends SYNs to each port of the VIP (`test.targets`).  A `Review` is (`passed`,
+`to_test`, `failed`, `successors`); `successors` get the VIPs if the speaker stops now, tested or not.
+Strings have a letter for each node or pod.  A *pinned* Service has a node that a user has chosen.
 """
 
 from __future__ import annotations
@@ -109,7 +110,7 @@ def test_a_handover_to_the_pods_is_offered_only_after_a_test(a: NodeA) -> None:
         lambda a: a.put_service(ready="b", is_pinned_by_user=True),
         lambda a: setattr(a, "reachable", "ac"),
         lambda a: a.change(nodes={**a.view.nodes, "b": node("b", drain="*")}),
-        lambda a: a.change(metallb_election=True),
+        lambda a: a.change(metallb_election=True),  # MetalLB's hash chooses the owner, so nothing can move
         lambda a: a.change(services={}),
     ],
     ids=["pod here", "replicas", "pinned", "dead", "drained", "MetalLB", "deleted"],
@@ -156,6 +157,7 @@ def test_a_node_that_fails_its_test_is_passed_over_reported_and_tried_again(a: N
     a.cordon()
     review = a.run_tests(failing="b", seconds=0.1)  # two failures, after which the next target is tried
     assert (targets(review.passed), review.failed, review.successors) == ("c", [], {VIP: "c"})
+    # `FAILURES_TO_REPORT` is 6 failures in a row.  They take about 3 s, so as many seconds are enough.
     assert a.run_tests(failing="b", seconds=FAILURES_TO_REPORT).failed == [TO_B]
     assert a.run_tests(seconds=RETEST_INTERVAL)[:3] == ([TO_B], [], [])
 
@@ -224,7 +226,7 @@ async def test_a_target_is_not_blamed_for_a_port_that_is_closed_through_this_nod
     a: NodeA, monkeypatch: pytest.MonkeyPatch, local: bool, own_outcome, may_move: bool
 ) -> None:
     """Node b refuses the SYNs.  `own_outcome` is the error of a connection through node a, if any."""
-    a.put_service(ready="b", local=local)
+    a.put_service(ready="b", local=local)  # with Local, node a's error is not about the pod of node b
     test = choose_test(a.handovers.plan, [a.handovers.plan.services[WEB]], "b")
     refusals = [replace_field(each, sent=3, refused=3) for each in test.targets]
     context = MagicMock(send_test_syns=AsyncMock(return_value=refusals))

@@ -11,7 +11,8 @@ begin or have ended.  `count_served` counts a node's own connections, also those
 `opened.reply` sends a segment of the server; `sees_server=False` is a network plugin that hides these.  A
 `stray_segment` belongs to no connection.  A connection waits 5 s for a silent node or pod, and tests move
 `since` back to let time pass.  `EXTRA_TIME` prolongs all short lifetimes.  `Sizes` is (connections, their
-second table, UDP flows, clients), and `limit_rate` takes (per second, at once).
+second table, UDP flows, clients), and `limit_rate` takes (per second, at once).  `memory.ENTRY` is the bytes
+per flow.  A node's `transmit` lets a packet leave it.  `count_open` counts what a drain would wait for.
 """
 
 from __future__ import annotations
@@ -99,7 +100,7 @@ def test_a_late_packet_of_the_server_revives_no_connection(lan):
 
 def test_a_syn_alone_takes_no_room_and_a_flood_does_not_wait_for_a_silent_node(lan):
     lan["a"].set_peers(lan.nodes.values(), silent="c")
-    assert lan.send(stray_segment(VIP), silent="c").ends_at == "lost"
+    assert lan.send(stray_segment(VIP), silent="c").ends_at == "lost"  # a asks c, which may have the flow
     lan["a"].change_flows("connections", lambda flow: flow._replace(expires=0))  # forgets that search
     # In a SYN flood, `recent` may lose the node's own connections, so it serves unknown segments itself.
     lan["a"].configure(handshakes=limit_rate(1 / 86400, 5))
@@ -119,6 +120,7 @@ def test_a_connection_that_a_pod_opens_from_its_vip_does_not_wait_for_a_silent_n
 
 
 def test_a_packet_that_the_node_only_passes_on_is_no_flow_of_its_own(lan):
+    # The source is the VIP, as in a server's packet.  But the TTL marks a frame between nodes.
     lan["a"].transmit(ip_from(VIP, Signal.ASK) / TCP(sport=PORT, dport=9, flags="A"))
     assert lan["a"].read("recent") == {}
 
@@ -142,7 +144,7 @@ def test_a_connection_ends_if_its_pod_does_not_reply_for_longer_than_the_wait(la
         )
         return opened.send("PA", "b", data=b"?").ends_at
 
-    assert [repeat(seconds) for seconds in (0, 0, 0, 6)] == ["a"] * 4  # 3 tries, the wait, and a last try
+    assert [repeat(seconds) for seconds in (0, 0, 0, 6)] == ["a"] * 4  # 3 tries, and a last one after 5 s
     if pod_returns:
         opened.reply("A")
     assert repeat(6) == ("a" if pod_returns else "b")
@@ -180,13 +182,13 @@ def test_without_a_speaker_the_program_finds_a_dead_node_by_itself(lan):
     opened, node = lan.connect(VIP), lan["b"]
     key = PeerKey(node_id("a"), NO_INTERFACE).pack()
 
-    # `last_test=0` makes the program's next test of the peer due, and `first_test=0` ends the wait.
+    # b tests the silent a with frames.  `last_test=0` makes the next test due; `first_test=0` ends the wait.
     def repeat(**earlier):
         peer = Peer.unpack(node.program.maps["peers"].get(key))
         node.program.maps["peers"].put(key, peer._replace(**earlier).pack())
         return opened.send("A", "b", silent="a").ends_at
 
-    node.configure(connection_wait=3600)
+    node.configure(connection_wait=3600)  # while the speaker runs, the program counts no `unanswered` tests
     assert [repeat(last_test=0) for _ in range(4)] == ["lost"] * 4
     assert Peer.unpack(node.program.maps["peers"].get(key)).unanswered == 0, "that is the speaker's job"
     node.configure(speaker_until=0)  # the speaker's heartbeat has expired
@@ -206,7 +208,7 @@ def test_a_full_table_ends_no_connection_and_the_second_one_takes_more(lan):
         assert {each.send(silent="c").ends_at for each in opened} == {"a"}
         assert small.program.was_flow_table_full()
         assert small.counters.mine_full > 0  # own connections that found no room
-        small.tables.grow()
+        small.tables.grow()  # adds the second table: now 4 + 8 connections fit
         assert (
             {each.send().ends_at for each in opened}
             == {each.send("A", "b").ends_at for each in opened}
@@ -237,7 +239,7 @@ def test_a_sweep_adds_the_second_table_of_udp_flows(lan, monkeypatch):
 
 def test_a_burst_of_new_flows_fits_before_any_table_has_grown():
     sizes = memory.choose_sizes(512 * MIB)
-    assert min(sizes.connections // 2, sizes.first_streams) >= 50_000
+    assert min(sizes.connections // 2, sizes.first_streams) >= 50_000  # the first TCP and UDP tables
 
 
 @pytest.mark.parametrize("limit", [160 * MIB, 256 * MIB, 512 * MIB, 4096 * MIB])
@@ -254,7 +256,7 @@ def test_a_restart_beside_full_tables_leaves_room_for_a_speaker_that_starts(limi
     assert limit - memory.ENTRY * flows >= 110 * MIB  # a new speaker needs less than its reserve of 128 MiB
 
 
-def test_with_the_shipped_memory_limit_a_million_flows_are_adopted_before_the_takeover():
+def test_with_the_shipped_memory_limit_a_new_speaker_may_load_a_million_flows_beside_the_old_tables():
     assert memory.count_flows_beside_predecessor(512 * MIB) > 1 << 20
 
 

@@ -3,6 +3,8 @@
 The backend writes an FRRConfiguration for node-2.  `peer()` is `tor` at 10.9.0.1 in AS 65000, seen from AS
 65001, with a connect time of 1 s.  `apply` takes the peers, their routes (`paths`) and the Node.  `pause` is
 the least time between two writes.  With `secrets`, the spec names a peer's Secret, if it has one.
+The backend reports a `SessionView` for each peer: `sent` counts the peer's routes while the session is up,
+and `since` is the time of the last change of `state`.
 """
 
 from __future__ import annotations
@@ -105,7 +107,7 @@ def test_every_field_of_peers_and_routes_reaches_the_object() -> None:
         "node-2",
         secrets=False,
     )
-    assert found == yaml.safe_load(EVERY_FIELD)
+    assert found == yaml.safe_load(EVERY_FIELD)  # its other timers and BFD values are the defaults
 
 
 @pytest.mark.parametrize(("local_asn", "written"), [(65009, 65009), (65001, None)])
@@ -117,8 +119,8 @@ def test_a_local_asn_is_written_at_the_neighbor_and_only_if_it_differs_from_my_a
     assert (neighbor["connectTime"], neighbor["password"]) == ("30s", "geheim")  # 30 s is the default
 
 
-def test_a_prepend_is_no_fault_if_a_cordon_adds_it_or_frr_k8s_supports_it() -> None:
-    # A cordoned node adds one prepend itself.  The set has the fields that this FRR-K8s lacks.
+def test_a_prepend_is_not_reported_as_ignored_if_a_cordon_adds_it_or_frr_k8s_supports_it() -> None:
+    # A cordoned node adds one prepend itself.  The second argument has the fields that FRR-K8s lacks.
     cordoned = paths("203.0.113.9/32", path=RoutePath((GRACEFUL_SHUTDOWN,), prepend=1))
     assert not document.explain_ignored_setting(cordoned, {document.PREPEND})
     assert not document.explain_ignored_setting(paths("203.0.113.9/32", path=RoutePath(prepend=1)), set())
@@ -201,7 +203,7 @@ async def test_one_object_has_all_peers_and_routes(cluster: Cluster, nursery: tr
     updated = await cluster.configuration()
     assert updated is not None
     assert updated["metadata"]["uid"] == made["metadata"]["uid"]
-    await trio.sleep(0.7)
+    await trio.sleep(0.7)  # the backend checks its write again after 0.5 s
     assert (await cluster.configuration() or {})["metadata"]["resourceVersion"] == updated["metadata"][
         "resourceVersion"
     ], "defaults the API adds are no reason to write again"
@@ -226,9 +228,9 @@ async def test_peers_with_graceful_restart_outlive_the_speaker_unless_it_leaves(
     await cluster.wait_for_neighbors("10.9.0.1", "10.9.0.3")
     backend.apply(peers, routes, dataclasses.replace(NODE, leaving=is_leaving))  # as after a cordon
     await backend.close()
-    backend.apply(peers, {}, NODE)  # too late
+    backend.apply(peers, {}, NODE)  # ignored after `close`
     await trio.sleep(2 * WRITE_INTERVAL)
-    await FrrK8sBackend(cluster.api, "node-2", SPACE).close()  # a successor that ends before its first plan
+    await FrrK8sBackend(cluster.api, "node-2", SPACE).close()  # without an `apply`, it changes nothing
     left = await cluster.configuration()
     assert (left is None) == is_leaving
     for router in left["spec"]["bgp"]["routers"] if left else ():
@@ -254,14 +256,14 @@ async def test_the_object_follows_the_routes_and_the_host_name(cluster, nursery)
         pytest.param({}, {"passwordSecret": {"name": "tor"}}, id="the same namespace"),
         pytest.param({"own_namespace": "other"}, {"password": "geheim"}, id="another namespace"),
         pytest.param(
-            {"own_namespace": "other", "secret_passthrough": True},
+            {"own_namespace": "other", "secret_passthrough": True},  # the Secrets are in FRR-K8s's namespace
             {"passwordSecret": {"name": "tor"}},
             id="passthrough",
         ),
     ],
 )
 async def test_a_secret_is_referred_to_if_frr_k8s_can_read_it(cluster, nursery, options, wanted):
-    backend = FrrK8sBackend(cluster.api, "node-2", SPACE, **options)
+    backend = FrrK8sBackend(cluster.api, "node-2", SPACE, **options)  # `own_namespace` is the speaker's
     nursery.start_soon(backend.run)
     backend.apply([peer(password=b"geheim", password_secret="tor")], {}, NODE)
     (neighbor,) = (await until(cluster.configuration))["spec"]["bgp"]["routers"][0]["neighbors"]
@@ -277,7 +279,7 @@ async def test_a_write_under_way_does_not_outlive_the_speaker(cluster, nursery):
     backend.apply([peer("tor")], {}, NODE)
     await until(lambda: faults.counted.get("create frrconfigurations.frrk8s.metallb.io"))
     await backend.close()
-    await at_rest([cluster.api])
+    await at_rest([cluster.api])  # until no request is under way
     assert await cluster.configuration() is None
 
 
@@ -331,7 +333,7 @@ async def test_an_older_frr_k8s_does_not_get_what_it_would_drop(cluster, nursery
     longer = paths("203.0.113.9/32", path=RoutePath(prepend=3))
     peers = [peer("own", "10.9.0.7", local_asn=65009), peer("tor")]
     backend.apply(peers, {}, NODE)
-    await cluster.wait_for_neighbors("10.9.0.1")
+    await cluster.wait_for_neighbors("10.9.0.1")  # the backend sees `localASN` vanish, and removes that peer
     backend.apply(peers, {"tor": longer}, NODE)
     assert "update it to 0.0.24 or newer" in view(backend, "own").last_error
     await cluster.report_session("one", peer="10.9.0.1", vrf="", bgpStatus="Established")
@@ -345,7 +347,7 @@ async def test_an_older_frr_k8s_does_not_get_what_it_would_drop(cluster, nursery
 
 async def test_errors_of_frr_k8s_are_reported(cluster: Cluster, nursery: trio.Nursery) -> None:
     status = {"lastConversionResult": "success", "lastReloadResult": "failed: peer\n x"}
-    status["runningConfig"] = "password geheim"
+    status["runningConfig"] = "password geheim"  # must not appear in the error
     await cluster.make(FRR_NODE_STATES, "node-2", status=status)
     backend = FrrK8sBackend(cluster.api, "node-2", SPACE)
     nursery.start_soon(backend.run)
