@@ -33,13 +33,16 @@ class StandaloneSpeakers:
         directory.mkdir(exist_ok=True)
         return directory
 
-    def start(self, node: str, *arguments: str, secret: str = SECRET) -> LabProcess:
-        """Start the speaker of a node with the VIP `VIP4`.  `arguments` can override the other flags."""
+    def start(self, node: str, *arguments: str, secret: str = SECRET, ipv6: bool = False) -> LabProcess:
+        """Start the speaker of a node with the VIP `VIP4`.  `ipv6`: gossip uses IPv6.
+
+        `arguments` override the other flags, but `--vip` and `--peers` add to them.
+        """
         if (last := self._processes.all.get(f"speaker-{node}")) is not None:
             last.popen.wait(STOP_TIMEOUT)
         key = self.directory(node) / "key"
         key.write_text(secret, encoding="utf-8")
-        peers = ",".join(str(host.ipv4) for host in self._lan.nodes.values())
+        peers = ",".join(str(host.ipv6 if ipv6 else host.ipv4) for host in self._lan.nodes.values())
         command = [
             *(entry_point("crier-speaker"), f"--vip={VIP4}", f"--peers={peers}", f"--key-file={key}"),
             *(f"--state-dir={self.directory(node) / 'state'}", *arguments),

@@ -171,9 +171,8 @@ async def test_the_vip_moves_to_a_machine_that_works() -> None:
 
 async def test_ipv6_and_a_lost_carrier() -> None:
     async with machines() as lab:
-        peers = ",".join(str(lab.host(node).ipv6) for node in NODES)
         for node in NODES:
-            lab.speakers.start(node, CHECK, f"--vip={VIP6}", f"--peers={peers}")  # added to the IPv4 ones
+            lab.speakers.start(node, CHECK, f"--vip={VIP6}", ipv6=True)
         await lab.until(lambda: len(lab.holders(VIP6)) == 1, "one machine has the IPv6 VIP")
         await lab.until_candidates(3)
         (owner,) = lab.holders(VIP6)
