@@ -5,6 +5,7 @@ kube-apiserver.  `open_controller` runs a controller.  `cluster.rest()` waits un
 left to write.  `events_with(reason)` lists (object, message, count).  `pool_counters` returns a pool's
 status, each count as (IPv4, IPv6).  `ips` reads a Service's status, and `pool_of` its annotation with the
 pool's name.  The ConfigurationState is the object in which the controller says if the pools are valid.
+A Service asks for one IPv4 address by default.  A refusal ends with why each pool does not fit, in brackets.
 """
 
 from __future__ import annotations
@@ -98,7 +99,7 @@ async def test_dual_stack_comes_and_goes(open_any_cluster: OpenCluster) -> None:
         why = "no available IPs in pool p for ipv6 IPFamily (p: has no ipv6 addresses)"
         failed = f"cannot assign additional IP in PreferDualStack: {why}"
         await until(lambda: cluster.events_with("AdditionalAssignFailed") == [("s", failed, 1)])
-        # it does not leave for a pool that has both
+        # The Service does not move to a new pool that has both families.
         await cluster.add_pool("dual", "198.51.100.0/31", "2001:db8:9::/127", autoAssign=False)
         await cluster.rest()
         assert cluster.ips("s") == ["192.0.2.0"]
@@ -144,6 +145,7 @@ async def test_overlapping_pools_one_after_the_other(open_any_cluster: OpenClust
         assert {(name, said) for name, said, _ in cluster.events_with("ConfigurationError")} == {
             (name, f"configuration error: {text}") for name in ("one", "two")
         }
+        # The rejected pool counts as unknown, and "one" is not the pool that b requests.
         await cluster.add_service("b", annotations={"metallb.io/address-pool": "two"})
         why = "not all pools are in use, because of faults in two (one: not requested)"
         await until_refused(cluster, "b", f'unknown pool "two"; {why}')
@@ -153,7 +155,7 @@ async def test_overlapping_pools_one_after_the_other(open_any_cluster: OpenClust
         await until(lambda: cluster.configuration_state().get("result") == "Valid")
         await cluster.rest()
         assert cluster.ips("a") == ["192.0.2.200"]
-        await until(lambda: cluster.pool_of("a") == "two")
+        await until(lambda: cluster.pool_of("a") == "two")  # its address is now in that pool
 
 
 async def test_the_status_of_a_pool(open_any_cluster: OpenCluster, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -170,7 +172,7 @@ async def test_the_status_of_a_pool(open_any_cluster: OpenCluster, monkeypatch: 
         await until(lambda: cluster.pool_counters("one") == {"assigned": (0, 0), "available": (8, 8)})
 
 
-async def test_configuration_findings_appear_and_disappear(open_any_cluster: OpenCluster) -> None:
+async def test_faulty_advertisements_get_events_and_allocation_goes_on(open_any_cluster: OpenCluster) -> None:
     async with open_any_cluster() as cluster, open_controller(cluster):
         await cluster.add_pool("p", "192.0.2.0/28")
         await cluster.add_service("s")
@@ -202,12 +204,11 @@ async def test_configuration_findings_appear_and_disappear(open_any_cluster: Ope
 
 @on_virtual_clock
 async def test_the_condition_of_older_controllers_is_removed() -> None:
-    """Older releases wrote this condition.  MetalLB's tests compare whole objects, and fail on it."""
+    """Older releases of Crier wrote `former`.  MetalLB's tests compare whole objects, and fail on it."""
     async with open_cluster() as cluster:
         body = {"metadata": {"name": "controller"}}
         await cluster.api.create(resources.CONFIGURATION_STATES, body, namespace=SYSTEM)
-        # The type, status and reason.
-        former = Condition("configurationReviewed", "True", "Reconciled")
+        former = Condition("configurationReviewed", "True", "Reconciled")  # type, status, reason
         await cluster.api.apply(
             resources.CONFIGURATION_STATES,
             condition_document("controller", SYSTEM, former, datetime.now(UTC)),

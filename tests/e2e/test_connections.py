@@ -1,9 +1,11 @@
 """Keeps connections open through a whole cluster while addresses and routes move, and nodes fall silent.
 
-`open_client` starts three nodes with one Service.  `client.connect(n, nodes)` opens at least n connections to
-each VIP, until each of these nodes serves one.  `check` (`send`, then `receive`) asserts that each open
-connection still gets a response from the same node.  `settle` waits until connection persistence works on all
-nodes, and returns the owner of the VIPs.  A silent `cut` drops all frames of a node, but leaves its carrier.
+`open_client` starts three nodes with one `Local` Service and a pod on each, so the node that gets a new
+connection serves it.  `client.connect(n, nodes)` opens at least n connections to each VIP, until each of
+these nodes serves one.  `check` (`send`, then `receive`) asserts that each open connection still gets a
+response from the same node: a BPF program, *connection persistence*, forwards the packets there.  `settle`
+waits until that works on all nodes, and returns the owner of the VIPs, which is `answering` ARP and NDP.
+A silent `cut` drops all frames of a node, but leaves its carrier.
 """
 
 from __future__ import annotations
@@ -65,7 +67,7 @@ async def test_layer_2_connections_survive_moves_silences_and_changes_of_the_set
 
 
 async def test_connections_outlive_the_speaker_of_a_cordoned_node_and_are_reset_at_its_power_off():
-    """Connections wait ten minutes for a silent node here, so only its shutdown notice explains resets."""
+    """A cordoned node whose speaker has left is shutting down, so peers do not wait for its return."""
     async with open_client(("IPv4",)) as client:
         cluster = client.cluster
         node = await client.settle()
@@ -81,14 +83,14 @@ async def test_connections_outlive_the_speaker_of_a_cordoned_node_and_are_reset_
                     assert status and "left" in [each["state"] for each in status["members"]]  # noqa: PT018
         client.check()
 
-        cluster.power_off(node)
+        cluster.power_off(node)  # for any other silent node, the peers would wait ten minutes here
         client.send()
         for sock in client.opened:
             with pytest.raises(ConnectionResetError):
                 sock.recv(4096)
 
 
-@pytest.mark.parametrize("hook", ["auto", "tc"])
+@pytest.mark.parametrize("hook", ["auto", "tc"])  # "auto" prefers tcx; "tc" adds a clsact qdisc
 async def test_remove_bpf_leaves_no_program_state_file_or_pinned_map(hook):
     async with open_client(("IPv4",), bpffs=True) as client:
         cluster, node = client.cluster, "node-1"
@@ -100,7 +102,7 @@ async def test_remove_bpf_leaves_no_program_state_file_or_pinned_map(hook):
             async for attempt in eventually():
                 with attempt:
                     assert await cluster.status(node)
-            return Path(f"/proc/{speaker.pid}/root", *files.bpffs.parts[1:])
+            return Path(f"/proc/{speaker.pid}/root", *files.bpffs.parts[1:])  # the speaker's bpffs
 
         await client.settle()
         bpffs = await restart(CRIER_BPF_HOOK=hook)
@@ -123,7 +125,7 @@ async def test_routed_connections_survive_when_a_node_withdraws_and_joins():
         await wait_for_next_hops(3)
         await client.settle()
         await client.connect(20, nodes)
-        await cluster.stop_speaker(nodes[0])
+        await cluster.stop_speaker(nodes[0])  # this ends its BGP session, but its pod goes on
         await wait_for_next_hops(2)
         client.check()
         await client.connect(20, nodes[1:])

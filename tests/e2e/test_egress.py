@@ -1,4 +1,4 @@
-"""Pods send from the address of their Service, as a server outside sees it.  The tests share one cluster.
+"""Tests egress: pods send from their Service's VIP, as a server outside sees it.  All tests share a cluster.
 
 `lab` has node-1 to node-3, and the Services `mail` (the default) and `sip` (UDP, `SIP_PORT`).  `switch_on`
 turns egress on; `start_pods` also starts a pod on each node.  `open_calls(pods, count)` opens TCP and UDP
@@ -6,6 +6,7 @@ flows to `SERVER`, a pair of IPv4 and IPv6 addresses; `NARROW_SERVER` has a smal
 source address and port that the server sees for each flow, and `check` also asserts that this is the VIP.
 `source` returns that address for a new flow.  `move` gives the VIPs to a node; `settle` returns their one
 owner.  `wait_for` waits until the speaker lists a pod under "pods" (it has SNAT) or "waiting" (not yet).
+Without egress, a pod's packets leave with its node's address.  `has_rules`: a node has egress nftables rules.
 """
 
 from __future__ import annotations
@@ -73,7 +74,7 @@ def test_tcp_udp_and_pings_of_pods_on_all_nodes_have_the_address(lab):
     lab.cleanup.callback(netns.nft, outside, "delete table inet allow")
     for pod in pods:
         for server in SERVER:
-            lab.run_on(pod.netns, "ping", "-c1", f"-w{PATIENCE:.0f}", server)
+            lab.run_on(pod.netns, "ping", "-c1", f"-w{PATIENCE:.0f}", server)  # raises without a reply
 
 
 def test_icmp_errors_and_fragments_reach_the_pod(lab):
@@ -107,6 +108,7 @@ def test_a_pod_that_connects_before_the_api_has_its_address_waits(lab):
 
 
 def test_a_pod_sends_before_its_service_has_a_ready_endpoint(lab):
+    """Without a ready `backend-*` pod, no node replies to ARP or NDP for a VIP, until egress is turned on."""
     for node in NODES:
         path = f"/api/v1/namespaces/default/pods/backend-{node}/status"
         lab.cleanup.callback(lab.cluster.kubelet.set_pods_ready, node, True)
@@ -144,7 +146,7 @@ def test_a_drain_a_move_an_upgrade_and_a_cut_end_no_connection(lab):
         owner = lab.settle()
         check()
 
-    lab.lan.cut(owner, silent=True)
+    lab.lan.cut(owner, silent=True)  # drops all its frames, but leaves its carrier
     for call in calls:
         call.send()
     time.sleep(CUT)
@@ -168,7 +170,7 @@ def test_the_death_of_the_owner_ends_only_the_connections_of_its_own_pods(lab):
     finally:
         trio.run(lab.cluster.power_on, "node-2")
     lab.settle()
-    lab.wait_for(pods[1], "pods")
+    lab.wait_for(pods[1], "pods")  # on node-2
     lab.check(lab.open_calls(pods))
     assert lab.check(calls) == first
 
@@ -195,7 +197,7 @@ def test_pods_nodes_and_cluster_ips_see_the_pod_and_other_pods_leave_as_before(l
     places |= {lab.lan.nodes[node].netns: addresses_of(lab, node) for node in NODES[:2]}
     for number, (namespace, addresses) in enumerate(places.items()):
         serve(lab, f"inside-{number}", namespace, addresses)
-    node, hook = lab.lan.nodes[pod.node].netns, "type nat hook prerouting priority dstnat"
+    node, hook = lab.lan.nodes[pod.node].netns, "type nat hook prerouting priority dstnat"  # as kube-proxy
     rules = (
         f"{family} daddr {cluster_ip} dnat {family} to {address}"
         for family, cluster_ip, address in zip(("ip", "ip6"), CLUSTER_IPS, far.addresses, strict=True)
@@ -216,7 +218,7 @@ def test_a_second_annotation_limits_the_destinations(lab):
     assert [lab.source(pod, server) for server in NARROW_SERVER] == addresses_of(lab, pod.node)
 
 
-def test_one_node_keeps_source_ports_and_its_flows_survive_when_another_joins(lab):
+def test_the_only_sending_node_keeps_source_ports_and_its_flows_survive_when_another_joins(lab):
     lab.move("node-1", "sip")
     pods = lab.start_pods(["node-2"], "sip")
     calls = lab.open_calls(pods, 10)
@@ -243,7 +245,7 @@ def test_a_udp_flow_from_before_the_annotation_gets_the_address_and_tcp_stays(la
 
 def test_a_pod_behind_another_address_of_its_node_sees_the_pod(lab):
     (pod,), far = lab.start_pods(["node-1"]), lab.pods.start("far", "node-2", "other")
-    address, next_hop = "10.244.77.9", "172.30.0.77"  # in no podCIDR, and in no Node
+    address, next_hop = "10.244.77.9", "172.30.0.77"  # in no podCIDR, and in no Node object
     netns.ip(far.netns, f"address add {address}/32 dev eth0")
     for node, command in (
         (far.node, f"address add {next_hop}/32 dev eth0"),
@@ -260,7 +262,7 @@ def test_a_pod_behind_another_address_of_its_node_sees_the_pod(lab):
 
 
 def test_a_rolling_upgrade_and_a_rollback_end_no_connection(lab, tmp_path):
-    old, new = releases.programs(FIRST_WITH_EGRESS, tmp_path), lab.cluster.programs
+    old, new = releases.programs(FIRST_WITH_EGRESS, tmp_path), lab.cluster.programs  # what speakers run
     lab.cleanup.callback(setattr, lab.cluster, "programs", new)
     lab.cluster.programs = old
     for node in NODES:
@@ -284,7 +286,7 @@ def test_a_rolling_upgrade_and_a_rollback_end_no_connection(lab, tmp_path):
 
 @pytest.mark.parametrize("release", [FIRST_WITH_EGRESS, pytest.param("a0bf7c2", marks=pytest.mark.long)])
 def test_new_connections_work_while_the_owners_new_speaker_is_held_back(lab, release, tmp_path):
-    """The other nodes, upgraded from a release's commit, must keep to the source ports the owner knows."""
+    """The owner's BPF program forwards replies by source port, and learns no new ports without a speaker."""
     new = lab.cluster.programs
     lab.cleanup.callback(setattr, lab.cluster, "programs", new)
     lab.cluster.programs = releases.programs(release, tmp_path)
@@ -324,7 +326,7 @@ def test_nothing_stays_without_the_annotation_or_the_flag(lab):
             for call, answer in ask(calls, PATIENCE).items():
                 assert answer.address in addresses_of(lab, call.pod.node)
 
-    lab.switch_on()  # either setting below turns egress off for one speaker
+    lab.switch_on()  # either setting below turns egress off on one node
     for pod, change in zip(pods, ({"CRIER_EGRESS": "false"}, {"CRIER_REMOVE_BPF": "true"}), strict=True):
         lab.wait_for(pod, "pods")
         lab.cleanup.callback(lab.restart_speaker, pod.node)

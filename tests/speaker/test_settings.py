@@ -1,4 +1,4 @@
-"""Tests the speaker's flags and environment variables, which include all of MetalLB's."""
+"""Tests the speaker's flags and environment variables, with all of MetalLB's.  `ml` is memberlist: gossip."""
 
 from __future__ import annotations
 
@@ -36,11 +36,11 @@ def test_metallbs_manifest_starts_the_speaker() -> None:
     assert (settings.node_name, settings.metrics_port, settings.log_level) == ("iris1", 7472, "info")
     assert (settings.ml_bind_addr, settings.ml_bind_port) == (ip_address("10.0.0.1"), 7946)
     assert settings.ml_secret_key_path == Path("/etc/ml_secret_key")
-    assert settings.frrk8s_namespace == "metallb-system"
+    assert settings.frrk8s_namespace == "metallb-system"  # by default the speaker's own
     assert settings.membership  # gossip is enabled
     assert settings.bgp_type is BgpType.NATIVE
-    assert (settings.health_port, settings.bgp_debounce_ms) == (17472, 3000)
-    assert settings.realtime
+    assert (settings.health_port, settings.bgp_debounce_ms) == (17472, 3000)  # the defaults, from here on
+    assert settings.realtime  # real-time scheduling priority
     assert settings.ml_watch  # the fast failure detector
     assert settings.controlplane_command == ()
     assert settings.dataplane_fd is None
@@ -110,7 +110,7 @@ def test_booleans_as_go_takes_them(argv: list[str], value: bool) -> None:
     assert parse(argv, MANIFEST).ml_wan_config is value
 
 
-def test_a_command_for_tests_is_split_like_a_shell_does() -> None:
+def test_the_control_planes_command_is_split_as_in_a_shell_and_its_descriptor_is_a_number() -> None:
     environ = {
         **MANIFEST,
         "CRIER_CONTROLPLANE_COMMAND": "python3 -c 'import this'",
@@ -127,7 +127,7 @@ def test_lists_of_cipher_suites_and_curves_are_split() -> None:
     assert settings.tls_curve_preferences == (29, 23)
 
 
-# Arguments, changes of the environment, and a text that the error must contain.
+# Arguments, changes of the environment, and a part of the error.  A missing setting is named by its flag.
 BAD = [
     ([], {"METALLB_NODE_NAME": ""}, "--node-name"),
     ([], {"METALLB_NODE_NAME": "Iris_1"}, "METALLB_NODE_NAME"),
@@ -150,7 +150,7 @@ BAD = [
     ([], {"METALLB_BGP_TYPE": "bird"}, "METALLB_BGP_TYPE"),
     (["--tls-min-version=TLS1"], {}, "--tls-min-version"),
     (["--tls-curve-preferences=x"], {}, "--tls-curve-preferences"),
-    ([], {"METALLB_BGP_DEBOUNCE_TIMEOUT": "0"}, "METALLB_BGP_DEBOUNCE_TIMEOUT"),
+    ([], {"METALLB_BGP_DEBOUNCE_TIMEOUT": "0"}, "METALLB_BGP_DEBOUNCE_TIMEOUT"),  # at least 1 ms
     ([], {"CRIER_REALTIME": "maybe"}, "CRIER_REALTIME"),
     (["--conflict-policy=fight"], {}, "--conflict-policy"),
     ([], {"CRIER_CONFLICT_POLICY": "fight"}, "CRIER_CONFLICT_POLICY"),
@@ -159,7 +159,7 @@ BAD = [
     ([], {"CRIER_CONTROLPLANE_COMMAND": "'"}, "CRIER_CONTROLPLANE_COMMAND"),
     (["--failover-time=20"], {}, "with a unit"),
     (["--failover-time=9ms"], {}, f"{1000 * MIN_FAILOVER_TIME:g}ms..{MAX_FAILOVER_TIME:g}s"),
-    ([], {"CRIER_FAILOVER_TIME": "1m"}, "CRIER_FAILOVER_TIME"),
+    ([], {"CRIER_FAILOVER_TIME": "1m"}, "CRIER_FAILOVER_TIME"),  # at most 10 s
     (["--no-such-flag"], {}, "--no-such-flag"),
     (["--por=1"], {}, "--por"),  # flags cannot be abbreviated
     (["stray"], {}, "stray"),
@@ -168,7 +168,7 @@ BAD = [
 
 @pytest.mark.parametrize(("argv", "environ", "named"), BAD, ids=[str(case[:2]) for case in BAD])
 def test_bad_settings_are_one_line_that_names_them(argv, environ, named, monkeypatch, tmp_path):
-    monkeypatch.setattr(common_settings, "SERVICE_ACCOUNT_NAMESPACE", tmp_path / "absent")
+    monkeypatch.setattr(common_settings, "SERVICE_ACCOUNT_NAMESPACE", tmp_path / "absent")  # no fallback
     with pytest.raises(SettingsError) as caught:
         parse(argv, {**MANIFEST, **environ})
     text = str(caught.value)

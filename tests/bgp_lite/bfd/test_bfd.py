@@ -1,7 +1,8 @@
 """Tests BFD: packets, the state machine, and two sessions with a lossy network in virtual time.
 
-`TRANSITIONS[state][received state]` is the next state.  A `Link` has two sessions, `ends[0]` and `ends[1]`;
-an end in `dead` neither sends nor receives.  `changes` has the time, the end and the change of each state.
+`TRANSITIONS[state][received state]` is the next state, if it differs.  A `Link` has two sessions, `ends[0]`
+and `ends[1]`; an end in `dead` neither sends nor receives.  `changes` has (time, end, change of state).
+`handle` and `tick` return what a session wants done: a packet to `Send`, or a `Changed` state to report.
 """
 
 from __future__ import annotations
@@ -68,7 +69,7 @@ def test_a_packet_has_the_format_of_rfc_5880() -> None:
         ("20c80018 00000001 00000002 0000c350 0000c350 00000000", "multiplier 0"),
         ("20c90318 00000001 00000002 0000c350 0000c350 00000000", "multipoint"),
         ("20c80318 00000000 00000002 0000c350 0000c350 00000000", "my discriminator 0"),
-        ("20c80318 00000001 00000000 0000c350 0000c350 00000000", "your discriminator 0"),
+        ("20c80318 00000001 00000000 0000c350 0000c350 00000000", "your discriminator 0"),  # in state Up
         ("20cc0318 00000001 00000002 0000c350 0000c350 00000000", "authentication"),
     ],
 )
@@ -162,7 +163,7 @@ def test_two_ends_come_up_and_stay_up(seed: int, profile: Profile) -> None:
 def test_a_failure_is_detected_within_the_detection_time() -> None:
     for seed in range(50):
         link = Link(FAST, FAST, seed=seed)
-        link.run(5 + seed / 500)
+        link.run(5 + seed / 500)  # so that the end dies at various moments between two packets
         link.dead.add(1)
         died = link.now
         link.run(1)
@@ -173,7 +174,7 @@ def test_a_failure_is_detected_within_the_detection_time() -> None:
 
 
 def test_the_larger_interval_of_both_ends_applies() -> None:
-    link = Link(FAST, replace(FAST, receive_interval=1.0))
+    link = Link(FAST, replace(FAST, receive_interval=1.0))  # jitter shortens each interval by up to 25 %
     link.run(5)
     before = link.sent[0]
     link.run(60)
@@ -223,7 +224,7 @@ def test_loss_below_the_multiplier_is_no_failure() -> None:
 
 
 def test_a_packet_without_our_discriminator_does_not_end_a_session() -> None:
-    """Any host on the link can forge such a packet."""
+    """Such a packet is valid in these two states, but any host on the link can forge it."""
     link = Link(FAST, FAST)
     link.run(5)
     for state in (State.DOWN, State.ADMIN_DOWN):
@@ -249,5 +250,6 @@ def test_a_restarted_peer_comes_up_again() -> None:
     [("transmit_interval", 0.009), ("receive_interval", 61), ("detect_multiplier", 1), ("minimum_ttl", 255)],
 )
 def test_a_value_just_out_of_range_is_refused_with_its_field(field: str, value: float) -> None:
+    """Intervals may be 0.01 to 60 s, the multiplier 2 to 255, and the TTL 1 to 254."""
     with pytest.raises(ValueError, match=f"^{field}: "):
         replace(FAST, **{field: value})  # type: ignore[arg-type]

@@ -2,7 +2,7 @@
 
 `Framer` splits a stream into pairs of type and body, and `decode` decodes one.  Both raise only `PeerError`,
 which has the code, subcode and data of the NOTIFICATION for the peer.  `messages`, `opens`, `updates` and
-`prefixes` generate valid values.
+`prefixes` generate valid values.  `MAX_EXTENDED` allows extended messages, of more than 4096 bytes.
 """
 
 from __future__ import annotations
@@ -47,8 +47,8 @@ def frame(message: Message) -> tuple[Type, bytes]:
 # Each message with its bytes after the marker: length, type, body.  `Open` takes AS, hold time and router ID.
 GOLDEN: list[tuple[Message, str]] = [
     (Keepalive(), "0013 04"),
-    (Notification(6, 2, b"\x03bye"), "0019 03 06 02 03627965"),
-    (RouteRefresh(1, 1), "0017 05 0001 00 01"),
+    (Notification(6, 2, b"\x03bye"), "0019 03 06 02 03627965"),  # code, subcode, data
+    (RouteRefresh(1, 1), "0017 05 0001 00 01"),  # AFI, SAFI
     (
         Open(
             65001,
@@ -85,7 +85,7 @@ def test_extended_optional_parameters_are_understood() -> None:
     body = bytes.fromhex("04 5ba0 005a 0a090001 ff ff 0009".replace(" ", "")) + parameters
     message = decode(Type.OPEN, body)
     assert isinstance(message, Open)
-    assert message.real_asn == 65536
+    assert message.real_asn == 65536  # from the capability 0x41; the header has only AS_TRANS, 0x5ba0
 
 
 @pytest.mark.parametrize(
@@ -126,7 +126,7 @@ def test_invalid_messages_raise_the_notification_of_the_rfc(
 def test_decoding_reverses_encoding(message: Message) -> None:
     again = decode(*frame(message))
     if isinstance(message, Update) and isinstance(again, Update):
-        assert set(again.withdrawn) == set(message.withdrawn)
+        assert set(again.withdrawn) == set(message.withdrawn)  # the order of prefixes may change
         assert set(again.announced) == set(message.announced)
         assert again.attributes == message.attributes
     else:
@@ -167,7 +167,7 @@ def test_a_stream_can_be_split_anywhere(sent: list[Message], cuts: list[int]) ->
         at, turn = at + step, turn + 1
         while (next_frame := framer.next_frame()) is not None:
             kinds.append(next_frame[0])
-    expected = [Type(encode(message)[18]) for message in sent]
+    expected = [Type(encode(message)[18]) for message in sent]  # the byte after the marker and the length
     assert kinds == expected
 
 
@@ -180,16 +180,16 @@ def test_prefixes_can_be_parsed_from_their_text(prefix: object) -> None:
 
 
 def test_scapy_reads_our_update() -> None:
-    """Scapy decodes an UPDATE with all attributes."""
+    """`AdjRibOut` has the routes for one peer, and `messages` encodes them as UPDATEs."""
     from bgp_lite.adj_rib_out import AdjRibOut, SessionEncoding
     from bgp_lite.wire.attributes import AsNumbers, Path
 
     rib = AdjRibOut()
-    rib.session_up([])
+    rib.session_up([])  # no family gets an End-of-RIB, so there is only one message
     rib.announce(parse_prefix("203.0.113.9/32"), Path(communities=(65001 << 16 | 7, 0xFFFFFF01)))
     encoding = SessionEncoding(
-        AsNumbers(65001, 65000, four_octet_as=False),
-        {Family.IPV4: socket.inet_aton("10.9.0.2")},
+        AsNumbers(65001, 65000, four_octet_as=False),  # our AS, and the peer's
+        {Family.IPV4: socket.inet_aton("10.9.0.2")},  # our next hop
         frozenset({Family.IPV4}),
     )
     (encoded,) = rib.messages(encoding)

@@ -29,12 +29,12 @@ from tests.speaker.lan import lan
 from tests.tools.waiting import PATIENCE
 
 SENDER_MAC = "02:00:00:00:00:09"
-"""Otherwise scapy takes one of this machine, or zeros, which a bridge drops."""
-OURS4 = ["10.77.0.100", "10.77.0.103", "192.0.2.1", "255.255.255.255"]
+"""The source of all frames.  Scapy's default is a MAC of this machine, or zeros, which a bridge drops."""
+OURS4 = ["10.77.0.100", "10.77.0.103", "192.0.2.1", "255.255.255.255"]  # the VIPs
 OURS6 = ["2001:db8::1", "fe80::ffff:ffff"]
 
 
-@given(st.sets(st.integers(0, 2**29 - 1), max_size=100))
+@given(st.sets(st.integers(0, 2**29 - 1), max_size=100))  # 2**32 addresses are 2**29 blocks
 def test_few_separate_ranges_cover_all_blocks(blocks: set[int]) -> None:
     ranges = bpf.ranges(blocks)
     assert all(
@@ -44,7 +44,7 @@ def test_few_separate_ranges_cover_all_blocks(blocks: set[int]) -> None:
         "no wider than needed"
     )
     assert all(last + 1 < first for (_, last), (first, _) in itertools.pairwise(ranges))
-    apart = sum(n - 1 not in blocks for n in blocks)
+    apart = sum(n - 1 not in blocks for n in blocks)  # the number of runs of adjacent blocks
     assert len(ranges) == min(apart, bpf.MAX_RANGES)
 
 
@@ -57,7 +57,7 @@ def test_an_address_is_in_its_block(address: bytes) -> None:
 
 @pytest.mark.netns
 def test_the_kernel_drops_frames_about_other_addresses() -> None:
-    """Run the longest possible program on a real interface."""
+    """Run the filters on a real interface, whose index they take.  `ranges4` gives the longest program."""
     rng = random.Random(7)
     many = [str(IPv4Address(rng.randrange(2**32))) for _ in range(100)]
     ranges4 = bpf.ranges({bpf.block(ip_to_bytes(text)) for text in [*OURS4, *many]})
@@ -92,10 +92,10 @@ def test_the_kernel_drops_frames_about_other_addresses() -> None:
         arp_frame("192.0.2.1", sender="0.0.0.0"),  # a probe
     ]
     foreign4 = [
-        arp_frame("0.0.0.0"),
-        arp_frame("10.77.0.90"),
+        arp_frame("0.0.0.0"),  # a request, so no reply to a probe
+        arp_frame("10.77.0.90"),  # the block of .100 and .103 is .96 to .103
         arp_frame("10.77.0.112"),
-        arp_frame("192.0.2.8"),
+        arp_frame("192.0.2.8"),  # the first address after the block of 192.0.2.1
         arp_frame("192.0.2.1", op=3),  # neither a request nor a reply
         arp_frame("192.0.2.1")[:40],  # cut within the target address
     ]
@@ -105,14 +105,14 @@ def test_the_kernel_drops_frames_about_other_addresses() -> None:
     foreign6 = [
         solicitation("2001:db8::8"),
         advertisement("2001:db8::ff00:1"),
-        solicitation("2001:db8::1")[:70],
+        solicitation("2001:db8::1")[:70],  # cut within the target address
     ]
     with lan(["client", "a"]) as (client, a):
         index = int(a.run("cat", "/sys/class/net/eth0/ifindex"))
         for protocol, program, wanted, foreign in (
             (ETH_P_ARP, bpf.arp(index, narrow4), wanted4, [*foreign4, probe_reply]),
             (ETH_P_ARP, bpf.arp(index, narrow4, probe_replies=True), [*wanted4, probe_reply], foreign4),
-            (ETH_P_ARP, bpf.arp(index, ranges4, probe_replies=True), wanted4, []),
+            (ETH_P_ARP, bpf.arp(index, ranges4, probe_replies=True), wanted4, []),  # wide: others may pass
             (ETH_P_ARP, bpf.arp(index, (), probe_replies=True), [probe_reply], [*wanted4, *foreign4]),
             (ETH_P_IPV6, bpf.neighbour_discovery(index, ranges6), wanted6, foreign6),
             (ETH_P_IPV6, bpf.neighbour_discovery(index, ()), [], [*wanted6, *foreign6]),

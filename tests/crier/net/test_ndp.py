@@ -1,4 +1,7 @@
-"""Neighbor messages, compared with scapy."""
+"""Compares neighbor solicitations and advertisements with scapy's.  Our advertisements come from the target.
+
+A message is (MAC destination, MAC source, IP source, IP destination, target, [flags,] link-layer option).
+"""
 
 from __future__ import annotations
 
@@ -54,7 +57,7 @@ def test_scapys_solicitation_is_decoded(
         Ether(dst=render_mac(to), src=render_mac(sender))
         / IPv6(src=text(source), dst=text(destination), hlim=255)
         / ICMPv6ND_NS(tgt=text(target))
-        / ICMPv6NDOptMTU()
+        / ICMPv6NDOptMTU()  # an option that the decoder must skip
         / ICMPv6NDOptSrcLLAddr(lladdr=render_mac(link_layer))
     )
     assert ndp.decode(frame) == NeighbourSolicitation(to, sender, source, destination, target, link_layer)
@@ -66,8 +69,7 @@ def test_scapys_solicitation_is_decoded(
 def test_encoded_messages_equal_scapys(
     mac: bytes, target: bytes, destination: bytes, to: bytes, flags: int
 ) -> None:
-    # The template is the part of an advertisement that is the same for all receivers.
-    ours = ndp.advertise(ndp.template(mac, target, flags), to, destination)
+    ours = ndp.advertise(ndp.template(mac, target, flags), to, destination)  # one template for all receivers
     expected = (
         Ether(dst=render_mac(to), src=render_mac(mac))
         / IPv6(src=text(target), dst=text(destination), hlim=255)
@@ -96,7 +98,7 @@ def test_solicited_node_group(target: bytes) -> None:
 
 
 @given(st.binary(max_size=200))
-def test_any_input_is_a_message_or_raises_the_declared_exception(frame: bytes) -> None:
+def test_any_input_is_a_message_or_raises_bad_frame(frame: bytes) -> None:
     with suppress(BadFrame):
         ndp.decode(frame)
 
@@ -114,12 +116,12 @@ def test_a_damaged_solicitation_is_decoded_or_raises_bad_frame(data: st.DataObje
         assert len(message.target) == 16
 
 
-@given(st.integers(0, 85), st.integers(1, 255))
+@given(st.integers(0, 85), st.integers(1, 255))  # the frame has 86 bytes
 def test_a_changed_byte_breaks_the_checksum_or_leaves_the_target_alone(at: int, flip: int) -> None:
     frame = bytearray(bytes(solicitation()))
     before = ndp.decode(bytes(frame))
     frame[at] ^= flip
-    if at >= 22:  # addresses and message
+    if at >= 22:  # the checksum covers all from the IPv6 source address on
         with pytest.raises(BadFrame):
             ndp.decode(bytes(frame))
     else:
@@ -127,7 +129,7 @@ def test_a_changed_byte_breaks_the_checksum_or_leaves_the_target_alone(at: int, 
             assert ndp.decode(bytes(frame)).target == before.target
 
 
-BAD = {
+BAD = {  # RFC 4861 §7.1.  Duplicate address detection has the source "::".
     "came through a router": solicitation(ip=IPv6(src="fe80::9", dst="ff02::1:ff01:2345", hlim=254)),
     "multicast target": solicitation(target="ff02::1"),
     "option of length 0": solicitation(options=Raw(b"\1\0" + bytes(6))),
@@ -152,7 +154,7 @@ BAD = {
 
 
 @pytest.mark.parametrize("packet", BAD.values(), ids=BAD.keys())
-def test_messages_that_rfc_4861_calls_invalid_are_refused(packet: Packet) -> None:
+def test_invalid_messages_and_unsupported_headers_and_types_are_refused(packet: Packet) -> None:
     with pytest.raises(BadFrame):
         ndp.decode(bytes(packet))
 

@@ -4,7 +4,8 @@
 2001:db8::/124, an L2Advertisement, and MetalLB 0.16.1 with native BGP.  No CRD is readable.  `running=` sets
 other workloads, and `BGP` adds an IPv4 peer.  `service(name, *ips)` has these addresses in its status;
 without EndpointSlices, it counts as running on all nodes.  `before` has MetalLB's nodes, and `after` Crier's,
-the preferred one first.
+the preferred one first.  The exit status is WRONG if there is an error, or if a Service would change its
+addresses or be announced no longer.  Otherwise it is PARTIAL if a kind of object, but not a CRD, is unread.
 """
 
 import io
@@ -42,7 +43,7 @@ SHARING = replace(WEB, annotations={"metallb.io/allow-shared-ip": "key"})
 TERMINATING = endpoint("n1", ready=False, serving=True)
 CORDON, EDGE = (Taint(key, None, "NoSchedule") for key in ("node.kubernetes.io/unschedulable", "edge"))
 POD = Pod(namespace=SYSTEM, name="a", node_name="n1", labels={"app": "metallb", "component": "speaker"})
-RUNNING = replace(POD, phase="Running")
+RUNNING = replace(POD, phase="Running")  # below: a pod not running yet, a terminating one, and no speaker
 NO_SPEAKERS = {"pods": (POD, replace(RUNNING, terminating=True), replace(RUNNING, labels={}))}
 SELECTS_WEB = {"l2_advertisements": (ad_object(serviceSelectors=with_labels(app="web")),)}
 
@@ -55,7 +56,8 @@ def with_n1(**fields):
     return {"nodes": (node("n1", **fields), node("n2"))}
 
 
-# MetalLB's version, the Service, the cluster, and the nodes that may reply to ARP.
+# MetalLB's version, the Service, the cluster, and the nodes that may reply to ARP.  The speakers' DaemonSet
+# tolerates `CORDON`, but not `EDGE`.
 ELECTIONS = {
     "0.14 counts a terminating pod": ("0.14.0", LOCAL, with_pods(TERMINATING, endpoint("n2")), "n1 n2"),
     "0.13 needs a ready pod": ("0.13.12", WEB, with_pods(TERMINATING), ""),
@@ -125,7 +127,7 @@ OUTPUTS = {
     "no speaker for BGP": ([WEB], NOT_LINUX | BGP | {"l2_advertisements": ()}, Exit.WRONG, "n1: no speaker"),
     "changes come first": ([WEB, service("z")], {}, Exit.WRONG, "AFTER THE STEPS default/z"),
     "changes are counted": ([WEB, service("z")], {}, Exit.WRONG, "1 of 2 Services would change"),
-    "a long table is cut": (IPV6, {}, Exit.OK, "-o wide shows the other 2 Services"),
+    "a long table is cut": (IPV6, {}, Exit.OK, "-o wide shows the other 2 Services"),  # 10 of 12 rows
     "native BGP had no IPv6": (IPV6[:1], BGP | {"running": metallb(tag="v0.14.9")}, Exit.OK, "No Service"),
     "an error": ([], USERS_CHART, Exit.WRONG, "The migration is not safe"),
     "a deletion": ([], USERS_CHART, Exit.WRONG, f"these objects of yours: Secret {SYSTEM}/mine"),

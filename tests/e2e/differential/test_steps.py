@@ -4,7 +4,8 @@ The preflight is `crier check --cluster` on a cluster with MetalLB.  It prints t
 migrate to Crier, and the objects that these delete.  Its errors name the objects that a plain upgrade would
 harm, and cause exit status 1.  The steps remove tight CPU limits, and raise tight memory limits to 512Mi.
 512Mi is also Crier's default.  `source(version)` is the source tree of MetalLB.  The latest chart runs
-FRR-K8s by default, which the steps keep only for a BGPPeer or a user's FRRConfiguration.
+FRR-K8s by default, which the steps keep only for a BGPPeer or a user's FRRConfiguration.  `Shell` runs a
+script beside Crier's manifests and chart, returns its output, and fails if it fails; `use` adds a program.
 """
 
 import json
@@ -111,7 +112,8 @@ def test_a_release_keeps_its_frr_k8s_and_settings_and_loses_its_tight_limits(use
     user.run(f"kubectl set resources --namespace {SYSTEM} deployment/metallb-controller --limits=memory=64Mi")
 
     preflight = user.preflight()
-    # A plain upgrade would apply the memory limit in the Helm values to Crier, and delete FRR-K8s.
+    # A plain upgrade would apply the memory limit in the Helm values to Crier, and delete FRR-K8s.  The
+    # controller's limit is not in the values, so it is only a warning.
     assert list_errors(preflight) == ["DaemonSet metallb-speaker", "FRR-K8s"]
     user.migrate(preflight)
 
@@ -133,7 +135,7 @@ def test_a_release_with_default_values_needs_no_other_values(user, version):
     user.install_chart(source(version) / "charts/metallb", {})
     preflight = user.preflight()
     assert list_errors(preflight) == []
-    assert "crier-values.yaml" not in " ".join(preflight["installation"]["steps"])  # the user's settings
+    assert "crier-values.yaml" not in " ".join(preflight["installation"]["steps"])  # a file of own values
     user.migrate(preflight)
 
 
@@ -146,7 +148,7 @@ def test_the_objects_of_a_parent_chart_are_named(user):
         kubectl create secret generic mine -n default --dry-run=client -o yaml > own/templates/a.yaml"""
     )
     user.install_chart("./own", {})
-    assert list_errors(user.preflight()) == ["Secret default/mine"]
+    assert list_errors(user.preflight()) == ["Secret default/mine"]  # an upgrade to Crier's chart deletes it
 
 
 @pytest.mark.long
@@ -193,7 +195,7 @@ def test_manifests_keep_all_own_settings(user, flags):
 
     pod = user.read_pod("daemonset/speaker")
     assert {name: pod[name] for name in own_pod} == own_pod
-    own, sidecar = pod["containers"]
+    own, sidecar = pod["containers"]  # Crier's speaker replaces MetalLB's, and FRR's containers are gone
     assert (own["command"], own["args"][-2:]) == (["crier-speaker"], ["--lb-class", "lan"])
     assert (own["resources"]["limits"], sidecar["image"]) == ({"memory": "512Mi"}, SIDECAR["image"])
     assert all(each in own["env"] for each in own_variables)
@@ -235,4 +237,4 @@ def test_a_webhook_configuration_with_the_name_of_early_versions_is_deleted(user
     user.kube.kubectl("apply", "-f", "-", stdin=text.replace("metallb-webhook-configuration", name))
     assert f"ValidatingWebhookConfiguration {name}" in user.run("crier doctor --timeout 60 --json || true")
     user.migrate(user.preflight())
-    assert user.get("validatingwebhookconfigurations")["items"] == []
+    assert user.get("validatingwebhookconfigurations")["items"] == []  # Crier installs none by default

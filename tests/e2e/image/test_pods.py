@@ -2,7 +2,9 @@
 
 `open_stage` starts a cluster in network namespaces, with a client that probes the VIPs.  `stage.owners()`
 waits until ARP or NDP replies name one node for each VIP, and returns these nodes by address.  "Keeping" is
-the name of connection persistence in `/status`.  `bpffs` gives the nodes a BPF file system.
+the name of connection persistence in `/status`.  `ClusterSettings` takes the number of nodes and the
+Services; `bpffs` gives the nodes a BPF file system.  `Workloads` starts the pods of the manifests from
+`image` without a container runtime, and `RuncWorkloads` does so with runc and a seccomp profile.
 """
 
 from __future__ import annotations
@@ -59,7 +61,7 @@ def check_speaker(process: LabProcess) -> None:
     assert int(state["CapBnd"], 16) == OF_SPEAKER
     assert int(state["CapEff"], 16) & ~OF_SPEAKER == 0
     assert state["NoNewPrivs"] == "1"
-    assert "ro" in state["root"].split(",")
+    assert "ro" in state["root"].split(",")  # the mount options of /
     assert state["file system"] == "overlay"
 
 
@@ -73,7 +75,7 @@ def check_controller(process: LabProcess) -> None:
 
 def page(namespace: str) -> str:
     def fetch() -> str:
-        connection = http.client.HTTPConnection("127.0.0.1", 17472, timeout=PATIENCE)
+        connection = http.client.HTTPConnection("127.0.0.1", 17472, timeout=PATIENCE)  # the health port
         try:
             connection.request("GET", "/metrics")
             return connection.getresponse().read().decode()
@@ -114,7 +116,7 @@ def check_dashboard(pages: Mapping[str, str], directory: Path) -> None:
     assert not empty, f"panels without data: {empty}"
     firing = {name for name in alerts if counts[asked[name]]}
     starved = {name for name in alerts if any(metric in asked[name] for metric in STARVED)}
-    assert len(starved) == len(STARVED)
+    assert len(starved) == len(STARVED)  # each of these metrics has one alert
     assert not firing - starved, "alerts on a healthy cluster"
 
 
@@ -163,7 +165,7 @@ async def stop_speaker(stage: Stage, owners: dict[str, str]) -> None:
 
 
 async def until_statuses_are_written(stage: Stage, owners: Mapping[str, str]) -> None:
-    """Wait for the speakers' objects.  The admission policy refuses a token that names no node."""
+    """Wait for the speakers' objects, which the admission policy accepts only if the token names a node."""
     api, ours = stage.cluster.kubelet.api, "namespaces/metallb-system"
     async for attempt in eventually():
         with attempt:
@@ -189,7 +191,7 @@ async def test_the_base_manifests_run(image: Path, kube_programs: KubePrograms, 
         await until_statuses_are_written(stage, owners)
         await until_keeping(stage)
         pages = await settled_pages(stage, next(iter(owners.values())))
-        check_page(pages["controller"], CONTROLLER)
+        check_page(pages["controller"], CONTROLLER)  # MetalLB's metrics, as {name: (type, labels)}
         check_page(pages[next(iter(owners.values()))], SPEAKER)
         await trio.to_thread.run_sync(check_dashboard, pages, tmp_path)
         since = time.monotonic()
@@ -222,7 +224,7 @@ async def test_the_pods_work_under_a_runtimes_seccomp_profile(
     run = ""
     try:
         async with open_stage(settings) as stage:
-            run = stage.cluster.run.id
+            run = stage.cluster.run.id  # names the containers' cgroups
             owners = await stage.owners()
             processes = stage.cluster.processes.all
             for name, capabilities, user in (

@@ -1,8 +1,9 @@
 """Tests that `crier` reports routes that the router has not received.
 
-`stage` has speakers on node-1 to node-3, and a real FRR router, which `stage.frr.do` configures.  `make`
-creates a resource, and `towards` is a BGPPeer's spec.  `hops` waits for a route through the given nodes, here
-all (`addresses`).  A VIP is "unanswered" if no router has its route.
+`stage` has speakers on node-1 to node-3, a pool, and a real FRR router, which `stage.frr.do` configures.  At
+first the router accepts both IP families from each node, with single-hop BFD.  `make` creates a resource, and
+`towards` is a BGPPeer's spec, without BFD.  `service` creates a Service with a pod on each node.  `hops`
+waits for a route through all nodes (`addresses`).  A VIP is "unanswered" if no router has its route.
 """
 
 from __future__ import annotations
@@ -36,14 +37,14 @@ def health(stage: Stage) -> dict[str, str]:
 
 
 def problems(stage: Stage) -> str:
-    """Return the problems of `crier status`, except those about 192.0.2.0/24, which no test here uses."""
+    """Return the problems of `crier status`, except those about 192.0.2.x, which other modules use."""
     return "\n".join(
         problem["text"] for problem in crier(stage, "status")["problems"] if "192.0.2" not in problem["text"]
     )
 
 
 def findings(stage: Stage, name: str) -> set[tuple[str, str]]:
-    """Return the state and the remedy of these checks of `crier doctor`."""
+    """Return the state and the remedy of each check with this name in `crier doctor`."""
     checks = crier(stage, "doctor", "--timeout", "20")["checks"]
     return {(check["state"], check["advice"]) for check in checks if check["name"] == name}
 
@@ -85,7 +86,7 @@ def test_a_vip_whose_route_the_router_does_not_accept_is_unanswered(stage: Stage
         assert findings(stage, "bgp") == {("fail", "activate IPv6 unicast for this neighbor on the router")}
 
     four = "address-family ipv4 unicast"
-    limit = ("neighbor {} maximum-prefix 1",)
+    limit = ("neighbor {} maximum-prefix 1",)  # above it, the router ends the session, and loses all routes
     with neighbor_commands(stage, four, *limit, undo=(four, "no neighbor {} maximum-prefix 1")):
         for name, address in (("db", "198.51.100.2"), ("mail", "198.51.100.3")):
             stage.service(name, address)
@@ -93,7 +94,7 @@ def test_a_vip_whose_route_the_router_does_not_accept_is_unanswered(stage: Stage
         wait_until(lambda: "accepts fewer prefixes from this neighbor" in problems(stage))
         for name in ("db", "mail"):
             stage.rest.delete(f"/api/v1/namespaces/default/services/{name}")
-    stage.frr.do("do clear bgp *")
+    stage.frr.do("do clear bgp *")  # lets the ended sessions start again
     wait_until(lambda: health(stage), lambda found: found == both)
 
     with neighbor_commands(stage, "neighbor {} shutdown", undo=("no neighbor {} shutdown",)):
@@ -102,7 +103,7 @@ def test_a_vip_whose_route_the_router_does_not_accept_is_unanswered(stage: Stage
 
 
 def test_bfd_that_never_comes_up_is_reported(stage: Stage) -> None:
-    """The router has BFD for a neighbor on its network, and the speakers for a distant one."""
+    """The router uses single-hop BFD, but `ebgpMultiHop` makes the speakers use multihop BFD."""
     stage.make("BFDProfile", "calm", receiveInterval=350, transmitInterval=350)
     stage.make("BGPPeer", "frr", **stage.towards(stage.frr, bfdProfile="calm", ebgpMultiHop=True))
     stage.make("BGPAdvertisement", "ad")
@@ -125,7 +126,7 @@ def test_doctor_and_why_warn_of_slow_failover_until_gossip_failover_is_on(stage:
     stage.make("BGPPeer", "frr", **stage.towards(stage.frr))
     stage.make("BGPAdvertisement", "ad")
     stage.service("web", WEB)
-    wait_until(list_states, lambda found: found == ["warn", "warn"])
+    wait_until(list_states, lambda found: found == ["warn", "warn"])  # one of `doctor`, and one of `why`
     assert "dead node" not in problems(stage)  # `crier status` does not show this warning
     stage.set_gossip_failover("frr")
     wait_until(list_states, lambda found: found == ["ok", "ok"])

@@ -2,9 +2,10 @@
 
 Controller and control planes run on a real API server, each with its service account.  A missing permission
 fails the test that needs it.  The last test finds permissions that no test has used.
-`running` starts a speaker's real control plane with a simulated data plane, which reports the owners of its
-VIPs at `confirm_state`.  `refusals` reads the forbidden requests from the audit log.  The fixture `accounts`
-installs the roles.  `until` polls for a true result, or one that its second argument accepts, and returns it.
+`running(cluster, node)` starts a speaker's real control plane, which sends its VIPs (`desired_state`) to a
+simulated data plane.  At `confirm_state`, that reports each VIP's first `reachable` candidate node as owner.
+The fixture `accounts` installs the roles.  `program` runs the controller as the pod "controller-0".
+`until` polls for a true result, or one that its second argument accepts, and returns it.
 """
 
 from __future__ import annotations
@@ -135,7 +136,7 @@ async def test_the_controller_gives_addresses_and_reports(kube: Kube, furnished:
         def document() -> Any:
             # The page waits for speakers, which do not run here, so the server may close the connection.
             with suppress(http.client.RemoteDisconnected):
-                return json.loads(running.ask("/page.json"))
+                return json.loads(running.ask("/page.json"))  # the data of the controller's status page
 
         page = await until(document)
         assert [vip["services"][0] for vip in page["vips"]] == [
@@ -143,7 +144,7 @@ async def test_the_controller_gives_addresses_and_reports(kube: Kube, furnished:
             "default/both",
             "default/both",
         ]
-        assert [pool["assigned"] for pool in page["pools"]] == [3]
+        assert [pool["assigned"] for pool in page["pools"]] == [3]  # two IPv4 addresses and one IPv6
         unread = [problem for problem in page["problems"] if "could not be read" in problem["text"]]
         assert unread == []
     assert refusals(kube) == []
@@ -231,11 +232,11 @@ async def test_speakers_may_read_exactly_the_secrets_that_peers_refer_to(
         ]
 
     with controller(furnished):
-        assert readable() == []
+        assert readable() == []  # the controller adds the Secret of each BGPPeer to a Role of the speakers
         rest.create(peers, peer)
         await until(readable, lambda names: names == ["tor"])
         async with control_planes(kube) as speakers:
-            # Wait for both, because a request that is still being sent would be refused later.
+            # Both must have read the Secret before its BGPPeer goes: a later request would be refused.
             for speaker in speakers:
                 passwords = speaker.program.watches.passwords
                 await until(partial(has_read, passwords, b"tor"))
@@ -314,7 +315,7 @@ async def test_control_planes_write_and_delete_their_statuses(kube: Kube) -> Non
             await speaker.dataplane.send(NodeAddresses(()))  # no subnets, for the annotation below
         (vip,) = [v for v in speakers[0].dataplane.desired_state.vips if v.address == "203.0.113.3"]
         assert sorted(vip.candidates) == sorted(NODES)
-        owner = vip.candidates[0]  # the first reachable candidate announces
+        owner = vip.candidates[0]
         await until(statuses, lambda result: result == [(owner, [f"speaker-{owner}"])])
         await until(partial(speaker_states, rest), lambda result: result == ["Valid", "Valid"])
         leases = f"/apis/coordination.k8s.io/v1/namespaces/{SYSTEM}/leases"
@@ -422,16 +423,16 @@ IDLE: Final = {
             for verb in ("create", "delete", "get", "list", "patch", "watch")
         ),
         "patch servicebgpstatuses.metallb.io/status",
-        # readers of metrics; a test above checks the controller's
+        # to authorize requests for /metrics, which a test above does only with the controller
         *("create tokenreviews.authentication.k8s.io", "create subjectaccessreviews.authorization.k8s.io"),
         # to add the owner reference to an object that an earlier speaker has created
         *(f"patch {kind}.metallb.io" for kind in ("servicel2statuses", "configurationstates")),
         "patch events",  # when the same event occurs again
         "create leases.coordination.k8s.io",  # for server-side apply of a new Lease
-        *("get daemonsets.apps", "get configmaps"),  # Cilium's; tests/e2e/test_node_entries.py uses them
+        *("get daemonsets.apps", "get configmaps"),  # to read Cilium's DaemonSet and settings
     },
 }
-"""Permissions that the roles need although no test in this module uses them."""
+"""Permissions that the roles need, but that the tests in this module may leave unused."""
 
 
 def granted(rest: Rest, account: str) -> set[str]:

@@ -1,7 +1,8 @@
 """Tests the commands `python -m memberlist join` and `members` with real processes.
 
 `join(*flags)` runs a member until the `with` block ends.  `process.until(event, name)` reads its output up to
-this event about this member.  `main` runs a command in the test's own process.
+this event about this member; a member also reports its own "join".  `members HOST` lists the members that
+HOST knows.  `main` runs a command in the test's own process: status 1 is a failure, and 2 a wrong argument.
 """
 
 import contextlib
@@ -31,7 +32,7 @@ NODE = Node("n", "10.0.0.1", 7946, State.ALIVE, True, 3, b"\x01", 0.0)
 
 
 def host(number: int) -> str:
-    return f"{loopback_network()}.255.{number}:{PORT}"
+    return f"{loopback_network()}.255.{number}:{PORT}"  # such as 127.42.255.1:17460
 
 
 @contextlib.contextmanager
@@ -59,7 +60,7 @@ class Process:
         )
 
     def reload(self) -> None:
-        """Send SIGHUP and wait for the result."""
+        """Send SIGHUP, and wait until the member has read or refused its key file."""
         self.popen.send_signal(signal.SIGHUP)
         assert self.popen.stderr is not None
         for line in self.popen.stderr:
@@ -88,6 +89,7 @@ def test_members_report_a_join_a_crash_and_a_leave(
 ) -> None:
     secret = tmp_path / "secretkey"
     secret.write_bytes(b"verysecret")
+    # `--metallb-key` derives the key from any text, as MetalLB does.  The label names the cluster.
     common = ["--secret-file", str(secret), "--metallb-key", "--label", "blue"]
     a, b, c = (host(number) for number in (1, 2, 3))
     with (
@@ -151,7 +153,7 @@ def test_a_member_leaves_when_its_output_is_closed() -> None:
             first.until("join", "b")
             assert second.popen.stdout is not None
             second.popen.stdout.close()
-            with join("--name", "c", "--bind", host(6), "--join", a):  # something to print
+            with join("--name", "c", "--bind", host(6), "--join", a):  # b fails to print c's join
                 assert first.until("left", "b")["state"] == "left"
             assert second.popen.wait(PATIENCE) == 0
 
@@ -176,7 +178,7 @@ def test_a_member_leaves_when_its_output_is_closed() -> None:
         (["join", "--join", "10.0.0.1:x"], "'10.0.0.1:x': port 'x' is not a number from 1 to 65535"),
         (["join", "--join", ":::"], "':::' is no IPv6 address, and a name has no colons"),
         (["join", "--name", ""], "name: '' is not a text of 1 to 255 bytes"),
-        (["members", "127.0.0.1", "--timeout", "0"], "--timeout: from 0 to 3600 seconds"),
+        (["members", "127.0.0.1", "--timeout", "0"], "--timeout: from 0 to 3600 seconds"),  # 0 is excluded
         (["members", "127.0.0.1:99999"], "HOST: '127.0.0.1:99999' has no port from 0 to 65535"),
     ],
 )
@@ -206,7 +208,7 @@ def test_members_reports_a_refused_connection(capsys: pytest.CaptureFixture[str]
 @pytest.mark.parametrize(
     ("text", "address"),
     [
-        ("10.0.0.1", ("10.0.0.1", 7946)),
+        ("10.0.0.1", ("10.0.0.1", 7946)),  # the default port
         ("10.0.0.1:0", ("10.0.0.1", 0)),
         ("::1", ("::1", 7946)),
         ("[::1]", ("::1", 7946)),

@@ -2,8 +2,8 @@
 
 It reports a host as RESPONSIVE, as SILENT, or with PORT_CLOSED after an ICMP error for a gossip packet.
 `Reports.wait_for` fails unless that report comes.  `HostPings` takes the local member's address and port, and
-a callback.  A host is RESPONSIVE after it has replied to all pings for 0.5 s.  The tests need the capability
-CAP_NET_RAW.
+a callback, and starts the thread.  `set_hosts` names the hosts to ping, by default every 40 ms.  A host is
+RESPONSIVE after it has replied to all pings for 0.5 s.  The tests need the capability CAP_NET_RAW.
 """
 
 import contextlib
@@ -59,7 +59,7 @@ async def test_a_host_answers_and_refuses_packets_to_a_closed_port(udp: socket.s
     host, port = udp.getsockname()[:2]
     with socket.socket(udp.family, socket.SOCK_DGRAM) as other:
         other.bind((host, 0))
-        closed = other.getsockname()
+        closed = other.getsockname()  # nothing listens there after this block
     reports = Reports()
     try:
         pings = HostPings((host, port), reports.add)
@@ -68,12 +68,12 @@ async def test_a_host_answers_and_refuses_packets_to_a_closed_port(udp: socket.s
     with contextlib.closing(pings):
         pings.set_hosts(with_default_timing("127.0.0.2", host))
         await reports.wait_for(pings, host, HostState.RESPONSIVE)
-        udp.sendto(b"x", closed)
+        udp.sendto(b"x", closed)  # from the member's port, so it counts as a gossip packet
         await reports.wait_for(pings, host, HostState.PORT_CLOSED)
 
 
 async def test_old_answers_do_not_hide_that_a_host_is_silent(monkeypatch: pytest.MonkeyPatch) -> None:
-    """After a pause, several answers come at once."""
+    """After a pause, many replies come at once.  The thread calls `ping` once in each round."""
     reports = Reports()
     try:
         pings = HostPings(("127.0.0.1", 1), reports.add)
@@ -104,7 +104,7 @@ async def test_old_answers_do_not_hide_that_a_host_is_silent(monkeypatch: pytest
 
 
 async def test_hosts_that_are_named_during_a_report_are_pinged() -> None:
-    """While all hosts reply, the thread stays in a fast loop, which only `set_hosts` can end."""
+    """While all hosts reply, the thread stays in a fast loop, which `set_hosts` must interrupt."""
     reports = Reports()
 
     def report(report: HostReport) -> None:
@@ -123,21 +123,21 @@ async def test_hosts_that_are_named_during_a_report_are_pinged() -> None:
 
 async def test_pings_begin_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     """`set_hosts` must wake up the idle thread."""
-    monkeypatch.setattr(host_pings, "IDLE_INTERVAL", 3600.0)
+    monkeypatch.setattr(host_pings, "IDLE_INTERVAL", 3600.0)  # how long the thread sleeps without hosts
     reports = Reports()
     try:
         pings = HostPings(("127.0.0.1", 1), reports.add)
     except PermissionError as problem:
         pytest.skip(f"CAP_NET_RAW: {problem}")
     with contextlib.closing(pings):
-        await trio.testing.wait_all_tasks_blocked(0.01)
+        await trio.testing.wait_all_tasks_blocked(0.01)  # time for the thread to fall asleep
         pings.set_hosts(with_default_timing("127.0.0.1"))
         await reports.wait_for(pings, "127.0.0.1", HostState.RESPONSIVE)
 
 
 @pytest.mark.parametrize("thread_ends_first", [True, False])
 async def test_no_descriptor_is_used_after_it_was_closed(thread_ends_first: bool) -> None:
-    """Its number may belong to another file by then.  Here, a use would raise OSError."""
+    """The descriptor's number may belong to another file by then.  Here, a use would raise OSError."""
     before = set(threading.enumerate())
     try:
         pings = HostPings(("127.0.0.1", 1), Reports().add)
@@ -152,4 +152,4 @@ async def test_no_descriptor_is_used_after_it_was_closed(thread_ends_first: bool
     assert not thread.is_alive()
     if thread_ends_first:
         pings.close()
-    pings.set_hosts(with_default_timing("127.0.0.1"))
+    pings.set_hosts(with_default_timing("127.0.0.1"))  # must not write to the closed wake-up descriptor

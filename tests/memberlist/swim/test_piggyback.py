@@ -7,7 +7,8 @@ each sent message of a type.  `sent_messages` does so for all types.  The number
 `Dead` is the member's incarnation, the version of its state; `Dead(1, "x", "y")` means that y declares x
 dead, and `Dead(1, "x", "x")` that x leaves.  A `Delegate` has the application's hooks.  A *broadcast* is a
 queued message for all members, which gossip sends every 0.2 s; `broadcasts.prune(0)` empties the queue.
-`probe_interval=0` turns pings off, which would carry broadcasts too.
+`probe_interval=0` turns pings off, which would carry broadcasts too, and `push_pull_interval=0` the exchange
+of all state every 30 s.  A high `retransmit_mult` keeps a broadcast queued.  Incarnations start at 1.
 """
 
 from itertools import pairwise
@@ -51,7 +52,7 @@ def test_gossip_goes_to_recently_dead_members_but_not_to_those_that_left() -> No
         core.handle_packet([news], SENDER, now)
         return {to for to, _ in sent_messages(run_timers(core, now, now + 0.5))} - {"10.0.0.7"}
 
-    news = Alive(1, "new", bytes((10, 0, 0, 7)), 7946)
+    news = Alive(1, "new", bytes((10, 0, 0, 7)), 7946)  # queues a broadcast; "new" itself is not counted
     # The dead member, 10.0.0.2, gets gossip for 30 s.
     assert gossip_receivers(20.0, news) == {"10.0.0.2"}
     assert gossip_receivers(40.0, news) == set()
@@ -73,7 +74,7 @@ def test_delegate_broadcasts_fill_the_rest_of_a_packet() -> None:
     core = add_members(start_core(Chatty(), probe_interval=0), "x")
     effects = run_timers(core, 1.0, 1.4)
     users = [message.payload for _, message in find_sent(User, effects)]
-    assert users
+    assert users  # a packet has 1400 bytes; `limit` lacks its header of 2, and a message's `overhead` is 3
     assert all(len(payload) == 1400 - 2 - 3 for payload in users), "a packet, minus two headers"
 
 
@@ -107,7 +108,7 @@ def test_errors_of_a_delegate_do_not_reach_the_protocol(caplog: pytest.LogCaptur
 
     core = add_members(start_core(Broken()), "x")
     assert find_sent(Ack, core.handle_packet([Ping(1, "me")], SENDER, 1.0)) == [("10.9.9.9", Ack(1))]
-    assert core.local_state(join=True).user_state == b""
+    assert core.local_state(join=True).user_state == b""  # the delegate's part of an exchange of state
     assert set(core.table.members) == {"me", "x"}
     assert "delegate_failed" in caplog.messages
 
@@ -115,15 +116,15 @@ def test_errors_of_a_delegate_do_not_reach_the_protocol(caplog: pytest.LogCaptur
 def test_an_outdated_suspicion_is_answered_with_the_refutation() -> None:
     """The accuser x has missed the refutation, and gets it again.  A stranger has no known address."""
     core = add_members(start_core(), "x")
-    core.handle_packet([Suspect(1, "me", "x")], SENDER, 1.0)
+    core.handle_packet([Suspect(1, "me", "x")], SENDER, 1.0)  # "me" refutes it, with incarnation 2
     effects = core.handle_packet([Suspect(1, "me", "x")], SENDER, 2.0)
     assert find_sent(Alive, effects) == [("10.0.0.2", Alive(2, "me", bytes((10, 0, 0, 1)), 7946))]
     assert core.handle_packet([Suspect(1, "me", "stranger")], SENDER, 2.0) == []
     assert core.table.me.incarnation == 2
 
 
-def test_an_urgent_broadcast_is_repeated_and_never_postponed() -> None:
-    """An urgent message goes directly to all members.  A stream of new ones leaves once in 0.2 s."""
+def test_a_stream_of_urgent_broadcasts_is_rate_limited_but_never_postponed() -> None:
+    """`start` replaces the message, and `tick` returns it when it is due: a new one at most every 0.2 s."""
     urgent = UrgentBroadcast()
     for _ in range(5):  # further starts before the first send must not delay it
         urgent.start(b"first", 10.0)
@@ -137,7 +138,7 @@ def test_an_urgent_broadcast_is_repeated_and_never_postponed() -> None:
     assert sent[0] == (0.0, b"first")
     times = [at for at, _ in sent]
     assert times[1] <= 0.21
-    assert len(sent) <= 1 + 5
+    assert len(sent) <= 1 + 5  # the first, and five more in this second
     assert all(later - earlier >= 0.19 for earlier, later in pairwise(times))
 
 
@@ -157,7 +158,7 @@ def test_gossip_stops_unless_the_delegate_may_have_messages() -> None:
         core = add_members(start_core(delegate, **settings), "x")
         assert core.next_deadline() > 1e9  # never
         assert not find_sent(User, run_timers(core, 0.0, 1.0))
-    patched = WithoutBroadcasts()
+    patched = WithoutBroadcasts()  # the hook may also be set on the instance
     patched.broadcasts = lambda overhead, limit: [b"x"]  # type: ignore[method-assign]
     for delegate in (WithBroadcasts(), patched):
         core = add_members(start_core(delegate, **settings), "x")

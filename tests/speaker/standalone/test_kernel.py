@@ -3,6 +3,8 @@
 The owner of a VIP adds it to `lo` as an address with a short lifetime, and removes it again.
 `enable_strict_arp` sets arp_ignore=1 and arp_announce=2, so that only the speaker replies to ARP, and returns
 whether it has changed them.  `lan` makes network namespaces in 10.77.0.0/24 and fd77::/64 for the scripts.
+Adding a VIP twice, or removing an absent one, is no error.  `close_connections` returns how many it resets.
+A cluster's speakers (the DaemonSet) find such a VIP with `read_addresses`, so that no Service gets it.
 """
 
 from __future__ import annotations
@@ -58,7 +60,7 @@ for connection in connections:
 
 
 def first_answer(client: Station, *addresses: str) -> str:
-    """Ask for these addresses in this order, and return the first one that a host responds for."""
+    """Send an ARP request for each address in this order, and return the address in the first reply."""
     mac = bytes.fromhex(client.mac().replace(":", ""))
     with client.packet_socket(protocol=ETH_P_ARP) as sock:
         sock.settimeout(PATIENCE)
@@ -70,7 +72,7 @@ def first_answer(client: Station, *addresses: str) -> str:
 
 
 def test_the_kernel_accepts_vips_and_resets_their_connections() -> None:
-    """One IPv6 socket serves both VIPs, as in the API server.  A cluster must see them as node addresses."""
+    """One IPv6 socket serves both VIPs, as in kube-apiserver.  The kernel must not reply to ARP for them."""
     with lan(["server", "client"]) as (server, client):
         vips = ("10.77.0.200", "fd77::200")
         mac = server.mac()
@@ -84,7 +86,7 @@ def test_the_kernel_accepts_vips_and_resets_their_connections() -> None:
             assert serving.stdout.readline() == "ready\n"
             assert calling.stdout.readline() == "connected\n"
             assert first_answer(client, vips[0], server.ipv4) == server.ipv4, "not for the VIP"
-            serving.stdin.write("\n")
+            serving.stdin.write("\n")  # lets `SERVER` go on to `close_connections`
             serving.stdin.flush()
             assert calling.stdout.read() == "reset\nreset\n"
             assert serving.wait(PATIENCE) == 0
@@ -149,7 +151,7 @@ _check_subnets([VipSettings(ip_address(vip), None) for vip in ("10.77.0.9", "fd7
 
 def test_a_vip_outside_the_lan_is_reported() -> None:
     with lan(["server"]) as (server,):
-        lines = server.run(sys.executable, "-c", OUTSIDE).splitlines()
+        lines = server.run(sys.executable, "-c", OUTSIDE).splitlines()  # the warnings of `_check_subnets`
     assert len(lines) == 1
     assert "10.78.0.9" in lines[0]
     assert "eth0 is in 10.77.0.0/24, fd77::/64" in lines[0]

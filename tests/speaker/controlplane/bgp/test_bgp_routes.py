@@ -6,8 +6,8 @@ lesser faults in `waiting`.  `cluster_view()` has the nodes a and b, and the Ser
 10.20.30.1 and a pod on each node (`EVERYWHERE`).  `plan_routes` plans for a, or the given node.  A `Path`
 begins with (communities, large communities, local preference).  `Substitutes`, the other nodes that would
 announce a Service, are passed if this node's kube-proxy has failed.  `drain` names the VIPs that should leave
-a node, or `*`.  A decision's `objection` says why this node announces nothing, and its `root_cause` what to
-fix if no node does.  `decision.is_local`: the `Local` Service has a pod here, but no route.
+a node, or `*`.  A decision's `objection` says why this node would announce nothing even if it had a suitable
+peer, and its `root_cause` what to fix if no node announces the Service.  `WEB6` is fc00:f853:ccd:e799::1.
 """
 
 from __future__ import annotations
@@ -118,7 +118,7 @@ def test_a_node_that_cannot_serve_withdraws_a_route_that_another_rack_announces(
     ],
 )
 def test_a_node_that_cannot_serve_keeps_the_last_route(other, is_local):
-    """`other`: the only other node, with its BGPPeer and BGPAdvertisement."""
+    """`other`: the only other node, with its BGPPeer and BGPAdvertisement.  The only pod is on node a."""
     snapshot = cluster_view(service("web", WEB4, local=is_local), slices=[slice_of("web", endpoint("a"))])
     assert paths(RoutePlanner("a", ServiceOptions()).plan(snapshot, bgp(peer(), ad()), substitutes(*other)))
 
@@ -128,7 +128,7 @@ def test_without_bgp_a_change_of_the_node_plans_no_route_again() -> None:
     before = view([service("web", WEB4)], [], [node("a")], pools)
     routes = planner.plan(before, bgp())
     after = replace(before, nodes={"a": node("a", rack="2")})
-    assert planner.plan(after, bgp()) is routes
+    assert planner.plan(after, bgp()) is routes  # `plan` returns its last result if it has nothing to do
     assert paths(planner.plan(cluster_view(), bgp(peer(), ad()))), (
         "the first peer and advertisement take effect"
     )
@@ -168,7 +168,7 @@ def test_services_that_share_a_prefix_get_the_best_of_their_paths(shop, web, wan
 
 
 def test_a_shared_prefix_gets_only_as_many_communities_as_fit_into_a_message() -> None:
-    names, per_ad = "abcde", 60  # a route can have 255
+    names, per_ad = "abcde", 60  # a route can have 255, so those of the fifth Service are left out
     ads = [
         ad(name, serviceSelectors=with_labels(app=name), communities=[f"{n}:{m}" for m in range(per_ad)])
         for n, name in enumerate(names)
@@ -249,6 +249,7 @@ def test_an_advertisement_waits_for_its_communities_alone() -> None:
     ],
 )
 def test_a_local_service_without_a_route_has_its_root_cause(things, pods, root_cause, is_local):
+    """`is_local`: this node has the pod and uses BGP.  `find_unrouted` groups the Services by root cause."""
     snapshot = cluster_view(service("web", WEB4, local=True), slices=[slice_of("web", *map(endpoint, pods))])
     decision = plan_routes(bgp(*things), snapshot).decisions["default/web"]
     assert (decision.peers, decision.root_cause, decision.is_local) == ((), root_cause, is_local)
@@ -290,10 +291,10 @@ def test_services_of_another_class_have_no_decision() -> None:
 @pytest.mark.parametrize(
     ("ads", "wanted"),
     [
-        ([], NotRouted.NOT_SELECTED),
+        ([], NotRouted.NOT_SELECTED),  # no advertisement selects this node and the pool
         ([ad(nodeSelectors=on_node("b"))], NotRouted.NOT_SELECTED),
         ([ad(ipAddressPools=["another"])], NotRouted.NOT_SELECTED),
-        ([ad(serviceSelectors=with_labels(app="db"))], NotRouted.NO_ADVERTISEMENT),
+        ([ad(serviceSelectors=with_labels(app="db"))], NotRouted.NO_ADVERTISEMENT),  # none for the Service
         ([ad(serviceSelectors=with_labels(app="web"))], None),
         ([ad("x", localPref=1, serviceSelectors=with_labels(app="db")), ad("y", localPref=2)], None),
     ],
@@ -384,7 +385,7 @@ def test_a_local_service_in_an_aggregate_also_gets_host_routes_from_the_nodes_of
     configured = bgp(peer(dualStackAddressFamily=True), wide)
     at = [slice_of("web", endpoint("a")), slice_of("shop", endpoint("a"))]
     snapshot = cluster_view(service("web", WEB4, WEB6, local=True), service("shop", "10.20.30.2"), slices=at)
-    assert set(paths(plan_routes(configured, snapshot, "b"))) == {"10.20.30.0/24"}
+    assert set(paths(plan_routes(configured, snapshot, "b"))) == {"10.20.30.0/24"}  # for `shop`, not `Local`
     hosts = {f"{WEB4}/32", f"{WEB6}/128"}
     assert set(paths(plan_routes(configured, snapshot))) == {
         "10.20.30.0/24",
@@ -411,7 +412,7 @@ def test_every_kind_is_checked_at_once() -> None:
     with pytest.raises(ConfigError) as caught:
         bgp(
             peer(holdTime="1s"),
-            ad(aggregationLength=40),
+            ad(aggregationLength=40),  # each of the four objects has one invalid value
             profiles=(BfdProfileObject.decode(encode_object("b", {"minimumTtl": 0})),),
             communities=(
                 CommunityObject.decode(encode_object("c", {"communities": [{"name": "n", "value": "?"}]})),
@@ -421,7 +422,7 @@ def test_every_kind_is_checked_at_once() -> None:
 
 
 def test_echo_mode_is_for_ipv4() -> None:
-    """A new IPv6 pool must not end the session."""
+    """Echo mode with an advertised IPv6 pool is only a lesser fault: a new pool must not end the session."""
     echo = (BfdProfileObject.decode(encode_object("echo", {"echoMode": True})),)
     found = bgp(peer(bfdProfile="echo"), ad(), profiles=echo)
     assert [fault.text for fault in found.waiting] == [
@@ -463,13 +464,14 @@ def test_the_routes_of_drained_addresses_are_the_last_resort() -> None:
 
 
 @pytest.mark.parametrize("address", [WEB4, "10.20.30.2"])
-def test_an_aggregate_leaves_with_the_first_of_its_services(address: str) -> None:
+def test_an_aggregate_is_the_last_resort_if_any_of_its_services_is_drained(address: str) -> None:
     routes, _ = drained_routes(node("a", drain=address), ad(aggregationLength=24))
     assert routes == {"10.20.30.0/24": DRAINED}
 
 
 def test_drained_routes_are_withdrawn_with_the_exclude_label() -> None:
-    lax = ServiceOptions(ignore_exclude_lb=True)  # not for drained VIPs: the label marks the end of a drain
+    """A drain ends by setting that label, so it applies to drained VIPs even with `ignore_exclude_lb`."""
+    lax = ServiceOptions(ignore_exclude_lb=True)
     assert drained_routes(node("a", drain="*", excluded=True)) == ({}, NotRouted.EXCLUDED)
     assert drained_routes(node("a", drain=WEB4, excluded=True), rules=lax) == (
         {"10.20.30.2/32": Path()},

@@ -1,9 +1,11 @@
 """Tests which ServiceL2Status and ServiceBGPStatus objects a speaker creates, updates and deletes.
 
-`next_action` returns the next write, or None.  `details` are the interfaces or peers to list, and None if
-this node does not announce the Service.  An object is made in two writes: first with the labels
-(`node_label`, `service_key`), then the status (`node`, `status_service_key`).  `CreateBackoff` doubles the
-pause between two objects of a Service; a negative `ready_at` means at once.
+`next_action` returns the next write of the speaker `POD` on `NODE`, or None.  `details` are the interfaces
+(empty: all) or peers to list, and None if this node does not announce the Service.  An object is made in two
+writes: first with the labels (`node_label`, `service_key`), then the status (`node`, `status_service_key`).
+`CreateBackoff` doubles the pause between two objects of a Service, from `FIRST_CREATE_PAUSE` (0.5 s) up to
+its argument, and starts again after `BACKOFF_RESET_AFTER` without one.  A negative `ready_at` means at once.
+`forget_all_except(announced Services, now)` resets the other Services, unless their first pause still lasts.
 """
 
 from __future__ import annotations
@@ -63,7 +65,7 @@ def bgp_action(details: tuple[str, ...] | None, *existing: ServiceBgpStatus) -> 
 def test_the_announcing_node_creates_one_object() -> None:
     assert l2_action(()) == Create()
     assert l2_action((), l2()) is None
-    assert l2_action((), l2("l2-a"), l2("l2-b")) == Delete(l2("l2-b"))
+    assert l2_action((), l2("l2-a"), l2("l2-b")) == Delete(l2("l2-b"))  # the first by name stays
     assert bgp_action(("x",)) == Create()
     assert bgp_action(("x",), bgp()) is None
     assert bgp_action(("x",), bgp("bgp-a"), bgp("bgp-b")) == Delete(bgp("bgp-b"))
@@ -82,11 +84,11 @@ def test_only_one_node_may_have_an_l2_status_and_each_node_a_bgp_status() -> Non
     assert bgp_action(("x",), bgp("bgp-b", "iris2")) == Create()
 
 
-def test_an_object_with_other_details_or_another_owner_is_updated() -> None:
+def test_an_object_with_other_details_or_of_an_earlier_pod_is_updated() -> None:
     unwritten = replace(l2(), node="", status_service_key="")
     for status in (unwritten, l2(interfaces=("eth1",)), l2(interfaces=("eth0",), pod="old")):
         assert l2_action(("eth0",), status) == Update(status)
-    # A speaker that has not found its own Pod (None) accepts any owner.
+    # A speaker that has not found its own Pod (None) accepts any owner reference.
     assert next_action(L2_STATUS, ("eth0",), [l2(interfaces=("eth0",), pod="old")], NODE, None) is None
     assert bgp_action(("x", "y"), bgp()) == Update(bgp())
 
@@ -118,7 +120,7 @@ def test_the_two_writes_make_the_object_that_is_read() -> None:
     body["metadata"] |= named
     body |= status_patch(L2_STATUS, WEB, NODE, ("eth0",))
     assert ServiceL2Status.decode(msgspec.json.encode(body)) == l2(interfaces=("eth0",))
-    assert status_patch(L2_STATUS, WEB, NODE, ())["status"]["interfaces"] is None
+    assert status_patch(L2_STATUS, WEB, NODE, ())["status"]["interfaces"] is None  # removes the list
 
     body = new_object(BGP_STATUS, WEB, NODE, POD)
     assert body["metadata"]["generateName"] == "bgp-"
@@ -143,7 +145,7 @@ def test_the_two_writes_make_the_object_that_is_read() -> None:
 )
 def test_the_actions_end_with_the_objects_that_are_wanted(details, existing, rng):
     objects = {status.name: status for status in existing}
-    for _ in range(len(existing) + 3):
+    for _ in range(len(existing) + 3):  # a write for each object, then Create, Update and None
         shuffled = list(objects.values())
         rng.shuffle(shuffled)
         match next_action(L2_STATUS, details, shuffled, NODE, POD):
@@ -169,7 +171,7 @@ def test_two_nodes_that_delete_each_others_objects_slow_down() -> None:
         pauses.record_created(WEB, now)
         created += 1
         now = pauses.ready_at(WEB)
-    assert created < 3600 / L2_STATUS.max_create_pause + 10
+    assert created < 3600 / L2_STATUS.max_create_pause + 10  # 10 allows for the first, shorter pauses
     assert pauses.ready_at("default/other") < 0
     later = now + BACKOFF_RESET_AFTER + 1
     pauses.record_created(WEB, later)
@@ -185,7 +187,6 @@ def test_a_vip_that_returns_often_gets_its_object_as_soon_as_the_first_time() ->
 
 
 def test_the_backoff_forgets_services_that_are_no_longer_announced() -> None:
-    """`forget_all_except` takes the announced Services and the time.  It never cuts the first pause short."""
     pauses = CreateBackoff(1.0)
     pauses.record_created(WEB, 0.0)
     pauses.forget_all_except([], FIRST_CREATE_PAUSE / 2)

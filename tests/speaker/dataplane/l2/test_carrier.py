@@ -1,8 +1,10 @@
 """Tests when an interface counts as lost, and when it counts again after its carrier has returned.
 
-`have_all_failed(names, now)` is true if none of these interfaces works; None stands for all that lead to a
-LAN.  A `Link` is (index, name, MAC address), and `reach` says whether it leads to a LAN, a tunnel or only
-pods.  An interface that returns counts after `SETTLE_TIME`, 1 s.
+`update(links, now)` takes all present interfaces.  `have_all_failed(patterns, now)` is true if the node has
+had such interfaces, and none of them works, by default for IPv4.  None stands for all that lead to a LAN, or
+without any, for the tunnels.  A `Link` is (index, name, MAC address); `ndp` is false without a link-local
+address, and `reach` says whether it leads to a LAN (the default), a tunnel or only pods.  A new interface
+works at once, and one that returns after `SETTLE_TIME`, 1 s.  `next_deadline` is the end of that wait.
 """
 
 from __future__ import annotations
@@ -35,7 +37,7 @@ def test_an_interface_that_never_existed_does_not_count_as_lost() -> None:
     assert not carrier.have_all_failed(frozenset({"eth9"}), 0.0)
 
 
-def test_an_interface_is_lost_without_carrier_when_down_and_when_removed() -> None:
+def test_an_interface_is_lost_without_carrier_and_when_removed() -> None:
     for links in ([UNPLUGGED, ETH1], [ETH1]):
         carrier = CarrierMonitor()
         carrier.update([ETH0, ETH1], 0.0)
@@ -73,7 +75,7 @@ def test_the_number_of_remembered_interfaces_is_bounded() -> None:
     for number in range(3 * MAX_KNOWN):
         carrier.update([ETH0, replace(ETH1, name=f"pod{number}")], float(number))
     assert len(carrier._works_since) <= MAX_KNOWN
-    carrier.update([], 1e6)  # eth0 counts as lost only if the names of the pods have not displaced it
+    carrier.update([], 1e6)  # eth0 counts as lost only if the removed pod interfaces have not displaced it
     assert carrier.have_all_failed(frozenset({"eth0"}), 1e6), "what stayed is not forgotten for what went"
 
 
@@ -135,7 +137,7 @@ async def test_ipv6_returns_also_if_it_settles_while_the_speaker_handles_ipv4(au
 
     def read_routes_slowly():
         autojump_clock.jump(0.002)  # IPv6 settles 1 ms after IPv4, and so during this call
-        return {}, frozenset()
+        return {}, frozenset()  # no subnets and no gateways
 
     def report(*messages: LinkSeen | LinkGone | AddressSeen) -> None:
         for message in messages:
@@ -148,14 +150,14 @@ async def test_ipv6_returns_also_if_it_settles_while_the_speaker_handles_ipv4(au
     link_local = AddressSeen(2, ip_address("fe80::1").packed, PERMANENT, 64)
     monkeypatch.setattr("speaker.dataplane.l2.driver.read_routes", lambda: ({}, frozenset()))
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(plane.run_timers)
+        nursery.start_soon(plane.run_timers)  # at each `next_deadline`, updates the links and reads routes
         report(link_seen(), in_subnet, link_local)
         report(LinkGone(2))
         report(link_seen(), in_subnet)
         await trio.sleep(0.001)
         report(link_local)
         monkeypatch.setattr("speaker.dataplane.l2.driver.read_routes", read_routes_slowly)
-        assert not plane.l2.subnets.has_working_interface(vip, None)
+        assert not plane.l2.subnets.has_working_interface(vip, None)  # in the VIP's subnet; any name
         await trio.sleep(2 * SETTLE_TIME)
         assert plane.l2.subnets.has_working_interface(vip, None)
         nursery.cancel_scope.cancel()

@@ -1,8 +1,10 @@
 """Tests what the speaker needs to load its BPF program, and which capabilities it keeps.
 
 The program keeps connections alive when a VIP moves, but only during the *lease* that a speaker renews.
-`LoadedProgram` loads it in this process, with `SMALL` maps, and `open_bpffs` gives a file system to pin them.
-A map keeps its `id` only if the next load reuses it.  Only the load needs the capability PERFMON.
+`LoadedProgram(node, link)` loads it in this process, with `SMALL` maps, and `open_bpffs` gives a file system
+to pin them.  The next load reuses pinned maps if their lease still lasts; then they keep their `id`.  The map
+"connections" has the flows.  Only the load needs the capability PERFMON.  `--balance` spreads connections
+over the nodes, and alone uses the maps "clients", "shares" and "sharing".
 """
 
 from __future__ import annotations
@@ -78,9 +80,9 @@ def prepare(directory, *capabilities):
 def test_perfmon_is_dropped_after_the_load_and_only_the_control_plane_uses_the_others(tmp_path):
     found = prepare(tmp_path, "bpf", "net_admin", "perfmon")
     assert "connections" in found["result"][0]  # the descriptors of the maps, by name
-    assert found["own"] == [[], ["NET_ADMIN", "BPF"]]
+    assert found["own"] == [[], ["NET_ADMIN", "BPF"]]  # still permitted, for a restarted control plane
     assert found["fork"] == found["child"] == [["NET_ADMIN", "BPF"]] * 2
-    assert list(tmp_path.iterdir()) == [], "it is no bpffs"
+    assert list(tmp_path.iterdir()) == [], "it is no bpffs"  # so nothing is pinned, or left behind
 
 
 @pytest.mark.parametrize(
@@ -95,20 +97,20 @@ def test_a_missing_capability_is_named(tmp_path, capabilities, missing):
 @pytest.mark.root
 def test_a_missing_library_is_named(monkeypatch):
     monkeypatch.setattr(libbpf, "LIBRARY", "libbpf.so.0.missing")
-    monkeypatch.setattr(libbpf, "_open_library", libbpf._open_library.__wrapped__)
+    monkeypatch.setattr(libbpf, "_open_library", libbpf._open_library.__wrapped__)  # without its cache
     with pytest.raises(loader.NotLoaded, match=r"^libbpf.so.0.missing is missing$"):
         loader.load(NO_BPFFS, SMALL)
 
 
 @pytest.mark.root
-def test_pinned_flows_are_used_only_if_their_program_has_followed_them_until_now():
+def test_pinned_flows_are_reused_only_during_the_lease_of_their_program():
     with open_bpffs() as bpffs, closing(LoadedProgram("a", LINK, pin_dir=bpffs / "crier")) as first:
 
         def load_next():
             with closing(LoadedProgram("a", LINK, pin_dir=bpffs / "crier")) as following:
                 return following.program.maps["connections"].id
 
-        first.program.renew_lease(first.settings, 3600)
+        first.program.renew_lease(first.settings, 3600)  # seconds
         assert load_next() == first.program.maps["connections"].id
         first.program.end_lease()
         assert load_next() != first.program.maps["connections"].id
@@ -130,7 +132,7 @@ def test_the_maps_for_the_balance_flag_have_their_full_size_only_with_that_flag(
         assert {without[name].max_entries for name in ("clients", "shares", "sharing")} == {1}
         assert first["clients"].max_entries == SMALL.clients
         assert second["clients"].id == first["clients"].id
-        assert second["connections"].id == without["connections"].id
+        assert second["connections"].id == without["connections"].id  # the flows survive the new flag
 
 
 def test_the_format_of_the_pins_changes_with_the_structures_of_a_flow():
@@ -172,7 +174,7 @@ def test_the_limits_in_python_equal_the_sizes_of_the_maps():
 
 
 def test_the_program_and_the_kubernetes_leases_divide_the_egress_ports_into_the_same_blocks():
-    in_leases = egress_ports.PORTS_IN_BLOCK, egress_ports.BLOCK_COUNT
+    in_leases = egress_ports.PORTS_IN_BLOCK, egress_ports.BLOCK_COUNT  # nodes claim SNAT ports in Leases
     assert in_leases == (layout.Bound.PORTS_IN_BLOCK, layout.Bound.PORT_BLOCKS)
 
 

@@ -4,6 +4,8 @@
 and `diff_config` returns the commands that lead there.  `predict_running_config` is the state after them.  A
 *class* is a route-map that tags a group of prefixes.  `FakeBgpd` applies commands as bgpd does.  A `Block` is
 (daemon, enclosing sections, lines).  A neighbor's description stores `digest`, a hash of its settings.
+`render_file` writes blocks as a file, and `parse_bgpd` reads one as the running configuration.  Of two peers
+that conflict, the later by name is `refused`.  A peer's `out_map` matches the tags of the classes it gets.
 """
 
 from __future__ import annotations
@@ -67,7 +69,7 @@ FAST, SLOW = BfdProfile(name="fast"), BfdProfile(name="slow")
         ({}, {"bfd": FAST}, True),
         ({"bfd": FAST}, {"bfd": SLOW, "connect_time": 7}, True),
         ({"bfd": FAST}, {}, False),  # many routers end the session if BFD is turned off
-        ({}, {"hold_time": 30}, False),
+        ({}, {"hold_time": 30}, False),  # a session negotiates it at its start
         ({}, {"password": b"secret"}, False),
         ({}, {"dual_stack": True}, False),
     ],
@@ -78,7 +80,7 @@ def test_a_session_stays_if_frr_can_change_it(before, after, stays):
     lines = [line for block in diff_config(running, new) if block.daemon == BGPD for line in block.lines]
     assert ("no neighbor 10.9.0.1" not in lines) == stays
     assert ("neighbor 10.9.0.1 remote-as 65000" not in lines) == stays
-    assert lines[-1].endswith(neighbor(peer(**after)).description)
+    assert lines[-1].endswith(neighbor(peer(**after)).description)  # the new digest is stored last
     assert diff_config(predict_running_config(running, new), new) == []
 
 
@@ -99,7 +101,7 @@ FIELDS: list[tuple[dict[str, Any], dict[str, str | None]]] = [
     ({"hold_time": 9, "keepalive_time": 2}, {"timers 30 90": "timers 2 9"}),
     ({"hold_time": 0}, {"timers 30 90": "timers 0 0"}),
     ({"connect_time": 5}, {"timers connect 30": "timers connect 5"}),
-    ({"local_asn": 65001}, {}),
+    ({"local_asn": 65001}, {}),  # equal to `my_asn`
     ({"local_asn": 65009}, {"+": "local-as 65009 no-prepend replace-as"}),
     ({"multihop": True}, {"+": "ebgp-multihop"}),
     ({"password": b"s3|c?ret!#"}, {"+": "password s3|c?ret!#"}),
@@ -148,7 +150,7 @@ def test_a_bfd_profile_is_rendered_and_attached_to_its_peer() -> None:
     )
     assert profile_lines(profile) == (
         "receive-interval 100",
-        "transmit-interval 300",
+        "transmit-interval 300",  # this and the next three are the profile's defaults
         "detect-multiplier 3",
         "echo transmit-interval 50",
         "echo receive-interval 50",
@@ -173,14 +175,13 @@ def test_a_router_for_each_vrf() -> None:
     assert [each.peer for each in base.routers[""].neighbors] == ["a", "c"]
 
 
-def test_the_router_id_is_set_only_if_it_is_given_or_the_node_has_no_ipv4() -> None:
+def test_the_router_id_is_set_only_if_it_is_given_or_the_node_has_only_ipv6_addresses() -> None:
     given = render_peers([peer(router_id=ip_address("1.2.3.4"))], NODE)
     assert "bgp router-id 1.2.3.4" in given.routers[""].lines
     assert not any("router-id" in line for line in render_peers([peer()], NODE).routers[""].lines)
     assert not any("router-id" in line for line in render_peers([peer()], Node(name="a")).routers[""].lines)
     only_six = Node(name="node-1", internal_ips=("fd09::2",))
-    # A hash of the name.
-    assert "bgp router-id 95.28.242.19" in render_peers([peer()], only_six).routers[""].lines
+    assert "bgp router-id 95.28.242.19" in render_peers([peer()], only_six).routers[""].lines  # name's hash
 
 
 @pytest.mark.parametrize(
@@ -230,7 +231,7 @@ def test_names_too_long_for_frr_stay_different() -> None:
 def test_each_attribute_of_a_path_becomes_a_set_line() -> None:
     path = Path(communities=(0xFFFF0000, 65001 << 16 | 7), large_communities=((1, 2, 3),), local_pref=250)
     assert set_lines(path) == (
-        "set community 65001:7 65535:0 additive",
+        "set community 65001:7 65535:0 additive",  # `Path` sorts them
         "set large-community 1:2:3 additive",
         "set local-preference 250",
     )
@@ -240,7 +241,7 @@ def test_each_attribute_of_a_path_becomes_a_set_line() -> None:
 
 
 @pytest.mark.parametrize(
-    # The routes for two peers, and the numbers of `set` lines in the class and in the peers' route-maps.
+    # The routes for two peers, and the attribute lines in the class and in both peers' route-maps together.
     ("one", "other", "classes", "entries"),
     [
         (Path(local_pref=200), Path(local_pref=200), 1, 0),
@@ -320,7 +321,7 @@ def test_a_med_and_a_bfd_profile_are_sent_once_and_removed_again() -> None:
     without = build_config(render_peers([peer(vrf="red")], NODE), routes)
     assert resend_commands(running, without) == ["clear bgp vrf red ipv4 unicast 10.9.0.1 soft out"]
     commands = render_file(diff_config(predict_running_config(running, with_med), without))
-    assert " no set metric\n" in commands
+    assert " no set metric\n" in commands  # FRR's metric is the MED
     assert commands.endswith("bfd\n no profile crier-bfd-fast\nexit\n")
 
 
@@ -349,7 +350,7 @@ exit
     running = parse_bgpd(text)
     assert running.routers[""].networks == {"203.0.113.9/32": number}
     assert diff_config(running, wanted) == []
-    assert parse_bgpd(text.replace("set tag", "set weight")).classes == set(), "it is incomplete"
+    assert parse_bgpd(text.replace("set tag", "set weight")).classes == set(), "it is incomplete"  # no tag
 
 
 # ------------------------------------------------------------------------------------- the model
@@ -374,7 +375,7 @@ steps = st.tuples(
     st.lists(st.sampled_from(PEERS), unique_by=lambda each: each.name),
     st.fixed_dictionaries({each.name: tables for each in PEERS}),
     st.sampled_from([65001, 65003]),
-    st.sampled_from(["remember", "read", "restart"]),  # how the speaker knows the running configuration
+    st.sampled_from(["remember", "read", "restart"]),  # predict bgpd's state, read it, or restart bgpd
 )
 
 
