@@ -350,6 +350,7 @@ async def test_a_new_service_does_not_inherit_the_events_of_a_deleted_one_with_i
 async def test_only_criers_events_are_read_up_to_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     """Every user can create Events about their Services, of a MiB each, and under any name."""
     monkeypatch.setattr(reader, "MAX_EVENTS", 300_000)  # in bytes: three of the Events below
+    monkeypatch.setattr("crier.kube.pages.MAX_PAGE", 600_000)  # bytes in each page of a list
     async with open_cluster() as cluster:
         await cluster.make(resources.SERVICE_ACCOUNTS, "crier-viewer", "metallb-system")
         await cluster.make_service("web", "10.20.30.1")
@@ -367,10 +368,10 @@ async def test_only_criers_events_are_read_up_to_a_limit(monkeypatch: pytest.Mon
             )
         pods = PodClient(cluster.api, "metallb-system", Via.NODE, 1.0)
         found = await ClusterReader(cluster.api, "metallb-system", pods).read(OPTIONS)
-        # The limit is checked after each page of the list, so 3 to all 20 of the speakers' Events are read.
+        # The limit is checked after each page of the list, so it can be exceeded.  The speakers have 20.
         # Messages are cut to 2048 characters, and a partial list is reported.
-        assert 3 <= len(found.events) <= 20
+        assert 3 <= len(found.events) < 10
         assert max(len(event.message) for event in found.events) <= 2048
         assert {event.component for event in found.events} == {"metallb-speaker"}
-        assert "events" in found.read_errors or len(found.events) == 20
+        assert "events" in found.read_errors
         assert found.services_by_vip == {"10.20.30.1": ["default/web"]}
