@@ -38,6 +38,7 @@ class Stage:
         far = frr_neighbor(FAR, "ebgp-multihop 5", "bfd", "bfd profile fast")
         guarded = frr_neighbor(GUARDED, "ttl-security hops 1")
         self.frr = Frr(lan, 3, peers=far + guarded + frr_neighbor(OPEN))
+        # FRR accepts BFD packets that were forwarded, and tolerates 255 missing ones on a busy machine.
         self.frr.do("configure terminal", "bfd", "profile fast", "minimum-ttl 250", "detect-multiplier 255")
         old = "passive; enable as4 off;"
         self.bird = Bird(lan, 4, more=bird_protocol("n_old", f"{OLD} external", old))
@@ -48,7 +49,7 @@ class Stage:
             subprocess.run(
                 ["ip", "netns", "exec", host, "sysctl", "-qw", "net.ipv4.ip_forward=1"], check=True
             )
-        for host in (self.middle, self.far):
+        for host in (self.middle, self.far):  # remove them from the LAN: `near` is their only way to it
             ip("-n", host, "link", "del", "eth0")
         ip("-n", self.frr.host, "route", "add", "10.12.0.0/24", "via", "10.9.0.10")
         ip("-n", self.near, "route", "add", "10.12.0.0/24", "via", "10.11.0.2")
@@ -117,7 +118,7 @@ def test_ttl_security_refuses_only_a_router_that_does_not_use_it(
     if up:
         announcer.wait_up()
     else:
-        wait_until(lambda: _dropped(stage.near) > 3)
+        wait_until(lambda: _dropped(stage.near) > 3)  # FRR's segments, with TTL 1
         assert "ESTABLISHED" not in announcer.states()
     announcer.stop()
 
@@ -135,7 +136,7 @@ def test_a_router_with_2_octet_as_numbers_learns_our_4_octet_one(stage: Stage) -
     words = ("--peer", "10.9.0.4", "--source", OLD, "--hold", "9")
     announcer = Announcer(stage.lan, stage.near, *words, local_as="4200000001")
     announcer.say("+ 203.0.113.42")  # sent with AS_TRANS in AS_PATH, and the real number in AS4_PATH
-    wait_until(lambda: stage.bird.count("n_old") == 1)
+    wait_until(lambda: stage.bird.count("n_old") == 1)  # the routes of BIRD's session with `OLD`
     assert "BGP.as_path: 4200000001" in stage.bird.routes("n_old")
     announcer.stop()
 
@@ -152,8 +153,8 @@ def test_tcp_gives_up_after_the_hold_time(family: socket.AddressFamily, hold_tim
         options.tune(sock, config)
         assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == timeout * 1000
         assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE) == 1
-        assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) == timeout // 3
+        assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) == timeout // 3  # like BGP keepalives
         if family is socket.AF_INET:
-            assert sock.getsockopt(socket.IPPROTO_IP, options.IP_MINTTL) == 255
+            assert sock.getsockopt(socket.IPPROTO_IP, options.IP_MINTTL) == 255  # from `ttl_security`
         else:
             assert sock.getsockopt(socket.IPPROTO_IPV6, options.IPV6_MINHOPCOUNT) == 255

@@ -70,6 +70,7 @@ def set_gateways(lab, value, states):
 
 
 def add_service(lab, name, protocols, nodes, annotations=None):
+    """Create a Service with pods on these nodes.  Its policy Local keeps the client's address."""
     ports = tuple(ServicePort(each.lower(), each, PORT, PORT) for each in protocols)
     service, hosts = LabService(name, FAMILIES, ports, "Local", ""), [lab.lan.nodes[each] for each in nodes]
     manifest = service.manifest(prefer_same_node=False)
@@ -91,6 +92,7 @@ def sources(calls, patience=PATIENCE):
 
 
 def connect(lab, service, protocols=("TCP", "UDP")):
+    """Open flows from the host behind the router until all get a reply within 3 s, and return them."""
     for attempt in eventually():
         with attempt:
             calls = call_from_outside(lab, service, protocols)
@@ -166,11 +168,11 @@ def test_speakers_of_the_last_release_and_of_now_share_egress_and_gateways(lab, 
     replies = lab.check(outgoing)
     try:
         for programs in (old, new):
-            lab.cluster.programs = programs
+            lab.cluster.programs = programs  # the code that a speaker runs from its next start on
             lab.restart_speaker("node-1")
             set_gateways(lab, GATEWAYS, ["active"] * 2)
             for owner in ("node-1", "node-2"):
-                assert lab.check(outgoing) == replies  # also keeps the UDP flows in conntrack
+                assert lab.check(outgoing) == replies  # same ports; keeps the UDP flows in conntrack
                 lab.move(owner, "mixed")
                 lab.move(owner, "mail")
                 assert sources(incoming) == {*SERVER}
@@ -194,8 +196,8 @@ def test_local_services_share_an_address_and_one_survives_the_node_of_the_other(
     set_gateways(lab, GATEWAYS, ["active"] * 2)
     sharing = {
         "metallb.io/allow-shared-ip": "public",
-        SHARE_LOCAL_ANNOTATION: "true",
-        NODE_ANNOTATION: "node-1",
+        SHARE_LOCAL_ANNOTATION: "true",  # allows sharing although the pods are on different nodes
+        NODE_ANNOTATION: "node-1",  # the owner of the VIPs
     }
     add_service(lab, "dns", ("UDP",), ["node-1"], sharing)
     add_service(lab, "ingress", ("TCP",), ["node-2"], sharing)
@@ -205,6 +207,6 @@ def test_local_services_share_an_address_and_one_survives_the_node_of_the_other(
     connections = connect(lab, "ingress", ("TCP",))
     wait_until(lambda: why(lab, "ingress"), lambda text: text.startswith("It works from"))
 
-    lab.cluster.power_off("node-1")
+    lab.cluster.power_off("node-1")  # the VIPs move, and the connections to the pod on node-2 survive
     assert sources(connections) == {*SERVER}
     connect(lab, "ingress", ("TCP",))

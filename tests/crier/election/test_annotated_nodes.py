@@ -40,7 +40,7 @@ HASHED = sort_by_metallb_hash(ip_address(ADDRESS), NAMES)
 
 
 def decide(*services: Service, metallb: bool = False, **spec: Any) -> dict[str, ServiceDecision]:
-    """Return the decisions for the Services, by their names.  `spec`: fields of the L2Advertisement."""
+    """Return node-a's decisions, by the Service's name.  `spec`: fields of the L2Advertisement."""
     found = [*nodes(*NAMES[:2]), *(node(name, zone="x") for name in NAMES[2:])]
     slices = [slice_of(found.name, *(endpoint(name) for name in NAMES)) for found in services]
     world = view(services, slices, found, configuration(ad_object(**spec)))
@@ -53,7 +53,7 @@ def test_the_annotated_node_comes_first() -> None:
     for name in NAMES:
         found = decide(service("web", ADDRESS, placed_on=name))["web"]
         assert found.candidates == (name, *(other for other in HASHED if other != name))
-        assert found.tiers == (4,)
+        assert found.tiers == (4,)  # the annotation only changes the order within a tier
 
 
 def test_preferred_nodes_come_before_the_annotated_node() -> None:
@@ -65,13 +65,14 @@ def test_preferred_nodes_come_before_the_annotated_node() -> None:
 
 
 def test_a_placement_on_an_excluded_node_does_not_switch_to_metallbs_election() -> None:
+    """node-a exists, but is not in zone x.  Only an annotation that names no existing node is ignored."""
     found = decide(
         service("web", ADDRESS, placed_on="node-a"), nodeSelectors=[{"matchLabels": {"zone": "x"}}]
     )
     assert (set(found["web"].candidates), found["web"].tiers) == ({"node-c", "node-d"}, (2,))
 
 
-def test_it_is_metallbs_election_without_annotation_and_if_a_speaker_needs_it() -> None:
+def test_metallbs_election_applies_without_a_valid_annotation_or_if_a_speaker_needs_it() -> None:
     for found in (
         decide(service("web", ADDRESS)),
         decide(service("web", ADDRESS, placed_on=HASHED[3]), metallb=True),
@@ -84,6 +85,7 @@ def test_it_is_metallbs_election_without_annotation_and_if_a_speaker_needs_it() 
 
 def test_services_that_share_an_address_are_on_one_node() -> None:
     both = (ADDRESS, "fc00:f853:ccd:e799::1")
+    # b links a and c by its two addresses.  All have the same age, so the first annotation by name decides.
     for first, second in (("node-b", "node-c"), ("node-b", ""), ("", "node-b")):
         found = decide(
             service("a", both[0], placed_on=first),
@@ -134,7 +136,7 @@ def test_changes_give_the_same_placements_as_a_new_start(worlds: list[dict[str, 
     for world in worlds:
         changed = {*before, *world}
         affected = placements.update(changed, world)
-        # An annotation that is missing counts as long as the Service and its addresses stay the same.
+        # A removed annotation still counts as long as the Service and its addresses stay the same.
         last = {key: with_last_annotation(service, last.get(key)) for key, service in world.items()}
         fresh = AnnotatedNodes()
         fresh.update(last, last)
@@ -160,13 +162,13 @@ def test_an_annotation_that_a_client_removes_counts_until_there_is_a_new_one() -
     assert find(service("web", "10.20.30.1")) == ""
     assert find(service("web", "10.20.30.1", placed_on="a")) == "a"
     assert find(service("web", "10.20.30.1")) == "a"
-    assert find(service("web", "10.20.30.1", local=True)) == "a"
+    assert find(service("web", "10.20.30.1", local=True)) == "a"  # externalTrafficPolicy has changed
     assert find(service("web", "10.20.30.1", placed_on="b")) == "b"
     assert find(service("web", "10.20.30.2")) == "", "the controller chooses a node for the new address"
     assert find(service("web", "10.20.30.1", placed_on="a")) == "a"
-    assert find(None) == ""
+    assert find(None) == ""  # the Service is deleted
     assert find(service("web", "10.20.30.1")) == "", "another Service with the same name"
     assert find(service("web", "10.20.30.1", placed_on="a")) == "a"
     recreated = replace(service("web", "10.20.30.1"), created="2026-01-02T00:00:00Z")
     assert find(recreated) == "", "also if the deletion was not seen"
-    assert find(service("web", "10.20.30.1", placed_on="a", type="NodePort")) == ""
+    assert find(service("web", "10.20.30.1", placed_on="a", type="NodePort")) == ""  # no LoadBalancer

@@ -1,8 +1,8 @@
 """Tests how `crier` and the status page fetch a pod's documents: the token, the queue, and HTTPS.
 
 `PodClient` gets a token from the API server that lasts `TOKEN_SECONDS`, and renews it at half that time.
-After a failure, it waits for `TOKEN_RETRY`.  It reaches pods through the API server's proxy, which takes
-`MAX_CONCURRENT` requests at once, or directly with `Via.NODE`.  `pod(node)` is a speaker's pod.
+After a failure, it waits for `TOKEN_RETRY`.  It reaches pods through the API server's proxy (`Api.fetch`), or
+directly with `Via.NODE`.  `pod(node)` is a speaker's pod, and `SpeakerDocument` the type of its JSON status.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from tests.crier_cli.builders import pod
 
 
 class TokenApi:
-    """An API server that first gives each of the prepared answers, and then always a token."""
+    """An `Api` whose requests for a token (`create`) first raise the given errors, and then succeed."""
 
     def __init__(self, *answers: ApiError) -> None:
         self._answers = list(answers)
@@ -70,6 +70,8 @@ async def test_requests_share_a_token_until_it_is_old(autojump_clock: MockClock)
 
 
 async def test_the_time_in_the_queue_does_not_count_for_the_timeout(autojump_clock: MockClock) -> None:
+    """`Api` runs 16 requests at once.  Each takes half its timeout, so most of 100 wait longer than that."""
+
     class SlowApi(TokenApi):
         limiter = trio.CapacityLimiter(MAX_CONCURRENT)
 
@@ -94,7 +96,7 @@ class Handler(BaseHTTPRequestHandler):
         status, body = {
             "/status": (200, b'{"node": "iris1"}'),
             "/host": (403, b"the token may not read this\n"),
-            "/why": (200, b" " * (MAX_DOCUMENT + 2)),
+            "/why": (200, b" " * (MAX_DOCUMENT + 2)),  # larger than the client accepts
         }[self.path]
         self.send_response(status)
         self.end_headers()

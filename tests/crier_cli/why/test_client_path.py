@@ -5,7 +5,8 @@ iris1 has the VIP of `web`, and iris2 and iris3 send SYNs to it over the LAN.  *
 eth0 and eth1, and `cloned_nodes` gives iris2 and iris3 one MAC address.  In the result of `explain`,
 `healthy` means that it has found no fault, and the `grade` "possible" that the cause is a guess.  A
 `LanConnection(target_node, ...)` counts SYNs, and a `LocalProbe` has those of this machine.
-`ClientPath.judge(syns_by_sender, local_probe, client_flows)` returns only the steps about these tests.
+`ClientPath.judge(syns_by_sender, local_probe, client_flows)` returns only the steps about these tests.  A
+*step* is a line of the output.  The `remedy` says what to do next, and `command` is its shell command.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ def why(*accepted: int, here: int | None = None, state: ClusterState = STATE) ->
     return explain(state, state.services["default/web"], tests, own)
 
 
-def test_the_verdict_names_the_limit_of_the_test() -> None:
+def test_the_conclusion_says_what_was_not_tested() -> None:
     result = why(3, 3)
     assert (
         result.conclusion
@@ -52,11 +53,11 @@ def test_the_verdict_names_the_limit_of_the_test() -> None:
         "on iris1 answers other nodes over the LAN (tried from iris2, iris3)"
     )
     assert why(3, 3, here=12).conclusion == "It works from this machine, as far as a handshake shows."
-    assert why(0, 3).conclusion == result.conclusion, "the fault is that of the sender"
+    assert why(0, 3).conclusion == result.conclusion, "the fault is that of the sender"  # iris3 gets replies
 
 
 def test_each_node_that_serves_must_be_tested() -> None:
-    (vip,) = vip_lines(STATE)
+    (vip,) = vip_lines(STATE)  # the summary of each VIP: its nodes and its health
     # iris2 serves half of the connections, and `far` announces the VIP by BGP.  SYNs were sent only to iris1.
     vip = replace(vip, shares={"iris1": 0.5, "iris2": 0.5, "iris3": 0.0}, bgp_nodes=("far",))
     tests = {"iris2": [LanConnection("iris1", VIP, 80, sent=3, accepted=3), LanConnection("far", VIP, 80)]}
@@ -65,8 +66,8 @@ def test_each_node_that_serves_must_be_tested() -> None:
     assert "no connection went to far, iris2 " in untested.text
 
 
-def test_a_silent_node_gets_no_fix_for_a_guess() -> None:
-    """None of these faults surely explains the silence of iris1, so the remedy is only to look."""
+def test_the_remedy_for_a_silent_node_is_tcpdump_unless_the_cause_is_sure() -> None:
+    """Strict rp_filter, 20% loss and another node's sysctl do not surely explain why iris1 is silent."""
     strict = with_host(STATE, "iris1", interfaces=TWO_NETWORKS, sysctls={"all": {"rp_filter": 1}})
     for state in (
         STATE,
@@ -92,6 +93,7 @@ def test_a_known_cause_is_named() -> None:
 
 
 def test_a_failed_test_has_the_remedy_of_its_cause() -> None:
+    """The step about the lost SYNs does not advise tcpdump if the senders' duplicate MAC explains them."""
     result = why(2, 1, state=cloned_nodes("eth0", cluster(placed={"web": "iris1"})))
     assert "same MAC address" in result.conclusion
     assert {step.remedy for step in result.steps if step.remedy} == {result.remedy}
@@ -117,7 +119,7 @@ def test_no_firewall_is_said_to_admit_clients_if_this_machine_fails_too() -> Non
 
 
 def test_source_ranges_may_keep_the_nodes_out() -> None:
-    """The nodes report no InternalIP, so any range may exclude them."""
+    """The nodes report no InternalIP, so any range may exclude them.  Then lost SYNs are no fault."""
     web = replace(STATE.services["default/web"], source_ranges=("10.0.0.0/8",), has_source_ranges=True)
     for accepted in (0, 3):
         result = why(accepted, accepted, state=replace(STATE, services={web.key: web}))
@@ -130,4 +132,4 @@ def test_the_owner_is_not_blamed_for_the_answers_of_another_host() -> None:
     (vip,) = vip_lines(STATE)
     path = ClientPath(STATE, STATE.services["default/web"], replace(vip, health="conflict"))  # duplicate IP
     (refused,) = path.judge({"iris2": [LanConnection("iris1", VIP, 80, sent=3, refused=3)]}, None, {}).steps
-    assert refused.state == "skipped"
+    assert refused.state == "skipped"  # the other host with the address may have refused the SYNs

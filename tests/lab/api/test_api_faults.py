@@ -1,4 +1,6 @@
-"""Tests the faults that the lab's imitation of kube-apiserver can simulate, over real sockets."""
+"""Tests the faults that the lab's imitation of kube-apiserver can simulate.  By default, a `FaultRule` hits
+all requests.  `forget_history` compacts, as etcd does.  A connection's `lines` are the events of its watch.
+"""
 
 from __future__ import annotations
 
@@ -77,7 +79,7 @@ async def test_a_vanished_watcher_loses_only_its_own_connection(
         assert (await anext(lines))["type"] == "ADDED"
 
         async def fail(*_: object) -> None:
-            raise server._Broken
+            raise server._Broken  # the client has closed the connection
 
         with monkeypatch.context() as patch:
             patch.setattr(server._Connection, "send_chunk", fail)
@@ -161,7 +163,7 @@ async def test_with_applied_a_request_takes_effect_although_it_gets_an_error() -
     async with open_api() as api:
         api.faults.set(FaultRule(verb="create", status=504, applied=True, times=1))
         assert (await call(api.url, "POST", MAPS, config_map("a"))).status == 504
-        assert (await call(api.url, "POST", MAPS, config_map("a"))).status == 409
+        assert (await call(api.url, "POST", MAPS, config_map("a"))).status == 409  # the first one created it
 
 
 async def test_rules_match_verb_and_resource() -> None:
@@ -186,7 +188,7 @@ async def test_latency_is_waited_out(autojump_clock: MockClock) -> None:
         assert (await call(api.url, "GET", MAPS)).status == 200
         assert trio.current_time() - began >= 2.5
         began = trio.current_time()
-        assert (await call(api.url, "GET", MAPS + "/none")).status == 404
+        assert (await call(api.url, "GET", MAPS + "/none")).status == 404  # the verb is get, not list
         assert trio.current_time() == began
 
 
@@ -207,10 +209,10 @@ def hits(seed: int) -> list[bool]:
 def test_a_rule_with_a_share_hits_requests_at_random_and_the_seed_repeats_them() -> None:
     assert hits(1) == hits(1)
     assert hits(1) != hits(2)
-    assert 100 < sum(hits(1)) < 200
+    assert 100 < sum(hits(1)) < 200  # about 30% of 500 requests fail
 
 
-async def test_the_same_seed_gives_the_same_objects() -> None:
+async def test_the_same_seed_gives_the_same_generated_fields() -> None:
     async def story(api: EmbeddedApi) -> Any:
         body = {"metadata": {"generateName": "x-"}, "spec": {"type": "LoadBalancer", "ports": [{"port": 80}]}}
         return (await call(api.url, "POST", "/api/v1/namespaces/default/services", body)).json

@@ -1,6 +1,7 @@
 """Tests default values and validation of Services on each kind of API server.
 
-Each test runs against the lab's imitation and a real kube-apiserver.  Both are dual-stack, with IPv4 first.
+Each test runs against a real kube-apiserver, and against the imitation that Crier's tests use in its place.
+Both are dual-stack, with IPv4 first.  `namespace` is a new Kubernetes namespace for each test.
 """
 
 from __future__ import annotations
@@ -76,7 +77,7 @@ def test_defaults_of_a_load_balancer(api_server: ApiServer, namespace: str) -> N
         ),
     ],
 )
-def test_families(
+def test_the_ip_families_and_their_policy_get_defaults_and_a_cluster_ip_each(
     api_server: ApiServer, namespace: str, asked: dict[str, Any], families: list[str], policy: str
 ) -> None:
     spec = make(api_server, namespace, ports=[PORT], **asked)["spec"]
@@ -132,7 +133,7 @@ def test_the_status_of_a_load_balancer(api_server: ApiServer, namespace: str) ->
 
     written = write([{"ip": "10.0.0.1"}, {"ip": "fc00::1", "ipMode": "Proxy"}]).json["status"]["loadBalancer"]
     assert written == {"ingress": [{"ip": "10.0.0.1", "ipMode": "VIP"}, {"ip": "fc00::1", "ipMode": "Proxy"}]}
-    assert write(None).json["status"] == {"loadBalancer": {}}
+    assert write(None).json["status"] == {"loadBalancer": {}}  # null in a merge patch deletes the field
     patch(api_server, namespace, "s", {"type": "ClusterIP"})
     assert write([{"ip": "10.0.0.1"}]).status == 422, "only a load balancer has addresses"
 
@@ -145,6 +146,7 @@ def test_the_class_cannot_change(api_server: ApiServer, namespace: str) -> None:
 
 
 def test_a_name_is_a_dns_label(api_server: ApiServer, namespace: str) -> None:
+    """A label of RFC 1035 starts with a letter, has no dot, and has at most 63 characters."""
     for name in ("1st", "a.b", "a" * 64):
         body = {"metadata": {"name": name}, "spec": {"ports": [PORT]}}
         assert api_server.call("POST", services(namespace), body).status == 422

@@ -1,4 +1,6 @@
-"""Tests that bad input of `crier demo` gets one clear message and status 2, before anything starts."""
+"""Tests that `crier demo`, which builds a cluster in network namespaces, refuses bad flags and unfit machines
+with one message and status 2.  The last two tests are about the command `crier` itself.
+"""
 
 from __future__ import annotations
 
@@ -26,18 +28,18 @@ from lab.host.privileges import Privileges
         (["--runs", "0"], "argument --runs: 0 is not between 1 and 100"),
         (["--seed", "-1"], "argument --seed: -1 is not between 0 and"),
         (["--api", "real"], "argument --api: invalid choice: 'real'"),
-        (["--data-path", "kube-proxy"], "--data-path: kube-proxy needs --api kube"),
+        (["--data-path", "kube-proxy"], "--data-path: kube-proxy needs --api kube"),  # not the default
         (["--bgp", "quagga"], "argument --bgp: invalid choice: 'quagga'"),
         (["--node", "3"], "unrecognized arguments: --node 3"),  # flags cannot be abbreviated
         (["--compare", "metallb", "--scenario", "egress"], "--compare does not work with --scenario egress"),
         (["--compare", "metallb", "--bgp"], "--compare does not work with --bgp"),
         (["--interactive", "--scenario", "kill"], "--interactive does not work with --scenario"),
-        (["--interactive"], "--interactive needs a terminal"),
+        (["--interactive"], "--interactive needs a terminal"),  # pytest captures the output
         (["--record", "."], "--record: . is a directory"),
         (["please"], "unrecognized arguments: please"),
     ],
 )
-def test_a_flag_that_makes_no_sense(
+def test_an_invalid_flag_is_refused_in_one_line(
     arguments: list[str], message: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with pytest.raises(SystemExit) as ended:
@@ -50,14 +52,14 @@ def test_a_flag_that_makes_no_sense(
 
 
 @pytest.mark.netns
-def test_a_report_directory_that_cannot_be(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_file_as_report_directory_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "file").write_text("in the way", encoding="utf-8")
     assert demo.main(["--report-dir", str(tmp_path / "file")]) == 2
     assert capsys.readouterr().err.startswith(f"crier demo: --report-dir: {tmp_path / 'file'}: ")
 
 
 @pytest.mark.root
-def test_a_run_that_is_not_there(capsys: pytest.CaptureFixture[str]) -> None:
+def test_removing_the_namespaces_of_an_unknown_run_is_refused(capsys: pytest.CaptureFixture[str]) -> None:
     assert demo.main(["--remove", "abcdef"]) == 2
     assert "there is no run abcdef" in capsys.readouterr().err
 
@@ -72,7 +74,7 @@ def test_a_run_that_is_not_there(capsys: pytest.CaptureFixture[str]) -> None:
 def test_a_flag_that_needs_root_names_the_command(arguments, message, monkeypatch, capsys):
     monkeypatch.setattr("os.geteuid", lambda: 1000)
     monkeypatch.setattr(demo, "check_machine", lambda: None)
-    monkeypatch.setattr(demo, "find_privileges", lambda: Privileges.NAMESPACES)
+    monkeypatch.setattr(demo, "find_privileges", lambda: Privileges.NAMESPACES)  # in a user namespace
     assert demo.main(arguments) == 2
     assert message in capsys.readouterr().err
 
@@ -80,7 +82,7 @@ def test_a_flag_that_needs_root_names_the_command(arguments, message, monkeypatc
 def test_a_missing_tool_is_named_with_its_package(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setenv("PATH", str(tmp_path))  # all tools are missing, and ip is checked first
     assert demo.main([]) == 2
     assert capsys.readouterr().err == "crier demo: ip is not installed (Debian package iproute2)\n"
 
@@ -99,7 +101,7 @@ def test_a_missing_router_is_named_with_its_packages(
 def test_a_missing_python_package_is_named_before_anything_starts(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setitem(sys.modules, "blessed", None)
+    monkeypatch.setitem(sys.modules, "blessed", None)  # as if the terminal library were not installed
     monkeypatch.setattr(sys.stdin, "isatty", lambda: True)
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     with pytest.raises(SystemExit) as ended:
@@ -108,8 +110,8 @@ def test_a_missing_python_package_is_named_before_anything_starts(
     assert "pipx inject crier-lb blessed" in capsys.readouterr().err
 
 
-def test_no_namespaces_to_be_had(monkeypatch, tmp_path, capsys):
-    for tool in ("ip", "nft", "nsenter", "setpriv"):
+def test_a_user_who_may_create_no_namespaces_is_told_to_use_sudo(monkeypatch, tmp_path, capsys):
+    for tool in ("ip", "nft", "nsenter", "setpriv"):  # the demo first checks that these exist
         (tmp_path / tool).symlink_to("/bin/true")
     refuses = tmp_path / "unshare"
     refuses.write_text(
@@ -122,7 +124,7 @@ def test_no_namespaces_to_be_had(monkeypatch, tmp_path, capsys):
     assert capsys.readouterr().err.endswith("nor a user namespace: run `sudo make demo`\n")
 
 
-def test_the_command_line_knows_its_verbs(capsys: pytest.CaptureFixture[str]) -> None:
+def test_crier_lists_demo_and_needs_a_known_subcommand(capsys: pytest.CaptureFixture[str]) -> None:
     assert "demo" in main.verbs()
     assert main.main(["frobnicate"]) == 2
     assert "there is no subcommand frobnicate" in capsys.readouterr().err

@@ -4,10 +4,9 @@ A packet has optional layers, from the outside: the cluster's label (first byte 
 (0x0c), compression (0x09, made by `deflate`), and a compound of several messages (0x07).  `Wire.examine` also
 lists the layers and the errors.
 
-`NACK` is the encoded `Nack(8)`, and `WIRES` generates any settings.  `ENCRYPTION_STEPS` has the four settings
-through which a cluster goes from plain text to encryption.  `TABLE` has results of Go's decoder.  `Wire`
-takes the keyring and the label first; `skip_label` means that a proxy removes the label.  A compound has a
-count byte, two length bytes for each part, and the parts.  0x63 (99) is no valid message type.
+`NACK` is the encoded `Nack(8)`, 9 bytes, and `WIRES` generates any settings.  `make_keyring()` always has the
+same key.  `Wire` takes the keyring and the label first; `skip_label` means that a proxy removes the label.  A
+compound has a count byte, two length bytes for each part, and the parts.  0x63 (99) is no valid message type.
 """
 
 from __future__ import annotations
@@ -121,7 +120,7 @@ def test_behind_a_proxy_the_header_is_gone_and_still_authenticated() -> None:
 
 
 def test_a_label_has_at_most_255_bytes() -> None:
-    assert len(Wire(label="é" * 127).label_header) == 256
+    assert len(Wire(label="é" * 127).label_header) == 256  # 254 bytes of UTF-8, 0xf4 and the length
     with pytest.raises(ConfigError, match="label: 256 bytes; at most 255 are allowed"):
         Wire(label="é" * 128)
 
@@ -130,11 +129,11 @@ def test_a_label_has_at_most_255_bytes() -> None:
 
 
 def test_a_cluster_can_change_from_plain_text_to_encryption() -> None:
-    """The change has three steps.  In each one, members before and after it can read each other's packets."""
+    """The settings: no key; decrypt, but send plain text; encrypt, but accept plain text; encrypt only."""
     for one in range(4):
         for other in range(4):
             sealed = ENCRYPTION_STEPS[one].seal([NACK], crc=True, nonce=NONCE)
-            if abs(one - other) <= 1:
+            if abs(one - other) <= 1:  # members change to the next setting one by one
                 assert ENCRYPTION_STEPS[other].open(sealed) == [Nack(8)]
     with pytest.raises(DecodeError):
         ENCRYPTION_STEPS[3].open(ENCRYPTION_STEPS[0].seal([NACK], crc=False, nonce=b""))
@@ -147,7 +146,7 @@ def test_keys_change_while_the_wire_is_in_use() -> None:
     wire = Wire(keys)
     assert wire.seal([NACK], crc=False, nonce=b"") == NACK
     before = wire.encrypting
-    keys.add(bytes(16))
+    keys.add(bytes(16))  # the first key encrypts until `use` chooses another; all keys decrypt
     assert (before, wire.encrypting) == (False, True)
     sealed = wire.seal([NACK], crc=False, nonce=NONCE)
     assert len(sealed) == len(NACK) + wire.encryption_overhead
@@ -207,6 +206,7 @@ def test_a_checksum_is_valid_only_as_the_outer_layer() -> None:
 
 # --- compound -----------------------------------------------------------------------------------------------
 
+# Recorded results of Go's memberlist, by the version of its msgpack library: ERR, or OK and the content.
 DATA = Path(__file__).parents[1] / "data" / "memberlist_formulas_and_tolerance.json"
 TABLE = json.loads(DATA.read_text())["decoder_tolerance"]
 ROWS = [row for row in TABLE if row["name"] == "decodeCompound"]
@@ -283,6 +283,7 @@ def test_compression_that_go_refuses_is_refused(name: str) -> None:
     (row,) = (row for row in TABLE if row["name"] == name)
     assert row["go_msgpack_v2.1.1"].startswith("ERR")
     good = lzw.compress(NACK)
+    # The arguments: the algorithm (only 0, LZW, exists), and the data.
     wrong = codec.Compressed(1, good) if "algo" in name else codec.Compressed(0, good[:-1])
     with pytest.raises(DecodeError, match=r"^(compress: )?(algorithm 1|LZW)"):
         PLAIN.open(b"\x09" + codec.COMPRESSED.encode(wrong))
@@ -325,7 +326,7 @@ def test_the_number_of_messages_has_a_bound() -> None:
     nothing = b"\x07\xff" + bytes(510)  # 255 empty parts
     for bomb in (many, nothing):
         with pytest.raises(DecodeError, match=f"more than {MAX_COMMANDS}"):
-            PLAIN.open(packet.compound([bomb] * 17))  # far above the limit of 260
+            PLAIN.open(packet.compound([bomb] * 17))  # far above 260, in which empty parts count, too
 
 
 def with_checksum(data: bytes) -> bytes:
@@ -360,7 +361,7 @@ def test_an_empty_encrypted_text_and_wrong_padding_are_refused(text: bytes) -> N
             Wire(make_keyring()).open(datagram)
 
 
-def test_junk_leaves_nothing_to_the_garbage_collector() -> None:
+def test_refusing_junk_leaves_no_reference_cycles() -> None:
     gc.collect()
     gc.disable()
     try:

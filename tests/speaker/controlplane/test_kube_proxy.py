@@ -3,7 +3,8 @@
 It asks /healthz every 10 s (`IDLE_INTERVAL`), and every 2 s (`CHECK_INTERVAL`) after a failure.  After
 `MAX_FAILURES` (5), kube-proxy no longer `works`, and the node gets no new VIPs.  Once it `has_failed`, the
 node also loses its VIPs; that takes 30 s if it has worked before.  After a second failure, it must work for
-at least 60 s.  A `Reply` is (state, body).  On a node that is being deleted, /healthz fails and /livez works.
+at least 60 s.  On a node that is being deleted, /healthz fails and /livez works.  A `Reply` is (state, body);
+"absent" means a closed port.  `problem` is the warning for users, and `changed` gets each new conclusion.
 """
 
 from __future__ import annotations
@@ -73,13 +74,14 @@ async def test_a_healthy_kube_proxy_works_unless_its_metrics_show_no_sync(monkey
     metrics = f"{SYNC}last_timestamp_seconds 1.7e+09\n"
     await watch.check()
     assert reported == ([True] if has_rules else [False, True])
+    # Once kube-proxy works, the speaker no longer fetches the metrics.
     paths.clear()
     await watch.check()
     assert paths == ["/healthz"], "the metrics are long"
 
 
 @pytest.mark.parametrize(("livez", "warnings"), [("works", 0), ("unhealthy", 1)])
-async def test_a_node_that_is_being_deleted_gets_no_vips_and_no_warning(monkeypatch, livez, warnings):
+async def test_a_failing_healthz_warns_unless_the_node_is_being_deleted(monkeypatch, livez, warnings):
     async def http_get(host, port, path):
         return Reply(livez if path == "/livez" else "unhealthy")
 
@@ -113,14 +115,14 @@ class Watched:
 
 WORKS, UNCONFIRMED, FAILED = (
     KubeProxyState(works=True),
-    KubeProxyState(works=False),
+    KubeProxyState(works=False),  # no new VIPs, but the node keeps those that it has
     KubeProxyState(works=False, has_failed=True),
 )
 
 
 async def test_a_kube_proxy_that_never_ran_has_failed_until_it_starts(monkeypatch, autojump_clock):
     proxy = Watched(monkeypatch)
-    assert await proxy.stay("absent", 10) == FAILED
+    assert await proxy.stay("absent", 10) == FAILED  # five checks, without the 30 s for a restart
     assert await proxy.stay("works", 2) == WORKS
 
 

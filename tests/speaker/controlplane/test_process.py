@@ -1,4 +1,6 @@
-"""Tests `python -m speaker.controlplane` as a process.  The test simulates the data plane."""
+"""Tests the speaker's control plane, a process that watches Kubernetes.  The test plays its parent, the data
+plane, which sends `Hello` on a socket.  Having read the cluster, the child sends the VIPs (`DesiredState`).
+"""
 
 from __future__ import annotations
 
@@ -108,7 +110,7 @@ def test_it_ends_when_the_dataplane_closes_the_socket() -> None:
 
 
 def test_it_exits_with_0_on_sigterm_even_after_sigint_and_sigquit() -> None:
-    """Ctrl-C reaches all processes of a terminal, but only the data plane may stop the control plane."""
+    """Ctrl-C reaches all processes of a terminal, so only the data plane's SIGTERM may stop the child."""
     with working_controlplane() as child:
         child.process.send_signal(signal.SIGINT)
         child.process.send_signal(signal.SIGQUIT)
@@ -171,7 +173,7 @@ def test_bad_settings_are_one_line_and_status_2(environ: dict[str, str], message
     ids=["noise", "another protocol", "another node"],
 )
 @pytest.mark.variants
-def test_a_malformed_message_is_an_error(data: bytes) -> None:
+def test_a_first_message_that_is_no_matching_hello_is_an_error(data: bytes) -> None:
     with controlplane(None) as child:
         child.dataplane.sendall(data)
         status, lines, errors = child.wait_for_exit()
@@ -180,7 +182,7 @@ def test_a_malformed_message_is_an_error(data: bytes) -> None:
     assert str(lines[-1]["error"]).startswith("MessageError: ")
 
 
-def test_it_reports_that_there_is_no_cluster() -> None:
+def test_without_a_kubeconfig_it_reports_that_there_is_no_cluster() -> None:
     with controlplane(None) as child:
         child.dataplane.sendall(messages.encode(HELLO))
         status, lines, _ = child.wait_for_exit()

@@ -47,6 +47,7 @@ def one_vip(**vip: object) -> DesiredState:
 
 
 def encoded(message: DesiredState) -> LazyDesiredState:
+    """Return the message as the data plane receives it: without its length, and its VIPs still encoded."""
     made = decode_from_controlplane(encode(message)[HEADER:])
     assert isinstance(made, LazyDesiredState)
     return made
@@ -69,7 +70,8 @@ def test_the_decoded_state_has_all_entries_addresses_and_network_ids() -> None:
     state = decode_state(DesiredState(1, (*both, *sixth, *more)))
     assert state.entries == {"192.0.2.1": both, "2001:db8::1": sixth, "192.0.2.2": more}
     assert set(state.vip_text_by_bytes.values()) == state.entries.keys()
-    # For each network ID and address length in bytes, one example of this node's entries.
+    # For each network ID (by default 0) and address length in bytes, the first entry in which node a is a
+    # candidate.  The entry with the ID 7 has only b.
     assert state.network_ids == {0: {4: both[0]}, 9: {16: sixth[0]}}, "of 7 we are no candidate"
 
 
@@ -84,10 +86,10 @@ def test_the_decoded_state_has_all_entries_addresses_and_network_ids() -> None:
             DesiredState(1, (*one_vip(address="::1").vips, *one_vip(address="0::1").vips)),
             "are the same address",
         ),
-        (one_vip(candidates=("",)), "a name of 0 characters"),
+        (one_vip(candidates=("",)), "a name of 0 characters"),  # a name has 1 to 255
         (one_vip(candidates=("x" * 256,)), "a name of 256 characters"),
         (one_vip(interfaces=("x" * 256,)), "a name of 256 characters"),
-        (one_vip(candidates=("a",) * 20000), "20000 candidates"),
+        (one_vip(candidates=("a",) * 20000), "20000 candidates"),  # the limit is 16384
         (one_vip(tiers=(1, 0)), "a tier without candidates"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
@@ -135,7 +137,7 @@ def test_damaged_messages_are_valid_or_raise_message_error(vips: list[Vip], data
         decode_body(bytes(body))
 
 
-def test_ten_thousand_entries_are_decoded_in_slices_and_unchanged_ones_not_again(monkeypatch):
+def test_ten_thousand_entries_are_decoded_in_batches_and_unchanged_ones_not_again(monkeypatch):
     many = [*one_vip().vips] + [
         Vip(f"10.{n >> 16}.{n >> 8 & 255}.{n & 255}", (f"n/{n}",), ("a", "b")) for n in range(9999)
     ]

@@ -3,7 +3,7 @@
 A `read_...` function returns the valid objects and the errors; `strict` raises ConfigError for these.
 `Allocation` is a pool's serviceAllocation, and `why_not_allowed` says why it excludes a Service.
 `PoolIndex.pool_that_may_allocate` returns the pool that has an address.  `since` is the time of an object's
-last change of spec.
+last change of spec.  If pools overlap, the oldest `since` wins, then the lowest name; the loser has an error.
 """
 
 from __future__ import annotations
@@ -142,7 +142,7 @@ def test_address_families() -> None:
         Family.DUAL,
         Family.DUAL,
     ]
-    for bad in ([], [four, four], [four, six, six]):
+    for bad in ([], [four, four], [four, six, six]):  # a Service has one address, or one of each family
         with pytest.raises(ValueError, match=r"^IPFamilyForAddresses: "):
             family_of_all(bad)
     assert format_quoted_list([four, six]) == '["192.0.2.1" "2001:db8::1"]'
@@ -233,6 +233,7 @@ def test_a_network_overlaps_a_pool_if_they_have_an_address_in_common(host: int, 
 
 def test_services_that_may_use_a_pool() -> None:
     gold, web, only = of_labels({"tier": "gold"}), of_labels({"app": "web"}), frozenset({"n"})
+    # The namespace must match by name or by a selector, and the Service must match one of its selectors.
     table = [
         (Allocation(), "n", {}, {}, True),
         (Allocation(namespaces=only), "n", {}, {}, True),
@@ -275,11 +276,11 @@ def test_an_address_belongs_to_the_pool_that_has_it_for_the_longest_time(
 
 
 def test_valid_parts_of_a_pool_are_used() -> None:
-    selectors = [{"matchLabels": {"-": "x"}}]
+    selectors = [{"matchLabels": {"-": "x"}}]  # an invalid key: pool c stays, but admits no Service
     pools, problems = read_pools(
         [
             pool_object("a", "192.168.1.240-250", "192.0.2.0/28"),
-            pool_object("b", "192.168.1.240-250"),
+            pool_object("b", "192.168.1.240-250"),  # the end of a range must be a whole address
             pool_object("c", "198.51.100.0/28", serviceAllocation={"serviceSelectors": selectors}),
         ]
     )
@@ -293,7 +294,7 @@ def test_valid_parts_of_a_pool_are_used() -> None:
 
 
 def test_the_age_of_an_object_is_that_of_its_spec() -> None:
-    """The API server records who changed which fields.  The controller's status is no change of the spec."""
+    """Only kubectl has changed the spec: helm wrote metadata, and c wrote to the status subresource."""
     spec: dict[str, Any] = {"f:spec": {"f:addresses": {}}}
     meta: dict[str, Any] = {
         "name": "p",
@@ -372,6 +373,7 @@ def test_pools_are_selected_by_name_or_label() -> None:
 
 
 def selector(**wire: Any) -> tuple[Selector, list[str]]:
+    """Parse a Kubernetes label selector.  Return it and its errors, which start with the field name "s"."""
     problems: list[str] = []
     return parse_selector(msgspec.convert(wire, SelectorWire), "s", problems), problems
 
@@ -436,7 +438,7 @@ def test_valid_label_keys() -> None:
 
 
 def test_checking_many_selectors_takes_linear_time() -> None:
-    """An object can have 10,000 selectors. Comparing each with each would take too long."""
+    """An object can have 10,000 selectors. A pairwise search for duplicates would take too long."""
     problems: list[str] = []
     wires = [SelectorWire(match_labels={"n": str(number)}) for number in range(10_000)]
     assert len(parse_selectors(wires, "s", problems)) == 10_000

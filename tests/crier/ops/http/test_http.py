@@ -2,7 +2,8 @@
 
 A `Queried` route has one handler for requests without a query, and one for those with a query.  `long_json`
 computes its body piece by piece.  A `_Page` computes for at most the share `MAX_LOAD` of the time.  It caches
-a plain response, and slows long ones down after `MAX_BURST` seconds of CPU time.
+a plain response, and slows long ones down after `MAX_BURST` seconds of CPU time.  Above `MAX_CONNECTIONS` in
+total, the server closes the oldest connection of the client IP address that has the most.
 """
 
 from __future__ import annotations
@@ -84,7 +85,7 @@ def get(path: str, method: str = "GET", extra: str = "") -> bytes:
         (get("/status"), b"200", b'{"a":[1,null]}'),
         (get("/healthz", "HEAD"), b"200", b""),
         (get("/why"), b"200", b"all"),
-        (get("/why?service=default%2Fweb&x="), b"200", b"{'service': 'default/web'}"),
+        (get("/why?service=default%2Fweb&x="), b"200", b"{'service': 'default/web'}"),  # x is empty
         (get("/nothing"), b"404", b"not found\n"),
         (get("/healthz/../status"), b"404", b"not found\n"),
         (get("/healthz", "POST", "Content-Length: 3\r\n") + b"abc", b"405", b"only GET and HEAD\n"),
@@ -111,6 +112,7 @@ async def test_responses(nursery: trio.Nursery, request_: bytes, status: bytes, 
         (b"GET / HTTP/1.1\r\nHost: x\r\nContent-Length: -1\r\n\r\n", b"400"),
         (b"GET /healthz HTTP/1.1\r\nHost: x\r\nA: " + b"x" * 40_000 + b"\r\n\r\n", b"431"),
         (b"GET /" + b"x" * 20_000, b"431"),
+        # The method is refused before the invalid chunk is read.
         (b"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\nZZZ\r\n", b"405"),
     ],
 )
@@ -147,6 +149,7 @@ async def test_a_client_that_reads_nothing_is_disconnected(nursery: trio.Nursery
     async with await trio.open_tcp_stream("127.0.0.1", port) as silent:
         silent.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1)
         await silent.send_all(get("/big"))
+        # Repeat until a write fails.  As long as it succeeds, `pytest.raises` raises this exception.
         async for attempt in eventually(pytest.fail.Exception):
             with attempt, pytest.raises(trio.BrokenResourceError):
                 await silent.send_all(get("/healthz"))
@@ -218,7 +221,7 @@ async def test_new_connections_of_one_client_are_limited(
     nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(http, "MAX_NEW_CONNECTIONS", 2)
-    monkeypatch.setattr(http, "CONNECTION_INTERVAL", 3600.0)
+    monkeypatch.setattr(http, "CONNECTION_INTERVAL", 3600.0)  # seconds until one more is allowed
     port = await serving(nursery)
     assert [(await send_request(port, get("/healthz")))[-2:] for _ in range(2)] == [b"ok", b"ok"]
     stream = await trio.open_tcp_stream("127.0.0.1", port)
@@ -244,7 +247,7 @@ def test_an_expensive_page_is_not_computed_for_each_request(monkeypatch: pytest.
     page = http._Page(render)
     first = page.get()
     assert page.get() is first
-    now += 0.05 / http.MAX_LOAD
+    now += 0.05 / http.MAX_LOAD  # the cache lasts until the 0.05 s are only that share of the time
     assert page.get() is not first
 
 
@@ -258,7 +261,7 @@ async def test_a_long_response_takes_its_share_of_the_time(
     def render() -> Iterator[bytes]:
         nonlocal used
         for _ in range(20):
-            used += http.BATCH_TIME
+            used += http.BATCH_TIME  # the CPU time after which the server checks its limit
             yield b"x"
 
     async def answer(_: object) -> Response:
@@ -352,8 +355,6 @@ async def test_listening_on_all_addresses_includes_ipv4(nursery: trio.Nursery) -
     )
 )
 def test_any_bytes_get_a_valid_response_or_none(pieces: list[bytes]) -> None:
-    """The server sends valid HTTP or nothing, even to random input."""
-
     async def converse() -> bytes:
         ours, theirs = trio.testing.memory_stream_pair()
         async with trio.open_nursery() as nursery:

@@ -1,8 +1,9 @@
 """Tests on which interfaces `Layer2` replies for a VIP, sends gratuitous ARP and joins multicast groups.
 
 Floats are the time.  `start_responding` takes interfaces, and `schedule_gratuitous` a number of rounds; None
-means all.  A `Link` is (index, name, MAC address), and `tables(index)` has its prepared replies.  A round has
-two frames for IPv4, a request and a reply, and one for IPv6.
+means all interfaces, or `ROUNDS`.  The first round is due at once, and the next within `INTERVAL`.  A round
+has two frames for IPv4, a request and a reply, and one for IPv6.  To *announce* is to send these frames.
+A `Link` is (index, name, MAC address), and `tables(index)` has its prepared replies.
 """
 
 from __future__ import annotations
@@ -44,12 +45,12 @@ def take_over(core: Layer2, address: bytes, now: float, interfaces: Interfaces =
     core.schedule_gratuitous(address, None, now)
 
 
-def test_a_new_address_is_announced_on_every_link_and_joined() -> None:
+def test_a_new_vip_is_announced_on_every_link_and_an_ipv6_one_joins_its_group() -> None:
     core = Layer2()
     assert core.set_links([ETH0, ETH1], 0.0) == [OpenLink(ETH0), OpenLink(ETH1)]
     assert core.start_responding(V4, None, 0.0) == []
     assert core.start_responding(V6, None, 0.0) == [JoinGroup(2, GROUP), JoinGroup(3, GROUP)]
-    assert due(core, 0.0) == [], "the gratuitous ARP needs a request of its own"
+    assert due(core, 0.0) == [], "the gratuitous ARP needs a request of its own"  # the calls below
     core.schedule_gratuitous(V4, None, 0.0)
     core.schedule_gratuitous(V6, None, 0.0)
     assert due(core, 0.0) == [("eth0", V4, 2), ("eth1", V4, 2), ("eth0", V6, 1), ("eth1", V6, 1)]
@@ -85,7 +86,7 @@ def test_an_unchanged_vip_is_not_announced_again() -> None:
         rounds += len(due(core, now))
     assert rounds == ROUNDS
     core.start_responding(V4, None, 100.0)
-    core.start_responding(V4, frozenset({"eth0"}), 101.0)
+    core.start_responding(V4, frozenset({"eth0"}), 101.0)  # the same as all: there is only eth0
     core.set_links([ETH0], 102.0)
     assert core.next_deadline() == float("inf")
 
@@ -111,7 +112,7 @@ def test_a_new_mac_address_is_announced_and_used_in_replies() -> None:
     changed = replace(ETH0, mac=b"\2\0\0\0\0\7")
     assert core.set_links([changed], 0.5) == [OpenLink(changed)]  # replaces the open link
     (send,) = core.pop_due_gratuitous(0.5, 10)
-    assert send.frames[0][6:12] == changed.mac
+    assert send.frames[0][6:12] == changed.mac  # the Ethernet source
     asked = arp_request(V4)
     outcome = respond_arp(asked, core.tables(2))
     assert isinstance(outcome, Reply)
@@ -119,6 +120,7 @@ def test_a_new_mac_address_is_announced_and_used_in_replies() -> None:
 
 
 def arp_request(target: bytes) -> bytes:
+    """Return a broadcast ARP request of another host for this address."""
     return encode_with_scapy(
         Arp(b"\xff" * 6, b"\2\0\0\0\0\x09", ETHERNET_IPV4, 1, b"\2\0\0\0\0\x09", b"\1" * 4, bytes(6), target)
     )
@@ -141,7 +143,7 @@ def test_a_vip_gets_replies_on_the_selected_interfaces_only() -> None:
     take_over(core, V4, 0.0, frozenset({"eth1", "absent"}))
     assert due(core, 0.0) == [("eth1", V4, 2)]
     assert respond_arp(arp_request(V4), core.tables(2)) is Drop.NOT_MATCH_INTERFACE
-    core.start_responding(V4, frozenset({"eth0"}), 0.01)
+    core.start_responding(V4, frozenset({"eth0"}), 0.01)  # an added interface announces the VIP unasked
     assert due(core, 0.01) == [("eth0", V4, 2)]
     assert core.list_responding_interfaces(V4) == ("eth0",)
     assert {name for name, _, _ in due(core, 0.0 + INTERVAL)} == {"eth0"}

@@ -1,7 +1,8 @@
 """Tests how netlink messages become the table of interfaces, compared with pyroute2 and the kernel.
 
 `link_seen` builds the netlink message for an interface, by default eth0 with the index 2 and a carrier.
-`AddressSeen` is (index, address, flags, prefix length).  An interface *qualifies* if it can announce VIPs.
+`AddressSeen` is (index, address, flags, prefix length); `FAILED` marks a duplicate, and an address without
+`PERMANENT` has a lifetime.  An interface *qualifies* if it can announce VIPs.
 """
 
 from __future__ import annotations
@@ -63,7 +64,7 @@ UNUSABLE = {
     "loopback": link_seen(flags=UP | LOOPBACK),
     "no broadcast, no IPv6": link_seen(flags=UP),  # ARP needs the one, and NDP the other
     "in a bridge": link_seen(master=7),
-    "a tunnel": link_seen(hardware=65534),
+    "a tunnel": link_seen(hardware=65534),  # ARPHRD_NONE, not Ethernet
     "no MAC": link_seen(mac=b""),
     "zero": link_seen(mac=bytes(6)),
     "IB": link_seen(mac=bytes(20)),  # InfiniBand
@@ -115,14 +116,14 @@ def test_a_new_dump_removes_interfaces_that_it_does_not_mention() -> None:
     assert table.list_usable_links() == (Link(2, "eth0", MAC, arp=True, ndp=False, carrier=True),)
 
 
-def test_node_addresses_are_those_of_all_interfaces_but_loopback_and_dummy_ones() -> None:
+def test_node_addresses_omit_the_permanent_ones_of_loopback_and_dummy_interfaces() -> None:
     """kube-proxy puts VIPs on `kube-ipvs0`, a dummy interface; others use `lo` for direct server return."""
     table = LinkTable(Excluded(["^docker"]))
     links = (
         link_seen(1, "lo", flags=UP | LOOPBACK),
         link_seen(2),
         link_seen(3, "kube-ipvs0", kind="dummy"),
-        link_seen(4, "docker0", kind="bridge", flags=0),
+        link_seen(4, "docker0", kind="bridge", flags=0),  # counts although it is excluded and down
     )
     for link in links:
         table.handle(link)
@@ -231,7 +232,7 @@ def test_messages_of_pyroute2_are_decoded() -> None:
         NEWADDR,
         {"family": socket.AF_INET6, "prefixlen": 64, "flags": PERMANENT, "scope": 253, "index": 7},
         IFA_ADDRESS="fe80::1",
-        IFA_FLAGS=TENTATIVE,
+        IFA_FLAGS=TENTATIVE,  # replaces the flags of the header
     )
     # The fields of `LinkSeen`: index, name, hardware type, flags, MAC address, master, kind.
     assert netlink.decode(link + address) == [
@@ -245,6 +246,7 @@ def test_messages_of_pyroute2_are_decoded() -> None:
         "scope": 0,
         "index": 7,
     }
+    # With IFA_LOCAL, that is the node's address, and IFA_ADDRESS the other end of a point-to-point link.
     assert netlink.decode(
         message(ifaddrmsg, NEWADDR, ipv4, IFA_ADDRESS="192.0.2.1")
         + message(ifaddrmsg, NEWADDR, ipv4, IFA_ADDRESS="192.0.2.2", IFA_LOCAL="192.0.2.3")
@@ -265,7 +267,7 @@ def test_damaged_messages_are_decoded_or_raise_bad_netlink(seed: int) -> None:
 
 def test_an_interrupted_dump_is_requested_again() -> None:
     def done(sequence: int, flags: int = 0) -> bytes:
-        return encode(DONE, flags, bytes(4), sequence)
+        return encode(DONE, flags, bytes(4), sequence)  # the message that ends a dump
 
     # It dumps the links and then the addresses.  `handle` returns the next request, with a new number.
     follower = LinkFollower(LinkTable(Excluded([])))
@@ -305,7 +307,7 @@ while True:
 
 @pytest.mark.netns
 def test_the_table_follows_the_kernel() -> None:
-    with lan(["a"]) as (a,):
+    with lan(["a"]) as (a,):  # a network namespace with eth0
         command = a.command(sys.executable, "-c", FOLLOW)
         with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
             try:
@@ -321,7 +323,7 @@ def test_the_table_follows_the_kernel() -> None:
                 mac = a.mac()
                 eth0 = ("eth0", True, True, True, mac)
                 until([eth0])
-                a.attach("veth9")
+                a.attach("veth9")  # a new interface on the LAN; `FOLLOW` excludes this one
                 a.attach("spare", mac="02:00:00:00:00:05")
                 until([eth0, ("spare", True, True, True, "02:00:00:00:00:05")])
                 a.ip("link", "add", "br1", "type", "bridge")

@@ -6,7 +6,7 @@ preferred interface of the smallest subnet around the VIP responds.  `in_subnet`
 report such a subnet.  If not, it may be private to this node, so the interfaces outside of it respond, too.
 
 `has_working_interface(address, allowed)` says whether the preferred interface works.  Both take `lan`, the
-subnets that the nodes report for the VIP's LAN, best first.
+subnets that the nodes report for the VIP's LAN: then the first that this node has counts, not the smallest.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def subnet(text: str) -> Subnet:
 
 
 def subnets(*working: str, links: frozenset[str] = frozenset(), **interfaces: str) -> Subnets:
-    """Return the subnets of a node.  `interfaces`: the subnets of each interface, in order of preference.
+    """Return the subnets of a node.  `interfaces`: each one's subnets; earlier interfaces are preferred.
 
     `working`: the interfaces that work.  `links`: further interfaces, which are in no subnet.
     """
@@ -69,7 +69,7 @@ NODE = subnets(
         ("192.0.2.9", {"eth?"}, True, {"eth?"}),  # all that the L2Advertisement lists
         ("192.0.2.9", {"bond0"}, True, {"bond0"}),
         ("192.0.2.9", {"eth0", "eth1"}, True, {"eth0", "eth1"}),
-        ("192.0.2.9", None, False, {"eth0", "bond0", "eth9"}),  # perhaps no other node is in this subnet
+        ("192.0.2.9", None, False, {"eth0", "bond0", "eth9"}),  # all but eth1, the second in the subnet
         ("192.0.2.9", {"bond0"}, False, {"bond0"}),
         ("2001:db8::9", None, True, {"eth0"}),
         ("10.1.0.9", None, True, {"bond0"}),  # the longest prefix
@@ -177,7 +177,8 @@ def test_only_interfaces_that_can_announce_have_subnets() -> None:
 
 
 def test_the_speaker_follows_a_change_of_the_subnets() -> None:
-    # Speaker a owns 192.0.2.1.  `actions` leaves events and gossip out of its effects.
+    # Speaker a owns `VIP` (192.0.2.1), with `in_subnet=False`; but no interface is outside of the subnet.
+    # `actions` leaves events and gossip out of its effects.
     ownership = joined_speaker("a")
     both = subnets("eth0", "eth1", eth0="192.0.2.0/24", eth1="192.0.2.0/24")
     assert actions(ownership.update_subnets(both, 1.0)) == [StartResponding(VIP, frozenset({"eth0"}))]
@@ -207,6 +208,7 @@ def test_of_two_interfaces_in_one_subnet_the_one_of_the_kernels_route_responds(t
             def until_only(name: str) -> None:
                 for address in (V4, V6):
                     wait_until(lambda: running.vip(address).get("interfaces") == [name])  # noqa: B023
+                # The MAC addresses that reply to ARP for V4, and to NDP for V6.
                 assert (arping(client), ndisc6(client)) == ({a.mac(name)}, a.mac(name))
                 client.ip("neigh", "flush", "all")
                 assert "5 received" in client.run("ping", "-i", "0.1", "-c", "5", "-w", "15", V4)
@@ -215,12 +217,12 @@ def test_of_two_interfaces_in_one_subnet_the_one_of_the_kernels_route_responds(t
             for network in ("10.77.0.0/24", "fd77::/64"):
                 a.ip("route", "delete", network, "dev", "eth0")
             until_only("eth1")
-            plug(a, "eth1", "down")
+            plug(a, "eth1", "down")  # a working interface is preferred even to that of the route
             wait_until(lambda: running.vip(V4)["interfaces"] == ["eth0"])
             assert arping(client) == {a.mac("eth0")}
             plug(a, "eth1", "up")
             until_only("eth1")
-            reported = running.reports(NodeAddresses)[-1]["subnets"]
+            reported = running.reports(NodeAddresses)[-1]["subnets"]  # what it told the control plane last
             assert reported == [
                 {"subnet": network, "interface": name}
                 for network in ("10.77.0.0/24", "fd77::/64")

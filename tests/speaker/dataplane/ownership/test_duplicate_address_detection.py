@@ -128,9 +128,9 @@ def test_a_speaker_that_has_not_joined_yet_does_not_probe() -> None:
 def test_an_address_of_another_host_is_reported_and_the_policy_decides(policy, also_probing):
     ownership = probing(policy)
     effects = ownership.handle_frame(VIP, OTHER_HOST, 1.1, probing=also_probing)
-    assert events(effects)[0] == ("conflict", MAC)
+    assert events(effects)[0] == ("conflict", MAC)  # the kind of the reported event, and the sender
     vip = ownership.vip_state(VIP)
-    assert vip.claimed_by == MAC
+    assert vip.claimed_by == MAC  # the status names the other host
     assert actions(effects) == ([StopResponding(VIP)] if policy is ConflictPolicy.YIELD else STARTS)
     assert until_idle(ownership) == []
 
@@ -138,7 +138,7 @@ def test_an_address_of_another_host_is_reported_and_the_policy_decides(policy, a
 def test_an_address_left_to_another_host_is_probed_for_again_whatever_arrives_meanwhile() -> None:
     ownership = probing(ConflictPolicy.YIELD)
     ownership.handle_frame(VIP, OTHER_HOST, 1.1)
-    retry = 1.1 + RETRY_INTERVAL
+    retry = 1.1 + RETRY_INTERVAL  # 10 s later; by then, the other host is silent
     for now in (2.0, 5.0, 9.0):
         assert ownership.handle_frame(VIP, OTHER_HOST, now) == []
         assert ownership.next_deadline() == retry
@@ -157,15 +157,16 @@ def test_an_address_left_to_another_host_can_be_removed_or_move() -> None:
 
 
 def test_an_address_that_another_speaker_has_is_taken_over() -> None:
+    """A frame of speaker b is no conflict.  It ends the probes, and a, the first candidate, responds."""
     ownership = probing()
     assert actions(ownership.handle_frame(VIP, SPEAKER_B, 1.1)) == STARTS
     assert until_idle(ownership) == []
 
 
-def test_an_unidentified_sender_may_be_a_speaker_so_the_conflict_follows_the_reply() -> None:
+def test_an_unidentified_sender_may_be_a_speaker_so_the_vip_is_taken_and_then_defended() -> None:
     ownership = probing()
     assert actions(ownership.handle_frame(VIP, UNKNOWN_SENDER, 1.1)) == STARTS
-    assert events(ownership.tick(2.0)) == [("conflict", MAC)]
+    assert events(ownership.tick(2.0)) == [("conflict", MAC)]  # reported with the delayed defence
 
 
 @pytest.mark.parametrize("sender", [SPEAKER_B, UNKNOWN_SENDER])
@@ -198,6 +199,7 @@ def test_probing_ends_when_the_vip_is_removed_moves_or_the_speaker_leaves() -> N
     ownership = probing()
     assert ownership.leave(1.1) == [StopResponding(VIP)]
     assert not ownership.is_responding
+    # In contrast, the probes continue if a peer joins that is only the second candidate.
     ownership = probing(others=())
     assert set_reachable(ownership, {"b"}, 1.1) == [], "still the first candidate"
 

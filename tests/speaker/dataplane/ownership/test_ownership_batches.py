@@ -55,7 +55,7 @@ def many_vips(*candidates: str, generation: int = 1, count: int | None = None) -
 
 
 def cluster_of_two(me: str, other: str, *candidates: str) -> Ownership:
-    """Return the `Ownership` of `me`, which has decided about many VIPs with these candidates."""
+    """Return the `Ownership` of `me` after its decisions about many VIPs.  `other` is MetalLB's speaker."""
     ownership = Ownership(me, has_gossip=True)
     ownership.handle_gossip_start(0.0)
     set_reachable(ownership, {other}, 0.0, speakers={})
@@ -96,7 +96,7 @@ def test_a_node_that_returns_during_the_takeover_is_offered_the_first_batch_back
     assert StopGratuitous(address(0)) in effects
 
 
-def test_a_takeover_does_not_wait_for_the_vips_that_the_node_has_already() -> None:
+def test_the_first_batch_of_a_takeover_has_none_of_the_vips_that_the_node_owns_already() -> None:
     ownership = cluster_of_two("b", "a", "a", "b")
     own = many_vips("b", "a", count=VIP_COUNT // 2).vips
     apply_state(ownership, DesiredState(2, own + many_vips("a", "b").vips[len(own) :]), 1.0)
@@ -109,6 +109,7 @@ def test_many_new_vips_are_applied_in_batches() -> None:
     ownership = Ownership("a", has_gossip=False)
     assert count_of(StartResponding, apply_state(ownership, many_vips("a"), 0.0)) == BATCH_SIZE
     last = address(VIP_COUNT - 1)
+    # A query about a queued VIP causes its decision at once, so one VIP less remains for the batches.
     assert ownership.handle_query([last], "b", 0.0, wants_to_start=True)[0] == [last], "a query does not wait"
     assert count_of(StartResponding, run_due_work(ownership, 0.0)) == VIP_COUNT - BATCH_SIZE - 1
     assert not ownership.has_pending_changes
@@ -126,7 +127,7 @@ def test_a_death_is_handled_before_waiting_changes_of_the_desired_state() -> Non
     assert count_of(StartResponding, effects) == BATCH_SIZE
     run_due_work(ownership, 1.0)
     assert all(ownership.owns(address(n)) for n in range(VIP_COUNT))
-    assert ownership.vip_state("192.0.2.1") is None
+    assert ownership.vip_state("192.0.2.1") is None  # the second change has removed it again
 
 
 def test_many_unconfirmed_handovers_end_in_batches() -> None:
@@ -141,7 +142,7 @@ def test_many_unconfirmed_handovers_end_in_batches() -> None:
 @pytest.mark.parametrize("event", ["a new record", "the speaker stops"])
 def test_an_offer_ends_with_an_event_whose_decision_is_still_queued(event: str) -> None:
     """Otherwise two speakers would respond, or one that is about to exit."""
-    # Speaker b has joined a, which owns all VIPs, although b is the first candidate.
+    # This is speaker b, the first candidate.  But a owns all VIPs, and offers b the one in the last batch.
     ownership = joined_speaker("b", "b", "a", others="a")
     addresses = [address(number) for number in range(3 * BATCH_SIZE)]
     ownership.handle_records([(each, Record(5, "a", "a")) for each in addresses], 0.0)
@@ -160,7 +161,7 @@ def test_a_record_that_comes_before_the_decision_ends_the_handover_at_once() -> 
     set_reachable(ownership, {"a"}, 0.5)  # a is no longer a speaker of MetalLB
     apply_state(ownership, many_vips("a", "b", generation=2), 1.0)
     last = address(VIP_COUNT - 1)
-    assert ownership.owns(last), "its turn has not come yet"
+    assert ownership.owns(last), "its turn has not come yet"  # the change of this VIP is still queued
     effects = receive_record_from(ownership, "a", 1.0, last)  # a says that it responds now
     assert StopResponding(last) in effects
 
@@ -200,7 +201,7 @@ def test_the_result_does_not_depend_on_the_order_of_batches_and_inputs(seed: int
         assert mine is not None
         assert other is not None
         assert (mine.owner, type(mine.phase)) == (other.owner, type(other.phase))
-        assert type(mine.phase) in (Idle, Owned)
+        assert type(mine.phase) in (Idle, Owned)  # no takeover or handover is unfinished
     assert interrupted.is_responding is any(interrupted.owns(each) for each in interrupted.addresses())
 
 
@@ -219,7 +220,7 @@ def test_a_timer_queue_has_one_time_for_each_key(steps: list[tuple[str, int | No
             model[key] = at
     assert timers.next_deadline() == min(model.values(), default=float("inf"))
     due = sorted((at, key) for key, at in model.items() if at <= now)
-    assert [*timers.pop_due(now, 2), *timers.pop_due(now, 99)] == [key for _, key in due]
+    assert [*timers.pop_due(now, 2), *timers.pop_due(now, 99)] == [key for _, key in due]  # 2, 99: limits
     assert len(timers) == len(model) - len(due)
 
 
@@ -252,6 +253,7 @@ def test_timers_queues_and_retransmissions_keep_nothing_of_a_removed_vip() -> No
     retransmitter.broadcast("removed", 0.0, effects=[])
     retransmitter.set_peer_to_remind("removed", "b", 0.0)
     retransmitter.stop("removed")
+    # This call drops outdated heap entries.  The pickle then shows every string that is still referenced.
     retransmitter.timers.next_deadline()
     assert b"removed" not in pickle.dumps(structures)
 

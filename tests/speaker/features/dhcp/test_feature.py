@@ -26,6 +26,7 @@ from speaker.ipc.messages import InterfaceSubnet, LanLink, Members, MemberStatus
 from tests.speaker.controlplane.dataplane_states import hello_of
 
 ETH0 = LanLink(2, "eth0", bytes.fromhex("020000000002"))
+# The pool, DHCP client, Service, MAC address and host name.  Each change of a lease has a new revision.
 WANTED = WantedLease("home", "default/web", "default/web", "02:00:00:00:00:01", "web", revision=1)
 GRANT = Grant(IPv4Address("192.0.2.50"), IPv4Address("192.0.2.1"), 3600)
 SUBNETS = (("192.0.2.0/24", "eth0"), ("2001:db8::/64", "eth0"), ("198.51.100.0/24", "eth1"))
@@ -92,6 +93,7 @@ class Node:
 
     @property
     def results(self):
+        """The last report: each lease's grant and problem.  It omits a lease during its first attempt."""
         return [(result.grant, result.problem) for result in self.reports[-1]]
 
     def close(self):
@@ -101,12 +103,12 @@ class Node:
 
 @pytest.fixture
 async def start(monkeypatch, nursery):
-    """A function that starts the feature on a node whose speaker is the only one, unless it changes that."""
+    """A function that starts the feature.  Only speaker b runs, unless `prepare` changes the node."""
     nodes = []
 
     async def start_node(prepare=lambda _: None, **options):
         nodes.append(node := Node(monkeypatch, **options))
-        node.set_running_speakers("b")
+        node.set_running_speakers("b")  # each letter is a node
         prepare(node)
         node.notify()  # the pools may be known before the feature has started
         await node.feature.start(nursery)
@@ -123,7 +125,7 @@ async def test_each_new_result_is_reported_once(autojump_clock, start):
     assert await node.receive() is None
     node.reply(await node.receive(3), "offer")  # the DISCOVER is repeated after 4 s
     node.reply(await node.receive(), "ack")
-    while not (renewal := await node.receive(3)):
+    while not (renewal := await node.receive(3)):  # it comes within `MAX_RENEWAL_INTERVAL`
         assert node.results == [(GRANT, "")]
     node.reply(renewal, "ack")
     await node.receive()
@@ -177,7 +179,7 @@ async def test_the_client_stops_and_withdraws_its_results_when_a_speaker_with_a_
     assert node.results == [(None, NO_REPLY)]
     node.add_lan_report("a", "home")
     node.set_running_speakers("ab")
-    getattr(node.feature, hook)()
+    getattr(node.feature, hook)()  # each of these notifications makes it choose the client again
     assert node.results == []
     assert await node.receive(600) is None
 
@@ -187,7 +189,7 @@ async def test_the_lease_of_a_deleted_pool_is_released_at_once(autojump_clock, s
     node.reply(await node.receive(), "offer")
     node.reply(await node.receive(), "ack")
     await node.receive()
-    node.pool.uses_dhcp, node.dynamic_pools.pools = False, {}
+    node.pool.uses_dhcp, node.dynamic_pools.pools = False, {}  # as if the pool were deleted
     node.dynamic_pools.state = DynamicState(leases=(replace(WANTED, revision=2, is_released=True),))
     node.notify()
     assert (await node.receive()).ciaddr == str(GRANT.address)  # a RELEASE

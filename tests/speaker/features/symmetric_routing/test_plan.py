@@ -1,9 +1,10 @@
-"""Which gateways a node uses, and on which interfaces.
+"""Tests which of a pool's gateways a node uses for the replies from its VIPs, and on which interfaces.
 
 Each gateway in use gets a *number*, from which its fwmark and its routing table follow.  An *uplink* is a
 gateway with its interface.  `ReturnPathPlanner` takes the highest number and the previous speaker's numbers,
-and `plan` the wanted gateways and the uplinks that reply to ARP.  A gateway may be silent for
-`GATEWAY_GRACE_PERIOD`.  An unusable gateway is "waiting" for as long, and only then shows the reason.
+and `plan` the wanted gateways and the uplinks that reply to ARP.  An uplink stays in use, with its number,
+for `GATEWAY_GRACE_PERIOD` (10 s) after its last reply.  Once `list_statuses` finds a gateway unusable, it
+shows "waiting" for another such period, and only then the reason.
 """
 
 from ipaddress import ip_network
@@ -18,13 +19,12 @@ from speaker.features.symmetric_routing.plan import GATEWAY_GRACE_PERIOD, Return
 from speaker.ipc.messages import InterfaceSubnet, LanLink, NodeAddresses
 from tests.speaker.controlplane.builders import ad_object, configuration, pool_object
 
-SUBNETS = {"10.0.0.0/24": "eth0", "10.1.0.0/24": "vlan1", "fd00:1::/64": "vlan1"}
+SUBNETS = {"10.0.0.0/24": "eth0", "10.1.0.0/24": "vlan1", "fd00:1::/64": "vlan1"}  # this node's
 
 
 def locate(text, *, bare=(), named=(), elsewhere=()):
-    """Locate the gateways of a pool's annotation.
-
-    `bare`: interfaces without an address.  `named`: the L2Advertisement's.  `elsewhere`: others' subnets.
+    """Locate the gateways of a pool's annotation.  `bare`: further interfaces, without an address.
+    `named`: the interfaces that the L2Advertisement lists.  `elsewhere`: the subnets of other nodes.
     """
     pool = pool_object("p", "10.1.0.200/30", "10.2.0.200/30", "fd00:1::200/120")
     config = configuration(ad_object(interfaces=named), pools=[pool])
@@ -49,7 +49,7 @@ def locate(text, *, bare=(), named=(), elsewhere=()):
         ("10.1.0.1/24 10.2.0.1/24", {}, ["vlan1"]),  # the second is taken to be for other nodes
     ],
 )
-def test_a_gateway_is_on_the_interface_of_its_subnet_or_the_only_other_one(text, more, interfaces):
+def test_a_gateway_is_on_the_interface_of_its_subnet_or_the_only_one_without_address(text, more, interfaces):
     assert [each.uplink and each.uplink.interface for each in locate(text, **more)] == interfaces
 
 
@@ -89,7 +89,7 @@ def test_an_uplink_keeps_its_number_and_gives_it_up_only_when_it_is_gone():
     def numbers(now, *wanted):
         return [path.number for path in planner.plan(wanted, [each.uplink for each in wanted], now)]
 
-    assert numbers(0, new, old, late) == [2, 1]
+    assert numbers(0, new, old, late) == [2, 1]  # no number is left for `late`
     assert [planner.list_statuses([late], "", now)[0].state for now in (0, GATEWAY_GRACE_PERIOD)] == [
         "waiting",
         "no_mark",  # both numbers are in use
@@ -111,8 +111,9 @@ def test_an_uplink_keeps_its_number_and_gives_it_up_only_when_it_is_gone():
     ],
 )
 def test_the_marks_that_a_foreign_rule_matches_count_as_taken(fwmark, fwmask, mask, taken):
-    # The number n has the mark n * 0x10 in the mask 0x7C, and n * 4 in 0x1F.  A rule takes the number in its
-    # mark.  If it tests only some of the number's bits, it also takes each number with one of these bits.
+    # Crier's `mask` 0x7C stores a number (1 to 7) in the bits 0x70, and 0x1F in the bits 0x1C.  A foreign
+    # IPv4 rule takes the number that its `fwmark` has in these bits.  If its `fwmask` covers only some of
+    # them, they are flags, so it also takes each number in which one of them is set.
     assert find_conflicting_numbers([Rule(9, 4, fwmark, fwmask)], Marks(mask)).keys() == taken
 
 

@@ -32,6 +32,7 @@ from tests.speaker.controlplane.bgp.frr.rig import Speaker, apply, paths, peer, 
 from tests.tools.waiting import until
 
 ROUTER, FAMILY = "router bgp 65001", "address-family ipv4 unicast"
+# It has `no bgp default ipv4-unicast`, and the neighbor's `timers 30 90`, `port 179` and route-map crier-in.
 BASE = render_peers(
     [BgpPeer(name="tor", my_asn=65001, peer_asn=65000, address=ip_address("10.9.0.1"))],
     Node(name="iris1", internal_ips=("10.9.0.2",)),
@@ -117,7 +118,7 @@ def test_old_lines_are_removed_in_reverse_order_except_those_that_crier_also_has
     ],
 )
 def test_lines_of_crier_that_were_overwritten_are_restored(line, is_removed, restored):
-    old = parse(f"{ROUTER}\n {line}\n")
+    old = parse(f"{ROUTER}\n {line}\n")  # the user has deleted this line of the section `router bgp`
     assert removal_lines(old, (), BASE) == (Line((ROUTER,), f"no {line}"),) * is_removed
     of_neighbors = [each.text for each in restored_lines(old, (), BASE) if each.text.startswith("neighbor")]
     assert next(iter(of_neighbors), None) == restored
@@ -157,7 +158,7 @@ router bgp 65001
 async def test_incoming_routes_are_accepted_while_the_text_allows_it(tmp_path, nursery):
     """A change of `bgpextras` neither resets the session nor changes Crier's own lines."""
     with rig(tmp_path) as lan:
-        router, node_frr = Frr(lan, 1, peers=ANNOUNCES), Speaker(lan)
+        router, node_frr = Frr(lan, 1, peers=ANNOUNCES), Speaker(lan)  # it announces two networks
         text = ""
         backend = FrrBackend(node_frr.paths, extra_lines=lambda: text)
         nursery.start_soon(backend.run)
@@ -197,7 +198,7 @@ async def test_incoming_routes_are_accepted_while_the_text_allows_it(tmp_path, n
         await until(lambda: configuration() == before)
         await until(lambda: taken() == set())
         await until(lambda: session(backend).last_error == "")
-        assert session(backend).since == since
+        assert session(backend).since == since  # the session was not reset after the restart of bgpd
         assert router.prefixes() >= {"203.0.113.9/32"}
         nursery.cancel_scope.cancel()
 
@@ -209,11 +210,12 @@ async def test_without_vty_sockets_the_extra_lines_come_and_go_by_frr_conf(tmp_p
         bird, node_frr = Bird(lan, 1), Speaker(lan)
         node_frr.install_vtysh(tmp_path / "bin", monkeypatch)
         text = "router bgp 65001\n neighbor 10.9.0.1 advertisement-interval 3\n"
+        # No vty sockets, and no PID file of MetalLB's reloader.  So the backend runs `vtysh -f frr.conf`.
         where = FrrPaths(tmp_path / "nowhere", tmp_path / "frr.conf", tmp_path / "pid")
         backend = FrrBackend(where, debounce=0.1, extra_lines=lambda: text)
         nursery.start_soon(backend.run)
         apply(backend, [peer()], paths("203.0.113.9/32"))
-        await until(lambda: bird.count() == 1)
+        await until(lambda: bird.count() == 1)  # the routes that BIRD has learned
         await until(lambda: "advertisement-interval 3" in node_frr.show("show running-config"))
         text = ""
         apply(backend, [peer()], paths("203.0.113.9/32"))
