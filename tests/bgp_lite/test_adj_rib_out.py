@@ -1,9 +1,10 @@
 """Tests `AdjRibOut`, which turns the wanted routes for one BGP peer into UPDATEs.
 
 `session_up(families)` starts a session, with an end-of-RIB due for each of these families.
-`rib.messages(encoding)` yields the UPDATEs for all changes since the last call.  `GOLDEN` has the expected
-UPDATEs for some routes, in hex and without their marker.  `rib.wanted` has the routes to announce, and
-`rib.sent` those that the peer has.  `AsNumbers` takes the local and the peer's AS.
+`rib.messages(encoding)` yields the UPDATEs for all changes since the last call; if it is closed early, the
+rest stays `pending`.  `rib.wanted` has the routes to announce, and `rib.sent` those that the peer has.
+`refresh` (at the peer's request) and `resend` send a family's routes again.  A `Path` has a route's
+attributes.  `AsNumbers` takes the local and the peer's AS.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ def decode_update(message: bytes) -> Update:
 
 
 class Peer:
-    """A simple model of a router that stores the routes from received UPDATEs."""
+    """A router that stores the routes from received UPDATEs, and in `ended` each end-of-RIB."""
 
     def __init__(self) -> None:
         self.routes: dict[Prefix, tuple[RawAttribute, ...]] = {}
@@ -169,11 +170,12 @@ def test_a_family_without_next_hop_is_not_announced() -> None:
 MARKER = "ff" * 16
 IPV4_HOP = bytes((10, 9, 0, 2))
 IPV6_HOP = bytes.fromhex("fd090000000000000000000000000002")
-# Each case has the AS numbers, the path attributes, the prefixes, and the UPDATE.  That begins with its
-# length, type 2, no withdrawals, and the length of the attributes; the IPv4 prefixes come last.
+# Each case has the AS numbers, the path attributes, the prefixes, and the UPDATE in hex without its marker:
+# its length, type 2, no withdrawals, the length of the attributes, the attributes, and the IPv4 prefixes.
 GOLDEN = {
     "eBGP, IPv4, communities of both kinds": (
         AsNumbers(65001, 65000, four_octet_as=True),
+        # Only iBGP peers get the local preference.
         Path(communities=(65001 << 16 | 7, 0xFFFFFF01), large_communities=((65001, 1, 2),), local_pref=200),
         ["203.0.113.9"],
         (
@@ -183,7 +185,7 @@ GOLDEN = {
     ),
     "iBGP, IPv4: an empty AS path, a local preference": (
         AsNumbers(65000, 65000, four_octet_as=True),
-        Path(),
+        Path(),  # the local preference is 100 (0x64) by default
         ["203.0.113.0/24", "198.51.100.0/22"],
         "0034 02 0000 0015 40010100 400200 400304 0a090002 400504 00000064 18cb0071 16c63364",
     ),
@@ -195,7 +197,7 @@ GOLDEN = {
     ),
     "a longer AS path": (
         AsNumbers(65001, 65000, four_octet_as=True),
-        Path(prepend=2),
+        Path(prepend=2),  # the own AS number two more times
         ["203.0.113.9"],
         "0038 02 0000 001c 40010100 40020e 0203 0000fde90000fde90000fde9 400304 0a090002 20cb007109",
     ),
@@ -246,7 +248,7 @@ def test_withdrawals_have_the_expected_bytes() -> None:
     rib.replace({parse_prefix(each): Path() for each in ("203.0.113.9", "2001:db8::9")})
     list(rib.messages(encoding()))
     rib.replace({})
-    assert [message.hex() for message in rib.messages(encoding())] == [
+    assert [message.hex() for message in rib.messages(encoding())] == [  # IPv6 needs MP_UNREACH (800f)
         MARKER + "001c0200 0520cb007109 0000".replace(" ", ""),
         MARKER + "002e 02 0000 0017 800f14 0002 01 80 20010db8000000000000000000000009".replace(" ", ""),
     ]

@@ -1,10 +1,11 @@
 """Tests which routes `announce` sends while services fail, recover and are disabled by a file.
 
-A `Service` is a health check, a disable file, or both, with the routes that depend on it.
-`service.checked("")` reports a success, and any other text a failure.  `set_disabled(exists, now, graceful)`
-reports the file; routes then carry GRACEFUL_SHUTDOWN for `graceful` seconds before they are withdrawn.
-`table.update` applies this to `rib.wanted`, the routes to announce.  `BASE` has the path attributes of every
-route.  The command's input line "+ PREFIX" announces, and "- PREFIX" withdraws.
+A `Service` is a health check, a disable file, or both, with the routes that depend on it.  Those are
+announced only once it is known to work.  `service.checked("")` reports a success, and any other text a
+failure.  `set_disabled(exists, now, graceful)` reports the file; routes then carry GRACEFUL_SHUTDOWN for
+`graceful` seconds before they are withdrawn.  `table.update` applies this to `rib.wanted`, the routes to
+announce.  `BASE` has the path attributes of every route.  The command's input line "+ PREFIX" announces, and
+"- PREFIX" withdraws; `read_options` announces the values of `--prefix`.
 """
 
 from __future__ import annotations
@@ -44,6 +45,8 @@ BASE = Path((parse_community("no-export"),))  # type: ignore[arg-type]
 
 
 class Table:
+    """Collects each new service.  `check` and `disable_file` apply to routes that name none."""
+
     def __init__(self, check: str = "", disable_file: str = "") -> None:
         self.rib = AdjRibOut()
         self.services: list[Service] = []
@@ -79,7 +82,7 @@ def test_a_route_can_change_its_service() -> None:
     (web,) = table.services
     assert table.rib.wanted == {WEB: BASE}
     table.update(web)
-    assert not web.routes, "its task ends"
+    assert not web.routes, "its task ends"  # the second line removed the check, which then stops running
     assert table.rib.wanted == {WEB: BASE}
     table.routes.read_line("+ 192.0.2.80 check=tcp://127.0.0.1:80")
     table.routes.read_line("- 192.0.2.80")
@@ -195,7 +198,7 @@ def test_the_command_follows_a_port_and_a_file(tmp_path: FilePath) -> None:
 async def test_routes_are_hidden_from_the_garbage_collector_before_bfd_has_found_its_router(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A long collection delays BFD's packets.  With `interface`, the router's address is not known yet."""
+    """A long collection delays BFD, which `Profile()` enables.  With `interface`, no router is known yet."""
 
     async def stdin() -> AsyncIterator[str]:
         yield "\n"
@@ -218,7 +221,7 @@ def test_comments_are_ignored_and_a_route_needs_no_plus_sign() -> None:
         "+ 192.0.2.80 'check=/bin/a #1' disable-file=/b#c # d",
     ):
         table.routes.read_line(line)
-    assert table.rib.wanted.keys() == {DNS}
+    assert table.rib.wanted.keys() == {DNS}  # the other route waits for its check
     assert [(each.name, each.disable_file) for each in table.services] == [("/bin/a #1", "/b#c")]
 
 
@@ -243,7 +246,7 @@ async def test_passwords_and_routes_are_read_in_any_encoding_and_with_any_line_e
         read_password(file)
     table, chunks = Table(), [b"", file.read_bytes()]
     monkeypatch.setattr(announce, "os", argparse.Namespace(read=lambda *_: chunks.pop()))
-    monkeypatch.setattr(announce.anyio, "wait_readable", trio.sleep)  # the descriptor is 0
+    monkeypatch.setattr(announce.anyio, "wait_readable", trio.sleep)  # stdin is 0, so this sleeps 0 s
     await announce._read_lines([], Report(as_json=True), table.routes)
     assert table.rib.wanted.keys() == {WEB, DNS}
 
@@ -282,14 +285,14 @@ async def test_the_end_of_rib_waits_for_the_input_and_its_checks(
     async with trio.open_nursery() as tasks:
         tasks.start_soon(announce._run_sessions, [peer], report, Path(), arguments)
         await trio.sleep(complete_at - 0.1)
-        assert not peer.session.rib.is_complete
+        assert not peer.session.rib.is_complete  # so the end-of-RIB is held back
         await trio.sleep(0.2)
         assert peer.session.rib.is_complete
         tasks.cancel_scope.cancel()
 
 
 def test_the_command_waits_for_the_network_but_not_for_each_router(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The source address replaces the placeholder router ID.  A session without one borrows another's ID."""
+    """A session's router ID is its source address.  192.0.2.1 stays unreachable, and gets the other's ID."""
     pauses: list[float] = []
 
     def source_address(peer: str, *_: object) -> str:

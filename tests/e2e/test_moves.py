@@ -1,9 +1,10 @@
 """Checks in a whole cluster that a VIP leaves a healthy node only for a reason, and harms no client.
 
 The controller chooses a VIP's node, prefers one with a pod, and writes it into `NODE_ANNOTATION`.  Before a
-move, the owner tests the target with a SYN.  Afterwards, the new owner lists the clients that get no replies,
-and the move is undone if the former owner has answered one of them.  The speakers report this in annotations
-of the ServiceL2Status (`read_report`).  Persistence lets connections survive a move.
+move, the owner tests the target with a SYN (`FAILED_TARGETS`).  Afterwards, the new owner lists the clients
+that get no replies (`UNANSWERED`), and the move is undone if the former owner has answered one of them
+(`ANSWERED_BEFORE`).  The speakers report this in annotations of the ServiceL2Status (`read_report`).
+Persistence lets connections survive a move.  `set_pods` changes only the EndpointSlice: no pod stops.
 """
 
 from __future__ import annotations
@@ -88,7 +89,7 @@ class Web:
     def connect(self, timeout: float = PATIENCE) -> HTTPConnection:
         connection = HTTPConnection(self.vip, 80, timeout=timeout)
         netns.inside(self.cluster.lan.client.netns, connection.connect)
-        connection.auto_open = 0
+        connection.auto_open = 0  # no reconnect, which would hide a reset
         return connection
 
     def try_request(self) -> str:
@@ -141,7 +142,7 @@ async def test_a_vip_follows_its_pod_leaves_a_cordoned_node_and_a_terminating_po
         web.api.merge(WEB, {"spec": {"externalTrafficPolicy": "Local"}})
         await until(lambda: {web.try_request() for _ in range(10)} == {web.third})
         with closing(web.connect()) as connection:
-            web.set_pods(web.first, web.second, terminating=web.third)
+            web.set_pods(web.first, web.second, terminating=web.third)  # so the VIP must leave `third`
             await until(lambda: web.try_request() in (web.first, web.second))
             await until(lambda: any("terminating" in each for each in web.list_events("NodeChanged")))
             assert find_server(connection) == web.third
@@ -157,9 +158,9 @@ async def test_without_persistence_a_vip_moves_when_it_is_idle_or_to_its_pod_at_
             assert (web.find_owner(), find_server(connection)) == (web.first, server)
             web.cluster.speaker(web.first).send(signal.SIGTERM)
             await until(lambda: web.find_owner() not in ("", web.first))
-            assert web.find_owner() == web.third
+            assert web.find_owner() == web.third  # its pod's node, and not the election's `second`
 
-        web.set_pods(web.second)
+        web.set_pods(web.second)  # the connection is closed now, so the VIP is idle
         await until(lambda: web.find_owner() == web.second)
         assert web.try_request() == web.second
 
@@ -171,6 +172,7 @@ async def test_a_vip_does_not_move_to_a_node_that_fails_a_test_and_returns_if_it
         web.set_pods(web.second)
         await until(lambda: web.read_report(FAILED_TARGETS_ANNOTATION) == web.second)
         await trio.sleep(SINGLE_POD_DELAY)  # after this time, a VIP would follow its only pod
+        # The VIP stays on `first`, which passes the request to the pod on `second`.
         assert (web.read_annotation(NODE_ANNOTATION), web.try_request()) == (web.first, web.second)
 
         # Now only the node's firewall drops the client's packets, which no test from another node shows.
@@ -185,5 +187,5 @@ async def test_a_vip_does_not_move_to_a_node_that_fails_a_test_and_returns_if_it
 
         await until(web.try_request)  # the real client fails until the move is undone
         await until(lambda: web.find_owner() == web.first)
-        assert web.read_annotation(AVOIDED_NODES_ANNOTATION).startswith(f"{web.second}=")
+        assert web.read_annotation(AVOIDED_NODES_ANNOTATION).startswith(f"{web.second}=")  # for a while
         await until(lambda: web.list_events("MoveUndone"))

@@ -2,7 +2,8 @@
 
 Connection persistence (`keeps`, `keeping`) forwards a flow to its former node after a move.  A new speaker
 finds the flows in pinned BPF maps if the node has a bpffs, and otherwise in conntrack.  `drain` moves a
-node's VIPs, not its pods.  Each node has a pod of each Service.  A `PatientCluster` tolerates slow nodes.
+node's VIPs, not its pods.  Each of the three nodes has a pod of each Service, which answers a datagram with
+its node and the source that it has seen.  A `PatientCluster` tolerates slow nodes.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from tests.tools.waiting import eventually
 
 pytestmark = pytest.mark.system
 
+# One dual-stack Service for each externalTrafficPolicy, with port 80 and a target port of its own.
 SERVICES = tuple(
     LabService(policy.lower(), ("IPv4", "IPv6"), (ServicePort("udp", "UDP", 80, port),), policy, "")
     for policy, port in (("Cluster", 8090), ("Local", 8091))
@@ -64,7 +66,7 @@ async def keep_sending(flows: list[Flow]) -> None:
 
 
 async def check(flows: list[Flow]) -> None:
-    """Wait for more answers in each flow.  All of a flow must have had one pod and one source."""
+    """Wait for three more answers in each flow.  Check that no flow has ever changed its pod or source."""
     before = [flow.answers.total() for flow in flows]
     async for attempt in eventually():
         with attempt:
@@ -88,7 +90,7 @@ async def settle(cluster: Cluster, is_expected=lambda owners: True) -> None:
 
 
 async def gather(cluster: Cluster, node: str) -> None:
-    """Move all VIPs to one node, as Crier's own choice.  `crier rebalance` leaves a user's choice alone."""
+    """Move all VIPs to one node.  `chosen-node` marks it as Crier's choice, which `rebalance` may change."""
     for service in SERVICES:
         annotations = {"crier.dev/node": node, "placement.crier.dev/chosen-node": node}
         change = {"metadata": {"annotations": annotations}}
@@ -110,7 +112,7 @@ async def rebalance(cluster: Cluster) -> None:
 
 
 async def upgrade(cluster: Cluster) -> None:
-    await gather(cluster, "node-3")  # so all flows pass the BPF programs of two nodes
+    await gather(cluster, "node-3")  # the flows began on node-1, so they now pass two BPF programs
     for name in cluster.lan.nodes:
         await cluster.stop_speaker(name)
         cluster.start_speaker(name)

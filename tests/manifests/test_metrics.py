@@ -1,7 +1,8 @@
 """Checks that /metrics has the metrics that MetalLB's and Crier's dashboards and alerts use.
 
 `CONTROLLER` and `SPEAKER` have MetalLB's metrics as {name: (kind, labels)}; `NATIVE` and `FRR` add those of
-each BGP backend.  `expressions` yields the name and the PromQL of each alert and dashboard panel.
+each BGP backend.  `RULES` and `DASHBOARD` are the Helm chart's alerts and Grafana dashboard.  `expressions`
+yields the name and the PromQL of each alert and panel.  `keep` in a name means connection persistence.
 """
 
 from __future__ import annotations
@@ -74,7 +75,7 @@ FRR = {
 
 
 def speaker(native: bool = True, *, keeping: bool = False) -> Metrics:
-    """Return a speaker's metrics.  `keeping`: also those of persistence and egress, without values."""
+    """Return the metrics of a speaker without BGP sessions.  `keeping`: also of persistence and egress."""
     dataplane = DataPlaneState(
         Hello(protocol=1, node="n", generation=0, membership=True, controlplane_starts=1)
     )
@@ -146,7 +147,7 @@ def test_metallbs_alerts_are_all_there() -> None:
 # For each alert: series in promtool's notation ("0+5x20" starts at 0 and adds 5 in each of 20 minutes, and
 # "_" is no sample), and the labels with which it must fire.  A comma in the key begins the name of a variant.
 TIMES: dict[str, dict[str, Any]] = {
-    "CrierMembersMissing": {
+    "CrierMembersMissing": {  # a speaker reaches fewer members than there are speakers
         "series": {
             'crier_speaker_members_reachable{pod="a"}': "3x20",
             'crier_speaker_members_reachable{pod="b"}': "3x20",
@@ -171,14 +172,14 @@ TIMES: dict[str, dict[str, Any]] = {
         },
         "labels": {"container": "speaker", "namespace": "lb", "pod": "a", "severity": "warning"},
     },
-    "CrierConnectionsNotKept": {
+    "CrierConnectionsNotKept": {  # enabled, but not working; "a0" is pod a with the value 0
         "series": {
             **{f'crier_keep_working{{pod="{pod}"}}': f"{works}x20" for pod, works in ("a0", "b1", "c0")},
             **{f'crier_keep_enabled{{pod="{pod}"}}': f"{is_on}x20" for pod, is_on in ("a1", "b1", "c0")},
         },
         "labels": {"pod": "a", "severity": "warning"},
     },
-    "CrierConnectionLimit": {
+    "CrierConnectionLimit": {  # a table of flows in the kernel is full
         "series": {'crier_keep_set_full_total{pod="a",set="mine"}': "0+5x20"},
         "labels": {"pod": "a", "severity": "warning"},
     },
@@ -186,11 +187,11 @@ TIMES: dict[str, dict[str, Any]] = {
         "series": {'crier_keep_searches_refused_total{pod="a"}': "0+5x20"},
         "labels": {"pod": "a", "severity": "warning"},
     },
-    "CrierEgressProblem": {
+    "CrierEgressProblem": {  # one alert for all pods
         "series": {f'crier_egress_problems{{kind="no_path",pod="{pod}"}}': "1x20" for pod in "ab"},
         "labels": {"kind": "no_path", "severity": "warning"},
     },
-    "CrierEgressPortsLow": {  # above 80 %
+    "CrierEgressPortsLow": {  # above 80 %, unless the speaker has no source ports at all
         "series": {
             f'crier_egress_{name}{{address="192.0.2.1",pod="{pod}"}}': f"{value}x20"
             for pod, ports, used in (("a", 1000, 900), ("b", 1000, 700), ("without-pods", 0, 5))
@@ -220,7 +221,7 @@ TIMES: dict[str, dict[str, Any]] = {
 @pytest.mark.system
 @pytest.mark.parametrize("name", TIMES)
 def test_alerts_fire(name: str, tmp_path: Path) -> None:
-    """Prometheus evaluates the alerts, including the labels in their texts."""
+    """After 15 minutes, exactly one alert of this name fires, with the labels in its texts."""
     case, alert = TIMES[name], name.partition(",")[0]
     rule = next(rule for group in RULES["groups"] for rule in group["rules"] if rule["alert"] == alert)
     (tmp_path / "rules.yaml").write_text(yaml.safe_dump(RULES), encoding="utf-8")
@@ -255,8 +256,8 @@ def test_prometheus_takes_the_rules_and_the_page(tmp_path: Path) -> None:
     done = promtool("check", "rules", str(tmp_path / "rules.yaml"))
     assert done.returncode == 0, done.stdout + done.stderr
     page = speaker()
-    page.count(DataPlaneEvent(0.0, "conflict", "192.0.2.1", mac='"\\\n'))
-    # Status 3 is promtool's complaint about names, which are MetalLB's.
+    page.count(DataPlaneEvent(0.0, "conflict", "192.0.2.1", mac='"\\\n'))  # a label that needs escaping
+    # Status 3 only means that names break Prometheus's conventions, as some of MetalLB's do.
     assert promtool("check", "metrics", stdin=page.registry.render().decode()).returncode in (0, 3)
 
 

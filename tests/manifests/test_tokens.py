@@ -1,6 +1,8 @@
 """Tests what a stolen token of a speaker or of the controller can do on a real API server.
 
-Besides RBAC, an admission policy limits a speaker to the objects of the node that its token names.
+`install` applies Crier's manifests.  Besides RBAC, their admission policy limits a speaker to the objects of
+the node that its token names: a Lease or ConfigurationState `speaker-NODE`, and a ServiceBGPStatus with that
+node in `NODE_LABEL`.  Only a token that is bound to a pod names a node.  `kube.rest` is an administrator.
 """
 
 from __future__ import annotations
@@ -77,7 +79,7 @@ def is_refused(request: Any) -> bool:
 
 
 def publish(api: Api, node: str) -> None:
-    """Publish that a node has the address of a Service."""
+    """Write a node's Lease.  It claims 192.0.2.200 as the node's address, which no Service may then get."""
     body = facts_document(node, f"uid-{node}", {"crier.dev/node-addresses": "192.0.2.200=eth0"}, {}, ())
     path, query = LEASES.path(SYSTEM, speaker_object_name(node)), {"fieldManager": "test", "force": "true"}
     api.call("PATCH", path, query=query, body=body, content_type=PatchType.APPLY.value)
@@ -135,8 +137,8 @@ def test_a_speaker_writes_only_bgp_statuses_of_its_own_node(stolen: Stolen) -> N
         stolen.speaker.call("DELETE", f"{path}/x-{OTHER}")
 
 
-@pytest.mark.parametrize("size", [64, 253])  # too long for a label, or also an object name: hashed
-def test_a_long_name_gives_the_same_rights(stolen: Stolen, size: int) -> None:
+@pytest.mark.parametrize("size", [64, 253])  # too long for a label; 253 also for `speaker-NODE`
+def test_a_long_node_name_gives_the_same_rights(stolen: Stolen, size: int) -> None:
     own, other = "n" * (size - 1) + "1", "n" * (size - 1) + "2"
     stolen.kube.rest.create("/api/v1/nodes", {"metadata": {"name": own}})
     spec = {"nodeName": own, "serviceAccountName": "speaker", "containers": [{"name": "c", "image": "c"}]}
@@ -192,7 +194,7 @@ TOO_MUCH: tuple[dict[str, Any], ...] = (
 
 
 def test_the_controller_gives_speakers_no_right_that_it_lacks(stolen: Stolen) -> None:
-    """The controller writes the speakers' Role for BGP passwords.  Both tokens may be on the same node."""
+    """The controller writes the speakers' Role for BGP passwords, and may itself read Secrets."""
     role, merge = ROLES.path(SYSTEM, "speaker-bgp-passwords"), PatchType.MERGE.value
     stolen.controller.call("PATCH", role, body={"rules": [PASSWORDS]}, content_type=merge)
     for rule in TOO_MUCH:
@@ -208,4 +210,4 @@ def test_the_controller_gives_speakers_no_right_that_it_lacks(stolen: Stolen) ->
     ):
         with pytest.raises(Forbidden):
             stolen.controller.call("POST", path, body=binding | {"kind": kind})
-    stolen.controller.call("PATCH", role, body={"rules": []}, content_type=merge)
+    stolen.controller.call("PATCH", role, body={"rules": []}, content_type=merge)  # restores the Role

@@ -9,7 +9,9 @@ An address that a Service has lost stays *reserved* for it for `RESERVATION_DURA
 its pool was removed (stored in `ANNOTATION`), and otherwise only while other addresses are free (stored in a
 Lease).  After the removal of a pool, its Services first keep their addresses for `POOL_REMOVAL_GRACE_PERIOD`.
 `annotate` takes `pool` and `ips`, which request a pool or addresses.  `set_faulty_pools` marks pools as
-invalid until the next `set_pools`.  An Event's *remedy* says how to fix its cause.
+invalid until the next `set_pools`.  An Event's *remedy* says how to fix its cause.  Services with the same
+`SHARING_KEY` and different ports share an address.  A lost address goes to another Service only after it has
+left the old status.  An invalid request takes no address away, but gets no new one.
 """
 
 from __future__ import annotations
@@ -124,14 +126,16 @@ def test_a_service_keeps_its_address_while_its_pool_has_errors(wanted: str, addr
     cluster = simulate([MAIN, OTHER], service("a")).settle().annotate("a", pool=wanted).set_pools(OTHER)
     cluster.allocator.set_faulty_pools(["main"])
     assert cluster.wait(2 * POOL_REMOVAL_GRACE_PERIOD).ips("a") == (address,)
-    assert MAIN_0 not in cluster.set_pools(OTHER).settle().ips("a"), "the pool was deleted"
+    assert MAIN_0 not in cluster.set_pools(OTHER).settle().ips("a"), (
+        "the pool was deleted"
+    )  # no longer invalid
 
 
 def test_an_invalid_service_allocation_takes_no_address_away_and_gives_none() -> None:
     selector = {"matchExpressions": [{"key": "a", "operator": "Wrong"}]}
     broken = pool("main", "192.0.2.0/30", serviceAllocation={"serviceSelectors": [selector]})
     cluster = SimulatedCluster().put(service("a", "v4", MAIN_0), service("b", load_balancer_ip=MAIN_1))
-    cluster.allocator.configure(read_pools([broken])[0], cluster.now)
+    cluster.allocator.configure(read_pools([broken])[0], cluster.now)  # `set_pools` would refuse it
     assert (cluster.settle().ips("a"), cluster.ips("b")) == ((MAIN_0,), ())
 
 
@@ -154,7 +158,7 @@ def test_a_former_address_of_another_family_does_not_return() -> None:
     assert [write.addresses for write in cluster.set_pools(DUAL, OTHER).reconcile().writes] == [(IPV6_0,)]
 
 
-def test_a_waiting_service_gets_an_address_when_its_reservation_for_another_one_ends() -> None:
+def test_a_waiting_service_gets_an_address_when_the_reservation_for_another_service_ends() -> None:
     cluster = after_pool_removal().annotate("a", pool="other").put(service("b", load_balancer_ip=MAIN_0))
     assert cluster.set_pools(MAIN, OTHER).wait(RESERVATION_DURATION - 1).ips("b") == ()
     assert cluster.wait(1).ips("b") == (MAIN_0,)
@@ -256,7 +260,7 @@ def test_a_lost_address_gives_no_right_to_a_new_one() -> None:
 def test_a_service_stops_waiting_when_another_client_empties_the_old_status() -> None:
     cluster = simulate([pool("main", f"{MAIN_0}/32")], service("a"), service("b")).settle()
     cluster.change("a", type="ClusterIP").reconcile()
-    cluster.change("a", ingress_ips=(), annotations={}).finish_write("a")
+    cluster.change("a", ingress_ips=(), annotations={}).finish_write("a")  # fails: the Service has changed
     assert cluster.settle().ips("b") == (MAIN_0,)
 
 
@@ -269,7 +273,7 @@ def test_the_oldest_service_gets_or_keeps_an_address_whatever_its_name(status: t
 
 
 def test_services_that_had_an_address_are_written_first() -> None:
-    # b lacks the annotation with its pool's name.  `document` is the Service's JSON, which a write carries.
+    # b needs a write for the annotation with its pool's name.  A write carries the Service's `document`.
     cluster = simulate([MAIN], service("a"), service("b", "v4", MAIN_0, document=b"{}"))
     writes = [(write.service, write.document) for write in cluster.reconcile().writes]
     assert writes == [("default/b", b"{}"), ("default/a", b"")]
@@ -284,9 +288,8 @@ def test_the_content_of_a_write_is_its_address_pool_and_node_but_not_its_version
 
 def test_an_address_that_is_still_in_a_status_is_worth_waiting_for() -> None:
     table, address = AllocationTable(), ip_address(MAIN_0)
-    # Service a has lost the address, but its status still has it.
-    table.set_pending_release("a", [address])
-    table.set_node_addresses({ip_address(MAIN_1): NodeAddress("node")})
+    table.set_pending_release("a", [address])  # a has lost the address, but its status still has it
+    table.set_node_addresses({ip_address(MAIN_1): NodeAddress("node")})  # no Service may get it
     table.configure(pools(MAIN))
     # The best IPv4 address for Service b, without ports and sharing key: a free one, and otherwise a's.
     assert str(table.find_best_address("main", 4, "b", frozenset(), NO_KEY)) == "192.0.2.2"
@@ -299,7 +302,7 @@ def test_a_change_of_the_nodes_does_not_hide_a_free_address() -> None:
     cluster = simulate([pool("main", f"{MAIN_0}/32")], service("a"), service("b")).settle()
     cluster.change("a", type="ClusterIP").reconcile()
     cluster.finish_write("a")
-    cluster.allocator.set_node_addresses({ip_address(OTHER_0): NodeAddress("node")})
+    cluster.allocator.set_node_addresses({ip_address(OTHER_0): NodeAddress("node")})  # b must still retry
     assert cluster.settle().ips("b") == (MAIN_0,)
 
 
@@ -312,12 +315,12 @@ def test_after_a_restart_the_service_with_more_addresses_keeps_them() -> None:
 @pytest.mark.parametrize("before", ["nothing", "deleted", "no load balancer"])
 def test_if_both_sharers_change_the_one_that_has_had_the_address_longer_keeps_it(before: str) -> None:
     cluster = simulate([MAIN])
-    if before != "nothing":
+    if before != "nothing":  # Service a had the address first, but lost it, so that does not count
         cluster.put(sharer("a", 1)).settle()
         remove_load_balancer(cluster, "a", before)
     cluster.put(sharer("b", 2, load_balancer_ip=MAIN_0)).settle().put(sharer("a", 1)).settle()
     assert cluster.ips("a") == cluster.change("b", load_balancer_ip="").settle().ips("b") == (MAIN_0,)
-    cluster.change("a", ports=ports(3)).change("b", ports=ports(3)).settle()
+    cluster.change("a", ports=ports(3)).change("b", ports=ports(3)).settle()  # a port conflict
     assert (cluster.ips("a"), cluster.ips("b")) == ((MAIN_1,), (MAIN_0,))
 
 
@@ -381,7 +384,7 @@ def test_a_waiting_service_gets_an_address_when_its_namespace_gets_the_label() -
     cluster = simulate(
         [pool("main", "192.0.2.0/30", serviceAllocation=selective)], service("a"), service("b")
     )
-    assert cluster.settle().delete("b").settle().allocator.pending == {"default/a"}
+    assert cluster.settle().delete("b").settle().allocator.pending == {"default/a"}  # the waiting Services
     assert cluster.set_namespaces({"default": {"team": "a"}}).settle().ips("a") == (MAIN_0,)
     assert not cluster.allocator.pending
 
@@ -464,6 +467,7 @@ def test_pools_with_errors_are_not_blamed_for_an_address_in_use() -> None:
 def test_if_no_pool_has_a_usable_address_the_remedy_names_the_change_and_the_pool(
     objects: list[PoolObject], family: str, change: str, name: str
 ) -> None:
+    """`first` fills a /32.  The remedy ends with a kubectl command that edits the pool `name`."""
     cluster = simulate(objects, service("first", "v4", MAIN_0), service("a", family)).settle()
     (remedy,) = {
         str(event.remedy) for event in cluster.events if str(event.remedy) and event.service == "default/a"
@@ -501,7 +505,7 @@ def test_a_full_pool_is_named_once() -> None:
     assert message.endswith(": no available IPs in pool main for ipv4 IPFamily")
 
 
-@pytest.mark.parametrize(("others", "end"), [(MAX_NAMED, "s9"), (MAX_NAMED + 1, "s9,...")])
+@pytest.mark.parametrize(("others", "end"), [(MAX_NAMED, "s9"), (MAX_NAMED + 1, "s9,...")])  # 10 and 11
 def test_a_conflict_names_some_of_the_other_services(others: int, end: str) -> None:
     table, address = AllocationTable(pools(MAIN)), ip_address(MAIN_0)
     for name in ("me", *(f"s{number}" for number in range(others))):
@@ -573,6 +577,6 @@ def test_the_table_finds_the_same_address_as_a_search_through_the_whole_pool(see
             if not table.explain_host_or_reservation(each, "new")
             and not table.explain_sharing_conflict(each, "new", used, key)
         ]
-        best = [each for each in possible if each in held or each not in reserved]
+        best = [each for each in possible if each in held or each not in reserved]  # reserved ones come last
         lowest = table.find_best_address("main", 4, "new", used, key)
         assert lowest in (best[:1] or possible) if possible else lowest is None

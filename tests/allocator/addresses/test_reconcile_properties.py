@@ -5,8 +5,9 @@ Service may lose an address without a reason, no address may be in two conflicti
 must be able to plan after each step.  In a `SimulatedCluster`, `reconcile` plans writes, which are
 `under_way` until `finish_write` applies or loses them; `settle` does both until nothing changes.  `put`,
 `change` and `delete` edit its Services, and `audit` is called for each planned write.  The allocator's
-`table` has each Service's addresses.
-`ANNOTATION` lists addresses that a Service has lost with its pool, and may get back.
+`table` has each Service's addresses.  `ANNOTATION` lists addresses that a Service has lost with its pool, and
+may get back.  Such an address stays in the status for `POOL_REMOVAL_GRACE_PERIOD`, and is then reserved for
+`RESERVATION_DURATION`.  Overlapping pools make `set_pools` raise ConfigError.
 """
 
 from __future__ import annotations
@@ -89,7 +90,7 @@ def may_share(one: Service, other: Service) -> bool:
 
 
 def reason_to_move(cluster: SimulatedCluster, svc: Service) -> bool:
-    """Return whether a rule requires that the Service loses its addresses."""
+    """Return whether a rule replaces the Service's addresses, e.g. by the former ones in `ANNOTATION`."""
     held = addresses_in_status(svc)
     index = cluster.allocator.table.pools
     if not svc.is_load_balancer or not index.pools or ANNOTATION in svc.annotations:
@@ -171,7 +172,7 @@ class History(RuleBasedStateMachine):
         try:
             self.cluster.set_pools(*(POOLS[index] for index in sorted(chosen)))
         except ConfigError:
-            return  # the last good ones stay
+            return  # the previous pools stay
 
     @rule(
         name=NAMES,
@@ -202,7 +203,6 @@ class History(RuleBasedStateMachine):
         labels: dict[str, str],
         ingress: tuple[str, ...],
     ) -> None:
-        """Create or edit a Service."""
         full = f"{namespace}/{name}"
         annotations = {
             "metallb.io/allow-shared-ip": share,
@@ -230,7 +230,7 @@ class History(RuleBasedStateMachine):
                         else {}
                     ),
                 },
-                # The first Service can have any status, as if it were older than the controller.
+                # While no Service has an address, a new one can bring a status from before the controller.
                 ingress_ips=kept.ingress_ips if kept else (ingress if not self.cluster.statuses() else ()),
             )
         )
@@ -242,7 +242,7 @@ class History(RuleBasedStateMachine):
         self.read_writes()
         self.foreign.add(name)
         if self.cluster.allocator._is_first_pass:
-            self.owned.pop(name, None)  # the new controller has not read the status before
+            self.owned.pop(name, None)  # a controller that has just started never saw the old status
         self.cluster.change(name, ingress_ips=status)
 
     @precondition(lambda self: self.cluster.services)
@@ -295,8 +295,8 @@ class History(RuleBasedStateMachine):
     def restart(self) -> None:
         self.read_writes()
         for name in self.foreign:
-            self.owned.pop(name, None)  # the new controller cannot know them
-        self.edited |= self.cluster.services.keys()  # nor who has changed what
+            self.owned.pop(name, None)  # the new controller cannot know the overwritten addresses
+        self.edited |= self.cluster.services.keys()  # nor which Service caused a conflict, so any may lose
         self.cluster.restart()
 
     @rule(seconds=st.sampled_from([1.0, POOL_REMOVAL_GRACE_PERIOD, RESERVATION_DURATION]))
@@ -305,7 +305,7 @@ class History(RuleBasedStateMachine):
 
     @rule()
     def settle_and_restart(self) -> None:
-        self.cluster.wait(2 * RESERVATION_DURATION, self.rng)
+        self.cluster.wait(2 * RESERVATION_DURATION, self.rng)  # settles, and outlasts all reservations
         self.check_settled()
         # A restart changes nothing.
         before = {name: svc.ingress_ips for name, svc in self.cluster.services.items()}
@@ -377,7 +377,7 @@ class History(RuleBasedStateMachine):
             self.plan()
 
     def plan(self) -> Mapping[str, PlannedService]:
-        """Return what the speaker plans."""
+        """Pass all changes to the speaker, and return its plan.  One L2Advertisement covers all pools."""
         services = self.cluster.services
         for name in services.keys() | self.planned.keys():
             if services.get(name) is not self.planned.get(name):
@@ -390,7 +390,6 @@ class History(RuleBasedStateMachine):
 
     @invariant()
     def assignments_do_not_conflict(self) -> None:
-        """Check the allocation table after each step."""
         if not hasattr(self, "cluster"):
             return
         for (one, mine), (other, theirs) in itertools.combinations(
@@ -414,7 +413,7 @@ class History(RuleBasedStateMachine):
                 if other == write.service or not {parse_address(t) for t in write.addresses} & set(addresses):
                     continue
                 theirs = self.cluster.services[other]
-                # The other may have been edited since, and not been looked at yet.
+                # A conflict may last while the other Service waits for `reconcile` or for its write.
                 assert (
                     may_share(mine, theirs) or other in self.cluster._changed | self.cluster.under_way.keys()
                 )

@@ -2,7 +2,8 @@
 
 `table.find_best_address(pool, ip_version, service, ports, sharing_key)` returns that address, or None.
 `pools(pool(name, *addresses))` builds and validates IPAddressPools. *Buggy* addresses end in .0 or .255.  An
-`AddressRange(ip_version, first, last)` treats addresses as numbers.
+`AddressRange(ip_version, first, last)` treats addresses as numbers.  Services can share an address if they
+have the same `SharingKey` and different ports; with `NO_KEY`, they never do.
 """
 
 from __future__ import annotations
@@ -149,8 +150,8 @@ def test_the_cost_does_not_grow_with_the_addresses_in_use() -> None:
     [
         (["192.0.2.0/24"], False, (256, 0)),
         (["192.0.2.0/24", "198.51.100.0/25"], False, (384, 0)),
-        (["192.0.2.0/24", "198.51.100.128/25"], True, (381, 0)),
-        (["192.0.2.0/31", "1000::/127"], True, (1, 2)),
+        (["192.0.2.0/24", "198.51.100.128/25"], True, (381, 0)),  # 254 + 127
+        (["192.0.2.0/31", "1000::/127"], True, (1, 2)),  # IPv6 has no buggy addresses
         (["192.0.2.0/32"], True, (0, 0)),
         (["10.0.0.0/16"], True, (65536 - 512, 0)),
         (["192.0.2.4-192.0.2.9"], False, (6, 0)),
@@ -185,15 +186,15 @@ def test_capacity_is_what_can_be_given_out() -> None:
 
 def test_adjacent_networks_are_one_range_that_pod_ranges_split() -> None:
     (configured,) = pools(pool("p", "192.0.2.0/28", "192.0.2.16/28"))
-    ranges = make_ranges(configured, [ip_network("192.0.2.4/30")])
+    ranges = make_ranges(configured, [ip_network("192.0.2.4/30")])  # a podCIDR, whose addresses pods may have
     last_bytes = [(each.start % 256, each.end % 256, each.risk) for each in ranges]
     assert last_bytes == [(0, 3, Risk.NONE), (4, 7, Risk.POD_RANGE), (8, 31, Risk.NONE)]
 
 
 def test_the_best_address_depends_only_on_the_present_facts() -> None:
-    """In each step, two Services get a random address, cluster IP, external IP and address to release."""
+    """In each step, two Services get a random address, cluster IP, external IP and lost address."""
     rng, table = random.Random(1), AllocationTable(pools(pool("p", "192.0.2.0/29", avoidBuggyIPs=True)))
-    addresses = [ip_address(f"192.0.2.{number}") for number in range(9)]  # the pool gives out neither end
+    addresses = [ip_address(f"192.0.2.{number}") for number in range(9)]  # .0 is buggy, .8 outside the pool
     for step in range(200):
         roles = {"assigned": [], "cluster": [], "external": [], "releasing": []}
         for name in "ab":
@@ -206,7 +207,7 @@ def test_the_best_address_depends_only_on_the_present_facts() -> None:
         if step % 10 == 0:
             pods = ip_network(rng.choice(["192.0.2.0/30", "192.0.2.2/31", "10.244.0.0/24"]))
             table.set_pod_ranges({pods: "node-1"})
-        # Avoid most an external IP, then a pod range, then a lost address that is still in a status.
+        # The worst choice is an external IP, then a podCIDR, then a lost address that is still in a status.
         ranks = {ip: (ip in roles["external"], ip in pods, ip in roles["releasing"]) for ip in addresses[1:8]}
         ranks = {ip: rank for ip, rank in ranks.items() if ip not in roles["assigned"] + roles["cluster"]}
         assert ranks[table.find_best_address("p", 4, "new", NO_PORTS, NO_KEY)] == min(ranks.values())
@@ -217,7 +218,8 @@ def test_the_best_address_depends_only_on_the_present_facts() -> None:
 
 HELD = assignment("a", "192.0.2.1", key=SharingKey("k"))
 # A change of a table in which `a` has the address that is reserved for it, and whether a retry may help.
-# `note_if_address_freed` compares a Service's present assignment with the given earlier one.
+# `note_if_address_freed` compares a Service's present assignment with the given earlier one.  "waiting" has
+# none.  `set_pending_release` blocks addresses that a Service has lost, but still has in its status.
 RETRIES = {
     "the same assignment": (lambda table: table.note_if_address_freed("a", HELD), False),
     "a new shareable address": (lambda table: table.note_if_address_freed("a", None), True),
@@ -235,9 +237,9 @@ def test_waiting_services_are_retried_only_after_a_change_that_may_help(change, 
     table.assign(HELD)
     table.assign(assignment("unshared", "192.0.2.2"))
     table.reserve(Reservation("a", HELD.addresses, until=1.0, exclusive=False))
-    assert (table.reservation_changes, table.take_may_have_free_address()) == (1, True)  # resets the flag
+    assert (table.reservation_changes, table.take_may_have_free_address()) == (1, True)  # as the pool is new
     change(table)
-    assert table.take_may_have_free_address() == may_help
+    assert table.take_may_have_free_address() == may_help  # "retry now"; each call resets the flag
 
 
 def test_the_new_key_of_a_sharer_must_match_only_the_keys_of_the_others() -> None:
@@ -245,7 +247,7 @@ def test_the_new_key_of_a_sharer_must_match_only_the_keys_of_the_others() -> Non
     table = AllocationTable(pools(pool("p", "192.0.2.0/24")))
     for name in "ab":
         key = SharingKey("k", backend=name, any_backend=True)
-        table.assign(assignment(name, "192.0.2.1", key=key, ports=NO_PORTS))
+        table.assign(assignment(name, "192.0.2.1", key=key, ports=NO_PORTS))  # the address of `HELD`
     assert not table.explain_sharing_conflict(*HELD.addresses, "a", NO_PORTS, SharingKey("k", backend="b"))
     assert table.explain_sharing_conflict(*HELD.addresses, "a", NO_PORTS, SharingKey("k", backend="a"))
 
@@ -256,4 +258,4 @@ def test_a_search_does_not_find_the_same_port_conflicts_again() -> None:
         for name in map(str, range(count)):
             address = table.find_best_address("p", 4, name, frozenset({HTTP}), key)
             table.assign(assignment(name, str(address), key=key))
-    assert visit.call_count < 5 * count  # all want port 80; trying each used address again would be quadratic
+    assert visit.call_count < 5 * count  # the addresses tried; each used one has a conflict on port 80

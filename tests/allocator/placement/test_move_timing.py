@@ -7,7 +7,8 @@ decide and write at most `limit` Services, none of `blocked`.  `set_pods` replac
 connection.  A VIP is *unused* if it is new or has had no pod, and no node has announced it since; it moves at
 once.  Any other VIP needs `safe_to`, and its ready pods must have been on one node for `SINGLE_POD_DELAY`
 (5 s), or for `REPLICAS_DELAY` (30 s) if there are or were further pods.  After a move among replicas, the
-*hold-down* raises this to `HOLD_DOWN_DELAY` (600 s).  `lose_writes` returns the due writes.
+*hold-down* raises this to `HOLD_DOWN_DELAY` (600 s).  A terminating pod does not count as a further pod.  A
+Service that shares an address gets that address's node.  `lose_writes` returns the due writes.
 """
 
 from __future__ import annotations
@@ -63,17 +64,17 @@ def test_a_new_vip_gets_the_node_of_its_pods_with_its_address(world: World, stat
 
 @pytest.mark.parametrize("state", ["ready", "unready"])
 def test_an_unused_vip_goes_to_its_first_pod_at_once(world: World, state: str) -> None:
-    assert world.allocate("new", "10.20.30.2") != "node-1"
+    assert world.allocate("new", "10.20.30.2") != "node-1"  # without pods: a node with the fewest VIPs
     world.wait(100.0)
     world.set_pods("new", node_1=state)
     world.run_pass()
     assert world.node_of("new") == "node-1"
-    assert not world.events
+    assert not world.events  # only the move of a VIP in use gets an Event
 
 
 def test_a_vip_is_unused_again_when_its_service_has_had_no_pod(world: World) -> None:
-    world.set_pods("web")
-    world.report_owner("web")
+    world.set_pods("web")  # no pod
+    world.report_owner("web")  # no node announces it
     world.run_pass()
     world.set_pods("web", node_2="unready")
     world.run_pass()
@@ -136,13 +137,13 @@ def test_a_vip_stays_unless_its_speaker_calls_the_move_safe(
 
 
 def test_only_a_new_report_of_an_idle_vip_counts(world: World) -> None:
-    """`idle_at` identifies a check that found no connections.  It counts for 0.25 s, less than any delay."""
+    """`idle_at` identifies a check that found no connections.  It counts for `IDLE_REPORT_LIFETIME`."""
     world.set_pods("web", node_2="ready")
     world.report_owner("web", "node-1", safe_to="node-2", idle_at="1")
     world.run_pass()
-    world.wait(SINGLE_POD_DELAY)
+    world.wait(SINGLE_POD_DELAY)  # the first report has long expired
     world.report_owner("web", "node-1", safe_to="node-2", idle_at="2")
-    world.run_pass(limit=0)
+    world.run_pass(limit=0)  # the move is due, but its report expires before the write
     world.wait(IDLE_REPORT_LIFETIME)
     assert world.node_of("web") == "node-1"
     world.report_owner("web", "node-1", safe_to="node-2", idle_at="3")
@@ -219,10 +220,10 @@ def test_a_shared_address_moves_only_if_the_pods_of_all_its_services_are_on_one_
         world.report_owner(name, "node-1", safe_to="node-2")
     world.run_pass()
     world.wait(10_000.0)
-    assert world.count_per_node() == {"node-1": 3}
+    assert world.count_per_node() == {"node-1": 3}  # three Services
     del world.services["default/web"]
     world.placement.observe("default/web", None, world.now)
-    world.run_pass()
+    world.run_pass()  # without `web`, the only pod left is on node-2
     world.wait(REPLICAS_DELAY, blocked=frozenset({"default/without-pods"}))
     assert world.count_per_node() == {"node-1": 2}  # one blocked Service holds the other back
     world.run_pass()
@@ -287,7 +288,7 @@ def test_flapping_probes_of_replicas_move_the_vip_at_most_once(world: World, see
         pods[name] = "unready" if pods[name] == "ready" else "ready"
         if "ready" not in pods.values():
             pods[rng.choice(sorted(pods.keys() - {name}))] = "ready"
-    assert len(speakers.owners) <= 2, speakers.owners
+    assert len(speakers.owners) <= 2, speakers.owners  # the hold-down prevents a second move
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -313,6 +314,7 @@ def test_a_rolling_update_of_two_replicas_moves_the_vip_at_most_once(world: Worl
     ids=["new", "copied with its node", "shared"],
 )
 def test_only_a_new_address_is_unused_although_it_has_pods(world: World, address, annotated, moves) -> None:
+    """A Service that comes with its node, or shares the address of `web`, may already have clients."""
     world.report_owner("web")
     world.set_pods("new", node_1="unready")
     world.allocate("new", address, annotated=annotated)

@@ -5,7 +5,8 @@ argument sets other Services.  `answering` sets the nodes that reply to ARP for 
 and `silent` hides them from `crier` only.  `change_documents` and `change_vips` change each speaker's report.
 `with_sessions` replaces layer 2 by each node's BGP session with `tor`.  A session has `wanted` routes, and
 has `sent` some; `withheld` lists IP versions that it cannot carry.  A VIP's `owner` should reply, and its
-`candidates` may, in order.
+`candidates` may, in order.  `summary.healthy` means that no problem is an error.  `ESTABLISHED` has sent all
+its routes, and a VIP's `bgp_nodes` are the nodes that have sent its route.
 """
 
 from __future__ import annotations
@@ -102,11 +103,11 @@ def test_a_node_has_the_longest_failure_timeout_that_a_speaker_gives_it() -> Non
 
     summary = overview(change_documents(cluster(), dataplane=report))
     timeouts = {node.name: node.failure_timeout_ms for node in summary.nodes}
-    assert timeouts == {"iris1": 225, "iris2": 60, "iris3": 225}
+    assert timeouts == {"iris1": 225, "iris2": 60, "iris3": 225}  # iris2 waits longer for the other two
 
 
 def test_without_gossip_no_speaker_misses_another() -> None:
-    assert overview(change_documents(cluster(), members=())).problems == ()
+    assert overview(change_documents(cluster(), members=())).problems == ()  # no gossip, so no member lists
 
 
 def test_a_speaker_says_why_its_gossip_does_not_run() -> None:
@@ -151,11 +152,12 @@ def test_a_pod_failover_that_does_not_work_is_an_error() -> None:
     state = cluster()
     document = ControllerDocument(leading=True, pod_failover="does not work: there is no policy")
     controllers = tuple(replace(controller, document=document) for controller in state.controllers * 2)
-    (problem,) = overview(replace(state, controllers=controllers)).problems
+    (problem,) = overview(replace(state, controllers=controllers)).problems  # once for both controllers
     assert (problem.severity, problem.about) == ("error", "--pod-failover")
 
 
 def test_errors_come_before_warnings() -> None:
+    """An invalid object is an error, and a resource that `crier` cannot read is a warning."""
     faults = {ObjectName("Service", "default", "x"): "spec: not an object"}
     problems = overview(cluster(read_errors={"nodes": "forbidden"}, invalid_objects=faults)).problems
     assert [(problem.about, problem.severity) for problem in problems] == [
@@ -198,7 +200,7 @@ def test_a_vip_whose_route_no_router_has_is_an_error() -> None:
 
 
 def test_a_fault_of_all_sessions_is_one_problem_with_the_addresses_of_all_nodes() -> None:
-    """`bgp_lite` names the node's own address, because the router must know it."""
+    """The errors differ only in each node's own address.  The text after "Remedy: " becomes the `remedy`."""
     refused = "it has no neighbor {0}. Remedy: configure the neighbor {0} on the router"
     sessions, nodes = {}, {}
     state = cluster()
@@ -216,7 +218,7 @@ def test_a_fault_of_all_sessions_is_one_problem_with_the_addresses_of_all_nodes(
 
 
 def test_the_structured_fields_of_an_error_count_and_not_its_text() -> None:
-    """`with_error` sets both.  The fields have the source address, which need not be the Node's."""
+    """`with_error` stores an error as fields and as `last_error`.  `local` is the session's source."""
     down = SpeakerBgpSession("tor", state="Active", wanted=2)
     sessions = {}
     for number, name in enumerate(NODES, 1):
@@ -237,7 +239,7 @@ def test_the_session_with_the_services_own_peer_is_blamed() -> None:
     assert {each.text.split()[3]: each.addresses for each in found} == {"tor": (VIP,), "tor-2": ()}
 
 
-def test_a_session_whose_cause_is_known_comes_first() -> None:
+def test_a_session_whose_error_has_a_remedy_comes_first_and_is_blamed_for_the_vip() -> None:
     known = msgspec.structs.replace(PREFIX_LIMIT, last_error="it has no neighbor. Remedy: configure one")
     for sessions in ((known, PREFIX_LIMIT, PREFIX_LIMIT), (PREFIX_LIMIT, PREFIX_LIMIT, known)):
         first, _ = overview(with_sessions(cluster(), **dict(zip(NODES, sessions, strict=True)))).problems
@@ -274,7 +276,7 @@ def test_the_time_for_the_summary_does_not_grow_with_services_times_statuses() -
         bgp_statuses=CountingTuple(
             ServiceBgpStatus(**fields(name), peers=("tor",)) for name in [*services][:-1]
         ),
-        speakers=(),
+        speakers=(),  # so `bgp_nodes` comes from the statuses, which the last Service lacks
     )
     CountingTuple.readings = 0
     vips = overview(state).vips

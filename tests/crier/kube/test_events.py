@@ -1,8 +1,9 @@
 """Tests how Kubernetes Events are counted and limited (`Aggregator`), and sent (`Recorder`).
 
 `offer(object, type, reason, message, now)` returns the Event to send, or None if the limit drops it.  As in
-client-go, an object may have `BURST` Events at once, and one more every `REFILL` seconds.  An Event is
-counted up for `FORGET_AFTER` seconds.  `open_embedded` starts an in-process API server.
+client-go, an object may have `BURST` Events at once, and one more every `REFILL` seconds.  A repetition
+within `FORGET_AFTER` seconds keeps the Event's name, and raises its count.  `recorder.record` only queues an
+Event, and `run` sends the queue.  `open_embedded` starts an in-process API server.
 """
 
 from __future__ import annotations
@@ -151,12 +152,13 @@ async def test_a_deleted_event_is_created_again() -> None:
         assert found["count"] == 3
         await lab.connect().delete(EVENTS, found["metadata"]["name"], namespace="default")
         recorder.record(ABOUT, "Normal", "R", "again")
-        (found,) = await sent(lab, 1)
+        (found,) = await sent(lab, 1)  # the PATCH finds no Event, and a new one starts at 1
         assert found["count"] == 1
 
 
 @on_virtual_clock
 async def test_an_outage_delays_events_and_a_refused_event_is_dropped() -> None:
+    """The next `times` requests fail.  503 is an outage and is retried, but 500 counts as a refusal."""
     async with recording() as (lab, recorder):
         lab.faults.set(FaultRule(verb="create", resource="events", status=503, times=2))
         recorder.record(ABOUT, "Normal", "R", "late")
@@ -184,7 +186,7 @@ async def test_the_queue_is_bounded_and_counts_the_dropped_events() -> None:
     [
         (403, "unable to create new content in namespace default because it is being terminated", False),
         (404, 'namespaces "default" not found', False),
-        (403, "cannot create resource", True),
+        (403, "cannot create resource", True),  # for comparison: missing RBAC rights
     ],
 )
 @on_virtual_clock

@@ -6,7 +6,8 @@ if no test is sent.  A `LocalProbe` has the ARP replies and the SYNs of this mac
 service, syns_of_nodes, local_probes)` is the result; `healthy` means that it has found no fault, and `grade`
 says whether the cause was `seen` or is only `possible`.  An `Answer` has the MAC addresses that replied to
 ARP, and the node of each, or "".  `Machine` has this machine's routes, its neighbors' MAC addresses, and the
-address at which it reaches the API server.  `source` is the address from which it would send.
+address at which it reaches the API server.  `source` is the address from which it would send.  A
+`KernelRoute` is (network, interface, gateway), and a `LanConnection` counts SYNs to (node, address, port).
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ DEFAULT, LAN = KernelRoute("0.0.0.0/0", "wlan0", "192.168.1.1"), KernelRoute("10
 ON_LAN, FAR = ClientLocation(SOURCE, "eth0"), ClientLocation("192.168.1.5", doubt="it may have no way there")
 OPENS = "It works from this machine, as far as a handshake shows."
 OPENS_AND_CLOSES = "It works from this machine: connections open and close. No request was sent."
-NODES_CONNECT = {"iris2": [LanConnection("iris1", VIP, 80, sent=3, accepted=3)]}
+NODES_CONNECT = {"iris2": [LanConnection("iris1", VIP, 80, sent=3, accepted=3)]}  # iris2 is the sender
 
 
 @pytest.mark.parametrize(
@@ -47,14 +48,14 @@ NODES_CONNECT = {"iris2": [LanConnection("iris1", VIP, 80, sent=3, accepted=3)]}
         # Here nothing shows it.
         (Machine([DEFAULT, LAN], neighbors=[OTHER_MAC], api_host="k8s.example"), SOURCE, "eth0", True, True),
         (Machine([DEFAULT], api_host="10.20.31.101"), "192.168.1.5", "", True, True),  # only a default route
-        (Machine([DEFAULT], api_host="127.0.0.1"), "192.168.1.5", "", False, False),  # an SSH tunnel
+        (Machine([DEFAULT], api_host="127.0.0.1"), "192.168.1.5", "", False, False),  # only an SSH tunnel
         (Machine([LAN], api_host="10.20.31.101"), "10.20.31.102", "", False, False),  # a node
         (Machine([], api_host="10.20.31.101"), "", "", False, False),  # no route
         (Machine([LAN], api_host="10.20.31.101"), VIP, "", False, False),  # IPVS makes the address local
         (Machine([]), SOURCE, "", True, True),  # a route in another table
         (Machine([KernelRoute("10.20.0.0/16", "eth0", "192.168.1.1")]), SOURCE, "", True, True),  # a router
         (Machine([KernelRoute("0.0.0.0/0", "wg0")]), SOURCE, "", True, True),  # a VPN
-        # It is on the nodes' LAN, but the address may be in another one.
+        # This machine is in the nodes' subnet, but the VIP is outside it, and may be on another LAN.
         (Machine([KernelRoute("10.20.31.0/24", "eth0")], api_host="10.20.31.101"), SOURCE, "", True, True),
     ],
 )
@@ -116,7 +117,8 @@ def test_a_node_without_a_route_back_is_named(routes: tuple[KernelRoute, ...]) -
     state = with_host(STATE, "iris1", routes=routes)
     own = LocalProbe(VIP, replace(FAR, source="192.168.1.5"), connections=syns(accepted=0))
     result = explain(state, state.services["default/web"], NODES_CONNECT, [own])
-    assert result.healthy, "this machine may have no way there"
+    assert result.healthy, "this machine may have no way there"  # the `doubt` of `FAR`
+    # The suggested command checks the route of iris1 back to this machine.
     assert (result.command == "ip route get 192.168.1.5") == (DEFAULT not in routes)
 
 
@@ -138,7 +140,7 @@ def test_a_client_that_connects_outweighs_nodes_that_do_not() -> None:
 async def test_it_works_from_here_only_if_programs_can_connect(
     error: OSError | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The kernel may choose another source address than the frames had, to which the node has no route."""
+    """Raw SYNs bypass this machine's routes, neighbor table and firewall, but a normal socket does not."""
 
     async def connect(*_: object) -> OSError | None:
         await trio.lowlevel.checkpoint()
@@ -151,10 +153,10 @@ async def test_it_works_from_here_only_if_programs_can_connect(
         LocalProbe(VIP, ON_LAN, answer=answer, connections=syns(accepted=12, sent=12))
     )
     result = explain(STATE, STATE.services["default/web"], NODES_CONNECT, [own])
-    assert result.healthy == (error is None)
+    assert result.healthy == (error is None)  # with an error, the conclusion lists the possible causes
     assert ("route back to this machine" in result.conclusion) == (error is not None)
     assert ("old MAC address" in result.conclusion) == (error is not None)
-    assert "admits only the cluster" not in result.conclusion, "its frames have passed"
+    assert "admits only the cluster" not in result.conclusion, "its frames have passed"  # the raw SYNs
 
 
 @pytest.mark.parametrize(("node", "has_moved"), [("iris1", False), ("iris3", True), ("", False)])
@@ -182,7 +184,7 @@ async def test_a_handshake_alone_is_not_enough(
 
     results = iter(answers)
     monkeypatch.setattr(tcp_check, "is_fin_acknowledged", close)
-    state = with_host(STATE, "iris1", routes=(LAN,))
+    state = with_host(STATE, "iris1", routes=(LAN,))  # iris1 replies directly; this machine uses a router
     location = find_location(state, Machine([KernelRoute("0.0.0.0/0", "eth0", "10.20.0.1")]), VIP, SOURCE)
     # Opens and closes three connections to each port that has accepted SYNs.
     own = await try_closing(LocalProbe(VIP, location, connections=syns(accepted=3)))

@@ -2,9 +2,10 @@
 
 Meanwhile a client sends probes.  MetalLB's programs are the real ones, built from its Go module.
 `stage.owners()` waits until one node (of the given ones) answers ARP or NDP for each VIP, and returns these
-nodes by address.  `stage.records(since)` is what the client has measured.  `label` sets or removes the label
-that excludes a node from load balancers.  `kubelet.addresses()` has the addresses in each Service's status,
-and `change_controller` asserts that the new controller changes none.
+nodes by address.  `stage.records(since)` is what the client has measured.  `label` sets (to any value) or
+removes the label that excludes a node from load balancers.  `kubelet.addresses()` has the addresses in each
+Service's status, and `change_controller` asserts that the new controller changes none.  Speakers start from
+`cluster.programs`.  The cluster has three nodes.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from tests.e2e.migration.steps import change_controller, label
 
 pytestmark = pytest.mark.system
 
-SERVICES = (CATALOGUE["web"], CATALOGUE["voice"], CATALOGUE["web6"])
+SERVICES = (CATALOGUE["web"], CATALOGUE["voice"], CATALOGUE["web6"])  # TCP, UDP with policy Local, IPv6
 
 
 async def replace(stage: Stage, node: str, programs: Programs, owners: dict[str, str]) -> None:
@@ -105,13 +106,13 @@ async def test_vips_keep_their_addresses_and_owners_from_metallb_to_crier_and_ba
 
 
 async def roll_out(stage: Stage, programs: Programs) -> Counter[str]:
-    """Replace all speakers, one at a time.  Return how often the connections of each VIP were reset."""
+    """Replace all speakers, one at a time.  Count, by VIP, the stops and starts that reset connections."""
     cluster = stage.cluster
     resets: Counter[str] = Counter()
 
     @asynccontextmanager
     async def count_resets() -> AsyncIterator[None]:
-        await stage.prober.connected()
+        await stage.prober.connected()  # waits until the client has its TCP connections open
         since = time.monotonic()
         yield
         await stage.owners()
@@ -145,7 +146,8 @@ async def test_connections_are_reset_twice_at_most_and_survive_the_way_back(
 ) -> None:
     """A VIP moves away and back while its node's speaker is replaced, and each move can reset connections.
 
-    On the way back, Crier's BPF programs are still on the nodes, and forward packets to the previous owner.
+    On the way back to MetalLB, none is reset: Crier's BPF programs are still on the nodes, and forward
+    packets to the previous owner.
     """
     theirs, manifests = metallb.programs(progress, version), list_manifests(version, tmp_path)
     settings = ClusterSettings(3, SERVICES, programs=theirs, kube=kube_programs, manifests=manifests)

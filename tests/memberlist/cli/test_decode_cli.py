@@ -3,7 +3,8 @@
 `Wire.seal` builds a packet, and `NACK` is an encoded nack with the sequence number 8.  A `Vector` is a packet
 or TCP stream that was recorded from hashicorp/memberlist, with its expected content.  A packet's *layers* are
 its wrappers: the label (the cluster's name), encryption, checksum, compression, and compound (several
-messages).  0x63 is no valid message type.  `Vsn` has the default versions, as lowest-highest:current.
+messages).  0x63 is no valid message type.  `Vsn` has the default versions, as lowest-highest:current.  A
+`Wire` takes the keys and the label, and has none by default.  `inner_messages` removes a `Vector`'s layers.
 """
 
 from __future__ import annotations
@@ -91,6 +92,7 @@ def test_layers_are_listed_from_the_outside(cli: Cli) -> None:
 
 
 def test_one_line_for_each_input_and_errors_among_them(cli: Cli) -> None:
+    # `NACK`, an empty line that is skipped, two invalid lines, and another nack with blanks.
     lines = ["0b81a55365714e6f08", "", "not hex", "63", "0B 81 a5 53 65 71 4e 6f 09"]
     results = cli.json(stdin="\n".join(lines))
     assert results == [
@@ -115,13 +117,13 @@ def test_packets_are_shown_as_text(cli: Cli) -> None:
         "Vsn=protocol:1-5:2,delegate:0-0:0\n"
     )
     assert cli(stdin="63") == "error: message type 99 has no place in a packet\n"
-    assert cli(stdin="0700") == "[compound] no message\n"
+    assert cli(stdin="0700") == "[compound] no message\n"  # type 7, with 0 parts
 
 
 def test_a_push_pull_is_shown_as_text() -> None:
     # One entry of a member list: name, address, port, metadata, incarnation, and state 1 (suspect).
     state = PushNodeState("a", bytes((10, 0, 0, 1)), 7946, None, 3, 1)
-    assert render(describe(PushPull(True, (state,), b"hi"), on_stream=True)) == (
+    assert render(describe(PushPull(True, (state,), b"hi"), on_stream=True)) == (  # "hi" is 6869 in hex
         "pushPull user_state=6869 Join=true Nodes=1 UserStateLen=2 "
         "{ Addr=10.0.0.1 Incarnation=3 Meta=nil Name=a Port=7946 State=suspect "
         "Vsn=protocol:1-5:2,delegate:0-0:0 }"
@@ -148,14 +150,14 @@ def test_label_restricts_decode_to_one_label(cli: Cli) -> None:
     sealed = Wire(label="blue").seal([NACK], crc=False, nonce=b"").hex()
     expected = [{"layers": ["label"], "messages": [{"type": "nackResp", "SeqNo": 8}]}]
     assert cli.json(stdin=sealed) == cli.json("--label", "blue", stdin=sealed) == expected
-    for other in ("red", ""):
+    for other in ("red", ""):  # "" accepts only packets without a label
         assert cli.json("--label", other, stdin=sealed) == [{"error": "another label"}]
 
 
 def test_the_secret_file_of_metallb_decrypts_packets_and_streams(cli: Cli, tmp_path: Path) -> None:
     secret = tmp_path / "secretkey"
     secret.write_bytes(SECRET)
-    wire = Wire(Keyring.metallb(SECRET))
+    wire = Wire(Keyring.metallb(SECRET))  # derives the key from the secret, as `--metallb-key` does
     sealed = wire.seal([codec.encode(Ack(1))], crc=True, nonce=NONCE).hex()
     (result,) = cli.json("--secret-file", str(secret), "--metallb-key", stdin=sealed)
     assert result == {
@@ -186,11 +188,11 @@ def test_keys_are_read_in_several_formats(size: int) -> None:
 @pytest.mark.parametrize("text", ["", "secret", "73656372657421", "ü" * 22, "secret" * 20, "="])
 def test_an_invalid_key_is_refused_without_being_shown(cli: Cli, text: str) -> None:
     with pytest.raises(ConfigError, match=r"^--key: neither hexadecimal nor base64"):
-        from_text(text)
+        from_text(text)  # a key has 16, 24 or 32 bytes
     assert cli("--key", text, stdin="00") == ""
     assert cli.status == 2
     assert cli.errors.startswith("memberlist decode: --key: ")
-    assert not text.strip("=") or text not in cli.errors
+    assert not text.strip("=") or text not in cli.errors  # "" and "=" reveal nothing
 
 
 def test_each_of_several_keys_is_tried(cli: Cli) -> None:

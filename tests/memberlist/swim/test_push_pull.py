@@ -5,10 +5,10 @@ others, at 10.0.0.2 and so on.  Packets come from `SENDER`, 10.9.9.9.  `run_time
 virtual time pass, and returns the effects.  `find_sent(Type, effects)` lists the receiver and the content of
 each sent message of a type.  `sent_messages` does so for all types.  `core.serve` handles a peer's request,
 and `core.merge` its reply.  `vsn` has the lowest, highest and current version of the protocol, then the same
-for the application.  Each member's current version must lie in the ranges of all others; "me" has (1, 5, 2,
-0, 0, 0).  `leave` returns a token, and `BroadcastFinished(token)` says that the message was gossiped often
-enough.  `Dead(1, "x", "y")` means that y declares x dead, likewise `Suspect`; `Dead(1, "x", "x")` that x
-leaves.  An interval of 0 turns its timer off.
+for the application.  Each member's current version must lie in the ranges of all living members; "me" and
+`VSN` have (1, 5, 2, 0, 0, 0).  `leave` returns a token, and `BroadcastFinished(token)` says that the message
+was gossiped often enough.  `Dead(1, "x", "y")` means that y declares x (incarnation 1) dead, likewise
+`Suspect`; `Dead(1, "x", "x")` that x leaves.  An interval of 0 turns its timer off.
 """
 
 import random
@@ -30,7 +30,8 @@ OWN, PEER, THIRD = (bytes((10, 0, 0, number)) for number in (1, 2, 3))
 
 
 def member_list(*names: str, vsn: bytes = VSN, state: int = State.ALIVE, user: bytes = b"") -> PushPull:
-    """Return a request to join, with these members and the application's state `user`."""
+    """Return a request to join (`True`), with these members and the application's state `user`."""
+    # The fields: name, address, port, metadata, incarnation, state, versions.
     states = (PushNodeState(n, bytes((10, 0, 1, i)), 7946, None, 1, state, vsn) for i, n in enumerate(names))
     return PushPull(True, tuple(states), user)
 
@@ -70,10 +71,10 @@ def test_a_refused_merge_changes_nothing() -> None:
     with pytest.raises(JoinError, match="merge refused: not these"):
         core.merge(member_list("x", "bad"), join=True, now=1.0)
     answer, effects = core.serve(member_list("bad"), 1.0)
-    assert isinstance(answer, PushPull)
+    assert isinstance(answer, PushPull)  # a refused peer still gets the own list
     assert (effects, set(core.table.members)) == ([], {"me"})
     core.merge(member_list("bad"), join=False, now=1.0)
-    assert set(core.table.members) == {"me", "bad"}, "only a join is asked about"
+    assert set(core.table.members) == {"me", "bad"}, "only a join is asked about"  # in `refuse_merge`
 
 
 @pytest.mark.parametrize(
@@ -81,9 +82,9 @@ def test_a_refused_merge_changes_nothing() -> None:
     [
         ((1, 5, 2, 0, 0, 0), True),
         ((1, 5, 5, 0, 0, 0), True),
-        ((3, 5, 3, 0, 0, 0), False),
-        ((1, 1, 1, 0, 0, 0), False),
-        ((1, 5, 2, 2, 5, 4), False),
+        ((3, 5, 3, 0, 0, 0), False),  # the 2 of "me" is too low for x
+        ((1, 1, 1, 0, 0, 0), False),  # or too high
+        ((1, 5, 2, 2, 5, 4), False),  # for the application, "me" accepts only version 0
         ((1, 5, 2, 0, 3, 1), False),
         ((1, 5, 6, 0, 0, 0), False),
     ],
@@ -131,7 +132,7 @@ def test_an_observer_probes_no_member_and_broadcasts_no_suspicion() -> None:
     core.handle_packet([Suspect(1, "x", "y")], SENDER, 60.0)
     effects = run_timers(core, 60.0, 80.0)
     assert {type(m) for _, m in sent_messages(effects)} == {Suspect}, "what another says is passed on"
-    assert core.table.members["x"].state is State.DEAD
+    assert core.table.members["x"].state is State.DEAD  # the suspicion has timed out
     assert find_sent(Ping, effects) == []
 
 
@@ -140,8 +141,8 @@ def test_push_pulls_go_to_one_live_member() -> None:
     core.handle_packet([Dead(1, "y", "z")], SENDER, 0.0)
     effects = run_timers(core, 0.0, 200.0)
     started = [e for e in effects if isinstance(e, StartPushPull)]
-    assert 5 <= len(started) <= 7  # one in 30 s
-    assert {e.to for e in started} == {("10.0.0.2", 7946)}
+    assert 5 <= len(started) <= 7  # one in 30 s by default
+    assert {e.to for e in started} == {("10.0.0.2", 7946)}  # x
 
 
 def test_members_that_start_together_probe_at_different_times() -> None:
@@ -181,12 +182,12 @@ def test_the_application_sees_the_states_of_a_joining_list_and_an_unknown_one_as
 ) -> None:
     delegate = Mock(Delegate, wraps=Delegate())
     start_core(delegate).serve(member_list("x", state=state), 1.0)
-    ((node,),) = delegate.refuse_merge.call_args.args
+    ((node,),) = delegate.refuse_merge.call_args.args  # the application's chance to refuse the join
     assert (node.state, node.reachable) == expected
 
 
 def test_only_living_members_limit_the_versions_and_one_without_versions_is_refused() -> None:
     only_version_5 = bytes((5, 5, 5, 0, 0, 0))
     start_core().merge(member_list("x", vsn=only_version_5, state=State.DEAD), join=True, now=1.0)
-    with pytest.raises(JoinError, match="x speaks protocol version 0"):
+    with pytest.raises(JoinError, match="x speaks protocol version 0"):  # no versions count as 0
         start_core().merge(member_list("x", vsn=b""), join=True, now=1.0)

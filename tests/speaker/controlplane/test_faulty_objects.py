@@ -2,7 +2,8 @@
 
 The controller and the speakers are restarted in between, so they know only what the API stores.
 `SimulatedCluster` holds the Services, lets the allocator decide, and lists its `writes`.  Mistakes have a
-later creation time than the `WORKING` objects, because the older object wins a conflict.
+later creation time than the `WORKING` objects, because the older object wins a conflict.  A running speaker
+keeps the last valid version of an invalid object.  A BGP peer gets only the routes of its own IP family.
 """
 
 from __future__ import annotations
@@ -63,7 +64,7 @@ MISTAKES: Final[list[tuple[str, dict[str, Any]]]] = [
     *(
         ("IPAddressPool", {"addresses": texts})
         for texts in (
-            ["192.168.1.240-250"],
+            ["192.168.1.240-250"],  # both ends must be whole addresses
             ["192.168.1.250-192.168.1.240"],
             ["192.168.001.240-192.168.001.250"],
             ["192.168.1.240-192.168.1.2500", "192.168.2.0/24"],
@@ -92,11 +93,11 @@ MISTAKES: Final[list[tuple[str, dict[str, Any]]]] = [
     ("BGPAdvertisement", {"communities": ["unknown"]}),
     ("BGPPeer", {**PEER, "peerAddress": "203.0.113.1"}),  # `tor` has this address
     ("BGPPeer", {**PEER, "peerAddress": "203.0.113.1:179"}),
-    ("BGPPeer", {**PEER, "peerAddress": "203.0.113.3", "holdTime": "20h"}),
-    ("BGPPeer", {**PEER, "peerAddress": "203.0.113.3", "passwordSecret": {"name": "opaque"}}),
+    ("BGPPeer", {**PEER, "peerAddress": "203.0.113.3", "holdTime": "20h"}),  # above 65535 s
+    ("BGPPeer", {**PEER, "peerAddress": "203.0.113.3", "passwordSecret": {"name": "opaque"}}),  # wrong type
     ("BGPPeer", {**PEER, "peerAddress": "203.0.113.3", "passwordSecret": {"name": "missing"}}),
     ("BGPPeer", {"myASN": 64500}),
-    ("BFDProfile", {"transmitInterval": 1}),
+    ("BFDProfile", {"transmitInterval": 1}),  # below 10 ms
     ("BFDProfile", {"echoMode": "yes"}),
     ("Community", {"communities": [{"name": "far", "value": "64500:2"}]}),  # `far` exists
     ("Community", {"communities": [{"name": "near", "value": "64500"}]}),
@@ -197,13 +198,14 @@ def give_pools(controller: Controller, store: Store, cluster: simulated_cluster.
             controller.pools.apply(Change(f"{SPACE}/{name}", None, text))
     for thing in store.of("IPAddressPool"):
         controller.pools.apply(Change(thing.key, thing))
-    # A pool that selects by a new label waits until the watches have listed their objects again.
+    # A pool that selects by a new label waits until the watches have listed their objects again
+    # (`is_complete`).  So the pools are read twice.
     run_at_once(controller._read_pools(cluster.now))
     controller.services.is_complete = controller.namespaces.is_complete = True
     run_at_once(controller._read_pools(cluster.now))
     cluster.allocator = controller.allocator
     cluster.put(*cluster.services.values())
-    cluster.wait(3600)
+    cluster.wait(3600)  # past all grace periods, after which a Service without a pool would lose its address
 
 
 # A mistake, whether its name sorts first or last, and whether the controller and the speaker restart.
@@ -267,10 +269,9 @@ def test_a_running_speaker_goes_on_with_the_previous_version(kind: str, name: st
         original = store.objects[kind, name]
         store.put(kind, name, spec, since="2026-02-01T00:00:00Z")
         found = speaker.decide(store, services)
-        if name in speaker.problems():
+        if name in speaker.problems():  # a spec that only conflicts with the original is valid in its place
             assert found == wanted, spec
             mistakes += 1
-        # Some of them are mistakes only beside the original.
         store.objects[kind, name] = original
         store.errors.clear()
         assert speaker.decide(store, services) == wanted

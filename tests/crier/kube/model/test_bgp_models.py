@@ -1,9 +1,10 @@
 """Tests how BGPPeers, BGPAdvertisements, BFDProfiles and Communities are decoded and validated.
 
 A `read_...` function returns objects and errors; `strict` and `read_attached` raise ConfigError for these.  A
-peer's `waiting` has a message for each missing or unusable object that it refers to.  The further arguments
-of `read_bgp_peers` are the BFD profiles and the Secrets by name (None: this program reads no Secrets).  Those
-of `read_attached` are the pools, the community aliases and the nodes' labels.
+missing or unusable object that a peer refers to is no error, but a message in its `waiting`.  The further
+arguments of `read_bgp_peers` are the BFD profiles and the Secrets by name (None: this program reads no
+Secrets).  Those of `read_attached` are the pools, the community aliases and the nodes' labels.  A keepalive
+time of None means a third of the negotiated hold time.
 """
 
 from __future__ import annotations
@@ -138,7 +139,7 @@ def test_a_missing_timer_follows_from_the_other(spec: dict[str, Any], timers: tu
 def test_all_errors_are_reported_without_the_password() -> None:
     with pytest.raises(ConfigError) as caught:
         peer(myASN=0, holdTime="1s", routerID="x", password="s3cret" * 20)
-    assert len(caught.value.problems) == 4
+    assert len(caught.value.problems) == 4  # a hold time needs 3 s, and a password has at most 80 bytes
     assert "s3cret" not in str(caught.value)
     assert "s3cret" not in repr(peer(password="s3cret"))
     assert "s3cret" not in repr(BgpPeerObject.decode(encode("p", {**GOOD_PEER, "password": "s3cret"})))
@@ -222,7 +223,7 @@ def test_a_range_may_be_announced_as_its_largest_network() -> None:
 def test_communities_by_value_and_by_alias() -> None:
     (found,) = ads({"communities": ["1:2", "large:1:2:3", "nice", "later"]}, aliases={"nice": 65536 * 9 + 9})
     assert found.communities == {65538, (1, 2, 3), 65536 * 9 + 9}  # A:B is the number 65536 * A + B
-    assert found.unknown == ("later",)
+    assert found.unknown == ("later",)  # an alias that no Community defines is no error
 
 
 LOW, HIGH = {"localPref": 1}, {"localPref": 2}
@@ -234,6 +235,7 @@ BOTH = ("192.0.2.0/24", "2001:db8::/64")
     [
         (LOW, HIGH, BOTH, False),
         (LOW, LOW, BOTH, True),
+        # Another length (default: /32 and /128) gives another route, but only in its own IP family.
         (LOW, {**HIGH, "aggregationLength": 28}, BOTH[:1], True),
         (LOW, {**HIGH, "aggregationLength": 28}, BOTH[1:], False),
         (LOW, {**HIGH, "aggregationLengthV6": 120}, BOTH[1:], True),
@@ -241,7 +243,7 @@ BOTH = ("192.0.2.0/24", "2001:db8::/64")
         (LOW, {**HIGH, "aggregationLength": 28, "aggregationLengthV6": 120}, BOTH, True),
         ({**LOW, "peers": ["x"]}, {**HIGH, "peers": ["y"]}, BOTH, True),
         ({**LOW, "peers": ["x"]}, {**HIGH, "peers": ["y", "x"]}, BOTH, False),
-        ({**LOW, "peers": ["x"]}, HIGH, BOTH, False),
+        ({**LOW, "peers": ["x"]}, HIGH, BOTH, False),  # no list or selector means all
         (
             {**LOW, "nodeSelectors": [{"matchLabels": {"rack": "1"}}]},
             {**HIGH, "nodeSelectors": [{"matchLabels": {"rack": "2"}}]},
@@ -249,7 +251,7 @@ BOTH = ("192.0.2.0/24", "2001:db8::/64")
             True,
         ),
         ({**LOW, "nodeSelectors": [{"matchLabels": {"rack": "1"}}]}, HIGH, BOTH, False),
-        ({**LOW, "ipAddressPools": ["another"]}, HIGH, BOTH, True),
+        ({**LOW, "ipAddressPools": ["another"]}, HIGH, BOTH, True),  # the only pool is named "pool"
         # With a service selector, the check waits until a Service is announced.
         ({**LOW, "serviceSelectors": [{"matchLabels": {"a": "b"}}]}, HIGH, BOTH, True),
     ],
@@ -265,7 +267,7 @@ def test_contradicting_local_preferences(
             ads(one, other, of=pools(*of))
 
 
-def test_the_as_path_is_lengthened() -> None:
+def test_as_path_prepend_is_at_most_ten_and_must_agree_for_one_route() -> None:
     assert [ad.prepend for ad in ads({"asPathPrepend": 3}, {"asPathPrepend": 3})] == [3, 3]
     with pytest.raises(ConfigError, match=r"spec.asPathPrepend: invalid as path prepend 3: ad0 has 2"):
         ads({"asPathPrepend": 2}, {"asPathPrepend": 3}, of=pools(*BOTH))

@@ -6,10 +6,10 @@ nodes, and the time.  A `Peer` starts with (name, targets, reachable); a `Target
 
 A lost speaker stays in `running_speakers` until the first three pings, 8 ms apart, are over.  Later pings are
 30 ms apart, or 10 ms after a lost one, and six lost ones mean death.  An away node's *stand-in* does proxy
-ARP for it, for at most `stand_in_time` seconds.  `stands_in=False` is a speaker of MetalLB, which would take
-the VIPs anyway.  A peer can report an away node in `away_nodes` or by `handle_away_report`, which returns
-whether the report is news.  A node that has never replied gets one more try after a report.
-`handle_silent_speaker` starts pings after one lost gossip ping, and returns whether to tell the others.
+ARP for it, for at most `stand_in_time` seconds, the second argument of `AwayNodes`.  `stands_in=False` is a
+speaker of MetalLB, which would take the VIPs anyway.  A peer can report an away node in `Peer.away_nodes`, or
+by `handle_away_report`, which returns True if the next `update` should start pings.  A report revives no dead
+node, except once if that node has never replied.
 """
 
 from __future__ import annotations
@@ -130,20 +130,20 @@ def test_a_suspected_node_is_pinged_before_gossip_has_decided() -> None:
     run_pings(nodes, 1.0, 1.1, is_silent)
     assert "b" in nodes.running_speakers
     nodes.update(peers(reachable=False), frozenset(), 1.1)
-    assert "b" not in nodes.running_speakers, "the reply is known already"  # no reply
+    assert "b" not in nodes.running_speakers, "the reply is known already"  # the first pings were lost
     assert nodes.macs_by_away_node == {}
 
 
 def test_the_first_speaker_that_suspects_a_node_lets_the_others_ping_it_too() -> None:
     nodes = away_nodes()
-    assert nodes.handle_silent_speaker("b", 1.0)
-    assert not nodes.handle_silent_speaker("b", 1.01), "the others ask it already"
+    assert nodes.handle_silent_speaker("b", 1.0)  # after one lost gossip ping; True means "tell the others"
+    assert not nodes.handle_silent_speaker("b", 1.01), "the others ask it already"  # i.e. they ping b
 
 
 def test_short_delays_of_this_process_do_not_add_up() -> None:
     nodes = away_nodes()
     nodes.update(peers(suspected=True), frozenset(), 1.0)
-    # Each timer is 2 ms late.  Gossip gives up on a speaker 28 ms after the first ping at the earliest.
+    # Each timer is 2 ms late.  The first pings must still be over after 28 ms, when gossip may give up on b.
     while (now := nodes.next_deadline() + 0.002) < 1.028:
         nodes.tick(now)
     nodes.update(peers(reachable=False), frozenset(), 1.028)
@@ -192,14 +192,14 @@ def test_a_node_that_gossip_has_forgotten_keeps_its_vips() -> None:
 
 
 def started(*living: str) -> AwayNodes:
-    """Return the nodes as seen by a speaker that starts while c responds for these nodes."""
+    """Return the nodes as seen by a speaker that has just started, to which c reports `living` as away."""
     nodes = AwayNodes("a", 300.0)
     nodes.update([Peer("c", away_nodes=tuple((name, B) for name in living))], frozenset(), 1.0)
     return nodes
 
 
 def test_a_speaker_that_starts_learns_from_the_others_which_nodes_live() -> None:
-    nodes = started("a", "b")  # the report about a itself is ignored
+    nodes = started("a", "b")  # a ignores the report about itself; b counts until its first pings are over
     assert nodes.running_speakers == {"a", "b", "c"}, "it takes nothing over before it has asked b"
     run_pings(nodes, 1.0, 2.0, replies)
     assert nodes.macs_by_away_node == {"b": {"eth0": B.mac}}
@@ -215,7 +215,7 @@ def test_a_node_that_falls_silent_is_not_learned_again() -> None:
     assert nodes.macs_by_away_node == {}
 
 
-def test_if_the_first_replies_are_lost_a_stand_in_knows_better() -> None:
+def test_a_node_whose_first_replies_were_lost_is_pinged_again_after_a_report() -> None:
     nodes = away_nodes()
     nodes.update(peers(reachable=False), frozenset(), 1.0)
     run_pings(nodes, 1.0, 1.0 + DETECTION_TIME, is_silent)
@@ -260,7 +260,7 @@ def test_a_pause_of_this_process_does_not_make_a_node_look_dead(pause: float) ->
 
 def test_a_lost_gossip_ping_causes_few_arp_pings() -> None:
     nodes = away_nodes()
-    nodes.handle_silent_speaker("b", 1.0)
+    nodes.handle_silent_speaker("b", 1.0)  # starts ARP pings, although gossip still reaches b
     assert 0 < run_pings(nodes, 1.0, 60.0, replies) <= MAX_EARLY_PINGS
     assert nodes.running_speakers == {"a", "b", "c"}
     assert nodes.next_deadline() == float("inf")
@@ -282,7 +282,7 @@ def test_only_the_stand_in_of_a_large_cluster_pings_often(speakers: int) -> None
 def test_the_report_of_another_speaker_counts_only_for_a_moment() -> None:
     nodes = AwayNodes("a", 300.0)
     assert nodes.handle_away_report("b", B, 1.0)
-    nodes.update([Peer("c")], frozenset(), 1.0 + AWAY_REPORT_TTL)
+    nodes.update([Peer("c")], frozenset(), 1.0 + AWAY_REPORT_TTL)  # too late: b gets no pings
     assert nodes.running_speakers == {"a", "c"}
     nodes.handle_away_report("b", B, 3.0)
     nodes.update([], frozenset(), 3.0)
@@ -303,7 +303,7 @@ def test_new_times_count_from_the_next_ping() -> None:
 
 
 def test_a_report_about_a_failed_node_counts_again_after_any_speaker_joins() -> None:
-    """It may have been on the other side of a partition."""
+    """The new speaker d may mean the end of a partition, and b may work on the other side."""
     nodes = away_nodes()
     nodes.update(peers(reachable=False), frozenset(), 1.0)
     run_pings(nodes, 1.0, 2.0, replies)

@@ -2,9 +2,10 @@
 
 Strings have a letter for each node: `lan.run(90, "a", "bc")` keeps a in another VLAN than b and c for 90 s.
 Each speaker sends ARP requests (*queries*) for the VIPs, and compares the results with its peers by gossip.
-It is cut off if it gets no replies, while a third speaker does.  Fewer than half of the speakers may conclude
-that.  It then lists the LAN in `cut_off_networks`, and also in `faulty_networks`, which covers any fault of
-its ARP traffic.  Gossip spreads `faulty_networks` as `unheard`, and other nodes would take its VIPs.
+It is cut off if it gets no replies, while a third speaker does, and no peer gets a reply for a VIP that it
+owns.  Fewer than half of the speakers may conclude that.  It then lists the LAN in `cut_off_networks`, and
+also in `faulty_networks`, which covers any fault of its ARP traffic.  Gossip spreads `faulty_networks` as
+`unheard`, and other nodes would take its VIPs.  A node that is cut off queries again every 5 s.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ class Speaker:
 
     def __init__(self, name: str, nodes: str, owners: dict[str, str]) -> None:
         self.ownership = joined_speaker(name, others=set(nodes) - {name})
-        # A `Record` is (version, owner, responder).
+        # A `Record` is (version, owner, responder).  Any node may own each VIP, and `tiers` prefers none.
         self.ownership.handle_records([(vip, Record(9, node, node)) for vip, node in owners.items()], 0.0)
         orders = {vip: (node, *nodes.replace(node, "")) for vip, node in owners.items()}
         vips = (
@@ -93,10 +94,10 @@ class Lan:
     def _receive(self, speaker: Speaker, payload: bytes) -> None:
         for effect in speaker.peer_protocol.handle(UserMessage(payload), self.now, 0.0):
             match effect:
-                case CheckVipReplies(address, sender):
+                case CheckVipReplies(address, sender):  # the sender gets no reply, and asks for a query
                     self._deliver(speaker.tests.handle_peer_got_no_reply(address, sender, self.now))
                     speaker.monitor.check_soon(address, self.now)
-                case NoteVipReply(address):
+                case NoteVipReply(address):  # a peer that was asked has got a reply
                     speaker.tests.handle_peer_got_reply(address)
 
 
@@ -121,6 +122,7 @@ def test_a_node_in_the_wrong_vlan_is_cut_off_until_its_port_is_corrected(owners:
     ids=["the whole LAN", "a split", "a split with idle nodes", "no third opinion"],
 )
 def test_no_node_blames_itself_if_the_fault_may_be_elsewhere(nodes, owners, vlans):
+    """In a split, each node gets replies from its neighbor, or its neighbor gets replies from it."""
     lan = Lan(nodes, owners)
     for _ in range(30):
         assert lan.run(10, *vlans) == ""
@@ -142,7 +144,7 @@ def test_speakers_do_not_ask_each_other_for_ever() -> None:
 
 
 def test_a_port_that_flaps_stays_out_until_it_is_steady() -> None:
-    """After a second fault, the node needs at least 60 s of replies before it counts as connected."""
+    """After the second fault, the node needs 60 s of replies in a row; at the end it has 30 + 45 s."""
     lan, while_it_works = Lan("abc", "ab"), []
     for _ in range(5):
         assert lan.run(90, "a", "bc") == "a"

@@ -5,8 +5,9 @@ SYN, and each `scan` takes five seconds.  The hosts of a *doubtful* network may 
 `list_faults` returns the kind of each loss, and its networks (a /24, unless doubtful); none if all are
 affected.  With `UNREPLIED` no reply arrives, with `DROPPED` it reaches the interface but not conntrack, and
 with `NOT_FORWARDED` conntrack but not the pod.  A flow has 4 s to get a reply, so a fault takes two scans.
-A dead server must not explain it: `UNREPLIED` needs two silent TCP servers, or three after a reply from their
-network.  `inherits_flows`: the first scan finds entries of an earlier speaker.
+One flow proves the last two.  A dead server must not explain `UNREPLIED`: it needs two silent TCP servers, or
+three while the last flow to another server of their network has a reply.  `inherits_flows`: the first scan
+finds entries of an earlier speaker.  Each new problem is one of the `events`, and so is a mere doubt.
 """
 
 from __future__ import annotations
@@ -90,7 +91,7 @@ def test_a_reply_counts_only_while_it_is_recent(node):
     node.open_flows(SERVER, **REPLIED)
     assert node.scan().replying == (ip_network("192.0.2.0/24"),)
     later = node.scan(int(OBSERVATION_LIFETIME / 5))
-    assert (later.replied_at, later.connections) == (None, 1)
+    assert (later.replied_at, later.connections) == (None, 1)  # the idle connection is still open
 
 
 def test_inherited_entries_and_pings_are_no_evidence():
@@ -157,7 +158,7 @@ def test_neither_a_reset_nor_the_reply_to_an_earlier_flow_shows_a_drop(node):
     flow = node.open_flows(SERVER)
     node.see_reply(flow)  # before a scan has found the flow, so it may be for an earlier one
     assert node.list_faults() == []
-    node.see_reply(flow, RST)
+    node.see_reply(flow, RST)  # only a SYN-ACK shows a drop
     assert node.list_faults() == []
 
 
@@ -188,7 +189,7 @@ def test_after_a_reply_from_a_network_it_takes_three_silent_servers(node):
 def test_all_destinations_fail_although_they_have_replied_before(node):
     node.open_flows(SERVER, "203.0.113.1", **REPLIED)
     node.scan()
-    node.open_flows(SERVER, "203.0.113.1")
+    node.open_flows(SERVER, "203.0.113.1")  # cancels their earlier replies, so two servers are enough
     assert node.list_faults() == [(Loss.UNREPLIED,)]
     assert node.scan().replied_at is None
 
@@ -196,20 +197,20 @@ def test_all_destinations_fail_although_they_have_replied_before(node):
 def test_in_a_doubtful_network_one_server_is_enough_if_it_replies_to_arp(node):
     node.doubts = (STORAGE,)
     node.open_flows(DATABASE)
-    assert (node.list_faults(), node.count_alerts()) == ([], {})
+    assert (node.list_faults(), node.count_alerts()) == ([], {})  # a doubt causes no alert
     node.alive = (DATABASE,)
     assert node.list_faults() == [(Loss.UNREPLIED, "10.50.0.0/16")]
     assert [each.kind for each in node.events] == ["doubtful_network", "no_replies"]
-    assert {each.annotation for each in node.events} == {"crier.dev/egress-except=10.50.0.0/16"}
+    assert {each.annotation for each in node.events} == {"crier.dev/egress-except=10.50.0.0/16"}  # no SNAT
 
 
 def test_a_handshake_with_a_doubtful_network_ends_the_doubt_for_good(node):
     node.doubts = (STORAGE,)
     node.open_flows(SERVER, **REPLIED)
     node.scan()
-    assert node.problems.of_services
+    assert node.problems.of_services  # the doubt, because `SERVER` is in another network
     node.open_flows(DATABASE, **REPLIED)
-    node.scan(int(OBSERVATION_LIFETIME))
+    node.scan(int(OBSERVATION_LIFETIME))  # long after the handshake itself is forgotten
     assert (node.problems.of_services, len(node.events)) == ({}, 1)  # the first warning of the doubt
 
 
@@ -224,7 +225,7 @@ def test_exhausted_ports_give_an_event_and_an_alert(node):
 def test_a_crawler_takes_bounded_memory_and_causes_no_alarm(node):
     servers = (ip_address("100.64.0.0") + 64 * number for number in count())
     for _ in range(20):
-        node.flows = {flow.id: flow for flow in node.evidence.list_watched()}
+        node.flows = {flow.id: flow for flow in node.evidence.list_watched()}  # all others have ended
         node.open_flows(*(next(servers) for _ in range(400)), **REPLIED)
         node.open_flows(*(next(servers) for _ in range(400)))
         verdict = node.scan(1)

@@ -14,7 +14,8 @@ returns a `TEST` frame as `TESTED`.  The verdict `GO_ON` passes a frame to the n
 straight to the kernel.  `limit_rate` takes (per second, at once).  A VIP is *settled* if this node has had it
 for so long that no other has its UDP flows.  Each node announces all VIPs by default.  The *predecessor* is
 the previous speaker's program, which runs after this one.  `PORT` and the next port have UDP Services, and 77
-has none.  `transmit` by default sends a packet as if the node had routed it.
+has none.  `transmit` by default sends a packet as if the node had routed it, which lowers a client's TTL of
+64 to 63.  A packet for a VIP that is routed back to its LAN would loop, so the program drops it.
 """
 
 from __future__ import annotations
@@ -136,7 +137,7 @@ def test_the_network_plugin_does_not_get_a_flooded_frame(lan, vip, receiver):
 @pytest.mark.parametrize(("vip", "header"), HEADERS.values(), ids=HEADERS)
 def test_a_truncated_frame_goes_to_the_own_kernel_unchanged(lan, vip, header):
     whole = make_frame(header / lan.connect(vip).segment(), MACS["b"])
-    first, flags_end = 14 + len(ip_to(vip)), len(whole) - 4  # the kernel runs no shorter frame
+    first, flags_end = 14 + len(ip_to(vip)), len(whole) - 4  # cut after IP's header, before TCP's checksum
     for length in range(first, flags_end):
         assert lan["b"].receive(whole[:length])[:2] == (GO_ON, whole[:length])
     assert lan.deliver(whole).ends_at == "a"
@@ -146,7 +147,7 @@ def test_a_truncated_frame_goes_to_the_own_kernel_unchanged(lan, vip, header):
 def test_an_icmp_error_finds_its_connection_without_a_packet_of_the_client(lan, vip):
     error = too_big(vip, lan.connect(vip).port)
     assert [lan.send(error, name).ends_at for name in "abc"] == ["a"] * 3
-    assert lan["b"].read("connections") == {}
+    assert lan["b"].read("connections") == {}  # b has stored no flow for the error
     frame = make_frame(error, MACS["b"])
     for length in range(14 + len(ip_to(vip)), len(frame) - 16):  # cut before the end of the quoted ports
         assert lan["b"].receive(frame[:length])[:2] == (GO_ON, frame[:length])
@@ -201,7 +202,7 @@ def test_a_search_asks_each_node_once_and_ends_at_the_own_kernel(lan, vip):
         ("b", Signal.ASK_LAST),
         ("c", Signal.ASK_LAST),
     ]
-    assert lan["a"].count_forwarded() == 0
+    assert lan["a"].count_forwarded() == 0  # no flow is stored as that of another node
 
 
 @both_versions
@@ -218,7 +219,7 @@ def test_later_packets_go_to_the_node_at_once_and_a_wrong_memory_corrects_itself
 @pytest.mark.parametrize("ttl", [1, *Signal])
 @both_versions
 def test_a_client_cannot_send_signals(lan, vip, ttl):
-    """A question (CONFIRM is that for UDP) may come from a node that is still unknown: it gets no reset."""
+    """ASK and CONFIRM (ASK for UDP) may come from a still unknown node, so they are dropped, not reset."""
     packet = stray_segment(vip, ttl=ttl)
     end = "dropped" if ttl in (Signal.ASK, Signal.ASK_LAST, Signal.CONFIRM) else "a"
     assert lan.send(packet) == (end, [], make_frame(packet, MACS["a"]))
@@ -240,7 +241,7 @@ def test_a_forged_frame_does_not_take_a_connection_from_its_node(lan, ttl, flags
 def test_in_a_flood_of_stray_packets_the_own_kernel_gets_them(lan):
     opened = lan.connect(IPV4)
     lan["a"].configure(questions=limit_rate(ONCE_A_DAY, 3))
-    # Two frames for each question, until the three are used up.  Later searches end as `not_asked`.
+    # A search asks two peers, with two frames each.  The last three searches hit the limit: `not_asked`.
     assert [len(lan.send(stray_segment(IPV4)).hops) for _ in range(4)] == [4, 2, 0, 0]
     assert lan["a"].counters.not_asked == 3
     assert opened.send().ends_at == lan.connect(IPV4).node == "a"
@@ -252,7 +253,7 @@ def test_a_test_frame_returns_and_only_an_expected_reply_is_noted(lan):
         return lan.deliver(MACS["b"] + MACS["a"] + kind + packet)
 
     lan["a"].program.expect_reply(1)
-    assert send(1)[:2] == ("dropped", [("a", Signal.TESTED)])
+    assert send(1)[:2] == ("dropped", [("a", Signal.TESTED)])  # node a notes and consumes the reply
     assert send(2).ends_at == "a", "another speaker on the node may wait for it"
     assert lan["a"].program.find_replied_tests() == {1}
 
@@ -263,11 +264,11 @@ def test_only_the_reply_to_a_test_is_taken_from_the_syn_acks_of_a_vip(lan, vip):
     lan["a"].program.expect_reply(1)
     # Test SYNs come from the ports from 0xFF00 on, and the acknowledgment has the test's number.
     ends = [lan.send(ip_from(vip) / TCP(sport=PORT, dport=0xFF01, flags="SA", ack=n)).ends_at for n in (1, 2)]
-    assert ends == ["dropped", "a"]
+    assert ends == ["dropped", "a"]  # only the expected number is consumed
 
 
 def test_in_standby_the_program_learns_but_changes_no_frame(lan):
-    lan["a"].configure(mode=Mode.STANDBY)
+    lan["a"].configure(mode=Mode.STANDBY)  # the predecessor still decides
     opened = lan.connect(IPV4)
     for packet, sender in (
         (stray_segment(IPV4), "client"),
@@ -338,13 +339,13 @@ def test_a_busy_udp_port_harms_no_other(lan):
 
 @both_versions
 def test_a_vip_replies_to_pings_if_the_speaker_says_so(lan, vip):
-    assert lan.send(ip_to(vip) / echo(vip)).ends_at == "a"
+    assert lan.send(ip_to(vip) / echo(vip)).ends_at == "a"  # by default, the kernel gets it
     lan["a"].services.vips[vip] = VipFlag.PINGS  # `write_vips` passes it to the program
     lan["a"].configure(pings=limit_rate(ONCE_A_DAY, 2))
     lan["a"].write_vips()
     trace = lan.send(ip_to(vip, 50) / echo(vip))
     assert trace.frame == make_frame(ip_from(vip) / echo(vip, reply=True), CLIENT_MAC, MACS["a"])
-    assert [lan.send(ip_to(vip) / echo(vip)).ends_at for _ in range(3)] == ["client", "a", "a"]
+    assert [lan.send(ip_to(vip) / echo(vip)).ends_at for _ in range(3)] == ["client", "a", "a"]  # limit: 2
 
 
 @both_versions
@@ -364,7 +365,7 @@ def test_only_clients_in_the_source_ranges_get_a_reply_to_a_ping(lan, vip):
 @pytest.mark.parametrize("payload", [TCP(dport=77), UDP(dport=77), UDP(dport=PORT), "ping"], ids=str)
 def test_a_packet_that_leaves_as_it_has_come_is_dropped(lan, vip, payload):
     payload = echo(vip) if payload == "ping" else payload
-    lan["a"].write_vips(settled=VIPS)
+    lan["a"].write_vips(settled=VIPS)  # so that UDP starts no search
     for _ in range(3):
         assert lan.send(ip_to(vip) / payload).ends_at == "a"
         assert lan["a"].transmit(ip_to(vip, 63) / payload, is_routed=False) == GO_ON
@@ -380,7 +381,7 @@ def test_a_node_routes_to_a_vip_that_it_does_not_announce_until_the_packet_comes
     syn = TCP(sport=next(PORTS), dport=77)
     lan.send(ip_to(vip) / syn)
     assert lan["a"].transmit(ip_to(vip, 63) / syn) == GO_ON
-    lan.send(ip_to(vip, 62) / syn)
+    lan.send(ip_to(vip, 62) / syn)  # a router has sent it back
     assert lan["a"].transmit(ip_to(vip, 61) / syn) == DROP
 
 
@@ -388,7 +389,7 @@ def test_a_node_routes_to_a_vip_that_it_does_not_announce_until_the_packet_comes
 def test_the_owner_routes_a_packet_to_another_lan(lan, vip):
     syn = TCP(sport=next(PORTS), dport=77)
     lan.send(ip_to(vip) / syn)
-    # The packet has arrived on `NO_INTERFACE`.  From now on, the program's hook is on another interface.
+    # The packet has arrived on the interface `NO_INTERFACE`.  This makes it leave by another one.
     lan["a"].program.write({"links": {index_key(1): Link(NO_INTERFACE + 1, MACS["a"]).pack()}})
     assert lan["a"].transmit(ip_to(vip, 63) / syn) == GO_ON
 
