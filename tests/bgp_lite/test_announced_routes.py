@@ -45,9 +45,8 @@ BASE = Path((parse_community("no-export"),))  # type: ignore[arg-type]
 
 
 class Table:
-    """Collects each new service.  `check` and `disable_file` apply to routes that name none."""
-
     def __init__(self, check: str = "", disable_file: str = "") -> None:
+        """Collect each new service.  `check` and `disable_file` apply to routes that name none."""
         self.rib = AdjRibOut()
         self.services: list[Service] = []
         self.routes = Routes([self.rib], BASE, check, disable_file, self.services.append)

@@ -126,9 +126,7 @@ def test_a_service_keeps_its_address_while_its_pool_has_errors(wanted: str, addr
     cluster = simulate([MAIN, OTHER], service("a")).settle().annotate("a", pool=wanted).set_pools(OTHER)
     cluster.allocator.set_faulty_pools(["main"])
     assert cluster.wait(2 * POOL_REMOVAL_GRACE_PERIOD).ips("a") == (address,)
-    assert MAIN_0 not in cluster.set_pools(OTHER).settle().ips("a"), (
-        "the pool was deleted"
-    )  # no longer invalid
+    assert MAIN_0 not in cluster.set_pools(OTHER).settle().ips("a"), "the pool was deleted"
 
 
 def test_an_invalid_service_allocation_takes_no_address_away_and_gives_none() -> None:
