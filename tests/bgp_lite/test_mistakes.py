@@ -41,7 +41,7 @@ from tests.bgp_lite.simulated_router import OUR_CONFIG, ROUTER_OPEN, Router
 
 PREFIX_4, PREFIX_6 = parse_prefix("192.0.2.9"), parse_prefix("2001:db8::9")
 HOP_4, HOP_6 = ip_address("192.0.2.2").packed, ip_address("2001:db8::2").packed
-MANY = tuple(range(255))
+MANY = tuple(range(255))  # 255 communities and 255 large ones need 4080 of the 4096 bytes of a message
 RNG = random.Random(1)
 
 
@@ -58,7 +58,7 @@ def config(**settings: Any) -> Callable[[], object]:
     [
         (rib("announce", "192.0.2.9/32", Path()), "'192.0.2.9/32' is not a Prefix; parse_prefix"),
         (rib("announce", PREFIX_4, None), "None is not a Path"),
-        (rib("announce", PREFIX_4, (64500 << 16,)), "is not a Path"),
+        (rib("announce", PREFIX_4, (64500 << 16,)), "is not a Path"),  # bare communities
         (
             rib("announce", PREFIX_6, Path(next_hop=HOP_4)),
             "2001:db8::9/128: an IPv6 route cannot have an IPv4",
@@ -72,7 +72,7 @@ def config(**settings: Any) -> Callable[[], object]:
         (rib("replace", [PREFIX_4]), "list is not a mapping"),
         (rib("announce", Prefix(Family.IPV4, "192.0.2.0/24"), Path()), "is not a valid Prefix"),  # type: ignore[arg-type]
         (rib("announce", Prefix(4, b"\x18\xc0\0\2"), Path()), "is not a valid Prefix"),  # type: ignore[arg-type]
-        (rib("withdraw", Prefix(Family.IPV4, HOP_4)), "is not a valid Prefix"),
+        (rib("withdraw", Prefix(Family.IPV4, HOP_4)), "is not a valid Prefix"),  # no length byte
         (rib("replace", {PREFIX_4: Path(), Prefix(Family.IPV4, HOP_4): Path()}), "is not a valid Prefix"),
         (rib("replace", {Prefix(Family.IPV4, "192.0.2.0/24"): Path()}), "is not a valid Prefix"),  # type: ignore[arg-type]
         (rib("replace", {Prefix(Family.IPV4, b""): Path()}), "is not a valid Prefix"),
@@ -83,19 +83,19 @@ def config(**settings: Any) -> Callable[[], object]:
         (lambda: Path(communities="64500:100"), "communities: "),
         (lambda: Path(communities=100), "communities: 100 must be"),
         (lambda: Path(communities=(2**32,)), "communities: "),
-        (lambda: Path(large_communities=(1, 2, 3)), "large_communities: "),
+        (lambda: Path(large_communities=(1, 2, 3)), "large_communities: "),  # must be a tuple of triples
         (lambda: Path(large_communities=((1, 2),)), "large_communities: "),
         (lambda: Path(next_hop="router"), "next_hop: 'router' is not an IP address"),
         (lambda: Path(next_hop=b"192.0.2.2"), "next_hop: ... must have 4, 16 or 32 bytes"),
         (lambda: Path(local_pref="100"), "local_pref: '100' is not a number"),
         (lambda: Path(local_pref=-1), "local_pref: -1 is not"),
-        (lambda: Path(prepend=255), "prepend: 255 is not"),
+        (lambda: Path(prepend=255), "prepend: 255 is not"),  # an AS_PATH segment would need 256
         (lambda: Path(prepend=1.0), "prepend: 1.0 is not"),
         (lambda: Path().with_communities("no-export"), "communities: "),
         (config(peer=1), "peer: must be a text, not int"),
         (config(peer="0.0.0.0"), "peer: 0.0.0.0 cannot be the address of a router"),
         (config(peer="ff02::1%eth0"), "peer: ff02::1%eth0 cannot be"),
-        (config(peer="fe80::1%"), "peer: '' is not the name of an interface"),
+        (config(peer="fe80::1%"), "peer: '' is not the name of an interface"),  # the name after % is empty
         (config(device="a b"), "device: 'a b' is not the name"),
         (config(device="a\0b"), "device: "),
         (config(device="ä" * 8), "device: "),  # 16 bytes, one too many
@@ -143,32 +143,33 @@ async def test_drivers_and_listeners_refuse_wrong_arguments() -> None:
     with pytest.raises(UsageError, match="timeout: nan is not a number"):
         await driver.wait_sent(float("nan"))
     with pytest.raises(UsageError, match="changed: an async function would never run"):
-        Driver(Session(OUR_CONFIG, rng=RNG), driver.wait_sent)
+        Driver(Session(OUR_CONFIG, rng=RNG), driver.wait_sent)  # in the place of the callback `changed`
     with pytest.raises(UsageError, match="changed: None is not a function"):
         BfdDriver(rng=RNG).add(Peer("127.0.0.1"), Profile(), None)  # type: ignore[arg-type]
     unnumbered = PeerConfig(interface="eth0", local_as=1, peer_as=2, router_id="10.0.0.1")
     listener = Listener(port=0, address="127.0.0.1")
     with pytest.raises(UsageError, match="eth0 has no address"):
-        listener.add(Driver(Session(unnumbered, rng=RNG)))
+        listener.add(Driver(Session(unnumbered, rng=RNG)))  # a listener finds a session by the peer's address
     listener.close()
     await trio.lowlevel.checkpoint()
 
 
 def test_lists_and_sets_are_accepted_for_tuples() -> None:
     path = Path(communities=[3, 1, 3], large_communities={(1, 2, 3)})  # type: ignore[arg-type]
-    assert path == Path((1, 3), ((1, 2, 3),))
+    assert path == Path((1, 3), ((1, 2, 3),))  # sorted, and without duplicates
     assert replace(OUR_CONFIG, families=[Family.IPV6]).families == {Family.IPV6}  # type: ignore[arg-type]
 
 
 def test_the_longest_path_fits_into_a_message() -> None:
     table = AdjRibOut()
-    table.session_up([])
+    table.session_up([])  # no families, so no End-of-RIB follows the UPDATE
     # Nearly the largest attributes that are allowed.  `drain` adds the community GRACEFUL_SHUTDOWN, and a
     # router with 2-octet AS numbers gets the AS path twice.
     path = Path(MANY, tuple((1, 2, n) for n in range(150)), prepend=190, next_hop=HOP_6 * 2)
     table.announce(PREFIX_6, path)
     table.drain()
-    old_router = AsNumbers(2**31, 65000, four_octet_as=False)
+    old_router = AsNumbers(2**31, 65000, four_octet_as=False)  # our AS, and that of the router
+    # `{}`: the session needs no next hops, because the path has one (global and link-local, 32 bytes).
     (update,) = table.messages(SessionEncoding(old_router, {}, frozenset(Family)))
     assert 4000 < len(update) <= 4096
 
@@ -203,7 +204,7 @@ def test_an_address_is_a_text_or_an_object() -> None:
     driver = Driver(Session(OUR_CONFIG, rng=RNG))
     for prefix in (ip_address("192.0.2.9"), ip_network("2001:db8::9/128"), PREFIX_4):
         driver.announce(prefix)
-    assert driver.session.rib.wanted.keys() == {PREFIX_4, PREFIX_6}
+    assert driver.session.rib.wanted.keys() == {PREFIX_4, PREFIX_6}  # `wanted`: the routes to announce
 
 
 def test_a_path_takes_each_result_of_parse_community() -> None:

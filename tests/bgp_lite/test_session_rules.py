@@ -1,20 +1,21 @@
 """Tests the details of a BGP session without sockets: retries, timers, changed settings, next hops, errors.
 
 `Router` plays the peer (AS 65000, ID 10.0.0.1) of `router.session`, which has `OUR_CONFIG` (AS 65001, ID
-10.0.0.2, hold time 9 s, a fixed next hop only for IPv6); both offer IPv4 and IPv6.  Other next hops are this
-host's IPv4 address: `LOCAL`, or `MOVED` after `session.moved`.  `connect` opens the TCP connection,
-`establish` also exchanges OPEN and KEEPALIVE, and `send` delivers messages to the session.  `perform` carries
-out the session's effects (`Flush`: write, `Close`), and collects what it sends in `received_messages`.
+10.0.0.2, a fixed next hop only for IPv6).  Both offer IPv4, IPv6, enhanced refresh and a hold time of 9 s.
+The IPv4 next hop is this host's address: `LOCAL` (10.0.0.2), or `MOVED` after `session.moved`.  `connect`
+opens the TCP connection, `establish` also exchanges OPEN and KEEPALIVE, and `send` delivers messages to the
+session.  `perform` carries out its effects (`Flush`: write, `Close(last bytes)`), records them in `effects`,
+and collects what it sends in `received_messages`.
 
 NOTIFICATIONs are given as (code, subcode): 1 is an error in the header, 2 in the OPEN and 3 in an UPDATE, 4
 the hold timer, 5 an unexpected message, and 6 Cease.  `RouteRefresh` takes AFI, SAFI (1: unicast) and subtype
 (0: request, 1 and 2: markers).  `withheld()` says why routes are not sent, and `synced` that nothing is left
 to write.  `restart_time` enables graceful restart.  "preferred" is the error that refuses a new connection.
 
-The pauses between attempts to connect grow from `FIRST_RETRY` (0.2 s) to `RETRY_EARLY_CAP` (5 s) in the first
-minute (`RETRY_EARLY`), and then to `connect_time`.  Each is shortened at random by up to a quarter.  After a
-rejection, the pause is at least 30 s.  A session is stable once it has lasted for a hold time, or without one
-for `OPEN_HOLD` (30 s), the time for each step of the handshake.  `MIN_SEND_HOLD` is 30 s, too.
+The pauses between attempts to connect grow by 1.6 from `FIRST_RETRY` (0.2 s) to `RETRY_EARLY_CAP` (5 s) in
+the first minute (`RETRY_EARLY`), and then to `connect_time`.  Each is shortened at random by up to a quarter.
+After a rejection, the pause is at least 30 s.  A session is stable once it has lasted for a hold time, or
+without one for `OPEN_HOLD` (30 s), the time for each step of the handshake.  `MIN_SEND_HOLD` is 30 s, too.
 """
 
 from __future__ import annotations
@@ -84,7 +85,7 @@ def established(config: PeerConfig = OUR_CONFIG, theirs: Open = ROUTER_OPEN) -> 
 
 
 def connect_from_router(router: Router, theirs: Open = ROUTER_OPEN, more: bytes = b"") -> None:
-    """Let the router open a connection to another address of this host."""
+    """Let the router connect to this host's address `MOVED`, and send its OPEN and then `more`."""
     router.perform(
         router.session.accepted(router.now, MOVED, *open_from_router(router.session, theirs, more))
     )
@@ -154,7 +155,7 @@ def test_an_old_outage_does_not_slow_down_the_attempts_in_the_next_one(reason: s
         router.perform(router.session.lost(router.now))
         wait_for_retry(router)
     pauses = fail_attempts(router, 15)
-    assert pauses[0] <= 2 * FIRST_RETRY
+    assert pauses[0] <= 2 * FIRST_RETRY  # after a lost session, this is already the second pause
     assert 0.75 * RETRY_EARLY_CAP <= max(pauses) <= RETRY_EARLY_CAP
 
 
@@ -186,7 +187,7 @@ def test_a_rejection_does_not_shorten_long_pauses() -> None:
     fail_attempts(router, 30)
     router.connect()
     router.send(Notification(6, Cease.REJECTED))
-    assert wait_for_retry(router) >= 150
+    assert wait_for_retry(router) >= 150  # three quarters of `connect_time`
 
 
 def test_a_stopped_session_has_no_timer_and_closes_only_a_connection_that_exists() -> None:
@@ -265,12 +266,12 @@ def test_each_message_of_the_handshake_restarts_the_hold_timer(
 @pytest.mark.parametrize(
     ("fields", "stays"),
     [
-        ({"peer_as": "external"}, True),
+        ({"peer_as": "external"}, True),  # any AS but ours
         ({"hold_time": 90}, True),  # the router's 9 s remain the minimum
         ({"keepalive_time": 1}, True),
-        ({"source": "10.0.0.2"}, True),
+        ({"source": "10.0.0.2"}, True),  # the address that the connection has anyway
         ({"connect_time": 7}, True),
-        ({"multihop": True}, True),
+        ({"multihop": True}, True),  # takes effect with the next connection
         ({"restarted": True}, True),  # only a flag in the first OPEN
         ({"peer_as": 64999}, False),
         ({"hold_time": 3}, False),
@@ -284,7 +285,7 @@ def test_new_settings_need_a_new_connection_only_if_the_router_would_notice(
 ) -> None:
     old = replace(OUR_CONFIG, restart_time=60)
     session, new = established(old).session, replace(old, **fields)
-    assert session.change(new) is stays
+    assert session.change(new) is stays  # False: not applied, because it needs a new connection
     assert session.config == (new if stays else old)
 
 
@@ -307,7 +308,7 @@ def test_the_open_has_as_trans_only_for_a_long_as_number(asn: int, field: int) -
         ({"next_hops": MOVED}, False),
         ({"next_hops": {Family.IPV4: IPV6_HOP}}, True),
         ({"peer": "2001:db8::1"}, True),
-        ({"peer": "", "interface": "eth0"}, True),
+        ({"peer": "", "interface": "eth0"}, True),  # unnumbered BGP, which runs over IPv6
         ({"peer": "2001:db8::1", "families": frozenset({Family.IPV6})}, False),
     ],
 )
@@ -339,7 +340,7 @@ def test_a_first_start_is_no_restart() -> None:
 )
 def test_only_shutdown_and_reset_carry_a_text(cease: Cease, text: str, data: bytes) -> None:
     router = established()
-    with pytest.raises(UsageError):
+    with pytest.raises(UsageError):  # the text in the place of the subcode
         router.session.stop(0.0, text)  # type: ignore[arg-type]
     router.perform(router.session.stop(0.0, cease, text))
     assert router.received_messages == [Notification(6, cease, data)]
@@ -395,7 +396,7 @@ def test_no_route_gets_the_old_next_hop_after_a_move_during_a_long_update() -> N
 def test_the_next_connection_gets_nothing_that_was_meant_for_the_last_one() -> None:
     router = established()
     begin_long_update(router)
-    router.session.received(encode(Keepalive())[:10], 0.0)
+    router.session.received(encode(Keepalive())[:10], 0.0)  # half a message, which must be discarded
     session = router.session
     router.perform(session.lost(0.0))
     assert (session.peer_open, session.hold_time, session.synced) == (None, 0, False)
@@ -417,7 +418,7 @@ def test_a_session_that_is_down_is_not_synced() -> None:
 
 
 @pytest.mark.parametrize("message", [RouteRefresh(1, 2), RouteRefresh(1, 1, 1), RouteRefresh(1, 1, 2)])
-def test_only_a_request_for_unicast_routes_gets_an_answer(message: RouteRefresh) -> None:
+def test_a_refresh_that_is_no_request_for_unicast_routes_gets_no_answer(message: RouteRefresh) -> None:
     router = established()
     router.send(message)
     assert router.received_messages == []
@@ -484,6 +485,7 @@ def test_the_lengths_of_an_update_are_checked(
     extended: bool, body: bytes, errors: list[tuple[int, int]]
 ) -> None:
     router = established(theirs=open_with(extended_message=extended))
+    # Only extended messages may exceed 4096 bytes.  The malformed one claims 9 bytes of withdrawn routes.
     router.perform(router.session.received(b"\xff" * 16 + (19 + len(body)).to_bytes(2) + b"\x02" + body, 0.0))
     assert router.notifications() == errors
 
@@ -502,7 +504,7 @@ def test_as_0_is_no_external_as() -> None:
 def test_messages_after_the_end_of_a_connection_have_no_effect() -> None:
     router = established()
     router.send(Notification(6, Cease.ADMIN_RESET), Notification(6, Cease.ADMIN_SHUTDOWN))
-    assert wait_for_retry(router) < 1
+    assert wait_for_retry(router) < 1  # the second NOTIFICATION would be a rejection
 
 
 def test_the_counters_include_all_connections() -> None:
@@ -516,13 +518,13 @@ def test_the_counters_include_all_connections() -> None:
     router.send(RouteRefresh(1, 1), Update())
     router.perform(router.session.stop(router.now))
     assert router.session.counters == Counters(
-        opens_sent=3,
+        opens_sent=3,  # on three connections, of which the first got no further
         opens_received=2,
         updates_sent=sum(isinstance(each, Update) for each in router.received_messages),
         updates_received=1,
         keepalives_sent=2,
         keepalives_received=2,
-        notifications_sent=2,
+        notifications_sent=2,  # for the collision and for `stop`
         notifications_received=1,
         refreshes_received=1,
         established=2,
@@ -541,7 +543,7 @@ def test_a_router_with_the_lower_id_can_replace_only_its_own_connection() -> Non
     router = Router()
     fail_attempts(router, 1)
     connect_from_router(router)
-    connect_from_router(router, more=encode(Keepalive()))
+    connect_from_router(router, more=encode(Keepalive()))  # replaces the router's own first connection
     router.session.rib.announce(ROUTE, Path())
     assert MOVED[Family.IPV4] in router.session.next_octets(router.now), "the next hop of that connection"
     router.perform(router.session.lost(router.now))
@@ -563,7 +565,7 @@ def test_a_session_is_kept_unless_both_ends_have_graceful_restart(
 # ------------------------------------------------------------------------------------------------ reasons
 
 
-@pytest.mark.parametrize("local", [{}, {Family.IPV6: IPV6_HOP + IPV6_HOP}])
+@pytest.mark.parametrize("local", [{}, {Family.IPV6: IPV6_HOP + IPV6_HOP}])  # none, or global and link-local
 def test_an_error_is_explained_even_without_a_usable_local_address(local: dict[Family, bytes]) -> None:
     session = Router(replace(OUR_CONFIG, peer="2001:db8::1")).session
     session.start(0.0)
@@ -593,12 +595,12 @@ def test_a_connection_that_ends_before_the_open_is_explained(
 
 
 @pytest.mark.parametrize("seconds", [1, REFUSAL_LASTS + 1])
-def test_a_refusal_of_this_end_explains_the_connections_that_the_router_closes_then(seconds: float) -> None:
+def test_a_refused_open_stays_the_reason_if_the_router_closes_later_connections(seconds: float) -> None:
     """After `REFUSAL_LASTS` seconds, the text adds that the reason is an old one."""
     router = Router()
     router.wait(1000)
     router.connect()
-    router.send(open_with(asn=64999))
+    router.send(open_with(asn=64999))  # the session refuses the wrong AS
     router.wait(seconds)
     router.connect()
     router.perform(router.session.lost(router.now))

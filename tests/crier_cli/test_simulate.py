@@ -1,14 +1,14 @@
 """Tests `crier simulate`, which predicts where the VIPs go if a node fails, is drained or is cordoned.
 
-`cluster()` is a healthy cluster with the nodes iris1 to iris3 and the Service default/web with 10.20.30.1.
-`placed` sets the annotation with a Service's node, and `owners` the node that really has a VIP.  `local`
-gives a Service the policy Local and a pod on only that node.  `dead` speakers are stopped, and `silent` ones
-only do not answer `crier`.  `drains` moves all ("*") or some VIPs off a node.  `bgp_statuses` lets nodes
-announce `web` by BGP.
+`cluster()` has the healthy nodes iris1 to iris3, an L2Advertisement, and by default the Service default/web
+with 10.20.30.1.  Each Service has a pod on every node; `local` gives it the policy Local and only one pod.
+`placed` sets the annotation with a Service's node, and `owners` the node that really has a VIP.  `dead`
+speakers are stopped, and `silent` ones only do not answer `crier`.  `drains` moves all ("*") or some VIPs off
+a node, but no pods.  `bgp_statuses` lets nodes announce `web` by BGP.  `explain` runs `crier why`.
 
 A `Shift` has a Service's node `before` and `after`, and the node to which the controller moves it `later`,
-towards its pods or off a cordoned node.  A VIP's `candidates` are the nodes that may have it, best first.  In
-a node's faults, 0 is the ID of the VIP's network.  `explain` is the result of `crier why`.
+towards its pods or off a cordoned node.  Its `outcome` is "lost" if no node can serve the VIP afterwards;
+`moves` and `lost` count outcomes.  A VIP's `candidates` are the nodes that may have it, best first.
 """
 
 from __future__ import annotations
@@ -68,9 +68,9 @@ def test_a_dead_node_takes_over_nothing() -> None:
 
 
 def test_a_node_without_a_working_interface_gets_nothing() -> None:
-    """Its speaker is reachable, but reports that no interface of the L2Advertisement works."""
+    """The second candidate runs, but is `unable`: none of its interfaces on the VIP's network works."""
     state = cluster({"web": ("10.20.30.2",)}, l2_advertisements=(ad_object(interfaces=["eth1"]),))
-    (decision,) = elect(state).plan.decisions.values()
+    (decision,) = elect(state).plan.decisions.values()  # the speakers' election for `web`
     first, second, third = decision.candidates
     state = with_faults(state, **{second: {"unable": (decision.network_id,)}})
     (shift,) = simulate(state, "fail", first).shifts
@@ -112,7 +112,7 @@ def test_an_unknown_node_is_refused_with_the_existing_names() -> None:
 
 
 def test_a_vip_that_has_moved_is_where_the_speakers_have_it() -> None:
-    """Its annotation still names the old node, which has another VIP."""
+    """Its annotation still names iris1, which is healthy, so `crier why` infers an earlier failover."""
     services = {"moved": ("10.20.30.1",), "other": ("10.20.30.2",)}
     state = cluster(services, placed=dict.fromkeys(services, "iris1"), owners={"10.20.30.1": "iris2"})
     moved = shifts(state, "fail", "iris2")["default/moved"]
@@ -124,7 +124,7 @@ def test_a_vip_that_has_moved_is_where_the_speakers_have_it() -> None:
 
 
 def with_faults(state: ClusterState, **faults: dict[str, object]) -> ClusterState:
-    """Let all speakers report these fields of `SpeakerMember` about some nodes."""
+    """Let all speakers report faults of some nodes, as fields of each node's entry in the member list."""
     assert state.speakers[0].document
     members = state.speakers[0].document.members
     return change_documents(
@@ -140,14 +140,14 @@ NO_KUBE_PROXY: dict[str, object] = {"lacks_kube_proxy": True, "kube_proxy_failed
     [
         (NO_KUBE_PROXY, "its kube-proxy does not work"),
         ({"lacks_kube_proxy": True}, "its kube-proxy is not known to work"),
-        ({"missing": (0,)}, "it has none of the interfaces"),
-        ({"unheard": (0,), "cut_off": (0,)}, "it is cut off"),
-        ({"unheard": (0,)}, "other nodes do not hear"),
+        ({"missing": (0,)}, "it has none of the interfaces"),  # 0 is the ID of the VIP's network
+        ({"unheard": (0,), "cut_off": (0,)}, "it is cut off"),  # ARP fails in both directions
+        ({"unheard": (0,)}, "other nodes do not hear"),  # its ARP replies do not arrive
     ],
 )
 def test_an_address_is_lost_on_a_node_that_cannot_serve_it(fault: dict[str, object], why: str) -> None:
     state = with_faults(cluster(placed={"web": "iris1"}, drains={"iris2": "*"}), iris3=fault)
-    shift = shifts(state, "drain", "iris1")["default/web"]
+    shift = shifts(state, "drain", "iris1")["default/web"]  # only iris3 is left
     assert shift.outcome == "lost"
     assert shift.why.startswith(f"iris3: {why}")
     state = with_faults(cluster(placed={"web": "iris1"}), iris3=fault)
@@ -178,16 +178,16 @@ def test_the_node_to_drain_is_not_said_to_have_a_label(drains: dict[str, str]) -
 def test_an_address_later_follows_the_pods_that_remain() -> None:
     state = cluster(placed={"web": "iris1"})
     (shift,) = simulate(state, "fail", "iris1").shifts
-    assert shift.later == ""  # by default, each node has a pod
+    assert shift.later == ""  # the new node has a pod
     survivor = next(name for name in NODES if name not in ("iris1", shift.after))
     state = replace(state, slices=(slice_of("web", endpoint("iris1"), endpoint(survivor)),))
     assert simulate(state, "fail", "iris1").shifts == (replace(shift, later=survivor),)
-    with_its_pod = replace(state, slices=(slice_of("web", endpoint("iris1")),))  # no move back to this pod
-    assert simulate(with_its_pod, "drain", "iris1").shifts == (shift,), "a drain wins"
+    with_its_pod = replace(state, slices=(slice_of("web", endpoint("iris1")),))  # the only pod is on iris1
+    assert simulate(with_its_pod, "drain", "iris1").shifts == (shift,), "a drain wins"  # no `later` move
 
 
 def test_an_address_does_not_end_on_a_cordoned_or_avoided_node() -> None:
-    """A Service avoids a node for a while after a move to that node was undone."""
+    """A Service avoids a node to which a move has failed, even if its only pod is there."""
     state = cluster(placed={"web": "iris1"})
     (shift,) = simulate(state, "drain", "iris1").shifts
     third = next(name for name in NODES if name not in ("iris1", shift.after))
@@ -198,14 +198,15 @@ def test_an_address_does_not_end_on_a_cordoned_or_avoided_node() -> None:
 
 def test_a_cordon_spreads_the_addresses_that_do_not_need_the_node() -> None:
     state = cluster(SERVICES, placed=dict.fromkeys(SERVICES, "iris1"), local={"s0": "iris1"})
+    # s0 stays with its only pod, and each of the other 19 goes to the node with the fewest VIPs.
     found = shifts(state, "cordon", "iris1")
     assert Counter(shift.after for shift in found.values()) == {"iris1": 1, "iris2": 10, "iris3": 9}
     assert (found["default/s0"].outcome, found["default/s0"].why) == ("stays", "its pods need this node")
-    assert simulate(cordon(state, *NODES), "cordon", "iris1").moves == 0
+    assert simulate(cordon(state, *NODES), "cordon", "iris1").moves == 0  # no uncordoned node is left
 
 
 def test_routers_avoid_a_cordoned_node_unless_it_is_the_last() -> None:
     statuses = bgp_statuses("iris1", "iris3")
     state = cluster(bgp_statuses=statuses, l2_advertisements=())
-    assert shifts(state, "cordon", "iris1")["default/web"].bgp_after == ("iris3",)
+    assert shifts(state, "cordon", "iris1")["default/web"].bgp_after == ("iris3",)  # the preferred next hops
     assert shifts(cordon(state, "iris3"), "cordon", "iris1")["default/web"].outcome == "stays"

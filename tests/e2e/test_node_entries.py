@@ -1,7 +1,9 @@
 """Serves a dual-stack Service on a node's own addresses with the real programs, also after a rollback.
 
-A pool may list a node's own address.  No speaker announces it, and a Service must not take a port that the
-node uses.  `stage.addresses` reads a Service's status, and `stage.serves` tries it from the client.
+A pool may list a node's own address.  No speaker announces it, and a Service loses it if it takes a port that
+the node uses.  The lab has node-1 and node-2, and the Service `dual` with TCP port 80 and an address of the
+lab's own pool in each family.  `stage.addresses` reads a Service's status, `stage.serves` tries it from the
+client, and `stage.api.merge` sends a merge patch.  `cluster.status` is a speaker's `/status`.
 """
 
 from __future__ import annotations
@@ -26,9 +28,9 @@ from tests.tools.waiting import PATIENCE, until
 
 pytestmark = pytest.mark.system
 
-RELEASE_WITHOUT_THE_FEATURE = "a0bf7c2"  # a commit, whose programs the rollback runs
+RELEASE_WITHOUT_THE_FEATURE = "a0bf7c2"  # a commit from before pools could list a node's address
 NODE_PORT = 8087
-"""A port on which the node itself listens: that of the lab's backend."""
+"""A port on which each node itself listens (no Kubernetes NodePort): that of the lab's backend process."""
 
 
 def crier(stage: Stage, words: str) -> str:
@@ -56,7 +58,7 @@ async def check_served_by_node(stage: Stage, addresses: list[str]) -> None:
 
 
 async def replace_controller(stage: Stage) -> None:
-    """Restart the controller, and wait until it has given a new Service an address of the lab's own pool."""
+    """Restart the controller, and wait until it works: a new Service gets an address."""
     controller = stage.process("controller")
     controller.expected = True  # the lab must not report its end
     controller.send(signal.SIGTERM)
@@ -83,7 +85,7 @@ async def test_a_service_on_the_addresses_of_a_node(tmp_path: Path) -> None:
         assert "port 80 on node-1 answers other nodes over the LAN" in why
 
         pools = await trio.to_thread.run_sync(crier, stage, "pools")
-        assert f"TCP/{NODE_PORT}, " in pools
+        assert f"TCP/{NODE_PORT}, " in pools  # among the ports that no Service may have on this address
 
         ports = stage.object("service/dual")["spec"]["ports"]
         ssh = {"name": "ssh", "port": 22}  # allowed, because the lab's nodes run no SSH server
@@ -96,7 +98,7 @@ async def test_a_service_on_the_addresses_of_a_node(tmp_path: Path) -> None:
         stage.api.merge(service, {"spec": {"ports": ports}})
 
         cluster.programs = releases.programs(RELEASE_WITHOUT_THE_FEATURE, tmp_path)
-        await stage.replace_speaker("node-2")
+        await stage.replace_speaker("node-2")  # from now on, each restarted program is the old release
         await check_served_by_node(stage, addresses)
         await replace_controller(stage)
         await stage.replace_speaker("node-1")
@@ -123,7 +125,7 @@ async def test_a_plugin_that_would_cut_the_node_off_is_named(kube_programs: Kube
             lambda: str(stage.api.get("/api/v1/namespaces/default/events")),
             lambda events: "Cilium 1.19.4 would drop all its other ports" in events,
         )
-        assert not stage.addresses("own")
+        assert not stage.addresses("own")  # refused, so the node's own port must still work
         netns.inside(
             stage.lan.client.netns, lambda: socket.create_connection((own, NODE_PORT), PATIENCE).close()
         )

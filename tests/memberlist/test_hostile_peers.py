@@ -1,11 +1,11 @@
-"""Tests what hosts without the key, or with invalid data, can do to a member.
+"""Tests what hosts without the key, or with invalid data, can do to a member of a gossip cluster.
 
-`with_drivers` runs a test with trio, with asyncio, and with a `BlockingMember`, or with the drivers that it
-names.  `config(name)` has settings for a free port on loopback, and `address_of(member)` is the text for
-`join`.  `PATIENCE` is a timeout that only a failing test reaches.  `open_cluster` opens members that have
-joined each other.  `tcp.exchange` sends one message and returns the reply; `Wire()` means no encryption.  On
-TCP, the first byte is the type: 0x06 a member list (`PushPull`), 0x07 a compound, 0x09 compressed, and 0x0a
-encrypted, with a length after it.
+`with_drivers` runs a test with each named event loop.  `config(name)` has settings for a free port on
+loopback, without encryption unless a `keyring` is given.  `open_cluster` opens members that have joined each
+other; `join` returns how many members replied.  `PATIENCE` (60 s) is a timeout that only a failing test
+reaches.  `tcp.exchange` sends one message and returns the reply; `Wire()` means no encryption.  On TCP, the
+first byte is the type: 0x06 a member list (`PushPull`), 0x07 a compound, 0x09 compressed, and 0x0a encrypted,
+with a length after it.
 """
 
 import gc
@@ -41,13 +41,13 @@ async def test_invalid_packets_are_counted() -> None:
         with anyio.fail_after(PATIENCE):
             assert await next_event(inbox) == UserMessage(b"still there?")
         assert a.statistics().packets_dropped > 0
-        await until(lambda: [node.reachable for node in b.members()] == [True, True])
+        await until(lambda: [node.reachable for node in b.members()] == [True, True])  # a and b itself
 
 
 @with_drivers("trio", "asyncio")
 async def test_idle_connections_keep_no_member_out() -> None:
     async with open_cluster("a", "b") as (a, b), AsyncExitStack() as idle:
-        for _ in range(tcp.MAX_INBOUND + 10):
+        for _ in range(tcp.MAX_INBOUND + 10):  # above this limit, a new connection replaces the oldest
             await idle.enter_async_context(await anyio.connect_tcp(*a.address))
         inbox = a.events()
         b.send("a", b"hello")
@@ -59,7 +59,7 @@ async def test_idle_connections_keep_no_member_out() -> None:
 @pytest.mark.parametrize(
     ("rubbish", "is_cut_off"),
     [
-        (b"\xff" * 50, False),
+        (b"\xff" * 50, False),  # an unknown type
         (b"\x0a\x7f\xff\xff\xff", False),  # a length of 2 GiB
         (b"\x09\xc1", False),  # 0xc1 is no valid MessagePack
         (b"\x07\x01\x00\x01\x00", False),  # a compound is only valid over UDP
@@ -87,7 +87,7 @@ async def test_a_tcp_ping_is_answered_for_our_name_only() -> None:
     async with open_member(config("a")) as a:
         with anyio.fail_after(PATIENCE):
             answer = await tcp.exchange(a.address, Ping(7, "a"), Wire(), timeout=PATIENCE)
-            assert answer == Ack(7)
+            assert answer == Ack(7)  # the ping's sequence number
             with pytest.raises(DecodeError, match="closed without an answer"):
                 await tcp.exchange(a.address, Ping(7, "b"), Wire(), timeout=PATIENCE)
 
@@ -105,10 +105,10 @@ async def test_a_request_for_members_adds_no_member() -> None:
 
 @with_drivers("trio", "asyncio")
 async def test_a_host_without_the_key_takes_no_memory() -> None:
-    """The host announces a message of 20 MiB on each connection."""
+    """The host announces 20 MiB, and sends 1 MiB.  The member must see the wrong key in the first bytes."""
     junk = bytes(1 << 20)
     gc.collect()
-    gc.disable()
+    gc.disable()  # so that buffers in reference cycles would add up
     tracemalloc.start()
     try:
         async with open_member(config("a", keyring=Keyring([bytes(16)]))) as a:
@@ -117,7 +117,7 @@ async def test_a_host_without_the_key_takes_no_memory() -> None:
                     with suppress(anyio.BrokenResourceError, anyio.EndOfStream):
                         await connection.send(b"\x0a" + struct.pack("!I", stream.MAX_ENCRYPTED) + junk)
                         await connection.receive()
-            assert tracemalloc.get_traced_memory()[1] < 4 * len(junk)
+            assert tracemalloc.get_traced_memory()[1] < 4 * len(junk)  # the peak: half of what was sent
     finally:
         tracemalloc.stop()
         gc.enable()
@@ -125,7 +125,7 @@ async def test_a_host_without_the_key_takes_no_memory() -> None:
 
 @with_drivers("trio", "asyncio")
 async def test_junk_connections_do_not_fill_the_log(caplog: pytest.LogCaptureFixture) -> None:
-    """The same event is logged at most once in 10 s."""
+    """The same event is logged at most once in 10 s, and on a slow machine the test may take `PATIENCE`."""
     async with open_member(config("a")) as a:
         for _ in range(20):
             async with await anyio.connect_tcp(*a.address) as connection:

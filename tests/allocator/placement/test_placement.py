@@ -1,12 +1,14 @@
 """Tests on which nodes the controller places Services, and when the annotation follows a VIP.
 
 `World` runs the controller's placement with the nodes node-1 to node-5 and the pool 10.20.30.0/24.
-`allocate` creates a Service and returns its node, the annotation `crier.dev/node`; `annotated` and
-`placed_on` preset it, and `annotate` edits it.  `wait(seconds)` and `run_pass` let the controller write, at
-most `limit` Services and none of `blocked`.  `lose_writes` returns the writes instead of applying them.
-`report_owner(service, *nodes)` says which nodes announce a VIP.  The annotation follows a VIP that has been
-on another node for `SETTLE_DELAY` (3 s).  `configure(*nodes, **spec)` sets the nodes and the L2Advertisement,
-or none with `announced=False`.  A running speaker has a ConfigurationState.
+`allocate` creates a Service and returns its node, the annotation `crier.dev/node`: by default the node with
+the fewest VIPs (`vips.counts`).  `annotated` and `placed_on` preset it, `annotate` edits it, and `put` stores
+a whole Service.  `wait(seconds)` and `run_pass` let the controller write, at most `limit` Services and none
+of `blocked`.  `lose_writes(seconds)` returns the writes instead of applying them.  `events` has the reasons
+of all Events.  `report_owner(service, *nodes)` gives each node that announces the VIP a ServiceL2Status
+(*status*).  The annotation follows a VIP that has been on one other node for `SETTLE_DELAY` (3 s).
+`configure(*nodes, **spec)` sets the nodes and the L2Advertisement, or none with `announced=False`.  A running
+speaker has a ConfigurationState; `configure` and `world.set_nodes` create one for each node.
 """
 
 from __future__ import annotations
@@ -89,7 +91,7 @@ def test_a_new_vip_gets_no_node_whose_interface_in_its_subnet_has_failed() -> No
     world = World()
     world.configure(*map(node, "abc"))
     inside = "10.20.30.0/24=eth1"
-    # Each speaker reports SUBNET=INTERFACE. "-" marks a subnet that the node has lost.
+    # Each speaker reports SUBNET=INTERFACE.  "-": b's interface there has failed.  c is not in the subnet.
     subnets = {"a": inside, "b": f"{inside},10.20.30.0/24=-", "c": ""}
     states = [
         ConfigurationState(namespace="metallb-system", name=name, node=name, node_subnets=text)
@@ -112,7 +114,7 @@ def test_a_vip_that_only_bgp_announces_gets_no_node_until_there_is_an_l2_adverti
         assert world.allocate(f"s{number}", f"10.20.30.{number}") == ""
     world.run_pass()
     world.configure()
-    world.run_pass(limit=4, blocked=frozenset({"default/s0"}))
+    world.run_pass(limit=4, blocked=frozenset({"default/s0"}))  # the next pass must do the rest
     world.run_pass()
     assert world.count_per_node() == dict.fromkeys(NODES, 2)
 
@@ -121,7 +123,7 @@ def test_services_that_share_an_address_get_the_same_node(world: World) -> None:
     first = world.allocate("web", "10.20.30.1")
     world.allocate("db", "10.20.30.2")
     assert world.allocate("mail", "10.20.30.1") == first
-    assert world.placement.vips.counts[first] == 1
+    assert world.placement.vips.counts[first] == 1  # a shared address counts once
     other = next(name for name in NODES if name != first)
     world.report_owner("web", other)  # `mail` has no endpoints, so it has no status
     world.wait(SETTLE_DELAY)
@@ -170,18 +172,18 @@ def test_the_first_speaker_of_a_booting_cluster_does_not_keep_all_vips(world: Wo
         world.report_owner(f"s{number}", NODES[0])
     world.wait(MINORITY_DELAY - 1.0)
     assert world.count_per_node() == before
-    for key, found in world.services.items():
+    for key, found in world.services.items():  # the other speakers start, and take their VIPs
         world.report_owner(key.partition("/")[2], found.annotations[NODE_ANNOTATION])
     world.wait(100.0)
     assert world.count_per_node() == before
-    world.report_owner("s0", NODES[0])  # the hash of its address has placed it there anyway
+    world.report_owner("s0", NODES[0])  # was placed there anyway, so only s1 has moved
     world.report_owner("s1", NODES[0])
     world.wait(SETTLE_DELAY)
-    world.wait(MINORITY_DELAY - SETTLE_DELAY)  # the other speakers stay away, so the annotations follow
+    world.wait(MINORITY_DELAY - SETTLE_DELAY)  # this time the other speakers stay away, so s1 follows
     assert world.count_per_node()[NODES[0]] == 2, "the others do not return"
 
 
-def test_speakers_have_more_time_for_a_move_that_a_client_asked_for(world: World) -> None:
+def test_speakers_have_more_time_to_obey_an_edited_annotation(world: World) -> None:
     before = world.allocate("web", "10.20.30.1")
     after = next(name for name in NODES if name != before)
     world.report_owner("web", before)
@@ -198,9 +200,8 @@ def test_without_annotations_services_get_the_nodes_that_have_them(world: World)
         name = f"s{number}"
         world.put(replace(service(name, f"10.20.30.{number}"), annotations={ALLOCATED_FROM: POOL}))
         world.report_owner(name, NODES[number % 2])
-    assert world.allocate("new", "10.20.30.99") not in NODES[:2]
-    world.wait(SETTLE_DELAY, limit=10)
-    # ten writes, and `new`
+    assert world.allocate("new", "10.20.30.99") not in NODES[:2]  # these two already announce 25 VIPs each
+    world.wait(SETTLE_DELAY, limit=10)  # afterwards, these ten Services and `new` have the annotation
     assert len([found for found in world.services.values() if found.annotations.get(NODE_ANNOTATION)]) == 11
     for _ in range(4):
         world.run_pass(limit=10)
@@ -216,8 +217,8 @@ def test_without_annotations_services_get_the_nodes_that_have_them(world: World)
         pytest.param(Taint("node.kubernetes.io/not-ready", "", "NoSchedule"), SETTLE_DELAY, id="tolerated"),
     ],
 )
-def test_a_vip_returns_to_a_node_that_had_no_speaker_for_a_moment(taint: Taint, delay: float) -> None:
-    """Only a hard taint that is not Kubernetes' own keeps a speaker away.  `TAINT_DELAY` is 60 s."""
+def test_the_annotation_follows_later_if_a_taint_keeps_the_speaker_away(taint: Taint, delay: float) -> None:
+    """The taint may be brief, so the VIP gets 60 s to return.  Speakers tolerate Kubernetes' own taints."""
     world = World()
     world.configure(replace(node("a"), taints=(taint,)), node("b"))
     world.allocate("web", "10.20.30.1", annotated="a")
@@ -264,11 +265,10 @@ def test_the_annotation_follows_when_the_controller_learns_of_the_node(world: Wo
 
 
 def test_vips_are_spread_evenly_if_the_first_speaker_has_just_started() -> None:
-    """A new cluster often gets Crier and all Services at the same time."""
     world = World()
     world.configure()
     first = ConfigurationState(namespace="metallb-system", name="speaker", node=NODES[0], in_minority=True)
-    world.placement.set_nodes({name: node(name) for name in NODES}, [first])
+    world.placement.set_nodes({name: node(name) for name in NODES}, [first])  # while booting, all nodes count
     for number in range(10):
         world.allocate(f"s{number}", f"10.20.30.{number}")
     assert world.count_per_node() == dict.fromkeys(NODES, 2)
@@ -290,7 +290,7 @@ def test_before_any_speaker_runs_a_vip_gets_the_best_node_there_is(world: World,
 
 def test_nothing_is_advertised_from_an_unknown_pool(world: World) -> None:
     assert not world.placement.chooser.is_advertised(service(), "unknown")
-    assert not World().placement.chooser.is_advertised(service(), POOL)
+    assert not World().placement.chooser.is_advertised(service(), POOL)  # not configured, so it has no pool
 
 
 def test_a_node_counts_its_own_vips_from_their_planned_write_on(world: World) -> None:
@@ -313,11 +313,11 @@ def test_a_status_names_its_node_in_either_field(world: World, missing: str) -> 
 
 def test_an_edit_to_an_unknown_node_is_undone_soon_even_if_a_write_is_lost(world: World) -> None:
     world.report_owner("web", world.allocate("web", "10.20.30.1", annotated="node-1"))
-    for _ in range(2):
+    for _ in range(2):  # the controller sees the same edit twice
         world.annotate("web", "typo")
-    assert "node-1" not in [write.node for write in world.lose_writes()]
+    assert "node-1" not in [write.node for write in world.lose_writes()]  # it first waits for `SETTLE_DELAY`
     assert [write.node for write in world.lose_writes(SETTLE_DELAY)] == ["node-1"]
-    world.annotate("web", "typo")  # the controller sees that its write had no effect
+    world.annotate("web", "typo")  # the write was lost, so the controller repeats it without a delay
     world.run_pass()
     assert (world.node_of("web"), world.events) == ("node-1", ["NodeRefused"])
 
@@ -327,11 +327,13 @@ def test_an_edit_to_an_unknown_node_is_undone_soon_even_if_a_write_is_lost(world
     [None, service("mail"), service("mail", "10.20.30.1", placed_on="node-2")],
     ids=["deleted", "without an address", "on that node already"],
 )
-def test_a_sharer_that_has_changed_meanwhile_does_not_follow(world: World, sharer) -> None:
+def test_a_service_with_the_same_address_does_not_follow_if_it_has_changed_meanwhile(
+    world: World, sharer
+) -> None:
     for name in ("web", "mail"):
         world.allocate(name, "10.20.30.1", annotated="node-1")
     world.report_owner("web", "node-2")
-    del world.services["default/mail"]  # the controller observes no Service whose write is under way
+    del world.services["default/mail"]  # bypasses `put`, so the placement does not learn of the change
     world.services |= {"default/mail": sharer} if sharer else {}
     assert [write.service for write in world.lose_writes(SETTLE_DELAY)] == ["default/web"]
 
@@ -342,13 +344,13 @@ def test_the_first_l2_advertisement_places_only_unannounced_vips_and_only_once()
     for number, name in enumerate(("announced", "silent")):
         world.allocate(name, f"10.20.30.{number}")
     world.report_owner("announced", "node-1")
-    for expected in (["default/silent"], []):
+    for expected in (["default/silent"], []):  # "announced" already has a node, which reports it
         world.configure()
         assert [write.service for write in world.lose_writes()] == expected
 
 
 def test_the_pods_of_a_service_are_those_of_its_present_slices() -> None:
-    index, pods = EndpointIndex(), PodNodes.of([])
+    index, pods = EndpointIndex(), PodNodes.of([])  # a `SliceSummary` is an EndpointSlice's Service and pods
     summaries = {"a": SliceSummary("web", pods), "b": SliceSummary("web", pods), "c": SliceSummary("", pods)}
     assert index.update("abc", summaries) == {"web"}  # slice keys in, affected Services out
     assert [index.update(key, {}) for key in "ab"] == [{"web"}, {"web"}]

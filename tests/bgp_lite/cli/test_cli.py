@@ -1,7 +1,8 @@
-"""Tests the command line of bgp_lite: invalid arguments, `decode`, and `announce` with a simple router.
+"""Tests the command line of bgp_lite: invalid arguments, `decode`, `bfd`, and `announce` with a router.
 
-`main` runs a command in this process, and returns its exit status.  `fuzz.ROUTERS[0]` is an OPEN that was
-recorded from FRR, and `fuzz.EVERYTHING` an UPDATE with all attributes, in hex and without its marker.
+`main` runs a command in this process, and returns its exit status.  `fuzz.ROUTERS[0]` is an OPEN of 113 bytes
+from an FRR with AS 65000 and the hostname "vm".  `fuzz.EVERYTHING` is an UPDATE in hex, without its marker of
+16 bytes.  `--bfd` takes interval in ms and multiplier; `--minimum-ttl` applies only to multihop BFD.
 """
 
 from __future__ import annotations
@@ -82,6 +83,7 @@ def test_a_mistake_is_one_line_that_names_the_flag_or_field(
     assert not shown.out
 
 
+# BFD's interval must be at least 10 ms.
 @pytest.mark.parametrize("flag", [["--bfd", "5x3"], ["--bfd", "50"], ["--peer-as", "foo"]])
 def test_a_value_that_cannot_be_parsed_names_its_flag(
     flag: list[str], capsys: pytest.CaptureFixture[str]
@@ -95,7 +97,7 @@ def test_a_value_that_cannot_be_parsed_names_its_flag(
 @pytest.mark.parametrize(
     ("flag", "error"),
     [
-        ("--transmit 5", "transmit_interval: 0.005 s is not in 0.010..60"),
+        ("--transmit 5", "transmit_interval: 0.005 s is not in 0.010..60"),  # the flag is in ms
         ("--multiplier 1", "detect_multiplier: 1 is not in 2..255"),
         ("--minimum-ttl 255", "minimum_ttl: 255 is not in 1..254"),
     ],
@@ -151,7 +153,7 @@ def test_decode_reassembles_the_tcp_stream_of_a_capture(
     ip: IP | IPv6, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The TCP segments in the capture are split, repeated and in the wrong order."""
-    stream = fuzz.ROUTERS[0] + encode(Keepalive()) * 3
+    stream = fuzz.ROUTERS[0] + encode(Keepalive()) * 3  # 170 bytes
 
     def segment(start: int, end: int, port: int = 179) -> Ether:
         return ETHER / ip / TCP(sport=port, dport=40000, seq=1000 + start, flags="A") / stream[start:end]
@@ -179,7 +181,7 @@ def test_decode_refuses_a_file_that_is_neither_a_capture_nor_hex(
     content: bytes | None, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     capture = tmp_path / "some.pcap"
-    if content is not None:
+    if content is not None:  # the last content is a pcap file that is cut off in its header
         capture.write_bytes(content)
     assert main(["decode", str(capture)]) == 2
     shown = capsys.readouterr()
@@ -223,7 +225,7 @@ def until_synced(process: subprocess.Popen[str], prefixes: int) -> None:
 def test_each_input_is_followed_by_the_event_synced_also_without_a_final_newline() -> None:
     with announcing() as process:
         assert process.stdin is not None
-        process.stdin.write("+ 203.0.113.1\n")
+        process.stdin.write("+ 203.0.113.1\n")  # "+" announces a prefix, and "-" withdraws one
         process.stdin.flush()
         until_synced(process, 1)
         process.stdin.write("+ 203.0.113.1\n- 203.0.113.9\n")  # changes no route
@@ -238,11 +240,11 @@ def test_each_input_is_followed_by_the_event_synced_also_without_a_final_newline
     ("flags", "warning"),
     [
         ("--check=", "--check is empty"),
-        ("--fall 5", "--fall has no effect without --check"),
+        ("--fall 5", "--fall has no effect without --check"),  # --fall and --rise count health checks
         ("--check-interval 2 --prefix 192.0.2.9", "--check-interval has no effect without --check\n"),
         ("--hold 0 --keepalive 3", "--keepalive has no effect"),
-        ("--restart", "without --graceful-restart"),
-        ("--minimum-ttl 250", "use --ttl-security"),
+        ("--restart", "without --graceful-restart"),  # says that this start is a restart
+        ("--minimum-ttl 250", "use --ttl-security"),  # without --bfd
         ("--bfd 50x3 --minimum-ttl 64", "no effect without --multihop"),
     ],
 )

@@ -1,7 +1,8 @@
-"""`crier` reads the same kubeconfig as kubectl, in all forms in which people save it, and shows no secret.
+"""Tests that `crier` reads a kubeconfig as kubectl does, in all forms that people save, and shows no secret.
 
-`find_access(path)` and `from_kubeconfig` return the server and credentials.  `service_account` writes a pod's
-token and a CA into a directory, and `authority_and_key` creates another certificate for 127.0.0.1.
+`find_access(path)` and `from_kubeconfig` return the server (`host`) and the HTTP headers (`credentials()`),
+with which a `Transport` sends requests.  `service_account` writes a pod's token and `ca.crt` into a
+directory, which `PodAccess` reads.  `authority_and_key` creates another self-signed certificate and its key.
 """
 
 from __future__ import annotations
@@ -69,7 +70,7 @@ FORMS = {
     "utf-8 with a byte order mark": TEXT.encode("utf-8-sig"),
     "json with tabs": json.dumps(kubeconfig(), indent="\t").encode(),
     "json in utf-16": json.dumps(kubeconfig(), indent=1).encode("utf-16"),
-    "two documents": f"{TEXT}---\n{yaml.safe_dump(kubeconfig('b'))}".encode(),
+    "two documents": f"{TEXT}---\n{yaml.safe_dump(kubeconfig('b'))}".encode(),  # the first counts
     "a marker before the document": f"---\n{TEXT}".encode(),
     "null lists": (TEXT + "extensions: null\npreferences: {}\n").encode(),
 }
@@ -88,7 +89,8 @@ def test_of_several_files_the_first_context_counts(home: Path, monkeypatch: pyte
     (home / "empty").write_text("")
     (home / "a").write_text(yaml.safe_dump(kubeconfig("a")))
     (home / "b").write_text(yaml.safe_dump(kubeconfig("a", token="other") | {"current-context": ""}))
-    (home / "sub/b").write_text(yaml.safe_dump(kubeconfig("b", tokenFile="token")))
+    (home / "sub/b").write_text(yaml.safe_dump(kubeconfig("b", tokenFile="token")))  # relative to sub/
+    # The file `b` is the first with a user "a", and the file `a` the first with a current-context.
     monkeypatch.setenv("KUBECONFIG", "gone:empty:b:a:sub/b")
     assert find_access().host == "http://a.example"
     assert from_kubeconfig().credentials()["authorization"] == "Bearer other", "the first entry counts"
@@ -105,7 +107,7 @@ def test_impersonation(home: Path) -> None:
         Transport(credentials).request("GET", "/version", timeout=PATIENCE)
     sent = [(name, value) for name, value in requests[0] if name.startswith("Impersonate")]
     assert sent == [
-        ("Impersonate-User", "jürgen".encode().decode("latin-1")),
+        ("Impersonate-User", "jürgen".encode().decode("latin-1")),  # http.server reads UTF-8 as Latin-1
         ("Impersonate-Group", "ops"),
         ("Impersonate-Group", "dev"),
         ("Impersonate-Extra-a%2Fb", "1"),
@@ -154,7 +156,7 @@ def test_a_token_file_that_ends_with_a_newline(content: str | bytes, home: Path)
 
 
 def test_a_token_file_is_read_again(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(access, "TOKEN_LIFETIME", 0.0)
+    monkeypatch.setattr(access, "TOKEN_LIFETIME", 0.0)  # the seconds for which a token is cached
     (home / "token").write_text("first")
     (home / "config").write_text(yaml.safe_dump(kubeconfig(tokenFile="token")))
     credentials = find_access("config")
@@ -164,7 +166,7 @@ def test_a_token_file_is_read_again(home: Path, monkeypatch: pytest.MonkeyPatch)
 
 @pytest.mark.parametrize("token", [f"{SECRET}\nx", f"{SECRET}\x00", f"{SECRET}“"])
 def test_no_error_shows_a_token(token: str, home: Path) -> None:
-    """The HTTP library would print the whole header."""
+    """These tokens are invalid in an HTTP header, and the HTTP library's error would show that header."""
     (home / "token").write_text(token)
     for user in ({"token": token}, {"tokenFile": "token"}, {"as": token}):
         (home / "config").write_text(yaml.safe_dump(kubeconfig(**user), allow_unicode=True))
@@ -180,7 +182,7 @@ def test_no_error_shows_a_token(token: str, home: Path) -> None:
 
 
 def test_an_invalid_file_is_named_without_its_content(home: Path) -> None:
-    (home / "config").write_text(f"users:\n- name: a\n  user: {{password: *{SECRET}}}\n")
+    (home / "config").write_text(f"users:\n- name: a\n  user: {{password: *{SECRET}}}\n")  # an unknown alias
     with pytest.raises(NoCluster, match="config: line 3: not valid YAML") as problem:
         find_access("config")
     assert SECRET not in str(problem.value)
@@ -196,9 +198,9 @@ def test_renewed_credentials_are_saved(home: Path) -> None:
     """An identity provider may accept each refresh token only once."""
     provider = {"name": "oidc", "config": {"refresh-token": "old"}}
     (home / "config").write_text(yaml.safe_dump(kubeconfig(**{"auth-provider": provider})))
-    files = Files([str(home / "config")])
+    files = Files([str(home / "config")])  # `config` is what the official Kubernetes client gets
     user = files.config["users"].get_with_name("a")["user"]
-    user["auth-provider"]["config"].value["refresh-token"] = "new"  # as the official client does
+    user["auth-provider"]["config"].value["refresh-token"] = "new"  # as that client does after a renewal
     files.save_changes()
     saved = yaml.safe_load((home / "config").read_text())
     assert saved["users"][0]["user"]["auth-provider"]["config"] == {"refresh-token": "new"}

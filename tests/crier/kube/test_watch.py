@@ -1,10 +1,11 @@
 """Tests that `watch` keeps a `Mirror`, the local copy of all objects of a kind, in step with the API.
 
-`open_embedded` starts an in-process API server, with four namespaces.  Its `faults` fail and count requests,
-and `forget_history` makes a resumed watch get 410 Gone.  `Change(key, None)` is a deletion, and with a third
-argument an object that cannot be decoded.  `apply` returns whether the copy has changed.  With
-`keep_changes`, `take_changes` returns the keys that have changed since its last call.  `max_silence` is the
-time after which a watch without data is opened again.
+`open_embedded` starts an in-process API server, with four namespaces and the Service default/kubernetes.  Its
+`faults` fail and count requests, `drop_watches` ends the open watches, and `forget_history` makes a resumed
+one get 410 Gone.  `watch` counts as started after its first list, and reopens a watch that has had no data
+for `max_silence`.  `Change(key, None)` is a deletion, and with a third argument an object that cannot be
+decoded.  `apply` returns whether the copy has changed.  With `keep_changes`, `take_changes` returns the keys
+that have changed since its last call.
 """
 
 from __future__ import annotations
@@ -113,7 +114,7 @@ async def test_a_list_of_many_pages() -> None:
 @on_virtual_clock
 async def test_a_list_of_large_objects_has_small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     """500 objects of 1.5 MiB would not fit into memory, and every user can create them."""
-    monkeypatch.setattr(pages, "MAX_PAGE", 20_000)
+    monkeypatch.setattr(pages, "MAX_PAGE", 20_000)  # bytes; only a page with a single object may be larger
     async with open_embedded() as lab:
         api = lab.connect()
         for number in range(40):
@@ -133,7 +134,7 @@ async def test_a_list_of_large_objects_has_small_pages(monkeypatch: pytest.Monke
 
 @on_virtual_clock
 async def test_labels_are_read_when_a_selector_needs_them() -> None:
-    """To save memory, only the labels in `keep_keys` are kept.  It returns True once they are read."""
+    """To save memory, only labels named in `keep_keys` are kept.  It returns False while it lists again."""
     labels = SelectedLabels()
     async with open_watched(mirror=labels.mirror(Namespace.decode_selected, keep_changes=True)) as watched:
         await watched.create("a", team="blue", zone="x")
@@ -175,7 +176,7 @@ async def test_a_new_list_after_410_gone_keeps_the_objects() -> None:
 
 @pytest.fixture
 def listed(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """Record each page's token; "" starts a list.  `faults` also counts lists that only read the version."""
+    """The continue token of each fetched page.  So [""] means one list of all objects, with one page."""
     tokens: list[str] = []
     fetch = pages.Pager.fetch
 
@@ -211,7 +212,7 @@ async def test_a_restored_database_is_read_again(is_reset: bool) -> None:
         assert watched.mirror.objects.keys() & {"later", "new"} == {"new"}
         await watched.create("later")
         await watched.until_has("later")
-        assert watched.mirror.restores == 1
+        assert watched.mirror.restores == 1  # counts the lists whose version was lower than a known one
         nursery.cancel_scope.cancel()
 
 
@@ -230,7 +231,7 @@ async def test_a_restarted_watch_has_a_new_connection_and_misses_nothing() -> No
             await watched.create(f"n{number}")
             await watched.until_has(f"n{number}")
             watched.api.restart_watches()
-            await watched.has_opened_watches(number + 2)
+            await watched.has_opened_watches(number + 2)  # the first, and one for each restart
         await watched.create("last")
         await watched.until_has("last")
         assert watched.faults.counted["watch namespaces"] == 6
@@ -290,7 +291,7 @@ async def test_connections_that_a_proxy_ends_never_add_up_to_a_long_delay() -> N
     """A watch that was open for a while counts as a success, even if it has received no event."""
     async with open_watched() as watched:
         for number in range(1, 12):
-            await trio.sleep(2)
+            await trio.sleep(2)  # enough for the first pauses of the backoff, but not for the later ones
             assert (watched.mirror.connected, watched.faults.counted["watch namespaces"]) == (True, number)
             watched.faults.drop_watches()
 
@@ -426,8 +427,8 @@ def test_a_list_may_have_lower_versions() -> None:
     """The versions decrease when the API's database is restored from a backup."""
     mirror: Mirror[int] = Mirror(int)
     mirror.apply(Change("a", 1, version=9))
-    assert not mirror.apply(Change("a", 2, version=3))
-    assert mirror.apply(Change("a", 2, version=3), listed=True)
+    assert not mirror.apply(Change("a", 2, version=3))  # a late event of the watch
+    assert mirror.apply(Change("a", 2, version=3), listed=True)  # the same from a new list
     assert mirror.apply(Change("a", 4, version=4))
 
 
@@ -442,7 +443,7 @@ def test_memory_of_deleted_objects_is_limited() -> None:
 
 @pytest.mark.parametrize("text", [None, "", "-1", "1.5", "0x1", "9" * 5000, "\u0661"])
 def test_malformed_versions(text: str | None) -> None:
-    assert version_number(text) == 0
+    assert version_number(text) == 0  # stands for an unknown resourceVersion
 
 
 LINES = st.binary(max_size=60) | st.fixed_dictionaries(
@@ -481,7 +482,7 @@ def test_any_bytes_can_be_decoded_as_events(lines: list[bytes]) -> None:
 def test_backoff_doubles_up_to_its_limit() -> None:
     rng = random.Random(7)
     for failures, ceiling in [(1, 0.1), (2, 0.2), (3, 0.4), (8, 12.8), (9, 25.6), (10, 30.0), (10_000, 30.0)]:
-        waits = [backoff_seconds(failures, rng) for _ in range(200)]
+        waits = [backoff_seconds(failures, rng) for _ in range(200)]  # random, from half the ceiling up
         assert ceiling / 2 <= min(waits)
         assert max(waits) <= ceiling
         assert len(set(waits)) > 100

@@ -2,11 +2,12 @@
 
 `cluster()` is a healthy cluster with the nodes iris1 to iris3 and the Service default/web with 10.20.30.1.
 `placed` sets a Service's node, `local` that of its only pod, with the policy Local, and `answering` the nodes
-that respond to ARP.  A `LanConnection` counts the SYNs sent to a node, and those that it accepted; a
-`LocalProbe` has those from *this machine*, on which `crier` runs.  A `Connection` is a test by the VIP's own
-node.  `explain` is the result: `healthy` means no fault, and "partial" a fault with working connections.  An
-`Answer` has the MAC addresses that replied to this machine's ARP request, and the node of each, or "".
-`with_host` and `with_why` change what a speaker reports about its node and its own tests.
+that respond to ARP; two are a fault.  A `LanConnection` counts the SYNs sent to a node, and those that it
+accepted; a `LocalProbe` has those from *this machine*, on which `crier` runs.  An `Answer` has the MAC
+addresses that replied to this machine's ARP request, and the node of each, or "".  `explain` returns the
+`steps` that were checked, a sentence (`conclusion`), and a `verdict`: "partial" for a fault with working
+connections, "unconfirmed" for no fault and no client's test.  `healthy` means no fault.  `with_host` and
+`with_why` change what a speaker reports about its node and about the Service.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ def from_here(*accepted: int, answer: Answer | None = None) -> list[LocalProbe]:
 
 
 def verdict(state, own=(), tests=None) -> str:
-    """Return the conclusion up to its colon.  `own` has this machine's SYNs, and `tests` each node's."""
+    """Return the conclusion up to its colon.  `own` has this machine's SYNs, `tests` those by sender node."""
     result = explain(state, state.services["default/web"], tests or {}, own)
     assert not result.healthy
     return result.conclusion.partition(":")[0]
@@ -90,7 +91,7 @@ def test_nodes_that_connect_count_unless_this_machine_fails() -> None:
     assert verdict(split, from_here(0), tests) == "It does not work"
 
 
-def with_node_without_speaker(state):
+def with_node_without_speaker(state):  # adds the node "master"
     return replace(state, nodes={**state.nodes, "master": replace(state.nodes["iris1"], name="master")})
 
 
@@ -118,7 +119,7 @@ def test_with_some_accepted_connections_it_works_in_part_whatever_else_fails() -
     ("error", "expected"), [("", "It works only in part"), ("timeout", "It does not work")]
 )
 def test_if_only_some_pods_reply_it_works_in_part(error: str, expected: str) -> None:
-    pods = (
+    pods = (  # iris1's own connections to two pods; the one to the VIP, below, always times out
         Connection(address="10.244.1.2", port=80, error=error, node="iris1"),
         Connection(address="10.244.2.2", port=80, error="timeout", node="iris2"),
     )
@@ -128,8 +129,8 @@ def test_if_only_some_pods_reply_it_works_in_part(error: str, expected: str) -> 
     assert verdict(state, tests=some_syns) == "It works only in part"
 
 
-def test_speakers_may_exclude_a_node_without_a_speaker_before_gossip_does() -> None:
-    """iris3 has no speaker pod, and iris1's plan lacks it as a candidate.  That is no disagreement."""
+def test_a_speaker_need_not_list_a_node_without_a_speaker_as_a_candidate() -> None:
+    """The step "election" would warn that iris1 lists other candidates for the VIP than the API shows."""
     state = replace(HEALTHY, speakers=tuple(each for each in HEALTHY.speakers if each.node != "iris3"))
     state = with_why(state, "iris1", services={WEB.key: ServicePlacement((VIP,), ("iris1", "iris2"))})
     assert "election" not in {step.step for step in explain(state, WEB).steps}
@@ -137,10 +138,10 @@ def test_speakers_may_exclude_a_node_without_a_speaker_before_gossip_does() -> N
 
 @pytest.mark.parametrize("answers_for_nodes", [True, False])
 def test_the_router_of_a_private_vlan_is_no_conflict(answers_for_nodes: bool) -> None:
-    """Such a router replies to all ARP requests, even for iris2.  `claimed_by`: it replied for the VIP."""
+    """The gateway replies to ARP for the VIP (`claimed_by`): a conflict, unless it does so for nodes, too."""
     router = "02:00:00:00:00:99"
     routes = KernelRoute("10.20.30.0/24", "eth0"), KernelRoute("0.0.0.0/0", "eth0", "10.20.30.254", router)
-    other_node = PortCheck("iris2", mac=router if answers_for_nodes else "")
+    other_node = PortCheck("iris2", mac=router if answers_for_nodes else "")  # iris2's MAC, as iris1 sees it
     state = with_host(HEALTHY, "iris1", routes=routes, gossip=(other_node,))
     claimed = tuple(change(vip, claimed_by=router) for vip in state.speaker_reports["iris1"].vips)
     state = with_why(state, "iris1", vips=claimed)
@@ -159,7 +160,7 @@ def test_only_a_routed_client_tests_an_asymmetric_return_path(
 ) -> None:
     """The VIP is on eth0, so the path is asymmetric if the `default` route is on eth1.
 
-    This machine, 10.20.31.9, is behind a router only with the /24.  Without its test, nothing is confirmed.
+    `is_limited`: that path stays untested, because with the /23 this machine, 10.20.31.9, is on the LAN.
     """
     routes = KernelRoute(subnet, "eth0"), KernelRoute("0.0.0.0/0", default, "10.9.9.1")
     result = explain(with_host(HEALTHY, "iris1", routes=routes), WEB, {}, from_here(3))

@@ -1,9 +1,11 @@
 """MetalLB's real programs allocate and announce, and Crier's take over: no Service may notice.
 
 The *preflight*, `crier check --cluster`, prints the commands (steps) of a migration, and must predict what
-both sides announce.  Crier's speakers get the settings of these steps.  `generate(seed)` draws nodes, pools,
+both sides announce, and the `changes`: each Service whose addresses differ afterwards, or stay but are
+"unannounced".  Crier's speakers get the settings of these steps.  `generate(seed)` draws nodes, pools,
 Services, and perhaps a BGP peer at `PEER`.  Its `newcomers` are further Services that each controller gets
 one at a time.  A Service may lose an address or an announcement only as docs/compatibility.md says.
+`Observed` has (Service, node) pairs in `layer2`, and (address, BGP peer, node) in `routes`.
 """
 
 import copy
@@ -41,7 +43,7 @@ from tests.tools.shared_api import at_rest
 from tests.tools.waiting import eventually, until
 
 FIRST_SEED = int(os.environ.get("CRIER_FIRST_SEED", "0"))
-QUICK, ALL = 12, 200
+QUICK, ALL = 12, 200  # numbers of seeds: those that always run, and with the `long` ones
 CLUSTERS = [
     pytest.param(seed, generate(seed).version, marks=[pytest.mark.long] * (index >= QUICK))
     for index, seed in enumerate((*range(QUICK), *range(FIRST_SEED + QUICK, FIRST_SEED + ALL)))
@@ -67,7 +69,7 @@ def lan():
 @pytest.fixture(scope="module")
 def render(kube_programs, helm_program, tmp_path_factory):
     """A function that runs the preflight's steps, and returns the DaemonSet that they would apply."""
-    shell = Shell(tmp_path_factory.mktemp("user"))
+    shell = Shell(tmp_path_factory.mktemp("user"))  # runs a script in this directory, and returns its output
     shell.use(kube_programs.kubectl)
     return functools.cache(
         lambda *steps: find_document(shell("\n".join([RENDER_INSTEAD, *steps]), None), "DaemonSet")
@@ -168,13 +170,13 @@ def find_exception(generated, service, addresses, existing):
     """Return the words of docs/compatibility.md by which Crier may deny MetalLB's addresses to a Service."""
     if selects_no_namespace(generated, addresses):
         return "`namespaceSelectors` match no namespace"
-    if key_of(service) in existing:
+    if key_of(service) in existing:  # the exceptions below are only for newcomers
         return None
     in_use = {each["address"] for node in generated.nodes for each in node["status"]["addresses"]}
     if set(service["spec"].get("externalIPs", ())) - in_use:
         return "**`spec.externalIPs`** can request an address"
     in_use.update([PEER] * generated.has_peer, *(each["spec"]["clusterIPs"] for each in existing.values()))
-    return "certainly in use" if addresses & in_use else None
+    return "certainly in use" if addresses & in_use else None  # by a node, the peer or a cluster IP
 
 
 def predict(preflight, side):
@@ -182,7 +184,7 @@ def predict(preflight, side):
     predicted = Observed()
     for each in preflight["announcements"]:
         if each["has_endpoints"]:
-            # With MetalLB, only the first node replies.  For Crier, all candidates are compared.
+            # MetalLB's first candidate replies.  Crier's controller may choose any, so all are compared.
             nodes = each[side]["layer2"][: 1 if side == "before" else None]
             predicted.layer2 |= {(each["service"], node) for node in nodes}
             for route in each[side]["bgp"]:
@@ -207,11 +209,11 @@ async def test_services_stay_served_as_the_preflight_predicts(
     kube, writer, lan, render, metallb_programs, progress, seed
 ):
     generated, access = generate(seed), from_kubeconfig(str(kube.kubeconfig))
-    # `set_up` writes the generated objects to the API, and returns MetalLB's DaemonSet.
+    # `set_up` writes the objects, and returns MetalLB's DaemonSet, whose pods have these nodes and flags.
     nodes, flags = writer.create_speaker_pods(writer.set_up(generated), generated, lan)
     speaker = [*metallb_programs.speaker, *flags]
     cluster = Cluster(Api(Transport(access)), access)
-    async with cluster.watched():
+    async with cluster.watched():  # keeps `cluster.services` and `cluster.events` up to date
         with run_metallb(metallb.programs(progress), kube):
             for _ in range(2):  # `rest` awaits a marker Service, which MetalLB may handle first
                 await cluster.rest()
@@ -224,9 +226,9 @@ async def test_services_stay_served_as_the_preflight_predicts(
         ) as by_metallb:
             async for attempt in eventually():
                 with attempt:
-                    announced = copy.deepcopy(by_metallb)
+                    announced = copy.deepcopy(by_metallb)  # its routes vanish with the speakers
                     assert announced == predict(preflight, "before"), generated
-        async with open_controller(cluster) as controller:
+        async with open_controller(cluster) as controller:  # Crier's, in this process
             await cluster.rest()
             after = await until(lambda: read_if_written(kube, controller))
             from_crier = [await try_service(cluster, each) for each in generated.newcomers]
@@ -249,7 +251,7 @@ async def test_services_stay_served_as_the_preflight_predicts(
 
 
 def check_addresses(generated, preflight, before, after, outcomes):
-    """Check lost addresses.  `outcomes`: each newcomer, with its addresses from MetalLB and from Crier."""
+    """Check lost addresses.  `after`: Crier's, by Service; `outcomes`: (newcomer, MetalLB's, Crier's)."""
     changed = {key: after[key] for key, each in before.items() if after[key] != addresses_of(each)}
     denied = [(before[key], had) for key in changed if not (had := addresses_of(before[key])) <= after[key]]
     if not denied:  # otherwise the two controllers had different free addresses for the newcomers

@@ -2,10 +2,10 @@
 
 `stage` has speakers on node-1 to node-3, and the routers FRR (eBGP, 172.30.0.120) and BIRD (iBGP).  `hops`
 waits until a router's kernel has exactly these next hops: `stage.addresses` (all nodes) or `stage.at(...)`.
-`peers` creates a BGPPeer for each router.  `session` and `document` read a speaker's `/status`, and
-`metric(node, name, label)` its `/metrics`.  `watch_fib` logs each change of a router's kernel routes.  A
-speaker has two processes: the control plane runs BGP, and the data plane runs BFD and restarts the control
-plane.  The end of a process is an error unless it is `expected`.
+`make(kind, name, **spec)` creates an object, and `peers(**spec)` a BGPPeer for each router.  `session` and
+`document` read a speaker's `/status`, and `metric(node, name, label)` its `/metrics`.  `watch_fib` logs each
+change of a router's kernel routes.  A speaker has two processes: the control plane runs BGP, and the data
+plane runs BFD and restarts the control plane.  The end of a process is an error unless it is `expected`.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ def session_fields(stage: Stage, node: str, field: str) -> list[Any]:
 
 
 def restarted(stage: Stage, before: int) -> None:
-    """Wait until a new control plane has established the sessions."""
+    """Wait until a control plane with another process id than `before` has established the sessions."""
     wait_until(
         lambda: (stage.document(NODE).get("controlplane") or {}).get("pid", before), lambda pid: pid != before
     )
@@ -99,7 +99,7 @@ def test_with_graceful_restart_a_killed_controlplane_changes_no_route(stage: Sta
         assert log.events(WEB) == [], router.host.name
         assert router.fib()[WEB] == stage.addresses
     assert stage.session(NODE, "frr")["bfd"] == "Up"
-    assert stage.document(NODE)["dataplane"]["controlplane_starts"] >= 2
+    assert stage.document(NODE)["dataplane"]["controlplane_starts"] >= 2  # the first start counts, too
 
 
 def test_without_graceful_restart_a_killed_controlplane_loses_its_routes_briefly(stage: Stage) -> None:
@@ -138,7 +138,8 @@ def test_a_flapping_link_affects_only_its_own_node(stage: Stage) -> None:
     announce_web_service(stage, bfd=(100, 10), holdTime="6s", keepaliveTime="2s")
     bfd_up(stage)
     flapping, others = "node-3", ("node-1", "node-2")
-    routes = f'peer="{stage.frr.address}:179"'
+    routes = f'peer="{stage.frr.address}:179"'  # the metric's label for the session with FRR
+    # `since` is the time of a session's last change of state, so it shows each reconnect.
     since = {(node, peer): stage.session(node, peer)["since"] for node in others for peer in ("frr", "bird")}
     opens = stage.metric(flapping, "metallb_bgp_opens_sent", routes) or 0
     for _ in range(3):
@@ -147,10 +148,11 @@ def test_a_flapping_link_affects_only_its_own_node(stage: Stage) -> None:
             stage.hops(stage.frr, WEB, stage.at(*others))
         finally:
             stage.lan.heal(flapping)
-        time.sleep(0.5)  # long enough to try, at times too short to succeed
+        time.sleep(0.5)  # the speaker reconnects, and the next cut may interrupt that
     for router in stage.routers:
         stage.hops(router, WEB, stage.addresses)
     assert since == {key: stage.session(*key)["since"] for key in since}
+    # At most ten OPENs for each of the three cuts: the speaker must not reconnect in a tight loop.
     assert (stage.metric(flapping, "metallb_bgp_opens_sent", routes) or 0) - opens <= 30, (
         "it retries in bounds"
     )
@@ -183,7 +185,7 @@ def test_a_router_that_ends_bfd_on_purpose_keeps_its_session(stage: Stage) -> No
     stage.frr.do("bfd", f"peer {address} local-address {stage.frr.address} interface eth0", "shutdown")
     try:
         wait_until(lambda: stage.session(NODE, "frr"), lambda found: found.get("bfd") == "Down")
-        time.sleep(0.5)
+        time.sleep(0.5)  # FRR's `shutdown` sends AdminDown, which is no failure of the path (RFC 5882)
         assert stage.session(NODE, "frr")["state"] == "Established"
         assert stage.session(NODE, "frr")["since"] == since
     finally:
@@ -198,7 +200,7 @@ def test_the_profile_reaches_the_router_and_echo_is_warned_of(stage: Stage) -> N
     try:
         stage.make(
             "BFDProfile", "full", receiveInterval=80, transmitInterval=90, detectMultiplier=7, echoMode=True,
-            echoInterval=95,
+            echoInterval=95,  # Crier has no echo mode, and reports that in an Event
         )  # fmt: skip
         stage.make("BGPPeer", "frr", **stage.towards(stage.frr, bfdProfile="full"))
         wait_until(lambda: stage.session(NODE, "frr"), lambda found: found.get("bfd") == "Up")
@@ -245,7 +247,7 @@ def test_a_stopped_speaker_drains_then_withdraws_then_ends_the_session(stage: St
 
 
 def test_a_speaker_that_is_restarted_keeps_its_routes_with_graceful_restart(stage: Stage) -> None:
-    """Only FRR keeps them.  BIRD removes them when the BFD session ends, in spite of graceful restart."""
+    """A stopping speaker ends BFD on purpose (AdminDown).  FRR keeps the routes then, but BIRD does not."""
     announce_web_service(stage, bfd=PATIENT, enableGracefulRestart=True)
     log = stage.frr.watch_fib("pod")
     stage.stop_speaker(NODE)

@@ -1,6 +1,8 @@
 """Tests metadata, conflicts, status, patches and deletion of objects on each kind of API server.
 
-Each test runs against the lab's imitation (`lab.api`) and a real kube-apiserver, so both must behave alike.
+Each test runs against the lab's imitation (`lab.api`) and a real kube-apiserver, both with MetalLB's CRDs, so
+both must behave alike.  `api_server.call(method, path, body)` sends JSON, or bytes as they are; `core` is the
+official client's `CoreV1Api`.  `namespace` is a new Kubernetes namespace for each test.
 """
 
 from __future__ import annotations
@@ -49,7 +51,7 @@ def test_generate_name_makes_names_that_differ(api_server: ApiServer, namespace:
         for _ in range(20)
     }
     assert len(names) == 20
-    assert all(name.startswith("l2-") and len(name) == 8 for name in names)
+    assert all(name.startswith("l2-") and len(name) == 8 for name in names)  # five random characters
 
 
 def test_an_existing_object_is_not_created_again(api_server: ApiServer, namespace: str) -> None:
@@ -79,7 +81,7 @@ def test_an_object_needs_a_namespace_that_exists(api_server: ApiServer) -> None:
 @pytest.mark.parametrize(
     ("body", "status"),
     [
-        ({"metadata": {}}, 422),
+        ({"metadata": {}}, 422),  # 422: fails validation; 400: cannot be decoded, or contradicts the path
         ({"metadata": {"name": "Not_Valid"}}, 422),
         ({"metadata": {"name": "a", "namespace": "elsewhere"}}, 400),
         ({"metadata": {"name": "a", "labels": ["not", "a", "map"]}}, 400),
@@ -101,7 +103,7 @@ def test_invalid_objects_are_refused_with_a_status(
 
 def test_a_new_object_must_not_have_a_resource_version(api_server: ApiServer, namespace: str) -> None:
     body = config_map("a")
-    body["metadata"]["resourceVersion"] = "5"
+    body["metadata"]["resourceVersion"] = "5"  # a client's mistake, but kube-apiserver returns 500 for it
     answer = api_server.call("POST", f"/api/v1/namespaces/{namespace}/configmaps", body)
     assert answer.status in (400, 500), "the real server forgot to call it the client's fault"
     assert answer.json["message"] == "resourceVersion should not be set on objects to be created"
@@ -115,7 +117,7 @@ def test_a_custom_object_needs_version_and_kind(api_server: ApiServer, namespace
     made = api_server.call("POST", pools(namespace), pool("a")).json
     changed = {key: value for key, value in made.items() if key != missing}
     assert api_server.call("PUT", pools(namespace) + "/a", changed).status == 400
-    patch = {"metadata": {"labels": {"a": "b"}}}
+    patch = {"metadata": {"labels": {"a": "b"}}}  # only a patch needs neither
     assert api_server.call("PATCH", pools(namespace) + "/a", patch, content_type=MERGE).status == 200
 
 
@@ -124,7 +126,7 @@ def test_defaults_of_metallbs_kinds(api_server: ApiServer, namespace: str) -> No
     assert spec == {"addresses": ["10.0.0.0/24"], "autoAssign": True, "avoidBuggyIPs": False}
     unset = [{"op": "remove", "path": "/spec/autoAssign"}]
     again = api_server.call("PATCH", pools(namespace) + "/a", unset, content_type=JSON_PATCH)
-    assert again.json["spec"] == spec
+    assert again.json["spec"] == spec  # the CRD's default returns
     path = f"/apis/metallb.io/v1beta1/namespaces/{namespace}/bgpadvertisements"
     body = {"apiVersion": "metallb.io/v1beta1", "kind": "BGPAdvertisement", "metadata": {"name": "a"}}
     made = api_server.call("POST", path, {**body, "spec": {"aggregationLength": 24}}).json["spec"]
@@ -223,7 +225,7 @@ def test_system_metadata_cannot_be_written(api_server: ApiServer, namespace: str
     assert changed == made
     metadata = {**made["metadata"], "uid": "00000000-0000-4000-8000-000000000000"}
     answer = api_server.call("PUT", pools(namespace) + "/a", {**made, "metadata": metadata})
-    assert answer.status in (409, 422)
+    assert answer.status in (409, 422)  # a failed precondition or an immutable field; both refuse it
 
 
 MOVE = [{"op": "test", "path": "/data/a", "value": "1"}, {"op": "move", "from": "/data/a", "path": "/data/x"}]
@@ -256,7 +258,7 @@ def test_patches(
         (JSON_PATCH, [{"op": "test", "path": "/data/a", "value": "2"}], 422),
         (JSON_PATCH, [{"op": "remove", "path": "/data/none"}], 422),
         (JSON_PATCH, {"not": "a list"}, 400),
-        (MERGE, {"metadata": {"resourceVersion": "1"}}, 409),
+        (MERGE, {"metadata": {"resourceVersion": "1"}}, 409),  # an outdated version
         ("application/x-unknown+json", {}, 415),
     ],
 )
@@ -285,7 +287,7 @@ def test_only_one_candidate_takes_a_lease(api_server: ApiServer, namespace: str)
     lease.spec.holder_identity = "two"
     taken = leases.replace_namespaced_lease("leader", namespace, lease)
     assert taken.spec.holder_identity == "two"
-    lease.spec.holder_identity = "three"
+    lease.spec.holder_identity = "three"  # `lease` still has the resourceVersion from before "two" took it
     with pytest.raises(client.ApiException) as refused:
         leases.replace_namespaced_lease("leader", namespace, lease)
     assert refused.value.status == 409
@@ -308,7 +310,7 @@ def test_a_kind_in_two_versions_is_one_object(api_server: ApiServer, namespace: 
 
 def test_nodes_register_with_a_status(api_server: ApiServer, namespace: str) -> None:
     core = api_server.core
-    name = f"node-{namespace}"
+    name = f"node-{namespace}"  # only for a unique name
     status = {"addresses": [{"type": "InternalIP", "address": "10.0.0.9"}]}
     made = core.create_node({"metadata": {"name": name}, "status": status})
     assert made.status.addresses[0].address == "10.0.0.9"

@@ -31,8 +31,8 @@ from lab.demo.wire import Frame, describe, pick
 from memberlist.wire.packet import Wire
 
 VIP = "fd00:c71e:7::200"
-# An outage of 62 ms, requests that failed for 358 ms, 33 of 100 connections reset, an ARP gap of 61 ms, and a
-# move from node-1 to node-10.
+# A 62 ms outage, 1 of 9 probes and of 9 requests lost, the last after 358 ms, 33 of 100 connections reset,
+# an ARP gap of 61 ms, 0 ms with two owners, gratuitous ARP at 60 ms, from node-1 to node-10, and recovered.
 RESULT = VipResult(
     "default/web", VIP, 62, 9, 1, 9, 1, 358, 100, 33, 61, 0, 60, ("node-1",), ("node-10",), True
 )
@@ -44,9 +44,9 @@ def _scene(nodes: int = 3) -> Scene:
     owners = (Segment(0, 10, ("node-1",)), Segment(10, 10.1, ()), Segment(10.1, 20, ("node-2",)))
     pods = (Segment(0, 10, ("node-1",)), Segment(0, 20, ("node-2",)), Segment(0, 20, ("node-3",)))
     snapshot = Snapshot(
-        20,
+        20,  # the present time; each speaker has joined and is synced
         {f"node-{n}": SpeakerStatus(f"node-{n}", True, True, (), {}) for n in range(1, nodes + 1)},
-        {VIP: VipView(VIP, 11, ("node-2",), "node-2")},
+        {VIP: VipView(VIP, 11, ("node-2",), "node-2")},  # no loss since 11 s; node-2 owns and serves it
         {VIP: VipSegments(owners, owners, pods)},  # who replied to UDP probes, to ARP, and to TCP
         connections={"node-2": 75, "node-3": 25},
     )
@@ -56,13 +56,14 @@ def _scene(nodes: int = 3) -> Scene:
 
 
 def _report(phase: EventResult = PHASE) -> DemoReport:
-    scenarios = [
+    scenarios = [  # name, run, node, the result of the fault, and that of its repair
         ScenarioResult(name, 1, "node-1", phase, phase if name == "drain" else None) for name in STORY
     ]
-    return DemoReport(3, {"pod_failover": True}, {}, scenarios)
+    return DemoReport(3, {"pod_failover": True}, {}, scenarios)  # nodes, settings, machine
 
 
 def test_the_picture_shows_who_answers_who_serves_and_the_connections() -> None:
+    # After two lines of titles.  A timeline has 44 columns for 30 s, of which 20 s have passed.
     assert [line.plain.rstrip() for line in draw([_scene()], 80, 24)[2:6]] == [
         "node-1  no power   ███████████████                                0",
         "node-2  answers    ▄▄▄▄▄▄▄▄▄▄▄▄▄▄████████████████                75 ■■■■■■■■■",
@@ -81,7 +82,7 @@ def test_nothing_is_cut_off(width: int, height: int, nodes: int, systems: list[s
     footer = [
         *ending.summarize_story(reports),
         settings,
-        *ending.warn_if_busy(reports.values(), CpuTime(0, 0), CpuTime(0, 9)),
+        *ending.warn_if_busy(reports.values(), CpuTime(0, 0), CpuTime(0, 9)),  # no idle time, so it warns
     ]
     live, last = draw(scenes, width, height), draw(scenes, width, max(24, height - 2), footer, end=True)
     assert max(len(line) for line in (*live, *last, *ending.tabulate(reports))) <= width
@@ -90,7 +91,7 @@ def test_nothing_is_cut_off(width: int, height: int, nodes: int, systems: list[s
 
 
 def test_the_ending_numbers_all_events():
-    # The sixth event is the end of the drain.
+    # Five scenarios, of which the drain has two events: cordon and uncordon.
     assert [line.plain[0] for line in ending.summarize_story({"Crier": _report()})] == list("123456")
 
 
@@ -117,13 +118,14 @@ def test_the_ending_has_the_measured_figures() -> None:
     assert "no outage, all 100 connections kept" in ending.summarize_story({"Crier": _report(fine)})[0]
     table = "\n".join(line.plain for line in ending.tabulate({"Crier": _report()}))
     assert f"{VIP} node-1 node-10 62 358 33/100 61" in " ".join(table.split())
+    # With `pod_failover`, a footnote explains that 358 ms exceed 62 ms.
     assert "the lost node's pods" in table, "why connections fail for longer than the outage"
 
 
 @pytest.mark.parametrize(("late", "idle", "why"), [(0, 50, ""), (30, 50, "30 ms late"), (0, 2, "98% busy")])
 def test_a_busy_machine_is_named(late: float, idle: int, why: str) -> None:
     report = _report(replace(PHASE, client_late_ms=late))
-    warning = ending.warn_if_busy([report], CpuTime(0, 0), CpuTime(idle, 100))
+    warning = ending.warn_if_busy([report], CpuTime(0, 0), CpuTime(idle, 100))  # if late, or under 10 % idle
     assert [why in line for line in warning] == [True] * bool(why)
 
 
@@ -184,4 +186,4 @@ def test_the_frames_of_a_failover_are_picked(claim: object) -> None:
     # The dead node's last reply, the first ping to it after that, the takeover, and the heir's first reply.
     picked = [(frame.at, frame.kind) for frame in pick(frames, "dead")]
     assert picked == [(2, "answer"), (4, "check"), (6, "gratuitous"), (7, "answer")]
-    assert pick(frames[:6], "dead") == []
+    assert pick(frames[:6], "dead") == []  # no takeover

@@ -56,8 +56,8 @@ def _result(
 ) -> VipResult:
     record = VipRecord(
         probes=_summary(lost=40, outage=0.2051, recovered=recovered),
-        requests=_summary(sent=20, lost=4, last_lost_at=100.45),
-        arp_requests=_summary(outage=0.21, shared=0.02),
+        requests=_summary(sent=20, lost=4, last_lost_at=100.45),  # 450 ms after the event
+        arp_requests=_summary(outage=0.21, shared=0.02),  # `shared`: seconds in which two nodes replied
         connections=ConnectionCounts(open=100, reset=99),
         # Gratuitous ARP as (time, node).  The first from the new owner after the event counts: 250 ms.
         announcements=((99.9, "node-2"), (100.2, "node-1"), (100.25, "node-2"), (101.3, "node-2")),
@@ -68,8 +68,8 @@ def _result(
 def _report(*results: VipResult) -> DemoReport:
     # The event's time and its seconds until recovery; after the VIPs, the client's and backend's delays.
     phase = EventResult("kill -9 of the speaker on node-1", 12.5, 1.25, results, 0.4, 0.0)
-    report = DemoReport(3, {"seed": 1}, {"kernel": "6"})
-    report.scenarios.append(ScenarioResult("kill", 1, "node-1", phase, phase))
+    report = DemoReport(3, {"seed": 1}, {"kernel": "6"})  # nodes, settings, machine
+    report.scenarios.append(ScenarioResult("kill", 1, "node-1", phase, phase))  # the fault, and its undoing
     return report
 
 
@@ -149,6 +149,7 @@ def test_the_picture_is_always_well_formed(
     served: list[Segment], owners: list[Segment], marks: list[float], nodes: int
 ) -> None:
     names = [f"node-{n}" for n in range(1, nodes + 1)]
+    # A `Row` is a VIP: label, address, who served it, and who replied to ARP.  The picture spans 0 to 50 s.
     rows = [Row("web", "172.30.0.200", served, owners), Row("<&>", "fd00::1", owners, served)]
     picture = timeline.render(
         names, rows, [Mark(at, "a < b & c", {"172.30.0.200": 205.0}, {}) for at in sorted(marks)], 0.0, 50.0
@@ -169,6 +170,7 @@ def test_an_outage_is_visible_and_its_length_written() -> None:
     )  # fmt: skip
     assert ">200 ms, 99 reset</text>" in picture
     assert ">1</text>" in picture  # the event's number
+    # `DOWN` is the color of an outage.
     reds = [part for part in picture.splitlines() if timeline.DOWN in part and "<rect" in part]
     assert len(reds) == 3, "in the legend, in the overview and magnified"
 
@@ -194,9 +196,9 @@ def _status(
     fields: dict[str, Any] = {
         "node": node,
         "joined": True,
-        "synced": True,
+        "synced": True,  # its control plane has read the API
         "members": tuple(Member(name, "alive", name in reach) for name in sorted(NODES | reach)),
-        "vips": {VIP.address: SpeakerVip(VIP.address, owner, owner == node)},
+        "vips": {VIP.address: SpeakerVip(VIP.address, owner, owner == node)},  # last: it replies to ARP
     }
     return SpeakerStatus(**{**fields, **changes})
 
@@ -279,7 +281,7 @@ def test_the_lab_is_not_steady_while_a_dead_node_answers() -> None:
         ((), ("Up",), NODES, "the router does not send packets for 172.30.0.200 to node-1, node-2"),
         (
             ("node-1", "node-2"),
-            (),
+            (),  # no BGP session yet
             NODES,
             "BFD or failover by gossip between node-1 and the router is not up yet",
         ),
@@ -314,7 +316,7 @@ def test_a_status_is_decoded_as_documented() -> None:
         "dataplane": {}, "controlplane": {"pid": 7, "uptime": 1.0, "synced": True},
     }  # fmt: skip
     status = decode_status(document)
-    assert status.reachable == {"node-1"}
+    assert status.reachable == {"node-1"}  # only `reachable` counts, not `state`
     assert status.synced
     assert status.vips[VIP.address].owner is None
     with pytest.raises(LabError, match="members"):
@@ -322,7 +324,7 @@ def test_a_status_is_decoded_as_documented() -> None:
 
 
 def test_the_chosen_node_owns_the_most_vips() -> None:
-    assert choose_victim(["node-3", "node-1", "node-3"], random.Random(1)) == "node-3"
+    assert choose_victim(["node-3", "node-1", "node-3"], random.Random(1)) == "node-3"  # each VIP's owner
     seen = {choose_victim(["node-1", "node-2", "node-3"], random.Random(seed)) for seed in range(50)}
     assert seen == {"node-1", "node-2", "node-3"}
 
@@ -339,4 +341,4 @@ def test_unknown_names_are_refused() -> None:
 
 def test_no_two_services_want_the_same_port_of_a_node() -> None:
     ports = [(p.protocol, p.target) for service in CATALOGUE.values() for p in service.ports]
-    assert len(set(ports)) == len(ports)
+    assert len(set(ports)) == len(ports)  # each node's backend process listens on all target ports

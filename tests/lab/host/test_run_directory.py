@@ -1,8 +1,9 @@
 """Tests that a new run removes the remains of ended runs, but no run that is still active.
 
-A run is one use of the lab.  Its directory lists its processes, and names its owner by process id and start
-time.  `create` and `sweep` remove the runs of dead owners.  `start_time` is None for a process that has
-ended.
+A run is one use of the lab, with network namespaces and processes.  Its directory lists the processes, and
+`owner.json` names the process that created it, by id and `start_time` (None for an ended process).  `sweep`
+removes the runs of dead owners, unless they are marked by `keep`, and returns their ids.  `create` sweeps,
+too.  The script `OWNER` creates a run with two `sleep`s, which die with it ("tied") or "outlive" it.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ def test_the_next_run_removes_what_a_killed_run_left(tmp_path: Path, tie: str) -
     process, dead, pids = _owner(tmp_path, tie)
     try:
         assert len(dead.namespaces()) == 5  # switch, client, control plane and two nodes
-        # The kernel ends the programs with their parent only after each has started.
+        # A wrapper ties each process to its parent (PR_SET_PDEATHSIG), and then becomes `sleep`.
         wait_until(lambda: all(_command(pid) == "sleep" for pid in pids))
         process.kill()
         process.wait(timeout=PATIENCE)
@@ -115,7 +116,7 @@ def test_a_reused_process_id_is_not_the_owner(tmp_path: Path) -> None:
     started = start_time(os.getpid())
     assert started is not None
     assert Owner(os.getpid(), started).alive
-    record = {"pid": os.getpid(), "started": started + 1, "kept": False}
+    record = {"pid": os.getpid(), "started": started + 1, "kept": False}  # an owner with our id
     (run.directory / "owner.json").write_text(json.dumps(record), encoding="utf-8")
     assert run_directory.sweep(tmp_path) == [run.id]
 
@@ -141,7 +142,8 @@ def test_a_half_created_run_is_removed_only_if_its_owner_is_dead(tmp_path: Path)
     unborn = tmp_path / ".new-123456"  # a run's directory has this name until it is complete
     unborn.mkdir()
     assert run_directory.sweep(tmp_path) == []
-    assert unborn.exists(), "its maker may be at it right now"
+    assert unborn.exists(), "its maker may be at it right now"  # it has no owner.json yet
+    # No process has this start time, so the owner is dead.
     (unborn / "owner.json").write_text(json.dumps({"pid": 1, "started": -1, "kept": False}), encoding="utf-8")
     run_directory.sweep(tmp_path)
     assert not unborn.exists()
@@ -171,6 +173,6 @@ def test_a_function_runs_in_another_namespace_and_its_errors_are_raised(tmp_path
         with pytest.raises(ZeroDivisionError):
             netns.inside(run.netns("one"), lambda: 1 // 0)
         with pytest.raises(OSError, match="crier-no"):
-            netns.inside("crier-no", lambda: None)
+            netns.inside("crier-no", lambda: None)  # no such namespace
         with pytest.raises(LabError, match="failed"):
-            netns.ip(run.netns("one"), "link set nothing up")
+            netns.ip(run.netns("one"), "link set nothing up")  # runs `ip` there, for an unknown interface

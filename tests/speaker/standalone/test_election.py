@@ -1,8 +1,9 @@
-"""The candidates for VIPs without Kubernetes, and their order.
+"""Tests which machine owns a VIP without Kubernetes, as health checks fail and the network splits.
 
 While its health check is `passing`, a machine gossips a *rank* for the VIP, by `vip_id`.  The lowest rank
-owns it; a machine that begins to pass takes the highest.  If all checks fail, the last to fail keeps the VIP,
-or at a tie the first by name.  A machine that has lost its majority lacks a *quorum*, and drops its rank.
+owns it, or at a tie the first name; a machine that begins to pass takes the highest.  If all checks fail, the
+last to fail keeps the VIP.  A machine that once reached a majority (`had_majority`) and no longer does lacks
+a *quorum*, and drops its rank.  `Election.update` takes the VIPs whose check passes, and the other machines.
 """
 
 from __future__ import annotations
@@ -37,6 +38,7 @@ class Cluster:
         ]
 
     def update(self, *names: str) -> None:
+        """Let these machines, or all, decide in turn.  So a first `update()` ranks them a, b, c."""
         for name in names or tuple(self.elections):
             self.elections[name].update({VIP} if self.passing[name] else set(), self.machines(name))
 
@@ -50,7 +52,7 @@ class Cluster:
         """Return the owner that this machine finds among the machines that it reaches."""
         reachable = {me} | {machine.name for machine in self.machines(me) if machine.reachable}
         for vip in self.elections[me].list_vips_with_candidates(self.machines(me), ("eth0",)):
-            return next((name for name in vip.candidates if name in reachable), None)
+            return next((name for name in vip.candidates if name in reachable), None)  # sorted by rank
         return None
 
     def owners(self) -> set[str]:
@@ -78,10 +80,10 @@ def test_a_machine_that_returns_does_not_take_the_vip_back() -> None:
 def test_the_first_machine_gets_the_vip_alone_and_later_ones_join() -> None:
     cluster = Cluster(*NAMES)
     cluster.sides = {"a": 0, "b": 1, "c": 2}
-    cluster.update("a")
+    cluster.update("a")  # a has never seen a majority, so it needs none
     assert cluster.owner("a") == "a"
     cluster.sides["b"] = 0
-    cluster.update("b", "a")
+    cluster.update("b", "a")  # c is still cut off, but has never decided, so it has no rank
     assert cluster.owners() == {"a"}
     assert cluster.elections["a"].had_majority
     cluster.sides["b"] = 1
@@ -153,7 +155,7 @@ def test_a_machine_whose_check_never_succeeded_is_no_candidate() -> None:
 
 def test_each_vip_has_its_own_order() -> None:
     election = Election("a", frozenset("ab"), [VIP, OTHER_VIP], needs_majority=False)
-    other = Machine("b", {vip_id(VIP): 1})
+    other = Machine("b", {vip_id(VIP): 1})  # b has rank 1 for `VIP`, and none for `OTHER_VIP`
     election.update({VIP, OTHER_VIP}, [other])
     orders = {vip.address: vip.candidates for vip in election.list_vips_with_candidates([other], ("eth0",))}
     assert orders == {str(VIP): ("b", "a"), str(OTHER_VIP): ("a",)}
@@ -174,7 +176,7 @@ def test_after_any_history_one_machine_has_the_vip(seed: int) -> None:
     cluster.passing = dict.fromkeys("abcde", True)
     for _ in range(3):
         cluster.update()
-    majority = [name for name in "abcde" if cluster.elections[name].has_quorum]
+    majority = [name for name in "abcde" if cluster.elections[name].has_quorum]  # the larger of the two sides
     assert len(majority) >= 3
     assert len(cluster.owners()) == 1
     assert len({cluster.owner(name) for name in majority}) == 1

@@ -1,14 +1,15 @@
 """Tests that the controller makes the pods of a dead node unready, and ready again when the node returns.
 
 The API server runs in this process, with the nodes a to d and two pods on d (`DEAD`).  No speaker runs:
-`world.report(speakers, *down)` writes their reports, of which three are a majority; without nodes, it
-withdraws them.  A report counts for `REPORT_LIFETIME`, and only with others of about the same time
-(`MAX_TIME_DIFFERENCE`).  `cluster.rest()` waits until the controller is idle, and `events_with(reason)` lists
-(object, message, count).  `DyingTransport` simulates a kill at its N-th request, which still takes effect if
-`applied`.  `FixedElection` says whether this replica leads; by default it does.  `failover.handled` has the
-nodes whose pods the controller has made unready.  A *hiccup* is a node's short failure.  The controller acts
-only while the admission `POLICIES` (its own and the speakers') have an effect.  `problem` says why it
-cannot act, and `why_inactive` why this cluster does not support it.
+`world.report(speakers, *down)` writes their reports; without nodes, it withdraws them.  A node is down if a
+majority reports it: three of the DaemonSet's four speakers.  A failover begins only if these reports are
+newer than `REPORT_LIFETIME` and at most `MAX_TIME_DIFFERENCE` apart, and lasts until they are withdrawn.
+`cluster.rest()` waits until the controller is idle, and `events_with(reason)` lists (object, message, count).
+`DyingTransport` simulates a kill at its N-th request, which still takes effect if `applied`.  `FixedElection`
+says whether this replica leads (the default), and names the leader's pod.  `failover.handled` has the nodes
+whose pods it has made unready.  A *hiccup* is a node's short failure.  The controller acts only while the
+admission `POLICIES` (its own, then the speakers') have an effect.  `problem` says why it cannot act, and
+`why_inactive` why this cluster does not support it.
 """
 
 from __future__ import annotations
@@ -167,6 +168,7 @@ async def test_pods_of_a_dead_node_become_unready_and_return() -> None:
         await world.until_ready("True", "True")
         await until(lambda: world.cluster.events_with("NodeReturned"))
         assert failover.describe_down_nodes() == {}
+        # A metric, by the pods' new readiness.
         assert failover.pods_changed.value("false") == failover.pods_changed.value("true") == 2
 
 
@@ -192,7 +194,7 @@ async def test_pods_of_a_deleted_node_stay_unready() -> None:
         await world.report(("a", "b", "c"), DEAD)
         await until(lambda: failover.handled)
         await world.cluster.api.delete(NODES, DEAD)
-        await until(lambda: DEAD not in failover._nodes.objects)
+        await until(lambda: DEAD not in failover._nodes.objects)  # the controller's watch has seen it
         await world.report(("a", "b", "c"))
         await until(lambda: not failover.handled)
         await world.cluster.rest()
@@ -209,8 +211,7 @@ async def test_too_many_dead_nodes_are_only_reported() -> None:
         await until(lambda: len(world.cluster.events_with("NodeDownIgnored")) == 2)
         await world.cluster.rest()
         assert await world.read_ready(DEAD) == ["True", "True"]
-        # At most a third of the four nodes may be down.
-        assert "the limit is 1" in failover.describe_down_nodes()[DEAD]
+        assert "the limit is 1" in failover.describe_down_nodes()[DEAD]  # a third of the four nodes
 
 
 @on_virtual_clock
@@ -232,7 +233,7 @@ async def test_a_standby_does_not_wait_for_a_leader_on_the_dead_node(monkeypatch
         await world.cluster.api.patch(PODS, "leader", status, namespace=SYSTEM, subresource="status")
         async with run_failover(world, FixedElection(leading=False, leader="leader")):
             await world.report(("a", "b", "c"), DEAD)
-            await world.until_ready("False", "False", "False")
+            await world.until_ready("False", "False", "False")  # the third is the leader's pod
 
 
 class Refusing(Transport):
@@ -349,14 +350,14 @@ async def test_a_new_controller_waits_for_the_node_however_old_the_reports_are()
 async def test_a_new_controller_respects_the_decisions_of_kubernetes_and_the_kubelet() -> None:
     async with open_world() as world:
         await leave_pods_unready(world)
-        await world.set_ready("web-1", "False")
+        await world.set_ready("web-1", "False")  # now the kubelet's decision, which Crier must not undo
         await world.report(NAMES)
 
         async def set_node(ready: str) -> None:
             status = {"status": {"conditions": [{"type": "Ready", "status": ready}]}}
             await world.cluster.api.patch(NODES, DEAD, status, subresource="status")
 
-        await set_node("Unknown")  # a new controller restores pods only on a Ready node
+        await set_node("Unknown")  # Kubernetes has given the node up, so its pods must stay unready
         async with run_failover(world):
             await world.cluster.rest()
             assert await world.read_ready(DEAD) == ["False", "False"]
@@ -399,14 +400,14 @@ async def test_a_controller_with_a_late_watch_does_not_undo_the_work_of_another(
     ):
         await world.cluster.rest()
         await leave_pods_unready(world)
-        assert not late._reports.objects
+        assert not late._reports.objects  # so by its watch, the node works
         late._forgotten.check_later(DEAD)  # as at its start: look for pods that another has left unready
         await world.cluster.rest()
         assert await world.read_ready(DEAD) == ["False", "False"]
 
 
 class LosingAnswers(Transport):
-    """Makes pods unready, but the answers do not arrive."""
+    """Loses the answers to the patches that make pods unready, which contain Crier's `REASON`."""
 
     def request(self, method: str, path: str, **options: Any) -> bytes:
         answer = super().request(method, path, **options)
@@ -457,10 +458,10 @@ async def test_a_killed_controller_leaves_the_pods_of_living_nodes_alone(ages: d
                 await world.cluster.rest()
             if not transport.died.is_set():
                 break
-        assert fatal_request > 8
-        await world.report(("a", "b", "c"), DEAD)
+        assert fatal_request > 8  # the loop has really tried many requests
+        await world.report(("a", "b", "c"), DEAD)  # the counter-check: with valid reports, a controller acts
         await world.cluster.rest()
-        assert world.pods.objects == before  # no controller runs now
+        assert world.pods.objects == before  # no killed controller has changed a pod
         async with run_failover(world):
             await world.until_ready("False", "False")
 
@@ -497,7 +498,7 @@ class Interrupted(Transport):
 @on_virtual_clock
 async def test_a_dead_api_server_does_not_stop_the_failover() -> None:
     async with open_world() as world:
-        transport = Interrupted(world.cluster.access, 1)
+        transport = Interrupted(world.cluster.access, 1)  # the first PATCH fails
         async with run_failover(world, api=Api(transport)):
             await world.report(("a", "b", "c"), DEAD)
             await world.until_ready("False", "False")
@@ -511,7 +512,7 @@ async def test_a_dead_api_server_does_not_stop_the_failover() -> None:
 )
 @on_virtual_clock
 async def test_only_a_longer_failure_of_the_api_counts(seconds: float, counts: bool) -> None:
-    """`failed_at` is the time of the API's last outage.  A quick success afterwards resets it to -inf."""
+    """`failed_at` is the time of the API's last outage, or -inf.  A quick success undoes a failure."""
     now = 1e9
     async with open_cluster() as cluster:
         transport = ObservedTransport(Interrupted(cluster.access, 1), lambda: now)
@@ -537,7 +538,7 @@ async def test_a_short_failure_after_a_long_one_does_not_hide_it() -> None:
                 await api.patch(PODS, "web", {}, namespace="default")
             now += seconds
             await api.get(NAMESPACES, SYSTEM)
-        assert transport.failed_at == 1e9
+        assert transport.failed_at == 1e9  # the time of the first, long failure
 
 
 @on_virtual_clock
@@ -576,7 +577,7 @@ async def test_it_is_inactive_until_the_cluster_has_three_nodes(
         assert await world.read_ready(DEAD) == ["True", "True"]
         await set_speakers(3)
         await until(lambda: not failover.why_inactive)
-        await world.report(("a", "b"), DEAD)
+        await world.report(("a", "b"), DEAD)  # a majority of three speakers
         await world.until_ready("False", "False")
 
 
@@ -652,7 +653,7 @@ async def test_no_pod_changes_while_the_policies_have_no_effect(monkeypatch: pyt
                 await api.patch(ADMISSION_POLICY_BINDINGS, name, only_audits)
                 await until(lambda: failover.problem)
                 await world.report(("a", "b", "c"), DEAD)
-                await until(lambda: failover._decide().make_unready)
+                await until(lambda: failover._decide().make_unready)  # it knows that the node is down
                 await world.cluster.rest()
                 assert await world.read_ready(DEAD) == ["True", "True"]
                 await api.patch(ADMISSION_POLICY_BINDINGS, name, {"spec": {"validationActions": ["Deny"]}})

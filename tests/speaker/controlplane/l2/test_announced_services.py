@@ -1,12 +1,13 @@
-"""Tests which Services a node announces, and the changes that it reports.
+"""Tests which Services a node announces by ARP, and the changes that `AnnouncedServices.update` returns.
 
-The numbers 1 to 10 are generations of the plan: a report (*snapshot*) of the data plane counts only for the
-plan with its generation.  `is_current`: such a report has come, and the speaker has joined gossip.
-`vip_status` takes address and owner, and `announces` names the Services that this node owns.  `Announced` is
-(addresses, interfaces or () for all).  `Assigned` begins an announcement, and `Withdrawn` (Service,
-addresses, MetalLB's reason, text) ends it; `no_successor`: no other node can take over.  A speaker *stands
-in* with proxy ARP for a node whose speaker is down.  The *status* is the ServiceL2Status of each Service,
-which the speaker writes from `announced.interfaces`, and from `stand_in_nodes` if it names another node.
+The *plan* says which nodes may own each VIP.  The data plane elects the owners, and sends a report
+(*snapshot*) of the VIPs, which counts only for the plan with its generation: the numbers 1 to 10 here.
+`is_current`: such a report has come, and the speaker has joined gossip.  `vip_status` takes address and
+owner, and `announces` names the Services that this node owns.  `Announced` is (addresses, interfaces or ()
+for all).  `Assigned` begins an announcement, and `Withdrawn` (Service, addresses, MetalLB's reason, text)
+ends it; `no_successor`: no other node may announce the Service either.  A speaker *stands in* with proxy ARP
+for a node whose speaker is down.  The *status* is the ServiceL2Status of each Service, which the speaker
+writes from `announced.interfaces`, and from `stand_in_nodes` if it names another node.
 """
 
 from __future__ import annotations
@@ -98,7 +99,7 @@ def test_the_owner_announces_once_it_responds() -> None:
     assert node.update(planned("10.20.30.2"), 7) == []
 
 
-def test_the_reason_of_a_takeover_reaches_the_event() -> None:
+def test_assigned_has_the_reason_of_the_takeover() -> None:
     node = Node()
     node.report_vips(7, msgspec.structs.replace(owned_here("10.20.30.1"), why=f"no answer from {OTHER}"))
     (assigned,) = node.update(planned("10.20.30.1"), 7)
@@ -132,7 +133,7 @@ def test_of_services_that_share_an_address_only_those_in_the_report_are_announce
     l2_plan = plan(view(services, slices, nodes(ME, OTHER), configuration(ad_object())), ME, ServiceOptions())
     node = Node()
     node.report_vips(7, owned_here("10.20.30.2"))
-    assert node.update(l2_plan, 7) == [Assigned("default/web", ("10.20.30.2",))]
+    assert node.update(l2_plan, 7) == [Assigned("default/web", ("10.20.30.2",))]  # `owned_here` omits mail
 
 
 def test_a_changed_address_is_withdrawn_and_announced_again() -> None:
@@ -150,7 +151,7 @@ def test_a_withdrawal_has_the_reason_from_the_plan() -> None:
     node = Node()
     node.report_vips(7, owned_here("10.20.30.2"))
     node.update(planned("10.20.30.2"), 7)
-    node.report_vips(8)
+    node.report_vips(8)  # a report without VIPs
     (change,) = node.update(planned("10.20.30.2", ready=False), 8)
     assert isinstance(change, Withdrawn)
     assert (change.reason, change.text) == ("notOwner", "no endpoint is ready or serving")
@@ -158,16 +159,16 @@ def test_a_withdrawal_has_the_reason_from_the_plan() -> None:
     node.report_vips(9, owned_here("10.20.30.2"))
     node.update(planned("10.20.30.2"), 9)
     node.report_vips(10)
-    (change,) = node.update(L2Plan(), 10)
+    (change,) = node.update(L2Plan(), 10)  # an empty plan
     assert isinstance(change, Withdrawn)
     assert change.reason == "serviceDeleted"
-    assert not change.no_successor
+    assert not change.no_successor  # set only for a Service that still exists
 
 
 def test_a_service_without_its_interfaces_is_not_announced() -> None:
     node = Node()
     l2_plan = planned("10.20.30.2", interfaces=["eth9"])
-    without = owned_here("10.20.30.2", missing=True)
+    without = owned_here("10.20.30.2", missing=True)  # iris1 owns the VIP, but has no eth9
     node.report_vips(7, without)
     assert node.update(l2_plan, 7) == [NoInterface("default/web", "10.20.30.2")]
     assert node.update(l2_plan, 7) == []
@@ -188,7 +189,7 @@ def test_a_pattern_stands_for_the_interfaces_that_respond() -> None:
     assert node.announced.interfaces == {"default/web": ("bond1",)}
 
 
-def test_the_services_are_incomplete_until_the_speaker_has_met_its_peers() -> None:
+def test_the_list_of_services_is_not_current_until_the_speaker_has_joined_gossip() -> None:
     node = Node()
     node.dataplane.store_report(Members((), joined=False))
     node.report_vips(7)
@@ -217,19 +218,19 @@ def test_a_node_that_is_no_candidate_any_more_says_why() -> None:
     node.report_vips(7, owned_here("10.20.30.2"))
     node.update(planned("10.20.30.2"), 7)
     node.report_vips(8, owned_elsewhere("10.20.30.2"))
-    (change,) = node.update(planned("10.20.30.2", nodeSelectors=on_node(OTHER)), 8)
+    (change,) = node.update(planned("10.20.30.2", nodeSelectors=on_node(OTHER)), 8)  # selects only iris2
     assert (change.text, change.no_successor) == (NodeExclusion.NOT_SELECTED.text, False)
 
 
 def test_a_service_that_no_speaker_announces_is_reported_once(monkeypatch) -> None:
-    node, user = Node(), NodeAddress(OTHER, "eth0")
+    node, user = Node(), NodeAddress(OTHER, "eth0")  # the VIP is also iris2's own address on eth0
     node.report_vips(7)
     used = planned("10.20.30.2", node_addresses={ip_address("10.20.30.2"): user})
     refusal = UsedByNode(ip_address("10.20.30.2"), user)
     assert node.update(used, 7) == [AddressUsedByNode("default/web", refusal)]
     assert node.update(used, 7) == []
     assert node.update(planned("10.20.30.2"), 7) == []
-    monkeypatch.setattr(vip_room, "ROOM", 0)  # the bytes for VIPs in the message to the data plane
+    monkeypatch.setattr(vip_room, "ROOM", 0)  # no VIP fits into the message to the data plane
     assert node.update(planned("10.20.30.2"), 7) == [LeftOut("default/web")]
 
 

@@ -1,9 +1,10 @@
 """Changes the networks of random nodes, and checks that a connected node responds for each VIP afterwards.
 
-Three nodes are on two LANs.  Their reports to the API, the plans of all speakers and the choice of the
+Three nodes (`Station`) are on two LANs.  Their reports to the API, the speakers' plan and the choice of the
 interfaces are those of the real programs.  `ad_object()` is an L2Advertisement without selectors.  A planned
 `Vip` has its `candidates`, in `tiers` of equal preference, the `subnets` of its LAN, and a `network_id` for
-this LAN; `in_subnet` says that several nodes report its subnet.  As a set of interfaces, None means all.
+this LAN (0: unknown); `in_subnet` says that several nodes report its subnet.  `find_owner` picks the first
+candidate whose network has not failed.  As a set of interfaces, None means all.
 """
 
 from __future__ import annotations
@@ -58,12 +59,12 @@ class Station:
     subnets: dict[str, tuple[str, ...]] = field(default_factory=lambda: dict(USUAL))
     down: set[str] = field(default_factory=set)
     without_ipv6: set[str] = field(default_factory=set)
-    carrier: CarrierMonitor = field(default_factory=CarrierMonitor)
-    found: Subnets = field(default_factory=Subnets)  # its `lost` has the LANs that the node has left
+    carrier: CarrierMonitor = field(default_factory=CarrierMonitor)  # tracks which interfaces work
+    found: Subnets = field(default_factory=Subnets)  # the speaker's view of the node's subnets
 
     def update(self, now: float, lans: AbstractSet[Subnet]) -> None:
         """Read the interfaces into `found`, as a speaker does.  `lans`: the subnets with VIPs."""
-        links = [
+        links = [  # index, name, MAC address, and whether ARP works
             Link(n, name, bytes(6), True, ndp=name not in self.without_ipv6, carrier=name not in self.down)
             for n, name in enumerate(sorted(self.subnets))
         ]
@@ -74,11 +75,12 @@ class Station:
                 if not (":" in text and name in self.down):  # the kernel removes IPv6 addresses
                     (subnet,) = parse_subnets((text,))
                     interfaces[subnet] = (*interfaces.get(subnet, ()), name)
-        # After 9 s, an interface that has returned counts again.  4 and 16 are address lengths.
+        # A link that has returned counts only after a second, so ask 9 s later.  4, 16: address lengths.
         ipv4, ipv6 = (
             frozenset(link.name for link in links if self.carrier.is_usable(link.name, now + 9, size))
             for size in (4, 16)
         )
+        # `lost`: the subnets with VIPs in which the node no longer has an address, with their interfaces.
         lost = {each: former for each, former in self.found.lost.items() if each not in interfaces}
         new = find_lost(self.found.interfaces, interfaces)
         lost |= {each: former for each, former in new.items() if each in lans}
@@ -87,7 +89,7 @@ class Station:
         self.found = Subnets(interfaces, ipv4 | ipv6, ipv4 - ipv6, names, lost)
 
     def has_failed(self, vip: Vip, now: float) -> bool:
-        """Return whether no interface works for the VIP.  Without a `network_id`, IPv4 decides."""
+        """Return whether no interface works for the VIP.  If its LAN is unknown, only IPv4 must work."""
         address = ip_address(vip.address).packed
         if vip.in_subnet:
             return not self.found.has_working_interface(address, None, parse_subnets(vip.subnets))
@@ -142,7 +144,7 @@ class Cluster:
         return f"{name}: {station.subnets}, down {station.down}, without IPv6 {station.without_ipv6}"
 
     def settle(self) -> dict[str, str]:
-        """Let all speakers decide, and the controller follow.  Return the faults."""
+        """Elect the owners.  Return the VIPs that get no replies on their LAN although a node is there."""
         self.now += 10.0
         for station in self.stations.values():
             station.update(self.now, self.lans)
@@ -166,7 +168,7 @@ class Cluster:
         return faults
 
     def _plan(self) -> dict[str, Vip]:
-        """Return the VIPs that a speaker plans from the nodes' reports."""
+        """Return the VIPs that speaker a plans from the subnets that each node publishes in an annotation."""
         known = {}
         for name, station in self.stations.items():
             subnets = tuple(
@@ -177,7 +179,7 @@ class Cluster:
             known[name] = parse_annotation(facts[NODE_SUBNETS_ANNOTATION] or "")
         services = [service(key, *ips, placed_on=self.placed[key]) for key, (_, *ips) in SERVICES.items()]
         nodes = [Node(name=name, internal_ips=(f"10.0.0.{n}",)) for n, name in enumerate(NODES, 1)]
-        slices = [slice_of(key, endpoint()) for key in SERVICES]
+        slices = [slice_of(key, endpoint()) for key in SERVICES]  # one ready pod each
         world = replace(view(services, slices, nodes, self.configuration), subnets=known)
         return {vip.address: vip for vip in plan(world, "a", OPTIONS).vips}
 
@@ -189,7 +191,7 @@ class Cluster:
             )
             for name, station in self.stations.items()
         }
-        return Availability(frozenset(NODES), unable)
+        return Availability(frozenset(NODES), unable)  # all speakers run
 
 
 @pytest.mark.parametrize("seed", range(30))
@@ -198,5 +200,5 @@ def test_a_connected_node_responds_for_each_vip_after_any_change(seed: int) -> N
     assert cluster.settle() == {}
     for _ in range(12):
         diary.append(cluster.change(rng))
-        cluster.settle()  # the controller writes the new nodes into the annotations
+        cluster.settle()  # records the new owners in `placed`, on which the next plan depends
         assert cluster.settle() == {}, "\n".join(diary)

@@ -1,14 +1,15 @@
-"""Tests each row of the state table of `Ownership`.  `prevents` names a test's row by its failure.
+"""Tests each row of the state table by which a speaker decides whether it responds to ARP for a VIP.
 
-A row maps a phase and a decision to actions and the next phase; `ROWS` is the index of `TABLE`.  The VIP's
-*record* is a versioned value in gossip.  It names the owner, which gets the packets, and the responder to
-ARP: see `recorded` and `receive_record(owner, responder, sender)`.  An `OLDER_RELEASE` keeps no records, so
-it is asked by `QueryPredecessor`.  `record_receivers` lists the peers to which the record is sent.
+A row maps a phase and a decision to actions and the next phase; `ROWS` is the index of `TABLE`.  Each row
+names the failure that it `prevents`, and so does its test.  The VIP's *record* is a versioned value in
+gossip.  It names the owner, which gets the packets, and the responder to ARP: see `recorded`, and
+`receive_record(owner, responder, sender)`, which delivers a newer one.  `record_receivers`: who is sent it.
 
-A `Node` is one of the speakers a to d; strings have a letter for each node.  Its methods return effects, and
-`actions` leaves out events, records and the gratuitous ARP of a takeover.  `set_reachable` names the running
-speakers (`away`: only the speaker is down), and `set_candidates` the nodes that may own the VIP, in order.
-After a failure, each candidate has a turn of `TURN_TIMEOUT`.  None means all interfaces, peers or rounds.
+A `Node` is one of the speakers a to d, which all run at first; strings have a letter for each.  Its methods
+return effects.  `events` lists (name, MAC address) of the reported events; `actions` omits these, records and
+`AnnounceTakeover` (gratuitous ARP).  `set_reachable` names the running speakers (`away`: only the speaker is
+down), and `set_candidates` the nodes that may own the VIP, in order; a new first one gets a handover.  After
+a failure, each candidate has a turn of `TURN_TIMEOUT`.  None means all interfaces, peers or rounds.
 
 `settled_speaker(me, candidates="abcd")` knows that a owns the VIP.  `handing_over()` is a after
 `handover_to("b")`, which asks b to respond.  `stand_in()` is b while it does proxy ARP for a (`STANDS_IN`),
@@ -47,7 +48,7 @@ from tests.speaker.ownership_helpers import OLDER_RELEASE, OTHER_HOST, VIP, acti
 
 TEST_OF_FAILURE: dict[str, Callable[[], None]] = {}
 PROBE = SendProbe(VIP, None)
-PROBE_TIME = 0.6
+PROBE_TIME = 0.6  # for all `PROBES` ARP probes of a new address; a `Node` without `probe_time` sends none
 ETH1 = frozenset({"eth1"})
 
 
@@ -57,7 +58,7 @@ def prevents(failure: str):
 
 @pytest.mark.parametrize("row", TABLE, ids=lambda row: row.prevents)
 def test_each_row_has_a_test_that_fails_if_the_row_does_nothing(row: Row, monkeypatch) -> None:
-    # A row that keeps its phase and has no action can only break by entering the phase anew.
+    # Remove the row's actions.  If it has none, let it enter its phase anew, which restarts the timers.
     broken = row._replace(actions=()) if row.actions else row._replace(next_phase=row.phases[0])
     for key in [key for key, each in ROWS.items() if each is row]:
         monkeypatch.setitem(ROWS, key, broken)
@@ -91,9 +92,9 @@ def test_a_speaker_that_is_no_candidate_releases_a_record_that_names_it() -> Non
 
 
 @prevents("The VIP leaves a node whose speaker runs.")
-def test_a_stand_in_names_the_owners_speaker_if_that_runs() -> None:
+def test_a_former_stand_in_corrects_the_record_if_the_owners_speaker_runs() -> None:
     node = settled_speaker("b")
-    assert actions(node.receive_record("a", "b")) == []
+    assert actions(node.receive_record("a", "b")) == []  # says that b still responds for a
     assert node.recorded == ("a", "a")
 
 
@@ -109,7 +110,7 @@ def test_a_new_speaker_responds_only_if_no_record_arrives() -> None:
 
 @prevents("A speaker that has failed delays the failover.")
 def test_a_failed_speaker_is_not_queried_again() -> None:
-    node = Node("a", OLDER_RELEASE)
+    node = Node("a", OLDER_RELEASE)  # its peers keep no records, so a must ask whether they respond
     assert actions(node.set_candidates("abc")) == [QueryPredecessor(VIP, "b"), QueryPredecessor(VIP, "c")]
     node.set_reachable("ab")
     assert actions(node.wait(0.05)) == [QueryPredecessor(VIP, "b")]  # the first repetition
@@ -160,6 +161,7 @@ def test_a_takeover_responds_and_sends_gratuitous_arp() -> None:
         assert events(effects) == [("took_over", "")]
         assert node.recorded == ("b", "b")
         assert effects[:2] == [STARTS, AnnounceTakeover(VIP)]
+        # It reads its counter of received frames at once, because it may be the node that is cut off.
         assert node.ownership.frame_count_due_at == node.now, "it must find out whether the LAN reaches it"
 
 
@@ -201,7 +203,7 @@ def test_a_stand_in_follows_a_change_of_the_interfaces() -> None:
     node = stand_in()
     for names in (("eth0",), ("eth0", "eth1")):
         assert actions(node.set_candidates("abcd", interfaces=names)) == [
-            StartResponding(VIP, frozenset(names), "a")
+            StartResponding(VIP, frozenset(names), "a")  # with a's MAC address
         ]
 
 
@@ -216,7 +218,7 @@ def test_an_owner_does_not_yield_to_a_failed_speaker() -> None:
 @prevents("The VIP ends on the side of a partition that had no clients.")
 def test_the_owner_on_the_larger_side_of_a_partition_keeps_the_vip() -> None:
     node = settled_speaker("a")
-    node.set_reachable("acd")
+    node.set_reachable("acd")  # b is cut off, and takes the VIP on its side
     node.wait(5)
     node.set_reachable("abcd")
     assert actions(node.receive_record("b", "b", "b")) == [RepeatGratuitous(VIP, None)]
@@ -252,7 +254,7 @@ def test_the_record_of_the_successor_ends_a_handover() -> None:
 def test_the_owner_on_the_smaller_side_of_a_partition_stops() -> None:
     node = settled_speaker("a")
     node.set_reachable("a")
-    effects = node.receive_record("b", "b", "b")
+    effects = node.receive_record("b", "b", "b")  # the partition ends, but b still counts as unreachable
     assert (actions(effects), events(effects)) == ([STOPS], [("handed_over", "")])
     assert None in record_receivers(effects), "the winner announces the VIP again when it gets its own record"
     assert STARTS in node.wait(TURN_TIMEOUT), "gossip has not confirmed that the winner is back"
@@ -265,4 +267,4 @@ def test_a_speaker_without_an_interface_stops_and_releases_the_vip() -> None:
         effects = node.set_reachable("bd", away=away_owner, unable={node.ownership.me: {0}})
         assert actions(effects) == [STOPS]
         assert events(effects) == [("withdrew", "")]
-        assert node.recorded == (away_owner, "")
+        assert node.recorded == (away_owner, "")  # no responder; only a stand-in leaves an owner in it

@@ -1,15 +1,16 @@
 """Tests `--balance`, with which the owner of a VIP passes new flows to nodes by their weights (*shares*).
 
-The fixture `cluster` has a client and the nodes a, b and c in network namespaces, with the real program.
-`move` lets the client send to another node, at first a.  `connect` opens a connection to the IPv4 and the
-IPv6 VIP.  `serving_nodes` sends a byte on each, and returns the node that gets it or "reset".  `udp_flow`
+The fixture `cluster` has a client and the nodes a, b and c in network namespaces, with the real BPF program.
+`move` makes another node the owner, at first a; without shares, it serves all new flows.  `connect(n, vips)`
+opens n connections (default 1) to each VIP, by default the IPv4 and the IPv6 one.  A connection's `node` has
+accepted it.  `serving_nodes` sends a byte on each, and returns the node that gets it or "reset".  `udp_flow`
 returns a function that does so with a datagram, of 10 or the given bytes.  `wire.hops` lists sender, receiver
 and `Signal` of the frames between nodes: `TAKE` is "serve this", and `ASK` "serve this if you have its flow".
-A node *searches* for an unknown flow by asking its peers in turn; `questions` counts that.
+The owner *searches* for an unknown flow by asking its peers in turn; for UDP, also for each new flow.
 
-A connection's `node` has accepted it.  `sticky` is session affinity.  `set_peers` tells a node which peers
-are `silent`, and which are `ready` for new flows; `silence` really drops their frames.  A `Probe` (number,
-interface, MAC address, port) tests a peer, with a SYN if it has a port.
+`sticky` is session affinity.  `set_peers` tells a node which peers are `silent`, and which are `ready` for
+new flows; `silence` really drops their frames.  A `Probe` (number, interface, MAC address, port) tests the
+path to a peer, with a SYN to a VIP if it has a port.
 """
 
 from __future__ import annotations
@@ -57,7 +58,7 @@ def test_new_connections_follow_the_shares_and_the_owner_remembers_none(cluster)
     owner = cluster["a"]
     # The owner's connection table has its own connections, and none of other nodes.
     assert (owner.count_served(), owner.count_forwarded()) == (served["a"], 0)
-    traffic = owner.program.read_traffic()
+    traffic = owner.program.read_traffic()  # counts what the owner has given to each node
     assert {name: traffic[node_id(name)].connections for name in NODES} == served
     assert all(each.packets >= 3 * each.connections for each in traffic.values())  # SYN, ACK and data
 
@@ -158,7 +159,9 @@ def test_services_that_share_an_address_have_their_own_nodes(cluster):
 
 @both_versions
 def test_a_search_after_a_wrong_guess_asks_each_node_twice_at_most(cluster, vip):
-    for guess in "bc":  # a search begins with the node that has the share; no node has this connection
+    # No node has this connection.  The owner asks its guess (the node with the share) and the nodes after it,
+    # then b and c once more, and finally lets its guess reset the connection.
+    for guess in "bc":
         set_shares(cluster, {guess: 1})
         with cluster.watch() as wire:
             hops = trace_search(wire, stray_segment(vip))
@@ -195,13 +198,13 @@ def test_a_udp_flow_leaves_a_node_that_has_lost_its_endpoint(cluster, vip):
     send = cluster.udp_flow(vip)
     assert send() == "b"
     set_shares(cluster, {"c": 1})
-    cluster["b"].lose_pods()
+    cluster["b"].lose_pods()  # b now refuses the flows that it has
     assert send() == "c"
 
 
 def test_many_udp_flows_cause_few_searches_and_end_no_connection(cluster):
     set_shares(cluster, {"b": 1})
-    cluster["a"].configure(udp_port=limit_rate(1 / 86400, 6))  # a port's budget for searches: only six
+    cluster["a"].configure(udp_port=limit_rate(1 / 86400, 6))  # a budget of six questions to peers
     opened = cluster.connect()
     assert {cluster.udp_flow(VIPS[0])() for _ in range(30)} == {"b"}
     assert cluster["a"].counters.questions == 6
@@ -229,7 +232,7 @@ def test_an_icmp_error_follows_the_shares(cluster, vip):
 
 @pytest.mark.parametrize("vip", [None, *VIPS])
 def test_only_a_node_that_serves_over_the_real_path_replies_to_a_probe(cluster, vip):
-    """The switch drops frames of node b with a foreign source address."""
+    """The switch drops b's frames with a foreign source address, as its replies have.  So only c passes."""
     set_shares(cluster, ALL)
     node, port = cluster["a"], vip and Port(vip, "TCP", PORT)
     own = [InterfaceAddress(address, "eth0") for address in (node.station.ipv4, node.station.ipv6)]
@@ -239,7 +242,7 @@ def test_only_a_node_that_serves_over_the_real_path_replies_to_a_probe(cluster, 
         cluster.client.lan.bridge,
         f"table bridge guard {{ chain every {{ type filter hook forward priority 0; {guard}; }}; }}",
     )
-    for name in "bc":  # each kernel has the VIPs, and would send its query for this address from one of them
+    for name in "bc":  # static neighbors, or b and c would ask for a's MAC address from a VIP
         for address in own:
             cluster[name].station.ip(
                 "neighbour", "replace", address.address, "lladdr", node.mac.hex(":"), "dev", "eth0"
@@ -253,7 +256,7 @@ def test_only_a_node_that_serves_over_the_real_path_replies_to_a_probe(cluster, 
             for attempt in eventually():
                 with attempt:
                     assert node.program.find_replied_tests() == {2}
-            node.inside(lambda: [probes.send(test, own, ends=True) for test in tests])  # resets
+            node.inside(lambda: [probes.send(test, own, ends=True) for test in tests])  # an RST for each
     finally:
         netns.nft(cluster.client.lan.bridge, "delete table bridge guard")
     for attempt in eventually():
@@ -269,8 +272,7 @@ def test_the_syn_of_a_probe_fills_the_mtu(cluster):
     with node.station.packet_socket() as sock, closing(node.inside(ProbeSocket)) as probes:
         node.inside(lambda: probes.send(test, [InterfaceAddress(node.station.ipv4, "eth0")]))
         frames = iter(lambda: wait_for_one([sock]).recv(2000), b"")
-        # The MTU and the Ethernet header.
-        assert len(next(frame for frame in frames if frame.startswith(test.mac))) == 1514
+        assert len(next(frame for frame in frames if frame.startswith(test.mac))) == 1514  # MTU and header
 
 
 def test_fragments_do_not_follow_an_earlier_packet_with_the_same_identification(cluster):
@@ -282,4 +284,4 @@ def test_fragments_do_not_follow_an_earlier_packet_with_the_same_identification(
                 IP(src="10.77.0.1", dst=VIPS[0], id=7) / UDP(sport=port, dport=PORT) / bytes(3000)
             ):
                 wire.send(part)
-            assert cluster.receive(3000) == name
+            assert cluster.receive(3000) == name  # the node that gets the whole datagram of 3000 bytes
