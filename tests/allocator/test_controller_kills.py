@@ -27,7 +27,8 @@ SHARED = {"metallb.io/allow-shared-ip": "k"}
 async def create_services(cluster: Cluster) -> None:
     """Create more Services than there are addresses, and one that must change its address.
 
-    Services of the same second are served in the order of their names.
+    Six IPv4 addresses are needed, and the pool has four.  Services of the same second are served in the order
+    of their names, so `held` gets .0.  Only `both` also needs IPv6.
     """
     await cluster.add_pool("one", "192.0.2.0/30", "2001:db8::/126")
     await cluster.add_service("held")
@@ -61,27 +62,26 @@ def count_free(cluster: Cluster) -> int:
 
 
 def check_invariants(cluster: Cluster) -> None:
-    """Check the rules that must hold at any time."""
     holders: dict[str, list[str]] = {}
     for key, service in cluster.services.objects.items():
         for address in cluster.ips(key.partition("/")[2]):
             holders.setdefault(address, []).append(key)
             assert address.startswith(("192.0.2.", "2001:db8::")), "of the pool"
-            assert service["metadata"]["annotations"][ALLOCATED_FROM] == "one"
+            assert service["metadata"]["annotations"][ALLOCATED_FROM] == "one"  # the pool's name
     for address, keys in holders.items():
         assert len(keys) == 1 or sorted(keys) == ["default/share-1", "default/share-2"], f"{address}: {keys}"
     assert cluster.ips("held") == ["192.0.2.0"], "a Service keeps its address"
 
 
 async def die_and_recover(fatal_request: int, *, applied: bool) -> str:
-    """Kill a controller and start the next one.  Return the last request; "" if none was interrupted."""
+    """Kill a controller and start the next one.  Return the fatal request; "" if there were fewer."""
     async with open_cluster() as cluster:
         await create_services(cluster)
         transport = DyingTransport(cluster.access, fatal_request, applied=applied)
         with trio.fail_after(PATIENCE):
             async with trio.open_nursery() as nursery:
 
-                async def live() -> None:
+                async def live() -> None:  # ends the run if the fatal request never comes
                     async with open_controller(cluster, api=Api(transport)):
                         await until(lambda: is_all_served(cluster))
                         await cluster.rest()
@@ -94,7 +94,7 @@ async def die_and_recover(fatal_request: int, *, applied: bool) -> str:
         had = {
             name: cluster.ips(name)
             for name in (*WANTED, "spare", "too-many")
-            if cluster.ips(name) and name != "leaves"
+            if cluster.ips(name) and name != "leaves"  # which may still have its old address
         }
         async with open_controller(cluster) as controller:
             await until(lambda: is_all_served(cluster))
@@ -108,7 +108,7 @@ async def die_and_recover(fatal_request: int, *, applied: bool) -> str:
             statuses = {
                 key: ips for key in cluster.services.objects if (ips := cluster.ips(key.partition("/")[2]))
             }
-            assert table == statuses
+            assert table == statuses  # the controller's memory matches the API
             used = len({ip for ips in statuses.values() for ip in ips if ":" not in ip})
             await until(
                 lambda: cluster.pool_counters("one") == {"assigned": (used, 1), "available": (4 - used, 3)}
@@ -133,7 +133,7 @@ async def test_the_next_controller_continues_after_a_kill_at_any_request(applied
         last = await die_and_recover(fatal_request, applied=applied)
         if not last:
             break
-        died_at.add(last)
+        died_at.add(last)  # "METHOD path", or "WATCH path"
     # The seed decides which request is the N-th.  But all sorts of them must be hit.
     writes = {call for call in died_at if call.startswith("PUT /api/v1/") and call.endswith("/status")}
     events = {call for call in died_at if call.startswith("POST ") and call.endswith("/events")}
@@ -141,4 +141,4 @@ async def test_the_next_controller_continues_after_a_kill_at_any_request(applied
     assert writes, f"the test did not get far enough to prove anything: {sorted(died_at)}"
     assert events
     assert watches
-    assert len(died_at) >= 10 // step  # a lower bound on the different requests of one run
+    assert len(died_at) >= 10 // step  # a run has at least 10 different requests, and each step-th is hit

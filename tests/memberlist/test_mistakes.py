@@ -1,8 +1,8 @@
 """Tests that wrong arguments are refused in the call that has them, with the remedy.
 
-`with_drivers` runs a test with trio, with asyncio, and with a `BlockingMember`, or with the drivers that it
-names.  `config(name)` has settings for a free port on loopback.  A `Delegate` has the application's hooks,
-and `SafeDelegate` checks what they return.
+`with_drivers` runs a test of a gossip member with trio, with asyncio, and with a `BlockingMember`.
+`config(name)` has settings for a free port on loopback.  A `Delegate` has the application's hooks, and
+`SafeDelegate` checks what they return.
 """
 
 import inspect
@@ -54,7 +54,7 @@ KEY = b"k" * 16
 def test_a_wrong_setting_or_key_is_refused(mistake: Callable[[], object], why: str) -> None:
     with pytest.raises(MemberlistError, match=re.escape(why)) as caught:
         mistake()
-    assert "kkk" not in str(caught.value)
+    assert "kkk" not in str(caught.value)  # a part of `KEY`
     assert KEY.hex() not in str(caught.value), "keys do not belong into logs"
 
 
@@ -62,10 +62,10 @@ async def async_function(*_: object) -> None:
     """Do nothing, because nothing awaits this function."""
 
 
-CALLS = [
+CALLS = [  # a method of the member, its arguments, and a part of the error
     ("join", ("10.0.0.2",), "write ['10.0.0.2']"),
     ("join", (None,), "addresses: None is not a list"),
-    ("join", (("10.0.0.2", 7946),), "7946 is not an address such as"),
+    ("join", (("10.0.0.2", 7946),), "7946 is not an address such as"),  # the pair is taken for the list
     ("join", ([("10.0.0.2", None)],), "('10.0.0.2', None) is not an address such as"),
     ("keep_joined", ("10.0.0.2",), "write ['10.0.0.2']"),
     ("keep_joined", ([b"10.0.0.2"],), "is not an address such as"),
@@ -102,7 +102,7 @@ async def test_a_wrong_argument_is_refused_and_changes_nothing() -> None:
 async def test_a_member_whose_block_has_ended_refuses_calls() -> None:
     async with open_member(config("a")) as a:
         pass
-    assert member_names(a) == ["a"]
+    assert member_names(a) == ["a"]  # after the `async with` block, the list of members stays readable
     with pytest.raises(MemberlistError, match="the block of this member has ended"):
         a.send("a", b"")
     with pytest.raises(MemberlistError, match="the block of this member has ended"):
@@ -141,7 +141,7 @@ async def test_a_delegate_that_would_not_be_called_is_refused() -> None:
 def test_a_hook_may_refuse_with_a_bool_but_not_return_a_text_for_a_list(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """The hook should return None or a reason.  False is not None, but must not count as a refusal."""
+    """`refuse_alive` should return None to accept a member, or a reason.  False accepts, True refuses."""
 
     class Gate(Delegate):
         def refuse_alive(self, node: Node) -> str | None:
@@ -152,7 +152,7 @@ def test_a_hook_may_refuse_with_a_bool_but_not_return_a_text_for_a_list(
 
     gate, node = SafeDelegate(Gate()), Node("a", "10.0.0.1", 7946, State.ALIVE, True, 1, None, 0.0)
     assert gate.refuse_alive is not None
-    assert gate.refuse_alive(node) is None
+    assert gate.refuse_alive(node) is None  # of a `Node`, only the name, its first field, matters here
     assert gate.refuse_alive(Node("b", "10.0.0.1", 7946, State.ALIVE, True, 1, None, 0.0)) == "True"
     # This hook must return names of members.  A single text is logged as an error, and counts as none.
     assert gate.inform_first("a") == ()

@@ -11,7 +11,7 @@ that hears nobody is *isolated*: it votes against nobody, but reports all others
 and `ping_hosts` adds ICMP pings.  `view(name)` is a member's table of members, and `wait_until_unreachable`
 returns the seconds after which each member reports a failure.  A *push/pull* is the exchange of whole member
 lists over TCP.  A host's `core` is its protocol logic, whose output `_perform` sends, and its `clock` is the
-offset from the simulation's time.  CRIER_SEEDS=n runs each test with n seeds.
+offset from the simulation's time.  `start` boots a member that knows nobody until `join(member, through)`.
 """
 
 import random
@@ -63,7 +63,7 @@ def test_swim_declares_the_member_dead_and_removes_it(seed: int) -> None:
     simulation.crash("n4")
     simulation.run(8.0)
     assert set(first_reports(simulation, Died)) == {(who, "n4") for who in simulation.running}
-    simulation.run(60.0)
+    simulation.run(60.0)  # a dead member is removed after 30 s
     assert all("n4" not in simulation.view(who) for who in simulation.running)
     assert set(first_reports(simulation, Unreachable)) == {(who, "n4") for who in simulation.running}
 
@@ -125,7 +125,7 @@ def test_crashes_are_detected_although_the_cache_of_watcher_rankings_is_too_smal
 @for_each_seed
 def test_a_crash_is_detected_in_a_lossy_network(seed: int) -> None:
     simulation = start_cluster(seed, 8)
-    simulation.network.loss = 0.05
+    simulation.network.loss = 0.05  # 5 % of the packets
     simulation.run(5.0)
     assert first_reports(simulation, Unreachable) == {}
     simulation.crash("n3")
@@ -147,7 +147,7 @@ def test_a_bad_network_makes_no_member_unreachable(seed: int, size: int) -> None
     simulation.run(30.0)
     assert first_reports(simulation, Unreachable) == {}
     assert first_reports(simulation, Died) == {}
-    assert_bounded_memory(simulation, size)
+    assert_bounded_memory(simulation, size)  # no member's tables or queues have kept growing
 
 
 @for_each_seed
@@ -242,7 +242,7 @@ def test_lateness_and_loss_cause_few_and_short_mistakes(seed: int) -> None:
 def test_a_broken_link_between_two_members_makes_neither_unreachable(seed: int) -> None:
     """Indirect pings still work.  The link is interrupted in one direction, then in both."""
     simulation = start_cluster(seed, 5)
-    simulation.network.cut.add(("n0", "n1"))
+    simulation.network.cut.add(("n0", "n1"))  # (sender, receiver)
     simulation.run(15.0)
     simulation.network.cut.add(("n1", "n0"))
     simulation.run(15.0)
@@ -259,6 +259,7 @@ def test_a_slow_node_does_not_flap(seed: int) -> None:
     simulation.log.clear()
     simulation.run(20.0)
     later = [at for at, _, event in simulation.log if isinstance(event, Unreachable)]
+    # Each of the three other members reports an alarm.
     assert len(later) <= 3, "at most one more wrong alarm, when the watchers forget the first one"
     assert first_reports(simulation, Died) == {}
 
@@ -359,6 +360,7 @@ def test_after_an_isolation_the_delegate_learns_which_addresses_are_pinged_again
     assert prepared == []
     simulation.heal()
     assert simulation.run_until(lambda: all_agree(simulation), limit=2.0)
+    # n0 has lost four members, and need not ping the one from which it hears first.
     assert len(set(prepared)) >= 3, "one member has ended the isolation with its packet"
 
 
@@ -416,7 +418,7 @@ def test_a_repeated_dead_message_leaves_a_member_that_replies_reachable() -> Non
     simulation = start_cluster(0, 3)
     host = simulation.hosts["n1"]
     dead = Dead(host.core.table.members["n2"].incarnation, "n2", "n0")  # n0 declares n2 dead
-    for _ in range(2):
+    for _ in range(2):  # while the watchers reach n2, the message counts only as a suspicion
         host.core.handle_packet([dead], simulation.hosts["n0"].address, simulation.now + host.clock)
     assert simulation.view("n1")["n2"].reachable
 
@@ -441,7 +443,7 @@ def test_all_members_know_of_a_leave_at_once(seed: int) -> None:
     simulation.leave("n3")
     simulation.run(0.4)
     left = first_reports(simulation, Left)
-    assert set(left) == {(f"n{number}", "n3") for number in range(10)}
+    assert set(left) == {(f"n{number}", "n3") for number in range(10)}  # n3 reports its own leave, too
     assert max(left.values()) - at < 0.3
     simulation.crash("n3")
     simulation.run(20.0)
@@ -478,7 +480,7 @@ def test_a_member_returns_from_another_address(seed: int, away: float) -> None:
         return all(node.address == "10.9.9.9" and node.reachable for node in nodes)
 
     assert simulation.run_until(returned, limit=1.0), f"seed {seed}"
-    simulation.run(40.0)
+    simulation.run(40.0)  # late messages about the former address must not undo the return
     assert returned(), "old gossip about the former address"
     assert all_agree(simulation)
     if away >= 0.3:  # before that, the old address still counts as alive
@@ -522,12 +524,12 @@ def test_separate_members_become_a_cluster(seed: int) -> None:
     for number in range(1, 16):
         simulation.at(0.05 * number, lambda n=number: simulation.join(f"n{n}", f"n{n - 1}"))  # type: ignore[misc]
     assert simulation.run_until(lambda: all_agree(simulation), limit=60.0)
-    assert len(first_reports(simulation, Joined)) == 16 * 16
+    assert len(first_reports(simulation, Joined)) == 16 * 16  # each member reports all, including itself
 
 
 @for_each_seed
 def test_all_members_know_of_a_join_at_once_even_without_gossip(seed: int) -> None:
-    simulation = start_cluster(seed, 12, gossip_nodes=0)
+    simulation = start_cluster(seed, 12, gossip_nodes=0)  # a new member also announces itself to each one
     simulation.start("n12")
     simulation.join("n12", "n0")
     simulation.run(0.05)
@@ -547,7 +549,7 @@ def test_metadata_reaches_all_members(seed: int) -> None:
     assert {node.meta for node in simulation.view("n5").values()} == {b"old"}
     metas["n0"].meta = b"new"
     host = simulation.hosts["n0"]
-    simulation._perform(host, host.core.update(simulation.now + host.clock)[1])
+    simulation._perform(host, host.core.update(simulation.now + host.clock)[1])  # announces the new metadata
     # Gossip takes a second.  The push/pull reaches members that it has missed.
     assert simulation.run_until(
         lambda: all(simulation.view(who)["n0"].meta == b"new" for who in simulation.running), limit=60.0
@@ -557,7 +559,7 @@ def test_metadata_reaches_all_members(seed: int) -> None:
 @for_each_seed
 def test_churn_ends_in_agreement(seed: int) -> None:
     """Random crashes, restarts and partitions must kill no healthy member, and all must agree in the end."""
-    simulate_churn(seed, (9, 3, 14)[seed % 3])
+    simulate_churn(seed, (9, 3, 14)[seed % 3])  # the cluster's size; the function asserts both
 
 
 def test_the_simulator_wakes_no_host_before_its_deadline() -> None:

@@ -4,7 +4,8 @@
 entry 0.0.0.0/32 makes a pool use DHCP; ::200 is a suffix for the prefix.  `lb(family="v4", *status, ip=,
 pool=, share=)` is the Service `s`, with its present addresses, and the address, pool and sharing key that it
 requests.  A new address is *untried* during its *trial*, an ARP probe, and *taken* if another host has
-replied.  `awaited_leases` has the pool and the DHCP client for which each Service waits.
+replied.  `awaited_leases` has (pool, DHCP client) for each waiting Service; here a Service is its own client.
+To request 0.0.0.0 is to request DHCP.  `prefer` sets PreferDualStack, and `external` spec.externalIPs.
 """
 
 from dataclasses import replace
@@ -82,9 +83,10 @@ def test_a_service_waits_only_while_a_lease_can_help_it():
     cluster = SimulatedCluster().put(lb())
     cluster.allocator.set_node_addresses({ip_address(LEASE): NodeAddress("node-1", "eth0")})
     assert S in use(cluster, DHCP, s=LEASE).allocator.awaited_leases, "a node has the granted address"
+    # The lease now has an address that another Service uses.  No new lease is awaited, and `s` is refused.
     assert not use(cluster.put(service("holder", "v4", NEXT)), DHCP, s=NEXT).allocator.awaited_leases
     assert "no available IPs" in cluster.event_messages("AllocationFailed")[-1]
-    assert S in use(cluster, DHCP).allocator.awaited_leases
+    assert S in use(cluster, DHCP).allocator.awaited_leases  # the lease is gone
     assert S not in cluster.delete("s").settle().allocator.awaited_leases
 
 
@@ -97,7 +99,7 @@ def test_a_problem_is_a_failed_renewal_only_for_a_service_with_an_address():
     cluster = SimulatedCluster().put(lb(), service("new"), service("inner", type="ClusterIP"))
     use(cluster, DHCP, s=LEASE)
     problems = dict.fromkeys(cluster.services, "no reply")
-    assert cluster.allocator.set_lease_problems(problems)
+    assert cluster.allocator.set_lease_problems(problems)  # True: some Services must be reconciled
     cluster.settle()
     reasons = {each.service: each.reason for each in cluster.allocator.reported_events.warnings}
     assert reasons == {S: "LeaseNotRenewed", key("new"): "AllocationFailed"}
@@ -105,17 +107,17 @@ def test_a_problem_is_a_failed_renewal_only_for_a_service_with_an_address():
 
 
 @pytest.mark.parametrize("is_probed", [True, False])
-def test_only_a_new_address_of_a_lease_gets_a_trial(is_probed):
+def test_only_a_new_address_that_the_service_has_not_named_gets_a_trial(is_probed):
     cluster = SimulatedCluster(allocator=Allocator(expects_probe=lambda *_: is_probed))
     use(cluster.put(lb("v4", LEASE, ip=BY_DHCP)), BOTH, prefix=PREFIX, s=LEASE)
-    assert cluster.untried("s") == ()
+    assert cluster.untried("s") == ()  # the status has had this address before
     use(cluster, BOTH, prefix=PREFIX, s=NEXT)
     assert (cluster.ips("s"), cluster.untried("s")) == ((NEXT,), (NEXT,) if is_probed else ())
     assert not cluster.event_messages("ClearAssignment")
-    cluster.change("s", load_balancer_ip=NEXT).settle().change("s", ingress_ips=()).settle()
+    cluster.change("s", load_balancer_ip=NEXT).settle().change("s", ingress_ips=()).settle()  # allocates anew
     assert cluster.writes[-1].untried == "", "the Service names the address"
     use(cluster.put(lb("dual", NEXT)), BOTH, prefix=PREFIX, s=NEXT)
-    assert cluster.untried("s") == (("2001:db8::200",) if is_probed else ())
+    assert cluster.untried("s") == (("2001:db8::200",) if is_probed else ())  # only IPv6 is new
 
 
 @pytest.mark.parametrize("host_leaves", [True, False])

@@ -7,7 +7,8 @@ pools yet.  `settle` reconciles and writes until nothing changes, and `wait` als
 removal of a pool, its Services keep their addresses for `POOL_REMOVAL_GRACE_PERIOD` (15 s).  A lost address
 is then reserved for its Service for `RESERVATION_DURATION` (600 s), by the annotation
 `crier.dev/former-addresses`.  The Event ClearAssignment reports a lost address, and `ALLOCATED_FROM` is the
-annotation with the pool's name.  `allocator.set_faulty_pools(names)` marks pools as invalid.
+annotation with the pool's name.  `allocator.set_faulty_pools(names)` marks pools as invalid.  Services are
+served by age, then by name, and get the lowest free address.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ SMALL = pool("small", "192.0.2.0/31")
 
 
 def full_pool() -> SimulatedCluster:
-    """Return a cluster in which the Services a and b have both addresses, and the newer c and d wait."""
+    """Return a cluster in which the Service a has 192.0.2.0, b has .1, and the newer c and d wait."""
     return simulate(
         [SMALL], *(service(f"default/{name}", created=f"2026-01-0{n}") for n, name in enumerate("abcd", 1))
     ).settle()
@@ -66,7 +67,7 @@ def test_waiting_services_learn_that_new_pools_are_invalid() -> None:
     cluster.allocator.set_faulty_pools(["new", "worse"])
     cluster.settle()
     assert not cluster.events, "once"
-    cluster.set_pools(SMALL).settle()
+    cluster.set_pools(SMALL).settle()  # no pool is faulty any more
     assert (
         'Failed to allocate IP for "default/d": unknown pool "new" (small: not requested)'
         in cluster.event_messages("AllocationFailed")
@@ -135,7 +136,7 @@ def test_services_move_to_the_pool_that_replaces_theirs() -> None:
     cluster = full_pool()
     cluster.set_pools(pool("other", "198.51.100.0/24")).wait(POOL_REMOVAL_GRACE_PERIOD)
     assert sorted(cluster.ips(name)[0] for name in "abcd") == [f"198.51.100.{n}" for n in range(4)]
-    assert len(cluster.event_messages("ClearAssignment")) == 2
+    assert len(cluster.event_messages("ClearAssignment")) == 2  # only a and b had an address
 
 
 @pytest.mark.parametrize(
@@ -146,10 +147,10 @@ def test_services_move_to_the_pool_that_replaces_theirs() -> None:
         ([pool("renamed", "192.0.2.0/31")], True),
         ([pool("x", "192.0.2.0/32"), pool("y", "192.0.2.1/32")], True),
         ([pool("small", "192.0.2.0-192.0.2.1")], True),
-        ([pool("small", "192.0.2.0/31", autoAssign=False)], True),
+        ([pool("small", "192.0.2.0/31", autoAssign=False)], True),  # that concerns only new allocations
         ([pool("small", "192.0.2.0/24", avoidBuggyIPs=True)], False),  # excludes .0
         ([pool("small", "192.0.2.1/32")], False),
-        ([pool("small", "192.0.2.0/31", serviceAllocation={"namespaces": ["x"]})], False),
+        ([pool("small", "192.0.2.0/31", serviceAllocation={"namespaces": ["x"]})], False),  # a is in default
     ],
 )
 def test_a_service_keeps_its_address_while_a_pool_offers_it(pools: list[object], kept: bool) -> None:
@@ -183,7 +184,7 @@ def test_prefer_dual_stack_as_pools_grow_and_shrink() -> None:
 
 
 def test_a_pool_that_loses_an_address_moves_its_service_soon() -> None:
-    """MetalLB's end-to-end test waits for 30 s, until the new status is written."""
+    """The grace period applies here, too.  MetalLB's end-to-end test allows 30 s for the new status."""
     cluster = simulate([pool("lan", "192.0.2.0/31")], service("default/s")).settle()
     cluster.set_pools(pool("lan", "198.51.100.0/31")).wait(20.0)
     assert cluster.ips("s") == ("198.51.100.0",)
@@ -200,7 +201,7 @@ def test_labels_of_a_namespace_count_for_the_next_service() -> None:
     cluster.set_namespaces({"default": {"tier": "gold"}})
     cluster.put(service("default/after")).settle()
     assert (cluster.ips("before"), cluster.ips("after")) == (("198.51.100.0",), ("192.0.2.0",))
-    # A Service that the pool excludes now must leave it.
+    # A Service that the pool excludes now must leave it, at once, because a pool still has the address.
     cluster.set_namespaces({"default": {}}).settle()
     assert cluster.ips("after") == ("198.51.100.1",)
 
@@ -287,7 +288,7 @@ def test_an_address_that_exists_again_returns_to_its_service(
     cluster = full_pool()
     cluster.set_pools(*meanwhile).wait(POOL_REMOVAL_GRACE_PERIOD)
     assert not cluster.ips("a") or cluster.ips("a")[0].startswith("198.51.100.")
-    cluster.wait(RESERVATION_DURATION - 60)
+    cluster.wait(RESERVATION_DURATION - 60)  # the addresses are still reserved
     if restart:
         cluster.restart()
     cluster.put(
@@ -314,7 +315,7 @@ def test_a_reservation_ends_with_its_service(end: str) -> None:
 
 @pytest.mark.parametrize("text", ["x", "192.0.2.0 until x", "192.0.2.0 until 9999-01-01T00:00:00"])
 def test_a_tenant_cannot_reserve_addresses_with_an_annotation(text: str) -> None:
-    cluster = simulate([SMALL])  # just started, so it reads the annotation, but ignores an impossible time
+    cluster = simulate([SMALL])  # a new controller obeys the annotation, unless its time is bad or far off
     notes = {"crier.dev/former-addresses": text}
     cluster.put(service("default/tenant", created="2026-01-01", annotations=notes))
     cluster.put(service("default/older", created="2020-01-01")).settle()
@@ -325,6 +326,7 @@ def test_a_service_that_is_created_again_gets_its_address_back() -> None:
     cluster = simulate([pool("p", "192.0.2.0/30")], service("default/a"), service("default/b")).settle()
     cluster.delete("a")
     cluster.put(service("default/new")).settle()
+    # Another Service would get a's address, 192.0.2.0, only if no other were free.
     assert cluster.ips("new") == ("192.0.2.2",), "clients still use the address of the deleted Service"
     cluster.put(service("default/a")).settle()
     assert cluster.ips("a") == ("192.0.2.0",)

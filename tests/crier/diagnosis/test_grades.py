@@ -5,8 +5,8 @@ possible cause gets no *order*: no remedy that changes something.  `cluster()` i
 nodes iris1 to iris3 (in 192.0.2.0/24) and the Service default/web with 10.20.30.1.  `with_host` changes what
 a speaker reports about its node.  `change_documents` changes the `/status` of all speakers; a function gets
 the node's name.  `problems(state, check)` returns the errors and warnings, of one check or all, except those
-that another one explains.  `Surroundings` has kube-proxy's ConfigMap, `TWO_NETWORKS` is eth0 and eth1, and
-`AT` is the present time.
+that another one explains; `overview` also lists hints.  `Surroundings` has the mode in kube-proxy's
+ConfigMap: iptables in `cluster()`, and none if it is empty.  `AT` is the present time.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ from tests.crier.diagnosis.findings import problems
 from tests.crier_cli.builders import AT, NODES, bgp_statuses, change_documents, change_vips, cluster, pod
 from tests.tools.grades import find_order
 
-LAN = KernelRoute("10.20.0.0/16", "eth0")
+LAN = KernelRoute("10.20.0.0/16", "eth0")  # a route without a gateway: the node is in the VIP's subnet
 SEVERITY_POSITION = {"Finding": 0, "step_finding": 1}
 """The callables that make findings, and which of their arguments is the severity."""
 
@@ -62,6 +62,7 @@ def find_calls() -> Iterator[tuple[str, ast.Call, ast.expr]]:
 
 
 def test_only_the_checks_explain_faults() -> None:
+    """Elsewhere in the source, no call may make a finding with one of the four severities below."""
     places = (
         "crier/diagnosis/checks/",
         "crier/diagnosis/vip_health.py",  # `symptom_finding` gets its text from a check
@@ -77,7 +78,7 @@ def test_only_the_checks_explain_faults() -> None:
 
 def test_each_finding_names_its_grade() -> None:
     calls = list(find_calls())
-    assert len(calls) > 100
+    assert len(calls) > 100  # the search has found the calls
     assert [
         place
         for place, call, severity in calls
@@ -109,12 +110,12 @@ def on_all_hosts(state: ClusterState, **fields: Any) -> ClusterState:
 
 def heard_by_all(*hosts: str, anomaly: str) -> ClusterState:
     """Return a cluster in which `hosts` reply when the other nodes send ARP requests for iris1's VIP."""
-    heard = {"answered_by": hosts, "anomaly": anomaly}
+    heard = {"answered_by": hosts, "anomaly": anomaly}  # any non-empty `anomaly` marks a fault
     return change_vips(cluster(placed={"web": "iris1"}), lambda node, _: {} if node == "iris1" else heard)
 
 
 def test_an_owner_whose_replies_reach_no_node_gets_possible_causes_and_one_command() -> None:
-    state = heard_by_all(anomaly="unanswered")
+    state = heard_by_all(anomaly="unanswered")  # nobody replies
     (finding,) = problems(state)
     assert (finding.grade, finding.ruled_out) == ("possible", ())
     assert "another VLAN" in finding.causes[0]
@@ -147,7 +148,7 @@ def test_a_duplicate_mac_on_the_lan_of_the_vips_explains_the_second_reply() -> N
 
 @pytest.mark.parametrize("is_deleted", [True, False])
 def test_a_renamed_machine_is_no_clone_of_itself(is_deleted: bool) -> None:
-    # iris1 finds the same IP and MAC address under two names.
+    # iris1 finds the same IP and MAC address under two names.  The Node "old" may still exist.
     ports = tuple(PortCheck(name, "192.0.2.2", 7946, mac=MAC) for name in ("iris2", "old"))
     state = with_host(cluster(), "iris1", gossip=ports)
     state = with_host(state, "iris2", interfaces=(SpeakerInterface("eth0", up=True, mac=MAC),))
@@ -157,7 +158,7 @@ def test_a_renamed_machine_is_no_clone_of_itself(is_deleted: bool) -> None:
 
 
 def test_an_address_of_the_nodes_subnet_that_only_bgp_announces() -> None:
-    statuses = bgp_statuses("iris1")
+    statuses = bgp_statuses("iris1")  # iris1 announces the Service to the peer `tor`
     up = SpeakerBgpSession("tor", state="Established")
     state = change_documents(cluster(l2_advertisements=(), bgp_statuses=statuses), vips=(), bgp=(up,))
     assert not problems(on_all_hosts(state, routes=(KernelRoute("0.0.0.0/0", "eth0", "192.0.2.254"),)))
@@ -169,13 +170,13 @@ def test_an_address_of_the_nodes_subnet_that_only_bgp_announces() -> None:
 @pytest.mark.parametrize(
     "port",
     [
-        KubeProxyStatus("works", AT, has_worked=True),
-        KubeProxyStatus("absent", AT),
-        KubeProxyStatus("absent", AT, has_worked=True),
+        KubeProxyStatus("works", AT, has_worked=True),  # a network plugin answers
+        KubeProxyStatus("absent", AT),  # nothing listens
+        KubeProxyStatus("absent", AT, has_worked=True),  # a plugin has replaced kube-proxy just now
     ],
 )
 def test_a_cluster_without_kube_proxy_is_healthy(port: KubeProxyStatus) -> None:
-    """A plugin may answer on the health port, and it may have replaced kube-proxy just now."""
+    """`port` is what the speakers find at kube-proxy's health port."""
     state = change_documents(cluster(surroundings=Surroundings()), kube_proxy=port)
     assert {each.severity for each in diagnose(state)} == {"ok"}
 
@@ -200,7 +201,7 @@ def test_only_a_kube_proxy_that_exists_is_to_be_restarted() -> None:
 # The kernel's count of packets that rp_filter has dropped; None if it is unknown.
 @pytest.mark.parametrize(("drops", "grades"), [(0, []), (7, ["seen"]), (None, ["possible"])])
 def test_a_strict_filter_counts_if_it_drops_packets(drops: int | None, grades: list[str]) -> None:
-    strict = {"interfaces": TWO_NETWORKS, "sysctls": {"all": {"rp_filter": 1}}}
+    strict = {"interfaces": TWO_NETWORKS, "sysctls": {"all": {"rp_filter": 1}}}  # eth0 and eth1
     state = with_host(cluster(), "iris1", rp_filter_drops=drops, **strict)
     assert [each.grade for each in problems(state)] == grades
 
@@ -210,7 +211,7 @@ def test_the_mtu_of_a_tunnel_is_not_blamed() -> None:
     state = with_host(cluster(), "iris1", gossip=(PortCheck("iris2", "192.0.2.2", 7946, lost_size=1500),))
     tunnel = SpeakerInterface("vxlan.calico", up=True, mtu=1450)
     (finding,) = problems(with_host(state, "iris2", interfaces=(tunnel,)), "mtu")
-    assert finding.grade == "possible"
+    assert finding.grade == "possible"  # "seen" would name an interface as the cause
 
 
 def test_a_wrong_clock_of_this_machine_is_no_problem_of_the_cluster() -> None:

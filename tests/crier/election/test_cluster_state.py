@@ -38,7 +38,7 @@ from tests.speaker.controlplane.builders import (
 
 IN_RANGE, SINGLE = "10.20.30.1", "192.0.2.7"
 CONFIGURATION = configuration(pools=[pool_object("default", "10.20.30.0/24", f"{SINGLE}/32")])
-NODE_A = NodeAddress("a", is_from_kubelet=True)
+NODE_A = NodeAddress("a", is_from_kubelet=True)  # says that an address is in node a's status
 
 
 @example(steps=[[("x", "web", True), ("y", "web", True)], [("x", "db", True)], [("y", None, True)]])
@@ -46,7 +46,7 @@ NODE_A = NodeAddress("a", is_from_kubelet=True)
     steps=st.lists(
         st.lists(
             st.tuples(
-                # A slice's name, its Service or None for a deletion, and whether its endpoint is ready.
+                # A slice's name, its Service ("": it has none; None: it is deleted), and whether it is ready.
                 st.sampled_from(["x", "y", "z"]),
                 st.sampled_from(["web", "db", "", None]),
                 st.booleans(),
@@ -81,13 +81,14 @@ def test_a_deleted_service_leaves_nothing_in_the_indexes() -> None:
     empty_size = len(pickle.dumps((slices, shared)))
     for objects, addresses in (({"web-1": slice_of("web")}, (IN_RANGE,)), ({}, ())):
         slices.update(["web-1"], objects)
-        shared.put("web", addresses)
+        shared.put("web", addresses)  # indexes the Services by address; () removes one
     assert len(pickle.dumps((slices, shared))) == empty_size
 
 
 READY_A, READY_B, STARTING_B = endpoint("a"), endpoint("b"), endpoint("b", ready=False)
 PODS = {
-    # the pods of each EndpointSlice, the node of all ready pods, the expected node, are there replicas?
+    # The pods of each EndpointSlice; the one node of all ready pods, or ""; the same, but counting starting
+    # pods while none is ready; and whether several pods do not terminate.
     "one pod": ([[READY_A]], "a", "a", False),
     "a pod that starts is expected to become ready": ([[STARTING_B]], "", "b", False),
     "a ready pod counts more than one that starts": ([[READY_A, STARTING_B]], "a", "a", True),
@@ -121,11 +122,11 @@ def test_a_service_with_egress_gets_an_endpoint_without_a_node_only_while_no_pod
 
 
 def test_the_changes_are_known_only_since_the_previous_view() -> None:
-    unnumbered = view([], [], [], CONFIGURATION)
+    unnumbered = view([], [], [], CONFIGURATION)  # no Services, EndpointSlices or Nodes
     first = with_changes(unnumbered, None)
     second = with_changes(view([service("web")], [], [], CONFIGURATION), first)
     assert second.changed_services(since=first.number) == {"default/web"}
-    assert with_changes(second, second).changed_services(since=first.number) is None
+    assert with_changes(second, second).changed_services(since=first.number) is None  # two views later
     assert second.changed_services(since=None) is unnumbered.changed_services(since=first.number) is None
 
 
@@ -135,7 +136,7 @@ def test_the_addresses_of_other_load_balancers_are_dropped_only_beside_an_own_on
         assert without_foreign_addresses(service("web", *status), CONFIGURATION.pools).ingress_ips == kept
 
 
-USERS = {
+USERS = {  # the Service's address, the host that has it, and whether a pool offers it on purpose
     "the pool offers the kubelet's address": (SINGLE, NODE_A, True),
     "the address only lies in a range": (IN_RANGE, NODE_A, False),
     "the kubelet does not report it": (SINGLE, NodeAddress("a", "eth1"), False),
@@ -147,7 +148,7 @@ USERS = {
 def test_a_service_may_have_the_address_of_a_host_only_if_a_pool_offers_it(address, user, is_offered) -> None:
     users = {ip_address(address): user}
     obstacle = find_pool_or_obstacle(service("web", address), CONFIGURATION, users, lb_class="")
-    # A speaker announces neither, but with `ServedByNode` the node's kernel replies to ARP for the Service.
+    # No speaker announces it.  `UsedByNode` is a conflict; with `ServedByNode`, the kernel replies to ARP.
     assert obstacle == (ServedByNode(("a",)) if is_offered else UsedByNode(ip_address(address), user))
     world = replace(view([], [], [], CONFIGURATION), node_addresses=users)
     assert pools_offer_node_addresses(world) is is_offered

@@ -57,7 +57,7 @@ def test_every_node_is_a_next_hop_and_serves(stage: Stage) -> None:
     stage.up()
     for router in stage.routers:
         stage.hops(router, WEB, stage.addresses)
-    assert stage.serving(WEB, 60) == set(stage.lan.nodes)
+    assert stage.serving(WEB, 60) == set(stage.lan.nodes)  # the router's ECMP spreads 60 requests over all
     statuses = wait_until(
         lambda: [each.get("status", {}) for each in stage.listed("ServiceBGPStatus")],
         lambda found: len(found) == 3 and all(each.get("peers") for each in found),
@@ -75,7 +75,7 @@ def test_every_node_is_a_next_hop_and_serves(stage: Stage) -> None:
         assert stage.metric("node-1", "metallb_bgp_notifications_sent", f'peer="{peer}"') is not None
     assert stage.metric("node-1", "metallb_speaker_announced", 'protocol="bgp"', f'ip="{WEB}"') == 1
     session = stage.session("node-1", "frr")
-    assert (session["state"], session["wanted"], session["sent"]) == ("Established", 1, 1)
+    assert (session["state"], session["wanted"], session["sent"]) == ("Established", 1, 1)  # prefixes
     stage.rest.delete("/api/v1/namespaces/default/services/web")
     for router in stage.routers:
         stage.hops(router, WEB, frozenset())
@@ -140,7 +140,7 @@ def test_attributes_reach_the_right_prefixes_and_change_while_they_run(stage: St
             stage.hops(router, "203.0.113.9", stage.addresses)
             assert communities(router, "203.0.113.9/32") == {frozenset()}
         assert {route.local_pref for route in stage.bird.known(f"{WEB}/32")} == {300}
-        assert {route.local_pref for route in stage.bird.known("203.0.113.9/32")} == {100}
+        assert {route.local_pref for route in stage.bird.known("203.0.113.9/32")} == {100}  # the default
         stage.change("BGPAdvertisement", "marked", localPref=50, communities=["1:2"], aggregationLength=26)
         for router in stage.routers:
             stage.hops(router, "198.51.100.0/26", stage.addresses)
@@ -209,7 +209,7 @@ def test_a_peers_node_selector_and_another_as_per_node(stage: Stage) -> None:
     stage.make("BGPAdvertisement", "ad")
     stage.service("web", WEB)
     stage.hops(stage.frr, WEB, stage.at("node-1", "node-2"))
-    assert stage.session("node-3", "second") == {}
+    assert stage.session("node-3", "second") == {}  # no such session
     stage.change("BGPPeer", "second", nodeSelectors=[{"matchLabels": {hostname: "node-3"}}])
     stage.hops(stage.frr, WEB, stage.at("node-1", "node-3"))
 
@@ -220,7 +220,7 @@ def test_both_families_over_one_session(stage: Stage) -> None:
     stage.make("BGPAdvertisement", "ad", communities=["1:2"])
     stage.service("web", WEB, WEB6)
     stage.hops(stage.frr, WEB, stage.addresses)
-    wide = frozenset(str(host.ipv6) for host in stage.lan.nodes.values())
+    wide = frozenset(str(host.ipv6) for host in stage.lan.nodes.values())  # the IPv6 next hops
     wait_until(
         lambda: {route.next_hop for route in stage.frr.known(f"{WEB6}/128")}, lambda found: found == wide
     )
@@ -265,7 +265,7 @@ def test_a_shared_address_is_announced_while_one_of_its_services_exists(stage: S
     stage.make("BGPPeer", "frr", **stage.towards(stage.frr))
     stage.make("BGPAdvertisement", "ad")
     stage.service("web", WEB)
-    stage.service("other", WEB, port=81)
+    stage.service("other", WEB, port=81)  # the default port is 80
     stage.hops(stage.frr, WEB, stage.addresses)
     for port in (80, 81):
         assert stage.serving(WEB, 6, port) <= set(stage.lan.nodes)
@@ -305,7 +305,7 @@ def test_an_l2_advertisement_comes_and_goes_beside_bgp(stage: Stage) -> None:
     stage.make("L2Advertisement", "lan")
     wait_until(
         lambda: [vip["answering"] for node in stage.lan.nodes for vip in stage.document(node)["vips"]],
-        lambda found: sorted(found) == [False, False, True],
+        lambda found: sorted(found) == [False, False, True],  # one of the three speakers answers ARP
     )
     wait_until(
         lambda: [each.get("status", {}).get("node") for each in stage.listed("ServiceL2Status")],
@@ -329,7 +329,7 @@ def test_a_drained_node_is_the_last_resort_and_an_excluded_one_withdraws(stage: 
     node = "/api/v1/nodes/node-1"
     # `crier drain` first lists addresses in this annotation, and at its end sets the label below.
     stage.rest.merge(node, {"metadata": {"annotations": {"crier.dev/drain": WEB}}})
-    # BIRD prefers the other nodes by LOCAL_PREF.  It does not use the community.
+    # node-1 keeps the route, but with LOCAL_PREF 0, so BIRD prefers the others.  It ignores the community.
     stage.hops(stage.bird, WEB, stage.at("node-2", "node-3"))
     first = str(stage.lan.nodes["node-1"].ipv4)
     leaving = {route.next_hop: route for route in stage.bird.known(f"{WEB}/32")}[first]
@@ -380,6 +380,7 @@ def test_drain_and_undrain_wait_until_the_routes_are_withdrawn_or_announced(stag
     (moved,) = found["moved"]
     assert (moved["before"], moved["after"]) == ("node-2, node-3", "node-1, node-2, node-3")
     assert (moved["addresses"], moved["unverified"]) == ([WEB], "")
+    # `graceful_shutdown` would list the peers that get the route with that community.
     carried = {"prefix": f"{WEB}/32", "peers": ["bird", "frr"], "graceful_shutdown": []}
     assert stage.document("node-1", "/routes")["routes"] == [carried], "it was waited for"
     stage.hops(stage.bird, WEB, stage.addresses)
@@ -412,7 +413,7 @@ def test_a_drain_is_refused_if_no_other_node_has_a_session(stage: Stage) -> None
     wait_until(lambda: stage.document("node-2", "/routes"), lambda found: not found["routes"])
     wait_until(lambda: stage.document("node-3", "/routes"), lambda found: not found["routes"])
     found = drain(stage, "drain", "node-1", 1)
-    (stuck,) = found["stuck"]
+    (stuck,) = found["stuck"]  # the addresses that cannot leave the node
     assert "no other node announces" in stuck["why"]
     annotations = (stage.rest.get("/api/v1/nodes/node-1") or {})["metadata"].get("annotations", {})
     assert "crier.dev/drain" not in annotations
@@ -421,7 +422,7 @@ def test_a_drain_is_refused_if_no_other_node_has_a_session(stage: Stage) -> None
 
 def test_the_status_of_a_service_follows_its_peers(stage: Stage) -> None:
     stage.peers()
-    stage.make("BGPAdvertisement", "ad", peers=["frr", "nobody"])
+    stage.make("BGPAdvertisement", "ad", peers=["frr", "nobody"])  # no BGPPeer is called "nobody"
     stage.service("web", WEB)
 
     def peers_by_node() -> dict[str, list[str]]:

@@ -51,7 +51,7 @@ def valid(stage: Stage) -> None:
 
 
 def announce_web_service(stage: Stage, **frr: Any) -> None:
-    """Create both sessions and a Service.  The session with BIRD must stay up."""
+    """Create both BGPPeers and a Service, and wait for BIRD's routes.  `frr` overrides FRR's spec."""
     stage.make("BGPPeer", "frr", **stage.towards(stage.frr, **frr))
     stage.make("BGPPeer", "bird", **stage.towards(stage.bird))
     stage.make("BGPAdvertisement", "ad")
@@ -61,7 +61,7 @@ def announce_web_service(stage: Stage, **frr: Any) -> None:
 
 def test_the_password_of_a_secret_and_its_change(stage: Stage) -> None:
     stage.frr.configure(stage.neighbours(password=ONE))
-    stage.secret("tor", ONE)
+    stage.secret("tor", ONE)  # creates or replaces a Secret of the type basic-auth with this password
     announce_web_service(stage, passwordSecret={"name": "tor"})
     since = stage.session(NODE, "bird")["since"]
     stage.hops(stage.frr, WEB, stage.addresses)
@@ -85,7 +85,7 @@ def test_a_secret_that_is_missing_or_of_the_wrong_type(stage: Stage) -> None:
         'configuration error: parsing peer frr secret type mismatch on "metallb-system"/"tor", '
         'type "kubernetes.io/basic-auth" is expected \nfailed to parse peer frr password secret'
     )
-    assert stage.session(NODE, "frr") == {}
+    assert stage.session(NODE, "frr") == {}  # only the faulty peer has no session
     assert stage.session(NODE, "bird")["state"] == "Established"
     wait_until(lambda: [reason for reason, _ in stage.events("BGPPeer", "frr", "metallb-system")],
                lambda found: "configurationError" in found)  # fmt: skip
@@ -109,7 +109,7 @@ def test_a_wrong_as_number_is_named(stage: Stage) -> None:
 
 @pytest.mark.parametrize(("mode", "up"), [("external", True), ("internal", False)])
 def test_a_dynamic_as(stage: Stage, mode: str, up: bool) -> None:
-    announce_web_service(stage, peerASN=None, dynamicASN=mode)
+    announce_web_service(stage, peerASN=None, dynamicASN=mode)  # the nodes' AS is not FRR's
     if up:
         stage.hops(stage.frr, WEB, stage.addresses)
     else:
@@ -156,6 +156,7 @@ def test_duplicate_router_ids_are_reported(stage: Stage) -> None:
     stage.hops(stage.frr, WEB, stage.addresses)
 
 
+# A fake router that answers the OPEN with noise, the first 20 of a message's 29 bytes, or nothing.
 GARBAGE = """
 import socket, sys, threading
 server = socket.create_server(("", 1790))
@@ -190,12 +191,13 @@ def test_a_peer_that_sends_noise_half_a_message_or_nothing(stage: Stage, what: s
         if why:
             wait_until(lambda: stage.session(NODE, "mad"), lambda found: why in found.get("last_error", ""))
         else:
-            session(stage, "mad", "OpenSent")
+            session(stage, "mad", "OpenSent")  # it still waits for the peer's OPEN
         assert stage.session(NODE, "bird")["state"] == "Established"
     finally:
         noise.popen.kill()
 
 
+# The kind and name of a resource, invalid fields for its spec, and a part of the speaker's error.
 FIELDS: list[tuple[str, str, dict[str, Any], str]] = [
     ("BGPPeer", "frr", {"myASN": 0}, "frr: spec.myASN: missing local ASN"),
     ("BGPPeer", "frr", {"peerASN": 0}, "frr: spec.peerASN: missing peer ASN and dynamicASN"),
@@ -241,10 +243,10 @@ def test_each_bad_field_is_named_and_nothing_else_changes(stage: Stage) -> None:
         restore = {key: before["spec"].get(key) for key in spec}
         stage.change(kind, name, **restore)
         valid(stage)
-    assert asked >= 12  # so many of the bad fields pass the CRD and reach the speaker
+    assert asked >= 12  # at least so many of the bad fields pass the CRD and reach the speaker
     assert since == {peer: stage.session(NODE, peer)["since"] for peer in ("frr", "bird")}
     assert stage.frr.fib()[WEB] == stage.bird.fib()[WEB] == stage.addresses
-    assert stage.metric(NODE, "metallb_k8s_client_config_stale_bool") == 0
+    assert stage.metric(NODE, "metallb_k8s_client_config_stale_bool") == 0  # the newest configuration is used
 
 
 def _accepted(stage: Stage, kind: str, name: str, spec: dict[str, Any]) -> bool:
@@ -260,7 +262,7 @@ def _accepted(stage: Stage, kind: str, name: str, spec: dict[str, Any]) -> bool:
 def test_a_frozen_router_affects_only_its_own_session(stage: Stage) -> None:
     announce_web_service(stage, holdTime="3s", keepaliveTime="1s")
     stage.hops(stage.frr, WEB, stage.addresses)
-    stage.frr.freeze()
+    stage.frr.freeze()  # stops its process; its kernel keeps the connection
     try:
         wait_until(
             lambda: stage.session(NODE, "frr"), lambda found: "hold timer expired" in found["last_error"]
@@ -290,7 +292,7 @@ def test_routes_of_a_router_never_reach_a_nodes_kernel(stage: Stage) -> None:
     try:
         labels = 'peer="172.30.0.120:179"'
         wait_until(lambda: (stage.metric(NODE, "metallb_bgp_updates_total_received", labels) or 0) >= 1)
-        wait_until(lambda: stage.frr.known("203.0.113.0/24"))
+        wait_until(lambda: stage.frr.known("203.0.113.0/24"))  # it is in FRR's BGP table
         routes = netns.run("ip", "-n", stage.lan.nodes[NODE].netns, "route")
         assert "203.0.113" not in routes
         assert stage.session(NODE, "frr")["state"] == "Established"
@@ -330,7 +332,7 @@ def test_an_unnumbered_peer_with_bfd(stage: Stage) -> None:
             lambda: stage.session(NODE, "link"),
             lambda found: (
                 [found.get(each) for each in ("address", "state", "sent", "bfd")]
-                == ["up0", "Established", 2, "Up"]
+                == ["up0", "Established", 2, "Up"]  # a prefix for each of the Service's addresses
             ),
         )
         fib = wait_until(stage.frr.fib, lambda routes: WEB in routes and "fd00:c71e:8::1" in routes)

@@ -2,6 +2,8 @@
 
 `programs(report_progress)` returns the paths of etcd, kube-apiserver, kubectl and, if there is one,
 kube-proxy.  Without an installed server, it builds all but etcd (`BUILT`) into `cache_directory()`.
+The script logs each build to the file `calls`, copies go.mod to `calls.mod`, and writes each package's name
+as its program.  `NotPossible` means that the machine lacks something, and a plain `LabError` a failed build.
 """
 
 from __future__ import annotations
@@ -54,7 +56,7 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     monkeypatch.setenv("CALLS", str(tmp_path / "calls"))
     monkeypatch.delenv("KUBEBUILDER_ASSETS", raising=False)
-    monkeypatch.setattr(gobuild, "GO_PLACES", ())
+    monkeypatch.setattr(gobuild, "GO_PLACES", ())  # where `go` is searched for besides PATH
     return tmp_path
 
 
@@ -72,7 +74,7 @@ def test_go_mod_replaces_each_staging_module_by_its_published_version() -> None:
     text = render_go_mod("1.34.4")
     assert "require k8s.io/kubernetes v1.34.4\n" in text
     assert "\tk8s.io/apiserver => k8s.io/apiserver v0.34.4\n" in text
-    assert text.count(" => ") == len(build.STAGING) == len(set(build.STAGING)) == 33
+    assert text.count(" => ") == len(build.STAGING) == len(set(build.STAGING)) == 33  # k8s.io/api etc.
     assert "gitVersion=v1.34.4" in linker_flags("1.34.4")
 
 
@@ -121,7 +123,7 @@ def test_the_programs_are_built_once(machine: Path, go: Callable[..., Path]) -> 
     assert first.apiserver.parent == cache_directory()
     assert first.apiserver.read_text() == "k8s.io/kubernetes/cmd/kube-apiserver\n"
     assert len(messages) == 1
-    assert "once" in messages[0]
+    assert "once" in messages[0]  # the user learns that only this run has to wait
     assert (machine / "calls.mod").read_text() == render_go_mod()
     assert programs(messages.append) == first
     assert len(messages) == 1
@@ -136,7 +138,7 @@ def test_the_newest_version_is_built_although_another_is_installed(
 ) -> None:
     executable(machine / "bin" / "kube-apiserver")
     go()
-    directory = build.build_newest(print)
+    directory = build.build_newest(print)  # a second version, newer than that of `programs`
     assert {path.name for path in directory.iterdir()} == {*BUILT, "kube-controller-manager"}
     assert f"require k8s.io/kubernetes v{build.NEWEST_VERSION}\n" in (machine / "calls.mod").read_text()
     assert directory != cache_directory()

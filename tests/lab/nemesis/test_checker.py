@@ -5,7 +5,8 @@ healthy nodes loses nothing; at rest, each VIP has one owner that serves it.  A 
 the nodes A, B and C (node-1 to node-3); times are seconds.  `exchange(at, node)` is a request that this node,
 the *server*, passes to a pod.  `send`, `lose` and `reset` take the time, the VIP's owner, and hops as
 (sender, receiver, TTL).  `act(kind, node, begin, end)` adds an event, `silence` removes a node's heartbeats,
-and `fail` does both.  `judge` returns the broken guarantees (`HarmKind`), and `found` is its expected result.
+and `fail` does both, by default for a network cut.  A flow needs its server and its pod's node, and a packet
+also its owner.  `judge` returns the broken guarantees (`HarmKind`), and `found` is its expected result.
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ def test_the_measured_silence_counts(measured, planned, found):
 def test_two_silences_are_one_if_the_node_answers_only_for_a_moment(between, found):
     story = open_flow("TCP")
     story.fail(A, 10, 13)
-    story.fail(A, 13 + between, 17)
+    story.fail(A, 13 + between, 17)  # a node has recovered only after it has answered for 0.5 s
     story.reset(17, B)
     assert story.judge() == found
 
@@ -75,7 +76,7 @@ def test_a_silence_that_a_connection_has_survived_excuses_nothing():
 
 def test_the_shortest_power_failure_may_end_a_connection():
     story = open_flow("TCP")
-    story.fail(A, 10, 11, Kind.POWER)
+    story.fail(A, 10, 11, Kind.POWER)  # the node was dead, and has lost its conntrack entries
     story.reset(12, A)
     assert story.judge() == []
 
@@ -91,7 +92,7 @@ def test_only_its_owner_and_its_server_may_lose_a_datagram(node, found):
 @pytest.mark.parametrize("kind", [Kind.DRAIN, Kind.UPGRADE, Kind.CRASH, Kind.PROXY, Kind.MOVE])
 def test_a_planned_event_or_a_restart_excuses_no_lost_datagram(kind):
     story = open_flow("UDP")
-    story.act(kind, A, 10, 12)
+    story.act(kind, A, 10, 12)  # UPGRADE and CRASH restart only the speaker, and PROXY kube-proxy
     story.lose(11, A)
     assert story.judge() == [HarmKind.LOST]
 
@@ -115,7 +116,7 @@ def test_a_new_flow_may_fail_with_another_node_only_if_balancing_chose_that_node
 @pytest.mark.parametrize(("small", "found"), [(A, []), (C, [HarmKind.LOST])])
 def test_a_small_mtu_excuses_only_a_node_that_the_flow_needs(small, found):
     story = Story("UDP", mtu=9000, small_node=small)  # that node has 1500
-    story.lose(1, A, (A, C, ASK), size=8000)
+    story.lose(1, A, (A, C, ASK), size=8000)  # C is only asked, so the flow does not need it
     assert story.judge() == found
 
 
@@ -125,7 +126,7 @@ def test_a_udp_flow_must_leave_a_drained_node_whose_pods_never_answer(is_drained
     story.fail(A, 10, 40, Kind.PODS)  # other nodes notice a failure of A's pods only by a drain
     if is_drained:
         story.act(Kind.DRAIN, A, 11, 40)
-    story.lose(30, B, (B, A, ASK))
+    story.lose(30, B, (B, A, ASK))  # long after the 8 s in which a UDP flow must leave such a node
     assert story.judge() == found
 
 
@@ -144,7 +145,7 @@ def test_a_segment_is_lost_if_the_client_repeats_it_without_an_acknowledgement(i
 def test_a_udp_flow_may_leave_only_a_node_that_has_failed(node, found):
     story = open_flow("UDP")
     story.fail(node, 10, 10.1)
-    story.exchange(11, C)
+    story.exchange(11, C)  # the flow has moved from A to C
     assert story.judge() == found
 
 
@@ -155,7 +156,7 @@ def test_a_udp_flow_may_leave_only_a_node_that_has_failed(node, found):
         (False, (A,), False, [HarmKind.UNSETTLED]),
         (False, (), True, [HarmKind.UNSETTLED]),
         (False, (A, B), True, [HarmKind.UNSETTLED]),
-        (True, (A, B), True, []),
+        (True, (A, B), True, []),  # with BGP, several owners are normal (ECMP)
         (True, (), True, [HarmKind.UNSETTLED]),
     ],
 )

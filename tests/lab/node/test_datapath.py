@@ -3,6 +3,7 @@
 `plan` turns Services and EndpointSlices into frontends (a port of a VIP with its backends), and `render`
 these into nftables rules.  `lost_backends` maps the UDP ports whose conntrack entries may be stale to their
 *current* backends.  `delete_udp_flows` deletes the entries that lead elsewhere, and returns their number.
+`ask_tcp` and `ask_udp` open a new flow, and return the backend's reply, which names its node, or None.
 """
 
 from __future__ import annotations
@@ -65,7 +66,7 @@ def _backends(*slices: dict[str, Any], node: str = "node-1", **spec: Any) -> dic
     }
 
 
-def test_cluster_takes_every_ready_endpoint_of_the_family() -> None:
+def test_the_policy_cluster_takes_every_ready_endpoint_of_the_family() -> None:
     backends = _backends(_slice("IPv4", (True, False)), _slice("IPv6"))
     assert backends == {
         (4, "tcp"): ["172.30.0.11:8080"],
@@ -75,7 +76,7 @@ def test_cluster_takes_every_ready_endpoint_of_the_family() -> None:
     }
 
 
-def test_local_takes_this_nodes_endpoints_or_none() -> None:
+def test_the_policy_local_takes_this_nodes_endpoints_or_none() -> None:
     local = _backends(_slice(), externalTrafficPolicy="Local", node="node-2")
     assert local[4, "tcp"] == ["172.30.0.12:8080"]
     nowhere = _backends(_slice("IPv4", (True, False)), externalTrafficPolicy="Local", node="node-2")
@@ -109,7 +110,7 @@ def test_the_order_of_the_slices_does_not_change_the_plan(slices: list[dict[str,
 
 def test_nothing_planned_is_still_a_whole_ruleset() -> None:
     assert "dnat to" not in render([])
-    assert render([]).count("delete table") == 2  # IPv4 and IPv6
+    assert render([]).count("delete table") == 2  # the old rules for IPv4 and IPv6 are still removed
 
 
 def test_packets_for_a_frontend_without_backends_are_dropped() -> None:
@@ -175,7 +176,7 @@ def test_tcp_and_udp_reach_a_backend_here_or_elsewhere(
 @pytest.mark.netns
 @pytest.mark.parametrize("vip", [VIP4, VIP6], ids=["v4", "v6"])
 @pytest.mark.variants
-def test_several_backends_share(network: tuple[Lan, Processes], vip: IPv4Address | IPv6Address) -> None:
+def test_flows_reach_each_backend(network: tuple[Lan, Processes], vip: IPv4Address | IPv6Address) -> None:
     lan, _ = network
     _program(lan, "node-1", "node-2")
     # the probability that 24 random choices are all the same is one in eight million
@@ -210,6 +211,7 @@ def test_a_vip_with_nowhere_to_go_is_silent(
     network: tuple[Lan, Processes], vip: IPv4Address | IPv6Address
 ) -> None:
     lan, _ = network
+    # The drop rule needs a packet that is forwarded, so node-1 loses the VIP, but still gets its frames.
     netns.ip(lan.nodes["node-1"].netns, f"addr del {vip}/{vip.max_prefixlen} dev eth0")
     with_route = f"neigh add {vip} lladdr {lan.nodes['node-1'].mac} dev eth0"
     netns.ip(lan.client.netns, with_route)
@@ -220,7 +222,7 @@ def test_a_vip_with_nowhere_to_go_is_silent(
 
 
 def _count_icmp_unreachables(version: int) -> int:
-    """Returns how many "destination unreachable" errors the current network namespace has received."""
+    """Return how many "destination unreachable" errors the current network namespace has received."""
     counters = Path("/proc/thread-self/net", "snmp" if version == 4 else "snmp6")
     rows = [line.split() for line in counters.read_text(encoding="ascii").splitlines()]
     if version == 6:
@@ -254,7 +256,7 @@ def test_a_udp_flow_leaves_a_backend_that_is_gone(
 def test_a_tcp_connection_is_reset_when_the_vip_moves(
     network: tuple[Lan, Processes], vip: IPv4Address | IPv6Address, backend: str
 ) -> None:
-    """The new node has no conntrack entry, so it selects a backend that does not know the connection."""
+    """node-2 has no conntrack entry.  Even the same backend sees an unknown connection, because of SNAT."""
     lan, _ = network
     _program(lan, "node-1")
     _program(lan, backend, on="node-2")

@@ -38,11 +38,11 @@ def start_with_host_pings(seed: int, size: int, **settings: Any) -> Simulation:
 
 @for_each_seed
 @pytest.mark.parametrize("size", [2, 3, 4, 12])
-def test_the_failure_of_a_host_is_detected_sooner(seed: int, size: int) -> None:
+def test_the_failure_of_a_host_is_detected_in_about_100_ms(seed: int, size: int) -> None:
     simulation = start_with_host_pings(seed, size)
     simulation.crash("n1")
     seconds = wait_until_unreachable(simulation, "n1")
-    # A watcher votes 56 ms after the host's first unanswered ping, which leaves within one interval.
+    # A watcher votes 56 ms after the host's first unanswered ping, which leaves within one interval (40 ms).
     assert min(seconds) > 0.05
     assert max(seconds) < 0.06 + DEFAULT_HOST_TIMING.interval + 0.005
 
@@ -78,7 +78,7 @@ def test_those_that_need_a_vote_get_it_first(seed: int) -> None:
         assert isinstance(suspicion, Suspect)
         return suspicion
 
-    def vote_against_n1(detector, now: float) -> list[Effect]:
+    def vote_against_n1(detector, now: float) -> list[Effect]:  # as if direct and indirect pings had failed
         watched = detector._watched["n1"]
         watched.note_ping(now)
         return detector._suspect(watched.member, watched.suspect(watched.begin_check(now), now), now)
@@ -92,6 +92,7 @@ def test_those_that_need_a_vote_get_it_first(seed: int) -> None:
         Suspect(simulation.hosts["n1"].core.table.me.incarnation, "n1", watcher_1), now
     )
     silent = detector_2._watched["n1"]
+    # Two of three votes decide.  A packet repeats the votes that its sender has received.
     assert voters(vote_against_n1(detector_2, now)) == {must_act[0]: [watcher_2, watcher_1]}
     assert now < silent.state.vote_at < now + 0.02  # the time at which `send_to_all` is due
     assert voters(detector_2._vote_sender.send_to_all(silent.member, silent.state, now)) == {
@@ -110,7 +111,7 @@ def test_the_end_of_a_process_is_detected_at_once(seed: int, size: int) -> None:
 
 @for_each_seed
 def test_a_busy_member_notices_that_all_others_have_ended(seed: int) -> None:
-    """It reads their last packets only after it has noticed the end of their connections."""
+    """After its freeze, n0 sees their connections end, and then reads old packets, which prove no life."""
     simulation = start_with_host_pings(seed, 3)
     simulation.freeze("n0", 1.0)
     for name in ("n1", "n2"):
@@ -138,7 +139,7 @@ def test_without_a_connection_the_next_ping_shows_the_end_of_a_process(seed: int
     simulation = start_with_host_pings(seed, 5)
     for host in simulation.hosts.values():
         for address in host.connections:
-            simulation._change_connection(host, address, is_open=False)
+            simulation._change_connection(host, address, is_open=False)  # closes the idle TCP connection
     simulation.run(2.0)
     simulation.log.clear()
     at = simulation.now
@@ -222,8 +223,9 @@ def test_after_one_or_two_longer_pauses_a_member_gets_more_time(seed: int, size:
     at = simulation.now
     simulation.crash("n1")
     simulation.run(1.0)
-    # The silence of a host that pauses so often proves nothing.  The next ping to the member counts.
-    # A ping may be late by the fraction `COALESCING`, and the timeout is `PAUSE_MARGIN` times the pause.
+    # After so many pauses, the host's silence is ignored, so only the next ping to the member finds the
+    # crash.  That ping may be late by the fraction `COALESCING` of its interval, and times out after
+    # `PAUSE_MARGIN` (1.5) times the pause.  The votes need `VOTING_TIME` (4 ms), doubled as a margin.
     next_ping = (1 + COALESCING) * simulation.hosts["n0"].core.config.watch_interval
     assert (
         max(first_reports(simulation, Unreachable).values()) - at
@@ -282,6 +284,6 @@ def test_a_member_whose_host_answers_needs_fewer_pings() -> None:
         simulation.run(1.0)
         simulation.packets = 0
         simulation.run(10.0)
-        return simulation.packets
+        return simulation.packets  # UDP only, without ICMP
 
     assert packets(ping_hosts=True) < 0.5 * packets(ping_hosts=False)

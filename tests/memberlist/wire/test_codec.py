@@ -80,7 +80,7 @@ ODD_OBJECTS = st.recursive(
 )
 
 
-@given(st.integers(0, 13), ODD_OBJECTS, st.booleans())
+@given(st.integers(0, 13), ODD_OBJECTS, st.booleans())  # the type bytes of messages are 0 to 13
 def test_any_object_is_a_message_or_an_error(kind: int, value: object, new_types: bool) -> None:
     data = bytes((kind,)) + msgpack.packb(value, use_bin_type=new_types)
     try:
@@ -118,6 +118,7 @@ MISSING_BYTES = {
     "indirect nack int 2": b"\x81\xa4Nack\x02",
     "pns state negative": b"\x81\xa5State\xff",
 }
+# The first word of a row's name is its struct.  Rows about other inputs are left out.
 ROWS = [row for row in TOLERANCE if row["name"].split()[0] in BODIES]
 
 
@@ -158,7 +159,7 @@ def packed(**fields: object) -> bytes:
     [
         (MessageType.ALIVE, {"Meta": bytes(513)}, "Meta"),
         (MessageType.ALIVE, {"Meta": [1] * 513}, "Meta"),
-        (MessageType.ALIVE, {"Addr": bytes(5)}, "Addr"),
+        (MessageType.ALIVE, {"Addr": bytes(5)}, "Addr"),  # neither IPv4 nor IPv6
         (MessageType.ALIVE, {"Port": 65536}, "Port"),
         (MessageType.ALIVE, {"Incarnation": 1 << 32}, "Incarnation"),
         (MessageType.ALIVE, {"Incarnation": -1}, "Incarnation"),
@@ -179,24 +180,25 @@ def test_errors_name_the_message_and_the_field(
 
 
 def test_versions_may_be_nil_or_more_than_six_as_in_go() -> None:
-    assert codec.decode(b"\x04" + packed(Vsn=None)) == Alive(0, "", b"", 0, None, b"")  # `Vsn` is last
+    # The fields are Incarnation, Node, Addr, Port, Meta and Vsn.  Missing ones get Go's zero values.
+    assert codec.decode(b"\x04" + packed(Vsn=None)) == Alive(0, "", b"", 0, None, b"")
     assert codec.decode(b"\x04" + packed(Vsn=bytes(7))) == Alive(0, "", b"", 0, None, bytes(7))
 
 
 def test_a_push_pull_never_carries_nil_versions() -> None:
     """Missing versions in a member list crash some Go programs, so they are sent as zeros."""
-    state = PushNodeState("a", b"", 0, None, 1, 0, b"")
+    state = PushNodeState("a", b"", 0, None, 1, 0, b"")  # an entry of that list; the last field is `Vsn`
     assert codec.NODE_STATE.decode(codec.NODE_STATE.encode(state)).vsn == bytes(6)
 
 
 @pytest.mark.parametrize(
     ("message", "named"),
     [
-        (Ping(1 << 32, "a"), "Ping SeqNo"),
+        (Ping(1 << 32, "a"), "Ping SeqNo"),  # sequence numbers and incarnations are uint32
         (Ping(-1, "a"), "Ping SeqNo"),
-        (Ping(1, "a", b"abc"), "Ping SourceAddr"),
+        (Ping(1, "a", b"abc"), "Ping SourceAddr"),  # an address has 4 or 16 bytes
         (Ping(1, "a", bytes(4), 65536, "b"), "Ping SourcePort"),
-        (Ping(1, "\ud800"), "Ping Node"),
+        (Ping(1, "\ud800"), "Ping Node"),  # a lone surrogate has no UTF-8
         (Ack(-1), "Ack SeqNo"),
         (Nack(1 << 32), "Nack SeqNo"),
         (Suspect(-1, "a", "b"), "Suspect Incarnation"),
@@ -213,14 +215,14 @@ def test_an_invalid_field_is_named(message: PacketMessage, named: str) -> None:
 
 
 def test_other_message_types_are_refused_in_a_packet() -> None:
-    # These are unknown, or belong to TCP, or are wrappers that were removed before.
+    # Only 0 to 5, 8 and 11 are single messages.  Others are unknown, only for TCP, or wrappers such as a CRC.
     for kind in (*range(6, 8), 9, 10, *range(12, 256)):
         with pytest.raises(DecodeError, match=f"type {kind} "):
             codec.decode(bytes((kind, 0x80)))
 
 
 def test_a_message_has_a_size_limit() -> None:
-    fits = packed(Payload=bytes(MAX_BODY - 20))
+    fits = packed(Payload=bytes(MAX_BODY - 20))  # 20 bytes leave room for the map and its key
     assert isinstance(codec.decode(b"\x02" + fits), Ack)
     with pytest.raises(DecodeError, match="at most"):
         codec.decode(b"\x02" + packed(Payload=bytes(MAX_BODY)))
@@ -292,7 +294,7 @@ def test_many_items_are_refused_before_they_come() -> None:
         measure(b"\xdc\x00\x80" * 40)  # nested arrays of 128 items, together more than `MAX_ELEMENTS`
     assert (
         measure(b"\xdc" + struct.pack("!H", MAX_ELEMENTS - 1) + bytes(MAX_ELEMENTS - 1)) == MAX_ELEMENTS + 2
-    )
+    )  # the array itself counts as an item; it has a head of three bytes, and one byte for each item
 
 
 TIMESTAMP = re.compile(rb"(?:[\xd4-\xd8]|\xc7.|\xc8..|\xc9....)\xff", re.DOTALL)

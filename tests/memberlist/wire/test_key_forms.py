@@ -8,7 +8,7 @@ forms in which to send: `FIRST` is form 0 alone, and `ALL` is one packet in form
 
 A peer gets the form of its last packet.  It gets `ALL` before its first packet, and for
 `FORM_CHANGE_GRACE_PERIOD` (60 s) after its form has changed, because anybody can replay a packet with the
-peer's address.
+peer's address.  A peer that `decrypts_all_forms` always gets one packet, and never in the `SHORT` form.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from memberlist.wire.peer_forms import ALL, FIRST, FORM_CHANGE_GRACE_PERIOD, MAX
 from tests.memberlist.local_members import address_of, config, member_names
 from tests.tools.waiting import PATIENCE, until
 
-SECRET = b"K6Yl0q5mWb2s1l9RkQ3u7A"
+SECRET = b"K6Yl0q5mWb2s1l9RkQ3u7A"  # as MetalLB generates it: 22 characters of base64
 NONCE = bytes(NONCE_SIZE)
 KEY_0_16_1 = (SECRET + hashlib.sha256().digest())[:32]
 KEY_0_16_2 = hashlib.sha256(SECRET).digest()
@@ -46,7 +46,7 @@ def test_a_ring_reads_and_writes_each_form() -> None:
 
 
 def test_the_start_of_a_passphrase_is_no_key() -> None:
-    """Only a secret that MetalLB has generated gets the short form: a passphrase's start can be guessed."""
+    """Only a secret in the format of `SECRET` gets the short form: a passphrase's start can be guessed."""
     passphrase = b"metallb-secret-for-7Qx2mKp9LwZr4TnB"
     payload = Keyring([passphrase[:16]]).encrypt(b"text", aad=b"", nonce=NONCE)
     with pytest.raises(DecodeError, match="no installed keys"):
@@ -58,7 +58,7 @@ def test_all_forms_of_a_key_come_and_go_together() -> None:
     payload = old.encrypt(b"text", aad=b"", nonce=NONCE)
     ring.add(metallb_key(SECRET))
     ring.use(KEY_0_16_1)  # the primary key; a ring knows a key by its form 0
-    assert (len(ring), ring.forms) == (2, 3)
+    assert (len(ring), ring.forms) == (2, 3)  # two keys, of which the primary has three forms
     assert Keyring([KEY_0_16_2]).decrypt(ring.encrypt(b"a", aad=b"", nonce=NONCE, form=1), aad=b"") == b"a"
     assert ring.decrypt(payload, aad=b"") == b"text"
     ring.remove(bytes(metallb_key(b"old")))
@@ -72,9 +72,9 @@ def test_a_large_message_in_the_second_form_is_read() -> None:
     nodes = tuple(PushNodeState(f"node{n}", bytes(4), 7946, None, n, 0, b"\1\5\2\0\0\0") for n in range(2000))
     message = PushPull(join=True, nodes=nodes)
     theirs = Wire(Keyring([KEY_0_16_2]), compress=False)
-    data = stream.encode(message, theirs, dialling=True, nonce=NONCE)
+    data = stream.encode(message, theirs, dialling=True, nonce=NONCE)  # as the TCP client sends it
     assert len(data) > stream.MAX_UNCHECKED
-    reader = stream.Reader(Wire(Keyring.metallb(SECRET)), accepted=True)
+    reader = stream.Reader(Wire(Keyring.metallb(SECRET)), accepted=True)  # the TCP server
     assert reader.feed(data) == message
     assert reader.form == 1
 
@@ -116,7 +116,7 @@ def test_a_member_that_reads_all_forms_gets_one_packet() -> None:
 def test_only_a_member_that_knows_no_other_form_gets_the_short_one() -> None:
     forms = PeerForms()
     forms.record(PEER, 0, 0.0)
-    forms.record(PEER, SHORT, 0.0)
+    forms.record(PEER, SHORT, 0.0)  # a change: the grace period adds `ALL` to the new form
     assert forms.choose(PEER, 0.0) == (*ALL, SHORT)
     assert forms.choose(PEER, FORM_CHANGE_GRACE_PERIOD) == (SHORT,)
     forms.set_member(PEER, decrypts_all_forms=True)
@@ -133,7 +133,7 @@ def test_forged_addresses_fill_no_memory() -> None:
 
 def test_a_single_form_needs_no_choice() -> None:
     for keyring in (None, Keyring(), Keyring([KEY_0_16_1])):
-        assert Wire(keyring).choose_forms(PEER, 0.0) == FIRST
+        assert Wire(keyring).choose_forms(PEER, 0.0) == FIRST  # one packet even for an unknown peer
 
 
 # ------------------------------------------------------------------------------------ members on loopback

@@ -3,7 +3,8 @@
 Such a node *yields*: its routes get worse attributes.  Its open connections then go to other nodes, which
 reset them, unless they are `persistent` and forward them back.  `working` nodes are up; `serving` ones also
 have a speaker and kube-proxy.  Strings have a letter for each node.  `peer` and `ad` build a BGPPeer (`tor`)
-and a BGPAdvertisement.  `Path` takes a route's communities first.
+and a BGPAdvertisement.  `Path` takes a route's communities first.  By default, the nodes are a, b and c, a is
+cordoned, a and b have a ready pod, and b and c work, serve and are persistent.
 """
 
 from __future__ import annotations
@@ -78,7 +79,7 @@ class Speaker:
         pytest.param(make_view(cordon="abc"), {}, NORMAL, id="all are cordoned"),
         pytest.param(make_view(local=True, cordon="ab"), {}, NORMAL, id="all with pods are cordoned"),
         pytest.param(make_view(), {"serving": ""}, NORMAL, id="no other serves"),
-        pytest.param(make_view(), {"persistent": "b"}, NORMAL, id="one would reset"),
+        pytest.param(make_view(), {"persistent": "b"}, NORMAL, id="one would reset"),  # c is not persistent
         pytest.param(make_view(), {"persistent": "b", "working": "b"}, YIELDED, id="that one is dead"),
         pytest.param(make_view(local=True), {"persistent": "b"}, YIELDED, id="that one has no route"),
     ],
@@ -98,6 +99,7 @@ def test_the_as_path_stays_valid():
 
 
 def test_a_route_that_fills_a_message_yields_without_a_longer_as_path():
+    # These communities leave room in a 4096-byte UPDATE for one more, but not for another AS number as well.
     full = [f"large:1:1:{number}" for number in range(255)] + [f"1:{number}" for number in range(227)]
     ads = [ad(f"ad{start}", communities=full[start : start + 50]) for start in range(0, len(full), 50)]
     path = Speaker(more_ads=ads).path(make_view())
@@ -111,14 +113,14 @@ def test_a_cordon_and_its_end_change_only_the_paths():
         routes = speaker.plan(view)
         assert list(routes.by_peer["tor"].values()) == [wanted]
         decisions.append(routes.decisions)
-    assert decisions[0] is decisions[2]
+    assert decisions[0] is decisions[2]  # the results for each Service were not computed again
 
 
 def test_a_service_that_is_deleted_while_the_pools_change_leaves_nothing_behind():
     speaker = Speaker()
     speaker.plan(make_view())
     routes = speaker.plan(replace(make_view(), services={}, configuration=configuration()), serving="b")
-    assert (routes.decisions, speaker.reads) == ({}, 1)
+    assert (routes.decisions, speaker.reads) == ({}, 1)  # only the first plan has read the other nodes
 
 
 def test_other_nodes_do_not_concern_a_cordoned_node_without_routes():
@@ -138,7 +140,7 @@ def test_a_shared_address_stays_while_one_service_needs_the_node():
     services = [service(name, WEB4, local=True) for name in ("web", "mail")]
     slices = [slice_of("web", A, B), slice_of("mail", A)]
     speaker, view = Speaker(), cluster_view(*services, slices=slices, nodes=make_view().nodes.values())
-    assert speaker.path(view) == NORMAL
+    assert speaker.path(view) == NORMAL  # the only pod of `mail` is on a
     assert speaker.path(replace(view, services={"default/web": services[0]})) == YIELDED
 
 

@@ -66,7 +66,7 @@ class FakeSockets:
         self.sent.append((self.link.name, frame))
 
     def request_from_kernel_address(self, target: bytes, mac: bytes) -> bool:
-        """Do what `PacketSockets` does for a node with addresses in 192.0.2.0/24."""
+        """Send an ARP request as the node 192.0.2.99/24.  Return False for a target outside its subnet."""
         if is_near := target[:3] == V4[:3]:
             self.send(arp.unicast_request(self.link.mac, ip_to_bytes("192.0.2.99"), target, mac))
         return is_near
@@ -108,14 +108,14 @@ def driving(nursery: trio.Nursery, *links: Link) -> Iterator[tuple[Layer2Driver,
 async def test_a_query_that_waits_gets_its_reply_before_the_vip_goes_to_another_speaker(fake_sockets):
     """Speaker b has read the same ARP request just before it took over, so only a can still reply."""
     plane = DataPlane(DataPlaneSettings("a"), Config.local(name="a"), Excluded(()))
-    ours, lans = socket.socketpair(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+    ours, lans = socket.socketpair(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)  # eth0's ARP socket
     async with trio.open_nursery() as plane.l2._nursery:
         plane.l2._apply(plane.l2.layer2.set_links([ETH0], 0.0))
         plane.l2.set_vips([ip_to_bytes(VIP)])
-        # Speaker a is the first of two candidates, so it responds.
+        # Speaker a is the first of the VIP's two equally good candidates, so it responds once it has joined.
         apply_state(plane.ownership, desired_state("a", "b", tiers=(2,)), 0.0)
         plane._perform(plane.core.handle_joined(0.0))
-        set_reachable(plane.ownership, {"b"}, 0.0)
+        set_reachable(plane.ownership, {"b"}, 0.0)  # gossip reaches b
     assert plane.ownership.is_responding
     with ours, lans:
         plane.l2._sockets[ETH0.index].arp = ours
@@ -135,16 +135,16 @@ async def test_announcements_wait_while_an_interface_is_full(fake_sockets, autoj
     async with trio.open_nursery() as nursery:
         with driving(nursery, ETH0) as (driver, _):
             nursery.start_soon(driver._repeat_gratuitous)
-            fake_sockets.errors["eth0"] = Full()
+            fake_sockets.errors["eth0"] = Full()  # the socket's send buffer is full
             for number in range(200):
                 driver.start_responding(ip_to_bytes(f"192.0.2.{number}"), None)
                 driver.schedule_gratuitous(ip_to_bytes(f"192.0.2.{number}"), None)
             for _ in range(5):
-                # It returns the number of announcements that it has tried to send, and keeps for a retry.
+                # Each call tries the same `MAX_SENDS` announcements again, and returns their number.
                 assert driver.flush_gratuitous() == MAX_SENDS, "what waits is bounded"
             assert fake_sockets.sent == []
             del fake_sockets.errors["eth0"]
-            await trio.sleep(0.03)
+            await trio.sleep(0.03)  # before the second round: 200 VIPs have two frames each
             assert len(set(fake_sockets.sent)) == len(fake_sockets.sent) == 400, (
                 "each once, and not with the next round"
             )
@@ -178,6 +178,7 @@ async def test_an_interface_that_cannot_be_opened_is_tried_again(fake_sockets, a
             del fake_sockets.errors["open"]
             await trio.sleep(2.0)
             assert fake_sockets.opened == ["eth0"]
+            # The new socket has joined the solicited-node multicast group of `V6`.
             assert driver._sockets[2].groups == driver.layer2.groups(2) != set()  # type: ignore[attr-defined]
 
 
@@ -208,7 +209,7 @@ def test_after_lost_netlink_events_the_rest_is_read_before_a_new_dump() -> None:
     follower = LinkFollower(LinkTable(Excluded([])))
     read_messages(sock, follower)  # type: ignore[arg-type]
     assert sock.sent == [netlink.encode_link_dump(1)]  # with sequence number 1
-    assert not follower.synced
+    assert not follower.synced  # until the dump has arrived
 
 
 # Prints the number of joined groups after each step.  The fourth number counts sockets, with 200 groups each.

@@ -25,10 +25,10 @@ from speaker.ipc.messages import MAX_BRIDGE_PORTS
 from tests.speaker.dataplane.l2.link_tables import PERMANENT, link_seen, link_table
 from tests.speaker.lan import Station, lan
 
-SUBNET, SINGLE = "192.0.2.7/24", "10.244.1.0/32"
+SUBNET, SINGLE = "192.0.2.7/24", "10.244.1.0/32"  # a /32, a /128 or a link-local address is no subnet
 
 
-def address(text: str) -> AddressSeen:
+def address(text: str) -> AddressSeen:  # the message for a new address on eth0
     parsed = ip_interface(text)
     return AddressSeen(2, parsed.packed, PERMANENT, parsed.network.prefixlen)
 
@@ -47,7 +47,7 @@ def find_reach(table: LinkTable) -> Reach:
         ("geneve", Reach.PODS, Reach.TUNNEL),
         ("tun", Reach.PODS, Reach.TUNNEL),
         ("veth", Reach.PODS, Reach.LAN),
-        ("netkit", Reach.PODS, Reach.LAN),
+        ("netkit", Reach.PODS, Reach.LAN),  # like a veth
         ("openvswitch", Reach.PODS, Reach.LAN),
     ],
 )
@@ -83,7 +83,7 @@ BRIDGE_WITH_A_LOOP = (
         ((BRIDGE, link_seen(3, "b", kind="vxlan", master=2)), Reach.PODS, Reach.TUNNEL),
         ((link_seen(kind="vlan", lower=3), link_seen(3, "b", kind="vxlan")), Reach.PODS, Reach.TUNNEL),
         ((link_seen(kind="vlan", lower=3), link_seen(3, "b", kind="veth")), Reach.PODS, Reach.LAN),
-        (BRIDGE_WITH_A_LOOP, Reach.PODS, Reach.PODS),
+        (BRIDGE_WITH_A_LOOP, Reach.PODS, Reach.PODS),  # both ends of a veth pair are the bridge's only ports
     ],
 )
 def test_an_interface_leads_where_those_below_it_lead(links, without_subnet, with_subnet):
@@ -91,7 +91,7 @@ def test_an_interface_leads_where_those_below_it_lead(links, without_subnet, wit
     assert find_reach(table) == without_subnet
     table.handle(address(SUBNET))
     assert find_reach(table) == with_subnet
-    assert bool(table.subnets()) == (with_subnet != Reach.PODS)
+    assert bool(table.subnets()) == (with_subnet != Reach.PODS)  # a subnet of pods is not listed
 
 
 def test_a_veth_that_loses_its_address_still_leads_to_its_lan() -> None:
@@ -107,7 +107,7 @@ def test_a_veth_that_loses_its_address_still_leads_to_its_lan() -> None:
 @pytest.mark.parametrize(("prefix", "reach"), [(24, Reach.LAN), (32, Reach.PODS)])
 def test_a_route_without_a_gateway_can_give_the_subnet(prefix: int, reach: Reach) -> None:
     (link,) = link_table(link_seen(kind="veth")).list_usable_links(
-        {2: {Subnet.of(bytes((192, 0, 2, 9)), prefix)}}
+        {2: {Subnet.of(bytes((192, 0, 2, 9)), prefix)}}  # such routes, by the interface's index
     )
     assert link.reach == reach
 
@@ -115,8 +115,8 @@ def test_a_route_without_a_gateway_can_give_the_subnet(prefix: int, reach: Reach
 async def test_the_control_plane_learns_the_ports_of_a_bridge(monkeypatch: pytest.MonkeyPatch) -> None:
     plane = DataPlane(DataPlaneSettings("a"), Config.local(name="a"), Excluded(()))
     opened: list[object] = []
-    monkeypatch.setattr(plane.l2, "_open", opened.append)
-    monkeypatch.setattr("speaker.dataplane.l2.driver.read_routes", lambda: ({}, frozenset()))
+    monkeypatch.setattr(plane.l2, "_open", opened.append)  # `_open` opens an interface's packet sockets
+    monkeypatch.setattr("speaker.dataplane.l2.driver.read_routes", lambda: ({}, frozenset()))  # no routes
 
     def report(*messages: LinkSeen | LinkGone) -> dict[str, tuple[int, ...]]:
         for message in messages:
@@ -133,7 +133,7 @@ async def test_the_control_plane_learns_the_ports_of_a_bridge(monkeypatch: pytes
         "eth1": (),
     }
     assert report(LinkGone(10))["br0"] == (200,)
-    assert report(*pods)["br0"] == (200, *range(10, 9 + MAX_BRIDGE_PORTS))
+    assert report(*pods)["br0"] == (200, *range(10, 9 + MAX_BRIDGE_PORTS))  # cut off at 64 of the 101 ports
     # Once each for br0, eth1 and the overlay.
     assert len(opened) == 3, "a new port opens no socket again, and announces no VIP"
 
@@ -152,7 +152,7 @@ def show(station: Station) -> dict[str, list[object]]:
 
 @pytest.mark.netns
 def test_the_interfaces_of_real_plugins() -> None:
-    with lan(["a", "pod"]) as (a, pod):
+    with lan(["a", "pod"]) as (a, pod):  # two network namespaces, each with eth0 in a subnet
         for command in (
             "link add cilium_vxlan up type vxlan external dstport 8472",
             "link add cilium_host up type veth peer name cilium_net",

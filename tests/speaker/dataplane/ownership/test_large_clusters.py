@@ -9,11 +9,12 @@ The speaker under test is "a", and its peers are n0, n1 and so on.  `Ownership` 
     start_with_peers(*names)                      gossip's table (`add` replaces a member), and a's `Peers`
 
 `tiers=(n,)` makes all n candidates equally good, so that the VIP stays with its owner.  A cluster is large
-above `LARGE`, 50 nodes; there a node that reaches less than a tenth takes no VIPs.  Only the first
-`WITNESSES`, 10 candidates, test a VIP and remind its owner (`is_witness`).  Gossip shares a VIP's `Record`:
-(version, owner, responder).  At each `refresh`, `Peers` reads the members of `mark_member_changed`; its
-`tick` returns ARP pings to their nodes.  A node is `away` if only its speaker is down.  `speakers` are the
-peers that gossip knows, reachable or not.  To *watch* a member is to ping it.
+above `LARGE`, 50 nodes.  There a node that is alone takes no VIPs, and one that reaches less than a tenth
+takes a VIP only as one of its first `WITNESSES`, 10 candidates.  Only the first 10 running candidates test a
+VIP and remind its owner (`is_witness`).  Gossip shares a VIP's `Record`: (version, owner, responder).  At
+each `refresh`, `Peers` reads the members of `mark_member_changed`; its `tick` returns ARP pings to their
+nodes.  A node is `away` if only its speaker is down.  `speakers` are the peers that gossip knows, reachable
+or not.  To *watch* a member is to ping it.  `decision_count` counts how often a VIP's owner was considered.
 """
 
 from __future__ import annotations
@@ -76,12 +77,12 @@ def count_calls(work):
 def test_the_packets_for_an_event_of_one_node_grow_no_faster_than_the_cluster(event):
     def count_packets(size):
         cluster = LargeCluster(size, 2 * size)  # nodes and VIPs; `places` has the owner of each VIP
-        node = cluster.find_victim(set())
+        node = cluster.find_victim(set())  # one with an average number of VIPs
         its_vips = {vip for vip, owner in cluster.places.items() if owner == node}
         # `happen` causes an event, runs for some seconds, and returns the number of packets.
         per_idle_second = cluster.happen("nothing", "", seconds=1.0)
         packets = cluster.happen(event, node, seconds=4.0) - 4 * per_idle_second
-        moved_vips = cluster.taken.keys()
+        moved_vips = cluster.taken.keys()  # an update restarts only the speaker, so its node keeps the VIPs
         assert moved_vips == (its_vips if event == "power-off" else set())
         assert cluster.announced <= its_vips, "no other VIP gets gratuitous ARP"
         return packets
@@ -135,7 +136,7 @@ def start_without_the_list_of_members(size):
 
 def test_a_starting_speaker_takes_no_vip_while_the_list_of_members_is_on_its_way():
     core, members = start_without_the_list_of_members(size=LARGE + 1)
-    list(core.tick(JOIN_TIMEOUT + 1))
+    list(core.tick(JOIN_TIMEOUT + 1))  # past the timeout of a small cluster
     assert not core.ownership.owns(VIP)
 
     members.add("n0")
@@ -147,7 +148,7 @@ def test_a_starting_speaker_takes_no_vip_while_the_list_of_members_is_on_its_way
 
 @pytest.mark.parametrize(("size", "wait"), [(LARGE, 1.0), (LARGE + 1, LARGE_JOIN_TIMEOUT)])
 def test_a_starting_speaker_responds_in_the_end_if_the_list_never_comes(size, wait):
-    core, _ = start_without_the_list_of_members(size)
+    core, _ = start_without_the_list_of_members(size)  # only a large cluster waits for the list, for 10 s
     list(core.tick(wait))
     list(core.tick(wait + 1))
     assert core.ownership.owns(VIP)
@@ -160,7 +161,7 @@ def test_a_member_that_returns_costs_no_work_for_the_vips_that_wait_for_a_decisi
         apply_state(ownership, DesiredState(1, vips), 0.0)
         while ownership.has_queued_work:
             ownership.tick(0.0)
-        ownership.update_members(PeerView({"a", "n0"}), 1.0)
+        ownership.update_members(PeerView({"a", "n0"}), 1.0)  # queues all VIPs; a call decides only 32
         return count_calls(lambda: ownership.update_members(PeerView({"a", "n0", "n1"}), 1.0))
 
     cost(200)  # a warm-up
@@ -233,7 +234,7 @@ def test_a_node_that_is_cut_off_from_a_large_cluster_takes_no_vips_and_watches_n
     victim, before = cluster.find_victim(set()), dict(cluster.places)
     own = {vip for vip, node in before.items() if node == victim}
     watched = cluster.hosts[victim].core.detector.watched_names
-    cluster.happen("cut off", victim, 0.9)
+    cluster.happen("cut off", victim, 0.9)  # runs for 0.9 s; the cut ends by itself after 1 s
     assert cluster.speakers[victim].answering.keys() == own
     assert cluster.hosts[victim].core.detector.watched_names == watched
     cluster.happen("nothing", "", 3.0)
@@ -265,7 +266,7 @@ SIDES = {
 
 @pytest.mark.parametrize(("size", "reached", "takes_over"), SIDES.values(), ids=SIDES)
 def test_a_late_candidate_stays_out_only_if_it_reaches_few_of_a_large_cluster(size, reached, takes_over):
-    """All `WITNESSES` candidates before a fail.  Gossip later removes one of them."""
+    """Speaker a is the 11th candidate, and the first 10 fail.  Gossip later removes one of these."""
     names = peer_names(size)
     ownership = joined_speaker("a", *names[-WITNESSES:], "a", others=names)
     speakers = ownership.peers.abilities
@@ -287,7 +288,7 @@ def test_a_node_that_was_alone_in_a_large_cluster_yields_its_vip_to_the_first_ri
     ownership = joined_speaker("a", "a", "n0", others=peer_names(100))
     set_reachable(ownership, set(), 1.0, speakers=ownership.peers.abilities)
     ownership.handle_records([(VIP, Record(9, "n0", "n0", was_alone=True))], 2.0, "n0")  # n0 was cut off, too
-    assert not ownership.owns(VIP)
+    assert not ownership.owns(VIP)  # a would win only if frames from the LAN had reached it meanwhile
 
 
 def test_the_last_node_of_a_large_cluster_takes_over_when_gossip_has_forgotten_the_others():
@@ -318,7 +319,7 @@ def test_a_gossip_member_that_reaches_only_one_peer_does_not_ping_all_others():
     for entry in list(core.table.others())[1:]:
         entry.unreachable = True
     core.tick(core.detector.next_deadline())
-    assert len(core.detector.watched_names) == MAX_WATCHED
+    assert len(core.detector.watched_names) == MAX_WATCHED  # 32 of the 59
 
 
 @pytest.mark.parametrize(
@@ -341,7 +342,7 @@ def test_a_message_costs_no_work_for_other_vips_that_wait_for_a_decision():
     apply_state(ownership, DesiredState(1, vips), 0.0)
     while ownership.has_queued_work:
         ownership.tick(0.0)
-    ownership.update_members(PeerView({"a", "n0"}), 1.0)
+    ownership.update_members(PeerView({"a", "n0"}), 1.0)  # queues all VIPs; a call decides only 32
     before = ownership.decision_count
     for _ in range(2):
         ownership.handle_records([("10.0.0.199", Record(1, "n0", "n0"))], 1.0, "n0")
@@ -355,7 +356,7 @@ def test_a_message_does_not_make_the_speaker_read_the_changed_members(size):
     peer_protocol = PeerProtocol(Ownership("a", has_gossip=True), peers, random.Random(1))
     peer_protocol.handle(Reachable(members["n0"]), 1.0, 1.0)
     peer_protocol.handle(UserMessage(messages.encode(messages.Records("n0", ()))), 1.0, 1.0)
-    assert peers.is_outdated
+    assert peers.is_outdated  # n0's change is still unread
 
 
 @pytest.mark.parametrize("size", [20, 100])
@@ -363,7 +364,7 @@ def test_only_a_few_speakers_of_a_large_cluster_correct_an_old_record(size):
     names = peer_names(size)
     former, owner = names[-2:]
 
-    def corrects(name):
+    def corrects(name):  # does it answer peer x's outdated record with the newest one?
         ownership = joined_speaker(name, *names, others=names, tiers=(size,))
         ownership.handle_records([(VIP, Record(5, owner, owner))], 1.0)
         return "x" in record_receivers(ownership.handle_records([(VIP, Record(4, former, former))], 2.0, "x"))

@@ -49,7 +49,7 @@ class Speaker:
         self.ownership = ownership
         _, self.peers = start_with_peers("b")  # gossip shows a running speaker b
         self.peer_protocol = PeerProtocol(ownership, self.peers, random.Random(1))
-        self.peer_protocol.vip_text_by_bytes = {PACKED: VIP}
+        self.peer_protocol.vip_text_by_bytes = {PACKED: VIP}  # the VIPs that this speaker knows
 
     def receive(self, message, now=1.0, unix_time=0.0):
         return self.peer_protocol.handle(UserMessage(encode(message)), now, unix_time)
@@ -63,7 +63,7 @@ class Speaker:
 
 
 def handing_over():
-    """Return a speaker that waits for the confirmation of b, and its query."""
+    """Return speaker a, which offers its VIP to b and responds until b confirms, and its query."""
     ownership = joined_speaker("a", "a", "b", abilities=OLDER_RELEASE)
     set_reachable(ownership, {"b"}, 0.0, speakers={"b": OLDER_RELEASE})
     a = Speaker(ownership)
@@ -80,7 +80,7 @@ def test_a_speaker_replies_for_which_vips_it_responds():
 
 
 def test_a_speaker_that_starts_gives_no_reply():
-    """It has joined at 0, a second before `now`.  At 0.1 it may not know its VIPs, and deny wrongly."""
+    """Speaker a joins gossip at 0 and gets its VIP at `now`.  A reply at 0.1 could deny the VIP wrongly."""
     a = Speaker(joined_speaker("a", now=1.0))
     assert a.receive(OwnershipQuery(7, "b", (PACKED,), wants_to_start=True), 0.1) == []
     offer = OwnershipQuery(8, "b", (), wants_to_start=False)
@@ -97,7 +97,7 @@ def test_a_confirmation_ends_the_handover():
 def test_a_denial_lets_the_speaker_start_at_once():
     a = Speaker(joined_speaker("a", "b", "a", others="b", abilities=OLDER_RELEASE))
     (query,) = a.messages_for(apply_state(a.ownership, desired_state("a", "b"), 1.0))
-    a.receive(OwnershipReply(query.number, ()))
+    a.receive(OwnershipReply(query.number, ()))  # b responds for none of the queried VIPs
     assert a.ownership.is_responding
 
 
@@ -107,7 +107,7 @@ def test_unanswered_queries_do_not_pile_up():
     for now in (10.0, 20.0, 30.0):
         assert a.messages_for(a.ownership.tick(now), now)
         sizes.append(len(pickle.dumps(a.peer_protocol)))
-    assert sizes[-1] == sizes[-2]
+    assert sizes[-1] == sizes[-2]  # each repeated query has replaced the expired one
 
 
 @pytest.mark.parametrize("fault", ["late", "not asked", "repeated", "other VIP"])
@@ -118,11 +118,11 @@ def test_only_the_first_reply_to_a_recent_query_counts(fault):
     number = query.number + 1 if fault == "not asked" else query.number
     address = bytes(4) if fault == "other VIP" else PACKED
     a.receive(OwnershipReply(number, (address,)), 1.0 + REPLY_TIMEOUT if fault == "late" else 1.2)
-    assert a.ownership.is_responding
+    assert a.ownership.is_responding  # a valid confirmation would have stopped it
 
 
 def test_a_report_of_missing_replies_causes_a_check():
-    a = Speaker(joined_speaker("a"))
+    a = Speaker(joined_speaker("a"))  # b reports that its ARP request for a's VIP got no reply
     assert a.receive(VipRepliesMissing("b", PACKED)) == [CheckVipReplies(VIP, "b")]
     assert a.receive(VipRepliesMissing("b", bytes(4))) == []
 
@@ -145,7 +145,7 @@ AFTER_RETURN = {
     "nothing": (None, 0.0, False),
     "a's record, to show that it has yielded": (Record(1, "a", "a"), 0.0, True),
     "its own older record": (Record(0, "b", "b"), 0.0, True),
-    "the same much later": (Record(0, "b", "b"), 4.0, False),
+    "the same much later": (Record(0, "b", "b"), 4.0, False),  # only the first second counts as a return
     "the record of a third speaker": (Record(0, "c", "c"), 0.0, False),
 }
 
@@ -158,6 +158,7 @@ def test_a_vip_is_announced_again_only_if_a_returning_speaker_has_responded(rece
     if received is not None:
         for now in (5.0, 5.0 + RETURN_DELAY / 2):  # a repetition does not delay the announcement
             a.receive(Records("b", group_records({PACKED: received})), now + delay)
+    # The gratuitous ARP is due `RETURN_DELAY` after b's first record.  None: as many rounds as in a takeover.
     assert (RepeatGratuitous(VIP, None) in a.ownership.tick(5.0 + delay + RETURN_DELAY)) is announces
 
 
@@ -190,7 +191,7 @@ def test_a_speaker_releases_an_unknown_vip_only_if_the_sender_relies_on_it(sende
 )
 def test_a_periodic_push_pull_carries_the_records_only_if_there_are_few(vips, join, has_records):
     a, c = Speaker(joined_speaker("a")), Speaker(joined_speaker("c", "b", others="b"))
-    a.peer_protocol.vip_text_by_bytes = {number.to_bytes(4): "" for number in range(vips)}
+    a.peer_protocol.vip_text_by_bytes = {number.to_bytes(4): "" for number in range(vips)}  # only counted
     list(c.peer_protocol.merge_state(a.peer_protocol.get_state(join=join), lambda: 1.0, unix_time=0.0))
     assert c.ownership.record(VIP) == (a.ownership.record(VIP) if has_records else NO_RECORD)
 
@@ -198,7 +199,7 @@ def test_a_periodic_push_pull_carries_the_records_only_if_there_are_few(vips, jo
 @pytest.mark.parametrize("finder", ["a", "b"])
 def test_a_node_that_a_peer_reports_as_away_fails_when_any_speaker_finds_its_vips_unreachable(finder):
     a = Speaker(joined_speaker("a"))
-    assert a.peer_protocol.fail_away_node("d") == []
+    assert a.peer_protocol.fail_away_node("d") == []  # d is not away yet, so no peer is told
     a.receive(Records("b", (), (AwayNode("d", address=bytes(4), mac=bytes(6)),)))
     while (now := a.peers.away_nodes.next_deadline()) < 1.1:  # d replies to each of a's ARP pings
         for target in a.peers.tick(now):

@@ -3,9 +3,9 @@
 `service()` is `mail` with egress, TCP port 25, and `VIPS`: 10.20.30.5 (`VIP`) from the pool `default`, and an
 IPv6 one.  It selects each `pod(name, *addresses)` without another `app`.  `planner_for(sources, *pods,
 b=claim)` is node a's planner once it has its ports.  A claim of source ports reads VIP=SERIAL/HELD/REQUESTED,
-with a bit for each block of 256 ports.  `list_problems` returns (Service, kind, subjects).  The *steering*
-tells the VIP's owner where the replies for each port go.  `to` limits the destinations; `needs_table` means
-that a pod has SNAT.
+with a bit for each block of 256 ports.  `list_problems` returns (Service, kind, subjects), `now` seconds
+after the faults began.  The *steering* tells the VIP's owner to which node the replies for each port go.
+`to` limits the destinations; `needs_table` means that a pod has SNAT; a lower `created` is older.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from tests.speaker.features.egress.builders import (
 )
 
 POD, OTHER_POD = "10.244.1.2", "10.244.1.3"
-SECOND_NODE = f"{VIP}=1/ff00/0"
+SECOND_NODE = f"{VIP}=1/ff00/0"  # the claim of another node with pods
 
 
 def list_sources(planner):
@@ -67,7 +67,7 @@ def test_only_living_pods_of_the_service_send():
 
 def test_of_two_pods_with_the_same_ip_address_the_newer_one_counts():
     pods = pod("new", POD, app="web", created="2"), pod("old", POD, created="1")
-    assert list_sources(planner_for(sources_of(service()), *pods)) == {}
+    assert list_sources(planner_for(sources_of(service()), *pods)) == {}  # `mail` does not select "new"
 
 
 @pytest.mark.parametrize("addresses", [(), ("203.0.113.9",)])  # none, or one outside the pools
@@ -98,6 +98,7 @@ def test_a_pod_keeps_the_udp_ports_of_all_its_services_and_of_no_other():
     tcp, udp = service("a-tcp"), service("b-udp", ports=[("UDP", 5060)])
     other = service("other", ports=[("UDP", 123)], app="time")
     planner = planner_for(sources_of(tcp, udp, other), pod("mail", POD))
+    # `own`: a range of source ports that SNAT leaves unchanged.
     assert [list(own) for own, _ in planner.pod_snats[ip_address(POD)].udp_ports] == [[5060]]
     assert list_problems(planner) == []
 
@@ -106,12 +107,12 @@ def test_an_invalid_destination_ends_no_open_flow():
     pods = [pod("mail", POD)]
     planner = planner_for(sources_of(service()), *pods)
     wrong = sources_of(service(to="192.0.2.0/33"))
-    update_planner(planner, wrong, pods)
+    update_planner(planner, wrong, pods)  # applies these Services and pods
     planner.claimers[VIP].begin_scan()
-    planner.claimers[VIP].end_scan({40000})  # a source port in conntrack
+    planner.claimers[VIP].end_scan({40000})  # conntrack has an open flow from this port
     update_planner(planner, wrong, pods)
     assert not planner.needs_table
-    assert planner.may_keep_flows(ip_address(POD), VIP)
+    assert planner.may_keep_flows(ip_address(POD), VIP)  # otherwise the pod's conntrack entries are deleted
     node_ids = planner.plan_steering(wrong, set()).senders[address_key(VIPS[0])]  # 8 bytes for each block
     assert node_ids[40000 // 256 * 8 :][:8] == node_id("a")
     assert not update_planner(planner, wrong, []).may_keep_flows(ip_address(POD), VIP)
@@ -135,7 +136,7 @@ def test_an_administrator_limits_the_pools():
 
 @pytest.mark.parametrize("others", [{}, {"b": f"{VIP}=1/{(1 << 248) - 1:x}/0"}])
 def test_no_flow_gets_the_port_of_a_service_with_the_same_address(others):
-    """Node a is alone, or b leaves it only the ports from 63488 on.  A pod's own port may be `preserved`."""
+    """Node a is alone, or b leaves it only the ports from 63488 on.  SNAT keeps `preserved` source ports."""
     closed = {25, 40000, 64000, 64001}
     neighbor = service("web", ports=[("TCP", port) for port in closed - {25}], egress=False)
     ports = planner_for(sources_of(service(), neighbor), pod("mail", POD), **others).ports[VIP]
@@ -151,7 +152,7 @@ def test_only_the_single_node_with_pods_gets_the_replies_for_the_udp_port_of_the
         steering = planner_for(sources, pod("mail", POD), **others).plan_steering(sources, set())
         return [steering.ports[Port(VIPS[0], *port)] for port in (("UDP", 5060), ("TCP", 5060), ("UDP", 53))]
 
-    assert find_nodes() == [node_id("a"), NO_NODE, NO_NODE]
+    assert find_nodes() == [node_id("a"), NO_NODE, NO_NODE]  # `NO_NODE`: handled like any client's packet
     assert find_nodes(b=SECOND_NODE) == [NO_NODE] * 3
 
 
@@ -184,6 +185,7 @@ def test_a_pod_bypasses_netfilter_if_its_own_address_leaves_the_cluster():
         return find_bypassing(before, seen, planner.pod_snats, boundary, set(translated))
 
     assert find("10.9.9.9") == find("", {own}) == {own}
+    # No bypass: a target in the cluster, one outside `to`, and a pod whose SNAT works again.
     assert find("10.244.2.2") == find("192.0.2.1") == find("10.9.9.9", {own}, [own]) == set()
     assert list_problems(planner, bypassing={own}) == [("default/mail", "bypassed", "mail")]
 
@@ -193,7 +195,7 @@ def test_status_and_metrics_name_pods_and_ports():
     # 7 ports are in use.  Two nodes split half of the ports from 1024 on, 16128 each; the rest is a reserve.
     facts = report.Facts(planner.pods, planner.ports, {VIP: 7}, {}, exhaustion_drops={VIP: 3})
     (found,) = report.describe(facts).services
-    assert (found.pods, found.waiting) == (("old",), ("new",))
+    assert (found.pods, found.waiting) == (("old",), ("new",))  # "new" has no IP address yet
     assert {each.name: list(each.samples()) for each in report.list_metrics(lambda: facts)} == {
         "crier_egress_ports": [((VIPS[0],), 16128)],
         "crier_egress_ports_used": [((VIPS[0],), 7)],
@@ -203,7 +205,7 @@ def test_status_and_metrics_name_pods_and_ports():
     }
 
 
-def test_a_pod_whose_node_has_booted_has_no_address():
+def test_a_pod_without_a_sandbox_has_no_address():
     def decode(**status):
         metadata = {
             "name": "mail",
@@ -215,7 +217,7 @@ def test_a_pod_whose_node_has_booted_has_no_address():
 
     running = decode(podIPs=[{"ip": POD}])
     assert running == decode(podIP=POD) == pod("mail", POD)
-    no_sandbox = [{"type": "PodReadyToStartContainers", "status": "False"}]
+    no_sandbox = [{"type": "PodReadyToStartContainers", "status": "False"}]  # as after a reboot
     assert decode(podIP=POD, conditions=no_sandbox) == replace(running, addresses=())
 
 
@@ -240,6 +242,6 @@ def test_a_node_loses_its_ports_only_if_both_gossip_and_the_api_have_lost_it():
     nodes = {name: builders.node(name) for name in "abcde"}
     nodes |= {name: replace(nodes[name], ready=False) for name in "bd"}
     nodes["e"] = replace(nodes["e"], without_speaker=True)
-    # The API has lost b and d (not ready), e (no speaker) and f (deleted).  `working` comes from gossip.
+    # The API has lost b and d (not ready), e (no speaker) and f (deleted).  Gossip reaches `working`.
     assert planner.find_dead_nodes(nodes, working={"a", "b"}) == {"d", "e", "f"}
-    assert planner.find_dead_nodes(nodes, working=None) == set()
+    assert planner.find_dead_nodes(nodes, working=None) == set()  # gossip has no list of members yet

@@ -3,7 +3,7 @@
 This is node a.  `update` takes the members of gossip, the names of all Nodes, and the time.
 `take_due_probes(now)` returns the probes to start, and `handle_result` takes (probe, result, now, Unix time).
 Only a `TIMEOUT` is silence, and only if the port has replied before.  `down_since` has the Unix time of each
-verdict.
+verdict, and `next_deadline` is the time of the next probe, or `inf`.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ def probes(core: LostNodes, now: float) -> list[str]:
 
 
 def after_first_reply() -> LostNodes:
-    """Return the state after the node `b` has replied once."""
+    """Return the state after node b has replied to the one probe that a reachable member gets."""
     core = LostNodes("a")
     core.update([member("a"), member("b")], ["a", "b"], 0.0)
     (probe,) = core.take_due_probes(0.0)
@@ -73,9 +73,9 @@ def test_a_node_whose_port_never_replied_is_not_reported() -> None:
     core.update([member("b")], ["a", "b"], 0.0)
     (probe,) = core.take_due_probes(0.0)
     core.handle_result(probe, ConnectResult.TIMEOUT, 0.2, TIME)
-    assert core.next_deadline() == 0.2 + UNPROVEN_INTERVAL
+    assert core.next_deadline() == 0.2 + UNPROVEN_INTERVAL  # a retry in 60 s, while gossip reaches b
     core.update([member("b", reachable=False)], ["a", "b"], 1.0)
-    assert probes(core, 1e6) == []
+    assert probes(core, 1e6) == []  # never again, because silence would prove nothing
 
 
 def test_a_new_address_must_reply_first() -> None:
@@ -97,7 +97,7 @@ def test_a_node_without_a_speaker_is_asked_again() -> None:
     assert count < 25  # about 20: one every 0.1 s for 2 s
     core.handle_result(probe, ConnectResult.REFUSED, now, TIME)
     assert core.down_since == {}
-    (probe,) = core.take_due_probes(now + REPEAT_INTERVAL)
+    (probe,) = core.take_due_probes(now + REPEAT_INTERVAL)  # from now on, one every second
     core.handle_result(probe, ConnectResult.TIMEOUT, now + REPEAT_INTERVAL, TIME)
     assert core.down_since == {"b": TIME}
 
@@ -111,7 +111,7 @@ def test_a_stopped_speaker_gets_few_connections() -> None:
         now = core.next_deadline()
         (probe,) = core.take_due_probes(now)
         count += 1
-    assert count <= 12  # the pauses grow
+    assert count <= 12  # the pauses double, from 1 s on
     assert core.down_since == {}
     core.handle_result(probe, ConnectResult.TIMEOUT, now, TIME)
     assert core.down_since == {"b": TIME}
@@ -135,7 +135,7 @@ def test_silence_before_the_speaker_was_lost_again_does_not_count() -> None:
     assert probes(core, 1.2) == ["b"]
 
 
-def test_a_reply_about_a_forgotten_member_is_ignored() -> None:
+def test_a_timeout_is_ignored_if_gossip_has_forgotten_the_member_meanwhile() -> None:
     core = after_first_reply()
     probe = lose_speaker_b(core)
     core.update([], ["a", "b"], 1.1)
@@ -148,7 +148,7 @@ def test_few_probes_at_a_time_and_lost_speakers_first() -> None:
     many = [member(f"n{number}") for number in range(100)]
     names = ["b", *(other.name for other in many)]
     core.update([member("b", reachable=False), *many], names, 1.0)
-    first = core.take_due_probes(1.0)
+    first = core.take_due_probes(1.0)  # 101 are due: the lost b, and the first probe of each new member
     assert (len(first), first[0].node) == (MAX_CONCURRENT_PROBES, "b")
     assert (core.take_due_probes(1.0), core.next_deadline()) == ([], inf)
     core.handle_result(first[1], ConnectResult.ACCEPTED, 1.0, TIME)
