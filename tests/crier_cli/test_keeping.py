@@ -29,7 +29,7 @@ from tests.crier_cli.builders import NODES, change_documents, cluster, doctor_ch
 
 WORKS = KeepingStatus(enabled=True)
 BROKEN = KeepingStatus(enabled=True, problem="the speaker lacks the capability NET_ADMIN")
-OFF = KeepingStatus()
+OFF = KeepingStatus()  # worth a hint only if another node has it on
 
 
 def keeping(*statuses: KeepingStatus, **fields: Any) -> ClusterState:
@@ -38,6 +38,7 @@ def keeping(*statuses: KeepingStatus, **fields: Any) -> ClusterState:
 
 
 def find_hints(state: ClusterState) -> dict[str, list[tuple[str, str]]]:
+    """Return text and remedy of all that is not ok, by subcommand."""
     checks = doctor_checks(state)
     steps = explain(state, state.services["default/web"]).steps
     return {
@@ -69,6 +70,7 @@ def test_a_refusal_of_the_kernel_is_a_problem_with_the_words_of_the_verifier() -
     assert problem.severity == "warning"
     assert str(problem).startswith("iris2:")
     assert str(problem).endswith(why)
+    # Only the check which says that all nodes are fine has these words.
     assert not [check for check in doctor_checks(state) if "have connection persistence" in check.text]
 
 
@@ -95,10 +97,10 @@ def test_why_leaves_out_nodes_that_cannot_get_the_address() -> None:
 async def test_a_drain_counts_the_connections_and_can_wait_for_them(
     autojump_clock: object, counts: list[Any], waits: bool, result: tuple[int | None, Exit], text: str
 ) -> None:
-    """`counts`: the connections of each of two VIPs, in one answer after the other.
+    """`counts`: the connections of each of two VIPs, in one answer after the other; the last one repeats.
 
     "gone" is no answer, and None a node without persistence.  `result` is the sum for both VIPs, and the exit
-    status.
+    status: WRONG if the wait times out, PARTIAL if it ends without an answer.
     """
     answers, said = iter(counts), list[str]()
 
@@ -125,7 +127,7 @@ async def test_a_drain_counts_the_connections_and_can_wait_for_them(
         ("", False),
     ],
 )
-def test_a_timeout_without_waiting_gets_a_warning(
+def test_a_timeout_without_waiting_gets_a_warning_before_the_cluster_is_read(
     flags: str, warns: bool, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     drain.main(["iris1", "--kubeconfig", str(tmp_path / "missing"), *flags.split()])

@@ -34,7 +34,7 @@ WORKS = "It works from this machine, and clients got replies in the last minute.
 """The conclusion of `crier why` on the client.  The clients that got replies are `lab.prober`."""
 CRIER: Final = Path(sys.executable).parent / "crier"
 COMMAND_SECONDS: Final = 180.0
-PAGE: Final = "http://127.0.0.1:17472/"
+PAGE: Final = "http://127.0.0.1:17472/"  # the controller's status page on its host; on a node, the speaker
 
 
 async def run(*command: str, **environment: str) -> subprocess.CompletedProcess[bytes]:
@@ -91,7 +91,7 @@ async def _check_healthy(lab: Lab, owners: dict[str, str]) -> None:
     assert {vip["address"]: list(vip["answering"]) for vip in summary["vips"]} == {
         address: [owner] for address, owner in owners.items()
     }
-    # a speaker may report a conflict until it knows the MAC addresses of the other speakers
+    # Ignore a conflict whose note begins with a node's MAC address: a speaker may not know that address yet.
     macs = [host.mac for host in lab.cluster.lan.nodes.values()]
     unhealthy = [
         vip for vip in summary["vips"] if vip["health"] != "ok" and vip["note"].split()[0] not in macs
@@ -104,16 +104,17 @@ async def _check_healthy(lab: Lab, owners: dict[str, str]) -> None:
     assert not broken & {"service", "allocation", "endpoints", "layer 2", "gossip"}
     assert [node["rank"] for node in why["nodes"]] == [1, 2, 3]  # all three are candidates
     inside = [*lab.cluster.lan.enter("client").split(), str(CRIER)]
-    kubeconfig = str(lab.cluster.run.directory / "kubeconfig-nodes")
+    kubeconfig = str(lab.cluster.run.directory / "kubeconfig-nodes")  # for hosts inside the lab
     answered = await run(*inside, "why", "web", "--json", "--lan", "eth0", KUBECONFIG=kubeconfig)
     (answer,) = json.loads(answered.stdout)["answers"]
     assert json.loads(answered.stdout)["conclusion"] == WORKS
+    # `why` ran outside the lab, where the tests set CRIER_NO_CLIENT_TEST, so it made no connection itself.
     assert why["conclusion"] == "It works: clients got replies in the last minute."
     assert answer["macs"] == [lab.cluster.lan.nodes[owners[answer["address"]]].mac]
     await _check_own_test(inside, kubeconfig, owners)
     fetch = "import sys, urllib.request as u; print(u.urlopen(sys.argv[1]).read().decode())"
     # Ask a speaker, without a token, to send test SYNs to node-2.  Their results would be in `over_lan`.
-    address = f"{PAGE}why?service=default/web&to=node-2"  # on a node, the speaker has this port
+    address = f"{PAGE}why?service=default/web&to=node-2"
     unsigned = await run(*lab.cluster.lan.enter("node-1").split(), sys.executable, "-c", fetch, address)
     assert {"services", "over_lan"} & json.loads(unsigned.stdout).keys() == {"services"}, "SYNs need a token"
     checks = (await crier(lab, "doctor", status=None))["checks"]
@@ -123,7 +124,7 @@ async def _check_healthy(lab: Lab, owners: dict[str, str]) -> None:
 
 async def _check_own_test(inside: list[str], kubeconfig: str, owners: dict[str, str]) -> None:
     """Run `crier why` on the lab's client without a flag, with and without the right to send frames."""
-    # The empty variable allows `crier why` to test from its own machine.
+    # Only while CRIER_NO_CLIENT_TEST is empty does `crier why` connect from its own machine.
     environment = {"KUBECONFIG": kubeconfig, "CRIER_NO_CLIENT_TEST": ""}
     for service in ("web", "web6"):
         found = json.loads((await run(*inside, "why", service, "--json", **environment)).stdout)
@@ -168,7 +169,7 @@ async def _drain_and_undrain(lab: Lab, victim: str) -> dict[str, int]:
     assert sorted(after) == sorted((owner,) for owner in owners.values()), "each node has as many as before"
     records, late = await lab.prober.result(since, time.monotonic())  # `late`: delays of client and backend
     (line,) = [node for node in (await crier(lab, "status", status=None))["nodes"] if node["name"] == victim]
-    assert (line["draining"], line["excluded"]) == ([], False)
+    assert (line["draining"], line["excluded"]) == ([], False)  # the drain's annotation and label are gone
     return {
         address: record.probes.lost for address, record in records.items() if not lost_nothing(record, late)
     }
@@ -194,7 +195,7 @@ async def _check_page(lab: Lab, victim: str) -> None:
     assert complaints == [], "neither the policy nor the script has anything to say"
     picture = directory / "dark.png"
     await run(*browser, f"--screenshot={picture}", "--blink-settings=preferredColorScheme=0", PAGE)  # dark
-    assert max(corner(picture.read_bytes())) < 50, "dark is dark"
+    assert max(corner(picture.read_bytes())) < 50, "dark is dark"  # the background is nearly black
 
 
 def corner(png: bytes) -> bytes:

@@ -1,7 +1,9 @@
 """Tests the LAN of network namespaces: its addresses, its faults, and its removal.
 
 The fabric is an optional second network for nodes and control plane, with the addresses `internal4` and
-`internal6`.  `pings` tries one ping, and `reaches` tries for 30 s.
+`internal6`.  `pings` tries one ping, and `reaches` tries for 30 s.  `open_lan` builds a client, a control
+plane and by default two nodes, and yields the LAN, its `Run` and its process starter.  A `Run` has an ID,
+which names its namespaces and its directory.  `inside` runs a command on a host.  `heal` ends a `cut`.
 """
 
 from __future__ import annotations
@@ -56,7 +58,7 @@ def test_a_number_of_nodes_that_does_not_fit_is_named(nodes: int) -> None:
 
 
 def test_faults_drop_both_ways_and_nothing_else() -> None:
-    ruleset = render_faults({"node-1"}, {"node-2": 0.25, "node-3": 0.0})
+    ruleset = render_faults({"node-1"}, {"node-2": 0.25, "node-3": 0.0})  # silent ports, and loss by port
     rules = [line.strip() for line in ruleset.splitlines() if "drop" in line]
     assert rules == [
         'iifname "node-1" drop',
@@ -121,7 +123,7 @@ def test_a_lossy_port_loses_some_and_not_all(tmp_path: Path) -> None:
     with open_lan(tmp_path) as (lan, _, _):
         node = lan.nodes["node-1"]
         assert reaches(lan.client, node.ipv4)  # now the MAC addresses are known, so only pings can be lost
-        lan.lose("node-1", 0.5)
+        lan.lose("node-1", 0.5)  # the share of frames to drop
         out = inside(lan.client, "ping", "-q", "-c", "200", "-i", "0.005", "-W", "0.2", str(node.ipv4)).stdout
         received = int(out.split(" received")[0].split()[-1])
         # Each direction loses half, so about 50 return.  This fails with a probability below 1e-9.
@@ -159,7 +161,7 @@ def test_frozen_processes_stand_still_and_go_on(tmp_path: Path) -> None:
         def state() -> str:
             return Path(f"/proc/{process.pid}/stat").read_text(encoding="ascii").rpartition(")")[2].split()[0]
 
-        assert lan.freeze("node-1") == 1
+        assert lan.freeze("node-1") == 1  # the number of processes that got SIGSTOP
         wait_until(lambda: state() == "T")
         assert lan.thaw("node-1") == 1
         wait_until(lambda: state() == "S")
@@ -180,7 +182,7 @@ def test_a_paused_host_answers_everything_afterwards(tmp_path: Path) -> None:
             assert ping.popen.wait(timeout=PATIENCE) == 0
             answers, times = ping.tail(2).splitlines()
             assert "100 received" in answers
-            slowest = float(times.split("/")[-2])
+            slowest = float(times.split("/")[-2])  # the max of ping's min/avg/max/mdev, in ms
             assert slowest > 100, "some pings had to wait"
 
 

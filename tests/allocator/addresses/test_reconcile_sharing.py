@@ -4,7 +4,8 @@
 `delete` and `set_pools` edit its objects.  `settle` reconciles and writes until nothing changes, and `wait`
 also lets seconds pass.  `reconcile` only plans the writes (`under_way`), and `finish_write` applies one.
 `service(name, family, *ips)` is a LoadBalancer with these addresses in its status, which `cluster.ips(name)`
-reads.  Traffic policies are compatible if both are Cluster, or both are Local with the same pod selector.
+reads.  A Service gets the lowest address that is free or that it can share.  As in MetalLB, traffic policies
+are compatible if the pod selectors are equal; with the policy Cluster, the selector counts as empty.
 The Event ClearAssignment reports a lost address.  A `NodeAddress` is a node's own IP, which no new Service
 gets, unless a pool lists it as a single address: that makes it a `NodeEntry`.
 """
@@ -83,7 +84,7 @@ def test_services_that_share_an_address_opt_in_one_by_one() -> None:
         (local("a", 80, selector={"x": "1"}), local("b", 443, selector={"x": "2"}), False),
         (sharer("a", 80), local("b", 443, selector={"x": "1"}), False),
         (local("a", 80, selector={}), local("b", 443, selector={}), True),
-        # Their pods differ, but MetalLB lets them share.
+        # In the next three rows the pods differ, but the selectors count as equal.
         (sharer("a", 80), local("b", 443, selector={}), True),
         (local("a", 80, selector={"x": "1"}), local("other/b", 443, selector={"x": "1"}), True),
         (local("a", 80, selector={}), local("other/b", 443, selector={}), True),
@@ -132,12 +133,12 @@ def test_a_lower_free_address_comes_before_sharing() -> None:
     assert cluster.ips("b") == ("192.0.2.0",)
 
 
-def test_both_addresses_must_be_shareable() -> None:
+def test_a_dual_stack_service_skips_an_address_that_it_cannot_share() -> None:
     dual = pool("dual", "192.0.2.0/32", "2001:db8::/127")
     cluster = simulate([dual], replace(sharer("six", 80), cluster_ips=("fd00::1",))).settle()
     both = replace(sharer("both", 80), cluster_ips=("10.96.0.1", "fd00::1"))
     cluster.put(both).settle()
-    assert cluster.ips("both") == ("192.0.2.0", "2001:db8::1")
+    assert cluster.ips("both") == ("192.0.2.0", "2001:db8::1")  # `six` uses port 80 of 2001:db8::
 
 
 def test_the_only_holder_may_change_its_key_and_ports() -> None:
@@ -175,7 +176,7 @@ def test_two_services_that_change_together_keep_sharing() -> None:
 
 
 def test_an_address_leaves_one_status_before_it_enters_another() -> None:
-    """Two Services exchange their addresses."""
+    """Two Services without a sharing key exchange their addresses."""
     cluster = simulate([TWO_ADDRESSES], service("default/a"), service("default/b")).settle()
 
     def watch(now: SimulatedCluster) -> None:
@@ -278,7 +279,7 @@ def test_no_service_gets_an_address_of_a_node() -> None:
         ip_address("192.0.2.1"): NodeAddress("n1", "eth0"),
         ip_address("192.0.2.2"): NodeAddress("n2"),
     }
-    # Pretend that a node has announced b's address.  Until then, the allocator would replace it.
+    # b has got .1.  Pretend that a node has announced it; until then, a conflict would replace the address.
     cluster.allocator.trials.end_all_except("default/b", ())
     cluster.allocator.set_node_addresses(addresses)
     cluster.put(
@@ -287,7 +288,7 @@ def test_no_service_gets_an_address_of_a_node() -> None:
         service("default/named", load_balancer_ip="192.0.2.2"),
     ).settle()
     assert cluster.ips("b") == ("192.0.2.1",), "a Service keeps what it has"
-    assert {cluster.ips("new"), cluster.ips("guest")} == {("192.0.2.3",), ()}
+    assert {cluster.ips("new"), cluster.ips("guest")} == {("192.0.2.3",), ()}  # guest may not share .1
     assert cluster.ips("named") == ()
     assert any(
         '"192.0.2.2" is an address of node n2' in text for text in cluster.event_messages("AllocationFailed")
@@ -331,7 +332,7 @@ def test_many_ports_are_compared_quickly() -> None:
         address = table.find_best_address("p", 4, f"s{number}", ports, key)
         assert address is not None
         table.assign(Assignment(f"s{number}", "p", (address,), ports, key))
-    assert CountedPort.compared < 20 * 8000
+    assert CountedPort.compared < 20 * 8000  # at most one pass over the ports for each Service
 
 
 class CountedPort(ServicePort):
@@ -366,7 +367,8 @@ def test_a_waiting_service_shares_the_address_of_the_api_server_but_of_no_other_
     cluster, wanted = simulate([ONE_ADDRESS]), "192.0.2.0"
     cluster.allocator.set_node_addresses({ip_address(wanted): OtherHost(role, ports=frozenset(api_ports))})
     cluster.put(sharer("web", 80, load_balancer_ip=wanted)).settle()
-    status = () if api_ports else (wanted,)  # only an earlier release gives out a gateway's address
+    # A gateway's address is never given out, so there `api` starts with it, as from an earlier release.
+    status = () if api_ports else (wanted,)
     cluster.put(sharer("api", 6443, load_balancer_ip=wanted, tcp_ports=(6443,), ingress_ips=status)).settle()
     assert (cluster.ips("api"), cluster.ips("web")) == ((wanted,), (wanted,) if api_ports else ())
 

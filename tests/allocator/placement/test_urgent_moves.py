@@ -4,10 +4,11 @@
 the L2Advertisement's fields.  `allocate` creates a Service and returns its node, the annotation
 `crier.dev/node`; `node_of` reads it later.  `wait(seconds)` and `run_pass` let the controller decide, and
 write at most `limit` Services.  `report_owner` sets the nodes that have a ServiceL2Status.  Its `safe_to` is
-the node to which a handover would reset no connection, `unanswered` lists clients without a reply, and
-`answered_before_by` is the node that served them before the move.  `set_pods` replaces a Service's pods.
-Normally a VIP follows its pods after `SINGLE_POD_DELAY`, or `REPLICAS_DELAY` if there are several.  After a
-move among replicas, the *hold-down* raises this to `HOLD_DOWN_DELAY`.  `local`: the traffic policy Local.
+the node to which a handover would reset no connection; even an urgent move waits for that.  `unanswered`
+lists clients without a reply, and `answered_before_by` is the node that served them before: the VIP goes back
+there, and then avoids the failed node.  `set_pods` replaces a Service's pods.  Normally a VIP follows its
+ready pods only if all are on one node: after `SINGLE_POD_DELAY`, or `REPLICAS_DELAY` if it has several pods.
+After a move among replicas, the *hold-down* raises this to `HOLD_DOWN_DELAY`.  `local`: the policy Local.
 """
 
 from __future__ import annotations
@@ -100,7 +101,7 @@ def test_a_hold_down_does_not_delay_a_move_from_a_cordoned_node_and_is_not_cause
     assert report(world, "node-1", safe_to="node-2") == "node-2"
     world.set_pods("web", node_2="unready", node_3="ready")
     report(world, "node-2", safe_to="node-3")
-    world.wait(REPLICAS_DELAY)
+    world.wait(REPLICAS_DELAY)  # no hold-down yet; this move starts one
     assert world.node_of("web") == "node-3"
     world.set_pods("web", node_3="unready", node_4="ready")
     report(world, "node-3", safe_to="node-4")
@@ -121,7 +122,7 @@ def test_a_vip_that_fails_over_to_a_cordoned_node_moves_on() -> None:
 
 
 @pytest.mark.parametrize(("local", "expected"), [(True, "node-2"), (False, "node-1")])
-def test_only_a_local_vip_leaves_a_terminating_pod_without_a_delay(local: bool, expected: str) -> None:
+def test_only_a_local_vip_leaves_a_terminating_pod(local: bool, expected: str) -> None:
     world = make_world(local=local)
     world.set_pods("web", node_1="terminating", node_2="ready", node_3="ready")
     assert report(world, "node-1", safe_to="node-2") == expected
@@ -171,9 +172,9 @@ def test_a_vip_returns_even_to_a_cordoned_node_but_not_against_a_user_s_choice()
 
 def test_only_unanswered_clients_of_the_present_node_undo_a_move_to_another_one() -> None:
     world = make_world()
-    report(world, "node-1", answered_before_by="node-2")
-    report(world, "node-1", unanswered=UNANSWERED, answered_before_by="node-1")
-    report(world, "node-3", unanswered=UNANSWERED, answered_before_by="node-2")
+    report(world, "node-1", answered_before_by="node-2")  # no client is unanswered
+    report(world, "node-1", unanswered=UNANSWERED, answered_before_by="node-1")  # no other node
+    report(world, "node-3", unanswered=UNANSWERED, answered_before_by="node-2")  # not the VIP's node
     assert world.events == []
 
 
@@ -209,7 +210,7 @@ def test_a_change_of_nodes_reviews_only_the_vips_of_a_newly_cordoned_node() -> N
 
 @pytest.mark.parametrize("state", ["displaced", "node_2", "unknown_node", "wrong mark", "unplaced"])
 def test_a_deleted_service_leaves_nothing_behind(state: str) -> None:
-    """The states `node_2` and `unknown_node` have a pod there, and so a move that is due or refused."""
+    """`node_2` and `unknown_node` have a pod there, to which the unannounced VIP should move, or cannot."""
     world, sizes = World(), []
     for name in "abc":
         world.configure(announced=state != "unplaced", interfaces=[name])  # a new L2Advertisement, or none
@@ -223,7 +224,7 @@ def test_a_deleted_service_leaves_nothing_behind(state: str) -> None:
         elif state != "unplaced":
             world.run_pass()
             world.set_pods(name, **{state: "unready"})
-        world.wait(HOLD_DOWN_DELAY, limit=0)
+        world.wait(HOLD_DOWN_DELAY, limit=0)  # moves become due, but are not written
         del world.services[f"default/{name}"]
         world.placement.observe(f"default/{name}", None, world.now)
         world.report_owner(name)

@@ -3,7 +3,8 @@
 The first of the `candidates` that works announces it.  `excluded` has the reason for each other node, and
 `objection` the reason if there is no candidate.  Many cases are from MetalLB's
 speaker/layer2_controller_test.go, and have its test's name in their docstring.  `ad_object` builds an
-L2Advertisement, `endpoint(node)` a ready pod, and `local=True` sets externalTrafficPolicy Local.
+L2Advertisement, by default for all pools and nodes; `decide` uses one if it gets none.  `endpoint(node)` is a
+ready pod, by default without a node, and `local=True` sets externalTrafficPolicy Local.
 `plan(view, node, options)` is the planner of the speaker on that node; `view` takes the Services,
 EndpointSlices, Nodes and configuration.  By hash, 10.20.30.1 prefers iris2, and 10.20.30.2 iris1.  The
 default pool has 10.20.30.0/24 and fc00:f853:ccd:e799::/64.  `drain` lists the VIPs that must leave a node, or
@@ -127,7 +128,7 @@ def test_a_mapped_address_is_the_ipv4_address() -> None:
 
 # ------------------------------------------------------------------------------ TestUsableNodesEPSlices
 
-# (ready, serving) of an endpoint, and whether it makes its node usable
+# (ready, serving) of an endpoint, and whether it is usable: either suffices, and `ready=None` means ready
 CONDITIONS = [
     (True, True, True),
     (True, False, True),
@@ -380,7 +381,7 @@ ETH0 = ad_object("a", interfaces=["eth0"])
 def test_the_interfaces_are_the_union_of_the_advertisements(
     ads: list[Any], expected: tuple[str, ...] | None
 ) -> None:
-    """TestIPAdvertisementFor, on iris1.  None means all interfaces."""
+    """TestIPAdvertisementFor, on iris1.  None is no restriction, also on a node that is no candidate."""
     assert decision(service("web", "10.20.30.1"), [endpoint()], nodes(*NAMES), *ads).interfaces == expected
 
 
@@ -426,6 +427,7 @@ def test_without_a_configuration_no_service_is_announced() -> None:
     ],
 )
 def test_the_load_balancer_class(ours: str, theirs: str | None, served: bool) -> None:
+    """`ours` is the speaker's class, and `theirs` the Service's.  Both must be equal; None is empty."""
     found = decide(
         service("web", "10.20.30.1", lb_class=theirs),
         [endpoint()],
@@ -460,7 +462,7 @@ def test_every_excluded_node_has_a_reason() -> None:
     assert elected.candidates == ("a",)
     assert elected.excluded == {
         "b": NodeExclusion.NO_LOCAL_ENDPOINT,
-        "c": NodeExclusion.NETWORK_UNAVAILABLE,
+        "c": NodeExclusion.NETWORK_UNAVAILABLE,  # c to f also lack an endpoint, which comes last
         "d": NodeExclusion.EXCLUDED,
         "e": NodeExclusion.NOT_SELECTED,  # this comes before the drain
         "f": WithoutSpeaker(),  # the DaemonSet schedules no pod there
@@ -483,7 +485,7 @@ def test_all_addresses_of_a_service_have_the_same_owner() -> None:
     )
 
 
-def test_a_shared_address_has_a_vip_for_each_set_of_candidates() -> None:
+def test_a_shared_address_has_a_vip_for_each_set_of_candidates_and_the_local_one_is_first() -> None:
     pair = [service("a", "10.20.30.1"), service("b", "10.20.30.1", local=True)]
     found = decide(pair, {"a": [endpoint("iris1")], "b": [endpoint("iris1")]}, nodes(*NAMES))
     assert found.vips == (
@@ -531,7 +533,7 @@ def test_weights_of_several_advertisements_are_added_for_the_nodes_that_they_sel
         ad_object(
             "b",
             nodeSelectors=with_labels(role="worker"),
-            preferredNodeSelectors=prefer((1, {"zone": "primary"}), (2, {})),
+            preferredNodeSelectors=prefer((1, {"zone": "primary"}), (2, {})),  # {} matches every node
         ),
     ]
     found = decision(service("web", "10.20.30.1"), [endpoint()], ZONED, *ads).candidates

@@ -1,10 +1,11 @@
 """Tests that only the nodes with an interface in a VIP's subnet are candidates to announce it.
 
 The nodes are a to d.  Each reports its subnets as `SUBNET=INTERFACE`, where `-` means that it has lost the
-subnet.  A VIP with `in_subnet` is announced only on the interfaces in its subnet.  Its `network_id`
-identifies these interfaces, and is 0 if they are not restricted.  Its `subnets` are those of its LAN.  A
-*zone* is the set of subnets that contain an address.  A subnet that only one node reports may be a VPN's:
-that node gets new VIPs, but a VIP that is `placed_on` a node which never had the subnet stays there.
+subnet; "" is no subnet.  Subnets on one interface are one LAN, whose nodes count for all of them.  A VIP with
+`in_subnet` is announced only on the interfaces in its subnet.  Its `network_id` identifies these interfaces,
+and is 0 if they are not restricted.  Its `subnets` are those of its LAN.  A *zone* is the set of subnets that
+contain an address.  A subnet that only one node reports may be a VPN's.  That node gets new VIPs, but they
+lack `in_subnet` and `subnets`; a VIP that is `placed_on` a node which never had the subnet ignores it.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ def planned(
     options: ServiceOptions = ServiceOptions(),  # noqa: B008 - frozen
     **spec: Any,
 ) -> L2Plan:
-    """Return the plan for one Service.  `subnets`: the nodes' reports."""
+    """Return the plan for a new Service.  `subnets`: the nodes' reports.  `spec`: the L2Advertisement's."""
     world = view(
         [service("web", *ips)],
         [slice_of("web", endpoint())],
@@ -86,7 +87,7 @@ def test_a_dual_stack_service_needs_an_interface_for_each_address() -> None:
 
 
 def test_nodes_with_unknown_subnets_stay_candidates() -> None:
-    """Such as those with an older speaker."""
+    """Nodes c and d have no report, as with an older speaker."""
     assert set(decided({"a": "", "b": IN_V4}, V4).candidates) == set("bcd")
 
 
@@ -128,7 +129,7 @@ def test_an_ipv6_address_outside_all_subnets_changes_the_network_id() -> None:
     assert decided(reported, V4, V6).network_id != decided(reported, V4).network_id
 
 
-def test_a_node_that_has_lost_the_subnet_shows_that_it_is_the_vips_lan_whichever_interface_it_was() -> None:
+def test_a_lost_subnet_counts_as_a_second_report_for_the_vips_lan_whichever_interface_it_was() -> None:
     reported = dict.fromkeys("ad", "") | {"b": IN_V4, "c": "10.20.30.0/24=-"}
     assert [vip.subnets for vip in planned(reported, V4, interfaces=["eth0"]).vips] == [("10.20.30.0/24",)]
 
@@ -144,14 +145,14 @@ def test_all_nodes_have_the_same_network_id_for_a_subnet() -> None:
     }
     assert len(others) == 6  # each combination has its own
     assert 0 not in others
-    assert each < others
+    assert each < others  # the first ID is one of them
 
 
 # ------------------------------------------------------------------------------ if the nodes' reports differ
 
 
 def placed(subnets: Mapping[str, str], placed_on: str, *ips: str, near: Collection[str] = ()) -> L2Plan:
-    """Return the plan for a Service that the controller has placed.  `near`: the nodes in 192.0.2.0/24."""
+    """Return the plan for a Service on the node `placed_on`.  `near` have an InternalIP in 192.0.2.0/24."""
     web = service("web", *ips, placed_on=placed_on)
     members = [
         replace(node(name), internal_ips=(f"192.0.2.{number}",) if name in near else ())
@@ -173,7 +174,7 @@ def test_an_address_that_appears_on_one_node_moves_no_vip_from_another(ip: str) 
     reported = dict.fromkeys("abcd", "") | {"b": f"{IN_V4},{IN_V6}"}
     before = placed(dict.fromkeys("abcd", ""), "c", ip)
     assert placed(reported, "c", ip).vips == before.vips
-    for place in ("", "b", "gone"):
+    for place in ("", "b", "gone"):  # a new VIP, one on b, and one on a deleted node
         l2_plan = placed(reported, place, ip)
         assert candidates(l2_plan) == {"b"}, "perhaps only this node is connected to the VIP's network"
         assert [vip.in_subnet for vip in l2_plan.vips] == [False], (
@@ -268,9 +269,9 @@ def test_a_running_speaker_plans_the_same_as_one_that_starts_after_the_reports(b
     assert updated.vips == plan(world, "a", ServiceOptions()).vips
 
 
-def test_a_further_node_in_a_subnet_does_not_make_the_speaker_plan_all_services_again() -> None:
+def test_a_further_node_in_a_subnet_keeps_the_zones_so_that_not_all_services_are_planned_again() -> None:
     def combine(names: str):
-        return combine_reports(
+        return combine_reports(  # the reports, the Nodes' addresses, nodes without a report, selected nodes
             dict.fromkeys(names, parse_annotation(IN_V4)), {}, frozenset(), frozenset(names)
         )
 

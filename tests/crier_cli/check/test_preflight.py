@@ -9,7 +9,8 @@ has the labels of MetalLB's chart.  In managedFields, `INSTALLER` is Helm, and `
 
 The result has the `changes` of Services, the nodes that announce each one `before` and `after`, and the
 `findings`.  A finding is an error if the migration guide's plain commands would do harm, even if the printed
-steps avoid it.  `written_file` is the values or kustomization file that the steps write.
+steps avoid it.  `written_file` is the values or kustomization file that the steps write.  Without `HELM` or
+another mark, MetalLB came from plain manifests.  A Service without `slices` counts as having pods everywhere.
 """
 
 import json
@@ -117,7 +118,7 @@ def test_a_stock_installation_keeps_its_nodes_and_sessions():
 def test_the_steps_ignore_the_exclude_label_like_metallb_0_13(metadata):
     result = preflight(WEB, running=metallb(tag="v0.13.12", **metadata), nodes=(node("n1", EXCLUDED),))
     (error,) = errors(result)
-    assert EXCLUDE_LABEL in error
+    assert EXCLUDE_LABEL in error  # unlike MetalLB 0.13, Crier would exclude n1, the only node
     assert result.announcements[0].after.layer2 == ("n1",)
     if metadata:
         assert written_file(result) == {"speaker": {"ignoreExcludeLB": True}}
@@ -162,7 +163,7 @@ def test_a_service_that_no_node_would_answer_for_is_a_change(cluster, words):
 
 
 @pytest.mark.parametrize(("tag", "is_lost"), [("v0.14.9", True), ("v0.15.2", False)])
-def test_frr_sent_ipv6_routes_over_ipv4_sessions_before_0_15(tag, is_lost):
+def test_ipv6_routes_that_frr_sent_to_an_ipv4_peer_before_0_15_are_lost(tag, is_lost):
     web = service("web", "2001:db8::1", cluster_ips=("fd00::9",))
     result = preflight(web, running=metallb(tag=tag, env=mode("frr")), **BGP)
     assert ["dualStackAddressFamily" in each.why for each in result.changes] == ([True] if is_lost else [])
@@ -181,7 +182,7 @@ def test_of_two_local_services_with_one_address_and_different_nodes_the_newer_on
 def test_local_services_whose_only_common_node_is_excluded_are_reported():
     slices = slice_of("old", endpoint("n1"), endpoint("n2")), slice_of("new", endpoint("n1"), endpoint("n3"))
     nodes = node("n1", EXCLUDED), node("n2", EXCLUDED), node("n3")
-    result = preflight(OLD, NEW, slices=slices, nodes=nodes)  # MetalLB announces only `new`, from n3
+    result = preflight(OLD, NEW, slices=slices, nodes=nodes)  # MetalLB has `new` on n3; Crier tries only n1
     assert [(each.service, each.change) for each in result.changes] == [("default/new", "unannounced")]
 
 
@@ -312,7 +313,7 @@ def test_the_steps_keep_an_frr_k8s_that_is_in_use():
     assert written_file(result) == {"frrk8s": {"enabled": False, "external": True}}
 
 
-def test_manifests_get_the_component_for_frr_k8s():
+def test_manifests_get_the_components_for_frr_k8s_and_for_an_api_without_admission_policies():
     result = preflight(running=metallb(env=mode("frr-k8s")), related={"has_admission_policies": False}, **BGP)
     components = [each.rpartition("/")[2] for each in written_file(result)["components"]]
     assert components == ["frr-k8s", "no-admission-policies"]
@@ -325,7 +326,7 @@ def test_the_steps_do_not_replace_a_chart_that_has_objects_of_the_user():
     deleted = ["Deployment ingress/controller", "IPAddressPool metallb-system/lan"]
     assert [each.title for each in result.deletions] == deleted
     assert [each.partition(":")[0] for each in errors(result)] == deleted
-    assert "helm upgrade" not in printed_steps(result)
+    assert "helm upgrade" not in printed_steps(result)  # it would delete these two
 
 
 @pytest.mark.parametrize(
@@ -408,7 +409,7 @@ def test_only_a_server_side_installation_first_releases_the_ca_bundle(operation,
     crd = decode_metadata(json.dumps({"metadata": metadata}).encode())
     steps = preflight(running=metallb(annotations=HELM), crd=crd).installation.steps
     patches = [json.loads(shlex.split(each)[-1]) for each in steps[:-2]]  # the last two run Helm
-    assert [(guard["value"], removal["path"]) for guard, removal in patches] == removed
+    assert [(guard["value"], removal["path"]) for guard, removal in patches] == removed  # `writer`, if any
 
 
 @pytest.mark.parametrize("arguments", [(), ("--cluster", "a.yaml"), ("--context=prod", "a.yaml")])
@@ -423,6 +424,7 @@ def test_argo_cd_stops_syncing_before_any_other_step():
     assert "turn off automated sync" in result.installation.steps[0]
 
 
+# No endpoint serves `HOOK`.  It counts as MetalLB's if its Service is gone, or selects MetalLB's controller.
 HOOK = Webhook(kind="ValidatingWebhookConfiguration", name="any-name", service=f"{SYSTEM}/hooks")
 HOOK_SERVICE = Service(namespace=SYSTEM, name="hooks", selector={"component": "controller"})
 DELETE_HOOK = "kubectl delete validatingwebhookconfiguration any-name --ignore-not-found"

@@ -1,7 +1,7 @@
 """Tests what the subcommands say about egress: a Service's pods send from its address, by SNAT.
 
-The nodes iris1 to iris3 each have a pod of `web`, and each speaker reports an `EgressStatus`; an empty one
-means that it lacks `--egress`.  `why`, `doctor_checks` and `overview` are the results of `crier why`,
+The nodes iris1 to iris3 each have a pod of `web`, and each speaker reports an `EgressStatus`, which is
+`enabled` by `--egress`.  `why`, `doctor_checks` and `overview` are the results of `crier why`,
 `doctor` and `status`.  `change_documents` changes the `/status` of all speakers; a function gets the node's
 name.  An `EgressService` has the Service, its pods that send and that wait, its addresses and its problems.
 An `EgressAddress` has the node's source ports, the networks that are `replying`, and the `unreplied` servers.
@@ -159,6 +159,7 @@ def test_each_problem_is_one_finding_with_a_remedy(kind: str) -> None:
     # `grade` says how certain the cause is.  For these kinds, it is only a guess.
     assert (step.grade == "possible") == (kind in ("no_ports", "no_path", "no_replies", "of_a_newer_speaker"))
     (works,) = [step.text for step in egress_steps(state) if step.state == "ok"]
+    # After a warning, all nodes still count as working; after a failure, only iris1 does.
     assert works.startswith("3 pods" if step.state == "warn" else "1 pod on iris1 sends")
 
 
@@ -175,7 +176,7 @@ def test_a_missing_component_is_a_finding() -> None:
     assert step.remedy.startswith("add the component egress")
 
 
-def test_a_speaker_that_cannot_read_pods_is_a_finding() -> None:
+def test_a_speaker_that_does_not_report_the_service_of_its_pod_may_lack_a_permission() -> None:
     step = find_only_problem(
         with_egress(lambda node: EgressStatus(enabled=True) if node == "iris2" else sending(node)),
         is_broken=False,
@@ -184,7 +185,7 @@ def test_a_speaker_that_cannot_read_pods_is_a_finding() -> None:
     assert step.remedy.endswith("logs speaker-iris2")
 
 
-def test_an_older_speaker_is_a_finding_only_if_its_node_has_pods() -> None:
+def test_a_speaker_without_egress_is_a_finding_only_if_its_node_has_pods() -> None:
     state = with_egress(lambda node: EgressStatus() if node == "iris3" else sending(node))
     assert "on iris3, its pods do not send from its address" in find_only_problem(state).text
     slices = tuple(replace(each, endpoints=each.endpoints[:2]) for each in state.slices)  # without iris3
@@ -282,7 +283,7 @@ def test_a_network_that_may_not_reply_is_a_warning_with_the_annotation_to_paste(
 
 
 def test_a_service_between_two_jobs_is_healthy() -> None:
-    state = with_pods(with_egress(lambda _: EgressStatus(enabled=True)))
+    state = with_pods(with_egress(lambda _: EgressStatus(enabled=True)))  # no pod at all
     assert overview(state).healthy
     assert why(state).healthy
     assert "but no pod with app=web runs now, which is normal" in why(state).conclusion
@@ -307,7 +308,8 @@ def test_other_nodes_show_whether_a_silent_server_is_down(
 ) -> None:
     """iris3 gets no reply from a server.  That is its fault, unless the other nodes get none either.
 
-    `gateway` is the state of the pool's gateway on the other nodes; iris3 has none.
+    `gateway` is the state of the pool's gateway on the other nodes; iris3 has none.  `words` is the
+    evidence in the conclusion, or "" if there is no fault.
     """
     silent, others = EgressAddress(VIP, unreplied=("192.0.2.9",)), change(REPLIED, unreplied=also_silent)
     state = with_egress(lambda node: sending(node, addresses=(silent if node == "iris3" else others,)))
@@ -322,7 +324,7 @@ def test_other_nodes_show_whether_a_silent_server_is_down(
 def test_with_bgp_a_dead_server_does_not_prove_a_missing_path(
     silent_on: tuple[str, ...], is_healthy: bool
 ) -> None:
-    """`no_path`: test frames between nodes get lost.  That is an error only if replies differ by node."""
+    """`no_path`: nodes cannot pass replies on.  With BGP, it is an error only if replies differ by node."""
 
     def report(node: str) -> EgressStatus:
         address = change(REPLIED, unreplied=("192.0.2.9",) if node in silent_on else ())

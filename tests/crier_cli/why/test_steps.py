@@ -5,7 +5,8 @@ controller has placed on iris1.  It has kube-proxy; without that, a node's faile
 inconclusive.  `cluster` builds others: `dead` and `silent` stop speakers, or their replies to `crier`;
 `answering` lists who replies to ARP; `local` names the only node with a pod; `owners` puts an address on
 another node than the chosen one.  A `Connection` is a test by a speaker, and has a `node` if it goes to a
-pod.  A `LanConnection` counts SYNs over the LAN.  In a pattern, `*` stands for any text.
+pod.  A `LanConnection` counts the SYNs to a node, address and port.  Without `placed`, a hash chooses the
+owner.  "It works" needs proof from a client: this machine, or flows.  In a pattern, `*` stands for any text.
 """
 
 from dataclasses import replace
@@ -61,7 +62,7 @@ def with_tests(*connections, state=HEALTHY, node="iris1"):
     return with_why(state, node, connections=connections)
 
 
-def with_address_of_iris2(**options):
+def with_address_of_iris2(**options):  # `WEB` is iris2's own address, which a pool offers to Services
     state = cluster(answering={WEB: ()}, pools={"own": pool_object("own", f"{WEB}/32")}, **options)
     nodes = {**state.nodes, "iris2": replace(state.nodes["iris2"], internal_ips=(WEB,))}
     return replace(state, nodes=nodes, leases=(NodeFacts(node="iris2", node_entry_report="gossip=7946"),))
@@ -78,8 +79,8 @@ REQUEST = {"metallb.io/loadBalancerIPs": WEB}
 OVERWRITTEN = event(KEY, "StatusOverwritten", "", "2027-01-15T08:00:00Z")
 # `UNCHECKED` is a ready pod on iris2, although it is not serving.
 TERMINATING, UNCHECKED = endpoint("iris1", ready=False, serving=True), endpoint("iris2", serving=False)
-ROUTED = with_sessions(HEALTHY, **dict.fromkeys(NODES, ESTABLISHED))
-WITH_BGP = replace(HEALTHY, bgp_advertisements=(ad(),))
+ROUTED = with_sessions(HEALTHY, **dict.fromkeys(NODES, ESTABLISHED))  # BGP instead of layer 2
+WITH_BGP = replace(HEALTHY, bgp_advertisements=(ad(),))  # no session reports a sent route
 # The address has moved from iris2 to iris1.  Then iris3 was a second owner, and another Service has moved.
 STARTS = [(KEY, "iris2"), (KEY, "iris1"), (KEY, "iris3"), ("a/db", "iris3"), ("a/db", "iris1")]
 MOVED = replace(HEALTHY, events=tuple(assigned_event(*each, at=str(at)) for at, each in enumerate(STARTS)))
@@ -142,7 +143,7 @@ STEPS = {
     "only its own real move": (MOVED, "node", ["*moved there from iris2 at 1, and stay"]),
     "a hash ignores a cordon": (cordon(cluster(), *NODES), "node", ["*the address chose it"]),
     "a deleted owner": (replace(HEALTHY, nodes={"iris2": HEALTHY.nodes["iris2"]}), "node", ["warn *", "*"]),
-    # "without connection persistence on NODES, that is when ..." lists only nodes whose speakers report that.
+    # "without connection persistence on NODES, that is ..." lists nodes that report it as broken or off.
     "broken persistence": (with_pods(UNCHECKED, state=NO_KEEPING_ON_IRIS2), "node", ["*ce on iris2, that*"]),
     "unknown persistence": (with_pods(UNCHECKED, state=IRIS2_SILENT), "node", ["*ce on iris1, that*"]),
     "only tests of the address": (with_tests(Connection(WEB, 80), *NOT_TO_WEB), "port", ["*serves port 80"]),
@@ -179,11 +180,12 @@ POD, DEAD_POD = Connection("10.1.0.1", 80, node="iris1"), Connection("10.1.0.2",
 OWN_TESTS = with_tests(FAILED, Connection(WEB, 443), Connection(WEB, 53, protocol="UDP"), *NOT_TO_WEB)
 NO_ROUTE = with_why(HEALTHY, "iris2", services={KEY: ServicePlacement(bgp=BgpPlacement((), "a filter"))})
 SHARES = with_why(HEALTHY, "iris1", services={KEY: ServicePlacement(shares={"iris1": 0.25, "iris3": 0.75})})
-UNSERVED = with_tests(FAILED, DEAD_POD)
+UNSERVED = with_tests(FAILED, DEAD_POD)  # iris1 reaches neither the address nor a pod
 ON_NODE = {"local": [LocalProbe(WEB, ClientLocation(obstacle="it is a node"))]}
-SPLIT = with_tests(Connection(WEB, 80), state=cluster(answering={WEB: NODES}, **ON_IRIS1))
+SPLIT = with_tests(Connection(WEB, 80), state=cluster(answering={WEB: NODES}, **ON_IRIS1))  # a split brain
 TYPO = {**HEALTHY.pools, "typo": pool_object("typo", "192.0.2.300/32")}
-# The cluster, the further arguments of `explain`, and a pattern for the wide form.
+# The cluster, the further arguments of `explain`, and a pattern for the wide form.  A node's row has its
+# rank, name, "reachable" and "answers"; a port's the tests of this machine, clients, other nodes and owner.
 WIDE = {
     "the owner and the ranks": (HEALTHY, {}, "*Not tested: *owner: iris1 *Nodes * 1 iris1 yes yes *"),
     "no owner and no ranks": (with_pods(state=cluster(dead=NODES)), {}, "*owner: none * - iris1 no no *"),

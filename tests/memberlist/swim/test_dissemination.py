@@ -16,7 +16,7 @@ from memberlist.wire.messages import Alive, Dead, Suspect
 from tests.memberlist.one_core import SENDER, add_members, find_sent, run_timers, sent_messages, start_core
 
 MANY = "abcdefghijkl"
-FORGED = Dead(MAX_INCARNATION, "me", "x")
+FORGED = Dead(MAX_INCARNATION, "me", "x")  # cannot be refuted, because no incarnation is higher
 
 
 @pytest.mark.parametrize("watch", [False, True])
@@ -38,7 +38,7 @@ def test_only_with_the_fast_failure_detector_own_news_goes_to_all_members_at_onc
 
 
 def test_each_update_is_reported_finished_once_even_if_its_last_copy_leaves_with_a_ping():
-    """`update` announces new metadata.  Its token comes back once the message has been sent often enough."""
+    """`update` returns a token, which is finished after enough copies of its Alive, in gossip or pings."""
     core, tokens, effects = add_members(start_core(), "a"), [], []
     for now in (0.0, 2.0):
         tokens.append(core.update(now)[0])
@@ -46,6 +46,7 @@ def test_each_update_is_reported_finished_once_even_if_its_last_copy_leaves_with
         assert BroadcastFinished(tokens[-1]) in effects
         # The member a acks no ping, so only a higher incarnation keeps it alive.
         core.handle_packet([Alive(9 + int(now), "a", bytes((10, 0, 0, 2)), 7946)], SENDER, now + 0.9)
+    # The last receiver leaves, which finishes all open tokens.  None may be reported again.
     effects += core.handle_packet([Dead(99, "a", "a")], SENDER, 4.0)
     assert [effect.token for effect in effects if isinstance(effect, BroadcastFinished)] == sorted(
         set(tokens)
@@ -65,7 +66,7 @@ def test_a_member_that_has_left_announces_no_update():
 def test_rounds_of_gossip_keep_their_interval_although_other_timers_fire():
     core = add_members(start_core(), *MANY)
     core.update(5.0)
-    assert find_sent(Alive, core.tick(5.0))
+    assert find_sent(Alive, core.tick(5.0))  # `tick` runs the timers that are due
     assert not find_sent(Alive, core.tick(5.0 + core.config.gossip_interval / 2))
 
 
@@ -84,7 +85,7 @@ def test_gossip_of_a_suspicion_waits_one_round_for_the_fast_failure_detector(wat
     gossip = [
         effect for effect in core.tick(0.2) if [message for _, message in sent_messages([effect])] == [news]
     ]
-    assert bool(gossip) is not is_delayed
+    assert bool(gossip) is not is_delayed  # `gossip`: the packets that carry nothing but the news
 
 
 def test_an_observer_spreads_its_own_leave_and_the_suspicions_of_others():
@@ -98,6 +99,7 @@ def test_an_observer_spreads_its_own_leave_and_the_suspicions_of_others():
 def test_a_suspect_gets_a_notice_before_it_is_declared_dead():
     core = add_members(start_core(probe_interval=0), "a")  # no probes, which would carry the suspicion, too
     core.handle_packet([Suspect(1, "a", "b")], SENDER, 0.0)
+    # A suspect has 4 s to refute.  Shortly before the end, "me" repeats the suspicion in its own name.
     assert ("10.0.0.2", Suspect(1, "a", "me")) in sent_messages(run_timers(core, 0.0, 4.0))
     assert not core.node("a").reachable
 
@@ -133,4 +135,4 @@ def test_a_member_that_leaves_does_not_return_because_of_a_forged_incarnation(le
     steps = [lambda: core.handle_packet([FORGED], SENDER, 0.0), lambda: core.leave(0.0)]
     for step in reversed(steps) if leaves_first else steps:
         step()
-    assert list_own_news(core, 0.0, 5.0) == [(Dead, 1, None)]
+    assert list_own_news(core, 0.0, 5.0) == [(Dead, 1, None)]  # only its ordinary leave

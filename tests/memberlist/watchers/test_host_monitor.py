@@ -21,7 +21,7 @@ from memberlist.watchers.host_monitor import IDLE_INTERVAL, HostMonitor, HostRep
 INTERVAL = DEFAULT_HOST_TIMING.interval
 RETRY_INTERVAL = DEFAULT_HOST_TIMING.retry_interval
 SILENT_AFTER = DEFAULT_HOST_TIMING.silent_after
-FAST = HostTiming.derive(0.02)
+FAST = HostTiming.derive(0.02)  # for a failover time of 20 ms
 
 
 def with_default_timing(*addresses: str) -> dict[str, HostTiming]:
@@ -31,7 +31,7 @@ def with_default_timing(*addresses: str) -> dict[str, HostTiming]:
 def run(
     monitor: HostMonitor, until: float, answers: Callable[[str, float], bool], lateness: float = 0.0
 ) -> list[tuple[float, HostReport]]:
-    """Run until a time.  Hosts for which `answers` is True answer each ping at once."""
+    """Run until a time, each tick `lateness` seconds late.  Hosts answer at once if `answers` is True."""
     reports: list[tuple[float, HostReport]] = []
     while (now := monitor.due_at + lateness) <= until:
         due, silent = monitor.tick(now)
@@ -114,8 +114,8 @@ def test_a_host_that_never_answers_is_not_reported_and_gets_few_pings() -> None:
 @pytest.mark.parametrize("burst", [1, 5, 100])
 @pytest.mark.parametrize("rate", [1, 10, 30])
 @pytest.mark.variants
-def test_a_host_that_answers_only_some_pings_a_second_is_reported_once_at_most(rate: int, burst: int) -> None:
-    """Each false report would cause packets to many members."""
+def test_a_host_that_rate_limits_pings_is_reported_silent_once_at_most(rate: int, burst: int) -> None:
+    """A token bucket limits its replies.  Each false report would cause packets to many members."""
     monitor, tokens, before = HostMonitor(), float(burst), 0.0
 
     def answers(_: str, now: float) -> bool:
@@ -133,7 +133,7 @@ def test_a_host_that_answers_only_some_pings_a_second_is_reported_once_at_most(r
 def test_a_host_that_falls_silent_again_and_again_must_answer_for_longer() -> None:
     monitor = HostMonitor()
     monitor.set_hosts(with_default_timing("a"), 0.0)
-    reports = run(monitor, 1000.0, lambda _, now: now % 5 > 0.1)
+    reports = run(monitor, 1000.0, lambda _, now: now % 5 > 0.1)  # silent for 0.1 s in every 5 s
     # The probations take 0.5, 1, 2 and 4 s.  The next one, 8 s, never fits between two silences.
     assert [report.state for _, report in reports] == 4 * [HostState.RESPONSIVE, HostState.SILENT]
 
@@ -146,10 +146,11 @@ def test_time_in_which_this_process_did_not_run_does_not_count(pause: float) -> 
     run(monitor, 1.0, lambda *_: True)
     monitor.reply_received("a")
     monitor.tick(monitor.due_at)
-    assert monitor.tick(monitor.due_at + pause) == (["a"], [])
+    assert monitor.tick(monitor.due_at + pause) == (["a"], [])  # the ping is repeated, without a report
 
 
 def test_a_late_process_still_notices_a_silent_host() -> None:
+    """The lateness does not count as silence, but the planned time between the pings does."""
     monitor = HostMonitor()
     monitor.set_hosts(with_default_timing("a"), 0.0)
     reports = run(monitor, 9.0, lambda _, now: now < 2, lateness=0.2)
@@ -160,6 +161,7 @@ def test_only_monitored_hosts_are_reported() -> None:
     monitor = HostMonitor()
     monitor.set_hosts(with_default_timing("a"), 0.0)
     assert monitor.reply_received("b") is None
+    # ICMP "port unreachable" means that the host runs, but no process has the gossip port.
     assert monitor.port_unreachable_received("b") is None
     assert monitor.port_unreachable_received("a") == HostReport("a", HostState.PORT_CLOSED)
     monitor.set_hosts(with_default_timing(), 1.0)

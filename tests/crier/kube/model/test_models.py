@@ -1,4 +1,4 @@
-"""Tests the decoders of Kubernetes objects: each field, and that bad input raises only DecodeError."""
+"""Tests the decoders of Kubernetes objects: each field, and that a bad object raises only DecodeError."""
 
 from __future__ import annotations
 
@@ -113,7 +113,7 @@ def test_malformed_objects_are_refused(decode: Decode, data: bytes) -> None:
 
 def test_the_size_of_an_object_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(wire, "MAX_OBJECT", 100)
-    with pytest.raises(DecodeError, match="an object of 1"):
+    with pytest.raises(DecodeError, match="an object of 1"):  # the first digit of its size
         Namespace.decode(encode({"metadata": {"name": "n" * 100}}))
 
 
@@ -160,12 +160,12 @@ def test_all_fields_of_a_service() -> None:
         ports=(ServicePort("UDP", 53, node_port=30053, target="dns"), ServicePort("TCP", 80)),
         tcp_ports=(80,),
         annotations={"metallb.universe.tf/address-pool": "old", "metallb.io/allow-shared-ip": "k"},
-        ingress_ips=("192.0.2.1", ""),
+        ingress_ips=("192.0.2.1", ""),  # "" for the entry with only a host name
         resource_version="7",
         created="2026-01-01T00:00:00Z",
     )
     assert (service.key, service.has_local_policy, service.is_load_balancer) == ("shop/web", True, True)
-    assert service.metallb_annotation("address-pool") == "old"
+    assert service.metallb_annotation("address-pool") == "old"  # with either prefix of MetalLB
     assert service.metallb_annotation("loadBalancerIPs") == ""
 
 
@@ -198,8 +198,8 @@ def test_programs_keep_little_of_what_users_write() -> None:
         assert dict(found.labels) == {"l7": "v"}
         assert len(repr(found)) < 200_000
         assert (found.key, found.has_local_policy, found.uid) == ("shop/web", True, "u")
-    assert len(repr(speaker)) < 3000
-    assert len(explain_unknown_annotations(controller.annotations)) == 5  # five of the 100 misspelled keys
+    assert len(repr(speaker)) < 3000  # a speaker needs even less than the controller
+    assert len(explain_unknown_annotations(controller.annotations)) == 5  # the limit for misspelled keys
     assert len(controller.ports) == MAX_SHARED_PORTS + 1, "so the controller sees that there are too many"
 
     web["metadata"]["annotations"]["metallb.io/allow-shared-ip"] = f"{long}2"
@@ -295,7 +295,7 @@ def test_the_repr_of_a_secret_hides_its_data() -> None:
     ("conditions", "expected"),
     [
         ([], (Result.UNKNOWN, "")),
-        ([Condition("a", "True", "Reconciled")], (Result.VALID, "")),
+        ([Condition("a", "True", "Reconciled")], (Result.VALID, "")),  # type, status, reason, [message]
         ([Condition("a", "False", "UnknownError", "x")], (Result.VALID, "")),
         (
             [
@@ -322,6 +322,7 @@ def test_a_pool_with_an_incomplete_status() -> None:
 
 
 def test_a_page_keeps_the_json_of_its_items() -> None:
+    """A page is one response to a list request.  A bad one counts as a failure of the API server."""
     page = decode_page(b'{"metadata": {"resourceVersion": "5", "continue": "t"}, "items": [{"a": 1}, 2]}')
     assert [msgspec.json.decode(item) for item in page.items] == [{"a": 1}, 2]
     assert (page.resource_version, page.next_page) == ("5", "t")
@@ -333,7 +334,7 @@ def test_a_page_keeps_the_json_of_its_items() -> None:
 def test_a_report_is_read_as_it_was_written() -> None:
     """A speaker's Lease reports the nodes that it finds to be down, each with the Unix time."""
     down = {"node-2": 1e9 + 0.25, "node-3": 1e9}
-    document = report_document("node-1", "uid-1", down, 1e9)
+    document = report_document("node-1", "uid-1", down, 1e9)  # the node, its UID, the report, the time
     document["metadata"]["namespace"] = "metallb-system"
     report = NodeReport.decode(json.dumps(document).encode())
     assert (report.speaker, report.down) == ("node-1", down)

@@ -2,7 +2,9 @@
 
 `peer` builds a valid BGPPeer (`tor`), each name with its own address, and `ad` a BGPAdvertisement (`ad`) for
 all pools.  The only pool is `default`.  A `Fault` is (kind, name, text), and `why_unusable` the reason why
-the speaker is not ready.  `since` is the last change of a spec; without it, an object is new.
+the speaker is not ready.  `since` is the last change of a spec; without it, an object is new.  `update`
+replaces all objects, and `names` lists the peers with a session.  Advertisements of one pool conflict if
+their `localPref` differs.  `myASN=0`, `holdTime="1s"` and `aggregationLength=40` are invalid.
 """
 
 from __future__ import annotations
@@ -79,7 +81,7 @@ def test_of_two_peers_for_one_session_the_first_by_name_has_it(config: ActiveBgp
     here = {"peerAddress": "192.0.2.9"}
     others = (peer("d", **here, peerPort=1179), peer("e", **here, sourceAddress="192.0.2.8"))
     update(config, peer("b", **here), peer("c", **here), *others, ad())
-    assert names(config) == ["b", "d", "e"]
+    assert names(config) == ["b", "d", "e"]  # another port or source address makes another session
     why = "c: spec.peerAddress: b has the session with 192.0.2.9 from this node already"
     assert config.faults == (Fault("BGPPeer", "c", why),)
     update(config, peer("a", **here), peer("b", **here), ad())
@@ -96,7 +98,7 @@ def test_a_second_unnumbered_peer_on_an_interface_is_a_fault(config: ActiveBgpCo
     assert fault.text.startswith("b: spec.interface: a has the session with eth1 ")
 
 
-def test_a_peer_with_an_invalid_selector_concerns_every_node() -> None:
+def test_every_node_reads_the_secret_of_a_peer_with_an_invalid_selector() -> None:
     invalid = {"matchLabels": {"rack": "far"}, "matchExpressions": [{"key": "row", "operator": "Near"}]}
     assert password_secrets([peer(passwordSecret={"name": "s"}, nodeSelectors=[invalid])], ME) == {"s"}
 
@@ -110,7 +112,7 @@ def test_the_last_valid_version_stays_and_the_error_names_object_and_field(confi
     assert not config.faults
 
 
-def test_after_a_restart_only_invalid_objects_are_ignored() -> None:
+def test_after_a_restart_only_what_is_invalid_is_ignored() -> None:
     """Otherwise a mistake would cause an outage at the next restart of the control plane."""
     late = CommunityObject.decode(encode_object("c", {"communities": [{"name": "n", "value": "?"}]}))
     config = update(
@@ -195,13 +197,13 @@ def test_an_older_object_wins_a_conflict() -> None:
 def test_a_peer_whose_secret_goes_keeps_its_session(config: ActiveBgpConfig) -> None:
     signed = peer("x", passwordSecret={"name": "s"})
     update(config, signed, ad())
-    assert names(config) == ["x"]  # as before it referred to a missing Secret
+    assert names(config) == ["x"]  # the Secret is missing, so the fixture's x, without a password, stays
     assert password(config) is None
     assert config.faults[0].text.endswith("failed to parse peer x password secret: there is no Secret 's'")
     update(config, signed, ad(), secrets=secret())
     assert password(config) == b"s3cret"
     assert not config.faults
-    update(config, signed, ad(), secrets=secret("Opaque"))
+    update(config, signed, ad(), secrets=secret("Opaque"))  # the wrong type; the last password stays
     assert password(config) == b"s3cret"
     assert "secret type mismatch" in config.faults[0].text
     assert not any("s3cret" in fault.text for fault in config.faults)

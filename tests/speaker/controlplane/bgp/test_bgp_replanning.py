@@ -3,7 +3,8 @@
 The planner runs on node a (`ME`).  `INPUTS` lists the possible values of everything that it reads.  `peer`
 and `ad` build a BGPPeer (`tor`) and a BGPAdvertisement, and `bgp` a's configuration from them.  `web` and
 `shop` may share an address or an aggregate.  `cluster_view()` has `web`, with pods on a and b.
-`with_changes(view, previous)` adds to a view which Services have changed.
+`with_changes(view, previous)` adds to a view which Services have changed.  A plan has a table of prefix and
+path `by_peer`, and `decisions` by Service: the `peers` that get its routes, or the `root_cause` if none can.
 """
 
 from __future__ import annotations
@@ -81,7 +82,7 @@ def plan(planner, snapshot, inputs):
 
 
 def make_history(steps=1200):
-    """Change one input at a time; yield its name and all inputs.  The global ones mostly stay usual."""
+    """Change one input at a time; yield its name and all inputs.  Global ones but `bgp` return to usual."""
     rng = random.Random(1)
     usual = {name: values[0] for name, values in GLOBAL_INPUTS.items()}
     inputs = usual | {name: values[0] for name, values in INPUTS.items()}
@@ -108,8 +109,9 @@ def test_each_plan_of_a_history_equals_a_plan_from_scratch():
             assert routes.decisions is last.decisions, "most changes of pods must cost no copy"
         for name, table in routes.by_peer.items():
             before = last.by_peer.get(name, {})
-            received = {**before, **diff_route_tables(before, table)}
+            received = {**before, **diff_route_tables(before, table)}  # None withdraws a prefix
             assert {prefix: path for prefix, path in received.items() if path is not None} == table
+            # An unchanged table stays the same object, unless all routes were planned anew.
             assert changed in GLOBAL_INPUTS or (table is before) == (table == before)
         announced.update(routes, snapshot.services)
         assert announced.announced == {
@@ -127,7 +129,7 @@ def test_a_local_service_loses_its_host_route_when_its_endpoints_name_no_node():
 
 
 def test_a_new_advertisement_never_gets_the_cached_path_of_a_deleted_one():
-    """Python gives new objects the `id` of freed ones."""
+    """A cache by `id` could mix them up, because Python gives new objects the `id` of freed ones."""
     planner, snapshot = RoutePlanner("a", ServiceOptions()), cluster_view()
     for preference in range(1, 50):
         (path,) = planner.plan(snapshot, bgp(peer(), ad(localPref=preference))).by_peer["tor"].values()
@@ -137,7 +139,7 @@ def test_a_new_advertisement_never_gets_the_cached_path_of_a_deleted_one():
 def test_a_plan_visits_only_the_changed_services_and_decides_only_about_those_that_differ(monkeypatch):
     planner, new_pods, configured = (
         RoutePlanner("a", ServiceOptions()),
-        NewPods("a", Mock()),
+        NewPods("a", Mock()),  # reads the view, too, and must not visit unchanged Services either
         bgp(peer(), ad()),
     )
     snapshot = with_changes(cluster_view(), None)
@@ -147,5 +149,5 @@ def test_a_plan_visits_only_the_changed_services_and_decides_only_about_those_th
     unchanged = replace(with_changes(snapshot, snapshot), services=services)
     planner.plan(unchanged, configured, with_new_pod=new_pods.find_waiting(unchanged))
     assert services.mock_calls == []
-    planner.plan(replace(snapshot, changes=None), configured)  # the changes are unknown
+    planner.plan(replace(snapshot, changes=None), configured)  # unknown changes: visits all, none differs
     decide.assert_not_called()

@@ -2,8 +2,9 @@
 
 This interface responds for `VIP4` and `VIP6`, and another one of this node for `ELSEWHERE4` and `ELSEWHERE6`.
 `Drop` is the reason for no reply: `ANNOUNCE_IP` means an unknown address, `OWN` a sender on this node,
-`MESSAGE_TYPE` no solicitation, and `NO_SOURCE_LL` no MAC address to reply to, as in a probe for a free
-address.  `UsedByOther` reports another user of a VIP.
+`ARP_REPLY` any opcode but 1, `MESSAGE_TYPE` an advertisement for no VIP or to another host, and
+`NO_SOURCE_LL` a multicast solicitation without the sender's MAC address, unless it probes for `VIP6`.
+`UsedByOther` reports another user of a VIP: it has `ANNOUNCED` it to all, or `ANSWERED` this node.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ from speaker.dataplane.l2.respond import (
     respond_ndp,
 )
 
-OWN_MAC, OWN_MAC2 = "02:00:00:00:00:01", "02:00:00:00:00:02"
+OWN_MAC, OWN_MAC2 = "02:00:00:00:00:01", "02:00:00:00:00:02"  # this interface, and the other one
 CLIENT, STRANGER = "02:00:00:00:00:09", "02:00:00:00:00:0a"
 BROADCAST = "ff:ff:ff:ff:ff:ff"
 VIP4, ELSEWHERE4, UNKNOWN4 = "192.0.2.1", "192.0.2.2", "192.0.2.3"
@@ -46,6 +47,7 @@ VIP6, ELSEWHERE6, UNKNOWN6 = "2001:db8::1:1", "2001:db8::1:2", "2001:db8::1:3"
 
 
 def packed(text: str) -> bytes:
+    """Return the bytes of a MAC or IP address."""
     return bytes.fromhex(text.replace(":", "")) if text.count(":") == 5 else ip_address(text).packed
 
 
@@ -56,8 +58,8 @@ def tables() -> ReplyTables:
         mac,
         arp={packed(VIP4): arp.reply_middle(mac, packed(VIP4))},
         ndp={packed(VIP6): ndp.template(mac, packed(VIP6), ndp.SOLICITED)},
-        responding=known,
-        vips=known,
+        responding=known,  # on any interface of this node
+        vips=known,  # in the whole cluster
         own_macs=frozenset({mac, packed(OWN_MAC2)}),
     )
 

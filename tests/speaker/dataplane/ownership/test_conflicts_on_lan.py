@@ -1,12 +1,12 @@
 """Tests conflicts about VIPs with other hosts, on a LAN of network namespaces.
 
 `lan` makes network namespaces on a bridge, and `dataplane` runs the real program in one of them.
-`set_vips(*vips("a"))` gives it the VIPs `V4` and `V6` with the candidate a.  `vip` and `events` return its
-reports.  `wait_for_arp` and `wait_for_ndp` return who replies to the client.  With every conflict policy, a
-speaker keeps a VIP that it has.  `defend` repeats the gratuitous ARP, and `report` only reports.  `yield`
-leaves a new address to a host that replies to the probes.  The event `contradicted` is a conflict with
-another speaker's MAC address.  `answered_by` and `anomaly` are results of the speakers' own ARP requests for
-a VIP.
+`set_vips(*vips("a"))` gives it the VIPs `V4` and `V6` with the candidate a; of several, the first owns them.
+`seeds` are gossip peers.  `vip` returns the reported state of a VIP, and `events` the reported events.
+`wait_for_arp` and `wait_for_ndp` return who replies to the client.  No conflict policy gives up a VIP in use
+to another host.  `defend` repeats the gratuitous ARP, and `report` only reports.  `yield` leaves a new
+address to a host that replies to the probes.  The event `contradicted` is a conflict with another speaker's
+MAC address.  `answered_by` and `anomaly` are results of the speakers' own ARP requests for a VIP.
 """
 
 from __future__ import annotations
@@ -43,6 +43,7 @@ def owner(
 
 
 def announce_from(client: Station, mac: str) -> None:
+    """Let the client announce that `mac` has both VIPs."""
     advertisement = ICMPv6ND_NA(tgt=V6, R=0, S=0, O=1) / ICMPv6NDOptDstLLAddr(lladdr=mac)
     with client.packet_socket() as sock:
         sock.send(bytes(Ether(dst=BROADCAST, src=mac) / ARP(op=1, hwsrc=mac, psrc=V4, pdst=V4)))
@@ -82,6 +83,7 @@ def test_an_address_of_the_node_itself_gets_replies_from_its_kernel_alone(tmp_pa
         a.ip("address", "add", f"{V4}/32", "dev", "eth0")
         wait_until(lambda: not running.vip(V4)["answering"])  # the speaker stops replying
         assert wait_for_arp(client) == {a.mac()}, "the kernel answers"
+        # The speaker's latest list of its node's addresses, which omits the loopback interface.
         reported = running.reports(NodeAddresses)[-1]["addresses"]
         assert {(each["address"], each["interface"]) for each in reported} == {
             *((address, "eth0") for address in (a.ipv4, a.ipv6, V4))
@@ -98,7 +100,7 @@ def test_another_host_is_reported_with_its_mac_address(tmp_path: Path, policy: s
         announce_from(client, client.mac())
         conflict = wait_until(lambda: running.events("conflict"))[0]
         assert (conflict["subject"], conflict["mac"]) == (V4, client.mac())
-        wait_until(lambda: running.vip(V4).get("claimed_by") == client.mac())  # in the snapshot
+        wait_until(lambda: running.vip(V4).get("claimed_by") == client.mac())
         assert wait_for_arp(client) == {a.mac()}
         assert running.vip(V4)["answering"]
 
@@ -116,7 +118,7 @@ def test_owned_vips_are_announced_regularly_if_configured(tmp_path: Path) -> Non
         dataplane(a, tmp_path / "a", environ={"CRIER_GRATUITOUS_INTERVAL": "2"}) as running,
     ):
         running.set_vips(*vips("a"))
-        wait_until(lambda: running.vip(V6).get("gratuitous_sent", 0) > ROUNDS)  # more than after a takeover
+        wait_until(lambda: running.vip(V6).get("gratuitous_sent", 0) > ROUNDS)  # a takeover sends `ROUNDS`
 
 
 @pytest.mark.parametrize("policy", ["defend", "yield"])
@@ -126,7 +128,7 @@ def test_an_address_of_another_host_is_found_before_the_first_reply(tmp_path: Pa
     with lan(["client", "a"]) as (client, a), dataplane(a, tmp_path / "a", environ=environ) as running:
         for address in (f"{V4}/24", f"{V6}/64"):
             client.ip("address", "add", address, "dev", "eth0", "nodad")
-        # The VIPs that a speaker gets first are not probed for.
+        # A speaker probes only for VIPs that are added after its start, so it starts with another one.
         running.set_vips({"address": "10.77.0.99", "candidates": ("a",)})
         running.until_responding("10.77.0.99")
         free = {"address": "10.77.0.98", "candidates": ("a",)}
@@ -134,7 +136,7 @@ def test_an_address_of_another_host_is_found_before_the_first_reply(tmp_path: Pa
             running.set_vips({"address": "10.77.0.99", "candidates": ("a",)}, free, *vips("a"))
             running.until_responding("10.77.0.98")
             wait_until(lambda: len(running.events("conflict")) >= 2)  # events for both families
-            mac, about = a.mac(), list[tuple[str, int]]()
+            mac, about = a.mac(), list[tuple[str, int]]()  # sender IP and opcode of a's ARP for `free`
 
             def announced() -> bool:
                 about.extend(
@@ -169,7 +171,7 @@ def test_other_nodes_report_a_vip_for_which_two_hosts_reply_and_the_end_of_that(
         client.ip("address", "add", f"{V4}/24", "dev", "eth0")
         found = wait_until(lambda: other.events("answered_twice"))[0]
         assert (found["subject"], found["mac"]) == (V4, client.mac())
-        wait_until(lambda: other.vip(V4).get("anomaly") == "answered_twice")  # in the snapshot
+        wait_until(lambda: other.vip(V4).get("anomaly") == "answered_twice")
         wait_until(lambda: set(other.vip(V4)["answered_by"]) == {client.mac(), "a"})
         wait_until(lambda: owner.events("conflict"))  # the owner asks, too
         client.ip("address", "del", f"{V4}/24", "dev", "eth0")

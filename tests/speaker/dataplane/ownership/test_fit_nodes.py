@@ -49,7 +49,7 @@ class Cluster:
         self.run_speakers(**running)
 
     def run_speakers(self, unheard: str = "", **running: Ability) -> str:
-        """Let only these speakers run, and return those that respond.  `unheard`: their replies get lost."""
+        """Let only these speakers run, and return those that respond.  `unheard` lose their ARP replies."""
         before = self.ownerships
         self.ownerships = {name: before.get(name) or Ownership(name, has_gossip=True) for name in running}
         records = [vip_record for each in before.values() for vip_record in each.records()]
@@ -96,7 +96,7 @@ def test_a_node_that_boots_gets_its_vip_when_its_kube_proxy_works(tiers: tuple[i
 
 
 @pytest.mark.parametrize(("a", "b"), [(NO_PROXY, NO_PROXY), (OLD, NO_PROXY), (PROXY, OLD)])
-def test_a_node_waits_only_if_it_lacks_kube_proxy_and_a_peer_has_one(a: Ability, b: Ability) -> None:
+def test_a_node_gets_its_vip_unless_it_lacks_kube_proxy_and_a_peer_has_one(a: Ability, b: Ability) -> None:
     assert Cluster("bac", a=a).run_speakers(a=a, b=b) == "b"
 
 
@@ -104,7 +104,7 @@ def test_metallbs_election_does_not_ask_for_kube_proxy() -> None:
     assert Cluster("bac", (), a=PROXY).run_speakers(a=PROXY, b=NO_PROXY) == "b"
 
 
-def test_a_move_by_a_user_waits_and_a_drain_passes_the_node_over() -> None:
+def test_a_node_without_kube_proxy_gets_no_vip_by_a_move_or_drain_unless_no_other_is_left() -> None:
     cluster = Cluster("abc", a=PROXY, b=NO_PROXY, c=PROXY)
     assert cluster.set_candidates("bac") == "a"  # the user moves the VIP to b
     assert cluster.set_candidates("bc") == "c"  # a is drained
@@ -123,7 +123,7 @@ def test_an_owner_keeps_its_vip_while_kube_proxy_restarts_because_the_rules_stay
 def test_an_unheard_owner_gives_the_vip_away_but_never_to_nobody(tiers: tuple[int, ...]) -> None:
     cluster = Cluster("abc", tiers, a=PROXY, b=PROXY, c=PROXY)
     assert cluster.run_speakers(unheard="a", a=PROXY, b=PROXY, c=PROXY) == "b"
-    assert cluster.run_speakers(unheard="abc", a=PROXY, b=PROXY, c=PROXY) == "b"
+    assert cluster.run_speakers(unheard="abc", a=PROXY, b=PROXY, c=PROXY) == "b"  # no node is better
     assert cluster.run_speakers(unheard="abc", a=PROXY) == "a"
 
 
@@ -133,7 +133,7 @@ OTHER_VIP, SPEAKERS = "192.0.2.2", frozenset("abc")
 
 
 def lost_replies_test(*addresses: str, in_subnet: bool = True) -> tuple[LostRepliesTest, VipMonitor]:
-    """Return the parts of node a, which has `VIP`.  Node b has the other addresses."""
+    """Return the parts of node a, which has `VIP`.  Node b has `addresses`.  All are on network 7."""
     ownership, monitor = joined_speaker("a", others="bc"), VipMonitor("a", 60.0, random.Random(1))
     ownership.handle_records([(each, Record(1, "b", "b")) for each in addresses], 0.0)
     vips = (
@@ -146,7 +146,7 @@ def lost_replies_test(*addresses: str, in_subnet: bool = True) -> tuple[LostRepl
 
 def send_control_request(monitor: VipMonitor, now: float, answers_on: str) -> None:
     """Let node a query its own VIP on eth0, and the own address of node b."""
-    target = Target(bytes(4), bytes(6))
+    target = Target(bytes(4), bytes(6))  # b's IP and MAC address
     assert monitor.needs_control(VIP)  # after a report, if no peer has a VIP to query instead
     monitor.note_query_sent(Query(VIP, "a", tuple("abc"), frozenset({"eth0"}), (target,)), now)
     monitor.handle_control_reply(target, answers_on)
@@ -175,6 +175,7 @@ def test_an_owner_believes_two_candidates_at_about_the_same_time() -> None:
     send_control_request(monitor, later, "eth0")
     assert not test.decide(SPEAKERS, set(), later)
     test.handle_missing_reply_report(VIP, "b", SPEAKERS, later)
+    # If b has given up on network 7, only c would remain there.  Network 8 is another LAN.
     assert not test.decide(SPEAKERS, {("b", 7)}, later), "most speakers must remain"
     assert (test.decide(SPEAKERS, {("b", 8)}, later), test.network_ids) == (VIP, (7,))
 
@@ -191,6 +192,7 @@ def test_an_owner_gives_up_only_if_another_one_is_heard(b_is_heard: bool) -> Non
     for witness in "bc":
         test.handle_missing_reply_report(VIP, witness, SPEAKERS, 1.0)
     assert not test.decide(SPEAKERS, set(), 1.0)
+    # No regular query is due (`set()`), but after a report, node a tests the LAN with b's VIP.
     assert OTHER_VIP in monitor.choose_vips_to_query(set(), 1.0)
     monitor.note_query_sent(Query(OTHER_VIP, "b", tuple("abc")), 1.0)
     if b_is_heard:
@@ -209,10 +211,10 @@ def test_a_witness_reports_no_fault_if_it_hears_no_node_at_all(control_works: bo
             monitor.handle_control_reply(target, "eth0")
         findings += monitor.evaluate(now + REPLY_TIMEOUT, lambda _: "a")
     assert [each.why for each in findings] == (["no host answers; a should"] if control_works else [])
-    assert monitor.is_isolated(VIP) is not control_works  # neither query nor control got a reply
+    assert monitor.is_isolated(VIP) is not control_works  # isolated: no reply to query or control
 
 
-def test_a_witness_reports_from_the_second_unanswered_query_on() -> None:
+def test_a_query_counts_as_unanswered_only_from_the_second_in_a_row_on() -> None:
     monitor, query, found = VipMonitor("b", 60.0, random.Random(1)), Query(VIP, "a", tuple("abc")), []
     for now in range(3):
         monitor.note_query_sent(query, now)

@@ -12,7 +12,8 @@ move to b.  `tiers` are the sizes of groups of equally good candidates; `()` is 
 `receive_query` returns (whether this speaker responds, effects); `wants_to_start` marks the query of a
 speaker that only checks before it starts (`QueryPredecessor`).  Current peers have `ABILITIES`.  An
 `OLDER_RELEASE` confirms by a reply, and `METALLB` only by gratuitous ARP (`receive_arp`) or a reply to
-`ResolveVip`.  `leave` is SIGTERM, and with `node_stays` the node should keep its VIP.
+`ResolveVip`.  `leave` is SIGTERM: the speaker hands over, but waits only for `HANDOVER_TIMEOUT`.
+With `node_stays`, the node should keep its VIP.  A speaker has `joined` after `handle_first_contact`.
 """
 
 from __future__ import annotations
@@ -69,7 +70,7 @@ def test_only_the_reply_of_an_older_successor_ends_the_handover() -> None:
     assert set(node.wait(10)) == {QuerySuccessor(VIP, "b")}
 
 
-def test_an_offer_ends_when_the_node_gets_the_address_itself() -> None:
+def test_an_offer_is_dropped_when_the_vip_becomes_an_address_of_the_nodes_interface() -> None:
     node = settled_speaker("b")
     node.set_candidates("bacd")
     node.receive_query("a")
@@ -90,7 +91,7 @@ def test_the_successor_gets_only_messages_that_it_understands(others: Ability, m
     ("others", "effects"), [(ABILITIES, [StopGratuitous(VIP)]), (OLDER_RELEASE, handover_to("b"))]
 )
 def test_a_node_keeps_its_vip_without_its_speaker_only_if_the_next_one_keeps_records(others, effects):
-    node = settled_speaker("a", others=others)
+    node = settled_speaker("a", others=others)  # a current b stands in unasked; an older one needs a handover
     assert node.ownership.leave(node.now, node_stays=True) == effects
 
 
@@ -117,7 +118,7 @@ def test_other_changes_do_not_delay_a_speaker_that_stops() -> None:
 
 def test_a_vip_is_not_defended_during_its_handover() -> None:
     node = settled_speaker("a")
-    node.receive_arp(OTHER_HOST)
+    node.receive_arp(OTHER_HOST)  # a conflict, which gratuitous ARP would answer after a short delay
     node.set_candidates("bacd")
     node.receive_arp(OTHER_HOST)
     assert set(node.wait(1)) == {QuerySuccessor(VIP, "b")}
@@ -133,6 +134,7 @@ def test_an_older_successor_has_the_vip_when_it_says_so() -> None:
     node = handing_over(OLDER_RELEASE)
     assert node.receive_reply("b", responds=False) == []
     node.now += 2
+    # c announces the VIP, too.  Normally a would query c, but that would replace the open query to b.
     assert node.receive_arp(Sender(MAC, "c")) == [], "a query to c would end the handover"
     assert actions(node.receive_reply("b", responds=True)) == [STOPS]
     assert (node.recorded, node.vip.owner, node.vip.is_responding) == (("b", "b"), "b", False)
@@ -145,7 +147,7 @@ def test_the_handover_ends_min_query_interval_after_the_first_gratuitous_arp_of_
     node.receive_arp(SPEAKER_B)
     assert actions(node.wait(MIN_QUERY_INTERVAL / 2)) == [STOPS]
     written = node.record
-    node.set_candidates("bacd", tiers=())
+    node.set_candidates("bacd", tiers=())  # under MetalLB's election, too, a writes no further record
     node.wait(5)
     assert node.record == written
     assert actions(node.set_candidates("abcd", tiers=())) == [STARTS], "MetalLB stops without a query"
@@ -206,7 +208,7 @@ def test_the_kernel_responds_for_an_address_of_the_node() -> None:
     node = settled_speaker("b")
     node.ownership.update_node_addresses({VIP: "eth0"}, node.now)
     assert node.receive_query("a") == (True, [])
-    node.set_reachable("bcd")
+    node.set_reachable("bcd")  # a fails, and b is the next candidate
     node.receive_query("c")
     assert node.ownership.next_deadline() == inf, "it plans neither a start nor a reminder to itself"
 
@@ -253,7 +255,7 @@ def test_metallbs_election_ignores_the_health_of_the_successor() -> None:
 def test_a_later_handover_asks_only_the_successor() -> None:
     node = Node("a", OLDER_RELEASE)
     node.set_candidates("abc")
-    node.receive_record("", "")
+    node.receive_record("", "")  # a starts, and need not ask b and c any more
     assert actions(node.set_candidates("bac")) == handover_to("b")
 
 
@@ -262,7 +264,7 @@ def test_a_speaker_without_a_record_waits_for_all_older_ones_that_work() -> None
     node.set_reachable("abc", away="d")
     assert node.set_candidates("abcd") == [QueryPredecessor(VIP, "b"), QueryPredecessor(VIP, "c")]
     assert node.receive_reply("b", responds=False) == []
-    assert actions(node.set_reachable("ab")) == [STARTS]
+    assert actions(node.set_reachable("ab")) == [STARTS]  # c fails, so no reply is missing
 
 
 def test_the_event_names_the_speakers_that_did_not_reply() -> None:
@@ -310,7 +312,7 @@ def test_an_owner_yields_to_an_older_speaker_only_if_it_says_in_time_that_it_res
     node.wait(2)
     assert node.receive_arp(Sender(MAC, "a")) == [QueryPredecessor(VIP, "a")]
     node.wait(2)  # the query expires after 0.5 s
-    assert node.receive_reply("a", responds=True) == []
+    assert node.receive_reply("a", responds=True) == []  # in time, this would stop b, as a is first by name
 
 
 def test_older_speakers_are_not_asked_about_an_address_for_which_no_probe_got_a_reply() -> None:

@@ -5,8 +5,9 @@ a owns the VIP.  `set_reachable` names the running speakers, and `away` the node
 eth0.  `set_candidates` ranks the nodes; the owner asks a new first one to take over.  The *record* is the
 owner's claim in gossip; `receive_record(x, x)` makes x a second owner, a *rival*.  The loser `STOPS`, and the
 winner `INSISTS` by gratuitous ARP.  `frames` are readings of the counter of received frames, by which a node
-tells whether it is cut off.  Until the readings end (`due_at` is `NEVER`), a takeover may be *provisional*:
-it is undone when the former owner returns.
+tells whether it is cut off.  A takeover is *provisional*, and undone when the former owner returns, once a
+reading shows no new frame or the node lacks a majority.  It is final one reading after the next new frame;
+then the readings end (`due_at` is `NEVER`).  A record's `was_alone` says that its writer lost all peers.
 """
 
 from __future__ import annotations
@@ -42,11 +43,11 @@ SPLITS = {
 
 
 @pytest.mark.parametrize(("speakers", "side", "frames", "result"), SPLITS.values(), ids=SPLITS)
-def test_without_a_majority_the_side_with_the_clients_keeps_the_vip(speakers, side, frames, result) -> None:
+def test_without_a_majority_the_former_owner_wins_unless_cut_off(speakers, side, frames, result) -> None:
     node = settled_speaker("a")
     node.speakers = dict.fromkeys(speakers, ABILITIES)
     node.set_reachable(side)
-    assert node.record.was_alone is (side == "a" and len(speakers) > 2)  # of two, both are alone
+    assert node.record.was_alone is (side == "a" and len(speakers) > 2)  # of two, neither is marked
     read_frames(node, *frames)
     node.set_reachable(speakers)
     assert actions(node.receive_record("b", "b", sender="b")) == [result]
@@ -55,9 +56,9 @@ def test_without_a_majority_the_side_with_the_clients_keeps_the_vip(speakers, si
 @pytest.mark.parametrize(("rival", "result"), [("b", STOPS), ("c", INSISTS)], ids=["successor", "other node"])
 def test_the_winner_of_a_partition_yields_only_to_the_successor_that_it_has_asked(rival, result) -> None:
     node = settled_speaker("a")
-    node.set_reachable("abcd".replace(rival, ""))
+    node.set_reachable("abcd".replace(rival, ""))  # a's side has three of four
     node.set_reachable("abcd")
-    node.set_candidates("bacd")
+    node.set_candidates("bacd")  # a asks b to take over
     assert actions(node.receive_record(rival, rival, sender=rival))[0] == result
 
 
@@ -68,7 +69,7 @@ def test_away_nodes_count_for_a_side_only_while_they_reply_on_the_vips_lan(inter
     node = settled_speaker("a")
     node.set_candidates("abcd", interfaces=("eth1",))
     node.set_reachable("a", away="bd")
-    set_reachable(
+    set_reachable(  # now b and d reply on `interface` instead of eth0
         node.ownership, {"a"}, node.now, away={name: {interface} for name in "bd"}, speakers=node.speakers
     )
     node.wait(2)  # a node that has returned counts for this side only after 1 s
@@ -78,7 +79,7 @@ def test_away_nodes_count_for_a_side_only_while_they_reply_on_the_vips_lan(inter
 def test_a_majority_on_another_lan_does_not_make_a_takeover_final() -> None:
     node = settled_speaker("b")
     node.set_candidates("abcd", interfaces=("eth1",))
-    node.set_reachable("b", away="cd")
+    node.set_reachable("b", away="cd")  # b takes over; c and d reply on eth0, but the VIP's LAN is eth1
     read_frames(node, 1, 2)
     assert node.ownership.frame_count_due_at < NEVER
 
@@ -96,7 +97,7 @@ def test_a_speaker_says_that_it_was_alone_from_its_takeover_until_after_its_peer
 def test_only_the_loss_of_a_peer_makes_a_lone_speaker_watch_the_frames_again() -> None:
     node = settled_speaker("a")
     node.set_reachable("a", away="b")
-    read_frames(node, 1, 2)
+    read_frames(node, 1, 2)  # a frame arrives, which ends the readings
     node.set_reachable("a", away="b", unable={"a": {7}})  # a loses network 7, but no peer
     assert node.ownership.frame_count_due_at == NEVER
     node.set_reachable("a")
@@ -124,7 +125,7 @@ def test_a_takeover_is_provisional_while_this_node_may_be_cut_off(frames, has_ma
 
 def test_a_takeover_during_the_wait_for_an_earlier_one_needs_new_frames() -> None:
     takeovers = ProvisionalTakeovers()
-    for frames in ((1, 1, 2), (2, 2)):
+    for frames in ((1, 1, 2), (2, 2)):  # silence and a frame; after the second takeover, only silence
         takeovers.add(VIP, now=0.0)
         for count in frames:
             takeovers.handle_frame_count(count, takeovers.due_at, has_majority=True)
@@ -139,7 +140,8 @@ def test_a_node_that_was_lost_before_the_partition_counts_only_if_it_returns(ret
         history.note(name, lost_at, speaker_runs=False, interfaces=())
     history.note("c", 70.0, speaker_runs=returns, interfaces=())
     for rival in ("b", None):
-        # The partition began with the loss of b.  a's side has 1 node, of `known` on both sides.
+        # The partition began with the loss of the rival or, if None, the last loss: b's in both cases.
+        # a's side has 1 node, of `known` on both sides.
         assert history.count_side("abc", rival, interfaces=None, now=70.0) == Connectivity(1, known)
 
 

@@ -1,6 +1,7 @@
 """Tests how flags, variables and MetalLB's file of timings become the configuration of gossip.
 
-`watch` turns on Crier's fast failure detector.  The file of timings overrides the LAN or WAN profile.
+`watch` turns on Crier's fast failure detector.  The file of timings, config.json, is optional.  It
+overrides the LAN profile, and disables `--ml-wan-config`.  `keyring` is None without encryption.
 """
 
 from __future__ import annotations
@@ -95,12 +96,12 @@ def test_each_field_of_metallbs_file_of_timings_is_used(tmp_path: Path) -> None:
     assert (config.indirect_checks, config.retransmit_mult, config.suspicion_mult) == (2, 5, 6)
     assert (config.suspicion_max_timeout_mult, config.awareness_max, config.gossip_nodes) == (7, 9, 4)
     assert (config.tcp_pings, config.verify_incoming, config.verify_outgoing) == (False, True, True)
-    assert config.compress is False, "left out is false, as in MetalLB"
+    assert config.compress is False, "left out is false, as in MetalLB"  # the key EnableCompression
     assert (config.udp_buffer_size, config.name, config.watch) == (1300, "a", True)
 
 
 def test_the_file_of_timings_is_read_as_go_reads_it(tmp_path: Path) -> None:
-    """Otherwise a file that MetalLB accepts would end the speaker on every node."""
+    """Like MetalLB, the speaker accepts keys in any case, null, unknown keys and a byte order mark."""
     usual = gossip_config.make_config(settings(tmp_path))
     text = {
         **{key.lower(): value for key, value in {**DURATIONS, **NUMBERS}.items()},
@@ -124,7 +125,7 @@ def test_the_file_of_timings_is_read_as_go_reads_it(tmp_path: Path) -> None:
         ({"GossipNodes": "3"}, "GossipNodes: '3' is not a whole number"),
         ({"GossipNodes": True}, "GossipNodes: True is not a whole number"),
         ({"DisableTcpPings": 1}, "DisableTcpPings: 1 is neither true nor false"),
-        ({"SuspicionMult": 0}, "suspicion_mult"),
+        ({"SuspicionMult": 0}, "suspicion_mult"),  # must be positive
         ({"ProbeTimeout": "10s"}, "probe_timeout"),  # longer than ProbeInterval
     ],
 )

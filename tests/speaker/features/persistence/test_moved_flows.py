@@ -4,6 +4,7 @@ The fixture `cluster` has a client and the nodes a, b and c in network namespace
 `move` lets the client send to another node, at first a.  `connect(n=1)` opens n connections each to the IPv4
 and the IPv6 VIP.  `serving_nodes` sends a byte on each, and returns the node that gets it or "reset".
 `udp_flow` returns a function that does the same with a datagram.  No node accepts the `IDLE_VIPS` (*201).
+`count_served` counts the connections that a node's program has stored as its own.
 
 A node *searches* for an unknown flow by forwarding its packet to the peers in turn; `questions` counts these
 frames.  `wire.send` goes from the client to a by default.  `wire.hops` lists sender, receiver and TTL of each
@@ -54,7 +55,7 @@ def test_only_the_first_packet_after_a_move_causes_a_search(cluster):
     serving_nodes(opened)
     questions = cluster["b"].counters.questions
     assert serving_nodes(opened * 5) == ["a"] * 10
-    assert 2 <= cluster["b"].counters.questions == questions
+    assert 2 <= cluster["b"].counters.questions == questions  # at least one for each connection
 
 
 def test_an_upload_goes_on_while_the_vip_moves(cluster):
@@ -115,7 +116,7 @@ def test_connections_wait_for_a_silent_node_and_delay_no_others(cluster):
     others = cluster.connect()
     cluster.move("b")
     cluster["b"].set_peers(cluster.nodes.values(), silent="a")
-    with cluster.silence("a"):  # the switch drops the frames for a
+    with cluster.silence("a"):  # the switch drops the frames for a; TCP repeats them later
         for each in waiting:
             each.client.send(b"?")
         assert serving_nodes(others) == ["c", "c"]
@@ -166,8 +167,8 @@ def test_no_frame_circles_among_nodes_that_disagree(cluster, vip):
         for name in NODES:
             packet = stray_segment(vip)
             wire.send(packet, name)
-            trace_search(wire, stray_segment(vip, ttl=1), name)  # no node passes it on, so it gets a reset
-            assert len(wire.hops(packet)) == 1
+            trace_search(wire, stray_segment(vip, ttl=1), name)  # its TTL lets no node pass it on
+            assert len(wire.hops(packet)) == 1  # to the next node, and no further
 
 
 @pytest.mark.parametrize(
@@ -188,7 +189,7 @@ def test_a_frame_with_only_a_priority_tag_causes_a_search_but_one_of_a_vlan_does
 
 def test_in_a_large_cluster_the_former_owner_is_asked_although_the_list_lacks_it(cluster):
     opened = cluster.connect()
-    cluster["b"].write_vips(former="a")
+    cluster["b"].write_vips(former="a")  # names a as the VIPs' former owner
     cluster["b"].program.write({"orders": {}})  # an empty list of peers to ask
     cluster.move("b")
     assert serving_nodes(opened) == ["a", "a"]
@@ -201,7 +202,7 @@ def test_flows_that_are_older_than_the_program_are_adopted_and_counted_until_the
     send()
     cluster.start()  # the programs forget all flows
     node.detach()  # so that only conntrack sees a connection end, as for a client in a local pod
-    node.inside(node.tables.adopt_from_conntrack)
+    node.inside(node.tables.adopt_from_conntrack)  # copies all flows; only TCP is counted below
     assert node.inside(node.tables.count_connections_by_vip) == {address_key(vip): 2 for vip in VIPS}
     ended = opened.pop()
     ended.abort(ended.client)
@@ -246,6 +247,7 @@ def router(cluster):
 
 
 def receive_routed(wire, vip):
+    """Return the next UDP packet with "for " that reaches the client.  `vip` only gives the IP version."""
     protocol_at = 9 if "." in vip else 6
     return wire.receive(lambda packet: b"for " in packet and packet[protocol_at] == socket.IPPROTO_UDP)
 
