@@ -5,7 +5,8 @@
 speakers; a function gets the node's name.  `overview` computes the summary, and `render` prints it.  `page`
 renders the controller's status page from it.  `HinderedServices(why, remedy, about, services)` is a speaker's
 reason not to announce Services.  `answering` sets the nodes that respond to ARP for a VIP, `dead` those whose
-speaker is down, and `AT` is the present time.  `with_sessions` replaces layer 2 by BGP.
+speaker is down, and `AT` is the present time.  `with_sessions` replaces layer 2 by BGP.  A problem's `check`
+names the check that has found it, and `about` what is affected.  A "silent" kube-proxy hangs.
 """
 
 from __future__ import annotations
@@ -55,11 +56,11 @@ def shown(summary: Overview, monkeypatch: pytest.MonkeyPatch, *, width: int = 80
     return re.sub(r"\x1b\[[0-9;]*m", "", stream.getvalue()).splitlines()
 
 
-def test_no_problem_is_no_claim_that_routers_accept_the_routes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_healthy_bgp_cluster_is_told_that_routers_are_not_tested(monkeypatch: pytest.MonkeyPatch) -> None:
     limit = "Not tested: whether the routers accept the routes."
     routed = overview(with_sessions(cluster(), **dict.fromkeys(NODES, ESTABLISHED)))
     assert shown(routed, monkeypatch)[0] == f"No problems found. {limit}"
-    assert limit in page(routed, "1")
+    assert limit in page(routed, "1")  # "1" is the version of Crier
     assert "only the owner answers" not in page(routed, "1")  # the text for a healthy VIP in layer 2
     assert limit not in page(overview(cluster()), "1")
 
@@ -81,6 +82,7 @@ def test_a_thousand_addresses_with_one_cause_fit_on_one_screen(monkeypatch: pyte
 
 def test_a_command_is_never_wrapped_so_people_can_paste_it(monkeypatch: pytest.MonkeyPatch) -> None:
     command = "kubectl -n metallb-system delete pod " + "speaker-of-a-node-with-a-long-name " * 3
+    # Severity, `about`, text and remedy.  An `about` that only repeats the check's name is not printed.
     problem = Problem("error", "mtu", "small " * 20, f"restart it: {command}", check="mtu", command=command)
     lines = shown(replace(overview(cluster()), problems=(problem,)), monkeypatch, width=60)
     assert command.strip() in map(str.strip, lines)
@@ -90,7 +92,7 @@ def test_a_command_is_never_wrapped_so_people_can_paste_it(monkeypatch: pytest.M
 def test_an_advertisement_in_another_namespace_explains_the_missing_one() -> None:
     state = cluster(l2_advertisements=())
     why = HinderedServices("no L2Advertisement selects it", "create an L2Advertisement", "", ("default/web",))
-    misplaced = Surroundings((ObjectName("L2Advertisement", "default", "lan"),))
+    misplaced = Surroundings((ObjectName("L2Advertisement", "default", "lan"),))  # not in metallb-system
     problem, ignored = overview(
         replace(change_documents(state, unannounced=(why,)), surroundings=misplaced)
     ).problems
@@ -107,7 +109,7 @@ def test_a_broken_kube_proxy_is_one_problem() -> None:
     state = with_host(state, "iris2", kube_proxy="iptables")
     (problem,) = overview(change_documents(state, kube_proxy=states.get)).problems
     assert (problem.severity, problem.about, list(problem.addresses)) == ("error", "iris1", here)
-    assert len(here) > 1
+    assert len(here) > 1  # the hash gives iris1 several of the nine VIPs
     assert "spec.nodeName=iris1" in problem.remedy
 
 
@@ -130,13 +132,13 @@ def test_a_node_without_gossip_is_the_cause_of_its_effects() -> None:
     keys = {pair: {"other_key": True} for other in NODES[1:] for pair in (("iris1", other), (other, "iris1"))}
     (better,) = overview(with_gossip_ports(state, keys)).problems
     assert better.check == "gossip-key"
-    assert better.addresses == problem.addresses == ("10.20.30.1",)
+    assert better.addresses == problem.addresses == ("10.20.30.1",)  # two nodes answer for it
 
 
 def test_a_cause_hides_only_the_addresses_that_it_explains() -> None:
-    """An effect must not stand first, with a remedy that does not help.  But no fault may get lost."""
+    """A problem that another one explains is hidden, unless it also affects other addresses, here `db`."""
     for services, checks in (({}, ["subnets"]), ({"db": ("10.20.30.1",)}, ["answers", "subnets"])):
-        # No node answers for any VIP.  The broadcast address explains that for `web`, but not for `db`.
+        # No VIP has an owner (check "answers").  "subnets" explains that for `web`, a broadcast address.
         state = cluster({"web": ("10.20.30.255",), **services})
         state = with_host(state, "iris1", routes=(KernelRoute("10.20.30.0/24", "eth0"),))
         vips = tuple(

@@ -6,6 +6,7 @@ stored.  The `Fence` blocks the writes of a controller that does not lead.  Time
 renews the Lease every `RENEW_INTERVAL` (2), and stops `RENEW_DEADLINE` (10) after it sent its last successful
 renewal.  Others read the Lease every `RETRY_PERIOD` (0.5), and take it when it has been unchanged for
 `LEASE_DURATION` (15), even if the Lease names a shorter `duration`.  `next_deadline()` says when to `tick`.
+A request fails after `REQUEST_TIMEOUT`.  `transitions` counts the changes of the holder.
 """
 
 from __future__ import annotations
@@ -57,6 +58,7 @@ def candidate(name: str = "me", now: float = 0.0) -> LeaseCandidate:
 
 
 def leader(now: float = 0.0) -> LeaseCandidate:
+    """Return a candidate that has found no Lease (None), and has created it with version 1."""
     elector = candidate(now=now)
     assert elector.tick(now) == [ReadLease()]
     (write,) = elector.handle_read(None, now)
@@ -73,7 +75,7 @@ def test_the_timers_leave_safe_margins() -> None:
 
 
 def test_a_leader_survives_a_slow_api() -> None:
-    """A request without an answer, and then one that takes 2.9 s, as on a node with a load of 20."""
+    """One renewal times out, and the retry takes 2.9 s.  That still ends before `RENEW_DEADLINE`."""
     elector = leader()
     elector.tick(RENEW_INTERVAL)
     assert elector.handle_failure(RENEW_INTERVAL + REQUEST_TIMEOUT) == []
@@ -112,7 +114,7 @@ def test_a_renewal_restarts_the_wait() -> None:
     while (renewed_at := elector.next_deadline()) < LEASE_DURATION / 2:
         elector.tick(renewed_at)
         elector.handle_read(lease("other", 7), renewed_at)
-    _, now = read_until_it_writes(elector, lease("other", 8))
+    _, now = read_until_it_writes(elector, lease("other", 8))  # the first read is at `renewed_at`
     assert now == pytest.approx(renewed_at + LEASE_DURATION, abs=0.02)
 
 
@@ -131,7 +133,7 @@ def test_a_deleted_lease_is_created_after_its_duration() -> None:
     elector.tick(0)
     elector.handle_read(lease("other", 7), 0.0)
     write, now = read_until_it_writes(elector, None)
-    assert write.resource_version == ""
+    assert write.resource_version == ""  # "" creates the Lease
     assert now == pytest.approx(LEASE_DURATION, abs=0.02)
 
 
@@ -151,7 +153,7 @@ def test_a_clock_jump_does_not_expire_the_lease() -> None:
     elector.tick(3600.0)
     assert elector.handle_read(lease("other", 7), 3600.0) == []
     _, now = read_until_it_writes(elector, lease("other", 7))
-    assert now == pytest.approx(3600 + LEASE_DURATION - 1, abs=0.02)  # the jump counts as one second
+    assert now == pytest.approx(3600 + LEASE_DURATION - 1, abs=0.02)  # only 1 s of a jump counts
 
 
 @pytest.mark.parametrize("duration", [-5, 0, 1, 10**12])
@@ -176,7 +178,7 @@ def test_a_leader_renews_and_stops_when_it_cannot() -> None:
     (lost,) = elector.tick(now)
     assert isinstance(lost, StopLeading)
     assert now == RENEW_INTERVAL + RENEW_DEADLINE
-    assert elector.tick(now + 100) == []
+    assert elector.tick(now + 100) == []  # a candidate that has stopped leading never tries again
     assert elector.next_deadline() == float("inf")
 
 
@@ -236,7 +238,7 @@ class Node:
 
 
 class Simulation:
-    """Simulates candidates that are suspended and crash, and an API that loses, delays and repeats requests.
+    """Simulates candidates that are suspended and crash, and an API that loses and delays requests.
 
     The same seed gives the same history.
     """
@@ -383,7 +385,7 @@ class Simulation:
             case "away":
                 self.is_api_down = True
                 self.at(self.now + rng.uniform(0.1, 30), self.come_back)
-            case "edit" if self.stored is not None:
+            case "edit" if self.stored is not None:  # another client changes the Lease, but not its holder
                 self.version += 1
                 self.stored = replace(self.stored, resource_version=str(self.version))
 
@@ -448,7 +450,7 @@ def test_a_closed_fence_refuses_writes() -> None:
         pass
     fence.open_until(8.0)
     fence.close()
-    fence.open_until(12.0)  # a renewal that was under way
+    fence.open_until(12.0)  # a renewal that was under way; but `close` is final
     with pytest.raises(Unavailable), fence.enter():
         pass
 
@@ -461,7 +463,7 @@ async def test_only_a_leader_writes() -> None:
         body = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "x"}}
         with pytest.raises(Unavailable):
             await api.create(NAMESPACES, body)
-        with pytest.raises(NotFound):
+        with pytest.raises(NotFound):  # reads pass the fence, and the write has not
             await api.get(NAMESPACES, "x")
         fence.open_until(float("inf"))
         await api.create(NAMESPACES, body)

@@ -3,7 +3,7 @@
 A `Driver` does the I/O of one BGP session, and a `Listener` hands it the connections that a router opens.
 The test plays the router with `Peer`, and sends `ROUTER_OPEN` (AS 65000).  `PATIENCE` is a timeout that only
 a failing test reaches.  `Notification` takes code (1: bad header, 6: Cease), subcode and data.  The session's
-`rib` has its routes.
+`rib` has its routes, each with a `Path` of attributes; `send_changes` sends the edits of the `rib`.
 """
 
 from __future__ import annotations
@@ -141,7 +141,7 @@ async def test_both_connect_at_once_and_one_connection_stays() -> None:
             their_connection.stream.close()
         tasks.cancel_scope.cancel()
     assert cease == Notification(6, Cease.COLLISION)
-    assert bye == Notification(6, Cease.ADMIN_SHUTDOWN, b"\x06enough")
+    assert bye == Notification(6, Cease.ADMIN_SHUTDOWN, b"\x06enough")  # the text follows its length
     server.close()
 
 
@@ -171,7 +171,7 @@ async def test_unknown_peers_are_disconnected_and_invalid_messages_answered() ->
 
 @on_both_loops
 async def test_a_planned_end_drains_withdraws_and_sends_cease() -> None:
-    """The program changes its routes meanwhile, and a second call of `stop` ends the wait."""
+    """The routes change during the drain, and a second `stop` with a shorter time ends the drain early."""
     server = socket.create_server(("127.0.0.1", 0))
     port = server.getsockname()[1]
     config = PeerConfig(peer="127.0.0.1", port=port, local_as=65001, peer_as=65000, router_id="10.0.0.2")
@@ -191,7 +191,7 @@ async def test_a_planned_end_drains_withdraws_and_sends_cease() -> None:
             tasks.start_soon(partial(our_end.driver.stop, Cease.ADMIN_SHUTDOWN, "bye", graceful=100))
             drained = await peer.receive(Update)
             rib.withdraw(failed)
-            rib.announce(prefix, Path())
+            rib.announce(prefix, Path())  # sends nothing: the route stays drained
             our_end.driver.send_changes()
             withdrawn_early = await peer.receive(Update)
             tasks.start_soon(partial(our_end.driver.stop, Cease.ADMIN_SHUTDOWN, "bye", graceful=0.001))
@@ -209,4 +209,4 @@ async def test_a_planned_end_drains_withdraws_and_sends_cease() -> None:
     assert withdrawn == Update(withdrawn=(prefix,))
     communities = [each.value for each in drained.attributes if each.type == Attribute.COMMUNITIES]
     assert communities == [GRACEFUL_SHUTDOWN.to_bytes(4)]
-    assert rib.wanted == {prefix: Path()}, "what is wanted outlives the session"
+    assert rib.wanted == {prefix: Path()}, "what is wanted outlives the session"  # for a next start

@@ -1,7 +1,7 @@
 """Tests the checks of the nodes' links and kernels: packet loss, duplicate MAC addresses and sysctls.
 
 `cluster()` is a healthy cluster with the nodes iris1 to iris3 and the Service default/web with 10.20.30.1;
-the speakers in `silent` do not answer `crier`.  `with_host` changes what a speaker reports about its node.  A
+the speakers in `silent` do not answer `crier`.  `with_host` sets what a speaker reports about its node.  A
 `PortCheck(node, address, port)` is its test of another node's gossip port: `tcp` is the error, `node_answers`
 says whether any port replies, and `mac` is from the neighbor table.  `cloned_nodes(interface, **fault)` gives
 iris2 and iris3 one MAC address on that interface, and this result of their tests of each other.
@@ -46,7 +46,7 @@ def test_loss_is_blamed_on_a_node_only_if_the_others_have_none() -> None:
 
 def test_a_single_lost_packet_is_no_problem() -> None:
     port = PortCheck("iris2", "192.0.2.1", 7946, pings=20, lost_pings=1)
-    assert not problems(with_host(cluster(), "iris1", gossip=(port,)))
+    assert not problems(with_host(cluster(), "iris1", gossip=(port,)))  # `gossip`: its port checks
 
 
 def test_clones_are_named_instead_of_a_closed_port() -> None:
@@ -57,20 +57,20 @@ def test_clones_are_named_instead_of_a_closed_port() -> None:
     ):
         (finding,) = problems(cloned_nodes("eth0", **fault))
         assert finding.text.startswith(f"iris2, iris3 have the same MAC address on eth0, {MAC}")
-    # This management interface leads neither to other nodes nor to a VIP, so its MAC address is harmless.
+    # The clones' routes to other nodes and to the VIPs use eth0, so a duplicate on idrac is harmless.
     assert not problems(cloned_nodes("idrac"))
 
 
-def test_all_that_follows_from_clones_has_their_remedy() -> None:
-    """iris1, the API server and the router miss their answers too.  `lost_size`: large packets get lost."""
+def test_all_effects_of_a_duplicate_mac_address_have_the_same_remedy() -> None:
+    """The clones' frames go astray, so every other test fails too.  `lost_size`: large packets get lost."""
     cut = PortCheck("iris2", "192.0.2.1", 7946, tcp="no answer", node_answers=False)
     state = with_host(
         cloned_nodes("eth0"), "iris1", gossip=(cut, PortCheck("iris3", "192.0.2.1", 7946, lost_size=1500))
     )
-    one, two, three = state.speakers
+    one, two, three = state.speakers  # iris1 to iris3; `document` is a speaker's `/status`
     assert one.document
     assert two.document
-    # The features that keep and balance connections fail their tests with the `silent` nodes.
+    # Connection persistence (`keeping`) and balancing test their paths; here `silent` nodes fail that test.
     keeping = KeepingStatus(enabled=True, problem="no test frame returns", silent=("iris3",))
     balancing = BalancingStatus(enabled=True, problem="a connection gets no answer", silent=("iris1",))
     works, session = BalancingStatus(enabled=True), SpeakerBgpSession("tor", last_error="hold timer expired")
@@ -84,6 +84,7 @@ def test_all_that_follows_from_clones_has_their_remedy() -> None:
 
 
 def test_clones_explain_no_fault_that_has_another_cause() -> None:
+    """All speakers report that balancing lacks a capability.  That stays a problem of its own."""
     state = change_documents(
         cloned_nodes("eth0"), balancing=BalancingStatus(enabled=True, problem="it lacks NET_ADMIN")
     )
@@ -110,13 +111,14 @@ def test_a_neighbour_names_clones_that_do_not_answer() -> None:
 
 
 def test_forwarding_counts_for_the_families_in_use() -> None:
+    """`kernel` has sysctls by their full names, and `sysctls` those under net.ipv4.conf by interface."""
     ipv6 = {"kernel": {"net.ipv6.conf.all.forwarding": 0}}
     assert not problems(with_host(cluster(), "iris2", **ipv6))  # no Service has an IPv6 address
     (finding,) = problems(with_host(cluster({"web": ("fd00::1",)}), "iris2", **ipv6), "forwarding")
     assert finding.remedy.command == "sysctl net.ipv6.conf.all.forwarding=1"
     (finding,) = problems(with_host(cluster(), "iris2", sysctls={"all": {"forwarding": 0}}))
     assert (finding.about, finding.remedy.command) == ("iris2", "sysctl net.ipv4.ip_forward=1")
-    # For IPv4, the setting of the interface on which clients arrive is enough.
+    # For IPv4, the setting of the interface on which clients arrive, that of the default route, is enough.
     sysctls = {"all": {"forwarding": 0}, "eth0": {"forwarding": 1}}
     routes = (KernelRoute("0.0.0.0/0", "eth0", "192.0.2.1"),)
     assert not problems(with_host(cluster(), "iris2", sysctls=sysctls, routes=routes), "forwarding")

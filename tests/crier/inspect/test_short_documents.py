@@ -1,9 +1,10 @@
 """Tests that the short documents of many speakers show the same cluster as their whole documents.
 
 If each speaker listed all VIPs and members, the bytes would grow with the square of the cluster.  So `crier`
-asks only `FULL_VIEW_SPEAKERS` of them for everything, and the others for a short view, which has only the
-speaker's own part.  Older speakers ignore that.  `Speakers` builds the documents with the speaker's real
-code, and is also the reader's API and pod client.  `cut(a, b)` says whether a cannot reach b.
+asks only the first `FULL_VIEW_SPEAKERS` (10) for everything, and the others for a short view, which has only
+the speaker's own part.  Older speakers ignore that.  `Speakers` builds the documents, `/status` and `/why`,
+with the speaker's real code, and is also the reader's API and pod client.  `cut(a, b)` says whether a cannot
+reach b; `silent` speakers are dead.  `placed` pins each Service to a node, its owner (`placed_on`).
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ class Speakers:
         self.names = [f"n{number:02}" for number in range(count)]
         services = {f"s{number}": (f"10.20.30.{number + 1}",) for number in range(3 * count)}
         placed = {name: self.names[-1 - number % count] for number, name in enumerate(services)}
-        # This makes s0 Local.  The builder's nodes, iris1 to iris3, and s0's pod are replaced below.
+        # s0 gets externalTrafficPolicy Local.  The nodes, iris1 to iris3, and s0's pod are replaced.
         state = cluster(services, placed=placed, local={"s0": "iris1"})
         self.state = replace(
             state,
@@ -53,7 +54,7 @@ class Speakers:
             leases=tuple(NodeFacts(node=name, node_subnets="10.20.30.0/24=eth0") for name in self.names),
             slices=(slice_of("s0", *map(endpoint, self.names[-2:])), *state.slices[1:]),
         )
-        self.plan, self.cut = elect(self.state).plan, cut
+        self.plan, self.cut = elect(self.state).plan, cut  # the plan has each VIP's candidate nodes
         self.silent: set[str] = set()
         self.paths: list[str] = []
         self.size = 0
@@ -79,7 +80,8 @@ class Speakers:
             for vip in self.plan.grouped.vips
         )  # fmt: skip
         dataplane.store_report(VipStatuses(1, tuple(statuses)))
-        weights = make_weights(dict.fromkeys(self.names[1:], 1))  # each node's share of balanced connections
+        # Each node's share of balanced connections.  The uneven cases: n00 gets none, and s0 has its own.
+        weights = make_weights(dict.fromkeys(self.names[1:], 1))
         return Snapshot(
             dataplane, self.plan, lambda key: make_weights({"n01": 2}) if key == "default/s0" else weights
         )
@@ -142,11 +144,11 @@ async def test_short_documents_show_the_same_as_those_of_older_speakers(cut: Any
     short = await speakers.read()
     speakers.are_old = True
     assert summarize(short) == summarize(await speakers.read())
-    assert overview(short).vips[0].health == "ok"
+    assert overview(short).vips[0].health == "ok"  # s0 is on n23, which most speakers reach in each case
 
 
 async def test_a_fresh_reply_to_any_one_speaker_shows_that_a_vip_works() -> None:
-    """In a large cluster, each speaker asks the LAN for few VIPs.  Here one arbitrary speaker has asked."""
+    """In a large cluster, each speaker asks the LAN for few VIPs.  For each, only one has a fresh reply."""
     speakers = Speakers(40)
     checker_of = {f"10.20.30.{number}": speakers.names[(7 - number) % 40] for number in range(1, 121)}
     speakers.age = lambda me, vip: 1.0 if checker_of[vip] == me else 1000.0
@@ -170,7 +172,7 @@ async def test_each_speaker_reports_its_plan_for_the_services_that_were_asked_fo
     assert not state.placements_by_speaker("default/s6")
 
 
-def test_the_election_does_not_change_the_shared_reports() -> None:
+def test_read_availability_does_not_modify_the_cached_member_reports() -> None:
     state = cluster()  # three healthy speakers, each of which reports all three as gossip members
     before = {name: dict(reports) for name, reports in state.member_reports.items()}
     read_availability(state)

@@ -5,7 +5,8 @@ client pod on each node; `VerifyStage` does that, with each node's image.  A cli
 MAC addresses and a `VipReport`: counts of ARP queries and connections, the MACs that replied, and the longest
 `gap` in seconds without a connection.  With balancing, each node with a `share` must appear in `served_by`.
 `cluster()` is healthy, with iris1 to iris3 and the Service `web` at `ADDRESS`; the speakers on `silent` nodes
-time out.  `explain` is the result of `crier why`.  The fixture `stage` is an API server.
+time out after 8 s.  `explain` is the result of `crier why`.  A check's `remedy.words` is its advice.  The
+fixture `stage` is an API server, and is unrelated to `VerifyStage`.
 """
 
 from __future__ import annotations
@@ -111,13 +112,13 @@ def test_speakers_that_do_not_answer_or_do_not_reach_each_other() -> None:
     (check,) = findings.check_speakers(cluster(silent=["iris2"]))
     assert (check.state, check.about) == ("fail", "iris2")
     assert check.text == "its speaker did not answer: no answer within 8 s"
-    assert "port 9120" in check.details
+    assert "port 9120" in check.details  # the speaker's HTTP port
     assert "logs speaker-iris2" in check.remedy.command
 
 
 @pytest.mark.parametrize("has_joined", [False, True])
 def test_speakers_that_have_just_started_must_reach_each_other(has_joined: bool) -> None:
-    """Users run `crier verify` right after the installation.  A speaker that never joined is no member."""
+    """iris1 lists iris3 as unreachable or not at all.  Unlike `crier status`, verify allows no grace time."""
     state = cluster()
     first, *others = state.speakers
     assert first.document
@@ -147,13 +148,13 @@ def test_the_reason_for_a_missing_announcement_is_that_of_crier_why() -> None:
 
 def test_routes_are_compared_with_the_plan() -> None:
     state = cluster()
-    why = {"default/web": ServicePlacement(bgp=BgpPlacement(("tor",)))}
+    why = {"default/web": ServicePlacement(bgp=BgpPlacement(("tor",)))}  # each speaker's plan: to peer tor
     speakers = tuple(
         type(speaker)(speaker.pod, speaker.document, why=WhyDocument(speaker.node, "", why))
         for speaker in state.speakers
     )
     state = cluster(speakers=speakers)
-    sent = {name: Announcement(frozenset({"tor"})) for name in NODES}  # `why` is each speaker's plan
+    sent = {name: Announcement(frozenset({"tor"})) for name in NODES}  # the peers that have got the route
     assert findings.check_bgp(VIP, state, Announcements({ADDRESS: sent}, {})).state == "ok"
     del sent["iris3"]
     check = findings.check_bgp(VIP, state, Announcements({ADDRESS: sent}, {}))
@@ -162,13 +163,13 @@ def test_routes_are_compared_with_the_plan() -> None:
 
 
 def test_the_shortest_gap_of_all_clients_counts() -> None:
-    """Of each client's longest gap, the shortest counts: a VIP's owner does not receive its own queries."""
+    """Of each client's longest gap, the shortest counts, because a client on the owner sees a false gap."""
     before, after = VipReport(gap=9.0), [VipReport(gap=gap) for gap in (8.0, 7.0, 0.2)]
     seen = [
         Client(name, tuple(Report({ADDRESS: report}) for report in (before, VipReport(gap=0.1), last)))
         for name, last in zip(NODES, after, strict=True)
     ]
-    # The first report of each client is skipped.
+    # The last argument has the number of reports to skip for each client.
     assert findings.longest_gap(seen, ADDRESS, dict.fromkeys(NODES, 1)) == (0.2, "iris3")
     assert findings.longest_gap([], ADDRESS, {}) == (0.0, "")
 
@@ -178,7 +179,7 @@ def test_one_target_for_each_pool_and_address_family() -> None:
         "both": pool_object("both", "10.0.0.0/30", "fd00::/64"),
         "red": pool_object("red", "10.0.1.0/30", serviceAllocation={"namespaces": ["red"]}),
     }
-    targets, checks = objects.choose_targets(cluster(pools=pools), ())
+    targets, checks = objects.choose_targets(cluster(pools=pools), ())  # the names in --pool; () means all
     assert targets == [Target("both", "IPv4"), Target("both", "IPv6")]
     assert [(check.state, check.text) for check in checks] == [
         ("skipped", "pool red is not tested: its serviceAllocation excludes the test's Service")
@@ -186,7 +187,7 @@ def test_one_target_for_each_pool_and_address_family() -> None:
     for only in (["none"], ["both", "none"]):
         (check,) = objects.choose_targets(cluster(pools=pools), only)[1]
         assert (check.state, check.text) == ("fail", "--pool: there is no pool none")
-    pools["red"] = pool_object("red", "10.0.0.0/24")
+    pools["red"] = pool_object("red", "10.0.0.0/24")  # an overlap is reported, but both pools are tested
     targets, (check,) = objects.choose_targets(cluster(pools=pools), ())
     assert targets == [Target("both", "IPv4"), Target("both", "IPv6"), Target("red", "IPv4")]
     assert check.state == "fail"
@@ -203,7 +204,7 @@ def test_other_lines_in_the_log_explain_why_there_is_no_report() -> None:
 @pytest.mark.system
 @pytest.mark.parametrize("stage", ["kube"], indirect=True)
 def test_pod_security_admission_accepts_the_pods(stage: Stage) -> None:
-    """The backend and a client without --lan fulfil the standard "restricted"."""
+    """The backend and a client without `lan` are "restricted".  With `lan`, a client needs hostNetwork."""
     for privileged in (False, True):
         name = f"{objects.NAMESPACE_PREFIX}{privileged}".lower()
         stage.rest.create("/api/v1/namespaces", objects.namespace(name, privileged=privileged))
@@ -259,6 +260,7 @@ async def test_only_namespaces_of_earlier_runs_are_deleted(monkeypatch: pytest.M
     said: list[str] = []
     async with inprocess.open_api(metallb_crds=True) as server:
         api = Api.at(server.url)
+        # All three get the label, but only `ours` has the form of a run's name: a prefix and five letters.
         ours, others = objects.choose_name(), ("shop", "crier-verify-production")
         for name in (ours, *others):
             await api.create(NAMESPACES, objects.namespace(name, privileged=True))
@@ -271,7 +273,7 @@ async def test_only_namespaces_of_earlier_runs_are_deleted(monkeypatch: pytest.M
             pages = api.list_pages(NAMESPACES, label_selector=f"{objects.MANAGED_BY}=crier-verify")
             return {decode_meta(item).name async for page in pages for item in page.items}
 
-        assert await run() == {ours, *others}
+        assert await run() == {ours, *others}  # `ours` is too young
         assert f"kubectl delete namespace {ours}" in said[0]
         later = time.time() + objects.LIFETIME + 1  # no run lasts so long
         monkeypatch.setattr(time, "time", lambda: later)

@@ -1,9 +1,11 @@
 """Runs a pool that gets its addresses from real DHCP servers, and rolls a cluster with dynamic pools back.
 
-`open_home(n)` runs Crier on n nodes, beside an HTTP client and a home router.  `wait_until_served` waits
-until a Service has the address and responds there.  `fetch` returns the node that responds, and `messages`
-the texts of Events.  The pool entry 0.0.0.0/32 means "ask DHCP"; the first live speaker by name is the DHCP
-client.  The server at 172.30.0.1 offers .120 to .149; `count_acks` counts since its last start.
+`open_home(n)` runs Crier on n nodes, beside an HTTP client and a home router.  `create_pool` makes the pool
+"home", and `create_service` a Service in it, with a pod on each node.  `wait_until_served` waits until a
+Service has the address and responds there.  `fetch` returns the node that responds, `messages` the texts of a
+Service's Events with a reason, and `crier` a command's output.  The pool entry 0.0.0.0/32 means "ask DHCP";
+the first live speaker by name is the DHCP client, and renews each lease when it starts or takes over.  The
+server at 172.30.0.1 offers .120 to .149; `count_acks` counts since its last start.
 """
 
 from __future__ import annotations
@@ -29,7 +31,7 @@ pytestmark = pytest.mark.system
 SERVERS = ["dnsmasq", *(pytest.param(kind, marks=pytest.mark.long) for kind in ("kea", "isc", "udhcpd"))]
 
 
-def read_leases(home: Home) -> list[dict]:
+def read_leases(home: Home) -> list[dict]:  # the controller stores the DHCP leases in a Kubernetes Lease
     lease = home.api.get(f"/apis/coordination.k8s.io/v1/namespaces/{SYSTEM}/leases/{STATE_LEASE}")
     return json.loads(lease["metadata"]["annotations"][STATE_ANNOTATION])["leases"]
 
@@ -63,7 +65,7 @@ async def test_a_service_keeps_its_lease_until_it_is_deleted(kind):
             await home.replace_speaker(node)
         await wait_for_renewal(server, address)
 
-        # node-1 is the owner and the DHCP client, and dies while the API server hangs.
+        # Pin the address to node-1, the DHCP client.  That node dies while the API server hangs.
         home.api.merge(home.path("service/shop"), {"metadata": {"annotations": {"crier.dev/node": "node-1"}}})
         await until(lambda: home.fetch(address) == "node-1")
         renewals = server.count_acks(address)
@@ -99,7 +101,7 @@ async def test_a_lease_outlasts_a_server_that_is_down_and_forgets_and_ends_with_
         assert home.addresses("late") == []
         for words in (["why", "shop"], ["status"], ["doctor"]):
             assert "not renewed: no DHCP server replies" in home.crier(*words)
-        home.api.delete(home.path("service/late"))  # a server without leases may give it the other address
+        home.api.delete(home.path("service/late"))  # or the forgetful server may give it shop's address
 
         await server.start(forgets=True)  # without its lease file
         await wait_for_renewal(server, address)
@@ -111,9 +113,9 @@ async def test_a_lease_outlasts_a_server_that_is_down_and_forgets_and_ends_with_
 
 
 @pytest.mark.parametrize("kind", SERVERS)
-async def test_a_server_on_the_node_of_the_client_grants_and_releases_a_lease(kind):
+async def test_a_server_on_the_node_of_the_dhcp_client_grants_and_releases_a_lease(kind):
     async with open_home(1) as home:
-        server = DhcpServer(home, kind, "node-1")
+        server = DhcpServer(home, kind, "node-1")  # instead of on the router
         await server.start()
         home.create_pool("0.0.0.0/32")
         home.create_service("shop", "IPv4", loadBalancerIPs="0.0.0.0")  # this also means "ask DHCP"
@@ -163,7 +165,7 @@ async def test_a_rollback_takes_no_address_of_another_host(tmp_path):
             return {vip["address"] for status in statuses for vip in status["vips"]}
 
         present = home.cluster.programs
-        # This release has no dynamic pools, so it takes both entries for ordinary addresses.
+        # This old commit takes both entries literally: one IPv4 Service gets 0.0.0.0, and the other nothing.
         await replace_programs(releases.programs("a0bf7c2", tmp_path))
         await until(list_addresses, lambda found: found == ["0.0.0.0", "::200"])
         fixed = {*home.addresses("web"), *home.addresses("web6")}  # the lab's Services, from a static pool

@@ -1,6 +1,8 @@
 """Tests lists and watches on each kind of API server.
 
 Each test runs against the lab's imitation (`embedded`) and a real kube-apiserver, so both must behave alike.
+`namespace` is new for each test.  `api_server.core` is the official client's CoreV1Api.  `api_server.watch`
+returns all events once `timeoutSeconds` has ended the watch; its keywords go into the query without quoting.
 """
 
 from __future__ import annotations
@@ -110,7 +112,7 @@ def test_all_pages_have_one_revision(api_server: ApiServer, namespace: str) -> N
         sizes.append(len(page["items"]))
         collected += names(page)
     assert sizes == [3, 3, 1]
-    assert collected == [f"c{number:03}" for number in range(7)]
+    assert collected == [f"c{number:03}" for number in range(7)]  # as before the DELETE and the POST
 
 
 def test_remaining_items_are_counted_only_without_a_selector(api_server: ApiServer, namespace: str) -> None:
@@ -172,10 +174,10 @@ def test_one_object_is_watched_by_name(api_server: ApiServer, namespace: str) ->
     assert [event["object"]["metadata"]["name"] for event in events] == ["c001"]
 
 
-def test_bookmarks_come_before_the_end(api_server: ApiServer, namespace: str) -> None:
+def test_an_idle_watch_gets_bookmarks_before_its_timeout(api_server: ApiServer, namespace: str) -> None:
     fill(api_server, namespace, 1)
     listed = api_server.call("GET", config_maps(namespace)).json
-    # the watch does not select this change, but a bookmark has its revision
+    # The watch does not select this change, but each bookmark has at least its resourceVersion.
     other = {"metadata": {"name": "other", "labels": {"seen": "no"}}}
     passed = api_server.call("POST", config_maps(namespace), other).json["metadata"]["resourceVersion"]
     query = {"resourceVersion": listed["metadata"]["resourceVersion"], "allowWatchBookmarks": "true"}

@@ -9,8 +9,9 @@ higher incarnation.
 In a cluster of two, a suspect has 4 s to refute, and gets two notices in the last 0.5 s; in a larger one it
 has longer, until other members confirm the suspicion.  Incarnations have 32 bits, so a forged high one could
 never be exceeded.  Accusations above `MAX_ACCUSED_INCARNATION` are therefore ignored, and alive messages may
-go beyond it only in steps of `MAX_STEP`.  `Unrefutable` says that "me" must start an `IncarnationReset`: it
-leaves, and returns with a low incarnation, at first on another port.
+go beyond it only in steps of `MAX_STEP`.  `Unrefutable` says that others may believe a higher one about "me",
+which must then start an `IncarnationReset`: it leaves, and returns with a low incarnation, at first on
+another port (`detour_port`).  `meta` is the application's metadata of a member.
 """
 
 import dataclasses
@@ -129,7 +130,7 @@ def test_invalid_alive_messages_are_ignored(change: dict[str, Any]) -> None:
 def test_a_member_without_versions_is_accepted() -> None:
     table = start_table()
     table.alive(alive(vsn=b""), 1.0)
-    assert not table.members["x"].speaks_protocol(3)  # protocol version 3
+    assert not table.members["x"].speaks_protocol(3)  # without versions, no newer feature is assumed
 
 
 def test_port_0_means_our_own_port() -> None:
@@ -169,7 +170,7 @@ def test_an_ipv4_mapped_address_counts_as_another_address() -> None:
     assert isinstance(table.alive(alive(2, addr=mapped), 1.0)[0], Conflict)
 
 
-def test_a_dead_name_is_reclaimed_only_after_its_time() -> None:
+def test_another_address_may_take_a_dead_members_name_only_after_the_reclaim_time() -> None:
     table = table_with_x(dead_node_reclaim_time=10.0)
     table.dead(Dead(1, "x", "y"), 1.0)
     other = bytes((10, 0, 0, 3))
@@ -187,7 +188,7 @@ def test_an_unreachable_member_may_return_from_another_address() -> None:
     table.members["x"].unreachable = True
     assert table.alive(alive(5, addr=other), 1.1) != []
     assert table.members["x"].ip_and_port == ("10.0.0.3", 7946)
-    table.members["x"].unreachable = False  # the core does this with the same message
+    table.members["x"].unreachable = False  # in a real member, the table's caller clears it on that message
     assert table.alive(alive(1), 1.2) == [], "gossip from before the move is no conflict"
     assert isinstance(table.alive(alive(6), 1.3)[0], Conflict), "the old address lives after all"
 
@@ -255,7 +256,7 @@ def test_suspect_and_dead_messages_about_us_are_refuted() -> None:
     assert table.suspect(Suspect(1, "me", "y"), 1.0) == [Refutation(Alive(2, "me", ME, 7946, None))]
     assert table.dead(Dead(9, "me", "y"), 1.0) == [Refutation(Alive(10, "me", ME, 7946, None))]
     assert table.dead(Dead(10, "me", "me"), 1.0) == [Refutation(Alive(11, "me", ME, 7946, None))]
-    assert table.suspect(Suspect(3, "me", "y"), 1.0) == []
+    assert table.suspect(Suspect(3, "me", "y"), 1.0) == []  # outdated: our incarnation is 11
     assert table.me.state is State.ALIVE
 
 
@@ -263,7 +264,7 @@ def test_an_incarnation_that_cannot_be_exceeded_is_not_taken_over() -> None:
     table = start_table()
     assert table.alive(alive(2**32 - 1, "me", ME, meta=b"wrong"), 1.0) == [Unrefutable(2**32 - 1)]
     assert table.me.incarnation == 1
-    # Now others raise it as far as this member can refute it, again and again.
+    # Each forged message has the highest incarnation that is still accepted, until 32 bits are used up.
     for _ in range(100):
         forged = min(max(table.me.incarnation, MAX_ACCUSED_INCARNATION) + MAX_STEP, 2**32 - 1)
         (effect,) = table.alive(alive(forged, "me", ME), 1.0)
@@ -294,7 +295,7 @@ def test_a_forged_incarnation_changes_no_other_member() -> None:
         assert table.alive(alive(incarnation, meta=b"forged"), 1.0) == []
         assert table.dead(Dead(incarnation, "x", "x"), 1.0) == []
         table.alive(alive(incarnation, "unknown", bytes((10, 0, 0, 7))), 1.0)
-        assert table.members["unknown"].incarnation == 1, "the member itself can correct it"
+        assert table.members["unknown"].incarnation == 1, "the member itself can correct it"  # stored as 1
     table.alive(alive(highest, meta=b"forged"), 1.0)
     assert table.alive(alive(highest + 1), 1.0) != [], "x refutes it"
     assert table.members["x"].meta is None
@@ -346,10 +347,10 @@ def test_a_suspect_is_notified_before_a_late_confirmation_kills_it() -> None:
     table.suspect(Suspect(1, "x", "me"), 0.0)
     for confirmer in ("n1", "n2"):
         table.suspect(Suspect(1, "x", confirmer), 10.0)
-    assert table.next_deadline() < 10.0, "long overdue"
+    assert table.next_deadline() < 10.0, "long overdue"  # two confirmations shorten the time to about 4 s
     warning = [NotifySuspect(table.members["x"], Suspect(1, "x", "me"))]
     assert table.tick(10.0) == warning
-    table.delay_suspicions(1.0)
+    table.delay_suspicions(1.0)  # gives all suspects one more second
     # The second notice follows 0.25 s after the first, plus the delay.  Death follows 0.25 s after that.
     assert table.next_deadline() == 11.25
     assert table.tick(11.25) == warning
@@ -478,7 +479,7 @@ def test_a_new_round_of_probes_removes_the_members_that_died_or_left_over_30_s_a
     table.alive(alive(name="y", addr=bytes((10, 0, 0, 3))), 0.0)
     table.dead(Dead(1, "x", "z"), 0.0)
     table.dead(Dead(1, "y", "y"), 25.0)
-    for _ in range(4):
+    for _ in range(4):  # more calls than members, so a new round begins
         table.next_to_probe(31.0)
     assert set(table.members) == {"me", "y"}
     for _ in range(4):
@@ -526,7 +527,7 @@ def test_any_messages_keep_incarnations_growing_and_us_alive(steps: list[tuple[A
         assert (table.next_deadline() < float("inf")) == has_suspects
         for name, member in table.members.items():
             assert (name in table._suspicions) == (member.state is State.SUSPECT)
-            if name in before and before[name][1] is not State.LEFT:
+            if name in before and before[name][1] is not State.LEFT:  # after a leave, it may start over
                 assert member.incarnation >= before[name][0]
         assert table.next_deadline() > now
 
@@ -584,7 +585,7 @@ def test_old_messages_about_us_cause_no_refutation_but_another_address_is_a_conf
     table = start_table()
     table.update(b"new")
     assert table.alive(alive(1, "me", ME), 0.0) == []
-    # A reset's port would be no conflict only with an incarnation below ours, which is 2.
+    # The update has raised our incarnation to 2.  Only a lower one on the detour port would be our own reset.
     for message in (alive(1, "me", X), alive(2, "me", ME, port=detour_port(7946))):
         assert [type(event) for event in table.alive(message, 0.0)] == [Conflict]
 

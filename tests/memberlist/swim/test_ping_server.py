@@ -1,12 +1,13 @@
 """Tests the acks with which a member replies to pings, and what else travels in their packets.
 
-`start_core` returns the protocol of the member "me" at 10.0.0.1, without I/O.  `add_members` lets it know
-others, at 10.0.0.2 and so on.  Packets come from `SENDER`, 10.9.9.9.  `find_sent(Type, effects)` lists the
-receiver and the content of each sent message of a type.  `sent_messages` does so for all types.  The number
-in `Alive`, `Suspect` and `Dead` is the member's incarnation, the version of its state; `Dead(1, "x", "y")`
-means that y declares x dead, and `Dead(1, "x", "x")` that x leaves.  `Ping` has a sequence number, the
-target's name, and optionally the sender's address, port and name.  An ack carries queued gossip
-(*broadcasts*) or a dead message at most once in 0.5 s for each sender.
+`start_core` returns the protocol of the member "me" at 10.0.0.1:7946, without I/O.  `add_members` lets it
+know others, at 10.0.0.2 and so on.  `handle_packet` takes messages, their source (`SENDER`, 10.9.9.9) and the
+time.  `find_sent(Type, effects)` lists receiver and content of each sent message of a type, `sent_messages`
+of all types.  The number in `Alive` and `Dead` is the member's incarnation, the version of its state;
+`Dead(1, "x", "y")` means that y declares x dead, and `Dead(1, "x", "x")` that x leaves.  `Ping` has a
+sequence number, the target's name ("" for any), and optionally the sender's address, port and name.  A known
+member's ack carries queued gossip (*broadcasts*) or a dead message at most once in 0.5 s.  A `Delegate` has
+the application's hooks.
 """
 
 from ipaddress import IPv6Address
@@ -90,7 +91,7 @@ def test_the_delegates_payload_is_sent_with_the_answer() -> None:
 
 @pytest.mark.parametrize("wrong", ["text", 5, [5], ["text"], [bytes(2000)], bytes(MAX_USER_STATE + 1)])
 def test_invalid_return_values_of_a_delegate_are_ignored(wrong: Any) -> None:
-    class Mistaken(Delegate):
+    class Mistaken(Delegate):  # for each hook, `wrong` has the wrong type or is too large
         def ack_payload(self) -> bytes | None:
             return wrong  # type: ignore[no-any-return]
 
@@ -113,7 +114,7 @@ def test_a_packet_stays_within_the_buffer_size() -> None:
     (effect,) = core.handle_packet([Ping(7, "me")], SENDER, 1.0)
     assert isinstance(effect, SendPacket)
     sizes = [len(part) for part in effect.parts if isinstance(part, bytes)]
-    # In a packet, each message has a length field of 2 bytes.
+    # The parts in bytes are the 60 queued broadcasts, as far as they fit.  Each has a 2-byte length field.
     assert 1200 < sum(2 + size for size in sizes) <= 1400
 
 

@@ -1,12 +1,13 @@
 """Tests SWIM's probes: a ping, after 0.5 s indirect pings and a TCP ping, and after 1 s a suspicion.
 
 `start_core` returns the protocol of the member "me" at 10.0.0.1, without I/O.  `add_members` lets it know
-others, at 10.0.0.2 and so on.  Packets come from `SENDER`, 10.9.9.9.  `run_timers(core, start, end)` lets
-virtual time pass, and returns the effects.  `find_sent(Type, effects)` lists the receiver and the content of
-each sent message of a type.  Up to three helpers ping indirectly, and send a *nack* if they fail too.  Each
-missing nack adds 1 to the health score, which starts at 0.  A score of N makes a probe last N + 1 seconds.
-`run_until_probe` returns the time, the ping and the effects of the next probe.  `Suspect(1, "x", "y")` means
-that y suspects x in its incarnation (version) 1; x refutes that by an `Alive` with a higher one.
+others, which it probes in random order, one a second.  Packets come from `SENDER`, 10.9.9.9.
+`run_timers(core, start, end)` lets virtual time pass, and returns the effects.  `find_sent(Type, effects)`
+lists receiver and content of each sent message of a type.  Up to three other members (*helpers*) ping
+indirectly, and send a *nack* if they fail too.  The health score starts at 0, the best; each missing nack
+adds 1, and an answered probe subtracts 1.  A score of N makes a probe last N + 1 seconds.  `run_until_probe`
+returns the time, the ping and the effects of the next probe.  `Suspect(1, "x", "y")` means that y suspects x
+in its incarnation (version) 1; x refutes that by an `Alive` with a higher one.
 """
 
 import pytest
@@ -36,7 +37,7 @@ def test_an_answered_probe_improves_our_health_and_suspects_nobody() -> None:
     assert find_sent(Suspect, run_timers(core, now, now + 0.95)) == []
 
 
-def test_the_delegate_gets_answered_probes() -> None:
+def test_the_application_gets_the_round_trip_time_and_the_payload_of_an_ack() -> None:
     completed: list[tuple[str, float, bytes | None]] = []
 
     class Pings(Delegate):
@@ -101,7 +102,7 @@ def test_an_answered_tcp_ping_keeps_a_member_alive() -> None:
     core = add_members(start_core(), "x")
     now, ping, _ = run_until_probe(core)
     run_timers(core, now, now + 0.5)
-    core.stream_acked(ping.seq_no, now + 0.5)
+    core.stream_acked(ping.seq_no, now + 0.5)  # the reply to the TCP ping
     run_timers(core, now + 0.5, now + 1.0)
     assert core.table.members["x"].state is State.ALIVE
 
@@ -152,14 +153,14 @@ def test_a_suspect_answers_with_its_refutation() -> None:
 def test_a_pause_of_our_process_is_not_held_against_the_member() -> None:
     core = add_members(start_core(), "x")
     now, _, _ = run_until_probe(core)
-    core.tick(now + 60.0)
+    core.tick(now + 60.0)  # a late tick extends the deadlines by the delay
     run_timers(core, now + 60.0, now + 60.45)
     assert core.table.members["x"].state is State.ALIVE
     assert core.late_count == 1  # deadlines that were handled late
 
 
 def test_unread_packets_hold_back_the_fast_failure_detector_but_not_swim() -> None:
-    """`drained=False`: packets wait in the socket.  So that detector, `watch`, reports no `Unreachable`."""
+    """`watch` adds a detector that would report x as `Unreachable`.  `drained=False`: unread packets."""
     core, now = add_members(start_core(watch=True), "x"), 0.0
     events: list[Event] = []
     while now < 10.0:
@@ -170,7 +171,7 @@ def test_unread_packets_hold_back_the_fast_failure_detector_but_not_swim() -> No
 
 def test_replies_to_other_probes_do_not_count() -> None:
     core = add_members(start_core(), "x", "a")
-    core.handle_packet([Nack(1)], SENDER, 0.0)
+    core.handle_packet([Nack(1)], SENDER, 0.0)  # no probe runs yet
     core.stream_acked(1, 0.0)
     now, ping, _ = run_until_probe(core)
     run_timers(core, now, now + 0.5)

@@ -2,13 +2,14 @@
 
 The side that has connected (`dialling`) sends the cluster's label first (0xf4), which the other side
 (`accepted`) expects.  Then comes an encrypted message (0x0a), a compressed one (0x09, made by `deflate`), or
-a plain one, such as a member list (0x06).  After the error `Refused` the peer gets the reason; after any
-other `DecodeError` it gets no reply.
+a plain one: a ping (0x00), a member list (`PushPull`, 0x06), the application's data (`User`, 0x08) or an
+error (0x0d).  After the error `Refused` the peer gets the reason; after any other `DecodeError` no reply.
 
 `WIRES` generates any settings.  `ENCRYPTION_STEPS` has the four settings through which a cluster goes from
 plain text to encryption; neighboring ones understand each other.  `Wire` takes the keyring and the label
-first; `skip_label` means that a proxy removes the label.  Fields are in MessagePack, where 0x8N begins a map,
-0xaN a text, 0xdb a text and 0xdd an array with a 4-byte length, and 0xc1 is invalid.
+first, and compresses by default; `skip_label` means that a proxy removes the label.  Fields are in
+MessagePack, where 0x8N begins a map, 0xaN a text, 0xda and 0xdb a text with a 2- or 4-byte length, 0xdd an
+array with a 4-byte length, and 0xc1 is invalid.  Go's field names, such as `Nodes`, are the maps' keys.
 """
 
 from __future__ import annotations
@@ -96,7 +97,7 @@ def test_only_the_side_that_dialled_sends_the_label() -> None:
     wire = Wire(make_keyring(), "blue")
     request = encode(Ack(1), wire, dialling=True, nonce=NONCE)
     answer = encode(Ack(1), wire, dialling=False, nonce=NONCE)
-    assert request == b"\xf4\x04blue" + answer
+    assert request == b"\xf4\x04blue" + answer  # type, length, label
     assert read(request, wire) == read(answer, wire, accepted=False) == Ack(1)
     for data, accepted in ((request, False), (answer, True)):
         with pytest.raises(DecodeError):
@@ -112,7 +113,7 @@ def test_another_label_is_not_answered(data: bytes) -> None:
     assert not isinstance(caught.value, Refused)
 
 
-def test_behind_a_proxy_the_header_is_gone_and_still_authenticated() -> None:
+def test_behind_a_proxy_the_label_must_be_gone() -> None:
     wire = Wire(make_keyring(), "blue", skip_label=True)
     sent = encode(Ack(1), wire, dialling=True, nonce=NONCE)
     assert read(sent.removeprefix(b"\xf4\x04blue"), wire) == Ack(1)
@@ -156,7 +157,7 @@ def test_a_cluster_can_change_from_plain_text_to_encryption() -> None:
                 assert read(sent, ENCRYPTION_STEPS[other]) == Ack(1)
 
 
-def test_the_length_is_authenticated() -> None:
+def test_a_message_with_a_changed_length_is_refused() -> None:
     sent = bytearray(encode(Ack(1), Wire(make_keyring()), dialling=True, nonce=NONCE) + b"x")
     sent[4] += 1  # the lowest byte of the length
     with pytest.raises(Refused):
@@ -168,7 +169,7 @@ def test_messages_that_peers_would_refuse_are_not_sent() -> None:
         encode_plain(User(bytes(codec.MAX_USER_STATE + 1)))
     with pytest.raises(ValueError, match="UserStateLen"):
         encode_plain(PushPull(False, (), bytes(codec.MAX_USER_STATE + 1)))
-    with pytest.raises(ValueError, match="at most 20971520"):
+    with pytest.raises(ValueError, match="at most 20971520"):  # both limits are 20 MiB; encryption adds bytes
         encode(
             User(bytes(codec.MAX_USER_STATE)),
             Wire(make_keyring(), compress=False),
@@ -180,7 +181,7 @@ def test_messages_that_peers_would_refuse_are_not_sent() -> None:
 def test_the_largest_message_is_sent_and_read() -> None:
     for version in (0, 1):
         wire = Wire(make_keyring(), compress=False, encryption_version=version)
-        message = User(bytes(MAX_ENCRYPTED - 64))
+        message = User(bytes(MAX_ENCRYPTED - 64))  # room for the header and the encryption
         assert read(encode(message, wire, dialling=True, nonce=NONCE), wire) == message
 
 
@@ -256,7 +257,7 @@ def test_an_empty_compressed_message_is_refused() -> None:
 
 
 def test_an_empty_encrypted_message_is_refused() -> None:
-    # The bytes that each version of the encryption adds to an empty text.
+    # `size`: the length of an encrypted empty text.  Version 0 pads it with 16 bytes.
     for version, size in ((0, 45), (1, 29)):
         header = b"\x0a" + struct.pack("!I", size)
         sent = header + make_keyring().encrypt(b"", aad=header, nonce=NONCE, version=version)
@@ -326,6 +327,7 @@ def endless(piece: bytes) -> Iterator[bytes]:
     ids=["nodes", "header", "compressed", "name", "depth"],
 )
 def test_a_plain_stream_that_never_ends_is_cut(start: bytes, piece: bytes) -> None:
+    """The rows: a million members of 60 kB each, three texts of 4 GiB, and maps that nest without end."""
     reader = Reader(PLAIN, accepted=True)
     with pytest.raises(DecodeError):
         any(reader.feed(data) for data in (start, *endless(piece)))

@@ -2,7 +2,9 @@
 
 `update` takes the pools, the L2Advertisements, the errors of undecodable objects, and the announced Services.
 `in_use.ads_by_pool` has the L2Advertisements of each pool, and `condition` goes into the ConfigurationState.
-`why_unusable` is the reason why the speaker is not ready.  `ad_object()` is "ad", for all pools.
+`why_unusable` is the reason why the speaker is not ready.  `ad_object()` is "ad", for all pools; the
+interface "^eth" makes it invalid.  A new configuration *waits*, and the old one stays in use, while an
+announced Service has an address outside the new pools.  A new `ActiveConfig` stands for a restart.
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ from tests.speaker.controlplane.builders import ad_object, pool_object, service
 VALID = make_validity_condition(CONDITION, "")
 GOOD = [pool_object("p", "10.20.30.0/24")]
 OTHER = [pool_object("p", "10.20.31.0/24")]
-BAD = [pool_object("p", "10.20.30.0/24"), pool_object("q", "10.20.30.128/25")]  # they overlap
+BAD = [pool_object("p", "10.20.30.0/24"), pool_object("q", "10.20.30.128/25")]  # q is invalid: it overlaps p
 
 
 def test_the_first_valid_configuration_is_used() -> None:
@@ -65,8 +67,7 @@ def test_the_condition_has_all_problems() -> None:
         assert expected in config.condition.message
 
 
-def test_the_same_objects_again_are_the_same_configuration() -> None:
-    """Status counters of a pool change with every allocation; the configuration does not."""
+def test_equal_objects_again_are_the_same_configuration() -> None:
     config = ActiveConfig()
     config.update(GOOD, [ad_object()], {}, [])
     before = config.in_use
@@ -84,7 +85,7 @@ def test_a_configuration_without_the_address_of_an_announced_service_waits() -> 
     assert config.condition.status == "False"
     assert config.condition.reason == UNKNOWN_ERROR  # no mistake in the configuration
     assert "'default/web' has not moved yet: 10.20.30.1 is in no pool" in config.condition.message
-    # the controller moves it, and nothing else has to change
+    # The controller gives the Service an address of the new pool.
     config.update(OTHER, [ad_object()], {}, [service("web", "10.20.31.1")])
     assert config.in_use is not before
     assert config.condition == VALID
@@ -156,7 +157,7 @@ def test_after_a_restart_a_mistake_affects_only_its_object() -> None:
     assert not config.why_unusable
 
 
-def test_a_configuration_without_a_valid_pool_or_advertisement_is_unusable() -> None:
+def test_a_configuration_whose_only_pool_or_only_advertisement_is_invalid_is_unusable() -> None:
     for things in ([TYPO], [ad_object()]), (GOOD, [ad_object(interfaces=["^eth"])]):
         config = ActiveConfig()
         config.update(*things, {}, [])
@@ -188,6 +189,7 @@ def test_a_speaker_that_starts_with_an_invalid_pool_names_a_service_that_it_cann
 
 
 def test_a_new_cluster_without_pools_and_one_with_bgp_only_are_usable() -> None:
+    """Objects that do not exist are no mistake.  A cluster with BGP only has no L2Advertisement."""
     config = ActiveConfig()
     config.update([], [], {}, [])
     assert not config.why_unusable
@@ -196,7 +198,7 @@ def test_a_new_cluster_without_pools_and_one_with_bgp_only_are_usable() -> None:
 
 
 def test_a_new_prefix_of_the_lan_waits_without_an_error_until_the_services_are_renumbered() -> None:
-    # The pool has only host parts.  `resolve_pools` adds the LAN's present prefix.
+    # The pool has only host parts.  `update` lets its last argument add the LAN's present prefix.
     config, suffixes = ActiveConfig(), [pool_object("p", "::200-::250")]
     old = partial(resolve_pools, DynamicState({"p": IPv6Network("2001:db8:1::/64")}))
     new = partial(resolve_pools, DynamicState({"p": IPv6Network("2001:db8:2::/64")}))

@@ -4,7 +4,8 @@ The cluster has the nodes iris1 and iris2, the pool 10.20.30.0/24 and an L2Adver
 control plane of iris1 with a fake data plane, whose `send` reports to it.  `wait_for_vips` waits until the
 desired state has exactly these VIPs, and confirms it.  A *hook* is a method of `Feature` that the control
 plane calls, such as `handle_plan` after each new list of VIPs.  `hooks.check(hook=[methods])` asserts that
-every hook has run, and has called these methods.  `Wakeup.set` wakes a feature's task.
+every hook that the feature overrides has run, and that each `handle_...` hook has called its methods.
+`Wakeup.set` wakes a feature's task.  A feature is loaded only when a flag or an object needs it.
 """
 
 from __future__ import annotations
@@ -101,7 +102,7 @@ class HookRecorder:
 
 @pytest.fixture
 async def cluster(virtual_clock, monkeypatch):
-    """A cluster with one Service.  No feature reaches this machine's kernel."""
+    """A cluster with one Service.  Fakes replace each feature's access to this machine's kernel."""
     worker = SimpleNamespace(paths=["a return path"], close=lambda: None, update=report_gateway)
     monkeypatch.setattr(symmetric_routing, "Worker", lambda *_: worker)
     monkeypatch.setattr(egress, "KernelTable", MagicMock())
@@ -144,6 +145,7 @@ async def read_status(speaker, query=""):
 
 
 async def test_the_hooks_of_connection_persistence_are_called(cluster, monkeypatch):
+    # This feature is on by default, and is `keeping` in `/status`.  No BPF program gets loaded here.
     async def count_connections(_):
         return {VIP: 7}
 
@@ -160,7 +162,7 @@ async def test_the_hooks_of_connection_persistence_are_called(cluster, monkeypat
         assert not speaker.find_feature(ConnectionPersistence).find_persistent_peers(), "it has no program"
         assert status["vips"][0]["shares"] == {"iris1": 0.25, "iris2": 0.75}
         assert b"\ncrier_keep_enabled 1\n" in (await speaker.fetch("/metrics"))[1]
-        await until(lambda: leftovers.remove_tables.called)  # only its task does that
+        await until(lambda: leftovers.remove_tables.called)  # shows that the feature's task runs
     hooks.check(
         handle_plan=[ProgramManager.set_plan, ProgramManager.set_scope],
         handle_members=[ProgramManager.update],
@@ -188,9 +190,9 @@ async def test_routes_wait_until_connection_persistence_is_ready(cluster, monkey
     monkeypatch.setattr(ProgramManager, "is_ready", False)
     monkeypatch.setattr(BgpController, "replan", MagicMock())
     async with after_each_input(cluster):
-        assert not BgpController.replan.called
+        assert not BgpController.replan.called  # `replan` computes and announces the BGP routes
         monkeypatch.setattr(ProgramManager, "is_ready", True)
-        await cluster.make_service("db", "10.20.30.3")
+        await cluster.make_service("db", "10.20.30.3")  # causes a new plan
         await until(lambda: BgpController.replan.called)
 
 
@@ -207,7 +209,7 @@ async def test_symmetric_routing_is_loaded_for_the_first_gateway(cluster, monkey
 
 
 async def test_the_hooks_of_egress_are_called(cluster, monkeypatch):
-    """`ClaimsWriter` puts the node's SNAT ports into its Lease; steering forwards replies by these ports."""
+    """Egress SNATs pods to a VIP.  Each node claims source ports in its Lease; steering sends replies."""
     hooks = HookRecorder(monkeypatch, egress.Egress)
     hooks.watch(Wakeup, "set")
     hooks.watch(ClaimsWriter, "wake")
@@ -227,12 +229,12 @@ async def test_the_hooks_of_egress_are_called(cluster, monkeypatch):
     )
 
 
-async def test_egress_is_cleaned_up_without_the_flag(cluster, monkeypatch):
+async def test_egress_is_cleaned_up_after_a_restart_without_the_flag(cluster, monkeypatch):
     hooks = HookRecorder(monkeypatch, cleanup.EgressCleanup)
     hooks.watch(ClaimsWriter, "wake")
     async with after_each_input(cluster, "--egress"):
         await until(lambda: read_lease(cluster), lambda found: EGRESS_PORTS_ANNOTATION in found)
-    assert not cleanup.flows.delete_all.called
+    assert not cleanup.flows.delete_all.called  # it deletes the conntrack entries of the SNAT
     async with after_each_input(cluster):
         await until(lambda: read_lease(cluster), lambda found: EGRESS_PORTS_ANNOTATION not in found)
     assert cleanup.flows.delete_all.called
@@ -254,7 +256,7 @@ async def test_the_hooks_of_pod_failover_are_called(cluster, monkeypatch):
 
 
 # While a pool has some node's own address, each speaker reports in its Lease which ports are in use.  It says
-# `omits-ports` instead if the address is another node's, or if there are too many ports.
+# `omits-ports` instead if the address is another node's, or for over 500 ports.  `ipvs` is kube-proxy's mode.
 async def prepare_node_entries(cluster, monkeypatch, ports=(22,)):
     """Give iris1 and iris2 the addresses 192.0.2.1 and 192.0.2.2, and let iris1 listen on TCP ports."""
     monkeypatch.setattr(node_entries, "kube_proxy_mode", AsyncMock(return_value="ipvs"))
@@ -350,5 +352,5 @@ def test_the_core_imports_no_feature_and_no_module_for_dynamic_pools():
 
 
 def test_the_core_uses_the_ttl_of_the_bpf_program():
-    """`TAKE` is the TTL that tells a node to serve a packet itself."""
+    """The core has its own copy of `TAKE`, the TTL that tells a node to serve a packet itself."""
     assert SERVE_HERE_TTL == Signal.TAKE

@@ -1,9 +1,10 @@
 """Tests pools whose addresses come from DHCP; such a pool has the entry 0.0.0.0/32.
 
 The controller lists a lease for each Service.  A speaker, played by the tests, reports what the DHCP server
-grants.  A new address is *untried* until its *trial* ends: if a host replies to the ARP probe meanwhile, the
-controller declines the address.  `add`, `report` and `run_passes` return each Service's addresses.
-`service(name, family)` is a LoadBalancer.  As in RFC 5227, at most `MAX_CONFLICTS` (10) addresses are
+grants.  A Service gets a new address at once, but the address is *untried*, and not announced, until its
+*trial* ends: if a host replies to the ARP probe meanwhile, the controller declines the address.  `add`,
+`report` and `run_passes` return each Service's addresses.  `service(name, family)` is a LoadBalancer on TCP
+port 80, in the namespace "default" unless the name has one.  At most `MAX_CONFLICTS` (10) addresses are
 declined freely within `CONFLICT_LIFETIME` (a day).  `dhcp.next_at` is the time of the next timer.
 """
 
@@ -84,14 +85,14 @@ class DhcpCluster(SimulatedCluster):
         return self.allocator.trials.untried_addresses(f"default/{name}")
 
     def end_trials(self):
-        """End all running trials now, as if no host had replied."""
+        """End the trials now, except those whose address has got a reply: they wait for another address."""
         trials = self.allocator.trials
         trials.schedule_ends(self.services, lambda _: 0.0, self.now)
-        list(trials.take_ended(100, self.now))
+        list(trials.take_ended(100, self.now))  # at most 100
         self.run_passes()
 
     def count_declines(self, name, numbers, mac=lambda _: "02:00:00:00:00:09"):
-        """Grant 192.0.2.N for each number, and let a host reply.  Return how many are declined."""
+        """Grant 192.0.2.N for each number, and let a host reply.  Count the declines until one is kept."""
         for count, number in enumerate(numbers):
             self.report(name, f"192.0.2.{number}")
             assert self.reply_to_probe(f"192.0.2.{number}", mac(number))
@@ -152,15 +153,15 @@ def test_a_restarted_controller_changes_nothing():
     assert (cluster.run_passes(), cluster.leases) == ({"web": ("192.0.2.50",)}, before)
 
 
-def test_problems_are_warnings_and_take_no_address():
+def test_problems_are_warnings_and_take_no_address_away():
     cluster = DhcpCluster()
     cluster.add(service("old"), service("new"))
     cluster.report("old", "192.0.2.50")
     # No speaker has reported anything about `new` in time.
     cluster.now += REPORT_TIMEOUT + 1
     cluster.run_passes()
-    assert NO_CLIENT in cluster.warnings()
-    cluster.report("new", problem="silence")
+    assert NO_CLIENT in cluster.warnings()  # "no speaker requests the lease"
+    cluster.report("new", problem="silence")  # any text; it goes into the warning
     assert cluster.report("old", "192.0.2.50", "silence") == {"old": ("192.0.2.50",), "new": ()}
     assert "no DHCP lease in pool home: silence" in cluster.warnings()
     assert "LeaseNotRenewed" in cluster.warnings()
@@ -255,7 +256,7 @@ def test_each_further_address_gets_a_trial_and_stays_untried_until_it_is_replace
     assert cluster.report("web", "192.0.2.53") == {"web": ("192.0.2.53",)}
     cluster.end_trials()
     assert not cluster.reply_to_probe("192.0.2.53")
-    # A later change of the lease's address starts a trial again.
+    # Later, the server refuses to renew .53 and grants .60 instead.  That starts a trial again.
     assert cluster.count_declines("web", [60]) == 1, "the server has refused the old address"
 
 
@@ -268,7 +269,7 @@ def test_an_address_that_is_known_to_be_taken_is_declined():
     assert cluster.leases["default/b"].declined is not None
 
 
-def test_proxy_arp_gets_ten_addresses_declined_in_a_day_whatever_restarts():
+def test_proxy_arp_gets_only_ten_addresses_declined_in_a_day_even_across_a_restart():
     """One MAC address replies to all probes.  After ten, Services keep their addresses anyway."""
     cluster = DhcpCluster()
     cluster.add(service("a"))
@@ -307,7 +308,7 @@ def test_a_new_service_does_not_decline_the_address_that_it_shares():
     cluster.report("a", "192.0.2.50")
     cluster.end_trials()
     cluster.add(service("b", annotations=shared, ports=(ServicePort("TCP", 81),)))
-    assert cluster.reply_to_probe("192.0.2.50")
+    assert cluster.reply_to_probe("192.0.2.50")  # the address is untried for b, but a uses it already
     assert cluster.leases["default/a"].declined is None
 
 
@@ -319,7 +320,7 @@ def test_the_address_of_zeros_requests_a_lease(wish):
     assert cluster.add(service("web")) == {"web": ("192.0.2.200",)}
     assert cluster.add(replace(cluster.services["default/web"], **wish)) == {"web": ()}
     assert cluster.report("web", "192.0.2.50") == {"web": ("192.0.2.50",)}
-    assert cluster.count_declines("web", [51]) == 1
+    assert cluster.count_declines("web", [51]) == 1  # a requested lease has a trial, too
 
 
 @pytest.mark.parametrize(
@@ -367,10 +368,10 @@ def test_an_invalid_pool_is_refused(invalid, error):
 def test_a_service_that_returns_revives_its_released_lease_within_the_limit():
     cluster = DhcpCluster(replace(HOME, max_leases="1"))
     cluster.add(service("web"))
-    assert cluster.dhcp.next_at == int(cluster.now) + REPORT_TIMEOUT
+    assert cluster.dhcp.next_at == int(cluster.now) + REPORT_TIMEOUT  # a speaker must report by then
     cluster.report("web", "192.0.2.50")
     cluster.remove("default/web")
-    assert cluster.dhcp.next_at == int(cluster.now) + RELEASE_DURATION
+    assert cluster.dhcp.next_at == int(cluster.now) + RELEASE_DURATION  # then the lease leaves the list
     cluster.add(service("web"))
     assert (cluster.leases["default/web"].is_released, cluster.leases["default/web"].grant) == (False, None)
     assert cluster.report("web", "192.0.2.50") == {"web": ("192.0.2.50",)}
@@ -394,7 +395,7 @@ def test_an_unusable_new_address_leaves_the_service_its_old_one_until_the_server
     cluster.add(service("web"))
     cluster.report("web", "192.0.2.50")
     cluster.end_trials()
-    assert cluster.report("web", "192.0.2.255") == {"web": ("192.0.2.50",)}
+    assert cluster.report("web", "192.0.2.255") == {"web": ("192.0.2.50",)}  # avoidBuggyIPs excludes .255
     cluster.report("web", "192.0.2.50", problem="silence")  # a failed renewal is no new grant
     assert cluster.leases["default/web"].declined is not None
     cluster.report("web", "192.0.2.50")

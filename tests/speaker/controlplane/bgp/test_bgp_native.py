@@ -1,8 +1,10 @@
 """Tests the native BGP backend with a simulated router.
 
 `apply` takes the BGPPeers, the routes for each, and the Node.  A `Path` has a route's attributes, first its
-communities.  A session counts its `wanted` and `sent` routes.  `close` is the speaker's orderly stop.  Only a
-speaker's first session with a peer is `restarted`.  A `BfdChange` with `failed` ends the BGP session.
+communities.  `sessions()` is sorted by peer, and counts `wanted` and `sent` routes.  The backend calls
+`changed` when `sessions()` changes.  `close` is the speaker's orderly stop.  Only a speaker's first session
+with a peer is `restarted`.  A `BfdChange` with `failed` ends the BGP session.  `peer_config` turns a BGPPeer
+into a session's settings; its argument "a", also that of `router_id`, is the node's name.
 """
 
 from __future__ import annotations
@@ -143,12 +145,12 @@ async def test_flush_waits_for_the_updates_but_not_for_a_session_that_is_down(mo
         assert set(backend.announced_routes()["tor"]) == {DB}
 
 
-async def test_each_med_reaches_the_router_and_each_change_the_listener() -> None:
+async def test_each_med_reaches_the_router_and_each_change_calls_changed() -> None:
     async with running(changed := Mock()) as (backend, router):
         backend.set_meds({"tor": 7})
         backend.apply([peer(port=router.port, bfd=BfdProfile(name="fast"))], {"tor": WEB_ROUTE}, NODE)
         assert (changed.call_count, backend.sessions()[0].bfd) == (1, "Down")
-        created = backend.sessions()[0].since
+        created = backend.sessions()[0].since  # the time of the last change of the BGP state
         await until(lambda: router.meds() == [7])
         backend.set_meds({"tor": 8})
         await until(lambda: router.meds() == [7, 8])
@@ -185,9 +187,9 @@ async def test_a_changed_peer_gets_a_new_session() -> None:
         {"bfd": BfdProfile(name="fast", receive_interval=50)},
         {"keepalive_time": 7},
         {"hold_time": 240},  # the router's hold time, which is 90 s, still applies
-        {"peer_asn": "external"},
-        {"local_asn": 64500},
-        {"router_id": IPv4Address("127.0.0.1")},  # the present one
+        {"peer_asn": "external"},  # accepts any AS but the own one
+        {"local_asn": 64500},  # the same as `my_asn`
+        {"router_id": IPv4Address("127.0.0.1")},  # the same as the automatic one
         {"source": ip_address("127.0.0.1")},
         {"multihop": True},  # the TTL is 255 in any case
         {"password_secret": "tor"},  # only the Secret's name; the password stays the same
@@ -211,7 +213,7 @@ async def test_a_change_that_the_router_does_not_notice_keeps_the_session(change
 @pytest.mark.parametrize(
     ("change", "notification"), [({"hold_time": 30}, None), ({"local_asn": 64999}, CONFIGURATION_CHANGE)]
 )
-async def test_with_graceful_restart_the_routes_stay_while_the_as_number_does(change, notification):
+async def test_with_graceful_restart_only_a_new_as_number_causes_a_notification(change, notification):
     async with running() as (backend, router):
         before = peer(port=router.port, graceful_restart=True)
         backend.apply([before], {"tor": WEB_ROUTE}, NODE)
@@ -272,13 +274,13 @@ async def test_with_graceful_restart_close_sends_no_notification() -> None:
         await until(lambda: router.prefixes() == {WEB})
         before = len(router.connections[0])
         await backend.close()
-        backend.apply([], {}, NODE)  # too late
+        backend.apply([], {}, NODE)  # ignored after `close`
         assert list(session_states(backend)) == ["tor"]
     assert len(router.connections[0]) == before, "nothing withdrawn, no NOTIFICATION"
 
 
 @pytest.mark.parametrize("node", [replace(NODE, leaving=True), replace(NODE, without_speaker=True)])
-async def test_a_node_that_leaves_withdraws_in_spite_of_graceful_restart(node: Node) -> None:
+async def test_a_node_that_may_get_no_next_speaker_withdraws_in_spite_of_graceful_restart(node: Node) -> None:
     async with running() as (backend, router):
         backend.apply([peer(port=router.port, graceful_restart=True)], {"tor": WEB_ROUTE}, node)
         await until(lambda: router.prefixes() == {WEB})
@@ -313,7 +315,7 @@ async def test_each_change_of_a_session_is_logged_once(caplog):
 
 
 async def test_a_session_that_is_down_is_replaced_at_once_after_any_change(monkeypatch, nursery):
-    """So it does not wait for the end of its pause between two attempts to connect."""
+    """The new session, a second call of `Driver.run`, connects without waiting for the retry timer."""
     backend, runs = NativeBackend(rng=random.Random(1)), AsyncMock(side_effect=trio.sleep_forever)
     monkeypatch.setattr(Driver, "run", runs)
     monkeypatch.setattr(Driver, "stop", AsyncMock())
@@ -328,7 +330,7 @@ async def test_a_session_that_is_down_is_replaced_at_once_after_any_change(monke
     await until(lambda: runs.call_count == 2)
 
 
-async def test_a_plan_without_changes_costs_a_session_nothing(monkeypatch):
+async def test_applying_the_same_peers_and_routes_costs_a_session_nothing(monkeypatch):
     async with running() as (backend, router):
         backend.apply([peer(port=router.port)], {"tor": WEB_ROUTE}, NODE)
         await until(lambda: router.prefixes() == {WEB})
@@ -339,7 +341,7 @@ async def test_a_plan_without_changes_costs_a_session_nothing(monkeypatch):
         work.assert_not_called()
 
 
-async def test_the_listener_hears_of_the_states_and_errors_of_sessions() -> None:
+async def test_changed_is_called_for_the_states_and_errors_of_sessions() -> None:
     heard = set()
 
     def changed():
@@ -425,7 +427,7 @@ def test_a_name_with_the_checksum_0_gives_a_valid_router_id() -> None:
 def test_the_router_id_is_the_address_of_the_session() -> None:
     assert router_id(peer(), "a") == "127.0.0.1"
     assert router_id(peer(source=ip_address("127.0.0.7")), "a") == "127.0.0.7"
-    assert router_id(peer(address=ip_address("::1")), "a") == "127.0.0.1"  # of the same interface
+    assert router_id(peer(address=ip_address("::1")), "a") == "127.0.0.1"  # the interface's IPv4 address
     assert router_id(peer(address=None, interface="lo"), "a") == "127.0.0.1"
     assert router_id(peer(source=ip_address("2001:db8::1")), "a") == router_id_from_name("a")  # not local
 

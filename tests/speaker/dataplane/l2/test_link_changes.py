@@ -2,9 +2,10 @@
 
 `link_seen` builds the netlink message for an interface, by default eth0 with the index 2 and a carrier;
 `lower` is a VLAN's parent.  `link_table` returns a `LinkTable` that has handled such messages.
-`list_usable_links` returns the interfaces that can announce VIPs.  `AddressSeen` is (interface index,
-address, flags, prefix length, other end), and `AddressGone` the same without flags.  A `LinkFollower` fills
-the table from netlink: `ask` requests a dump, and `synced` says that it is complete.
+`list_usable_links` returns the interfaces that can announce VIPs: up, and not a port of a bridge or bond.
+`AddressSeen` is (interface index, address, flags, prefix length, point-to-point peer), and `AddressGone` the
+same without flags.  A `LinkFollower` fills the table from netlink: `ask` requests a dump, and `synced` says
+that it is complete.  `lan(["a"])` is a network namespace whose eth0 has one IPv4 and one IPv6 address.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ def test_an_address_outlives_a_change_of_its_netmask() -> None:
     assert (table.addresses(), interfaces_by_subnet(table)) == ({}, {})
 
 
-def test_the_same_address_can_have_several_other_ends() -> None:
+def test_the_same_address_can_have_several_peers_whose_subnets_count() -> None:
     table = link_table(link_seen())
     ends = [ip_address(text).packed for text in ("198.51.100.1", "203.0.113.1")]
     for end in ends:
@@ -94,7 +95,7 @@ def test_an_interface_on_a_bond_has_the_mac_addresses_of_its_ports() -> None:
     vlan = link_seen(6, "bond0.7", mac=mac(1), kind="vlan", lower=5)
     bridge = link_seen(7, "br0", mac=mac(1), kind="bridge")
     uplink = link_seen(8, "bond0.8", mac=mac(1), kind="vlan", lower=5, master=7)
-    container = link_seen(9, "veth9", mac=mac(9), kind="veth", master=7)
+    container = link_seen(9, "veth9", mac=mac(9), kind="veth", master=7)  # only a bond's ports count
     found = {
         link.name: link.ports
         for link in link_table(bond, *ports, vlan, bridge, uplink, container).list_usable_links()
@@ -105,12 +106,12 @@ def test_an_interface_on_a_bond_has_the_mac_addresses_of_its_ports() -> None:
 def test_other_speakers_and_this_one_know_the_mac_addresses_of_a_bonds_ports() -> None:
     bond = Link(5, "bond0", mac(1), arp=True, ndp=True, carrier=True, source=b"ll", ports=(mac(2), mac(3)))
     other = Link(6, "eth9", mac(9), arp=True, ndp=True, carrier=True)
-    # For gossip: each MAC address with an IP address of its interface.
+    # For gossip: each MAC address with its interface's IPv4 address, else with `source` (link-local) or b"".
     found = list_macs([bond, other], {"bond0": OWN})
     assert list(found.items()) == [(mac(1), OWN), (mac(9), b""), (mac(2), OWN), (mac(3), OWN)]
     layer2 = Layer2()
     layer2.set_links([bond, other], 0.0)
-    assert layer2.tables(6).own_macs == {mac(1), mac(2), mac(3), mac(9)}  # even eth9 knows all
+    assert layer2.tables(6).own_macs == {mac(1), mac(2), mac(3), mac(9)}  # 6 is eth9, which knows all
 
 
 @pytest.mark.parametrize(
@@ -120,7 +121,7 @@ def test_other_speakers_and_this_one_know_the_mac_addresses_of_a_bonds_ports() -
         ([("veth1a2b", "veth"), ("vnet0", "tun"), ("tap7", "tun")], False),
         ([("veth1a2b", "veth"), ("eno1", "")], True),
         ([("bond0", "bond")], True),
-        ([("eth0", "veth")], True),  # the node itself is a container
+        ([("eth0", "veth")], True),  # not named like a container's port: the node itself is a container
     ],
 )
 def test_a_bridge_of_containers_is_in_no_subnet(ports: list[tuple[str, str]], on_lan: bool) -> None:
@@ -222,6 +223,7 @@ def test_the_table_has_the_kernels_addresses_after_any_change() -> None:
         *(f"link set eth0 {what}" for what in ("up", "down", "up")),
     ]
     with lan(["a"]) as (a,):
+        # The script compares the table with the kernel after each change.  `run` raises if it fails.
         script = COMMON + CHANGES.replace("catch_up()", COMPARE.strip().replace("\n", "\n    ")) + COMPARE
         a.run(sys.executable, "-c", script, ";".join(rng.choices(changes, k=60)))
 
@@ -234,7 +236,7 @@ def test_subnets_that_are_reached_without_a_gateway_count() -> None:
     with lan(["a"]) as (a,):
         a.ip("address", "del", f"{a.ipv6}/64", "dev", "eth0")
         a.ip("address", "add", f"{a.ipv6}/128", "dev", "eth0", "nodad")
-        expected = {"10.77.0.0/24": ["eth0"]}  # `lan` has given eth0 an address here, and in fd77::/64
+        expected = {"10.77.0.0/24": ["eth0"]}  # the IPv4 subnet of `lan`; its IPv6 one is fd77::/64
         assert a.run(sys.executable, "-c", COMMON + show).strip() == str(expected).replace("'", '"')
         a.ip("route", "add", "fd77::/64", "dev", "eth0", "proto", "ra")
         a.ip("route", "add", "10.9.0.0/16", "via", "10.77.0.9")

@@ -1,7 +1,8 @@
 """Tests that each VIP ends with one owner, in simulated clusters of several sizes.
 
 `SpeakerSimulation` runs the speakers n0, n1 and so on in virtual time.  `responders(vip)` reply to ARP, and
-`last_heard` has the sender of each node's last gratuitous ARP.  `crash` is SIGKILL, and `stop` SIGTERM.
+`last_heard[vip][node]` is the sender of the last gratuitous ARP that the node has received.  `crash` is
+SIGKILL, `stop` SIGTERM, and `freeze` pauses a speaker for some seconds.  `run` lets seconds pass.
 `set_believed_members` overrides which nodes one speaker takes for alive.  Each VIP goes to the first of its
 `candidates` whose speaker runs.  `Ownership` decides that for one speaker: `apply_state` gives it the VIPs,
 and `set_reachable` the running peers.  `@seeds` repeats a test with several seeds.
@@ -56,12 +57,12 @@ class Cluster:
         self.ownerships = {name: Ownership(name, has_gossip=True) for name in names}
         for name, ownership in self.ownerships.items():
             ownership.handle_gossip_start(0.0)
-            ownership.handle_first_contact(0.0)
+            ownership.handle_first_contact(0.0)  # a speaker owns nothing before it has joined the others
             apply_state(ownership, DesiredState(1, self.vips[name]), 0.0)
         self.update_members(0.0)
 
     def update_members(self, now: float) -> dict[str, list[Effect]]:
-        """Report the nodes in `ownerships` as members to every speaker, and let the handovers finish."""
+        """Report the nodes in `ownerships` as members to each speaker.  Without a LAN, handovers time out."""
         effects: dict[str, list[Effect]] = {}
         for name, ownership in self.ownerships.items():
             effects[name] = set_reachable(ownership, set(self.ownerships), now)
@@ -124,7 +125,7 @@ def test_255_vips_on_5_nodes_have_one_owner_each_and_only_those_of_a_lost_node_m
 def cluster_of(size: int, seed: int) -> tuple[SpeakerSimulation, str, str]:
     """Return a cluster with one VIP, its owner and the next candidate."""
     lan = SpeakerSimulation(seed=seed, size=size, vips=1)
-    lan.run(6.0)
+    lan.run(6.0)  # this time, like the later ones, is enough for the speakers to agree
     owner, successor, *_ = lan.state.vips[0].candidates
     assert lan.responders(VIP) == [owner]
     return lan, owner, successor
@@ -148,7 +149,7 @@ def test_each_scenario_ends_with_one_owner(scenario: str, size: int, seed: int) 
             lan.run(8.0)
             check_only_responder(lan, successor)
             return
-        case "cut" | "halves":
+        case "cut" | "halves":  # the LAN splits; the owner is alone, or with half of the nodes
             side = {owner} if scenario == "cut" else {owner, *sorted(others - {successor})[: size // 2 - 1]}
             lan.partition(side, others - side)
             lan.run(10.0)
@@ -167,14 +168,14 @@ def test_each_scenario_ends_with_one_owner(scenario: str, size: int, seed: int) 
             lan.freeze(owner, 8.0)
             lan.run(7.9)
             assert successor in lan.responders(VIP)
-    lan.run(14.0)
+    lan.run(14.0)  # the fault is over, so the VIP returns to its first candidate
     check_only_responder(lan, owner)
 
 
 @SIZES
 @seeds
 def test_one_owner_remains_after_members_have_flapped(size: int, seed: int) -> None:
-    """With 20 % packet loss members seem to come and go, differently at each node."""
+    """Again and again, a random speaker takes each other one for dead with a probability of 20 %."""
     lan, owner, _ = cluster_of(size, seed)
     rng = random.Random(seed)
     for _ in range(30):

@@ -1,10 +1,12 @@
 """Tests that a VIP stays on its node while only the speaker is down, and a peer does proxy ARP for it.
 
-This peer is the *stand-in*, for up to `stand_in_time` seconds.  `three_nodes` runs a client and the real data
-planes a, b and c in network namespaces.  a owns `V4` and an IPv6 VIP, b comes next, and `leaving` nodes are
-cordoned.  `vip` and `events` return their reports; `unanswered` and `answered_by_wrong_host` come from the
-speakers' own ARP requests.  `arping` and `wait_for_arp` return the senders of the replies' frames.  `ndisc6`,
-`wait_for_ndp` and a `Prober`, which sends ARP requests without a pause, give the MAC address in the reply.
+For up to `stand_in_time` seconds, this peer, the *stand-in*, replies with the owner's MAC address.
+`three_nodes` runs a client and the real speakers a, b and c in network namespaces; a `station` is such a
+namespace, and outlives its `process`.  a owns `V4` and an IPv6 VIP, then come b and c; `leaving` nodes are
+cordoned.  `vip` returns a speaker's status of a VIP, and `events` its events of one kind so far; `unanswered`
+and `answered_by_wrong_host` come from its own ARP requests.  `arping` and `wait_for_arp` return the source
+MACs of the replies' frames.  `ndisc6`, `wait_for_ndp` and a `Prober`, which sends ARP requests without a
+pause, give the MAC address inside the reply.
 """
 
 from __future__ import annotations
@@ -119,11 +121,11 @@ def test_a_speaker_that_is_updated_leaves_its_vips_where_they_are(tmp_path: Path
             nodes["a"].process.send_signal(signal.SIGTERM)
             prober.probe_until(lambda: nodes["a"].process.poll() is not None)
             assert nodes["a"].process.returncode == 0
-            nodes["a"].start()
+            nodes["a"].start()  # the new process reports `took_over` for its own VIPs
             prober.probe_until(lambda: len(nodes["a"].events("took_over")) > owned)
-            prober.probe_until(lambda: not nodes["b"].vip(V4)["answering"])
+            prober.probe_until(lambda: not nodes["b"].vip(V4)["answering"])  # b no longer stands in
             wait_until(prober.read)  # the last request has its reply
-        # Each request has its own sender IP.  A reply is recorded as (that IP, MAC address).
+        # `requests` has each request's unique sender IP, and `replies` pairs of that IP and a MAC address.
         assert {who for _, who in prober.replies} == {mac["a"]}
         assert set(prober.requests) <= {asker for asker, _ in prober.replies}, "each question had an answer"
         assert nodes["b"].events("took_over") == before
@@ -154,7 +156,7 @@ def test_a_speaker_whose_node_leaves_hands_its_vips_over(tmp_path: Path) -> None
 
 
 def test_a_vip_moves_where_a_switch_drops_the_replies_of_the_stand_in(tmp_path: Path) -> None:
-    """The switch accepts only ARP replies whose sender sends the frame.  A third speaker notices."""
+    """As with ARP inspection, b's replies with a's MAC address get lost.  c notices, so b takes over."""
     with three_nodes(tmp_path, stand_in_time=300) as (client, nodes):
         mac, before = macs(nodes), nodes["b"].events("took_over")
         rules = (

@@ -17,10 +17,11 @@ from speaker.features.dhcp.messages import ClientMessage, MessageType, Reply, de
 
 CHADDR, NODE_MAC = bytes.fromhex("02aabbccddee"), bytes.fromhex("020000000001")
 ADDRESS, SERVER = IPv4Address("192.0.2.50"), IPv4Address("192.0.2.1")
-ACK = Reply(MessageType.ACK, 7, CHADDR, ADDRESS, SERVER, 3600)  # 7: xid; 3600: lease time
+ACK = Reply(MessageType.ACK, 7, CHADDR, ADDRESS, SERVER, 3600)  # message type 5, xid 7, lease time 3600
 
 
 def build(reply=ACK, options=None, **fields):
+    """Return a server's frame, made by scapy.  `fields` override those of BOOTP."""
     if options is None:
         options = [("message-type", int(reply.type)), "pad", ("router", "192.0.2.1")]
         options += [("server_id", str(reply.server)), ("lease_time", reply.lease_time), "end"]
@@ -45,11 +46,11 @@ KINDS = st.sampled_from([MessageType.OFFER, MessageType.ACK, MessageType.NAK])
 
 @given(st.builds(Reply, KINDS, WORDS, st.binary(min_size=6, max_size=6), ADDRESSES, ADDRESSES, WORDS))
 def test_a_reply_of_scapy_is_decoded(reply):
-    assert decode(build(reply) + bytes(4)) == reply
+    assert decode(build(reply) + bytes(4)) == reply  # bytes after the IP packet are padding
 
 
 def test_options_may_continue_in_the_field_file():
-    """Option 52 says so.  54 is the server's address, here in two parts, and 51 the lease time."""
+    """Option 52 (overload) says so.  54 is the server's address, here in two parts, and 51 the lease time."""
     file = bytes([54, 2, 2, 1, 51, 4]) + (3600).to_bytes(4) + b"\xff"
     options = [("message-type", 5), bytes([52, 1, 1, 54, 2, 192, 0]), "end"]
     assert decode(build(options=options, file=file)) == ACK
@@ -59,6 +60,7 @@ def test_options_may_continue_in_the_field_file():
     "kind", [MessageType.DISCOVER, MessageType.REQUEST, MessageType.DECLINE, MessageType.RELEASE]
 )
 def test_scapy_decodes_the_messages_of_the_client(kind):
+    """`CHADDR` is made up for a Service, so the frame itself comes from the node's MAC address."""
     frame = Ether(encode(ClientMessage(kind, 7, CHADDR, "web-default-crier", ADDRESS, SERVER), NODE_MAC))
     bootp, options = frame[BOOTP], dict(each for each in frame[DHCP].options if isinstance(each, tuple))
     assert frame.src == NODE_MAC.hex(":")
@@ -79,7 +81,7 @@ def test_scapy_decodes_the_messages_of_the_client(kind):
 
 
 def overwrite(offset, digits):
-    """Return the valid frame with other bytes at an offset."""
+    """Return `VALID` with other bytes at an offset.  Its IP header begins at 14, and UDP at 34."""
     return VALID[:offset] + bytes.fromhex(digits) + VALID[offset + len(digits) // 2 :]
 
 

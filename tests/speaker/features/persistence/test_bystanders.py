@@ -40,12 +40,12 @@ LARGE = bytes(1000)
 
 
 def set_search_order(lan, first, silent=""):
-    """Let node a search these nodes in this order.  It knows that the nodes in `silent` do not reply."""
+    """Set the order of a's search.  Node a knows that `silent` nodes do not reply, but are not dead."""
     lan["a"].set_peers(lan.nodes.values(), silent, first=first)
 
 
 def catch_search(lan, connection, paused):
-    """Let a paused node get the search for a connection.  Return the frame that waits there."""
+    """Return the search's frame that waits at a paused node.  `lan.deliver` later lets that node reply."""
     trace = connection.send(silent=paused)
     assert trace.hops[-1] == (paused, Signal.ASK_LAST)
     return trace.frame
@@ -58,7 +58,7 @@ def test_a_late_no_does_not_end_a_search_whose_list_has_changed(lan, vip, silent
     set_search_order(lan, "bc")
     waiting_frame = catch_search(lan, connection, "b")
     set_search_order(lan, "cb", silent)
-    assert lan.deliver(waiting_frame).ends_at != "a"
+    assert lan.deliver(waiting_frame).ends_at != "a"  # a's kernel would reset the connection
     assert connection.send().ends_at == "c"
 
 
@@ -77,6 +77,7 @@ def test_a_connection_that_no_node_has_is_reset_after_a_late_no(lan):
     set_search_order(lan, "bc")
     waiting_frame = lan.send(packet, silent="b").frame
     set_search_order(lan, "cb")
+    # After the change, the first search may have missed a node.  The retransmission begins a complete one.
     assert [lan.deliver(waiting_frame).ends_at, lan.send(packet).ends_at] == ["dropped", "a"]
 
 
@@ -106,7 +107,7 @@ def test_a_swallowed_segment_that_no_node_has_gets_its_reset_in_the_end(lan):
 
 
 def test_repeats_for_a_silent_node_do_not_count_as_swallowed(lan):
-    """Node c is cut off, and the owner notices that late.  When c is back, the client waits long."""
+    """Node a is cut off from b and c, and notices that late.  The count of repeats starts over then."""
     connection = lan.connect(VIPS[0], "c")
     set_search_order(lan, "cb")
     assert {connection.send(data=LARGE, silent="bc").ends_at for _ in range(7)} == {"lost"}
@@ -127,7 +128,7 @@ def test_a_node_that_has_got_only_the_syn_does_not_take_the_connection(lan, repl
         connection.reply("SA")
     set_search_order(lan, "bc")
     assert connection.send(offset=100).ends_at == "dropped"  # b's handshake waits for the first 100 bytes
-    lan["b"].change_flows("recent", lambda flow: flow._replace(expires=0))
+    lan["b"].change_flows("recent", lambda flow: flow._replace(expires=0))  # b's handshake times out
     assert connection.send(offset=100).ends_at == "c"
 
 
@@ -136,7 +137,7 @@ def test_a_node_whose_syn_ack_the_client_has_not_accepted_passes_the_connection_
     connection = lan.connect(VIPS[0], "c")
     assert connection.send("S", "b", offset=-1).ends_at == "b"
     connection.node = "b"
-    connection.reply("SA", sequence=2_000_000_000)
+    connection.reply("SA", sequence=2_000_000_000)  # c has used 6, and the client acknowledges 7
     set_search_order(lan, "bc")
     assert connection.send().ends_at == "c"
 
@@ -155,7 +156,7 @@ def test_the_data_in_a_syn_is_no_gap(lan):
 
 def test_repeated_keepalives_cause_no_search(lan):
     connection = lan.connect(VIPS[0], "c")
-    connection.send(data=b"?", offset=-1)
+    connection.send(data=b"?", offset=-1)  # finds c.  Only repeats of large segments count as swallowed.
     assert {len(connection.send(data=b"?", offset=-1).hops) for _ in range(9)} == {1}
 
 
@@ -183,13 +184,14 @@ class Spares:
         self.sock.close()
 
     def resend(self):
+        """Give the waiting spares back to the program, where each counts as a NO.  Return their number."""
         wait_for_one([self.sock])
         held = spares.receive(self.sock)
         self.node.inside(lambda: spares.give_back(self.sock, held, {self.node.link.index}))
         return len(held)
 
     def assert_nothing_else_arrives(self, vip):
-        """Send a datagram of another size, which takes the same ways.  It must be the next to arrive."""
+        """Send a datagram of another size, in a new flow.  It must be the next to arrive, and the last."""
         assert self.cluster.udp_flow(vip)(77) == "a"
         assert not self.cluster.has_datagram()
 
@@ -229,7 +231,7 @@ def test_a_flow_leaves_a_node_that_has_swallowed_it_while_there_were_no_spares(c
         cluster["a"].configure(speaker_until=0)
         sock.send(b"lost")
         wait_until(lambda: cluster["a"].read("streams"))
-        cluster["a"].configure(speaker_until=1 << 62)
+        cluster["a"].configure(speaker_until=1 << 62)  # the speaker is back
         sock.send(b"?")
         assert spares_of_a.resend() == 1
         assert cluster.receive(1) == "a"
@@ -267,8 +269,8 @@ def test_a_late_spare_follows_the_flow_that_a_later_datagram_has_found(cluster, 
     cluster["a"].set_peers(cluster.nodes.values(), confirm=True, first="cb")
     sock = cluster.udp_socket(VIPS[0])
     with cluster.silence("b"):
-        sock.send(b"?")
-    for owner in "ca":
+        sock.send(b"?")  # c says NO, and b loses the datagram
+    for owner in "ca":  # c begins to serve the flow, and then a finds it there
         cluster.move(owner)
         sock.send(b"??")
         assert cluster.receive(2) == "c"
@@ -294,7 +296,7 @@ def test_a_spare_is_dropped_if_the_search_has_ended(cluster, spares_of_a, vip, s
 @both_versions
 def test_the_late_no_of_a_paused_node_delivers_no_second_datagram(cluster, spares_of_a, vip):
     datagram = UDP(sport=9, dport=PORT) / b"?"
-    with cluster.watch() as wire:
+    with cluster.watch() as wire:  # sends raw frames from the client to a, optionally with a forged `source`
         with cluster.silence("b"):
             wire.send(ip_to(vip) / datagram)
             spares_of_a.resend()
@@ -317,7 +319,7 @@ def test_without_a_yes_or_a_speaker_there_is_no_spare(cluster, spares_of_a, why)
     if why == "no speaker":
         cluster["a"].configure(speaker_until=0)
     else:
-        cluster["a"].set_peers(cluster.nodes.values(), confirm=False)
+        cluster["a"].set_peers(cluster.nodes.values(), confirm=False)  # peers of an earlier release
     cluster.move("c")
     send = cluster.udp_flow(VIPS[0])
     assert send() == "c"

@@ -5,7 +5,8 @@ ports.  `lan` carries frames between the real programs of a, b and c.  `send(pac
 returns (ends_at, hops, frame): the node whose kernel gets the packet, and receiver and TTL (a `Signal`) of
 each frame between nodes.  `TAKE` means "serve this".  A *search* asks the peers in turn for an unknown flow.
 `connections`, `streams` and `recent` are the maps of flows.  `transmit` runs the egress program, and returns
-its verdict; `GO_ON` lets the packet pass.
+its verdict; `GO_ON` lets the packet pass.  `ip_to(vip, ttl)` and `ip_from(vip)` are IP headers between the
+VIP and a remote host.  `connect` opens a client's TCP connection to `PORT`, and its `node` serves it.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ from tests.speaker.features.persistence.programs import PORT, VIPS
 
 pytestmark = pytest.mark.root
 OF_B, OF_C = 0x2000, 0x3000  # the first port in a block of each node
-PODS = {VIPS[0]: "10.244.1.2", VIPS[1]: "fd00:244::2"}
+PODS = {VIPS[0]: "10.244.1.2", VIPS[1]: "fd00:244::2"}  # the pod that must be SNATed to each VIP
 
 
 def claim(*ports, rest=False):
@@ -48,6 +49,7 @@ def steer(nodes, **texts):
     """Write into these nodes' maps where replies go.  `texts`: each node's claim; none turns egress off."""
     addresses, claims = [parse_address(vip) for vip in VIPS], PublishedClaims()
     claims.update(leases(**texts))
+    # Each VIP's Service listens on `PORT` by TCP and UDP, and its pods may also send from that UDP port.
     ports = frozenset({ServicePort("TCP", PORT), ServicePort("UDP", PORT)})
     sources = Sources((), dict.fromkeys(addresses, ports), dict.fromkeys(addresses, frozenset({PORT})))
     steering = plan_steering(sources, claims, set(), map(parse_address, PODS.values() if texts else ()))
@@ -90,7 +92,7 @@ def test_each_reply_goes_to_the_node_of_its_port_without_a_search(lan, vip):
 
 @both_versions
 def test_all_fragments_of_a_reply_follow_the_first(lan, vip):
-    for whole in list_replies(vip, OF_C)[2:4]:
+    for whole in list_replies(vip, OF_C)[2:4]:  # the UDP datagram and the echo reply
         if ":" in vip:
             pieces = fragment6(
                 ip_to(vip) / IPv6ExtHdrFragment(id=whole.payload.name == "UDP") / whole.payload / bytes(3000),
@@ -104,12 +106,12 @@ def test_all_fragments_of_a_reply_follow_the_first(lan, vip):
 @both_versions
 def test_clients_of_the_service_stay_with_the_owner(lan, vip):
     assert lan.connect(vip).node == "a"
-    assert lan.send(ip_to(vip) / UDP(sport=7, dport=PORT)).ends_at == "a"
+    assert lan.send(ip_to(vip) / UDP(sport=7, dport=PORT)).ends_at == "a"  # although c claims PORT's block
 
 
 @both_versions
 def test_a_flow_from_the_udp_port_of_the_service_outlasts_a_second_node(lan, vip):
-    """A node gets new flows to `PORT` only while no other node has a claim.  `connect` uses TCP."""
+    """While only c has a claim, c gets new UDP flows to `PORT`.  Such a flow stays when b claims, too."""
     datagram = ip_to(vip) / UDP(sport=PORT, dport=PORT)
     steer(lan.nodes.values(), c=claim(rest=True))
     assert lan.send(datagram).ends_at == lan.send(ip_to(vip) / UDP(dport=51820)).ends_at == "c"
@@ -128,7 +130,7 @@ def test_a_reply_that_came_before_the_claim_does_not_tie_its_flow_to_the_owner(l
 
 @both_versions
 def test_nodes_that_disagree_pass_no_frame_back(lan, vip):
-    steer([lan["c"]], b=claim(OF_C))
+    steer([lan["c"]], b=claim(OF_C))  # only c believes that the port is b's
     assert lan.send(list_replies(vip, OF_C)[1]).hops == [("c", Signal.TAKE)]
 
 
@@ -155,12 +157,12 @@ def test_the_flows_of_pods_take_no_entries(lan, vip):
 def test_the_program_notes_a_pod_whose_packet_leaves_without_snat(lan, vip):
     syn, node = ip_from(vip) / TCP(flags="S"), lan["c"]
     syn.src = PODS[vip]
-    # A packet that the node has not routed does not count.
+    # Unlike `transmit`, this sends a packet to another node, without routing it.  That does not count.
     node.program.copies[0].egress.run(make_frame(syn, MACS["b"], node.mac))
     assert node.program.take_untranslated() == {}
     assert node.transmit(syn) == GO_ON
     ((pod, flow),) = node.program.take_untranslated().items()
-    # In this flow, `vip` is the packet's destination.
+    # The result has one flow for each such pod, and is cleared.  Its field `vip` is the packet's destination.
     assert (pod, flow.client, flow.vip) == (address_key(syn.src), pod, address_key(syn.dst))
     assert node.program.take_untranslated() == {}
 
