@@ -163,7 +163,9 @@ class Cluster:
         """Return Service, reason, message and count of all Events, the oldest first."""
         found = await self.list_objects(resources.EVENTS, "default")
         return [
-            (each["involvedObject"]["name"], each["reason"], each["message"], each["count"]) for each in found
+            (each["involvedObject"]["name"], each["reason"], each["message"], each["count"])
+            for each in found
+            if "count" in each  # a real API server writes Events of its own, which have none
         ]
 
 
