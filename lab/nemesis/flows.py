@@ -62,6 +62,10 @@ class Flow:
             return []
         return [each for each in same if each.is_hop]
 
+    def list_handlers(self, request: Frame) -> list[str]:
+        """Return the nodes that have got the packet, in their order: first the owner."""
+        return [frame.receiver for frame in (request, *self.list_hops(request)) if frame.ttl != TESTED_TTL]
+
     def find_end_of_search(self, request: Frame) -> float:
         """Return until when the owner has held a request.  Each silent node that it asks prolongs that."""
         from_owner = (frame for frame in self.frames if frame.is_hop and frame.sender == request.receiver)

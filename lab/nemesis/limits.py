@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
 from lab.nemesis.events import Kind
-from lab.nemesis.flows import FORWARDING_TIME, TAKE_TTL, TESTED_TTL, Flow
+from lab.nemesis.flows import FORWARDING_TIME, TAKE_TTL, Flow
 from lab.nemesis.harm import Harm, HarmKind
 from lab.nemesis.health import PATH_TEST_INTERVAL, Health
 from lab.nemesis.history import Frame, History, Reboot
@@ -30,16 +30,11 @@ UDP_FLOW_TIMEOUT: Final = 120.0
 """Seconds for which a node remembers a UDP flow."""
 
 
-def _list_handlers(flow: Flow, request: Frame) -> list[str]:
-    """Return the nodes that have got the packet, in their order: first the owner."""
-    return [frame.receiver for frame in (request, *flow.list_hops(request)) if frame.ttl != TESTED_TTL]
-
-
 def _list_involved_nodes(flow: Flow, request: Frame, harm: Harm) -> set[str]:
     """Return the nodes that have got the packet, or have replied since.  A switch may have flooded it."""
     since, until = request.at - FORWARDING_TIME, harm.at + FORWARDING_TIME
     replies = (each for each in flow.frames if not each.to_vip and since <= each.at <= until)
-    return {*_list_handlers(flow, request), *(each.sender for each in replies)}
+    return {*flow.list_handlers(request), *(each.sender for each in replies)}
 
 
 def _passes_lossy_node(flow: Flow, request: Frame, history: History, health: Health) -> bool:
@@ -49,7 +44,7 @@ def _passes_lossy_node(flow: Flow, request: Frame, history: History, health: Hea
     return any(
         not health.is_healthy(node, request.at, request.at + FORWARDING_TIME)
         or request.size > history.network.mtu_of(node)
-        for node in _list_handlers(flow, request)[1:]
+        for node in flow.list_handlers(request)[1:]
     )
 
 
@@ -62,11 +57,11 @@ def _is_lost_in_search(flow: Flow, request: Frame, harm: Harm, history: History,
         or not _passes_lossy_node(flow, request, history, health)
     ):
         return False
-    path = _list_handlers(flow, request)
+    path = flow.list_handlers(request)
     if not health.is_healthy(path[-1], request.at, request.at + FORWARDING_TIME):
         return True
     same = (each for each in flow.list_requests() if each.number == request.number and each.at < request.at)
-    earlier = [_list_handlers(flow, each) for each in same]
+    earlier = [flow.list_handlers(each) for each in same]
     return sum((each[0], each[-1]) == (path[0], path[-1]) for each in earlier) < MAX_MTU_LOSSES
 
 
@@ -88,7 +83,7 @@ def _has_no_spare(flow: Flow, request: Frame, harm: Harm, history: History, heal
 def _has_broken_handshake(flow: Flow, _: Frame, harm: Harm, __: History, ___: Health) -> bool:
     """Return whether a SYN and its retransmission reached different nodes, or the handshake timed out."""
     syns = [each for each in flow.list_requests() if "S" in each.flags and each.at <= harm.at]
-    final_nodes = {_list_handlers(flow, syn)[-1] for syn in syns}
+    final_nodes = {flow.list_handlers(syn)[-1] for syn in syns}
     # A node remembers the SYN while it retransmits its SYN-ACK.
     last = max((each.at for each in flow.frames if "S" in each.flags and each.at <= harm.at), default=0.0)
     if len(final_nodes) > 1 and harm.at < last + SYN_TIMEOUT + REACTION_TIME:
@@ -100,7 +95,7 @@ def _has_broken_handshake(flow: Flow, _: Frame, harm: Harm, __: History, ___: He
 def _moves_during_restart(flow: Flow, request: Frame, harm: Harm, history: History, health: Health) -> bool:
     """Return whether a UDP flow has moved because a node failed while a speaker of the flow restarted."""
     # The flow's new node may choose the pod of the failed one.
-    has_left = _list_handlers(flow, request)[-1] not in flow.find_servers(request.at)
+    has_left = flow.list_handlers(request)[-1] not in flow.find_servers(request.at)
     if harm.kind is not HarmKind.MOVED and not (flow.is_udp and flow.any_pod and has_left):
         return False
     return any(
@@ -155,7 +150,7 @@ def _returns_to_former_node(flow: Flow, request: Frame, harm: Harm, history: His
     if not flow.is_udp:
         return False
     is_moved = harm.kind is HarmKind.MOVED
-    server = flow.list_replies(harm.at)[-1].sender if is_moved else _list_handlers(flow, request)[-1]
+    server = flow.list_replies(harm.at)[-1].sender if is_moved else flow.list_handlers(request)[-1]
     # The client may have missed the first replies after the return.
     moments = (request.at, *(each.before for each in flow.pod_changes if is_moved and each.at == harm.at))
     return any(_is_former_node(flow, server, at, history, health) for at in moments)

@@ -149,7 +149,7 @@ def _exceeds_mtu(_: Reboot, flow: Flow, harm: Harm, history: History, __: Health
 def _has_stale_plugin_entry(_: Reboot, flow: Flow, harm: Harm, history: History, __: Health) -> bool:
     """Return whether a late reset may be due to a plugin's entry for an earlier copy of the SYN."""
     syns = [each for each in flow.list_requests() if "S" in each.flags]
-    final_nodes = {[syn, *flow.list_hops(syn)][-1].receiver for syn in syns}
+    final_nodes = {flow.list_handlers(syn)[-1] for syn in syns}
     return harm.kind is HarmKind.LATE_RESET and history.network.plugin and len(final_nodes) > 1
 
 
