@@ -40,7 +40,7 @@ def run(args: argparse.Namespace) -> int:
     """Run the command.  Return 0, or 1 if the member sent no list, or 2 if an argument is invalid."""
     try:
         if not 0 < args.timeout <= 3600:
-            raise ConfigError("--timeout: from 0 to 3600 seconds")
+            raise ConfigError("--timeout: more than 0 and at most 3600 seconds")
         # `Wire` has the encryption keys and the label, the cluster's name in front of each message.
         wire = Wire(keyring(args), args.label)
         host, port = parse_address(args.address, "HOST")

@@ -178,7 +178,7 @@ def test_a_member_leaves_when_its_output_is_closed() -> None:
         (["join", "--join", "10.0.0.1:x"], "'10.0.0.1:x': port 'x' is not a number from 1 to 65535"),
         (["join", "--join", ":::"], "':::' is no IPv6 address, and a name has no colons"),
         (["join", "--name", ""], "name: '' is not a text of 1 to 255 bytes"),
-        (["members", "127.0.0.1", "--timeout", "0"], "--timeout: from 0 to 3600 seconds"),  # 0 is excluded
+        (["members", "127.0.0.1", "--timeout", "0"], "--timeout: more than 0 and at most 3600 seconds"),
         (["members", "127.0.0.1:99999"], "HOST: '127.0.0.1:99999' has no port from 0 to 65535"),
     ],
 )
