@@ -339,6 +339,11 @@ class Actions:
     def reassert_record(self, step: Step) -> None:
         """Outbid the record of a second responder, the *rival*, and win its clients back."""
         self.write_record(step)
+        vip, first = step.vip, step.vip.entry.candidates[0]
+        is_moving_to_first = isinstance(vip.phase, HandingOver) and vip.phase.successor == first
+        if is_moving_to_first and step.facts.record.node != first:
+            # `set_record` has taken the rival's record for a failover, which would cancel the move.
+            vip.first_candidate_at_takeover = vip.owner
         if step.facts.record.speaker != self._me:
             step.vip.reasserted_at = self._now  # so that two rivals do not outbid each other forever
             # None: as many frames as after a takeover.

@@ -64,6 +64,15 @@ def test_the_time_between_two_queries_doubles() -> None:
         assert node.wait(0.1 * factor * QUERY_INTERVAL) == [QuerySuccessor(VIP, "b")]
 
 
+def test_a_handover_goes_on_after_the_late_record_of_a_failed_third_node() -> None:
+    node = handing_over()
+    node.set_reachable("abd")
+    node.receive_record("c", "c")
+    node.wait(1)
+    assert node.recorded == ("a", "a"), "a has outbid c"
+    assert QuerySuccessor(VIP, "b") in node.wait(MAX_QUERY_INTERVAL)
+
+
 def test_only_the_reply_of_an_older_successor_ends_the_handover() -> None:
     node = handing_over(OLDER_RELEASE)
     node.receive_arp(SPEAKER_B)  # any host can forge it
