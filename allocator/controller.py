@@ -298,7 +298,12 @@ class Controller:
                 await run_in_batches(self._reconcile())
             if self.reconciliations == 1:
                 task_status.started()
-            with_timers = (self.allocator, self.allocator.trials, self._placement, self._node_addresses)
+            with_timers = (
+                self.allocator,
+                self.allocator.trials.timers,
+                self._placement,
+                self._node_addresses,
+            )
             next_at = min(
                 *(each.next_at for each in with_timers),
                 *(feature.next_at for feature in self._features),

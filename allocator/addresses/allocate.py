@@ -26,7 +26,6 @@ from allocator.addresses.choose import (
     choose_addresses,
     choose_in_pool,
     choose_replacement,
-    ip_versions_of,
     refuse_exhausted,
     refuse_until_leased,
 )
@@ -58,8 +57,7 @@ class NewAddresses:
             match review.decision:
                 case Allocate(request) if self._table.assignment_of(request.service) is None:
                     self._allocate(review, request)
-                # `Keep` has a request only if a PreferDualStack Service lacks its second address.
-                case Keep(AddressRequest() as request):
+                case Keep(second_family=AddressRequest() as request):  # PreferDualStack
                     self._add_second_family(review, request)
             yield
 
@@ -86,7 +84,7 @@ class NewAddresses:
         if assignment is None or len(assignment.addresses) != 1:
             return
         missing = Family.IPV6 if assignment.addresses[0].version == 4 else Family.IPV4
-        (version,) = ip_versions_of(missing)
+        version = 6 if missing is Family.IPV6 else 4
         address = choose_in_pool(assignment.pool, version, request, self._table)
         if address is None:
             pool = self._table.pools.pools[assignment.pool]

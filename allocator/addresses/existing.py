@@ -83,7 +83,7 @@ class ExistingAddresses:
         old, request = review.old_assignment, review.request
         is_unchanged = (
             old is not None
-            and isinstance(request, AddressRequest)
+            and request is not None
             and old.ports == request.ports
             and _is_same_key(old.sharing_key, request.sharing_key)
         )
@@ -96,7 +96,7 @@ class ExistingAddresses:
         if not service.is_load_balancer or not service.cluster_ips:
             self._state.former.forget(key)
             return Release()
-        if isinstance(request, AddressRequest):
+        if request is not None:
             review.events += [events.unknown_annotation(key, text) for text in request.warnings]
         old = review.old_assignment
         # The status counts only for a Service that is not in the table yet, as after a restart.
@@ -109,22 +109,25 @@ class ExistingAddresses:
         if service.ip_family_policy == "RequireDualStack" and len(service.cluster_ips) < 2:
             review.events.append(events.not_enough_cluster_ips(key, service.cluster_ips))
             return Release()
-        # A text instead of a request says why the Service's cluster IPs are invalid.
-        if isinstance(request, str):
-            review.events.append(events.no_service_family(key, service.cluster_ips, request))
+        if request is None:
+            review.events.append(events.no_service_family(key, service.cluster_ips, review.cluster_ip_error))
             return Release()
-        if request.addresses:
-            # A Service may request only an IPv6 suffix such as `::240`, which gets the prefix of its pool.
-            requested = complete_suffixes(request.addresses, self._table.pools)
-            request = replace(request, addresses=self._follow_prefix(review, requested))
-        # Add the addresses that the Service requests in spec.externalIPs.
-        request = review.resolved_request = self._external.resolve(
-            service, request, self._table, review.status_addresses, is_first_pass=this_pass.is_first
-        )
+        request = review.resolved_request = self._resolve(review, request, this_pass)
         assignment = self._assign_again(review, request)
         if assignment is None:
             return Allocate(request)
         return self._compare_with_request(review, request, assignment)
+
+    def _resolve(
+        self, review: ServiceReview, request: AddressRequest, this_pass: PassInput
+    ) -> AddressRequest:
+        """Give a requested IPv6 suffix such as `::240` its pool's prefix, and add spec.externalIPs."""
+        if request.addresses:
+            requested = complete_suffixes(request.addresses, self._table.pools)
+            request = replace(request, addresses=self._follow_prefix(review, requested))
+        return self._external.resolve(
+            review.service, request, self._table, review.status_addresses, is_first_pass=this_pass.is_first
+        )
 
     def _follow_prefix(self, review: ServiceReview, addresses: tuple[Address, ...]) -> tuple[Address, ...]:
         """Renumber the addresses if their pool takes its IPv6 prefix from the LAN, and that has changed."""
@@ -183,8 +186,7 @@ class ExistingAddresses:
             # The last write did not take effect, or another client has undone it.
             review.events_after_write.append(events.assigned(key, assignment.addresses))
         lacks_second_family = request.prefer_dual and len(assignment.addresses) == 1 and not request.addresses
-        # A request in `Keep` makes stage 2 look for an address of the other IP family.
-        return Keep(request if lacks_second_family and not request.why_invalid else None)
+        return Keep(second_family=request if lacks_second_family and not request.why_invalid else None)
 
     def _wants_other_addresses(self, request: AddressRequest, current: Assignment) -> bool:
         """Return whether the Service can get its former addresses, or requests others or another pool."""

@@ -12,15 +12,14 @@ moment.
 
 from __future__ import annotations
 
-import heapq
 from collections.abc import Collection, Iterable
 from dataclasses import replace
 from datetime import UTC, datetime
-from math import inf
 from typing import Final
 
 from allocator.addresses.assignment import Reservation
 from allocator.addresses.table import AllocationTable
+from allocator.timers import ServiceTimers
 from crier.kube.model.addresses import Address, family_of_all, parse_address
 from crier.kube.model.annotations import ADDRESS_POOL, ALLOCATED_FROM, FORMER_ADDRESSES
 from crier.kube.model.service import Service
@@ -45,13 +44,8 @@ class FormerAddresses:
         self._table = table
         self._keep_until: dict[str, float] = {}
         """For each Service that keeps addresses without a pool, the time at which it loses them."""
-        self._timers: list[tuple[float, str]] = []
-        """Heap of the times at which a Service loses addresses, or its reservation ends."""
-
-    @property
-    def next_at(self) -> float:
-        """Time of the next timer; infinity if there is none."""
-        return self._timers[0][0] if self._timers else inf
+        self.timers = ServiceTimers()
+        """The times at which a Service loses addresses, or its reservation ends."""
 
     @property
     def kept(self) -> Collection[str]:
@@ -60,10 +54,8 @@ class FormerAddresses:
 
     def take_expired(self, now: float) -> set[str]:
         """End the reservations that have expired.  Return the Services of all timers that have ended."""
-        due = set()
-        while self._timers and self._timers[0][0] <= now:
-            _, key = heapq.heappop(self._timers)
-            due.add(key)
+        due = set(self.timers.take_expired(now))
+        for key in due:
             reservation = self._table.reservation(key)
             if reservation is not None and reservation.until <= now:
                 self._table.cancel_reservation(key)
@@ -73,7 +65,7 @@ class FormerAddresses:
         """Start a Service's grace period and reserve its addresses, if no pool contains them."""
         if self._lacks_pool(addresses):
             self._keep_until[key] = now + POOL_REMOVAL_GRACE_PERIOD
-            heapq.heappush(self._timers, (self._keep_until[key], key))
+            self.timers.add(key, self._keep_until[key])
             until = now + POOL_REMOVAL_GRACE_PERIOD + RESERVATION_DURATION
             self._reserve(Reservation(key, addresses, until, exclusive=True))
 
@@ -92,24 +84,21 @@ class FormerAddresses:
         if not self._lacks_pool(present_addresses):
             self._keep_until.pop(service.key, None)
             return False
-        # ALLOCATED_FROM names the pool of its addresses, and ADDRESS_POOL the pool that it requests.
         pool = service.annotations.get(ALLOCATED_FROM, "")
-        # The pool only has a mistake.  The Service waits for the repair, unless it now requests another pool.
-        if pool in faulty_pools and service.metallb_annotation(ADDRESS_POOL) in ("", pool):
+        requested_pool = service.metallb_annotation(ADDRESS_POOL)
+        awaits_repair = pool in faulty_pools and requested_pool in ("", pool)
+        if awaits_repair or self._awaits_prefix(pool, present_addresses):
             return True
-        assigned_pool = self._table.pools.pools.get(pool)
-        # A pool of IPv6 suffixes, such as `::200-::250`, has no addresses while the LAN's prefix is unknown.
-        if (
-            assigned_pool is not None
-            and assigned_pool.prefix is None
-            and any(map(assigned_pool.has_suffix_of, present_addresses))
-        ):
-            return True  # the Service gets its suffix again as soon as a node reports the LAN's prefix
         is_new = service.key not in self._keep_until
         if is_new and pool and pool not in self._table.pools.pools and is_one_per_family(present_addresses):
             # the pool was removed before this controller started
             self.handle_pool_removal(service.key, present_addresses, now)
         return now < self._keep_until.get(service.key, 0.0)
+
+    def _awaits_prefix(self, pool_name: str, addresses: Iterable[Address]) -> bool:
+        """Return whether they are from a pool like `::200-::250`, and the LAN's IPv6 prefix is unknown."""
+        pool = self._table.pools.pools.get(pool_name)
+        return pool is not None and pool.prefix is None and any(map(pool.has_suffix_of, addresses))
 
     def reserve_released(self, key: str, addresses: tuple[Address, ...], now: float) -> None:
         """Reserve addresses that the Service releases, unless a reservation exists."""
@@ -157,7 +146,7 @@ class FormerAddresses:
 
     def _reserve(self, reservation: Reservation) -> None:
         self._table.reserve(reservation)
-        heapq.heappush(self._timers, (reservation.until, reservation.service))
+        self.timers.add(reservation.service, reservation.until)
 
 
 def is_one_per_family(addresses: tuple[Address, ...]) -> bool:

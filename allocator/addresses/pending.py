@@ -73,14 +73,13 @@ class PendingServices:
         if refusal is None and not review.is_deferred:
             self.forget(key)
             return
-        # A Service without a refusal is deferred.  One with a reservation is retried whatever its refusal,
-        # because it would get its reserved addresses back first, and these may become free.
+        # Whatever its refusal, a Service would first get its reserved addresses back, which may become free.
         self._should_retry[key] = refusal is None or refusal.reason in _RELEASE_MAY_HELP or has_reservation
         if refusal is not None and refusal.awaited_lease is not None:
             self.awaited_leases[key] = refusal.awaited_lease
         elif refusal is not None:
             self.awaited_leases.pop(key, None)
-        if isinstance(review.request, AddressRequest):  # otherwise a text: why its cluster IPs are invalid
+        if review.request is not None:
             self._requests[key] = review.service, review.request
 
     def explain_refusal(
@@ -94,7 +93,7 @@ class PendingServices:
         # A Service that keeps its address lacks only that of the other IP family (PreferDualStack).
         if isinstance(review.decision, Keep):
             return events.additional_failed(key, why)
-        requested_pool = review.request.pool if isinstance(review.request, AddressRequest) else ""
+        requested_pool = review.request.pool if review.request else ""
         if refusal.reason is RefusalReason.UNKNOWN_POOL and requested_pool in faulty_pools:
             # The pool exists, but is invalid.  So the remedy is to edit the pool instead of the Service.
             refusal = replace(refusal, hint="correct the pool", faulty_pool=requested_pool)

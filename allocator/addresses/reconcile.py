@@ -27,7 +27,7 @@ from allocator.addresses.assignment import Reservation
 from allocator.addresses.dhcp import LeaseKey
 from allocator.addresses.existing import ExistingAddresses
 from allocator.addresses.pending import PendingServices, explain_no_valid_pool
-from allocator.addresses.request import AddressRequest, read_request
+from allocator.addresses.request import read_request
 from allocator.addresses.review import KeepWithoutPool, PassInput, ServiceReview
 from allocator.addresses.state import AllocatorState
 from allocator.addresses.status_write import (
@@ -112,7 +112,7 @@ class Allocator:
     @property
     def next_at(self) -> float:
         """Unix time at which `reconcile` must be called even if nothing changes."""
-        return self._former.next_at
+        return self._former.timers.next_at
 
     # ---------------------------------------------------------------------- input
 
@@ -123,10 +123,10 @@ class Allocator:
 
         `faulty_pools`: names of the pools with errors.  If no pool has ever been valid, no Service changes.
         """
-        # Skip this only if all pools have errors, and none has ever been valid.
-        if pools or self.has_valid_pools or not faulty_pools:
-            # The table returns the assignments that no pool allows any more.
-            for assignment in (yield from self.table.configure_in_steps(pools)):
+        are_all_faulty = bool(faulty_pools) and not pools
+        if self.has_valid_pools or not are_all_faulty:
+            without_pool = yield from self.table.configure_in_steps(pools)
+            for assignment in without_pool:
                 self._former.handle_pool_removal(assignment.service, assignment.addresses, now)
                 yield
             self.has_valid_pools, self._faulty_pools = True, ()
@@ -279,8 +279,9 @@ class Allocator:
             else:
                 # Release all assignments before any is made again: Services that change together must not
                 # conflict with each other's old assignments.
-                old_assignment, request = self.table.release(key), self._read_request(service)
-                reviews.append(ServiceReview(service, addresses_in_status(service), old_assignment, request))
+                review = ServiceReview(service, addresses_in_status(service), self.table.release(key))
+                self._read_request(review)
+                reviews.append(review)
             yield
         yield from self._existing.decide_all(reviews, this_pass)
         # Start a trial if DHCP has given a Service another address, and replace addresses that failed theirs.
@@ -297,16 +298,14 @@ class Allocator:
         """
         return not service.is_load_balancer or (service.load_balancer_class or "") == self._lb_class
 
-    def _read_request(self, service: Service) -> AddressRequest | str:
-        """Return the Service's request, or why its cluster IPs are invalid; "" if it needs no address."""
-        if not service.is_load_balancer or not service.cluster_ips:
-            return ""
-        if cached := self._pending.find_cached_request(service):
-            return cached
-        try:
-            return read_request(service, self._namespaces.get(service.namespace, {}))
-        except ValueError as problem:
-            return str(problem)
+    def _read_request(self, review: ServiceReview) -> None:
+        service = review.service
+        if service.is_load_balancer and service.cluster_ips:
+            cached = self._pending.find_cached_request(service)
+            try:
+                review.request = cached or read_request(service, self._namespaces.get(service.namespace, {}))
+            except ValueError as problem:
+                review.cluster_ip_error = str(problem)
 
     def _forget(self, key: str, now: float) -> None:
         """Release the addresses of a Service that was deleted, or that another controller serves now."""

@@ -67,8 +67,10 @@ class ServiceReview:
     """The addresses in the Service's status."""
     old_assignment: Assignment | None
     """The Service's entry in the allocation table before the pass."""
-    request: AddressRequest | str
-    """The Service's request, or why its cluster IPs are invalid; "" if it needs no address."""
+    request: AddressRequest | None = None
+    """None if the Service needs no address, or has a `cluster_ip_error`."""
+    cluster_ip_error: str = ""
+    """Why the Service's cluster IPs, which determine its IP family, are invalid."""
     decision: Decision = field(default_factory=Keep)
     resolved_request: AddressRequest | None = None
     """The request, including the addresses that the Service requests in spec.externalIPs."""

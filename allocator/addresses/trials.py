@@ -21,13 +21,13 @@ no trial, and the trial of a Service that no node announces stays open.
 
 from __future__ import annotations
 
-import heapq
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from itertools import islice
 from math import inf
 from typing import Final
 
+from allocator.timers import ServiceTimers
 from crier.kube.model.addresses import Address
 from crier.kube.model.service import Service
 
@@ -55,28 +55,22 @@ class _Trial:
 class Trials:
     """Tracks the untried addresses of each Service, and when their trials end.
 
-    Call `schedule_ends` after changes.  Reconcile the Services of `take_ended`, at the latest at `next_at`.
+    Call `schedule_ends` after changes.  Reconcile the Services of `take_ended` when a timer expires.
     """
 
     def __init__(self) -> None:
         self._announced: dict[str, tuple[Address, ...]] = {}
         """The last addresses that a node has announced for each Service.  They need no second trial."""
         self._trials: dict[str, _Trial] = {}
-        self._timers: list[tuple[float, str]] = []
-        """Heap of the times at which trials end."""
+        self.timers = ServiceTimers()
         self._ended: dict[str, None] = {}
         """The Services whose annotation must be removed, in the order of their ends."""
-
-    @property
-    def next_at(self) -> float:
-        return self._timers[0][0] if self._timers else inf
 
     @property
     def services(self) -> Iterable[str]:
         return self._trials.keys()
 
     def untried_addresses(self, service: str) -> tuple[Address, ...]:
-        """Return the untried addresses of a Service."""
         trial = self._trials.get(service)
         return trial.addresses if trial is not None else ()
 
@@ -146,12 +140,11 @@ class Trials:
                 continue
             if (ends_at := now + find_time(service)) < trial.ends_at:
                 trial.ends_at = ends_at
-                heapq.heappush(self._timers, (ends_at, service))
+                self.timers.add(service, ends_at)
 
     def take_ended(self, limit: int, now: float) -> Iterator[str]:
         """End the trials that are over.  Yield at most `limit` Services that still have the annotation."""
-        while self._timers and self._timers[0][0] <= now:
-            _, service = heapq.heappop(self._timers)
+        for service in self.timers.take_expired(now):
             if (trial := self._trials.get(service)) is not None and trial.ends_at <= now:
                 del self._trials[service]
                 self._ended[service] = None

@@ -11,13 +11,12 @@ pods on the nodes) then keep the VIP where it is, so it counts as displaced, and
 
 from __future__ import annotations
 
-import heapq
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
-from math import inf
 from typing import Final
 
 from allocator.placement.node_choice import NodeChooser
+from allocator.timers import ServiceTimers
 
 SETTLE_DELAY: Final = 3.0
 """Seconds for which a VIP must be on another node before the annotation follows."""
@@ -51,13 +50,8 @@ class DisplacedVips:
         self._chooser = chooser
         self._displacements: dict[str, _Displacement] = {}
         """By Service."""
-        self._timers: list[tuple[float, str]] = []
-        """Heap of each `_Displacement.until`, with its Service."""
-
-    @property
-    def next_at(self) -> float:
-        """Unix time at which `take_settled` must be called."""
-        return self._timers[0][0] if self._timers else inf
+        self.timers = ServiceTimers()
+        """The times at which to call `take_settled`."""
 
     def forget(self, service: str) -> None:
         self._displacements.pop(service, None)
@@ -84,8 +78,7 @@ class DisplacedVips:
 
     def take_settled(self, now: float) -> Iterator[tuple[str, str]]:
         """Yield each Service whose annotation must follow now, with the node that announces it."""
-        while self.next_at <= now:
-            _, service = heapq.heappop(self._timers)
+        for service in self.timers.take_expired(now):
             displacement = self._displacements.get(service)
             # The timer is obsolete: the VIP has returned, or has a newer timer.
             if displacement is None or displacement.until > now:
@@ -98,4 +91,4 @@ class DisplacedVips:
 
     def _schedule(self, service: str, displacement: _Displacement) -> None:
         self._displacements[service] = displacement
-        heapq.heappush(self._timers, (displacement.until, service))
+        self.timers.add(service, displacement.until)

@@ -20,12 +20,12 @@ Services that share an address move together, so this module sees them as one, u
 
 from __future__ import annotations
 
-import heapq
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from math import inf
 from typing import Final, NamedTuple
 
+from allocator.timers import ServiceTimers
 from crier.election.moves import MoveReason
 from crier.election.pod_nodes import PodNodes
 
@@ -89,12 +89,12 @@ class _History:
     min_delay: float = SINGLE_POD_DELAY
     """The shortest of the three delays that may apply to the next move, given what has happened before."""
     unused_until: float = -inf
-    """Unix time until which the VIP cannot have connections."""
+    """Unix time until which the VIP cannot have connections; infinity while no pod has been ready."""
     idle_at: str = ""
     safe_until: float = inf
     """Unix time until which the speaker's last report counts."""
     timer: float = inf
-    """The time of the Service's entry in the heap of timers."""
+    """Unix time at which the Service's timer expires."""
 
 
 class MoveTiming:
@@ -102,18 +102,12 @@ class MoveTiming:
 
     def __init__(self) -> None:
         self._histories: dict[str, _History] = {}
-        self._timers: list[tuple[float, str]] = []
-
-    @property
-    def next_at(self) -> float:
-        """Unix time at which the Services of `take_expired` must be reviewed again."""
-        return self._timers[0][0] if self._timers else inf
+        self.timers = ServiceTimers()
 
     def take_expired(self, now: float) -> Iterator[str]:
         """Yield the Services whose delay may be over."""
-        while self.next_at <= now:
-            at, service = heapq.heappop(self._timers)
-            if (history := self._histories.get(service)) is not None and history.timer == at:
+        for service in self.timers.take_expired(now):
+            if (history := self._histories.get(service)) is not None and history.timer <= now:
                 history.timer = inf
                 yield service
 
@@ -128,17 +122,18 @@ class MoveTiming:
         history = self._histories.setdefault(service, _History())
         _update_evidence(history, state, now)
         _update_pod_node(history, state.pods, now)
-        next_move = _find_next_move(history, state, now)
-        if next_move is None:
+        move = _find_wanted_move(history, state, now)
+        if move is None or move.node in ("", state.placed_on):
             return None
-        move, due_at = next_move
+        only_follows_pods = move.reason is not None and not move.reason.is_urgent
+        due_at = history.since + _find_delay(history, state.pods) if only_follows_pods else now
         due_at = max(due_at, state.avoided.get(move.node, -inf))
         if now >= due_at:
             is_reported = state.safe_target == move.node and now < move.valid_until
             return move if move.reason is None or is_reported else None
         if due_at < history.timer:
             history.timer = due_at
-            heapq.heappush(self._timers, (due_at, service))
+            self.timers.add(service, due_at)
         return None
 
     def note_move_to_pods(self, service: str, pods: PodNodes) -> None:
@@ -148,19 +143,15 @@ class MoveTiming:
             history.min_delay = HOLD_DOWN_DELAY
 
 
-def _find_next_move(history: _History, state: VipState, now: float) -> tuple[DueMove, float] | None:
-    """Return the move that the VIP should make, and the Unix time at which its delay is over."""
+def _find_wanted_move(history: _History, state: VipState, now: float) -> DueMove | None:
+    """Return where the VIP should be, regardless of delays.  The node is "" if there is no target."""
     if now < history.unused_until:
-        move, due_at = DueMove(state.pods.expected_node, history.unused_until), now
-    elif state.reason is None:
+        return DueMove(state.pods.expected_node, history.unused_until)
+    if state.reason is None:
         return None
-    elif state.reason.is_urgent:
-        # The speaker chooses the target, because it knows which nodes keep connections and pass its tests.
-        move, due_at = DueMove(state.safe_target, history.safe_until, state.reason), now
-    else:
-        move = DueMove(state.pods.ready_node, history.safe_until, state.reason)
-        due_at = history.since + _find_delay(history, state.pods)
-    return None if move.node in ("", state.placed_on) else (move, due_at)
+    # The speaker chooses an urgent move's target: it knows which nodes keep connections and pass its tests.
+    target = state.safe_target if state.reason.is_urgent else state.pods.ready_node
+    return DueMove(target, history.safe_until, state.reason)
 
 
 def _find_delay(history: _History, pods: PodNodes) -> float:
@@ -173,7 +164,6 @@ def _update_evidence(history: _History, state: VipState, now: float) -> None:
     if state.idle_at != history.idle_at:
         history.idle_at = state.idle_at
         history.safe_until = now + IDLE_REPORT_LIFETIME if state.idle_at else inf
-    # `unused_until` is -inf for a VIP that may have connections, and inf while it certainly has none.
     if state.is_announced:
         history.unused_until = -inf
     elif not pods.has_endpoints:

@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import replace
+from functools import partial
 from typing import Final, NamedTuple
 
 from crier.election.candidates import NodeSelection, ServiceOptions, decide_candidates, select_nodes
@@ -174,14 +175,12 @@ class NodeChooser:
         if not ads:
             return None
         if ads not in self._selections:
-            # The IPv6 prefixes that pools have taken from the LAN's router advertisements.
             prefixes = self.configuration.pools.lan_prefixes if self.configuration else ()
-            # The third argument is the caller's own node, and the controller has none.
-            selection = select_nodes(ads, self.nodes, "", self._options, self._subnets, prefixes)
-            if not selection.tiers:  # no node is left
-                # All nodes have the label that excludes them.  Then the speakers probably run with
+            select = partial(select_nodes, ads, self.nodes, subnets=self._subnets, lan_prefixes=prefixes)
+            selection = select(this_node="", options=self._options)
+            if not selection.tiers:
+                # No node is left.  If all have the label that excludes them, the speakers probably run with
                 # --ignore-exclude-lb, and the flag was forgotten for the controller.
-                options = ServiceOptions(ignore_exclude_lb=True)
-                selection = select_nodes(ads, self.nodes, "", options, self._subnets, prefixes)
+                selection = select(this_node="", options=ServiceOptions(ignore_exclude_lb=True))
             self._selections[ads] = selection
         return self._selections[ads]

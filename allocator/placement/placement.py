@@ -81,7 +81,7 @@ class Placement:
     @property
     def next_at(self) -> float:
         """Unix time at which `plan_moves` must be called even if nothing changes."""
-        return min(self._displaced.next_at, self._timing.next_at)
+        return min(self._displaced.timers.next_at, self._timing.timers.next_at)
 
     @property
     def has_vips_on_cordoned_nodes(self) -> bool:
@@ -204,8 +204,7 @@ class Placement:
         if not write.addresses:
             return write
         key, annotated = service.key, service.annotations.get(NODE_ANNOTATION, "")
-        # The Service keeps its first address, and so its node.
-        if write.addresses[0] in service.ingress_ips:
+        if write.addresses[0] in service.ingress_ips:  # it keeps its first address, and so its node
             return with_node(write, service, annotated or self.vips.node_of(key))
         # In a Service that was restored or copied, Crier's earlier choice means nothing.
         chosen_by_user = "" if is_node_chosen_by_crier(service) else annotated
@@ -310,17 +309,13 @@ class Placement:
         # the reason is wrong.  That is harmless: the speaker knows all pods, and then reports no safe target.
         node = self.chooser.nodes.get(placed_on) or Node(name=placed_on)
         reason = find_move_reason(node, pods.ready, is_local=any(each.has_local_policy for each in members))
-        # The speaker that has the VIP reports in each ServiceL2Status to which node it can hand over without
-        # resetting connections.  That counts only if this speaker is on the annotated node, and names the
-        # same target for all Services of the group.
-        targets = {status.safe_handover_to if status.node == placed_on else "" for status in statuses}
         return VipState(
             pods,
             placed_on,
             reason,
             failed_moves.find_avoided_nodes(members),
             is_announced=bool(statuses),
-            safe_target=targets.pop() if len(targets) == 1 else "",
+            safe_target=_find_safe_target(statuses, placed_on),
             # When the speaker found the VIP without connections, if only that makes the handover safe.
             idle_at=max((status.idle_at for status in statuses), default=""),
         )
@@ -395,6 +390,12 @@ class Placement:
         before = self.vips.node_of(group_key)
         for service in sorted((services[key] for key in group), key=lambda each: (each.created, each.key)):
             yield _write_move(service, before, move, now)
+
+
+def _find_safe_target(statuses: Iterable[ServiceL2Status], placed_on: str) -> str:
+    """Return the node to which `placed_on` can hand over all these Services without a reset, or ""."""
+    targets = {status.safe_handover_to if status.node == placed_on else "" for status in statuses}
+    return targets.pop() if len(targets) == 1 else ""
 
 
 def _write_move(service: Service, before: str, move: DueMove, now: float) -> StatusWrite:

@@ -108,11 +108,11 @@ class WriteQueue:
         """
         if restores != self._restores:
             self._restores = restores
-            # The restore has undone the writes, so their versions will never arrive.  Accept any version, and
-            # treat all waiting Services as changed.
-            changed = self._awaited_versions = dict.fromkeys(self._awaited_versions, "")
-        for service in self._awaited_versions.keys() & changed:
-            self._end_waiting(service)
+            # The restore has undone the writes, so their versions will never arrive.
+            for service in tuple(self._awaited_versions):
+                self._release(service)
+        for service in filter(self._has_awaited_version, self._awaited_versions.keys() & changed):
+            self._release(service)
         finished, self._finished = self._finished, set()
         return finished
 
@@ -181,18 +181,19 @@ class WriteQueue:
             freed = self._on_written(attempt.write, seconds, outcome.other_writer)
         # If the watch has not delivered this version yet, the controller reconciles again when it does.
         self._awaited_versions[service] = outcome.resource_version
-        if self._end_waiting(service) or freed:
+        if is_delivered := self._has_awaited_version(service):
+            self._release(service)
+        if is_delivered or freed:
             self._wake()
 
-    def _end_waiting(self, key: str) -> bool:
-        """End the busy state of a Service if the watch has delivered the awaited version."""
+    def _has_awaited_version(self, key: str) -> bool:
         service, version = self._services.get(key), self._awaited_versions[key]
-        if version and service is not None and not is_at_least(service.resource_version, version):
-            return False
+        return not version or service is None or is_at_least(service.resource_version, version)
+
+    def _release(self, key: str) -> None:
         del self._awaited_versions[key]
         self._busy.discard(key)
         self._finished.add(key)
-        return True
 
 
 def is_at_least(version: str, other: str) -> bool:
