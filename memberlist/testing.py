@@ -66,7 +66,9 @@ class Network:
     slow: dict[str, float] = field(default_factory=dict)
     """Additional delay of datagrams to a host, in seconds, by host name."""
     lossy: dict[tuple[str, str], float] = field(default_factory=dict)
-    """Probability of loss on single links (sender, receiver).  It replaces `loss`, except for ICMP."""
+    """Probability of loss on single links (sender, receiver).  It replaces `loss`."""
+    udp_blocked: set[tuple[str, str]] = field(default_factory=set)
+    """Links (sender, receiver) on which a firewall drops UDP, but neither ICMP nor TCP."""
 
 
 @dataclass(slots=True, eq=False)
@@ -235,6 +237,7 @@ class Simulation:
     def heal(self) -> None:
         self.network.cut.clear()
         self.network.lossy.clear()
+        self.network.udp_blocked.clear()
 
     # ---------------------------------------------------------------------------------- observation
 
@@ -328,9 +331,9 @@ class Simulation:
         self.packets += 1
         network = self.network
         name = self._by_address.get(effect.to[0])
-        if name is None or (network.cut and (host.name, name) in network.cut):
+        if name is None or (link := (host.name, name)) in network.cut or link in network.udp_blocked:
             return
-        loss = network.lossy.get((host.name, name), network.loss) if network.lossy else network.loss
+        loss = network.lossy.get(link, network.loss)
         copies = 2 if network.duplicate and self._random() < network.duplicate else 1
         messages: Sequence[PacketMessage] | None = None
         for _ in range(copies):
@@ -406,9 +409,9 @@ class Simulation:
         links = ((host.name, name), (name, host.name))
         if network.cut and not network.cut.isdisjoint(links):
             return
-        # The request or the reply can be lost.
-        if network.loss and (self._random() < network.loss or self._random() < network.loss):
-            return
+        for link in links:
+            if (loss := network.lossy.get(link, network.loss)) and self._random() < loss:
+                return
         mean_round_trip = sum(network.latency)
         at = max(self.now, other.paused_until) + mean_round_trip
         slow = network.slow.get(name, 0.0) + network.slow.get(host.name, 0.0)

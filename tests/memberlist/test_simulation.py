@@ -392,7 +392,7 @@ def test_a_member_that_returns_by_tcp_during_an_isolation_is_reachable_afterward
     simulation.start("n1")
     simulation.heal()
     # n0 gets no UDP packets, so it stays isolated while n1 joins it over TCP.
-    simulation.network.lossy = {(name, "n0"): 1.0 for name in ("n1", "n2", "n3")}
+    simulation.network.udp_blocked = {(name, "n0") for name in ("n1", "n2", "n3")}
     simulation.join("n1", "n0")
     simulation.join("n1", "n2")
     simulation.run(0.1)

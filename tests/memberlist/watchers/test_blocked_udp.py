@@ -15,7 +15,7 @@ def block_udp(cluster: Simulation, *names: str) -> None:
     """Lose all datagrams from and to these members.  TCP still works."""
     for name in names:
         for other in cluster.hosts:
-            cluster.network.lossy |= {(name, other): 1.0, (other, name): 1.0}
+            cluster.network.udp_blocked |= {(name, other), (other, name)}
 
 
 @pytest.mark.parametrize("size", [2, 3, 10])

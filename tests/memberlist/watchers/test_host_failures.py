@@ -287,3 +287,14 @@ def test_a_member_whose_host_answers_needs_fewer_pings() -> None:
         return simulation.packets  # UDP only, without ICMP
 
     assert packets(ping_hosts=True) < 0.5 * packets(ping_hosts=False)
+
+
+@pytest.mark.parametrize("link", [("n0", "n1"), ("n1", "n0")], ids=["request", "reply"])
+def test_a_lossy_link_of_the_simulation_also_loses_host_pings(link: tuple[str, str]) -> None:
+    simulation = start_with_host_pings(1, 3)
+    simulation.network.lossy[link] = 1.0
+    simulation.run(1.0)
+    detector = simulation.hosts["n0"].core.detector
+    assert detector is not None
+    timeouts = detector.failure_timeouts(simulation.now + simulation.hosts["n0"].clock)
+    assert timeouts["n1"] > 1.5 * timeouts["n2"], "only a host that replies gets the short timeout"
