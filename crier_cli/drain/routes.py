@@ -23,7 +23,7 @@ from crier.inspect.speaker_documents import RoutesDocument, SpeakerDocument, Spe
 from crier_cli.common.cluster import fetch_from_speakers
 from crier_cli.common.command import Command
 from crier_cli.drain.steps import ROUTES_UNKNOWN, CheckResult, speaker_unreachable
-from speaker.controlplane.bgp.routes import NotRouted
+from speaker.controlplane.bgp.service_routes import NotRouted
 
 T = TypeVar("T")
 

@@ -42,7 +42,8 @@ from crier_cli.check.preflight.settings import (
 from crier_cli.check.preflight.snapshot import Snapshot
 from crier_cli.check.preflight.stock import CONTROL_PLANE_TOLERATIONS
 from speaker.controlplane.bgp.config import BgpConfiguration, BgpObjects, selects_or_invalid
-from speaker.controlplane.bgp.routes import NotRouted, RouteDecision, RoutePlanner
+from speaker.controlplane.bgp.routes import RoutePlanner
+from speaker.controlplane.bgp.service_routes import NotRouted, RouteDecision
 from speaker.controlplane.l2.plan import L2Plan, plan
 
 _ON_EVERY_NODE: Final = (

@@ -14,7 +14,8 @@ from collections.abc import Iterable, Mapping
 from crier.election.cluster_state import parse_status_addresses
 from crier.kube.model.service import Service
 from speaker.controlplane.bgp.backend import SessionView
-from speaker.controlplane.bgp.routes import NotRouted, RouteDecision, Routes
+from speaker.controlplane.bgp.routes import Routes
+from speaker.controlplane.bgp.service_routes import NotRouted, RouteDecision
 from speaker.controlplane.l2.announced_services import Assigned, Withdrawn
 
 

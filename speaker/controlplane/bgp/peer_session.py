@@ -27,8 +27,8 @@ from crier.ops.clock import unix_time
 from crier.ops.pacing import backoff_seconds
 from speaker.controlplane.bgp.backend import SessionView, with_error
 from speaker.controlplane.bgp.bfd import BfdChange
+from speaker.controlplane.bgp.route_table import diff_route_tables
 from speaker.controlplane.bgp.router_id import router_id
-from speaker.controlplane.bgp.routes import diff_route_tables
 
 log = logs.get(__name__)
 

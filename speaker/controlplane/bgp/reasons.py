@@ -15,7 +15,7 @@ from crier.diagnosis.obstacles import Fix, describe_obstacle
 from crier.election.candidates import NodeExclusion
 from crier.election.reasons import Obstacle
 from crier.inspect.speaker_documents import HinderedServices
-from speaker.controlplane.bgp.routes import NotRouted, RouteDecision
+from speaker.controlplane.bgp.service_routes import NotRouted, RouteDecision
 
 _REMEDIES: Final[dict[Obstacle | NotRouted, Fix | NodeExclusion]] = {
     # No BGPAdvertisement of its pool selects the Service: create one.

@@ -34,7 +34,7 @@ from crier.inspect.speaker_documents import (
 from crier_cli.common.command import Command
 from crier_cli.drain import routes
 from crier_cli.drain.steps import POLL_INTERVAL, ROUTES_UNKNOWN, CheckResult, wait_for_check
-from speaker.controlplane.bgp.routes import NotRouted
+from speaker.controlplane.bgp.service_routes import NotRouted
 
 WEB, WEB6 = "198.51.100.1", "2001:db8::1"
 GROUP = AddressGroup((WEB,), ("default/web",))

@@ -13,7 +13,8 @@ from crier.ops.metrics import Registry
 from speaker.controlplane.bgp import metrics
 from speaker.controlplane.bgp.announced_services import AnnouncedByBgp
 from speaker.controlplane.bgp.backend import SessionView
-from speaker.controlplane.bgp.routes import NotRouted, RouteDecision, Routes
+from speaker.controlplane.bgp.routes import Routes
+from speaker.controlplane.bgp.service_routes import NotRouted, RouteDecision
 from speaker.controlplane.l2.announced_services import Assigned
 from tests.speaker.controlplane.builders import service
 

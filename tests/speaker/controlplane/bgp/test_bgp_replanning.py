@@ -20,7 +20,8 @@ from speaker.controlplane.bgp.alternatives import Alternatives
 from speaker.controlplane.bgp.announced_services import AnnouncedByBgp
 from speaker.controlplane.bgp.config import BgpObjects
 from speaker.controlplane.bgp.new_pods import NewPods
-from speaker.controlplane.bgp.routes import RoutePlanner, Routes, diff_route_tables
+from speaker.controlplane.bgp.route_table import diff_route_tables
+from speaker.controlplane.bgp.routes import RoutePlanner, Routes
 from speaker.controlplane.bgp.substitutes import NO_SUBSTITUTES, Substitutes
 from tests.speaker.controlplane.bgp.builders import ME, WEB4, WEB6, ad, bgp, cluster_view, peer
 from tests.speaker.controlplane.builders import (
@@ -144,7 +145,7 @@ def test_a_plan_visits_only_the_changed_services_and_decides_only_about_those_th
     )
     snapshot = with_changes(cluster_view(), None)
     planner.plan(snapshot, configured, with_new_pod=new_pods.find_waiting(snapshot))
-    monkeypatch.setattr("speaker.controlplane.bgp.routes.find_pool_or_obstacle", decide := Mock())
+    monkeypatch.setattr("speaker.controlplane.bgp.service_routes.find_pool_or_obstacle", decide := Mock())
     services = Mock(wraps=snapshot.services)  # records each visit, as `decide` does each decision
     unchanged = replace(with_changes(snapshot, snapshot), services=services)
     planner.plan(unchanged, configured, with_new_pod=new_pods.find_waiting(unchanged))

@@ -33,7 +33,8 @@ from crier.kube.model.service import Service
 from crier.policy.node_addresses import NodeAddress
 from speaker.controlplane.bgp.config import BgpConfiguration, BgpObjects
 from speaker.controlplane.bgp.reasons import find_unrouted
-from speaker.controlplane.bgp.routes import NotRouted, RoutePlanner, Routes, prefix_of
+from speaker.controlplane.bgp.routes import RoutePlanner, Routes
+from speaker.controlplane.bgp.service_routes import NotRouted, prefix_of
 from speaker.controlplane.bgp.substitutes import Substitutes
 from tests.speaker.controlplane.bgp.builders import (
     EVERYWHERE,
