@@ -5,6 +5,7 @@ Which addresses may be used at all is decided in `crier/policy/`.
     reconcile.py        `Allocator`: runs one pass over the changed Services, in three stages
     existing.py         stage 1: which Services keep their addresses
     allocate.py         stage 2: gives new addresses; `choose.py` picks them
+    refusal.py          whether a Service may have an address; `exhaustion.py` says why pools have none
     status_write.py     stage 3: what to write into each Service
     review.py           the result of these stages for one Service
     state.py            what the stages remember from pass to pass

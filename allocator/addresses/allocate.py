@@ -22,13 +22,13 @@ from allocator import events
 from allocator.addresses.avoided import UNUSABLE, Risk
 from allocator.addresses.choose import (
     Choice,
-    Refusal,
     choose_addresses,
     choose_in_pool,
     choose_replacement,
-    refuse_exhausted,
     refuse_until_leased,
 )
+from allocator.addresses.exhaustion import refuse_exhausted
+from allocator.addresses.refusal import Refusal
 from allocator.addresses.request import AddressRequest
 from allocator.addresses.review import Allocate, Keep, ServiceReview
 from allocator.addresses.state import AllocatorState
@@ -84,7 +84,7 @@ class NewAddresses:
         if assignment is None or len(assignment.addresses) != 1:
             return
         missing = Family.IPV6 if assignment.addresses[0].version == 4 else Family.IPV4
-        version = 6 if missing is Family.IPV6 else 4
+        (version,) = missing.versions
         address = choose_in_pool(assignment.pool, version, request, self._table)
         if address is None:
             pool = self._table.pools.pools[assignment.pool]

@@ -1,19 +1,15 @@
-"""Chooses the addresses for one Service, or explains why it gets none.
-
-The choice depends on the Service's request, the pools and the allocation table, and changes none of them.
-The allocator (`allocate.py`) and `crier check` use it.  The texts of refusals start with MetalLB's.
+"""Chooses the addresses for one Service, without changing the allocation table.
 
 `choose_addresses` takes the first of these that applies:
 
 1. The addresses that the Service lost when their pool was removed, if a pool has them again, and the Service
-   names no address and no other pool.  They are *reserved* for it *exclusively* for some minutes.
+   names no address and no other pool.  They stay reserved exclusively for it for some minutes.
 2. The addresses that the Service names, or a refusal.
 3. The best free address of the pool that it names, or a refusal.
 4. The best free address of any pool: first of those whose serviceAllocation matches, by priority.
 
-The best address has the lowest `Risk` that another host uses it.  The scale runs from NONE, over "in a pod
-range" and "in spec.externalIPs", to UNUSABLE (a host has replied to an ARP probe) and CERTAIN (a node or a
-gateway has it).  A search skips addresses from `request.refused_risk` on, which is CERTAIN at first.
+The best address has the lowest `Risk` that another host uses it.  For example, one in a podCIDR is better
+than one at which a host has replied to an ARP probe.  A search skips all from `request.refused_risk` on.
 
 Three kinds of pool entries are special:
 
@@ -24,55 +20,34 @@ Three kinds of pool entries are special:
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
-from enum import Enum
 from math import inf
 from typing import Final
 
 from allocator.addresses.assignment import Assignment
 from allocator.addresses.avoided import UNUSABLE, Risk
 from allocator.addresses.dhcp import LeaseKey, find_lease
+from allocator.addresses.exhaustion import (
+    refuse_all_pools,
+    refuse_exhausted,
+    refuse_named_pool,
+)
+from allocator.addresses.refusal import (
+    Refusal,
+    RefusalReason,
+    check_new_addresses,
+    check_pool,
+    explain_pool_exclusion,
+)
 from allocator.addresses.request import BY_DHCP, MAX_SHOWN, AddressRequest
 from allocator.addresses.table import AllocationTable
-from allocator.events import NO_POOL
 from crier.kube.model.address_ranges import is_suffix
 from crier.kube.model.addresses import Address, Family, family_of_all, format_quoted_list
 from crier.kube.model.pool import Pool
-from crier.ops.remedies import Remedy, edit_service, kubectl_edit_command
 from crier.ops.text import escape_and_cut
 
-# Remedies that replace the usual one of a `RefusalReason`.
-SHARE_OR_ADD: Final = (
-    "to share an address, Services need the same key, different ports, and externalTrafficPolicy Cluster (or "
-    "Local with equal selectors or crier.dev/share-local); otherwise add addresses to the pool"
-)
-
-ANOTHER_ADDRESS: Final = "request another address"
-ANOTHER_PORT: Final = "give one of the Services another port, or request another address"
-ANOTHER_PORT_THAN_NODE: Final = "give the Service another port, or an address that is not a node's"
-ONE_POOL: Final = "both addresses must be in one pool: request others, or move one into the other's pool"
-BUGGY_ADDRESS: Final = "request another address, or set avoidBuggyIPs of its pool to false"
 RESERVE_IN_ROUTER: Final = "request no address, and reserve one in the DHCP server instead"
-NO_PREFIX: Final = "no node reports an IPv6 prefix of the LAN"
-PROVIDE_PREFIX: Final = (
-    "select the pool in an L2Advertisement, let the router advertise a /64, and let the nodes accept that: "
-    "without a network manager, a node that forwards packets needs the sysctl accept_ra=2"
-)
-"""The remedy for `NO_PREFIX`, which concerns pools like `::200-::250`."""
-
-
-class RefusalReason(Enum):
-    """Reasons why a Service gets no address, each with its usual remedy."""
-
-    EXHAUSTED = "add addresses to the pool"
-    UNKNOWN_POOL = "name an existing pool in its annotation metallb.io/address-pool"
-    NOT_ALLOWED = "request an address of an IPAddressPool, or add this one to a pool"
-    NOT_COMPATIBLE = "correct spec.serviceAllocation of the pool"
-    IN_USE = "request another address, or let both Services share it (docs/configuration.md)"
-    WRONG_FAMILY = "request addresses of its ipFamilies"
-    INVALID = "correct the request in its annotations or in spec.loadBalancerIP"
-    WRONG_POOL = "request an address of the pool that the annotation names"
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,61 +56,6 @@ class Choice:
 
     pool: str
     addresses: tuple[Address, ...]
-
-
-@dataclass(frozen=True, slots=True)
-class Refusal:
-    """The reason why a Service gets no address, and the remedy."""
-
-    reason: RefusalReason
-    text: str
-    pools: tuple[tuple[str, str], ...] = ()
-    """Each pool that was considered, and why it was not used."""
-    hint: str = ""
-    """The remedy, if it is not the usual one in the value of `reason`."""
-    faulty_pool: str = ""
-    """The pool that the user must edit; "" if the user must edit the Service."""
-    awaited_lease: LeaseKey | None = None
-    """The DHCP lease that would give the Service its address."""
-
-    def find_remedy(self, service: str, namespace: str) -> Remedy:
-        """Return the change that ends the refusal, with a kubectl command for it.
-
-        `service`: the Service, as `namespace/name`.  `namespace`: the namespace of the pools.
-        """
-        what = self.hint or self.reason.value
-        if self.hint == NO_POOL:  # there is no pool to edit
-            return Remedy(what)
-        pool = self.faulty_pool
-        return Remedy(
-            what, kubectl_edit_command("ipaddresspool", namespace, pool) if pool else edit_service(service)
-        )
-
-    def __str__(self) -> str:
-        return self.explain()
-
-    def explain(self, suffix: str = "") -> str:
-        """Return the whole message: the reason for the refusal, then `suffix`, then the pools.
-
-        The pools are last, because an Event cuts off the end of a long message.
-        """
-        pools = "; ".join(f"{pool}: {reason}" for pool, reason in self.pools)
-        return f"{self.text}{suffix}{f' ({pools})' if pools else ''}"
-
-
-def explain_pool_exclusion(pool: Pool, request: AddressRequest) -> str:
-    """Return why the pool's serviceAllocation excludes the Service, or "" if it does not."""
-    if pool.allocation is None:
-        return ""
-    return pool.allocation.why_not_allowed(request.namespace, request.namespace_labels, request.labels)
-
-
-def _check_pool(pool: Pool, request: AddressRequest) -> Refusal | None:
-    exclusion = explain_pool_exclusion(pool, request)
-    if not exclusion:
-        return None
-    text = f"pool {pool.name} not compatible for ip assignment: {exclusion}"
-    return Refusal(RefusalReason.NOT_COMPATIBLE, text, faulty_pool=pool.name)
 
 
 def requests_other_pool(request: AddressRequest, pool: str, table: AllocationTable) -> bool:
@@ -227,8 +147,8 @@ def choose_in_pool(
         return leased if table.avoided.reason_to_avoid(leased).risk < request.refused_risk else None
     node_entries = [
         address
-        for address in _list_node_entries(pool, table)
-        if address.version == version and isinstance(_check_new((address,), request, table), Pool)
+        for address in table.list_node_entries(pool, [version])
+        if isinstance(check_new_addresses((address,), request, table), Pool)
     ]
     reservation = table.reservation(request.service)
     for address in node_entries:
@@ -239,44 +159,6 @@ def choose_in_pool(
     )
     # A node's own address is the last choice, because it has no failover.
     return free or next(iter(node_entries), None)
-
-
-def _list_node_entries(pool: str, table: AllocationTable) -> list[Address]:
-    """Return the nodes' own addresses that a pool offers, the lowest first."""
-    in_pool = (
-        address
-        for address in table.avoided.node_entries
-        if (owner := table.pools.pool_containing(address)) is not None and owner.name == pool
-    )
-    return sorted(in_pool, key=int)
-
-
-def _check_node_entries(
-    addresses: Iterable[Address], request: AddressRequest, table: AllocationTable, *, is_new: bool
-) -> Refusal | None:
-    """Return the refusal if one of the addresses is a node's own, and the Service may not get or keep it."""
-    for entry in filter(None, map(table.avoided.node_entries.get, addresses)):
-        # The obstacle is a port that the node needs, or a danger such as an address that moves between nodes.
-        # `request.ports` would be empty for a Service that shares no address, so use `listed_ports`.
-        if obstacle := entry.explain_refusal(request.listed_ports, is_new=is_new):
-            # If a Service without ports would be allowed, the ports are the only obstacle.
-            is_about_ports = not entry.explain_refusal((), is_new=is_new)
-            hint = ANOTHER_PORT_THAN_NODE if is_about_ports else ANOTHER_ADDRESS
-            return Refusal(RefusalReason.IN_USE, obstacle, hint=hint)
-    return None
-
-
-def _refuse_node_entries(
-    pools: Iterable[Pool], request: AddressRequest, table: AllocationTable
-) -> Refusal | None:
-    """Return why the Service does not get the first of the nodes' addresses that these pools offer."""
-    for pool in pools:
-        for address in _list_node_entries(pool.name, table):
-            if address.version in ip_versions_of(request.family):
-                checked = _check_new((address,), request, table)
-                if isinstance(checked, Refusal):
-                    return replace(checked, faulty_pool=pool.name)
-    return None
 
 
 def refuse_until_leased(pool: Pool, request: AddressRequest, table: AllocationTable) -> Refusal | None:
@@ -299,68 +181,10 @@ def choose_former_addresses(request: AddressRequest, table: AllocationTable) -> 
         return None
     if not request.accepts_family(family_of_all(reservation.addresses)):
         return None
-    pool = _check_new(reservation.addresses, request, table)
+    pool = check_new_addresses(reservation.addresses, request, table)
     if isinstance(pool, Refusal) or requests_other_pool(request, pool.name, table):
         return None
     return Choice(pool.name, reservation.addresses)
-
-
-def check_existing_addresses(
-    addresses: Sequence[Address], request: AddressRequest, table: AllocationTable
-) -> Refusal | Pool:
-    """Check the addresses that a Service has.  Return their pool, or why the Service may not keep them."""
-    pool = table.pools.pool_that_may_allocate_all(addresses)
-    if pool is None:
-        text = f"{format_quoted_list(addresses)} is not allowed in config"
-        missing, hint = tuple(_missing_in_pools(addresses, table)), _advise_on_pools(addresses, table)
-        return Refusal(RefusalReason.NOT_ALLOWED, text, missing, hint)
-    # A mistake in the pool's serviceAllocation must not take addresses away from Services that have them.
-    is_invalid = pool.allocation is not None and pool.allocation.invalid
-    if not is_invalid and (refusal := _check_pool(pool, request)):
-        return refusal
-    service, key = request.service, request.sharing_key
-    for address in addresses:
-        if conflict := table.explain_sharing_conflict(address, service, request.ports, key):
-            # If there is no conflict without ports, the sharing keys match, and another port is the remedy.
-            may_share = not table.explain_sharing_conflict(address, service, ports=frozenset(), key=key)
-            return Refusal(RefusalReason.IN_USE, conflict, hint=ANOTHER_PORT if may_share else "")
-    return _check_node_entries(addresses, request, table, is_new=False) or pool
-
-
-def _check_new(
-    addresses: Sequence[Address], request: AddressRequest, table: AllocationTable
-) -> Refusal | Pool:
-    """Check addresses that a Service does not have yet.  Return their pool, or why it may not get them.
-
-    Also refuse addresses that belong to a host or are reserved for another Service.
-    """
-    pool = check_existing_addresses(addresses, request, table)
-    if isinstance(pool, Refusal):
-        return pool
-    # Check the pool again, because an invalid serviceAllocation does refuse new addresses.
-    if refusal := _check_pool(pool, request) or _check_node_entries(addresses, request, table, is_new=True):
-        return refusal
-    for address in addresses:
-        # `tcp_ports` allows one exception: a Service with the API server's port may get its address.
-        if obstacle := table.explain_host_or_reservation(address, request.service, request.tcp_ports):
-            return Refusal(RefusalReason.IN_USE, obstacle, hint=ANOTHER_ADDRESS)
-    return pool
-
-
-def _advise_on_pools(addresses: Sequence[Address], table: AllocationTable) -> str:
-    """Return the remedy for addresses that lie in pools but cannot be assigned; "" if one is in no pool."""
-    pools = [pool.name for pool in map(table.pools.pool_containing, addresses) if pool]
-    if len(pools) < len(addresses):
-        return ""
-    return ONE_POOL if len(set(pools)) > 1 else BUGGY_ADDRESS
-
-
-def _missing_in_pools(addresses: Sequence[Address], table: AllocationTable) -> Iterable[tuple[str, str]]:
-    """Yield the name of each pool, and why the Service cannot get all the addresses from it."""
-    owners = [(address, table.pools.pool_containing(address)) for address in addresses]
-    for name in sorted(table.pools.pools):
-        missing = [str(address) for address, pool in owners if pool is None or pool.name != name]
-        yield name, f"does not have {', '.join(missing)}" if missing else "avoidBuggyIPs keeps it back"
 
 
 def _choose_requested(request: AddressRequest, table: AllocationTable) -> Choice | Refusal:
@@ -375,7 +199,7 @@ def _choose_requested(request: AddressRequest, table: AllocationTable) -> Choice
     for suffix_pool in map(table.pools.pool_with_suffix_of, filter(is_suffix, request.addresses)):
         if suffix_pool is not None and suffix_pool.prefix is None:
             return refuse_exhausted(suffix_pool, Family.IPV6)
-    pool = _check_new(request.addresses, request, table)
+    pool = check_new_addresses(request.addresses, request, table)
     if isinstance(pool, Refusal):
         return pool
     for address in request.addresses:
@@ -398,51 +222,11 @@ def _choose_from_named_pool(request: AddressRequest, table: AllocationTable) -> 
         others = tuple((name, "not requested") for name in sorted(table.pools.pools))
         shown = escape_and_cut(request.pool, MAX_SHOWN)
         return Refusal(RefusalReason.UNKNOWN_POOL, f'unknown pool "{shown}"', others)
-    if refusal := _check_pool(pool, request):
+    if refusal := check_pool(pool, request):
         return refusal
     if choice := _choose_among([pool], request, table):
         return choice
-    if waiting := refuse_until_leased(pool, request, table):
-        return waiting
-    refusal = replace(refuse_exhausted(pool, request.family), hint=_advise_on_full_pool(pool, request))
-    if node_entry_refusal := _refuse_node_entries([pool], request, table):
-        hint, faulty_pool = _advise_on_node_entry(node_entry_refusal)
-        refusal = replace(refusal, hint=hint, faulty_pool=faulty_pool)
-    obstacle = _explain_blocked_pool(pool, request, table)
-    return replace(refusal, pools=((pool.name, obstacle),)) if obstacle else refusal
-
-
-def _explain_blocked_pool(pool: Pool, request: AddressRequest, table: AllocationTable) -> str:
-    """Return why a pool's addresses are not free although no Service has them, or ""."""
-    if node_entry_refusal := _refuse_node_entries([pool], request, table):
-        return node_entry_refusal.text
-    is_one_address = len(pool.networks) == 1 and pool.networks[0].num_addresses == 1
-    if is_one_address and (
-        obstacle := table.explain_host_or_reservation(pool.networks[0].network_address, request.service)
-    ):
-        return obstacle
-    if _has_versions(pool, request.family) and (skipped := table.describe_address_of_host(pool)):
-        return f"{_describe_exhaustion(pool, request.family)}, and {skipped}"
-    return ""
-
-
-def _advise_on_full_pool(pool: Pool, request: AddressRequest) -> str:
-    """Return the remedy for a pool without a free address; "" if it is the usual one."""
-    if _lacks_prefix(pool, request.family):
-        return PROVIDE_PREFIX
-    return SHARE_OR_ADD if request.sharing_key.shared_ip_annotation else ""
-
-
-def _advise_on_node_entry(refusal: Refusal) -> tuple[str, str]:
-    """Return the remedy for a refused address of a node, and the pool to change ("": the Service).
-
-    The hint shows the cause: the node needs a port, the address is unsafe, or another Service has it.
-    """
-    if refusal.hint == ANOTHER_PORT_THAN_NODE:
-        return refusal.hint, ""
-    if refusal.hint == ANOTHER_ADDRESS:
-        return "end that cause, or give the pool other addresses", refusal.faulty_pool
-    return f"let the Services share the node's address (metallb.io/allow-shared-ip): {SHARE_OR_ADD}", ""
+    return refuse_until_leased(pool, request, table) or refuse_named_pool(pool, request, table)
 
 
 def _choose_any(request: AddressRequest, table: AllocationTable) -> Choice | Refusal:
@@ -458,7 +242,7 @@ def _choose_any(request: AddressRequest, table: AllocationTable) -> Choice | Ref
     for pool_group in (matching, unrestricted):
         if outcome := _choose_or_await_lease(pool_group, request, table):
             return outcome
-    return _refuse_all_pools(pools, [*matching, *unrestricted], why_skipped, request, table)
+    return refuse_all_pools(pools, [*matching, *unrestricted], why_skipped, request, table)
 
 
 def _explain_not_automatic(pool: Pool, request: AddressRequest) -> str:
@@ -473,26 +257,6 @@ def _priority(pool: Pool) -> float:
     return pool.allocation.priority if pool.allocation and pool.allocation.priority else inf
 
 
-def _refuse_all_pools(
-    pools: Sequence[Pool],
-    usable: Sequence[Pool],
-    why_skipped: Mapping[str, str],
-    request: AddressRequest,
-    table: AllocationTable,
-) -> Refusal:
-    """Return the refusal with a reason for each pool.  The `usable` ones are full, the others skipped."""
-    reasons = dict(why_skipped)
-    for pool in usable:
-        why_blocked = _explain_blocked_pool(pool, request, table)
-        reasons[pool.name] = why_blocked or _explain_shortage(pool, request.family)
-    hint, faulty_pool = _find_remedy(pools, usable, request)
-    if node_entry_refusal := _refuse_node_entries(usable, request, table):
-        hint, faulty_pool = _advise_on_node_entry(node_entry_refusal)
-    return Refusal(
-        RefusalReason.EXHAUSTED, "no available IPs", tuple(sorted(reasons.items())), hint, faulty_pool
-    )
-
-
 def _choose_or_await_lease(
     pools: Sequence[Pool], request: AddressRequest, table: AllocationTable
 ) -> Choice | Refusal | None:
@@ -501,25 +265,6 @@ def _choose_or_await_lease(
         if waiting := refuse_until_leased(pool, request, table):
             return _choose_among(pools[:count], request, table) or waiting
     return _choose_among(pools, request, table)
-
-
-def _find_remedy(pools: Sequence[Pool], usable: Sequence[Pool], request: AddressRequest) -> tuple[str, str]:
-    """Return the change that gives the Service an address, and the name of the pool to change.
-
-    `usable`: the pools from which the Service may get an address automatically.
-    """
-    if full := next((pool for pool in usable if _has_versions(pool, request.family)), None):
-        return _advise_on_full_pool(full, request), full.name
-    if usable:
-        what = "IPv4 and IPv6" if request.family is Family.DUAL else request.family.value
-        return f"add {what} addresses to the pool, or change the Service's ipFamilyPolicy", usable[0].name
-    manual_pools = (pool for pool in pools if not pool.auto_assign)
-    if manual_pool := next((p for p in manual_pools if not explain_pool_exclusion(p, request)), None):
-        hint = (
-            "set autoAssign: true on the pool, or name it in the Service's annotation metallb.io/address-pool"
-        )
-        return hint, manual_pool.name
-    return (RefusalReason.NOT_COMPATIBLE.value, pools[0].name) if pools else (NO_POOL, "")
 
 
 def _choose_among(pools: Sequence[Pool], request: AddressRequest, table: AllocationTable) -> Choice | None:
@@ -543,45 +288,9 @@ def _choose_from(
     pool: Pool, family: Family, request: AddressRequest, table: AllocationTable
 ) -> Choice | None:
     addresses: list[Address] = []
-    for version in ip_versions_of(family):
+    for version in family.versions:
         address = choose_in_pool(pool.name, version, request, table)
         if address is None:
             return None
         addresses.append(address)
     return Choice(pool.name, tuple(addresses))
-
-
-def ip_versions_of(family: Family) -> Iterable[int]:
-    match family:
-        case Family.IPV4:
-            return (4,)
-        case Family.IPV6:
-            return (6,)
-        case Family.DUAL:
-            return (4, 6)
-
-
-def refuse_exhausted(pool: Pool, family: Family) -> Refusal:
-    """Return the refusal for a Service that can only use this pool, which has no free address."""
-    text, shortage = _describe_exhaustion(pool, family), _explain_shortage(pool, family)
-    skipped_pools = ((pool.name, shortage),) if shortage != text else ()
-    hint = PROVIDE_PREFIX if _lacks_prefix(pool, family) else ""
-    return Refusal(RefusalReason.EXHAUSTED, text, skipped_pools, hint, pool.name)
-
-
-def _lacks_prefix(pool: Pool, family: Family) -> bool:
-    return bool(pool.suffixes) and pool.prefix is None and family is not Family.IPV4
-
-
-def _describe_exhaustion(pool: Pool, family: Family) -> str:
-    return f"no available IPs in pool {pool.name} for {family.value} IPFamily"
-
-
-def _has_versions(pool: Pool, family: Family) -> bool:
-    return pool.versions.issuperset(ip_versions_of(family))
-
-
-def _explain_shortage(pool: Pool, family: Family) -> str:
-    if not _has_versions(pool, family):
-        return f"has no {family.value} addresses" if family is not Family.DUAL else "is not dual-stack"
-    return NO_PREFIX if _lacks_prefix(pool, family) else _describe_exhaustion(pool, family)

@@ -15,14 +15,10 @@ from dataclasses import replace
 
 from allocator import events
 from allocator.addresses.assignment import Assignment, SharingKey
-from allocator.addresses.choose import (
-    Refusal,
-    check_existing_addresses,
-    choose_former_addresses,
-    requests_other_pool,
-)
+from allocator.addresses.choose import choose_former_addresses, requests_other_pool
 from allocator.addresses.external import ExternalAddresses
 from allocator.addresses.former import is_one_per_family
+from allocator.addresses.refusal import Refusal, check_existing_addresses
 from allocator.addresses.renumber import complete_suffixes, move_to_present_prefix
 from allocator.addresses.request import AddressRequest
 from allocator.addresses.review import (

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from dataclasses import replace
 
-from allocator.addresses.choose import explain_pool_exclusion
+from allocator.addresses.refusal import explain_pool_exclusion
 from allocator.addresses.request import AddressRequest, RequestError, require_one_per_family
 from allocator.addresses.table import AllocationTable
 from crier.kube.model.addresses import Address

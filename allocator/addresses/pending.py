@@ -15,8 +15,8 @@ from dataclasses import replace
 from typing import Final
 
 from allocator import events
-from allocator.addresses.choose import Refusal, RefusalReason
 from allocator.addresses.dhcp import LeaseKey
+from allocator.addresses.refusal import Refusal, RefusalReason
 from allocator.addresses.request import AddressRequest
 from allocator.addresses.review import Keep, ServiceReview
 from allocator.events import ServiceEvent

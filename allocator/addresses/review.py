@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import TypeAlias
 
 from allocator.addresses.assignment import Assignment
-from allocator.addresses.choose import Refusal
+from allocator.addresses.refusal import Refusal
 from allocator.addresses.request import AddressRequest
 from allocator.events import ServiceEvent
 from crier.kube.model.addresses import Address

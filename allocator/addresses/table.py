@@ -7,10 +7,10 @@
 - *pending release*: a Service has lost it, but it is still in that Service's status in the API.
 - *avoided*, because a node or another host has it, or may have it (`avoided.py`).
 
-The `Risk` of a conflict rises from NONE via POD_RANGE, EXTERNAL_IP, TAKEN (a host has replied to an ARP
-probe) and SUBNET_ADDRESS to CERTAIN (a node's or a gateway's address, or a cluster IP).  The search never
-returns a CERTAIN one.  An `AddressRange` is a part of a pool that has one base risk, for example in a
-podCIDR.  An address with a higher risk than its range is avoided.  A free one is found in constant time.
+Each address has a `Risk` that another host uses it, from NONE to CERTAIN.  A pool is cut into ranges of one
+base risk.  If a podCIDR covers the upper half of the pool 192.0.2.0/24, that half is a range with the risk
+POD_RANGE, and is used second.  If a printer replies at 192.0.2.9, that address has a higher risk than its
+range, so it is avoided, and used last.  The gateway's address, with the risk CERTAIN, is never used.
 
 The table also notices when an address may have become free or shareable.  The allocator asks for that with
 `take_may_have_free_address`, and then tries the Services again that are waiting for an address.
@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import bisect
 import itertools
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import Final
@@ -126,6 +126,11 @@ class AllocationTable:
     def belongs_to_node(self, address: Address) -> bool:
         return isinstance(self.avoided.hosts.get(address), NodeAddress)
 
+    def list_node_entries(self, pool: str, versions: Container[int]) -> list[Address]:
+        """Return the nodes' own addresses of these IP versions that a pool offers, the lowest first."""
+        entries = sorted((each for each in self.avoided.node_entries if each.version in versions), key=int)
+        return [ip for ip in entries if (owner := self._index.pool_containing(ip)) and owner.name == pool]
+
     def explain_host_or_reservation(
         self, address: Address, service: str, tcp_ports: Iterable[int] = ()
     ) -> str:
@@ -136,7 +141,7 @@ class AllocationTable:
         """
         match self.avoided.hosts.get(address):
             case _ if address in self.avoided.node_entries:
-                pass  # a pool offers this address of a node on purpose; `choose.py` checks the ports
+                pass  # a pool offers this address of a node on purpose; `refusal.py` checks the ports
             case NodeAddress(is_former=True) as node:
                 return f'"{address}" was an address of {node} a few minutes ago, and may return there'
             case OtherHost() as host if self._is_api_server_vip(address, host, tcp_ports):
@@ -183,10 +188,10 @@ class AllocationTable:
     ) -> Address | None:
         """Return the best address of the pool for a Service, of those with a risk below `below`, or None.
 
-        The first choice is the address that the Service had before.  Then, for each base risk from the lowest
-        up: the lowest address that is free or can be shared, in the order of the pool's networks; or else one
-        that is reserved for another Service, but not exclusively, or is pending release.  Avoided addresses
-        are last, in the order of their risks.
+        1. The address that the Service had before.
+        2. For each base risk, from the lowest up: the lowest free or shareable address; else one that is
+           pending release, or reserved for another Service, but not exclusively.
+        3. An avoided address, the lowest risk first.
         """
         ranges = [each for each in self._ranges.get(pool, ()) if each.version == version]
 

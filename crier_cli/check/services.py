@@ -19,8 +19,9 @@ from ipaddress import IPv6Network, ip_network
 from typing import Final
 
 from allocator.addresses.assignment import Assignment
-from allocator.addresses.choose import Choice, Refusal, RefusalReason, choose_addresses
+from allocator.addresses.choose import Choice, choose_addresses
 from allocator.addresses.external import add_external_ips
+from allocator.addresses.refusal import Refusal, RefusalReason
 from allocator.addresses.request import AddressRequest, read_request
 from allocator.addresses.table import AllocationTable
 from crier.kube import resources as api

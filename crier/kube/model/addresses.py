@@ -22,6 +22,12 @@ class Family(Enum):
     IPV6 = "ipv6"
     DUAL = "dual"
 
+    @property
+    def versions(self) -> tuple[int, ...]:
+        if self is Family.DUAL:
+            return (4, 6)
+        return (4,) if self is Family.IPV4 else (6,)
+
 
 def parse_address(text: str) -> Address:
     """Parse an IP address. As in Go, an IPv4-mapped IPv6 address becomes an IPv4 address.

@@ -24,7 +24,7 @@ from typing import Any
 import pytest
 
 from allocator.addresses.assignment import NO_KEY, Assignment, Reservation, SharingKey
-from allocator.addresses.choose import Refusal, choose_addresses
+from allocator.addresses.choose import choose_addresses
 from allocator.addresses.former import (
     ANNOTATION,
     POOL_REMOVAL_GRACE_PERIOD,
@@ -32,6 +32,7 @@ from allocator.addresses.former import (
     format_former,
 )
 from allocator.addresses.reconcile import Allocator
+from allocator.addresses.refusal import Refusal
 from allocator.addresses.request import read_request
 from allocator.addresses.sharing import MAX_NAMED
 from allocator.addresses.table import AllocationTable, AssignmentError

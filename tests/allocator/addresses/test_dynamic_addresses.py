@@ -13,7 +13,7 @@ from ipaddress import ip_address, ip_network
 
 import pytest
 
-from allocator.addresses.choose import NO_PREFIX, PROVIDE_PREFIX
+from allocator.addresses.exhaustion import NO_PREFIX, PROVIDE_PREFIX
 from allocator.addresses.former import POOL_REMOVAL_GRACE_PERIOD
 from allocator.addresses.reconcile import Allocator
 from crier.kube.model.dynamic_pools import DynamicState

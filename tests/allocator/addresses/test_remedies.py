@@ -13,7 +13,8 @@ from dataclasses import replace
 import pytest
 
 from allocator.addresses.assignment import Assignment, Reservation, SharingKey
-from allocator.addresses.choose import (
+from allocator.addresses.choose import choose_addresses
+from allocator.addresses.refusal import (
     ANOTHER_ADDRESS,
     ANOTHER_PORT,
     ANOTHER_PORT_THAN_NODE,
@@ -21,7 +22,6 @@ from allocator.addresses.choose import (
     ONE_POOL,
     Refusal,
     RefusalReason,
-    choose_addresses,
 )
 from allocator.addresses.request import read_request
 from allocator.addresses.table import AllocationTable
