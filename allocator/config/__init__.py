@@ -1,1 +1,1 @@
-"""Validates the speakers' configuration objects, so that the controller reports their errors in one place."""
+"""Reads the controller's configuration, and validates the speakers', to report all errors in one place."""

@@ -23,7 +23,7 @@ _LEADER_METRICS: Final[tuple[tuple[str, str, Callable[[Controller], float]], ...
     (
         "metallb_k8s_client_update_errors_total",
         "Configurations that were rejected.",
-        lambda controller: controller.errors,
+        lambda controller: controller.config.errors,
     ),
     (
         "metallb_k8s_client_config_loaded_bool",
@@ -33,7 +33,7 @@ _LEADER_METRICS: Final[tuple[tuple[str, str, Callable[[Controller], float]], ...
     (
         "metallb_k8s_client_config_stale_bool",
         "1 if the newest configuration is invalid and the previous one is in use.",
-        lambda controller: bool(controller.problems),
+        lambda controller: bool(controller.config.problems),
     ),
     (
         "crier_controller_services_pending",
@@ -43,12 +43,12 @@ _LEADER_METRICS: Final[tuple[tuple[str, str, Callable[[Controller], float]], ...
     (
         "crier_controller_writes_total",
         "Writes to the status of Services.",
-        lambda controller: controller.writes,
+        lambda controller: controller.updater.writes,
     ),
     (
         "crier_controller_writes_undone_total",
         "Writes to Services that another client undid within seconds.",
-        lambda controller: controller.overwrites.undone,
+        lambda controller: controller.updater.overwrites.undone,
     ),
     (
         "crier_controller_events_dropped_total",

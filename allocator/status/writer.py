@@ -121,7 +121,7 @@ class ConfigStatusWriter:
         controller = self._controller
         pools = controller.pools.objects.values()
         # `problems` has the error texts of the invalid pools.
-        faults = status_document.pool_findings(controller.problems, pools, self._namespace)
+        faults = status_document.pool_findings(controller.config.problems, pools, self._namespace)
         self._report((*faults, *(self._validate() or ())))
         if controller.allocator.has_valid_pools:
             for key in list(controller.pools.objects):
@@ -212,7 +212,7 @@ class ConfigStatusWriter:
         state = self._controller.states.objects.get(key)
         existing = state.conditions if state is not None else ()
         condition = make_validity_condition(
-            status_document.CONDITION_TYPE, "; ".join(self._controller.problems)
+            status_document.CONDITION_TYPE, "; ".join(self._controller.config.problems)
         )
         result, summary = summarize_conditions([condition])  # `result` is Valid or Invalid
         has_current_condition = condition in existing

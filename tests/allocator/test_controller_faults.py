@@ -167,7 +167,7 @@ def check_statuses(cluster: Cluster, assigned: Mapping[str, tuple[str, ...]]) ->
 async def at_rest(cluster: EmbeddedCluster, controller: Controller) -> dict[str, tuple[str, ...]]:
     """Wait until nothing changes any more.  Return the addresses of each Service."""
     await cluster.server.rest(pacing.MAX + 1)  # quiet for longer than a failed watch's longest backoff
-    assert not controller._queue.busy  # no write is under way
+    assert not controller.updater.queue.busy  # no write is under way
     return {
         key: tuple(str(address) for address in assignment.addresses)
         for key, assignment in controller.allocator.table.assignments.items()

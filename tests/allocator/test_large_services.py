@@ -74,8 +74,8 @@ def test_a_service_that_is_edited_all_the_time_fills_no_log() -> None:
         api, Recorder(api, COMPONENT), namespace="metallb-system", options=ServiceOptions()
     )
     controller.services.apply(Change("tenant/web", service("tenant/web")))
-    with patch("allocator.controller.log") as log:
+    with patch("allocator.writes.updater.log") as log:
         for number in range(1000):
-            controller._report(allocation_failed("tenant/web", f"reason {number}"))
+            controller.updater.report(allocation_failed("tenant/web", f"reason {number}"))
     # Log lines have the rate limit of Events: `BURST` about one object in quick succession.
     assert 0 < log.warning.call_count <= BURST + 1

@@ -286,7 +286,7 @@ async def test_an_address_that_nothing_announces_costs_one_write_and_stays_untri
         await cluster.add_pool("lan", "192.0.2.1-192.0.2.9")
         await cluster.add_service_and_wait("web")
         await trio.sleep(10 * BGP_TRIAL_TIMEOUT)
-        assert (cluster.controllers[0].writes, untried_address(cluster, "web")) == (1, FIRST)
+        assert (cluster.controllers[0].updater.writes, untried_address(cluster, "web")) == (1, FIRST)
 
 
 @on_virtual_clock

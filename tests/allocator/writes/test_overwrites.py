@@ -133,9 +133,9 @@ async def test_the_controller_stops_to_fight_and_names_the_other_client(
                 assert "If it only removes annotations" in message  # its advice
                 # The Event can name the client only if the API server has put it into managedFields.
                 assert ("other-lb" in str(document)) == ('The client "other-lb"' in message)
-                before = controller.writes
+                before = controller.updater.writes
                 await cluster.rest()
-                assert controller.writes == before == 3  # no fourth write during the pause
+                assert controller.updater.writes == before == 3  # no fourth write during the pause
                 assert cluster.ips("s") == [address or "192.0.2.0"]  # the status stays as `undo` left it
                 nursery.cancel_scope.cancel()
 
@@ -176,10 +176,10 @@ async def test_addresses_of_two_load_balancers_stay_in_one_status(open_any_clust
         await until(lambda: cluster.events_with("StatusShared"))
         ((_, message, _),) = cluster.events_with("StatusShared")
         assert '["192.0.2.0"] continues to work' in message
-        before = controller.writes
+        before = controller.updater.writes
         await cluster.patch_service("s", {"metadata": {"labels": {"a": "b"}}})  # an unrelated change
         await cluster.rest()
-        assert (ingress(cluster), controller.writes) == (both, before)
+        assert (ingress(cluster), controller.updater.writes) == (both, before)
         nursery.cancel_scope.cancel()
 
 
