@@ -28,6 +28,7 @@ from bgp_lite.effects import Flush as Flush
 from bgp_lite.errors import Cease, Code, Explanation, PeerError, UsageError, check_stop
 from bgp_lite.fsm import TRANSITIONS, UNEXPECTED_SUBCODE, Action, Event, State
 from bgp_lite.prefix import UNICAST, Family
+from bgp_lite.retry import RetryTimer
 from bgp_lite.wire import capabilities
 from bgp_lite.wire.attributes import AsNumbers, check_med
 from bgp_lite.wire.codec import KEEPALIVE, MAX_EXTENDED, MAX_MESSAGE, Framer, decode, encode, split_update
@@ -46,15 +47,6 @@ from bgp_lite.wire.messages import (
 OPEN_HOLD: Final = 30.0
 """Seconds in which the peer must send its OPEN, and again for its first KEEPALIVE.  RFC 4271 suggests 240 s,
 but then a router that accepts connections and sends nothing is noticed late."""
-FIRST_RETRY: Final = 0.2
-"""Seconds between the first and the second attempt to connect."""
-RETRY_GROWTH: Final = 1.6
-"""Factor by which the pause grows after each failed attempt."""
-RETRY_EARLY_CAP: Final = 5.0
-"""Longest pause between two attempts during the first `RETRY_EARLY` seconds, in seconds."""
-RETRY_EARLY: Final = 60.0
-RETRY_REJECTED: Final = 30.0
-"""Shortest pause in seconds after the peer has rejected the session (RFC 4486 §4)."""
 REFUSAL_LASTS: Final = 60.0
 """Seconds after which a refusal of the router is called old, if it has closed all later connections without a
 reason."""
@@ -103,13 +95,11 @@ class Session:
         self._out = bytearray()
         """The encoded messages that wait to be written, ahead of any further UPDATE."""
         self._batches: Iterator[bytes] | None = None
-        """The generator of the UPDATEs that are being sent; None if there is none."""
+        """The generator of the UPDATEs that are being sent.  When dropped, it returns the rest to `rib`."""
         self._encoding: SessionEncoding | None = None
         self._local: Mapping[Family, bytes] = {}
-        self._retry_at = self._hold_at = self._keepalive_at = self._send_hold_at = math.inf
-        self._failures = 0
-        """The failed attempts since the last stable session, for the exponential backoff."""
-        self._trying_since: float | None = None
+        self._retry = RetryTimer(rng)
+        self._hold_at = self._keepalive_at = self._send_hold_at = math.inf
         self._established_at: float | None = None
         self._first_open = True
         """True until the session is first established.  Until then, an OPEN may announce a restart."""
@@ -193,7 +183,7 @@ class Session:
         changed = [family for family in self._encoding.families if hops.get(family) != before.get(family)]
         if not changed:
             return []
-        self._batches = None  # closes the generator, which puts its unsent changes back into `rib`
+        self._batches = None
         self._encoding = replace(self._encoding, next_hops=hops)
         for family in changed:
             self.rib.resend(family)
@@ -209,7 +199,7 @@ class Session:
         before, self._med = self._med, med
         if self._encoding is None or med == before:
             return []
-        self._batches = None  # closes the generator, which puts its unsent changes back into `rib`
+        self._batches = None
         self._encoding = replace(self._encoding, med=med)
         self.rib.resend_sorted()
         return [Flush()]
@@ -275,8 +265,7 @@ class Session:
             case State.CONNECT | State.ACTIVE:
                 return True
             case State.ESTABLISHED:
-                # If a peer with graceful restart opens a new connection, it has lost the old one (RFC 4724
-                # §4.2).
+                # With graceful restart, this means that the peer has lost the old one (RFC 4724 §4.2).
                 peer_restart = self.peer_open.capabilities.graceful_restart if self.peer_open else None
                 return self.config.restart_time is not None and peer_restart is not None
             case _ if self._peer_opened:
@@ -321,8 +310,8 @@ class Session:
     def tick(self, now: float) -> list[Effect]:
         """Handle the timers that have expired.  If none has expired, do nothing."""
         effects: list[Effect] = []
-        if self._retry_at <= now:
-            self._retry_at = math.inf
+        if self._retry.at <= now:
+            self._retry.at = math.inf
             effects += self._fire(Event.RETRY, now, "retry")
         if self._hold_at <= now:
             established = self.state is State.ESTABLISHED
@@ -341,7 +330,7 @@ class Session:
         return effects
 
     def next_deadline(self) -> float:
-        return min(self._retry_at, self._hold_at, self._keepalive_at, self._send_hold_at)
+        return min(self._retry.at, self._hold_at, self._keepalive_at, self._send_hold_at)
 
     def next_octets(self, now: float) -> bytes:
         """Return the next bytes to write, or b"" if there are none.  Routes are encoded only now.
@@ -372,14 +361,10 @@ class Session:
         return str(self.explain_withheld() or "")
 
     def explain_withheld(self) -> Explanation | None:
-        for family in self.withheld_families():
-            assert self._encoding is not None
-            return diagnosis.routes_withheld(
-                family,
-                negotiated=family in self._encoding.families,
-                has_next_hop=family in self._encoding.next_hops,
-            )
-        return None
+        if self._encoding is None or not (withheld := self.withheld_families()):
+            return None
+        family, families, hops = withheld[0], self._encoding.families, self._encoding.next_hops
+        return diagnosis.routes_withheld(family, negotiated=family in families, has_next_hop=family in hops)
 
     def withheld_families(self) -> tuple[Family, ...]:
         """Return the address families whose routes are not sent although the session is up."""
@@ -403,26 +388,34 @@ class Session:
                 self.counters.keepalives_received += 1
                 return self._fire(Event.KEEPALIVE, now, "session up")
             case Notification() as message:
-                self.counters.notifications_received += 1
-                if self._is_rejection(message):
-                    self._failures = max(self._failures, 1)
-                    self._retry_at = now + RETRY_REJECTED
-                why = diagnosis.notification_received(
-                    message, asn=self.config.local_as, local=self._local_address
-                )
-                self._refusal, self._refused_at = why, now
-                return self._fire(Event.NOTIFICATION, now, why)
-            case RouteRefresh(afi, safi, subtype):
-                self.counters.refreshes_received += 1
-                effects = self._fire(Event.REFRESH, now, "")
-                families = self._encoding.families if self._encoding else frozenset()
-                # Subtype 0 is the request.  The others only mark the peer's own repeated routes.
-                if self.state is State.ESTABLISHED and subtype == 0 and safi == UNICAST and afi in families:
-                    self._refresh(Family(afi))
-                    effects.append(Flush())
-                return effects
+                return self._handle_notification(message, now)
+            case RouteRefresh() as message:
+                return self._handle_refresh(message, now)
             case _:
                 raise AssertionError(kind)
+
+    def _handle_notification(self, message: Notification, now: float) -> list[Effect]:
+        self.counters.notifications_received += 1
+        if self._is_rejection(message):
+            self._retry.note_rejection(now)
+        why = diagnosis.notification_received(message, asn=self.config.local_as, local=self._local_address)
+        self._refusal, self._refused_at = why, now
+        return self._fire(Event.NOTIFICATION, now, why)
+
+    def _handle_refresh(self, message: RouteRefresh, now: float) -> list[Effect]:
+        self.counters.refreshes_received += 1
+        effects = self._fire(Event.REFRESH, now, "")
+        families = self._encoding.families if self._encoding else frozenset()
+        is_request = message.subtype == 0  # the others only mark the peer's own repeated routes
+        is_negotiated = message.safi == UNICAST and message.afi in families
+        if self.state is not State.ESTABLISHED or not is_request or not is_negotiated:
+            return effects
+        self._batches = None
+        enhanced = self.peer_open is not None and self.peer_open.capabilities.enhanced_refresh
+        if enhanced:
+            self._out += encode(RouteRefresh(message.afi, UNICAST, REFRESH_BEGINS))
+        self.rib.refresh(Family(message.afi), enhanced=enhanced)
+        return [*effects, Flush()]
 
     def _is_rejection(self, message: Notification) -> bool:
         """Return whether a NOTIFICATION says that the next connections will fail, too."""
@@ -468,7 +461,7 @@ class Session:
                 self.counters.opens_sent += 1
                 return [*self._enter(new, why), Flush()]
             case Action.CONFIRM:
-                self._retry_at = math.inf
+                self._retry.at = math.inf
                 self._negotiate(now)
                 self._send_keepalive()
                 return [*self._enter(new, why), Flush()]
@@ -499,44 +492,28 @@ class Session:
         effects = self._drop(last, now)
         self.explanation = Explanation.of(why)
         if new is State.IDLE:
-            self._retry_at, self._failures, self._trying_since = math.inf, 0, None
-        else:
-            self._set_retry(now)
+            self._retry = RetryTimer(self._rng)
+        elif not self.config.passive:
+            self._retry.start(now, self.config.connect_time)
         return effects + self._enter(new, why)
 
     def _drop(self, last: bytes, now: float) -> list[Effect]:
         """Close the present connection, if there is one, and reset all values that were negotiated on it."""
         had_connection = self.state not in (State.IDLE, State.ACTIVE)
         if self._established_at is not None and now - self._established_at >= (self.hold_time or OPEN_HOLD):
-            # The session was stable, so start again with short pauses.
-            self._failures, self._trying_since = 0, None
+            self._retry.reset_backoff()  # the session was stable
         self._established_at = None
         self._hold_at = self._keepalive_at = self._send_hold_at = math.inf
         self._out.clear()
         self._batches, self._encoding, self.peer_open, self.hold_time = None, None, None, 0
         return [Close(last)] if had_connection else []
 
-    def _set_retry(self, now: float) -> None:
-        if self.config.passive:
-            return
-        if self._trying_since is None:
-            self._trying_since = now
-        early = now - self._trying_since < RETRY_EARLY
-        cap = min(RETRY_EARLY_CAP, self.config.connect_time) if early else self.config.connect_time
-        pause = min(cap, FIRST_RETRY * RETRY_GROWTH ** min(self._failures, 32))
-        self._failures += 1
-        # Shorten the pause at random to 75..100 % (RFC 4271 §10).
-        at = now + pause * self._rng.uniform(0.75, 1.0)
-        # After a rejection, `_message` has already set a later time, which stays.
-        self._retry_at = at if self._retry_at == math.inf else max(at, self._retry_at)
-
     def _negotiate(self, now: float) -> None:
         assert self.peer_open is not None
         theirs = self.peer_open.capabilities
         self.hold_time = min(self.config.hold_time, self.peer_open.hold_time)
         self._hold_at = now + OPEN_HOLD
-        extended = theirs.extended_message
-        self._framer.max_message = MAX_EXTENDED if extended else MAX_MESSAGE
+        self._framer.max_message = MAX_EXTENDED if theirs.extended_message else MAX_MESSAGE
         families = self.config.families & theirs.families
         as_numbers = AsNumbers(self.config.local_as, self.peer_open.real_asn, theirs.asn is not None)
         self._encoding = SessionEncoding(
@@ -607,14 +584,6 @@ class Session:
     def _send_keepalive(self) -> None:
         self._out += KEEPALIVE
         self.counters.keepalives_sent += 1
-
-    def _refresh(self, family: Family) -> None:
-        self._batches = None  # closes the generator, which puts its unsent changes back into `rib`
-        theirs = self.peer_open.capabilities if self.peer_open else None
-        enhanced = theirs is not None and theirs.enhanced_refresh
-        if enhanced:
-            self._out += encode(RouteRefresh(family, UNICAST, REFRESH_BEGINS))
-        self.rib.refresh(family, enhanced=enhanced)
 
     def _next_batch(self) -> bytes:
         assert self._encoding is not None

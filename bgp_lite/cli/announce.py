@@ -15,14 +15,12 @@ import math
 import os
 import random
 import signal
-import socket
 import sys
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from pathlib import Path as FilePath
 from typing import Final
 
 import anyio
@@ -34,17 +32,21 @@ from bgp_lite.bfd.driver import Peer as BfdPeer
 from bgp_lite.bfd.driver import Running
 from bgp_lite.bfd.session import Changed as BfdChanged
 from bgp_lite.bfd.session import Profile
+from bgp_lite.cli.announce_flags import (
+    add_flags,
+    make_peer_config,
+    validate_flags,
+)
 from bgp_lite.cli.health import Watcher
 from bgp_lite.cli.report import Report, report_change, report_problem
-from bgp_lite.cli.routes import Routes, Service, read_check, read_path
-from bgp_lite.cli.text import LINE_END, encoding, read_password
-from bgp_lite.config import PeerAs, PeerConfig
+from bgp_lite.cli.routes import Routes, Service, read_path
+from bgp_lite.cli.text import LINE_END, encoding
+from bgp_lite.config import PeerConfig
 from bgp_lite.driver.listener import Listener
 from bgp_lite.driver.peer import Driver, canonical
 from bgp_lite.errors import Cease, UsageError
 from bgp_lite.host import addresses, realtime
 from bgp_lite.host.health_checks import TIMEOUT, hide_credentials
-from bgp_lite.prefix import Family, parse_prefix
 from bgp_lite.session import Changed, Session
 from bgp_lite.wire.attributes import Path
 
@@ -55,10 +57,6 @@ STOP_TIMEOUT: Final = 2.5
 SOON: Final = 0.001
 """Value for `Driver.stop(graceful=...)` if no graceful shutdown is wanted.  With 0, the routes would not be
 withdrawn."""
-MAX_GRACEFUL: Final = 600
-MAX_CHECK_INTERVAL: Final = 3600
-RESTART_TIME: Final = 120
-"""Default restart time in seconds.  Routers have the same default."""
 INPUT_PAUSE: Final = 5.0
 """Seconds without a further line after which the first routes on stdin count as complete."""
 NETWORK_INTERVAL: Final = 0.5
@@ -75,54 +73,15 @@ With --restart they close the connections only, so that routers with graceful re
 
 def add_parser(verbs: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     parser = verbs.add_parser("announce", help="announce prefixes", description=DESCRIPTION)
-    add = parser.add_argument
-    add("--peer", action="append", default=[], metavar="ADDR", help="router; repeatable")
-    add("--interface", action="append", default=[], metavar="NAME", help="unnumbered: the router there")
-    prefix = "prefix to announce, with its options in the same argument; repeatable; stdin is not read then"
-    add("--prefix", action="append", default=[], metavar="'PREFIX [OPTION=VALUE]...'", help=prefix)
-    add("--check", metavar="CHECK", help="announce only while this succeeds; for routes without check=")
-    interval = "seconds between two checks, 0.1..3600 (1)"
-    add("--check-interval", type=float, default=1.0, metavar="S", help=interval)
-    rise = "successes after which a failed service works again (3)"
-    add("--rise", type=int, default=3, metavar="N", help=rise)
-    add("--fall", type=int, default=2, metavar="N", help="failures after which routes are withdrawn (2)")
-    disable = "withdraw while this file exists; for routes without disable-file="
-    add("--disable-file", default="", metavar="FILE", help=disable)
-    add("--peer-as", type=_peer_as, required=True, metavar="N|internal|external")
-    add("--local-as", type=int, required=True, metavar="N")
-    add("--router-id", metavar="IPV4", help="default: this host's IPv4 address towards the peer")
-    add("--port", type=int, default=179)
-    add("--source", metavar="ADDR")
-    add("--device", metavar="NAME", help="interface or VRF")
-    add("--password-file", type=FilePath, metavar="FILE", help="TCP MD5 key, on a line of its own")
-    add("--hold", type=int, default=90, metavar="S", help="hold time, 0 or 3..65535 (90)")
-    add("--keepalive", type=int, metavar="S", help="default and maximum: a third of the hold time")
-    add("--connect-time", type=float, default=30, metavar="S", help="longest pause between attempts (30)")
-    add("--listen", type=int, metavar="PORT", help="also accept connections from the routers")
-    add("--passive", action="store_true", help="with --listen: never connect")
-    add("--multihop", action="store_true", help="the routers may be more than one hop away")
-    add("--ttl-security", action="store_true", help="drop packets from more than one hop away")
-    add("--bfd", type=_bfd, metavar="MSxN", help="interval in ms and multiplier, such as 50x3")
-    ttl = "lowest accepted TTL of BFD packets with --multihop, 1..254 (254); BIRD sends 64"
-    add("--minimum-ttl", type=int, metavar="N", help=ttl)
-    restart = f"seconds for which routers keep the routes, 1..4095 ({RESTART_TIME})"
-    add("--graceful-restart", type=int, nargs="?", const=RESTART_TIME, metavar="S", help=restart)
-    shutdown = "seconds between asking routers to prefer other paths and withdrawing, 0..600 (1)"
-    add("--graceful-shutdown", type=float, default=1.0, metavar="S", help=shutdown)
-    add(
-        "--restart", action="store_true", help="this start is a restart, and this end will be followed by one"
-    )
-    add("--next-hop", action="append", default=[], metavar="ADDR", help="at most one for each family")
-    add("--community", action="append", default=[], metavar="C", help="on every prefix")
-    add("--json", action="store_true", help="one JSON object a line")
+    add_flags(parser)
     parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> int:
     try:
-        _validate_flags(arguments)
-        configs = [_config(arguments, peer=peer) for peer in arguments.peer]
-        configs += [_config(arguments, interface=name) for name in arguments.interface]
+        validate_flags(arguments)
+        configs = [make_peer_config(arguments, peer=peer) for peer in arguments.peer]
+        configs += [make_peer_config(arguments, interface=name) for name in arguments.interface]
         base = read_path({"community": arguments.community})  # the path attributes that all routes have
         # Refuse a mistake in a route before anything starts.  This is a dry run, with a throwaway table of
         # routes, no disable file, and no checks started.
@@ -261,12 +220,9 @@ async def _run_sessions(
         changed=changed,
     )
     async with anyio.create_task_group() as tasks:
-
-        def start(service: Service) -> None:
-            tasks.start_soon(watcher.watch, service)
-
+        start_checks = partial(tasks.start_soon, watcher.watch)
         ribs = [peer.session.rib for peer in peers]
-        routes = Routes(ribs, base, arguments.check, arguments.disable_file, start)
+        routes = Routes(ribs, base, arguments.check, arguments.disable_file, start_checks)
         routes.read_options(arguments.prefix)
         # Wait for the first results, so that the first `synced` has the routes.  `TIMEOUT` counts intervals.
         with anyio.move_on_after(arguments.check_interval * TIMEOUT):
@@ -304,11 +260,10 @@ async def _end_sessions(
     cease = None if arguments.restart else Cease.ADMIN_SHUTDOWN
 
     async def stop(graceful: float) -> None:
+        graceful = max(graceful, SOON)
         async with anyio.create_task_group() as stopping:
             for peer in peers:
-                stopping.start_soon(
-                    partial(peer.driver.stop, cease, "announcer stopped", graceful=max(graceful, SOON))
-                )
+                stopping.start_soon(partial(peer.driver.stop, cease, "announcer stopped", graceful=graceful))
 
     async def hurry() -> None:
         await anext(signals)
@@ -369,98 +324,6 @@ async def _read_lines(
     expect_input_within(0)
 
 
-def _validate_flags(arguments: argparse.Namespace) -> None:
-    """Raise UsageError for invalid flags, and warn of useless ones.  Also complete `arguments`."""
-    if not arguments.peer and not arguments.interface:
-        raise UsageError("--peer or --interface: at least one is needed")
-    for flag in ("peer", "interface"):
-        given = getattr(arguments, flag)
-        for name in given:
-            if given.count(name) > 1:
-                raise UsageError(f"--{flag} {name}: given twice")
-    if arguments.listen is not None and not 1 <= arguments.listen <= 65535:
-        raise UsageError(f"--listen {arguments.listen}: must be 1..65535")
-    if arguments.listen is not None and arguments.interface:
-        raise UsageError("--listen: contradicts --interface")
-    if arguments.passive and arguments.listen is None:
-        raise UsageError("--passive: needs --listen")
-    _validate_health_flags(arguments)
-    for warning in _find_without_effect(arguments):
-        print(f"announce: warning: {warning}", file=sys.stderr)
-    if arguments.bfd is not None and arguments.minimum_ttl is not None:
-        arguments.bfd = replace(arguments.bfd, minimum_ttl=arguments.minimum_ttl)
-    if not 0 <= arguments.graceful_shutdown <= MAX_GRACEFUL:
-        raise UsageError(f"--graceful-shutdown {arguments.graceful_shutdown}: must be 0..{MAX_GRACEFUL}")
-
-
-def _find_without_effect(arguments: argparse.Namespace) -> Iterator[str]:
-    """Yield a warning for each flag that was given, but has no effect with the other flags."""
-    options = " ".join(arguments.prefix)
-    lacks_check = not arguments.check and "check=" not in options
-    lacks_file = not arguments.disable_file and "disable-file=" not in options
-    no_check = "without --check" if arguments.prefix else "without --check, except on routes with check="
-    conditions = (
-        ("minimum_ttl", not arguments.bfd, "without --bfd; to protect BGP, use --ttl-security"),
-        ("minimum_ttl", arguments.bfd and not arguments.multihop, "without --multihop"),
-        ("rise", lacks_check, no_check),
-        ("fall", lacks_check, no_check),
-        ("check_interval", lacks_check and lacks_file, no_check),
-        ("keepalive", arguments.hold == 0, "with --hold 0"),
-    )
-    for flag, is_useless, why in conditions:
-        # `given` has the options that the command line names, so that defaults cause no warning.
-        if is_useless and flag in getattr(arguments, "given", ()):
-            yield f"--{flag.replace('_', '-')} has no effect {why}"
-    if arguments.restart and arguments.graceful_restart is None:
-        yield "--restart keeps no routes without --graceful-restart"
-
-
-def _validate_health_flags(arguments: argparse.Namespace) -> None:
-    if arguments.check == "":
-        print(
-            "announce: warning: --check is empty, so routes stay although the service fails", file=sys.stderr
-        )
-    arguments.check = arguments.check or ""
-    if arguments.check:
-        read_check(arguments.check)
-    if not 0.1 <= arguments.check_interval <= MAX_CHECK_INTERVAL:
-        raise UsageError(f"--check-interval {arguments.check_interval}: must be 0.1..{MAX_CHECK_INTERVAL}")
-    for flag in ("rise", "fall"):
-        if getattr(arguments, flag) < 1:
-            raise UsageError(f"--{flag} {getattr(arguments, flag)}: must be 1 or more")
-
-
-def _config(arguments: argparse.Namespace, *, peer: str = "", interface: str | None = None) -> PeerConfig:
-    next_hops: dict[Family, bytes] = {}
-    for text in arguments.next_hop:
-        prefix = parse_prefix(text)
-        if prefix.length != prefix.family.bits:
-            raise UsageError(f"--next-hop {text}: must be an address")
-        # The first byte of an NLRI is the prefix length, and the rest is the address.
-        next_hops[prefix.family] = prefix.nlri[1:]
-    return PeerConfig(
-        peer=peer,
-        interface=interface,
-        port=arguments.port,
-        local_as=arguments.local_as,
-        peer_as=arguments.peer_as,
-        router_id=arguments.router_id or "0.0.0.1",  # until `_wait_for_router_ids`
-        source=arguments.source,
-        device=arguments.device,
-        hold_time=arguments.hold,
-        keepalive_time=arguments.keepalive,
-        connect_time=arguments.connect_time,
-        passive=arguments.passive,
-        next_hops=next_hops,
-        password=arguments.password_file and read_password(arguments.password_file),
-        multihop=arguments.multihop,
-        ttl_security=arguments.ttl_security,
-        restart_time=arguments.graceful_restart,
-        restarted=arguments.restart,
-        hostname=socket.gethostname(),
-    )
-
-
 def _wait_for_router_ids(configs: list[PeerConfig], report: Report) -> list[PeerConfig]:
     """Wait until the network is up, and return the settings with their default router IDs.
 
@@ -488,25 +351,3 @@ def _router_id(config: PeerConfig) -> str:
     with suppress(OSError):
         return config.source or addresses.source_address(config.peer, config.port, config.device or "")
     return ""
-
-
-def _peer_as(text: str) -> PeerAs:
-    match text:
-        case "internal":
-            return "internal"
-        case "external":
-            return "external"
-    if not (text.isascii() and text.isdigit()):
-        raise argparse.ArgumentTypeError(f"{text!r} is neither an AS number nor internal nor external")
-    return int(text)
-
-
-def _bfd(text: str) -> Profile:
-    interval, x, multiplier = text.partition("x")
-    if not x or not interval.isdigit() or not multiplier.isdigit():
-        raise argparse.ArgumentTypeError(f"{text!r}: expected MSxN, such as 50x3")
-    seconds = int(interval) / 1000
-    try:
-        return Profile(transmit_interval=seconds, receive_interval=seconds, detect_multiplier=int(multiplier))
-    except ValueError as problem:
-        raise argparse.ArgumentTypeError(f"{text!r}: {problem}") from None

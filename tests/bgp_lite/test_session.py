@@ -27,16 +27,8 @@ from bgp_lite.diagnosis import describe
 from bgp_lite.errors import Cease, UsageError
 from bgp_lite.fsm import State
 from bgp_lite.prefix import Family, parse_prefix
-from bgp_lite.session import (
-    BATCH,
-    FIRST_RETRY,
-    OPEN_HOLD,
-    RETRY_REJECTED,
-    Changed,
-    Close,
-    Connect,
-    Session,
-)
+from bgp_lite.retry import FIRST_RETRY, RETRY_REJECTED
+from bgp_lite.session import BATCH, OPEN_HOLD, Changed, Close, Connect, Session
 from bgp_lite.wire.attributes import Path
 from bgp_lite.wire.codec import decode, encode
 from bgp_lite.wire.messages import Keepalive, Notification, Open, RouteRefresh, Type, Update

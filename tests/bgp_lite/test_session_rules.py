@@ -31,18 +31,8 @@ from bgp_lite.config import PeerConfig
 from bgp_lite.errors import Cease, Code, PeerError, UsageError
 from bgp_lite.fsm import State
 from bgp_lite.prefix import Family, parse_prefix
-from bgp_lite.session import (
-    BATCH,
-    FIRST_RETRY,
-    MIN_SEND_HOLD,
-    OPEN_HOLD,
-    REFUSAL_LASTS,
-    RETRY_EARLY,
-    RETRY_EARLY_CAP,
-    Close,
-    Counters,
-    Flush,
-)
+from bgp_lite.retry import FIRST_RETRY, RETRY_EARLY, RETRY_EARLY_CAP
+from bgp_lite.session import BATCH, MIN_SEND_HOLD, OPEN_HOLD, REFUSAL_LASTS, Close, Counters, Flush
 from bgp_lite.wire import capabilities
 from bgp_lite.wire.attributes import Attribute, Path
 from bgp_lite.wire.codec import encode
