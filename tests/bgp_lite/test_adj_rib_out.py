@@ -10,27 +10,28 @@ attributes.  `AsNumbers` takes the local and the peer's AS.
 from __future__ import annotations
 
 import struct
+from dataclasses import replace
+from typing import NamedTuple
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from bgp_lite.adj_rib_out import AdjRibOut, SessionEncoding
 from bgp_lite.prefix import Family, Prefix, parse_prefix
 from bgp_lite.wire.attributes import AsNumbers, Attribute, Path
 from bgp_lite.wire.codec import MAX_MESSAGE, Framer, decode
-from bgp_lite.wire.messages import RawAttribute, Type, Update
+from bgp_lite.wire.messages import Type, Update
 from tests.bgp_lite.strategies import paths, prefixes
 
 HOPS = {Family.IPV4: bytes((10, 0, 0, 1)), Family.IPV6: bytes(15) + b"\x01"}
+OTHER_HOPS = {Family.IPV4: bytes((10, 0, 0, 2)), Family.IPV6: bytes(15) + b"\x02"}
+IPV4_HOP, IPV6_HOP = bytes((10, 9, 0, 2)), bytes.fromhex("fd090000000000000000000000000002")
 
 
-def encoding(
-    families: frozenset[Family] = frozenset(Family),
-    internal: bool = False,
-    hops: dict[Family, bytes] = HOPS,
-) -> SessionEncoding:
-    return SessionEncoding(AsNumbers(65001, 65001 if internal else 65000, four_octet_as=True), hops, families)
+def encoding(*, internal: bool = False, hops: dict[Family, bytes] = HOPS) -> SessionEncoding:
+    as_numbers = AsNumbers(65001, 65001 if internal else 65000, four_octet_as=True)
+    return SessionEncoding(as_numbers, hops, frozenset(Family))
 
 
 def decode_update(message: bytes) -> Update:
@@ -45,11 +46,22 @@ def decode_update(message: bytes) -> Update:
     return update
 
 
+class Route(NamedTuple):
+    next_hop: bytes
+    communities: tuple[int, ...]
+
+
+def read_route(update: Update) -> Route:
+    values = {attribute.type: attribute.value for attribute in update.attributes}
+    communities = tuple(each for (each,) in struct.iter_unpack("!I", values.get(Attribute.COMMUNITIES, b"")))
+    return Route(update.next_hop or values[Attribute.NEXT_HOP], communities)  # `next_hop`: in MP_REACH
+
+
 class Peer:
     """A router that stores the routes from received UPDATEs, and in `ended` each end-of-RIB."""
 
     def __init__(self) -> None:
-        self.routes: dict[Prefix, tuple[RawAttribute, ...]] = {}
+        self.routes: dict[Prefix, Route] = {}
         self.ended: list[Family] = []
 
     def receive(self, message: bytes) -> None:
@@ -58,16 +70,9 @@ class Peer:
             assert prefix in self.routes, "withdrawn twice, or never announced"
             del self.routes[prefix]
         for prefix in update.announced:
-            self.routes[prefix] = update.attributes
+            self.routes[prefix] = read_route(update)
         if update.end_of_rib is not None:
             self.ended.append(update.end_of_rib)
-
-
-def communities(attributes: tuple[RawAttribute, ...]) -> tuple[int, ...]:
-    for attribute in attributes:
-        if attribute.type == Attribute.COMMUNITIES:
-            return struct.unpack(f"!{len(attribute.value) // 4}I", attribute.value)
-    return ()
 
 
 pool = st.sampled_from(
@@ -75,18 +80,25 @@ pool = st.sampled_from(
 )
 steps = st.lists(
     st.one_of(
-        st.tuples(st.just("announce"), pool, paths),
+        st.tuples(st.just("announce"), pool, paths | paths.map(lambda path: replace(path, next_hop=IPV6_HOP))),
         st.tuples(st.just("withdraw"), pool, st.none()),
         st.tuples(st.just("read some"), st.integers(0, 4), st.none()),
         st.tuples(st.just("refresh"), st.sampled_from(Family), st.none()),
-        st.tuples(st.just("next hop"), st.sampled_from(Family), st.booleans()),
+        st.tuples(st.just("next hop"), st.sampled_from(Family), st.sampled_from([HOPS, OTHER_HOPS, {}])),
         st.tuples(st.just("new session"), st.none(), st.none()),
     ),
     max_size=40,
 )  # fmt: skip
+TWO_SENT_ROUTES = [
+    ("announce", parse_prefix("192.0.2.1"), Path()),
+    ("announce", parse_prefix("192.0.2.2"), Path(next_hop=IPV4_HOP)),
+    ("read some", 4, None),
+]
 
 
 @settings(max_examples=300)
+@example([*TWO_SENT_ROUTES, ("next hop", Family.IPV4, OTHER_HOPS)])
+@example([*TWO_SENT_ROUTES, ("next hop", Family.IPV4, {})])  # the session loses its next hop
 @given(steps)
 def test_the_peer_ends_with_the_wanted_routes(history: list[tuple[str, object, object]]) -> None:
     rib, peer, hops = AdjRibOut(), Peer(), dict(HOPS)
@@ -104,9 +116,9 @@ def test_the_peer_ends_with_the_wanted_routes(history: list[tuple[str, object, o
                 batches.close()  # type: ignore[attr-defined]
             case "refresh", Family() as family, _:
                 rib.refresh(family)
-            case "next hop", Family() as family, bool() as exists:
+            case "next hop", Family() as family, dict() as new:
                 hops.pop(family, None)
-                hops |= {family: HOPS[family]} if exists else {}
+                hops |= {family: new[family]} if new else {}
                 rib.resend(family)
             case _:
                 peer = Peer()
@@ -115,9 +127,11 @@ def test_the_peer_ends_with_the_wanted_routes(history: list[tuple[str, object, o
         peer.receive(message)
     assert not rib.pending
     assert peer.routes.keys() == rib.sent.keys()
-    # A route can be sent only with a next hop: that of the session, or its own.
-    assert {p: communities(a) for p, a in peer.routes.items()} == {
-        p: w.communities for p, w in rib.wanted.items() if p.family in hops or w.next_hop
+    # A route can be sent only with a next hop: its own, or else that of the session.
+    assert peer.routes == {
+        prefix: Route(next_hop, path.communities)
+        for prefix, path in rib.wanted.items()
+        if (next_hop := path.next_hop or hops.get(prefix.family))
     }
     assert sorted(peer.ended) == sorted(Family), "exactly one end-of-RIB per family"
 
@@ -161,15 +175,10 @@ def test_a_family_without_next_hop_is_not_announced() -> None:
     rib = AdjRibOut()
     rib.session_up([])
     rib.announce(parse_prefix("2001:db8::1"), Path())
-    no_six = SessionEncoding(
-        AsNumbers(65001, 65000, four_octet_as=True), {Family.IPV4: HOPS[Family.IPV4]}, frozenset(Family)
-    )
-    assert list(rib.messages(no_six)) == []
+    assert list(rib.messages(encoding(hops={Family.IPV4: IPV4_HOP}))) == []
 
 
 MARKER = "ff" * 16
-IPV4_HOP = bytes((10, 9, 0, 2))
-IPV6_HOP = bytes.fromhex("fd090000000000000000000000000002")
 # Each case has the AS numbers, the path attributes, the prefixes, and the UPDATE in hex without its marker:
 # its length, type 2, no withdrawals, the length of the attributes, the attributes, and the IPv4 prefixes.
 GOLDEN = {

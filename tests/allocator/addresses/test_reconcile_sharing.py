@@ -12,6 +12,7 @@ gets, unless a pool lists it as a single address: that makes it a `NodeEntry`.
 
 from __future__ import annotations
 
+import itertools
 from dataclasses import replace
 from ipaddress import ip_address
 from typing import Any
@@ -35,9 +36,7 @@ ONE_ADDRESS = pool("only", "192.0.2.0/32")
 
 def sharer(name: str, *ports: int, key: str = "k", **fields: Any) -> Service:
     """Return a Service with these TCP ports and this sharing key; "" for no key."""
-    made = service(
-        name if "/" in name else f"default/{name}", ports=tuple(ServicePort("TCP", port) for port in ports)
-    )
+    made = service(name, ports=tuple(ServicePort("TCP", port) for port in ports))
     return replace(made, annotations={"metallb.io/allow-shared-ip": key} if key else {}, **fields)
 
 
@@ -79,7 +78,7 @@ def test_services_that_share_an_address_opt_in_one_by_one() -> None:
         (sharer("a", 80), sharer("b", 443, key=""), False),
         (sharer("a", 80, key=""), sharer("b", 443, key=""), False),
         (sharer("a", 80), replace(sharer("b", 80), ports=(ServicePort("UDP", 80),)), True),
-        (sharer("a", 80), replace(sharer("b", 443), namespace="elsewhere"), True),
+        (sharer("a", 80), sharer("b", 443, namespace="elsewhere"), True),
         (local("a", 80, selector={"x": "1", "y": "2"}), local("b", 443, selector={"y": "2", "x": "1"}), True),
         (local("a", 80, selector={"x": "1"}), local("b", 443, selector={"x": "2"}), False),
         (sharer("a", 80), local("b", 443, selector={"x": "1"}), False),
@@ -107,8 +106,8 @@ def test_two_services_share_an_address_only_if_they_are_compatible(
 def test_the_texts_of_refusals() -> None:
     cluster = simulate([ONE_ADDRESS], sharer("a", 80), sharer("b", 443)).settle()
     cluster.put(
-        replace(sharer("c", 443), load_balancer_ip="192.0.2.0"),
-        replace(sharer("d", 22, key="mine"), load_balancer_ip="192.0.2.0"),
+        sharer("c", 443, load_balancer_ip="192.0.2.0"),
+        sharer("d", 22, key="mine", load_balancer_ip="192.0.2.0"),
     ).settle()
     assert cluster.event_messages("AllocationFailed") == [
         'Failed to allocate IP for "default/c": port TCP/443 is already in use on "192.0.2.0" by default/b',
@@ -121,22 +120,22 @@ def test_the_texts_of_refusals() -> None:
 
 def test_equal_keys_are_not_enough_if_the_policies_differ() -> None:
     cluster = simulate([ONE_ADDRESS], sharer("a", 80)).settle()
-    local = replace(sharer("b", 443), external_traffic_policy="Local", selector={"app": "b"})
+    local = sharer("b", 443, external_traffic_policy="Local", selector={"app": "b"})
     cluster.put(local).settle()
     cluster.put(replace(local, load_balancer_ip="192.0.2.0")).settle()
     assert "Their keys are equal, but not their policies" in cluster.event_messages("AllocationFailed")[-1]
 
 
 def test_a_lower_free_address_comes_before_sharing() -> None:
-    cluster = simulate([TWO_ADDRESSES], replace(sharer("a", 80), load_balancer_ip="192.0.2.1")).settle()
+    cluster = simulate([TWO_ADDRESSES], sharer("a", 80, load_balancer_ip="192.0.2.1")).settle()
     cluster.put(sharer("b", 443)).settle()
     assert cluster.ips("b") == ("192.0.2.0",)
 
 
 def test_a_dual_stack_service_skips_an_address_that_it_cannot_share() -> None:
     dual = pool("dual", "192.0.2.0/32", "2001:db8::/127")
-    cluster = simulate([dual], replace(sharer("six", 80), cluster_ips=("fd00::1",))).settle()
-    both = replace(sharer("both", 80), cluster_ips=("10.96.0.1", "fd00::1"))
+    cluster = simulate([dual], sharer("six", 80, cluster_ips=("fd00::1",))).settle()
+    both = sharer("both", 80, cluster_ips=("10.96.0.1", "fd00::1"))
     cluster.put(both).settle()
     assert cluster.ips("both") == ("192.0.2.0", "2001:db8::1")  # `six` uses port 80 of 2001:db8::
 
@@ -247,7 +246,7 @@ def test_a_change_costs_the_address_also_while_a_sharers_write_is_under_way() ->
 def test_a_newcomer_gets_no_address_from_a_holder() -> None:
     """It asks for the address while the holder changes its port to the same one, and it is older."""
     cluster = simulate([ONE_ADDRESS], sharer("web/owner", 80)).settle()
-    cluster.put(replace(sharer("tenant/guest", 443, created="2020-01-01"), load_balancer_ip="192.0.2.0"))
+    cluster.put(sharer("tenant/guest", 443, created="2020-01-01", load_balancer_ip="192.0.2.0"))
     cluster.change("web/owner", ports=(ServicePort("TCP", 443),)).settle()
     assert (cluster.ips("web/owner"), cluster.ips("tenant/guest")) == (("192.0.2.0",), ())
 
@@ -263,7 +262,7 @@ def test_a_pool_can_forbid_sharing_across_namespaces() -> None:
     cluster.set_pools(pair("false")).settle()
     assert {cluster.ips(name) for name in ("a/one", "a/two")} == {("192.0.2.0",)}
     assert cluster.ips("b/three") == ("192.0.2.1",)
-    cluster.put(replace(sharer("b/four", 83), load_balancer_ip="192.0.2.0")).settle()
+    cluster.put(sharer("b/four", 83, load_balancer_ip="192.0.2.0")).settle()
     assert cluster.ips("b/four") == ()
     assert (
         'pool pair does not share "192.0.2.0" with another namespace: a/one,a/two'
@@ -322,25 +321,26 @@ def test_a_nodes_address_in_external_ips_is_no_request() -> None:
     assert cluster.ips("web") == ("192.0.2.0",)
 
 
-def test_many_ports_are_compared_quickly() -> None:
-    """The test counts the comparisons instead of measuring the time."""
-    table = AllocationTable(pools(pool("p", "192.0.2.0/24")))
-    ports = frozenset(CountedPort("TCP", number) for number in range(1, 8001))
-    key = SharingKey("k")
-    for number in range(20):
-        # The lowest IPv4 address of pool p that the Service can have.  Equal ports prevent any sharing.
-        address = table.find_best_address("p", 4, f"s{number}", ports, key)
-        assert address is not None
+@pytest.mark.parametrize("can_share", [False, True], ids=["equal ports", "different ports"])
+def test_many_ports_are_compared_quickly(can_share: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The test counts hashes and comparisons.  Sorting would need eight for each port, and pairs hundreds."""
+    table, key = AllocationTable(pools(pool("p", "192.0.2.0/24"))), SharingKey("k")
+    services, size, operations = 20, 500, itertools.count()
+    port_sets = [frozenset(ServicePort("TCP", n * size + i) for i in range(size)) for n in range(services)]
+
+    def counted(method):
+        def call(*ports):
+            assert next(operations) < 3 * services * size, "at most three passes over each Service's ports"
+            return method(*ports)
+
+        return call
+
+    for name in ("__hash__", "__eq__", "__ne__", "__lt__", "__gt__"):
+        monkeypatch.setattr(ServicePort, name, counted(getattr(tuple, name)))
+    for number, ports in enumerate(port_sets if can_share else [port_sets[0]] * services):
+        address = table.find_best_address("p", 4, f"s{number}", ports, key)  # 4: IPv4
         table.assign(Assignment(f"s{number}", "p", (address,), ports, key))
-    assert CountedPort.compared < 20 * 8000  # at most one pass over the ports for each Service
-
-
-class CountedPort(ServicePort):
-    compared = 0
-
-    def __lt__(self, other: object) -> bool:
-        CountedPort.compared += 1
-        return tuple(self) < other  # type: ignore[operator]
+    assert table.usage("p").ipv4 == (1 if can_share else services)
 
 
 def test_a_service_with_too_many_ports_to_compare_fails_alone() -> None:

@@ -5,6 +5,7 @@ A message is (MAC destination, MAC source, IP source, IP destination, target, [f
 
 from __future__ import annotations
 
+import struct
 from contextlib import suppress
 from ipaddress import IPv6Address
 
@@ -24,6 +25,7 @@ from scapy.layers.inet6 import (
 )
 from scapy.layers.l2 import Ether
 from scapy.packet import Packet, Raw
+from scapy.utils import checksum
 from scapy.utils6 import in6_getnsma, in6_getnsmac
 
 from crier.net import ndp
@@ -36,6 +38,8 @@ UNICAST = ADDRESSES.filter(lambda address: address[0] != 0xFF and any(address))
 
 ME, ASKER = "02:00:00:00:00:01", "02:00:00:00:00:09"
 VIP = "2001:db8::1:2345"
+# Offsets in a frame: two fields of the IPv6 header, then the ICMPv6 message and its fields.
+LENGTH_AT, SOURCE_AT, ICMP_AT, CHECKSUM_AT, TARGET_AT, OPTIONS_AT = 18, 22, 54, 56, 62, 78
 
 
 def text(address: bytes) -> str:
@@ -103,17 +107,34 @@ def test_any_input_is_a_message_or_raises_bad_frame(frame: bytes) -> None:
         ndp.decode(frame)
 
 
-@given(st.data())
-def test_a_damaged_solicitation_is_decoded_or_raises_bad_frame(data: st.DataObject) -> None:
-    """Random bytes rarely get past the checksum, so the frame starts out valid, but with random options."""
-    packet = solicitation(options=Raw(data.draw(st.binary(max_size=40))))
-    frame = bytearray(bytes(packet))
+def with_valid_length_and_checksum(frame: bytearray) -> bytes:
+    length = len(frame) - ICMP_AT
+    struct.pack_into("!H", frame, LENGTH_AT, length)
+    struct.pack_into("!H", frame, CHECKSUM_AT, 0)
+    pseudo_header = frame[SOURCE_AT:ICMP_AT] + struct.pack("!II", length, ndp.ICMPV6)
+    struct.pack_into("!H", frame, CHECKSUM_AT, checksum(bytes(pseudo_header + frame[ICMP_AT:])))
+    return bytes(frame)
+
+
+@given(st.binary(max_size=40), st.data())
+def test_a_damaged_solicitation_is_decoded_or_raises_bad_frame(tail: bytes, data: st.DataObject) -> None:
+    """The checksum is computed after the damage, so that the checks behind it see the message."""
+    frame = bytearray(bytes(solicitation()) + tail)
+    assert with_valid_length_and_checksum(frame) == bytes(solicitation() / Raw(tail))
     for _ in range(data.draw(st.integers(0, 3))):
-        frame[data.draw(st.integers(0, len(frame) - 1))] = data.draw(st.integers(0, 255))
-    cut = bytes(frame[: data.draw(st.integers(0, len(frame)))])
-    with suppress(BadFrame):
-        message = ndp.decode(cut)
-        assert len(message.target) == 16
+        frame[data.draw(st.integers(SOURCE_AT, len(frame) - 1))] = data.draw(st.integers(0, 255))
+    for end in range(OPTIONS_AT, len(frame) + 1):
+        with suppress(BadFrame):
+            message = ndp.decode(with_valid_length_and_checksum(frame[:end]))
+            assert message.target == frame[TARGET_AT:OPTIONS_AT]
+            assert (end - OPTIONS_AT) % 8 == 0, "a whole option has a multiple of 8 bytes"
+
+
+def test_a_truncated_solicitation_is_refused() -> None:
+    frame = bytes(solicitation())
+    for end in range(len(frame)):
+        with pytest.raises(BadFrame):
+            ndp.decode(frame[:end])
 
 
 @given(st.integers(0, 85), st.integers(1, 255))  # the frame has 86 bytes
@@ -121,7 +142,7 @@ def test_a_changed_byte_breaks_the_checksum_or_leaves_the_target_alone(at: int, 
     frame = bytearray(bytes(solicitation()))
     before = ndp.decode(bytes(frame))
     frame[at] ^= flip
-    if at >= 22:  # the checksum covers all from the IPv6 source address on
+    if at >= SOURCE_AT:  # the checksum covers all from the IPv6 source address on
         with pytest.raises(BadFrame):
             ndp.decode(bytes(frame))
     else:

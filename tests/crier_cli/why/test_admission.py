@@ -1,16 +1,12 @@
 """Tests that `crier why` does not blame a Service for refusing hosts that it is configured to refuse.
 
-`restricted_cluster(*network_policies, **service_fields)` has the nodes iris1 to iris3 in `NODE_NETWORK`, and
-the Service `web` (policy Cluster; pods: app=web, port 8080) with `VIP` on iris1.  `CLIENTS` is another
-network.  Each NetworkPolicy is named `closed`.  `with_why` and `with_host` change a speaker's reports; the
-cluster has kube-proxy only if one reports a `kube_proxy` mode.  `problems` returns the errors and warnings.
+`restricted_cluster(*network_policies, **service_fields)` has the nodes iris1 to iris3 in `NODE_NETWORK`, no
+kube-proxy, and the Service `web` (policy Cluster; pods: app=web, port 8080) with `VIP` on iris1.  `CLIENTS`
+is another network.  Each NetworkPolicy is named `closed`.
 
-`explain(state, service, syns_by_sender)` is the result of `crier why`; `healthy` means no fault.  Its step
-`port` judges iris1's own `Connection`, to the VIP or to a pod on `node`; one without `error` has worked.
-`client` judges a `LanConnection(target_node, ...)`, which counts another node's SYNs: `sent`, and `accepted`
-(default 0).  A `grade` says whether a cause `follows` from the configuration, or is only `possible`.  A
-failed connection to the VIP is no fault if the configuration may block its sender, or if iris1 itself has
-tried it without kube-proxy.
+The step `port` judges iris1's own connections, and the step `client` those of another node.  A failed
+connection to the VIP is no fault if the configuration may block its sender, or if iris1 itself has tried it
+without kube-proxy.  A `grade` says whether a cause `follows` from the configuration, or is only `possible`.
 """
 
 from __future__ import annotations
@@ -40,12 +36,24 @@ def admitting(network: str, labels: dict[str, str] | None = None, **rule: Any) -
     return network_policy(podSelector={"matchLabels": labels or {"app": "web"}}, ingress=rules)
 
 
+def with_kube_proxy(state: ClusterState) -> ClusterState:
+    return with_host(state, "iris2", kube_proxy="iptables")  # the report of any node counts for all
+
+
+def with_own_tests(state: ClusterState, *connections: Connection) -> ClusterState:
+    """Let iris1 report its connections to the VIP, or to a pod on `node`.  One without `error` has worked."""
+    return with_why(state, "iris1", connections=connections)
+
+
+def explain_web(state: ClusterState, from_iris2: LanConnection | None = None) -> Explanation:
+    """Return the result of `crier why web`.  `from_iris2` counts the SYNs to a node, address and port."""
+    return explain(state, state.services["default/web"], {"iris2": [from_iris2]} if from_iris2 else {})
+
+
 def fail_from_nodes(state: ClusterState, *to_pods: Connection) -> Explanation:
     """Explain `web`, after its node and another one have got no answer."""
-    state = with_why(
-        state, "iris1", connections=(Connection(VIP, 80, error="no answer within 1.5 s"), *to_pods)
-    )
-    return explain(state, state.services["default/web"], {"iris2": [LanConnection("iris1", VIP, 80, sent=3)]})
+    state = with_own_tests(state, Connection(VIP, 80, error="no answer within 1.5 s"), *to_pods)
+    return explain_web(state, from_iris2=LanConnection("iris1", VIP, 80, sent=3, accepted=0))
 
 
 def test_failed_tests_of_nodes_outside_the_source_ranges_are_skipped() -> None:
@@ -71,7 +79,7 @@ def test_a_policy_that_admits_all_of_ipv4_does_not_open_an_ipv6_vip() -> None:
 
 def test_failed_tests_of_nodes_inside_the_source_ranges_count() -> None:
     state = restricted_cluster(has_source_ranges=True, source_ranges=(CLIENTS, NODE_NETWORK))
-    result = fail_from_nodes(with_host(state, "iris1", kube_proxy="iptables"))
+    result = fail_from_nodes(with_kube_proxy(state))
     assert [step.step for step in result.steps if step.state == "fail"] == ["port", "client"]
     assert result.grade == "possible"
     result = fail_from_nodes(state)  # without kube-proxy
@@ -83,39 +91,33 @@ def test_failed_tests_of_nodes_inside_the_source_ranges_count() -> None:
     ("policies", "failed"),
     [
         ((), Connection(VIP, 80, error="no answer")),
-        ((admitting(CLIENTS),), Connection("10.1.2.1", 8080, node="iris2", error="no answer")),
+        ((admitting(CLIENTS),), REMOTE_POD),
     ],
 )
 def test_without_kube_proxy_a_node_is_no_client_of_itself(policies: Any, failed: Connection) -> None:
     """An eBPF plugin may serve only packets from the LAN, and may keep their source on the way to a pod."""
     state = restricted_cluster(*policies)
-    state = with_why(state, "iris1", connections=(Connection(VIP, 443), failed))
-    tests = {"iris2": [LanConnection("iris1", VIP, 80, sent=3, accepted=3)]}
-    assert explain(state, state.services["default/web"], tests).healthy
-    state = with_host(state, "iris2", kube_proxy="iptables")  # a report of any node counts for all
-    assert not explain(state, state.services["default/web"], {}).healthy
+    state = with_own_tests(state, Connection(VIP, 443), failed)
+    assert explain_web(state).healthy
+    state = with_kube_proxy(state)
+    assert not explain_web(state).healthy
 
 
 @pytest.mark.parametrize(
-    ("failed", "over_lan", "is_healthy"),
+    ("failed", "accepting_node", "is_healthy"),
     [
-        (Connection(VIP, 80, error="no answer"), LanConnection("iris1", VIP, 80, sent=3, accepted=3), True),
-        (Connection(VIP, 80, error="no answer"), LanConnection("iris3", VIP, 80, sent=3, accepted=3), False),
-        (Connection(VIP, 443, error="no answer"), LanConnection("iris1", VIP, 80, sent=3, accepted=3), False),
-        (
-            Connection(VIP, 80, error="refused", protocol="UDP"),
-            LanConnection("iris1", VIP, 80, sent=3, accepted=3),
-            False,
-        ),
+        (Connection(VIP, 80, error="no answer"), "iris1", True),
+        (Connection(VIP, 80, error="no answer"), "iris3", False),
+        (Connection(VIP, 443, error="no answer"), "iris1", False),
+        (Connection(VIP, 80, error="refused", protocol="UDP"), "iris1", False),
     ],
 )
-def test_a_client_that_connects_outweighs_the_node_itself(
-    failed: Connection, over_lan: LanConnection, is_healthy: bool
-) -> None:
+def test_a_client_that_connects_outweighs_the_node_itself(failed, accepting_node, is_healthy) -> None:
     """It does so only if it has connected to the same node, port and protocol."""
-    state = with_host(restricted_cluster(), "iris1", kube_proxy="iptables")
-    state = with_why(state, "iris1", connections=(failed,))
-    assert explain(state, state.services["default/web"], {"iris2": [over_lan]}).healthy == is_healthy
+    state = with_kube_proxy(restricted_cluster())
+    state = with_own_tests(state, failed)
+    over_lan = LanConnection(accepting_node, VIP, 80, sent=3, accepted=3)
+    assert explain_web(state, from_iris2=over_lan).healthy == is_healthy
 
 
 @pytest.mark.parametrize(
@@ -139,7 +141,7 @@ def test_with_the_traffic_policy_local_a_network_policy_may_block_only_the_nodes
 def test_with_the_traffic_policy_cluster_the_pods_see_the_address_of_a_node() -> None:
     state = restricted_cluster(admitting(CLIENTS))
     assert [each.grade for each in problems(state)] == ["possible"], "a plugin may keep the client's address"
-    state = with_host(state, "iris1", kube_proxy="iptables")
+    state = with_kube_proxy(state)
     assert "but NetworkPolicy default/closed admits only" in fail_from_nodes(state).conclusion
     result = fail_from_nodes(state, REMOTE_POD)  # kube-proxy SNATs clients, so they fail as iris1 does
     assert "the nodes' networks and the pod range" in result.remedy
@@ -162,9 +164,7 @@ def test_a_rule_counts_only_for_the_ports_of_the_pods(ports: list[Any], blocks_a
 
 def test_a_policy_that_lacks_the_address_of_a_tunnel_is_named() -> None:
     """With an overlay, a node's packets to remote pods come from its tunnel's address."""
-    state = with_host(
-        restricted_cluster(admitting(CLIENTS), admitting(NODE_NETWORK)), "iris1", kube_proxy="iptables"
-    )
+    state = with_kube_proxy(restricted_cluster(admitting(CLIENTS), admitting(NODE_NETWORK)))
     result = fail_from_nodes(state, REMOTE_POD)
     assert "perhaps related: NetworkPolicy default/closed admits only" in result.conclusion
     assert "with an overlay" in result.conclusion
@@ -172,16 +172,14 @@ def test_a_policy_that_lacks_the_address_of_a_tunnel_is_named() -> None:
 
 def test_nodes_that_a_policy_does_not_admit_say_nothing_about_clients() -> None:
     """Calico filters packets for a local pod before SNAT, so a node's SYNs may fail where a client's pass."""
-    state = with_host(
-        restricted_cluster(admitting(CLIENTS), admitting(POD_RANGE)), "iris1", kube_proxy="iptables"
-    )
+    state = with_kube_proxy(restricted_cluster(admitting(CLIENTS), admitting(POD_RANGE)))
     assert fail_from_nodes(state).healthy
-    some_syns = {"iris2": [LanConnection("iris1", VIP, 80, sent=3, accepted=2)]}
-    assert explain(state, state.services["default/web"], some_syns).healthy
+    some_syns = LanConnection("iris1", VIP, 80, sent=3, accepted=2)
+    assert explain_web(state, from_iris2=some_syns).healthy
 
 
 def test_the_exceptions_of_a_policy_for_all_pods_are_shown() -> None:
     rules = [{"from": [{"ipBlock": {"cidr": "0.0.0.0/0", "except": ["192.0.2.0/24"]}}]}]
     state = restricted_cluster(network_policy(ingress=rules))
-    texts = [step.text for step in explain(state, state.services["default/web"]).steps]
+    texts = [step.text for step in explain_web(state).steps]
     assert any("admits only 0.0.0.0/0 (except 192.0.2.0/24)" in text for text in texts)

@@ -1,15 +1,11 @@
 """Tests gossip's messages on TCP: `encode` builds one, and `Reader.feed` returns it once it is complete.
 
-The side that has connected (`dialling`) sends the cluster's label first (0xf4), which the other side
-(`accepted`) expects.  Then comes an encrypted message (0x0a), a compressed one (0x09, made by `deflate`), or
-a plain one: a ping (0x00), a member list (`PushPull`, 0x06), the application's data (`User`, 0x08) or an
-error (0x0d).  After the error `Refused` the peer gets the reason; after any other `DecodeError` no reply.
+The side that has connected (`dialling`) sends the cluster's label first, which the other side (`accepted`)
+expects.  The message may be compressed (`deflate`) and then encrypted, according to the settings in `Wire`.
+After the error `Refused` the peer gets the reason; after any other `DecodeError` it gets no reply.
 
-`WIRES` generates any settings.  `ENCRYPTION_STEPS` has the four settings through which a cluster goes from
-plain text to encryption; neighboring ones understand each other.  `Wire` takes the keyring and the label
-first, and compresses by default; `skip_label` means that a proxy removes the label.  Fields are in
-MessagePack, where 0x8N begins a map, 0xaN a text, 0xda and 0xdb a text with a 2- or 4-byte length, 0xdd an
-array with a 4-byte length, and 0xc1 is invalid.  Go's field names, such as `Nodes`, are the maps' keys.
+A message is a MessagePack map with Go's field names, such as `Nodes`.  0x8N begins a map, 0xaN a string, 0xda
+and 0xdb a string with a 2- or 4-byte length, and 0xdd an array with a 4-byte length.  0xc1 is invalid.
 """
 
 from __future__ import annotations
@@ -20,9 +16,11 @@ import struct
 import weakref
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import pairwise, product
 
 import msgpack
 import pytest
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -36,7 +34,10 @@ from tests.memberlist.messages import STREAM_MESSAGES
 from tests.memberlist.wire.lzw_codes import pack as pack_codes
 from tests.memberlist.wire.samples import ENCRYPTION_STEPS, NONCE, WIRES, encode_plain, make_keyring
 
-PLAIN = Wire(compress=False)
+PLAIN = Wire(compress=False)  # the default is to compress
+# The first byte of a message, and of each layer around it.  A push/pull carries a member list.
+PING, PUSH_PULL, USER, ERROR = b"\x00", b"\x06", b"\x08", b"\x0d"
+LABEL, ENCRYPTED, COMPRESSED = b"\xf4", b"\x0a", b"\x09"
 
 
 def read(data: bytes, wire: Wire = PLAIN, *, accepted: bool = True) -> StreamMessage | None:
@@ -94,29 +95,27 @@ def test_a_damaged_message_raises_nothing_but_a_decode_error(
 
 
 def test_only_the_side_that_dialled_sends_the_label() -> None:
-    wire = Wire(make_keyring(), "blue")
+    wire = Wire(make_keyring(), label="blue")
     request = encode(Ack(1), wire, dialling=True, nonce=NONCE)
     answer = encode(Ack(1), wire, dialling=False, nonce=NONCE)
-    assert request == b"\xf4\x04blue" + answer  # type, length, label
+    assert request == LABEL + b"\x04blue" + answer  # type, length, label
     assert read(request, wire) == read(answer, wire, accepted=False) == Ack(1)
     for data, accepted in ((request, False), (answer, True)):
         with pytest.raises(DecodeError):
             read(data, wire, accepted=accepted)
-    with pytest.raises(Refused, match="no installed keys"):  # the label is authenticated with the message
-        read(answer, Wire(make_keyring(), "redd"), accepted=False)
 
 
-@pytest.mark.parametrize("data", [b"\xf4\x00", b"\xf4\x03red\x02", b"\x02", b"\xf4\x05blue!\x02"])
+@pytest.mark.parametrize("data", [LABEL + b"\x00", LABEL + b"\x03red\x02", b"\x02", LABEL + b"\x05blue!\x02"])
 def test_another_label_is_not_answered(data: bytes) -> None:
     with pytest.raises(DecodeError) as caught:
         read(data, Wire(label="blue"))
     assert not isinstance(caught.value, Refused)
 
 
-def test_behind_a_proxy_the_label_must_be_gone() -> None:
-    wire = Wire(make_keyring(), "blue", skip_label=True)
+def test_with_skip_label_a_proxy_must_have_removed_the_label() -> None:
+    wire = Wire(make_keyring(), label="blue", skip_label=True)
     sent = encode(Ack(1), wire, dialling=True, nonce=NONCE)
-    assert read(sent.removeprefix(b"\xf4\x04blue"), wire) == Ack(1)
+    assert read(sent.removeprefix(LABEL + b"\x04blue"), wire) == Ack(1)
     with pytest.raises(DecodeError, match="taken off"):
         read(sent, wire)
 
@@ -132,14 +131,14 @@ def test_an_invalid_outer_layer_is_reported_to_the_peer() -> None:
         (plain, Wire(make_keyring()), "encryption is configured but remote state is not encrypted"),
         (encrypted, Wire(make_keyring(32)), "no installed keys could decrypt the message"),  # another key
         (
-            b"\x0a" + struct.pack("!I", MAX_ENCRYPTED + 1),
+            ENCRYPTED + struct.pack("!I", MAX_ENCRYPTED + 1),
             Wire(make_keyring()),
             "remote state is larger than 20971520 bytes",
         ),
-        (b"\x0a\x00\x00\x00\x05\x01ello", Wire(make_keyring()), "5 bytes are too few to decrypt"),
-        (b"\x09\x82\xa4Algo\x01\xa3Buf\xa0", PLAIN, "compress: algorithm 1 is unknown"),
-        (b"\x09\xc1", PLAIN, "bad MessagePack: byte c1"),
-        (b"\x09\x80", PLAIN, "LZW stream ends without its end code"),
+        (ENCRYPTED + b"\x00\x00\x00\x05\x01ello", Wire(make_keyring()), "5 bytes are too few to decrypt"),
+        (COMPRESSED + b"\x82\xa4Algo\x01\xa3Buf\xa0", PLAIN, "compress: algorithm 1 is unknown"),
+        (COMPRESSED + b"\xc1", PLAIN, "bad MessagePack: byte c1"),
+        (COMPRESSED + b"\x80", PLAIN, "LZW stream ends without its end code"),
     ]
     for data, wire, text in cases:
         with pytest.raises(Refused) as caught:
@@ -150,18 +149,38 @@ def test_an_invalid_outer_layer_is_reported_to_the_peer() -> None:
 
 
 def test_a_cluster_can_change_from_plain_text_to_encryption() -> None:
-    for one in range(4):
-        for other in range(4):
-            sent = encode(Ack(1), ENCRYPTION_STEPS[one], dialling=True, nonce=NONCE)
-            if abs(one - other) <= 1:
-                assert read(sent, ENCRYPTION_STEPS[other]) == Ack(1)
+    """The members go through four settings, and are never more than one step apart."""
+    for neighbors in pairwise(ENCRYPTION_STEPS):
+        for sender, receiver in product(neighbors, repeat=2):
+            assert read(encode(Ack(1), sender, dialling=True, nonce=NONCE), receiver) == Ack(1)
 
 
-def test_a_message_with_a_changed_length_is_refused() -> None:
-    sent = bytearray(encode(Ack(1), Wire(make_keyring()), dialling=True, nonce=NONCE) + b"x")
-    sent[4] += 1  # the lowest byte of the length
-    with pytest.raises(Refused):
-        read(bytes(sent), Wire(make_keyring()))
+def test_the_type_the_length_and_the_label_are_authenticated() -> None:
+    """They are AES-GCM's associated data.  The test builds the message without the library's encryption."""
+    wire, plain = Wire(make_keyring(), label="blue", compress=False), encode_plain(Ack(1))
+    version, tag_size = b"\x01", 16
+    length = struct.pack("!I", len(version + NONCE + plain) + tag_size)
+
+    def encrypt(authenticated: bytes) -> bytes:
+        ciphertext = AESGCM(wire.keyring.primary).encrypt(NONCE, plain, authenticated)
+        return ENCRYPTED + length + version + NONCE + ciphertext
+
+    valid = encrypt(ENCRYPTED + length + b"blue")
+    assert encode(Ack(1), wire, dialling=False, nonce=NONCE) == valid
+    assert read(valid, wire, accepted=False) == Ack(1)
+    for incomplete in (length + b"blue", ENCRYPTED + b"blue", ENCRYPTED + length, b""):
+        with pytest.raises(Refused, match="no installed keys"):
+            read(encrypt(incomplete), wire, accepted=False)
+
+
+def test_an_encrypted_message_with_any_changed_byte_is_refused() -> None:
+    wire = Wire(make_keyring(), compress=False)
+    sent = encode(User(b"payload"), wire, dialling=True, nonce=NONCE)
+    for position in range(len(sent)):
+        damaged = bytearray(sent + bytes(2**20))  # enough bytes for a changed length
+        damaged[position] ^= 2
+        with pytest.raises(Refused):
+            read(bytes(damaged), wire)
 
 
 def test_messages_that_peers_would_refuse_are_not_sent() -> None:
@@ -227,13 +246,13 @@ def node(name: str = "a") -> PushNodeState:
 )
 def test_numbers_in_a_push_pull_have_bounds(header: dict[str, int], named: str) -> None:
     with pytest.raises(DecodeError, match=named):
-        read(b"\x06" + packed(**header))
+        read(PUSH_PULL + packed(**header))
 
 
 def test_numbers_in_a_user_header_have_bounds() -> None:
     for length in (-1, codec.MAX_USER_STATE + 1):
         with pytest.raises(DecodeError, match="USER: UserMsgLen"):
-            read(b"\x08" + packed(UserMsgLen=length))
+            read(USER + packed(UserMsgLen=length))
 
 
 def test_a_caller_can_lower_the_number_of_nodes() -> None:
@@ -247,7 +266,7 @@ def test_a_caller_can_lower_the_number_of_nodes() -> None:
 def test_versions_that_crash_hashicorps_memberlist_are_refused(size: int) -> None:
     state = packed(Name="a", Vsn=bytes(size))  # the protocol versions, which must have six bytes
     with pytest.raises(DecodeError, match="PUSH_PULL: Vsn"):
-        read(b"\x06" + packed(Nodes=1) + state)
+        read(PUSH_PULL + packed(Nodes=1) + state)
 
 
 def test_an_empty_compressed_message_is_refused() -> None:
@@ -259,7 +278,7 @@ def test_an_empty_compressed_message_is_refused() -> None:
 def test_an_empty_encrypted_message_is_refused() -> None:
     # `size`: the length of an encrypted empty text.  Version 0 pads it with 16 bytes.
     for version, size in ((0, 45), (1, 29)):
-        header = b"\x0a" + struct.pack("!I", size)
+        header = ENCRYPTED + struct.pack("!I", size)
         sent = header + make_keyring().encrypt(b"", aad=header, nonce=NONCE, version=version)
         with pytest.raises(DecodeError, match="cut off"):
             read(sent, Wire(make_keyring()))
@@ -285,7 +304,7 @@ def test_a_large_member_list_is_read_from_small_pieces() -> None:
 
 
 def test_a_stream_inflates_up_to_a_limit() -> None:
-    bomb = b"\x09" + codec.COMPRESSED.encode(codec.Compressed(0, pack_codes(zeros(MAX_TEXT))))
+    bomb = COMPRESSED + codec.COMPRESSED.encode(codec.Compressed(0, pack_codes(zeros(MAX_TEXT))))
     assert len(bomb) < 100_000
     with pytest.raises(DecodeError, match=f"more than {MAX_TEXT}"):
         read(bomb)
@@ -316,13 +335,13 @@ def endless(piece: bytes) -> Iterator[bytes]:
     ("start", "piece"),
     [
         (
-            b"\x06" + packed(Nodes=codec.MAX_NODES),
+            PUSH_PULL + packed(Nodes=codec.MAX_NODES),
             (b"\x81\xa1x\xda" + struct.pack("!H", 60_000) + bytes(60_000)) * 4,
         ),
-        (b"\x06\xdb\xff\xff\xff\xff", bytes(1 << 16)),
-        (b"\x09\x81\xa3Buf\xdb\xff\xff\xff\xff", bytes(1 << 20)),
-        (b"\x00\x81\xa4Node\xdb\xff\xff\xff\xff", bytes(1 << 16)),
-        (b"\x06" + packed(Nodes=1), b"\x81\xa1x" * 1024),
+        (PUSH_PULL + b"\xdb\xff\xff\xff\xff", bytes(1 << 16)),
+        (COMPRESSED + b"\x81\xa3Buf\xdb\xff\xff\xff\xff", bytes(1 << 20)),
+        (PING + b"\x81\xa4Node\xdb\xff\xff\xff\xff", bytes(1 << 16)),
+        (PUSH_PULL + packed(Nodes=1), b"\x81\xa1x" * 1024),
     ],
     ids=["nodes", "header", "compressed", "name", "depth"],
 )
@@ -335,7 +354,7 @@ def test_a_plain_stream_that_never_ends_is_cut(start: bytes, piece: bytes) -> No
 
 def test_many_items_in_an_object_are_refused() -> None:
     with pytest.raises(DecodeError, match=f"more than {MAX_ELEMENTS} items"):
-        read(b"\x06\xdd" + struct.pack("!I", MAX_ELEMENTS + 1))
+        read(PUSH_PULL + b"\xdd" + struct.pack("!I", MAX_ELEMENTS + 1))
     assert MAX_BODY < MAX_TEXT  # the limits in bytes for one object, and for a whole decompressed message
 
 
@@ -343,14 +362,20 @@ def test_user_messages_errors_and_pings_have_the_format_of_go() -> None:
     user = bytes.fromhex("0881aa557365724d73674c656e1072656c6961626c65207061796c6f6164")
     assert read(user) == User(b"reliable payload")
     assert encode_plain(User(b"reliable payload")) == user
-    assert read(b"\x0d" + packed(Error="too bad")) == Error("too bad")
+    assert read(ERROR + packed(Error="too bad")) == Error("too bad")
     ping = Ping(8, "node-b", bytes((127, 0, 0, 11)), 17100, "node-a")
     assert read(encode_plain(ping)) == ping
     assert lzw.decompress(lzw.compress(user), 100) == user
 
 
 @pytest.mark.parametrize(
-    "data", [b"\x0a\0\0\xff\xff" + bytes(100), b"\x0a\0\0\0\x40" + bytes(100), b"\x09\x82junk", b"\x06"]
+    "data",
+    [
+        ENCRYPTED + b"\0\0\xff\xff" + bytes(100),
+        ENCRYPTED + b"\0\0\0\x40" + bytes(100),
+        COMPRESSED + b"\x82junk",
+        PUSH_PULL,
+    ],
 )
 def test_received_bytes_are_freed_with_the_reader(data: bytes) -> None:
     """They are freed without the garbage collector, which may run only every 30 s."""
@@ -368,7 +393,7 @@ def test_received_bytes_are_freed_with_the_reader(data: bytes) -> None:
 
 def test_a_large_message_without_the_key_is_refused_at_its_first_bytes() -> None:
     """AES-GCM can decrypt the first bytes alone.  They must look like the start of a message."""
-    header = b"\x0a" + struct.pack("!I", MAX_ENCRYPTED)
+    header = ENCRYPTED + struct.pack("!I", MAX_ENCRYPTED)
     for junk in (bytes(16), b"\1" * 16, random.Random(1).randbytes(16)):
         with pytest.raises(Refused, match="no installed keys could decrypt the message"):
             Reader(Wire(make_keyring()), accepted=True).feed(header + junk)

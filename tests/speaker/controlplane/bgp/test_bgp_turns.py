@@ -82,7 +82,8 @@ class Cluster:
             for node in self.nodes:
                 if not node.hangs:
                     self._choose(node, annotations)
-            self.most_down = max(self.most_down, len([node for node in self.nodes if self.up(node) != 2]))
+            down = sum(self.count_established(node) != 2 for node in self.nodes)
+            self.most_down = max(self.most_down, down)
 
     def _choose(self, node: Node, annotations: dict[str, dict[str, str]]) -> None:
         seen = [peers for at, peers in self.wanted if at + node.delay <= self.now]
@@ -95,20 +96,19 @@ class Cluster:
         )
         assert node.turns.is_busy == bool(node.turns.states or node.turns.why_held)
         # In this simulation, any change but that of `connect_time` takes the session down.
-        before = {peer.name: peer for peer in node.peers}
+        before = {peer.name: replace(peer, connect_time=1) for peer in node.peers}
         for peer in chosen:
             if replace(peer, connect_time=1) != before.get(peer.name):
                 node.down_until[peer.name] = self.now + COMES_UP
-        node.peers = tuple(replace(peer, connect_time=1) for peer in chosen)
+        node.peers = chosen
 
     def _is_up(self, node: Node, peer: BgpPeer) -> bool:
         return self.accepts(peer) and node.down_until[peer.name] <= self.now
 
-    def up(self, node: Node) -> int:
-        """Return the number of the node's sessions that are up."""
+    def count_established(self, node: Node) -> int:
         return sum(self._is_up(node, peer) for peer in node.peers)
 
-    def have(self, **setting: object) -> list[str]:
+    def nodes_with(self, **setting: object) -> list[str]:
         """Return the nodes whose session with `tor` has this setting."""
         ((name, value),) = setting.items()
         return [node.name for node in self.nodes if getattr(node.peers[0], name) == value]
@@ -120,9 +120,9 @@ def test_one_session_after_the_other_is_renewed(delays: list[float]) -> None:
     cluster = Cluster(delays=tuple(delays))
     cluster.edit(hold_time=30)
     cluster.run(0.9)  # less than the wait for the others
-    assert cluster.have(hold_time=30) == []
+    assert cluster.nodes_with(hold_time=30) == []
     cluster.run(20)
-    assert len(cluster.have(hold_time=30)) == 4
+    assert len(cluster.nodes_with(hold_time=30)) == 4
     assert cluster.most_down == 1
     assert [node.turns.states for node in cluster.nodes] == [{}] * 4
 
@@ -131,7 +131,7 @@ def test_a_change_that_needs_no_new_session_applies_at_once_on_all_nodes() -> No
     cluster = Cluster()
     cluster.edit(bfd=BfdProfile(name="fast"), password_secret="tor")  # BFD starts; the password is the same
     cluster.run(RECHECK_INTERVAL)
-    assert len(cluster.have(password_secret="tor")) == 4
+    assert len(cluster.nodes_with(password_secret="tor")) == 4
 
 
 def test_bfd_begins_in_a_running_session_but_its_end_needs_a_new_one() -> None:
@@ -144,17 +144,19 @@ def test_a_setting_that_the_router_refuses_costs_one_session() -> None:
     cluster.accepts = lambda peer: peer.peer_asn == 65000
     cluster.edit(peer_asn=65001)
     cluster.run(3 * TURN_TIMEOUT)
-    assert cluster.have(peer_asn=65001) == ["node-0"]
+    assert cluster.nodes_with(peer_asn=65001) == ["node-0"]
     assert cluster.nodes[2].turns.why_held == {
         "tor": "the session of node-0 did not come up with the new ones"
     }
-    cluster.edit(connect_time=7)  # needs no new session, so no further session goes down
+    cluster.edit(connect_time=7)  # needs no new session, so it also applies on the nodes that wait
     cluster.run(RECHECK_INTERVAL)
+    assert len(cluster.nodes_with(connect_time=7)) == 4
+    assert cluster.nodes_with(peer_asn=65001) == ["node-0"]
     assert cluster.most_down == 1
     # The router gets the new AS number, and ends the old sessions.
     cluster.accepts = lambda peer: peer.peer_asn == 65001 or peer.name == "spine"
     cluster.run(5)
-    assert len(cluster.have(peer_asn=65001)) == 4
+    assert len(cluster.nodes_with(peer_asn=65001)) == 4
     assert [node.turns.states for node in cluster.nodes] == [{}] * 4
 
 
@@ -166,8 +168,8 @@ def test_all_sessions_are_up_after_a_mistake_is_corrected() -> None:
     assert cluster.nodes[0].turns.states == {"tor": FAILED}
     cluster.edit(hold_time=90)
     cluster.run(5)
-    assert len(cluster.have(hold_time=90)) == 4
-    assert [cluster.up(node) for node in cluster.nodes] == [2] * 4
+    assert len(cluster.nodes_with(hold_time=90)) == 4
+    assert [cluster.count_established(node) for node in cluster.nodes] == [2] * 4
 
 
 def test_a_node_that_hangs_is_passed_over() -> None:
@@ -176,7 +178,7 @@ def test_a_node_that_hangs_is_passed_over() -> None:
     cluster.run(0.5)  # all have announced the change
     cluster.nodes[0].hangs = cluster.nodes[2].hangs = True
     cluster.run(2 * TURN_TIMEOUT + 10)
-    assert cluster.have(hold_time=30) == ["node-1", "node-3"]
+    assert cluster.nodes_with(hold_time=30) == ["node-1", "node-3"]
     assert cluster.most_down == 1
 
 
@@ -190,7 +192,7 @@ def test_a_node_that_was_passed_over_has_its_turn_at_the_next_change() -> None:
     cluster.run(10)
     cluster.edit(hold_time=60)
     cluster.run(10)
-    assert (len(cluster.have(hold_time=60)), cluster.most_down) == (2, 1)
+    assert (len(cluster.nodes_with(hold_time=60)), cluster.most_down) == (2, 1)
 
 
 BOTH = {"tor", "spine"}
@@ -224,13 +226,13 @@ def test_how_long_node_b_keeps_the_old_settings_of_tor(together, inputs, seconds
     assert next(renewed, None) == seconds
 
 
-@pytest.mark.parametrize("seconds", [0, SESSION_TIMEOUT + 1], ids=[CHANGING, FAILED])
-def test_a_deleted_peer_holds_up_no_other_node(seconds):
+@pytest.mark.parametrize(("seconds", "state"), [(0, CHANGING), (SESSION_TIMEOUT + 1, FAILED)])
+def test_a_deleted_peer_holds_up_no_other_node(seconds, state):
     turns = Turns("b")
     for peers, now in (((TOR, SPINE), 0), (RENEWED, 0), (RENEWED, START_DELAY)):
         choose(turns, peers, now)
-    assert turns.states == dict.fromkeys(BOTH, CHANGING)
     choose(turns, RENEWED, START_DELAY + seconds, up=())
+    assert turns.states == dict.fromkeys(BOTH, state)
     choose(turns, (), START_DELAY + seconds, up=())
     assert turns.states == {}
 
