@@ -44,7 +44,7 @@ RETIRED_NAMES: Final = {
     "StartAnswering": "StartResponding",
     "StopAnswering": "StopResponding",
     "can_answer": "can_respond",
-    "may_answer": "may_respond",
+    "may_answer": "has_joined",
     "Dialogue": "PeerProtocol",
     "Confirmation": "OwnershipReply",
     "INSIST": "REASSERT",

@@ -61,7 +61,7 @@ MAX_SKIPPED: Final = 4
 """Limit for the pings that are skipped in a row because the watched member pings its watcher.  A member that
 can send but not receive must be detected too.
 """
-STREAM_INTERVAL: Final = 1.0
+TCP_PING_INTERVAL: Final = 1.0
 """Seconds between the checks of a member that replies only over TCP, because its UDP port is blocked."""
 UDP_BLOCKED_AFTER: Final = 3
 """Number of missed pings after which a reply over TCP means that the UDP port is blocked.  One or two may
@@ -110,9 +110,9 @@ class FailureDetector:
         self._reassign_at = NEVER
         self._review_at = now
         """Time after which the failover times are read again.  The process does not wake up for that."""
-        self._hosts: dict[str, HostTiming] = {}
+        self._host_timings: dict[str, HostTiming] = {}
         """The times of the pings to the watched members' hosts, by IP address."""
-        self._connections: tuple[Address, ...] = ()
+        self._wanted_connections: tuple[Address, ...] = ()
         """Addresses of the members to which the driver keeps idle TCP connections, if they allow it."""
         self._open_connections: set[Address] = set()
         """Addresses of the members to which such a connection is open."""
@@ -171,7 +171,7 @@ class FailureDetector:
         for watched in tuple(self._watched.values()):
             if now >= watched.next_step_at():
                 effects += self._escalate(watched, now)
-        return effects + self._decide(now) + self._review_timings(now)
+        return effects + self._count_votes(now) + self._review_timings(now)
 
     def delay(self, seconds: float, now: float) -> None:
         """Extend all deadlines by this time, in which this process did not run."""
@@ -224,7 +224,7 @@ class FailureDetector:
 
     def packet_handled(self, now: float) -> list[Effect]:
         """Decide which members are unreachable now.  Call this after the last message of a packet."""
-        effects = self._decide(now) + self._send_pings_early(now) + self._review_timings(now)
+        effects = self._count_votes(now) + self._send_pings_early(now) + self._review_timings(now)
         self.members_changed(now)
         return effects
 
@@ -259,7 +259,7 @@ class FailureDetector:
         self._isolation.ack_received(check.indirect_sent_at)
         self._pings.forget(Purpose.WATCH, ping.member)
         if check.missed >= UDP_BLOCKED_AFTER:
-            watched.ping_at = now + STREAM_INTERVAL
+            watched.ping_at = now + TCP_PING_INTERVAL
         return self.packet_received(now) + self._handle_sign_of_life(watched, now)
 
     def host_reported(self, report: HostReport, now: float) -> list[Effect]:
@@ -507,7 +507,7 @@ class FailureDetector:
 
     # --------------------------------------------------------------------------------- reachability
 
-    def _decide(self, now: float) -> list[Effect]:
+    def _count_votes(self, now: float) -> list[Effect]:
         """Count the watchers' votes, and report members that have become unreachable."""
         members = self._votes.take_newly_unreachable(now, self._is_responsive)
         return [self._mark_unreachable(member) for member in members]
@@ -612,9 +612,9 @@ class FailureDetector:
         the member returns.
         """
         connections = tuple(sorted(member.ip_and_port for member in members if member.reachable))
-        if connections == self._connections:
+        if connections == self._wanted_connections:
             return []
-        self._connections = connections
+        self._wanted_connections = connections
         self._open_connections &= set(connections)
         for watched in self._watched.values():
             watched.has_open_connection = watched.member.ip_and_port in self._open_connections
@@ -643,8 +643,8 @@ class FailureDetector:
         # If several members share a host, the one with the shortest time comes last, and counts.
         longest_first = sorted(self._watched.values(), key=lambda watched: -watched.timing.failover_time)
         hosts = {watched.member.ip_and_port[0]: watched.timing.host for watched in longest_first}
-        if hosts == self._hosts or not self._config.ping_hosts:
+        if hosts == self._host_timings or not self._config.ping_hosts:
             return []
-        self._hosts = hosts
+        self._host_timings = hosts
         self._responsive_hosts &= hosts.keys()
         return [MonitorHosts(dict(sorted(hosts.items())))]

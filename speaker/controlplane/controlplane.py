@@ -293,7 +293,7 @@ class ControlPlane:
         # `side`: whether this speaker reaches a majority of the speakers, half, a minority, few or none.
         partition_side = self.dataplane.connectivity.side
         self.dataplane.store_report(message)
-        if self.dataplane.may_respond:
+        if self.dataplane.has_joined:
             self._has_joined.set()
         if (now := self.dataplane.connectivity).side is not partition_side:
             log.info("connectivity_changed", side=now.side.value, reached=now.reached, known=now.known)

@@ -131,8 +131,8 @@ class DataPlaneCore:
         )
         self.leaves_gossip = False
         """True if the driver must announce that this member leaves."""
-        self._followed_view = self.peers.view
-        """The last *view*, a snapshot of which nodes work, that `_follow_view` has handled."""
+        self._handled_view = self.peers.view
+        """The last *view*, a snapshot of which nodes work, that `_handle_new_view` has handled."""
         self._pinged_nodes: frozenset[bytes] = frozenset()
         """The IP addresses of other nodes whose ARP replies the packet filter lets through."""
         self._next_generation = 0
@@ -412,16 +412,16 @@ class DataPlaneCore:
 
     def _emit(self, effects: Sequence[OwnershipEffect], now: float) -> Effects:
         """Yield the effects of a decision and all that follows from it, the most urgent first."""
-        if self.peers.view is not self._followed_view:
+        if self.peers.view is not self._handled_view:
             # The BPF program must learn first which nodes have failed.
-            yield MarkNodesLost(self._followed_view.working_nodes - self.peers.view.working_nodes)
+            yield MarkNodesLost(self._handled_view.working_nodes - self.peers.view.working_nodes)
             yield Snapshot.MEMBERS  # before the VIPs, whose entries in the BPF maps refer to the members
         yield from self._report_decisions()
         if effects:
             yield from self._route(effects, now)
             yield Snapshot.VIPS
-        if self.peers.view is not self._followed_view:
-            yield from self._follow_view(now)
+        if self.peers.view is not self._handled_view:
+            yield from self._handle_new_view(now)
 
     def _route(self, effects: Sequence[OwnershipEffect], now: float) -> Effects:
         """Pass each effect to the driver or to the self-checks.  Frames leave before gossip messages do."""
@@ -448,14 +448,14 @@ class DataPlaneCore:
         if (generation, self.ownership.decision_count) != (self.own.generation, self._reported_decisions):
             self.own.generation, self._reported_decisions = generation, self.ownership.decision_count
             yield Snapshot.VIPS
-        if self.ownership.may_respond and not self._reported_joined:  # also if it has reached no other member
+        if self.ownership.has_joined and not self._reported_joined:  # also if it has reached no other member
             self._reported_joined = True
             yield Snapshot.MEMBERS
 
-    def _follow_view(self, now: float) -> Effects:
+    def _handle_new_view(self, now: float) -> Effects:
         """Adapt to a new view of the peers.  This takes 0.3 ms, so it comes after the gratuitous ARP."""
-        before, view = self._followed_view, self.peers.view
-        self._followed_view = view
+        before, view = self._handled_view, self.peers.view
+        self._handled_view = view
         self._update_failover_time()
         if view.macs is not before.macs:
             yield SetMemberMacs(view.macs.values())  # to tell speakers' frames from those of other hosts

@@ -84,14 +84,14 @@ class DataPlaneState:
         self.vips = VipStatuses(generation, replace_entries(known, changed, changes.removed))
 
     @property
-    def may_respond(self) -> bool:
+    def has_joined(self) -> bool:
         """True if the data plane may respond for VIPs: it has reached a peer, or has waited long enough."""
         return not self.hello.membership or (self.members is not None and self.members.joined)
 
     @property
     def knows_members(self) -> bool:
         """True if the data plane knows all gossip members.  It may still wait before it responds for VIPs."""
-        return self.may_respond or (self.members is not None and self.members.complete)
+        return self.has_joined or (self.members is not None and self.members.complete)
 
     def can_serve(self) -> bool | None:
         """Return whether this node can serve packets that reach it; None if that is not known yet.
@@ -133,7 +133,7 @@ class DataPlaneState:
         The API knows speakers that `connectivity` leaves out: speakers that have not started yet, and
         speakers that gossip has forgotten in a long partition.
         """
-        if not self.hello.membership or not self.may_respond or not speakers:
+        if not self.hello.membership or not self.has_joined or not speakers:
             return False
         working = self.availability.working_nodes | {self.hello.node}  # also nodes whose speaker is down
         return Connectivity.count(speakers, working).side is not Side.MAJORITY

@@ -224,8 +224,8 @@ class Standalone:
 
     async def _decide(self) -> None:
         """Update ranks and desired state."""
-        # `may_respond` is False after the start, until a peer is reached or the wait for one times out.
-        if not self.dataplane.ownership.may_respond:
+        # `has_joined` is False after the start, until a peer is reached or the wait for one times out.
+        if not self.dataplane.ownership.has_joined:
             return  # other machines may be found soon
         election, machines = self._election, tuple(self._machines())
         passing = {vip.address for vip in self._vips} - self._failures.keys()
@@ -297,7 +297,7 @@ class Standalone:
             node=self._node,
             version=__version__,
             # True once this machine has reached a peer, or has stopped waiting for one.
-            joined=self.dataplane.ownership.may_respond,
+            joined=self.dataplane.ownership.has_joined,
             majority=Majority(
                 reachable=self._election.reachable,
                 needed=self._election.needed_peers,

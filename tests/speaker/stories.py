@@ -407,7 +407,7 @@ class Story(SpeakerSimulation):
         candidates = next(set(vip.candidates) for vip in self.state.vips if vip.address == address)
         running = {name: one for name, one in self.speakers.items() if name in side and one.host.running}
         if not any(each.ownership.record(address).version for each in running.values()) and any(
-            each.reached and not each.ownership.may_respond
+            each.reached and not each.ownership.has_joined
             for each in running.values()
             if each.name in candidates
         ):
@@ -415,7 +415,7 @@ class Story(SpeakerSimulation):
                 False  # after a cold start, the others wait while the first candidate loads its BPF program
             )
         return any(
-            self.now >= speaker.host.frozen_until and speaker.ownership.may_respond and not speaker.stops
+            self.now >= speaker.host.frozen_until and speaker.ownership.has_joined and not speaker.stops
             for name, speaker in running.items()
             if name in candidates
         ) and all(

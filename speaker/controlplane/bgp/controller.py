@@ -122,7 +122,7 @@ class BgpController:
         """The error in this node's drain annotation that was logged last."""
         self._knows_passwords = False
         """True if it is known which Secrets have the passwords of this node's peers."""
-        self._serving_nodes: frozenset[str] = frozenset()
+        self._substitute_nodes: frozenset[str] = frozenset()
         """While this node cannot serve: the nodes that can."""
         self.routes = Routes()
         self._announced_to: Mapping[str, tuple[str, ...]] = {}
@@ -214,9 +214,9 @@ class BgpController:
 
     def _find_substitutes(self, view: ClusterView) -> Substitutes:
         """Return the nodes that announce routes in this node's place; none while this node can serve."""
-        if not self._serving_nodes:
+        if not self._substitute_nodes:
             return Substitutes()
-        nodes = (view.nodes[name] for name in sorted(view.nodes.keys() & self._serving_nodes))
+        nodes = (view.nodes[name] for name in sorted(view.nodes.keys() & self._substitute_nodes))
         return Substitutes.read(nodes, self._read_objects(), self._options)
 
     def _find_alternatives(self, view: ClusterView) -> Alternatives:
@@ -225,18 +225,18 @@ class BgpController:
 
     def handle_members(self) -> bool:
         """Read which nodes can serve.  Return True if the routes must be planned again."""
-        can_serve, before = self._dataplane.can_serve(), self._serving_nodes
+        can_serve, before = self._dataplane.can_serve(), self._substitute_nodes
         # None means not known yet, as after a restart.  A node that has withdrawn nothing then keeps its
         # routes, and one that has withdrawn them still leaves them to others.
         if can_serve or (can_serve is None and not before):
-            self._serving_nodes = frozenset()
+            self._substitute_nodes = frozenset()
         else:
             nodes = self._dataplane.availability
             # A node whose kube-proxy is not confirmed yet gives None, and does not count.
-            self._serving_nodes = frozenset(
+            self._substitute_nodes = frozenset(
                 name for name in nodes.reachable or () if nodes.check_serving(name).can_serve
             )
-        return self._serving_nodes != before
+        return self._substitute_nodes != before
 
     def _on_sessions(self) -> None:
         self._turn_due.set()

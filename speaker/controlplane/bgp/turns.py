@@ -133,7 +133,7 @@ class Turns:
         A peer whose change needs a new session keeps its old settings while it is in `why_held`.
         """
         self._other_nodes = others
-        self._follow_changes({peer.name for peer in wanted}, up, now)
+        self._check_renewals({peer.name for peer in wanted}, up, now)
         waiting = {
             peer.name
             for peer in wanted
@@ -151,7 +151,7 @@ class Turns:
         self._running = {peer.name: peer for peer in chosen}
         return chosen
 
-    def _follow_changes(self, names: Collection[str], up: Collection[str], now: float) -> None:
+    def _check_renewals(self, names: Collection[str], up: Collection[str], now: float) -> None:
         """Find out which of the renewed sessions have come up."""
         for name, renewal in list(self._changing.items()):
             if name not in up:

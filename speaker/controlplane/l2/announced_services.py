@@ -124,7 +124,7 @@ class AnnouncedServices:
         the data plane has applied it.
         """
         has_newest_plan = dataplane.vips is not None and dataplane.vips.generation == generation
-        self.is_current = has_newest_plan and dataplane.may_respond  # False while it still joins gossip
+        self.is_current = has_newest_plan and dataplane.has_joined  # False while it still joins gossip
         if not has_newest_plan:
             return []
         statuses = dataplane.vip_statuses

@@ -79,7 +79,7 @@ class ServiceChange(NamedTuple):
     after: PlannedService | None
 
 
-class _Step(NamedTuple):
+class _PlanDiff(NamedTuple):
     """The difference between a plan and the next one."""
 
     start: object
@@ -101,7 +101,7 @@ class L2Plan:
     """The nodes that may go soon.  They remain candidates, but `--balance` avoids them."""
     identity: object = field(default_factory=object)
     """A token that identifies this plan in the history of later plans, without keeping the plan in memory."""
-    history: tuple[_Step, ...] = ()
+    history: tuple[_PlanDiff, ...] = ()
     """The latest steps that have led to this plan, the newest first."""
 
     def list_changes(self, earlier: L2Plan) -> list[ServiceChange]:
@@ -268,7 +268,7 @@ class L2Planner:
         selected = (self._selections[ads].restrict_to_subnets(zones) for ads, zones in self._groups)
         groups = tuple(NodeGroup(each.tiers, each.interfaces, each.network_id, each.lan) for each in selected)
         grouped = GroupedVips(frozenset(self._nodes), groups, self._vips.vips)
-        step = _Step(self._plan.identity, frozenset(updates))
+        step = _PlanDiff(self._plan.identity, frozenset(updates))
         return L2Plan(
             grouped,
             services if updates else self._plan.services,

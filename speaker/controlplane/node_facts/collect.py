@@ -78,7 +78,7 @@ class FactCollector:
         the annotation.  `is_needed` is True if the caller already knows of such a program.
         """
         facts = self.collect()
-        if facts is None or not self._dataplane.may_respond:
+        if facts is None or not self._dataplane.has_joined:
             return None
         # Gossip shows which speakers are older.  Without gossip, an older speaker is one that has no Lease.
         if self._dataplane.hello.membership:

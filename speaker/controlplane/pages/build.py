@@ -123,7 +123,7 @@ class Snapshot:
             routes: the plan for BGP.
         """
         decisions = routes.decisions if routes else {}
-        head = replace(head, joined=self._dataplane.may_respond, time=unix_time(), view=view)
+        head = replace(head, joined=self._dataplane.has_joined, time=unix_time(), view=view)
         head = replace(head, cannot_serve=list_own_faults(self._dataplane, self._plan.grouped))
         vips: Iterable[GroupedVip] = self._plan.grouped.vips
         if view == "own":

@@ -115,16 +115,16 @@ class Ownership:
 
         Call this at the first contact with a peer, and `handle_first_contact` only once the program is ready.
         """
-        if not self.may_respond:
+        if not self.has_joined:
             self._may_respond_at = now + BPF_READY_TIMEOUT
             self._waits_for_bpf_program = True
 
     def handle_first_contact(self, now: float) -> list[Effect]:
         """Handle the first contact with a peer.  From now on, the list of members is reliable."""
-        return [] if self.may_respond else self._join(now, "this speaker has started")
+        return [] if self.has_joined else self._join(now, "this speaker has started")
 
     def _join(self, now: float, why: str) -> list[Effect]:
-        self._context.may_respond = True
+        self._context.has_joined = True
         self._context.awaits_records_until = now + RECORD_SYNC_TIME
         return self._decide_all(now, why)
 
@@ -226,7 +226,7 @@ class Ownership:
         proves_responder_runs = sender == record.speaker and not self.peers.is_reachable(record.speaker)
         if record > (vip.record or NO_RECORD) or (proves_responder_runs and record == vip.record):
             vip.set_record(record)
-            vip.responder_spoke_at = now if proves_responder_runs else LONG_AGO
+            vip.responder_heard_at = now if proves_responder_runs else LONG_AGO
             return True
         return False
 
@@ -360,7 +360,7 @@ class Ownership:
 
     def tick(self, now: float) -> list[Effect]:
         """Do all work whose time has come.  Early and repeated calls change nothing."""
-        if not self.may_respond and now >= self._may_respond_at:
+        if not self.has_joined and now >= self._may_respond_at:
             why = (
                 "the rules that keep connections are not ready, and this speaker cannot wait longer"
                 if self._waits_for_bpf_program
@@ -382,7 +382,7 @@ class Ownership:
         if self.has_queued_work:
             return AT_ONCE
         first = self._context.next_deadline()
-        return first if self.may_respond else min(first, self._may_respond_at)
+        return first if self.has_joined else min(first, self._may_respond_at)
 
     # ----------------------------------------------------------------------------------------- results
 
@@ -397,9 +397,9 @@ class Ownership:
         return self._election.peers
 
     @property
-    def may_respond(self) -> bool:
+    def has_joined(self) -> bool:
         """True once this speaker has reached a peer, or has waited long enough for one."""
-        return self._context.may_respond
+        return self._context.has_joined
 
     @property
     def is_responding(self) -> bool:
@@ -470,7 +470,7 @@ class Ownership:
             if node == vip.owner or (vip.record is not None and node == vip.record.speaker)
         ]
         sample = vips[:: 1 + len(vips) // SUCCESSOR_SAMPLE_SIZE]
-        successors = (self._election.find_speaker(vip.entry, without=node) for vip in sample)
+        successors = (self._election.elect_speaker(vip.entry, without=node) for vip in sample)
         return {name for name in successors if name is not None}
 
     def pick_vip_per_owner(self, network_id: int, *, is_ipv6: bool | None = None) -> dict[str, str]:

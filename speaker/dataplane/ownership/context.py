@@ -33,7 +33,7 @@ class Context:
         """How to react if another host uses a VIP."""
         self.probe_interval = probe_interval
         """Seconds between two ARP probes for a new VIP."""
-        self.may_respond = not election.has_gossip
+        self.has_joined = not election.has_gossip
         """False while this speaker starts: until it has reached a peer, or has waited long enough."""
         self.awaits_records_until = NEVER if election.has_gossip else LONG_AGO
         """Until when peers may still send their records to this speaker, which has just started."""
@@ -78,7 +78,7 @@ class Context:
         # `vip.entry` is the entry whose candidates count: the first for which some speaker can respond.
         me = self.election.me
         return (
-            self.may_respond
+            self.has_joined
             and me in vip.entry.candidates
             and self.election.can_respond(me, vip.entry)
             and vip.address not in self.node_addresses

@@ -135,7 +135,7 @@ class Facts(msgspec.Struct, kw_only=True, gc=False):
     """True if the desired node works without its speaker."""
     desired_node_is_on_lan: bool = False
     """True if the desired node is away, and its kernel replies to ARP on one of the VIP's interfaces."""
-    first_speaker: str | None = None
+    elected_speaker: str | None = None
     """The speaker that should respond."""
     turn: int = 0
     """Number of peers that get the chance to respond before this speaker."""
@@ -187,7 +187,7 @@ def _decide_while_not_responding(vip: VipState, facts: Facts, cause: Cause, now:
         return Decision(Result.STAY_OUT, None, why, facts.stays_out_until)
     if not facts.may_start:
         return Decision(Result.STAY_OUT, facts.desired_node, why)
-    if facts.first_speaker != facts.me:
+    if facts.elected_speaker != facts.me:
         if record == NO_RECORD:  # the first speaker may still be probing, so it cannot be late
             return Decision(Result.STAY_OUT, facts.desired_node, why)
         # The first speaker may know another order of the candidates.  Then each would wait for the other.
@@ -319,10 +319,10 @@ def collect_facts(context: Context, vip: VipState, now: float) -> Facts:
     owner_works = peers.can_get_packets(record.node, network_id)
     has_other_responder = record.speaker not in ("", me)  # "" means that there is no responder
     # A starting speaker has no list of members yet, so it must not replace an owner that only seems dead.
-    may_elect = context.may_respond or owner_works  # `may_respond` says only that the start is over
+    may_elect = context.has_joined or owner_works  # `has_joined` says only that the start is over
     facts = Facts(
         me=me,
-        has_joined=context.may_respond,
+        has_joined=context.has_joined,
         stays_out_until=election.takeover_blocked_until(vip.entry) if may_elect else NEVER,
         may_start=context.may_start_responding(vip),
         can_send=vip.address not in context.node_addresses and election.has_interface(vip.entries),
@@ -334,9 +334,9 @@ def collect_facts(context: Context, vip: VipState, now: float) -> Facts:
         owner_runs=peers.can_respond(record.node, network_id),
         responder_runs=has_other_responder and peers.can_respond(record.speaker, network_id),
     )
-    if has_other_responder and now < vip.responder_spoke_at + TURN_TIMEOUT:
+    if has_other_responder and now < vip.responder_heard_at + TURN_TIMEOUT:
         # After a partition, the responder's record can arrive before gossip knows that the responder is back.
-        facts.responder_runs, facts.responder_runs_until = True, vip.responder_spoke_at + TURN_TIMEOUT
+        facts.responder_runs, facts.responder_runs_until = True, vip.responder_heard_at + TURN_TIMEOUT
     # Skip the election if this speaker may not take the VIP anyway.  It reaches few peers then, so the search
     # for a working candidate would be slow.
     if vip.is_responding or record.speaker == me or now >= facts.stays_out_until:
@@ -359,13 +359,13 @@ def _add_election(facts: Facts, context: Context, vip: VipState, desired_node: s
         interfaces = context.select_own_interfaces(vip)
         facts.desired_node_is_on_lan = election.reaches_on_lan(desired_node, vip.entry, interfaces)
     desired_node_runs = desired_node is not None and election.can_respond(desired_node, vip.entry)
-    facts.first_speaker = desired_node if desired_node_runs else election.find_speaker(vip.entry)
+    facts.elected_speaker = desired_node if desired_node_runs else election.elect_speaker(vip.entry)
     if election.has_gossip:
         # The node of a stopping speaker may keep the VIP.  Then the successor is a stand-in on another node.
         facts.successor = election.find_successor(vip.entry) if election.is_stopping else desired_node
     lacks_responder = not (facts.responder_runs or vip.is_responding)
-    if lacks_responder and facts.may_start and facts.first_speaker != facts.me:
-        facts.turn = _count_turn(election, vip, facts.first_speaker)
+    if lacks_responder and facts.may_start and facts.elected_speaker != facts.me:
+        facts.turn = _count_turn(election, vip, facts.elected_speaker)
 
 
 def _count_turn(election: OwnerElection, vip: VipState, first: str | None) -> int:
@@ -393,10 +393,10 @@ def _add_partition(facts: Facts, context: Context, vip: VipState, now: float) ->
     sides = election.history.count_side(election.peers.abilities, rival, interfaces, now)
     facts.side = sides.side
     facts.is_alone = sides.side is Side.ALONE and sides.known > 2
-    # The *gap* is the last period in which this speaker did not reach the rival.
-    if rival is not None and (gap := election.history.find_gap(rival, interfaces)).is_recent(now):
-        facts.partitioned_at = gap.began
+    # The *outage* is the last period in which this speaker did not reach the rival.
+    if rival is not None and (outage := election.history.find_last_outage(rival, interfaces)).is_recent(now):
+        facts.partitioned_at = outage.began
         # Of two speakers, each was alone.
         facts.rival_was_alone = facts.record.was_alone or sides.known == 2
         # Frames from the LAN count only if they arrived while the rival was missing.
-        facts.had_lan_traffic = gap.began < election.lan_activity.proven_at <= min(gap.ended, now)
+        facts.had_lan_traffic = outage.began < election.lan_activity.proven_at <= min(outage.ended, now)

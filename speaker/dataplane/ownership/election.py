@@ -119,7 +119,7 @@ class OwnerElection:
         """When this speaker lost and regained each node."""
         self._last_takeover: tuple[str | None, Interfaces] = None, None
         """The node from which this node last took a VIP over, and the interfaces of that VIP."""
-        self._takes_no_vip_until = LONG_AGO
+        self._takeovers_blocked_until = LONG_AGO
         """Infinity while this speaker is alone among over 50; then a time just after its peers' return."""
 
     def update(self, peers: PeerView, now: float) -> MembershipChange:
@@ -160,10 +160,10 @@ class OwnerElection:
     ) -> None:
         """Block takeovers while this speaker is alone in a large cluster, and while its peers return."""
         if connectivity.is_large and connectivity.side is Side.ALONE:
-            self._takes_no_vip_until = NEVER
-        elif now < self._takes_no_vip_until and (has_grown or not connectivity.is_large):
+            self._takeovers_blocked_until = NEVER
+        elif now < self._takeovers_blocked_until and (has_grown or not connectivity.is_large):
             # Peers return one by one, within `CONVERGENCE_TIME`.  Do not take the VIPs of the last ones.
-            self._takes_no_vip_until = now + CONVERGENCE_TIME
+            self._takeovers_blocked_until = now + CONVERGENCE_TIME
 
     def leave(self, *, node_stays: bool) -> None:
         """Let this speaker take no further VIP.  `node_stays`: True if its node keeps its VIPs."""
@@ -196,7 +196,7 @@ class OwnerElection:
 
     def was_missing_recently(self, node: str, now: float, interfaces: Interfaces = None) -> bool:
         """Return whether a node was missing on these interfaces until a moment ago, or still is."""
-        return self.history.find_gap(node, interfaces).is_recent(now)
+        return self.history.find_last_outage(node, interfaces).is_recent(now)
 
     def can_respond(self, speaker: str, vip: Vip) -> bool:
         """Return whether a speaker runs, and an interface of its node works for the VIP."""
@@ -215,7 +215,7 @@ class OwnerElection:
         """
         if len(entries) == 1:
             return entries[0]
-        return next(filter(self.find_speaker, entries), entries[0])
+        return next(filter(self.elect_speaker, entries), entries[0])
 
     def has_interface(self, entries: Iterable[Vip]) -> bool:
         """Return whether an interface of this node works for one of these entries."""
@@ -238,7 +238,7 @@ class OwnerElection:
         is_left_out = (
             _reaches_few_peers(self.peers.connectivity) and self.me not in vip.candidates[:WITNESSES]
         )
-        return NEVER if is_left_out else self._takes_no_vip_until
+        return NEVER if is_left_out else self._takeovers_blocked_until
 
     def is_witness(self, vip: Vip) -> bool:
         """Return whether this speaker is one of the `WITNESSES` of a VIP.  In a small cluster, all are."""
@@ -247,7 +247,7 @@ class OwnerElection:
         is_small = len(self.peers.reachable or ()) <= WITNESSES
         return is_small or self.me in islice(self.list_able_to_respond(vip), WITNESSES)
 
-    def find_speaker(self, vip: Vip, without: str | None = None) -> str | None:
+    def elect_speaker(self, vip: Vip, without: str | None = None) -> str | None:
         """Return the candidate whose speaker should respond for the VIP; None if none can."""
         if not vip.tiers:  # without tiers, the election is MetalLB's, which ignores the nodes' health checks
             return next(self.list_able_to_respond(vip, without), None)
@@ -260,7 +260,7 @@ class OwnerElection:
         preferred = self.preferred_successors.get(vip.address)
         if preferred and vip.tiers and preferred in vip.candidates and self.can_respond(preferred, vip):
             return preferred
-        return self.find_speaker(vip)
+        return self.elect_speaker(vip)
 
     def find_desired_node(self, state: VipState) -> str | None:
         """Return the node that should own a VIP; None if none can.

@@ -147,12 +147,12 @@ class Inputs:
 
     def _resolve_split_brain(self, vip: VipState, phase: Responding, speaker: str | None) -> None:
         """Settle by gossip which of two speakers responds.  The frame stops neither: it may be forged."""
-        if speaker is None or self._now < phase.replied_at + CONFLICT_INTERVAL:
+        if speaker is None or self._now < phase.reacted_to_frame_at + CONFLICT_INTERVAL:
             return
         if is_legacy(self._election, speaker):
             self._legacy.query_announcer(vip, phase, speaker)
         else:
-            phase.replied_at = self._now
+            phase.reacted_to_frame_at = self._now
             self._actions.send_record(vip, speaker)
 
     def _probe_again(self, vip: VipState) -> Cause | None:
@@ -184,7 +184,7 @@ class Inputs:
         # candidates, the VIP would move back and forth.  But a *leaving* node, which is cordoned or shuts
         # down, may choose any successor that stays.
         may_choose = query.speaker in election.peers.leaving and election.me not in election.peers.leaving
-        if may_choose or election.me in (election.find_desired_node(vip), election.find_speaker(vip.entry)):
+        if may_choose or election.me in (election.find_desired_node(vip), election.elect_speaker(vip.entry)):
             self._timers.set(vip.address, self._now + OFFER_DELAY, HandoverOffer(query.speaker, vip.record))
 
     def _handle_reply(self, vip: VipState, reply: ReplyReceived) -> Cause | None:

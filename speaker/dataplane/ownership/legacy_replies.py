@@ -65,7 +65,9 @@ class LegacyReplies:
         if isinstance(phase, HandingOver) or isinstance(phase.queries, FinalQueries):
             return
         if not ignores_queries(self._election, speaker):
-            phase.replied_at = self._now  # the caller uses it to rate-limit the reactions to such frames
+            phase.reacted_to_frame_at = (
+                self._now
+            )  # the caller uses it to rate-limit the reactions to such frames
             phase.queries = PendingQueries(frozenset({speaker}), self._now + HANDOVER_TIMEOUT / 2)
             self._actions.send_queries(vip, phase.queries)
 

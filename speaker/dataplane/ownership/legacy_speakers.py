@@ -7,8 +7,8 @@ their frames and timeouts show what they do.
 
 A VIP's *record* is a versioned value in gossip that names its *owner*, the node that gets the packets, and
 its *responder*, the speaker that replies to ARP for it.  An *ownership query* asks a peer by gossip whether
-it responds for a VIP.  `decide` elects the responder from `Facts`.  If the elected speaker (`first_speaker`)
-writes no record in time, it is the next candidate's *turn*.
+it responds for a VIP.  `decide` elects the responder from `Facts`.  If the elected speaker
+(`elected_speaker`) writes no record in time, it is the next candidate's *turn*.
 """
 
 from __future__ import annotations
@@ -64,18 +64,18 @@ def adapt_decision(
         return decision
     if vip.record is None:
         # Without a record, ask the legacy speakers first, and wait for their replies.
-        if queried := _list_unqueried(election, vip):
+        if queried := _list_awaited_legacy_speakers(election, vip):
             return Decision(Result.AWAIT_RECORD, decision.owner, cause.why, now + HANDOVER_TIMEOUT, queried)
         return decision
-    acts_out_of_turn = facts.me not in (facts.first_speaker, facts.record.speaker)
-    if acts_out_of_turn and is_legacy(election, facts.first_speaker or ""):
+    acts_out_of_turn = facts.me not in (facts.elected_speaker, facts.record.speaker)
+    if acts_out_of_turn and is_legacy(election, facts.elected_speaker or ""):
         # The elected speaker seems to have missed its turn only because it writes no record.  ASSIGN writes
         # the record on its behalf.
-        return Decision(Result.ASSIGN, facts.first_speaker, cause.why)
+        return Decision(Result.ASSIGN, facts.elected_speaker, cause.why)
     return decision
 
 
-def _list_unqueried(election: OwnerElection, vip: VipState) -> frozenset[str]:
+def _list_awaited_legacy_speakers(election: OwnerElection, vip: VipState) -> frozenset[str]:
     """Return the running legacy speakers that have not yet said whether they respond for the VIP."""
     running = election.list_able_to_respond(vip.entry, without=election.me)
     legacy = frozenset(

@@ -93,7 +93,7 @@ def advance(context: Context, vip: VipState, cause: Cause, now: float, effects: 
         # The next step keeps the text for the log, but must not handle the event's trigger again.
         cause = Cause(cause.why)
     # Send the record regularly to the peer that must act next, if there is one.
-    context.retransmitter.set_peer_to_remind(vip.address, _find_awaited(context, vip, facts), now)
+    context.retransmitter.set_peer_to_remind(vip.address, _find_peer_to_remind(context, vip, facts), now)
     _include(context.responding, vip.address, vip.is_responding)
     _include(context.without_responder, vip.address, not (vip.is_responding or facts.responder_runs))
     # Returned peers may lack the record.  If one has responded meanwhile, gratuitous ARP wins the clients.
@@ -146,7 +146,7 @@ def _needs_another_step(facts: Facts, decision: Decision, *, has_new_record: boo
     return decision.result in (Result.REASSERT, Result.ASSIGN)
 
 
-def _find_awaited(context: Context, vip: VipState, facts: Facts) -> str | None:
+def _find_peer_to_remind(context: Context, vip: VipState, facts: Facts) -> str | None:
     """Return the peer that must respond for the VIP, or hand it over to this speaker, if there is one."""
     election = context.election
     if not isinstance(vip.phase, Idle) or not facts.has_joined:  # False until the peers are known
@@ -157,7 +157,7 @@ def _find_awaited(context: Context, vip: VipState, facts: Facts) -> str | None:
     else:
         # The next responder may have missed the last record.  Reminders from all speakers would flood it.
         # So only the *witnesses*, the first ten running candidates, remind it.
-        speaker = election.find_speaker(vip.entry) if election.is_witness(vip.entry) else None
+        speaker = election.elect_speaker(vip.entry) if election.is_witness(vip.entry) else None
     if speaker is None or speaker == facts.me or legacy_speakers.is_legacy(election, speaker):
         return None
     return speaker

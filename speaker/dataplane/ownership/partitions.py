@@ -29,7 +29,7 @@ MAX_NODES: Final = 8192
 """Number of nodes that are remembered.  Gossip may have forgotten them."""
 
 
-class Gap(NamedTuple):
+class Outage(NamedTuple):
     """The last period in which this speaker did not reach a node."""
 
     began: float
@@ -69,17 +69,17 @@ class NodeHistory:
         if len(self._changes) > MAX_NODES:
             del self._changes[next(iter(self._changes))]
 
-    def find_gap(self, name: str, interfaces: Interfaces) -> Gap:
+    def find_last_outage(self, name: str, interfaces: Interfaces) -> Outage:
         """Return the last period in which a node was missing on these interfaces."""
         began, ended = LONG_AGO, NEVER
         for change in self._changes.get(name, ()):
             if change.speaker_runs or (change.interfaces and is_on_lan(change.interfaces, interfaces)):
-                # The node was reached.  The first such change ends the gap.
+                # The node was reached.  The first such change ends the outage.
                 ended = min(ended, change.at)
             elif ended < NEVER:
-                # The node was lost after it had been reached, so a new gap begins.
+                # The node was lost after it had been reached, so a new outage begins.
                 began, ended = change.at, NEVER
-        return Gap(began, ended)
+        return Outage(began, ended)
 
     def count_side(
         self, speakers: Collection[str], rival: str | None, interfaces: Interfaces, now: float
@@ -90,17 +90,23 @@ class NodeHistory:
         the last loss.  A node that had failed before belongs to no side.  If it counted, both halves would be
         minorities.
         """
-        gaps = {name: self.find_gap(name, interfaces) for name in speakers if name not in (self._me, rival)}
-        missed = [gap for gap in gaps.values() if gap.is_recent(now)]
+        outages = {
+            name: self.find_last_outage(name, interfaces)
+            for name in speakers
+            if name not in (self._me, rival)
+        }
+        missed = [outage for outage in outages.values() if outage.is_recent(now)]
         if rival is None:
-            began = max((gap.began for gap in missed), default=now)
+            began = max((outage.began for outage in missed), default=now)
         else:
-            rival_gap = self.find_gap(rival, interfaces)
-            began = rival_gap.began if rival_gap.is_recent(now) else now
+            rival_outage = self.find_last_outage(rival, interfaces)
+            began = rival_outage.began if rival_outage.is_recent(now) else now
         # This speaker, and all nodes that it has not missed recently.
-        own_side = 1 + len(gaps) - len(missed)
+        own_side = 1 + len(outages) - len(missed)
         # A missed node was on the other side if it has returned, or was lost when the partition began or
         # later.
-        other_side = sum(gap.ended < NEVER or gap.began >= began - CONVERGENCE_TIME for gap in missed)
+        other_side = sum(
+            outage.ended < NEVER or outage.began >= began - CONVERGENCE_TIME for outage in missed
+        )
         # The nodes reached, and all nodes of both sides.
         return Connectivity(own_side, own_side + other_side + (rival is not None))

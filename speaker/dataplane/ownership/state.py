@@ -62,7 +62,7 @@ class Responding:
     """The reason for which this speaker has started to respond, for logs."""
     queries: PendingQueries | None = None
     """The open ownership queries: to the successor, or to a legacy speaker that may respond, too."""
-    replied_at: float = LONG_AGO
+    reacted_to_frame_at: float = LONG_AGO
     """When this speaker last sent a gossip message in reaction to a peer's gratuitous ARP."""
 
 
@@ -195,7 +195,7 @@ class VipState:
     """When this speaker last wrote the record."""
     reasserted_at: float = LONG_AGO
     """When this speaker last kept the VIP against a second owner, by writing a higher record."""
-    responder_spoke_at: float = LONG_AGO
+    responder_heard_at: float = LONG_AGO
     """When a responder that gossip counts as unreachable sent the record, which shows that it runs."""
     owner: str | None = None
     """The node that has the VIP, or will have it soon; None if no candidate works.  `machine` sets it."""

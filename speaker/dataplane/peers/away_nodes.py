@@ -244,7 +244,7 @@ class AwayNodes:
         # Indexes of `_nodes`, so that no event needs a loop over the whole cluster.
         self._pinged: dict[str, _Suspected | _Away] = {}
         self._failed: set[str] = set()
-        self._checked_in_each_update: dict[str, Peer] = {}
+        self._unsettled_peers: dict[str, Peer] = {}
         """The peers for which `Peer.needs_each_update` holds."""
         self._running_speakers = frozenset({me})
         """The speakers that run."""
@@ -296,23 +296,23 @@ class AwayNodes:
         peers = {peer.name: peer for peer in changed if peer.name != self._me}
         for peer in peers.values():
             self._store(peer)
-        self._count_speakers(peers)
+        self._update_running_speakers(peers)
         # One speaker that takes VIPs over while its peers stand in would cause a split brain.
-        all_stand_in = all(peer.stands_in for peer in self._checked_in_each_update.values() if peer.reachable)
+        all_stand_in = all(peer.stands_in for peer in self._unsettled_peers.values() if peer.reachable)
         self.are_stand_ins_possible = self._stand_in_time > 0 and all_stand_in
         self._reports = {name: report for name, report in self._reports.items() if now < report.until}
         if self.are_stand_ins_possible:
             self._adopt_reports(now)
-        for name in sorted({*peers, *self._checked_in_each_update, *self._pinged}):
+        for name in sorted({*peers, *self._unsettled_peers, *self._pinged}):
             node = self._nodes[name]
             if name in self._running_speakers:
-                self._speaker_runs(node, self._may_keep_vips(node, leaving), now)
+                self._handle_running_speaker(node, self._may_keep_vips(node, leaving), now)
             else:
-                self._speaker_gone(node, self._may_keep_vips(node, leaving), now)
+                self._handle_lost_speaker(node, self._may_keep_vips(node, leaving), now)
 
     def forget(self, name: str) -> None:
         """Drop a dead member that gossip has removed.  Its node may still keep its VIPs."""
-        self._checked_in_each_update.pop(name, None)
+        self._unsettled_peers.pop(name, None)
         if (node := self._nodes.get(name)) is not None:
             node.peer = None
             self._drop_if_unused(node)
@@ -332,11 +332,11 @@ class AwayNodes:
     def _store(self, peer: Peer) -> None:
         self._find_or_add(peer.name).peer = peer
         if peer.needs_each_update:
-            self._checked_in_each_update[peer.name] = peer
+            self._unsettled_peers[peer.name] = peer
         else:
-            self._checked_in_each_update.pop(peer.name, None)
+            self._unsettled_peers.pop(peer.name, None)
 
-    def _count_speakers(self, changed: Mapping[str, Peer]) -> None:
+    def _update_running_speakers(self, changed: Mapping[str, Peer]) -> None:
         """Note which speakers run."""
         running = {name for name, peer in changed.items() if peer.reachable}
         returned = running - self._running_speakers
@@ -372,13 +372,13 @@ class AwayNodes:
 
         Otherwise a speaker that has just started would take over the VIPs of working nodes.
         """
-        for peer in self._checked_in_each_update.values():
+        for peer in self._unsettled_peers.values():
             if peer.stopping and peer.targets:
                 # A stopping speaker reports its own node.
                 self._adopt_report(peer.name, peer.targets, now)
         for name, report in self._reports.items():
             self._adopt_report(name, (report.target,), now)
-        for peer in self._checked_in_each_update.values():
+        for peer in self._unsettled_peers.values():
             for name, target in peer.away_nodes:
                 self._adopt_report(name, (target,), now)
 
@@ -451,7 +451,7 @@ class AwayNodes:
 
     # -- transitions ---------------------------------------------------------------------------------------
 
-    def _speaker_runs(self, node: _Node, may_keep_vips: bool, now: float) -> None:
+    def _handle_running_speaker(self, node: _Node, may_keep_vips: bool, now: float) -> None:
         """Choose the state of a node whose speaker gossip reaches."""
         node.had_second_chance = False
         state = node.state
@@ -475,7 +475,7 @@ class AwayNodes:
         if (pinger := _start_pinger(node, now)) is not None:
             self._enter(node, _Suspected(pinger))
 
-    def _speaker_gone(self, node: _Node, may_keep_vips: bool, now: float) -> None:
+    def _handle_lost_speaker(self, node: _Node, may_keep_vips: bool, now: float) -> None:
         """Choose the state of a node whose speaker is unreachable or stops."""
         state = node.state
         if isinstance(state, _Failed | _Unknown):

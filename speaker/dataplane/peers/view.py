@@ -98,13 +98,13 @@ class Peers:
         self._speakers_by_ability: dict[Ability, set[str]] = {
             ability: set() for ability in _INDEXED_ABILITIES
         }
-        self._unable: dict[str, frozenset[int]] = {}
+        self._failed_networks: dict[str, frozenset[int]] = {}
         """For each node, the network IDs in which none of its interfaces works."""
-        self._unheard: dict[str, tuple[int, ...]] = {}
+        self._networks_losing_replies: dict[str, tuple[int, ...]] = {}
         """Those in which its peers get no ARP replies from it."""
-        self._cut_off: dict[str, tuple[int, ...]] = {}
+        self._cut_off_networks: dict[str, tuple[int, ...]] = {}
         """Those in which it gets none from them either."""
-        self._missing: dict[str, tuple[int, ...]] = {}
+        self._networks_without_interface: dict[str, tuple[int, ...]] = {}
         """Those for which it lacks the interfaces that the L2Advertisements name."""
         self._with_outdated_shares: AbstractSet[str] = frozenset()
         """With `--balance`, a VIP's owner gives a *share* of the new connections to each of some nodes.  Only
@@ -187,10 +187,10 @@ class Peers:
     def _store(self, name: str, metadata: MemberMetadata, abilities: Ability | None) -> None:
         """Index a member's metadata.  `abilities` is None for other programs and for forgotten members."""
         _set_or_remove(self._abilities, name, abilities)
-        _set_or_remove(self._unable, name, frozenset(metadata.unable) or None)
-        _set_or_remove(self._unheard, name, metadata.unheard or None)
-        _set_or_remove(self._cut_off, name, metadata.cut_off or None)
-        _set_or_remove(self._missing, name, metadata.missing or None)
+        _set_or_remove(self._failed_networks, name, frozenset(metadata.unable) or None)
+        _set_or_remove(self._networks_losing_replies, name, metadata.unheard or None)
+        _set_or_remove(self._cut_off_networks, name, metadata.cut_off or None)
+        _set_or_remove(self._networks_without_interface, name, metadata.missing or None)
         for ability, names in self._speakers_by_ability.items():
             if abilities is not None and ability in abilities:
                 names.add(name)
@@ -234,7 +234,7 @@ class Peers:
     def _make_view(self) -> PeerView:
         running, self._replying_macs = self.away_nodes.running_speakers, self.away_nodes.macs_by_away_node
         away = {name: {**self._assume_macs(name), **macs} for name, macs in self._replying_macs.items()}
-        unable = dict(self._unable)
+        unable = dict(self._failed_networks)
         connectivity = Connectivity.count(self._abilities.keys() | {self._me}, running.union(away))
         if connectivity.reached < self.quorum or self.is_disabled:
             # The majority takes this node's VIPs over.  If this speaker kept responding, that would be a
@@ -253,9 +253,9 @@ class Peers:
             away=frozenset(away),
             without_kube_proxy=without_kube_proxy,
             kube_proxy_failed=without_kube_proxy & self._speakers_by_ability[Ability.KUBE_PROXY_FAILED],
-            unheard=to_node_network_pairs(self._unheard.items()),
-            cut_off=to_node_network_pairs(self._cut_off.items()),
-            missing=to_node_network_pairs(self._missing.items()),
+            unheard=to_node_network_pairs(self._networks_losing_replies.items()),
+            cut_off=to_node_network_pairs(self._cut_off_networks.items()),
+            missing=to_node_network_pairs(self._networks_without_interface.items()),
             away_macs=away,
             abilities=dict(self._abilities),
             record_keepers=self._speakers_by_ability[Ability.KEEPS_RECORDS] - {self._me},

@@ -258,7 +258,7 @@ class StatusReports:
         )
 
     async def _members(self) -> Members:
-        peers, joined = self._ownership.peers, self._ownership.may_respond
+        peers, joined = self._ownership.peers, self._ownership.has_joined
         members, macs = self._member_report.make(peers, self._own.metadata)
         problem = self._gossip.problem if self._gossip is not None else ""
         # `joined`: this speaker may respond for VIPs.  It may know all members earlier, while it waits for

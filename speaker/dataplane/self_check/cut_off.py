@@ -216,7 +216,7 @@ class CutOffTest:
         """Note that another speaker wants to know whether this node gets a reply for a VIP."""
         self._requesters.setdefault(address, {})[speaker] = now
 
-    def take_replies(self, now: float) -> dict[str, list[str]]:
+    def take_answered_requests(self, now: float) -> dict[str, list[str]]:
         """Return the VIPs for which this node has got a reply, and the speakers that wait for this news."""
         replies: dict[str, list[str]] = {}
         for address, requesters in tuple(self._requesters.items()):

@@ -127,9 +127,9 @@ class VipMonitor:
         """VIPs in random order that are still to be queried in this interval."""
         self._round_interval = min(max(interval / 12, 1.0), ROUND_INTERVAL)
         """Seconds between two regular rounds: a twelfth of the interval, within limits."""
-        self._credit = 0.0
+        self._tokens = 0.0
         """Number of queries that may be sent now, so that each VIP is queried once per interval."""
-        self._credited_at = -math.inf
+        self._refilled_at = -math.inf
         self._open_queries: dict[str, _OpenQuery] = {}
         self._recheck_at: dict[str, float] = {}
         self._histories: dict[str, _History] = {}
@@ -161,22 +161,22 @@ class VipMonitor:
         chosen = [address for address, at in self._recheck_at.items() if at <= now][:MAX_QUERIES]
         for address in chosen:
             del self._recheck_at[address]
-        elapsed = min(now - self._credited_at, 2 * ROUND_INTERVAL)
+        elapsed = min(now - self._refilled_at, 2 * ROUND_INTERVAL)
         # This is an early round, for rechecks only.
         if elapsed < self._round_interval / 2:
             return chosen
-        self._credited_at = now
-        # The regular queries follow a token bucket: `_credit` grows by `rate` per second.
+        self._refilled_at = now
+        # The regular queries follow a token bucket: `_tokens` grows by `rate` per second.
         share = min(1, MAX_SPEAKERS_AT_FULL_RATE / speakers)
         rate = min(len(addresses) / self._interval, MAX_RATE) * share
-        self._credit = min(self._credit + rate * elapsed, MAX_QUERIES)
+        self._tokens = min(self._tokens + rate * elapsed, MAX_QUERIES)
         for _ in range(MAX_EXAMINED):
-            if self._credit < 1 or len(chosen) >= MAX_QUERIES or not addresses:
+            if self._tokens < 1 or len(chosen) >= MAX_QUERIES or not addresses:
                 break
             if not self._still_to_query:
                 self._begin_interval(addresses)
             if is_witness(address := self._still_to_query.popleft()):
-                self._credit -= 1
+                self._tokens -= 1
                 if address not in self._open_queries and address not in chosen:
                     chosen.append(address)
         return chosen

@@ -67,7 +67,7 @@ class OwnNodeTests:
             for address, peers in peers_to_ask.items():
                 effects += self._send_replies_missing(peers, address)
         # Peers have asked this node to query some VIPs.  Tell them of each VIP that has got a reply.
-        for address, requesters in self._cut_off_test.take_replies(now).items():
+        for address, requesters in self._cut_off_test.take_answered_requests(now).items():
             effects.append(
                 SendGossip(requesters, messages.encode(messages.VipRepliesArrive(ip_to_bytes(address))))
             )

@@ -97,7 +97,7 @@ class SelfChecks:
     def choose_queries(self, subnets: Subnets, now: float) -> list[Query]:
         """Return the queries of this round; none while this speaker is still starting."""
         self._check_moved(now)
-        if not self._ownership.may_respond:
+        if not self._ownership.has_joined:
             return []
         # In a large cluster, each speaker sends fewer queries.
         speakers = len(self._ownership.peers.reachable or ()) or 1

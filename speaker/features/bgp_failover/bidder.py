@@ -32,7 +32,7 @@ from speaker.ipc.messages import MedBid
 
 FIRST_MED: Final = 1_000_000_000
 """The MED before the first failure.  It is below 2^31, because some routers compare with a sign."""
-EPISODE: Final = 2.0
+CONVERGENCE_TIME: Final = 2.0
 """Seconds in which all speakers of a large cluster notice one failure."""
 
 
@@ -83,7 +83,7 @@ class Bidder:
         self._running: dict[str, MedBid] = {}
         self._lost: dict[str, _Lost] = {}
         self._had_half = False
-        self._before_episode, self._episode_ends = self.lowest, -math.inf
+        self._previous_lowest, self._converged_at = self.lowest, -math.inf
         """`lowest` before its last fall, and the time from which all running speakers have the new value."""
 
     def update(self, peers: int, speakers: Mapping[str, Speaker], stale_time: float, now: float) -> None:
@@ -129,7 +129,7 @@ class Bidder:
         # In a large cluster, most speakers adopt a new MED without publishing it, to save gossip.  So assume
         # that this one had the lowest MED too, unless that is so new that it may not have arrived there.
         if is_large and med:
-            med = min(med, self._before_episode if now < self._episode_ends else self.lowest)
+            med = min(med, self._previous_lowest if now < self._converged_at else self.lowest)
         # If this speaker sends no MED, the other one may have stopped to send it, too, and not have said so.
         return MedBid(published.peers, med, published.is_sent and self.bid.is_sent)
 
@@ -142,8 +142,8 @@ class Bidder:
                 meds.append(max(bid.med - 1, 1) if is_outbid else bid.med)
         if (lowest := min(meds, default=FIRST_MED)) < self.lowest:
             # The first MED that a starting speaker learns is no news for the others.
-            self._before_episode = self.lowest if self.bid.is_sent else lowest
-            self.lowest, self._episode_ends = lowest, now + EPISODE
+            self._previous_lowest = self.lowest if self.bid.is_sent else lowest
+            self.lowest, self._converged_at = lowest, now + CONVERGENCE_TIME
 
     def _decide(self, peers: int, *, has_half: bool) -> None:
         """Apply the rules 4 and 5."""

@@ -109,16 +109,16 @@ class Egress(Feature):
         self._settings, self._dataplane, self._cluster = settings, dataplane, context.cluster
         self._api = context.api
         self._claims = ClaimsWriter(context)
-        self._manager = persistence.manager
+        self._bpf_manager = persistence.manager
         self._node = settings.node_name
         self._planner = EgressPlanner(self._node, random.SystemRandom())
         self._labels = SelectedLabels()
         self._pods = self._labels.mirror(LocalPod.decode, keep_changes=True)
         self._table = KernelTable(Installation.of(settings).egress_table)
         self._monitor = EgressMonitor(
-            self._node, self._planner, dataplane, self._manager, context.record_event
+            self._node, self._planner, dataplane, self._bpf_manager, context.record_event
         )
-        self._due, self._scan_due = Wakeup(), Wakeup()
+        self._plan_due, self._scan_due = Wakeup(), Wakeup()
         self._sources: Sources | None = None
         """None before the first plan."""
         self._l2_plan = L2Plan()
@@ -134,7 +134,7 @@ class Egress(Feature):
         self._schedule = ScanSchedule()
         self._stale_flows = StaleFlows()
         self._exhausted_ports = ExhaustedPorts()
-        self._built: tuple[SnatPlan, Table] | None = None
+        self._table_cache: tuple[SnatPlan, Table] | None = None
         self._written: WrittenPlan | None = None
         """The plan in the kernel's table, with this node's ports; None while the planner has a newer one."""
         self._return_paths: Sequence[ReturnPath] = ()
@@ -165,17 +165,17 @@ class Egress(Feature):
             sources = find_sources(plan, pools, self._settings.egress_pool_names)
             # Keep the old object if nothing has changed, because `_plan` compares by identity.
             self._sources = self._sources if sources == self._sources else sources
-        self._due.set()
+        self._plan_due.set()
 
     def handle_members(self) -> None:
-        self._due.set()
+        self._plan_due.set()
 
     def handle_interfaces(self) -> None:
-        self._due.set()
+        self._plan_due.set()
 
     def handle_node_leases(self) -> None:
         self._claims.wake()
-        self._due.set()
+        self._plan_due.set()
 
     def list_metrics(self) -> Iterator[Family]:
         return report.list_metrics(self._list_facts)
@@ -185,15 +185,15 @@ class Egress(Feature):
 
     def _set_return_paths(self, paths: Sequence[ReturnPath]) -> None:
         if paths != self._return_paths:
-            self._return_paths, self._built = paths, None
-            self._due.set()
+            self._return_paths, self._table_cache = paths, None
+            self._plan_due.set()
 
     async def _run(self) -> None:
         """Plan and write after each change, until cancelled.  The table outlives this process."""
         own_pods = partial(watch, field_selector=f"spec.nodeName={self._node}")
         with closing(self._table):
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(own_pods, self._api, resources.PODS, self._pods, self._due.set)
+                nursery.start_soon(own_pods, self._api, resources.PODS, self._pods, self._plan_due.set)
                 nursery.start_soon(self._scan_regularly)
                 while True:
                     await self._read_lan_addresses()
@@ -201,7 +201,7 @@ class Egress(Feature):
                     await self._write_table()
                     self._update_steering()
                     now = trio.current_time()
-                    await self._due.wait(min(now + CHECK_INTERVAL, self._planner.next_deadline(now)))
+                    await self._plan_due.wait(min(now + CHECK_INTERVAL, self._planner.next_deadline(now)))
 
     # ----------------------------------------------------------------------------------------------- the plan
 
@@ -227,7 +227,7 @@ class Egress(Feature):
     def _update_steering(self) -> None:
         """Update the BPF maps.  Write the table first: a new pod cannot send until it has its SNAT rule."""
         if self._sources is not None and self._has_claims:
-            self._manager.set_steering(self._planner.plan_steering(self._sources, self._find_dead()))
+            self._bpf_manager.set_steering(self._planner.plan_steering(self._sources, self._find_dead()))
 
     def _find_dead(self) -> set[str]:
         working = self._dataplane.availability.working_nodes if self._dataplane.knows_members else None
@@ -252,12 +252,12 @@ class Egress(Feature):
         return self._planner.plan_snat(self._boundary_tracker.boundary)
 
     def _build_table(self, wanted: SnatPlan) -> Table:
-        if self._built is None or self._built[0] != wanted:
+        if self._table_cache is None or self._table_cache[0] != wanted:
             # The table outlasts `stand_in_time`, for which a node keeps its VIPs without its speaker.
             table = rules.build_table(wanted, self._settings.stand_in_time + LEASE_MARGIN)
             marks = Marks(self._settings.return_path_mask)
-            self._built = wanted, add_gateway_marks(table, wanted, self._return_paths, marks)
-        return self._built[1]
+            self._table_cache = wanted, add_gateway_marks(table, wanted, self._return_paths, marks)
+        return self._table_cache[1]
 
     async def _renew_table_expiry(self) -> None:
         """Keep the table from expiring.  Even the previous speaker's must work until the API is back."""
@@ -321,7 +321,7 @@ class Egress(Feature):
         entries, worker = flows.count_entries(), _TimedThread()
         try:
             await self._count_flows(worker)
-            self._due.set()  # more ports must not wait for the sweep
+            self._plan_due.set()  # more ports must not wait for the sweep
             if self._schedule.begin_sweep_if_due(trio.current_time()):
                 await self._sweep(worker)
         except OSError as problem:

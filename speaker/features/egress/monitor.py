@@ -70,7 +70,7 @@ class EgressMonitor:
         record: Callable[[events.Event], None],
     ) -> None:
         self._node, self._planner, self._dataplane = node, planner, dataplane
-        self._manager, self._record = manager, record
+        self._bpf_manager, self._record = manager, record
         self._evidence = ReplyEvidence(inherits_flows=True)  # an earlier speaker's flows are not new
         self._problems = LastingProblems()
         self._bypassing: frozenset[Address] = frozenset()
@@ -88,7 +88,7 @@ class EgressMonitor:
         The caller then passes each flow to `Scan.sample`, and calls `end_scan`.
         """
         arrivals, untracked = {}, {}
-        if program := self._manager.program:
+        if program := self._bpf_manager.program:
             for flow in self._evidence.list_watched():
                 if arrival := program.find_reply(_make_reply_key(flow)):
                     arrivals[flow.id] = arrival
@@ -153,7 +153,7 @@ class EgressMonitor:
         }
 
     def _read_state(self, kernel_error: str, doubts: Mapping[str, tuple[DoubtfulNetwork, ...]]) -> NodeState:
-        planner, manager = self._planner, self._manager
+        planner, manager = self._planner, self._bpf_manager
         running = [each for each in self._dataplane.member_statuses if each.reachable]
         # Test frames probe the path to each node.  Without a working local BPF program, none returns.
         running_names = (each.name for each in running)

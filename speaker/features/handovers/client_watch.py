@@ -130,7 +130,7 @@ class ClientWatch:
         """Test the former owners of the Services with failed attempts, unless they have passed already."""
 
         async def test(key: str, probation: Probation) -> None:
-            probation.note_test(has_passed=await self._is_way_back_open(key, probation.former_owner))
+            probation.note_test(has_passed=await self._can_move_back(key, probation.former_owner))
 
         due = [(key, each) for key, each in self._probations.items() if each.needs_test][:MAX_TESTS]
         async with trio.open_nursery() as nursery:
@@ -139,7 +139,7 @@ class ClientWatch:
         if due:
             self._sampler.take()  # discard: only an attempt that fails after a passed test is reported
 
-    async def _is_way_back_open(self, key: str, former_owner: str) -> bool:
+    async def _can_move_back(self, key: str, former_owner: str) -> bool:
         """Return whether the former owner may take the Service back, and accepts a test SYN for it."""
         plan, planned = self._plan, self._plan.services.get(key)
         if planned is None or not find_ready_nodes(planned.slices):

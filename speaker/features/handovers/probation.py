@@ -80,7 +80,7 @@ class Probation:
     _served: set[ClientKind] = field(default_factory=set)
     _failed: dict[tuple[ClientKind, str], None] = field(default_factory=dict)
     """The newest clients whose attempts have failed since the last test of the former owner."""
-    _is_way_back_open: bool = False
+    _can_move_back: bool = False
 
     def note_attempts(self, attempts: Iterable[Attempt]) -> None:
         for kind, client, is_answered in attempts:
@@ -91,20 +91,20 @@ class Probation:
         failed = [(kind, client) for kind, client in self._failed if kind not in self._served]
         self._failed = dict.fromkeys(failed[-MAX_LISTED:])
         if not failed:
-            self._is_way_back_open = False  # any later failure needs a test of its own
+            self._can_move_back = False  # any later failure needs a test of its own
 
     @property
     def needs_test(self) -> bool:
         """True if the former owner must be tested now."""
-        return bool(self._failed) and not self._is_way_back_open
+        return bool(self._failed) and not self._can_move_back
 
     def note_test(self, *, has_passed: bool) -> None:
         """Record the test of the former owner.  From now on, note only attempts that began after it."""
-        self._is_way_back_open = has_passed
+        self._can_move_back = has_passed
         self._failed.clear()
 
     @property
     def unanswered_clients(self) -> tuple[str, ...]:
         """The clients to report."""
-        failed = self._failed if self._is_way_back_open else ()
+        failed = self._failed if self._can_move_back else ()
         return tuple(sorted({describe_client(kind.protocol, kind.port, client) for kind, client in failed}))

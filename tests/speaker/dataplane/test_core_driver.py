@@ -115,9 +115,9 @@ async def test_a_speaker_responds_only_when_its_bpf_program_is_ready(plane) -> N
     # The control plane reports the state of the BPF program that keeps connections alive.
     await plane.handle(ConnectionRules(ready=False, keeps=False, spreads=False))
     plane.gossip.report_list_of_members()
-    assert not plane.ownership.may_respond
+    assert not plane.ownership.has_joined
     await plane.handle(ConnectionRules(ready=True, keeps=True, spreads=False))
-    assert plane.ownership.may_respond
+    assert plane.ownership.has_joined
 
 
 async def test_a_vip_gets_an_arp_request_at_once_if_a_user_asks_who_responds(plane) -> None:

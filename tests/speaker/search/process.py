@@ -244,7 +244,7 @@ class Processes:
                 ownership.vip_state(VIP),
                 min(ownership.next_deadline(), ownership.frame_count_due_at),
             )
-            process.has_joined, process.record, process.owner = ownership.may_respond, vip.record, vip.owner
+            process.has_joined, process.record, process.owner = ownership.has_joined, vip.record, vip.owner
             process.deadline = math.ceil(deadline * TICKS) / TICKS if math.isfinite(deadline) else deadline
             process.pickled = pickle.dumps(ownership)
         return known

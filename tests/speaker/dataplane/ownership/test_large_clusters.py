@@ -142,7 +142,7 @@ def test_a_starting_speaker_takes_no_vip_while_the_list_of_members_is_on_its_way
     members.add("n0")
     core.peers.mark_member_changed("n0")
     list(core.handle_joined(JOIN_TIMEOUT + 2))
-    assert core.ownership.may_respond
+    assert core.ownership.has_joined
     assert core.ownership.vip_state(VIP).owner == "n0"
 
 

@@ -155,7 +155,7 @@ def test_the_search_for_successors_is_short(monkeypatch: pytest.MonkeyPatch) -> 
         searched.append(vip)
         return next(name for name in vip.candidates if name != without)
 
-    monkeypatch.setattr(OwnerElection, "find_speaker", find)
+    monkeypatch.setattr(OwnerElection, "elect_speaker", find)
     assert ownership.list_successors("a") == {"b", "c"}
     assert len(searched) <= SUCCESSOR_SAMPLE_SIZE
 

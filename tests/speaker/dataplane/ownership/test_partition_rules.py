@@ -151,4 +151,4 @@ def test_the_history_forgets_the_oldest_node_when_it_is_full(monkeypatch) -> Non
     for name in "bcd":
         history.note(name, 1.0, speaker_runs=True, interfaces=())
     # `ended`: when the node was reached; `NEVER` for an unknown one.
-    assert [history.find_gap(name, interfaces=None).ended for name in "bcd"] == [NEVER, 1.0, 1.0]
+    assert [history.find_last_outage(name, interfaces=None).ended for name in "bcd"] == [NEVER, 1.0, 1.0]

@@ -186,7 +186,7 @@ def test_a_starting_speaker_goes_on_waiting_after_other_changes_of_the_members(w
         node.ownership.wait_for_bpf_program(node.now)  # up to 5 s, unless a peer fails after this call
         node.set_reachable("abcd")
     node.wait(1)
-    assert not node.ownership.may_respond
+    assert not node.ownership.has_joined
 
 
 def test_a_starting_speaker_reports_an_owner_that_works_without_a_responder() -> None:

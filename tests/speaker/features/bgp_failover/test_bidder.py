@@ -8,7 +8,8 @@ said that it stops, and an `UNKNOWN` one is not in gossip.  The lowest MED wins,
 while a router may have such a route from the `blocking_nodes`.  Routers keep stale routes for `STALE_TIME`.
 
 In a large cluster, `Publisher(node, last bid)` delays readiness by `TURN` for each earlier node name.  A new
-MED waits up to 0.5 s, and is dropped if another node publishes it.  Failures within `EPISODE` (2 s) are one.
+MED waits up to 0.5 s, and is dropped if another node publishes it.  Failures within `CONVERGENCE_TIME` (2 s)
+are one.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from collections.abc import Mapping
 
 import pytest
 
-from speaker.features.bgp_failover.bidder import EPISODE, FIRST_MED, Bidder, Speaker, State
+from speaker.features.bgp_failover.bidder import CONVERGENCE_TIME, FIRST_MED, Bidder, Speaker, State
 from speaker.features.bgp_failover.publisher import TURN, Publisher
 from speaker.ipc.messages import MedBid
 
@@ -94,7 +95,9 @@ def test_in_a_large_cluster_a_node_is_outbid_although_it_has_not_published_the_m
     bidder = bidder_after(LARGE, LARGE | PUBLISHED)
     bidder.update(PEERS, LARGE | PUBLISHED | {"n001": FAILED}, STALE_TIME, 1.5)
     assert bidder.med == MED - 1, "this is the failure because of which the MED has just fallen"
-    bidder.update(PEERS, LARGE | PUBLISHED | {"n001": FAILED, "n002": FAILED}, STALE_TIME, 1 + EPISODE)
+    bidder.update(
+        PEERS, LARGE | PUBLISHED | {"n001": FAILED, "n002": FAILED}, STALE_TIME, 1 + CONVERGENCE_TIME
+    )
     assert bidder.med == MED - 2
 
 
