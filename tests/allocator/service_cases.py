@@ -322,6 +322,7 @@ CASES = [
         AdditionalAssignFailed="cannot assign additional IP in PreferDualStack: no available IPs in pool one "
         "for ipv6 IPFamily (one: has no ipv6 addresses)",
     ),
+    # Here MetalLB adds and removes a second address again and again.
     gets("PreferDualStack, one cluster address", prefer(lb("v4")), "203.0.113.0", pools=(BOTH,)),
     # ------------------------------------------------------------- pools with a purpose
     gets("by namespace", lb(), "192.0.2.0", pools=restricted(namespaces=["default"])),

@@ -25,9 +25,6 @@ from tests.allocator.conftest import OpenCluster
 from tests.tools.virtual import on_virtual_clock
 from tests.tools.waiting import until
 
-SHARED = {"metallb.io/allow-shared-ip": "k"}
-WEB = {"matchLabels": {"app": "web"}}
-
 
 async def set_pool(cluster: Cluster, name: str, *addresses: str) -> None:
     body = {"spec": {"addresses": addresses}}

@@ -1,17 +1,18 @@
 """Tests the rare cases of address allocation: removed pools, reservations, conflicts and remedies.
 
-`simulate(pools, *services)` starts the allocator on a simulated API server.  `put`, `change`, `annotate`,
-`delete` and `set_pools` edit its objects.  `settle` reconciles and writes until nothing changes, and `wait`
-also lets seconds pass.  `reconcile` only plans the writes, and `finish_write` applies one.
-`service(name, family, *ips)` is a LoadBalancer (default: IPv4, port 80) with these addresses in its status,
-which `cluster.ips(name)` reads.  It gets the lowest free or sharable address of the first pool by name.
-An address that a Service has lost stays *reserved* for it for `RESERVATION_DURATION` (600 s): exclusively if
-its pool was removed (stored in `ANNOTATION`), and otherwise only while other addresses are free (stored in a
-Lease).  After the removal of a pool, its Services first keep their addresses for `POOL_REMOVAL_GRACE_PERIOD`.
-`annotate` takes `pool` and `ips`, which request a pool or addresses.  `set_faulty_pools` marks pools as
-invalid until the next `set_pools`.  An Event's *remedy* says how to fix its cause.  Services with the same
-`SHARING_KEY` and different ports share an address.  A lost address goes to another Service only after it has
-left the old status.  An invalid request takes no address away, but gets no new one.
+`simulate(pools, *services)` starts the allocator on a simulated API server.  `settle` reconciles and writes
+until nothing changes, and `wait` also lets seconds pass.  `reconcile` only plans the writes, and
+`finish_write` applies one.  `service(name, family, *ips)` is a LoadBalancer (default: IPv4, port 80) with
+these addresses in its status, which `cluster.ips(name)` reads.  `annotate` requests a `pool` or `ips`, and
+`set_faulty_pools` marks pools as invalid until the next `set_pools`.
+
+A Service gets the lowest free or sharable address of the first pool by name.  Sharing needs the same key and
+different ports.  An invalid request takes no address away, but gets no new one.
+
+If a pool is removed, its Services keep their addresses for `POOL_REMOVAL_GRACE_PERIOD`.  A lost address stays
+*reserved* for `RESERVATION_DURATION` (600 s): exclusively if its pool was removed (stored in `ANNOTATION`),
+and otherwise only while other addresses are free (stored in a Lease).  Another Service gets it only after it
+has left the old status.
 """
 
 from __future__ import annotations
@@ -311,12 +312,10 @@ def test_after_a_restart_the_service_with_more_addresses_keeps_them() -> None:
     assert (cluster.ips("a"), cluster.ips("b")) == ((MAIN_1,), (MAIN_0, IPV6_0))
 
 
-@pytest.mark.parametrize("before", ["nothing", "deleted", "no load balancer"])
-def test_if_both_sharers_change_the_one_that_has_had_the_address_longer_keeps_it(before: str) -> None:
-    cluster = simulate([MAIN])
-    if before != "nothing":  # Service a had the address first, but lost it, so that does not count
-        cluster.put(sharer("a", 1)).settle()
-        remove_load_balancer(cluster, "a", before)
+@pytest.mark.parametrize("how", ["deleted", "no load balancer"])
+def test_a_sharer_that_had_lost_the_address_counts_as_the_later_one_in_a_conflict(how: str) -> None:
+    cluster = simulate([MAIN], sharer("a", 1)).settle()
+    remove_load_balancer(cluster, "a", how)
     cluster.put(sharer("b", 2, load_balancer_ip=MAIN_0)).settle().put(sharer("a", 1)).settle()
     assert cluster.ips("a") == cluster.change("b", load_balancer_ip="").settle().ips("b") == (MAIN_0,)
     cluster.change("a", ports=ports(3)).change("b", ports=ports(3)).settle()  # a port conflict
@@ -396,9 +395,10 @@ def test_external_ips_count_for_a_new_service_of_the_same_name() -> None:
     assert cluster.settle().ips("a") == (MAIN_1,)
 
 
-def test_a_controller_with_a_class_empties_the_status_of_a_former_load_balancer() -> None:
+def test_a_controller_with_a_class_serves_only_that_class_and_cleans_up_a_former_load_balancer() -> None:
     cluster = SimulatedCluster(allocator=Allocator(lb_class="ours")).set_pools(MAIN)
-    assert cluster.put(service("a", load_balancer_class="ours")).settle().ips("a") == (MAIN_0,)
+    cluster.put(service("a", load_balancer_class="ours"), service("no-class")).settle()
+    assert (cluster.ips("a"), cluster.ips("no-class")) == ((MAIN_0,), ())
     assert cluster.change("a", type="ClusterIP", load_balancer_class=None).settle().ips("a") == ()
 
 

@@ -63,6 +63,7 @@ OUTCOMES = {  # the Service, the pools, the LAN's facts, and a part of the last 
     "PreferDualStack needs no prefix": (prefer(lb("dual")), [BOTH], {}, WAITS),
     "PreferDualStack adds a lease": (prefer(lb("dual", "2001:db8::200")), [BOTH], {"prefix": PREFIX}, WAITS),
     "a suffix gets the prefix": (lb("v6", ip="::240"), [SUFFIXES], {"prefix": PREFIX}, '"2001:db8::240"'),
+    "any suffix needs the prefix": (lb("v6"), [SUFFIXES], {}, NO_PREFIX),
     "a suffix without a prefix": (lb("v6", ip="::240"), [SUFFIXES], {}, NO_PREFIX),
     "a suffix of no pool": (lb("v6", ip="::999"), [SUFFIXES], {}, "is not allowed in config"),
     "a pool without a prefix": (lb("v6", pool="lan"), [SUFFIXES], {}, PROVIDE_PREFIX),
@@ -77,6 +78,8 @@ def test_a_service_gets_an_address_or_learns_what_it_waits_for(asked, objects, f
     cluster = use(SimulatedCluster().put(asked), *objects, **facts)
     assert message in cluster.events[-1].message + cluster.events[-1].remedy.words
     assert cluster.allocator.awaited_leases == ({S: ("lan", S)} if message == WAITS else {})
+    if cluster.events[-1].reason == "AllocationFailed":
+        assert (cluster.ips("s"), cluster.allocator.pending) == ((), {S})
 
 
 def test_a_service_waits_only_while_a_lease_can_help_it():

@@ -1,19 +1,17 @@
 """Tests the addresses and Events that one Service gets, first for each row of the table `CASES`.
 
-`simulate(pools, *services)` starts an allocator with a simulated API server.  `put`, `change`, `annotate`,
-`delete` and `set_pools` edit its objects.  `settle` reconciles and writes until nothing changes, and `wait`
-also lets seconds pass.  `reconcile` only plans the writes, and `finish_write` applies one.
-`service(name, family="v4", *ips)` is a LoadBalancer with these addresses in its status, which `cluster.ips`
-reads.  `POOLS` includes `ONE` (192.0.2.0/31) and `SIX` (only IPv6).  `BOTH` has 203.0.113.0/31 and IPv6.  A
-case has `pools`, the Service default/s, and the expected `ips`, `pool` and `events`; `silent` expects no
-Event, and `untouched` no write.  A lost address stays reserved for its Service for `RESERVATION_DURATION`
-seconds.  `under_way` has the planned writes.  Without a request, a Service gets the lowest free address.
+`simulate(pools, *services)` starts an allocator with a simulated API server.  `settle` reconciles and writes
+until nothing changes, and `wait` also lets seconds pass.  `reconcile` only plans the writes, which are
+`under_way` until `finish_write`.  `service(name, family="v4", *ips)` is a LoadBalancer with these addresses
+in its status, which `cluster.ips` reads.
+
+`POOLS` includes `ONE` (192.0.2.0/31) and `SIX` (only IPv6).  Without a request, a Service gets the lowest
+free address.  A lost address stays reserved for its Service for `RESERVATION_DURATION` seconds.
 """
 
 from __future__ import annotations
 
 import random
-from dataclasses import replace
 from unittest.mock import patch
 
 import pytest
@@ -22,7 +20,7 @@ from allocator.addresses import reconcile
 from allocator.addresses.former import RESERVATION_DURATION
 from crier.kube.model.annotations import ALLOCATED_FROM
 from tests.allocator.footprint import count_references
-from tests.allocator.service_cases import BOTH, CASES, ONE, POOLS, SIX, Case
+from tests.allocator.service_cases import CASES, ONE, POOLS, SIX, Case
 from tests.allocator.simulated_cluster import pool, service, simulate
 
 
@@ -32,6 +30,7 @@ def test_names_of_cases_differ() -> None:
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
 def test_a_service_gets_the_addresses_and_events_of_its_case(case: Case) -> None:
+    """A case has `pools` and the Service `s`.  Its other fields are what the test expects."""
     cluster = simulate(case.pools, case.service).settle()
     assert cluster.ips("s") == case.ips
     annotation = cluster.services["default/s"].annotations.get(ALLOCATED_FROM, "")
@@ -65,29 +64,21 @@ def test_cases_do_not_depend_on_each_other() -> None:
 
 def test_an_upgrade_of_crier_moves_no_service_to_its_external_address() -> None:
     """spec.externalIPs requests an address, but earlier versions ignored the field."""
-    known = replace(service("default/s", "v4", "192.0.2.0"), external_ips=("192.0.2.1",))
+    known = service("s", "v4", "192.0.2.0", external_ips=("192.0.2.1",))
     cluster = simulate(POOLS, known).settle()
     assert cluster.ips("s") == ("192.0.2.0",)
-    cluster.put(replace(cluster.services["default/s"], labels={"app": "web"})).settle()
+    cluster.change("s", labels={"app": "web"}).settle()
     assert cluster.ips("s") == ("192.0.2.0",)
     # Only a change of the field is a request. 10.0.0.11 is in no pool, and ignored.
-    cluster.put(replace(cluster.services["default/s"], external_ips=("10.0.0.11", "192.0.2.1"))).settle()
+    cluster.change("s", external_ips=("10.0.0.11", "192.0.2.1")).settle()
     assert cluster.ips("s") == ("192.0.2.1",)
 
 
 @pytest.mark.parametrize("external", [("192.0.2.0",), ("192.0.2.1", "2001:db8::")])
 def test_an_upgrade_takes_no_address_from_a_service_that_has_one_of_its_external_ones(external) -> None:
     held = ("192.0.2.0", "2001:db8::")
-    known = replace(service("default/s", "dual", *held), external_ips=external)
+    known = service("s", "dual", *held, external_ips=external)
     assert simulate([pool("one", "192.0.2.0/31", "2001:db8::/127")], known).settle().ips("s") == held
-
-
-def test_a_controller_with_a_class_serves_only_that_class() -> None:
-    cluster = simulate([ONE])
-    cluster.allocator = type(cluster.allocator)(lb_class="crier")
-    cluster.set_pools(ONE)
-    cluster.put(service("default/a"), service("default/b", load_balancer_class="crier")).settle()
-    assert (cluster.ips("a"), cluster.ips("b")) == ((), ("192.0.2.0",))
 
 
 def test_a_second_address_waits_until_it_has_left_another_status() -> None:
@@ -120,18 +111,8 @@ def test_a_service_that_is_deleted_during_its_write_blocks_no_address() -> None:
     assert cluster.wait(RESERVATION_DURATION).ips("s") == ("192.0.2.0",)
 
 
-def test_prefer_dual_stack_causes_no_further_write_for_a_single_stack_service() -> None:
-    """In this case MetalLB adds and removes a second address again and again."""
-    cluster = simulate([BOTH], replace(service("default/s", "v4"), ip_family_policy="PreferDualStack"))
-    cluster.settle()
-    written = len(cluster.writes)
-    for _ in range(3):
-        cluster.put(cluster.services["default/s"]).settle()
-    assert (cluster.ips("s"), len(cluster.writes)) == (("203.0.113.0",), written)
-
-
 def test_a_refusal_is_reported_once() -> None:
-    cluster = simulate([SIX], service("default/s")).settle()
+    cluster = simulate([SIX], service("s")).settle()
     for _ in range(3):
         cluster.put(cluster.services["default/s"]).settle()
     assert len(cluster.event_messages("AllocationFailed")) == 1

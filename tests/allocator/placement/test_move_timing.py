@@ -1,14 +1,14 @@
 """Tests that a VIP goes to the node of its pods, without bouncing and only if that resets no connection.
 
+A VIP is *unused* if it is new or has had no pod, and no node has announced it since; it moves at once.  Any
+other VIP waits until its owner reports in `safe_to` that a handover would reset no connection.  Its ready
+pods must also have been on one node for `SINGLE_POD_DELAY` (5 s), or for `REPLICAS_DELAY` (30 s) if there are
+or were further pods, not counting terminating ones.  After a move among replicas, the *hold-down* raises this
+to `HOLD_DOWN_DELAY` (600 s).  A Service that shares an address gets that address's node.
+
 `World` runs the controller for node-1 to node-5.  `allocate` creates a Service and returns its node, the
 annotation `crier.dev/node`, which `annotated` presets.  `wait(seconds)` and `run_pass` let the controller
-decide and write at most `limit` Services, none of `blocked`.  `set_pods` replaces a Service's pods.
-`report_owner` names the nodes that announce a Service, and in `safe_to` where a handover would reset no
-connection.  A VIP is *unused* if it is new or has had no pod, and no node has announced it since; it moves at
-once.  Any other VIP needs `safe_to`, and its ready pods must have been on one node for `SINGLE_POD_DELAY`
-(5 s), or for `REPLICAS_DELAY` (30 s) if there are or were further pods.  After a move among replicas, the
-*hold-down* raises this to `HOLD_DOWN_DELAY` (600 s).  A terminating pod does not count as a further pod.  A
-Service that shares an address gets that address's node.  `lose_writes` returns the due writes.
+write at most `limit` Services, none of `blocked`; `lose_writes` returns the writes instead.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from allocator.placement.move_timing import (
     SINGLE_POD_DELAY,
     UNUSED_GRACE_PERIOD,
 )
-from tests.allocator.placement.world import NODES, World
+from tests.allocator.placement.world import NODES, World, world_with_web_on_node_1
 from tests.speaker.controlplane.builders import node
 
 VIP = "10.20.30.1"
@@ -36,14 +36,7 @@ VIP = "10.20.30.1"
 @pytest.fixture
 def world() -> World:
     """A cluster in which node-1 announces the Service `web`, and has its only pod."""
-    world = World()
-    world.configure()
-    world.set_pods("web", node_1="ready")
-    assert world.allocate("web", VIP) == "node-1"
-    world.report_owner("web", "node-1")
-    world.run_pass()
-    world.wait(1000.0)
-    return world
+    return world_with_web_on_node_1(VIP)
 
 
 def reschedule(world: World, **states: str) -> None:
@@ -72,23 +65,16 @@ def test_an_unused_vip_goes_to_its_first_pod_at_once(world: World, state: str) -
     assert not world.events  # only the move of a VIP in use gets an Event
 
 
-def test_a_vip_is_unused_again_when_its_service_has_had_no_pod(world: World) -> None:
-    world.set_pods("web")  # no pod
+@pytest.mark.parametrize("new_pod", ["ready", "unready"])
+@pytest.mark.parametrize("old_pods", [{}, {"node_3": "unready"}, {"node_3": "terminating"}], ids=str)
+def test_a_vip_is_unused_again_only_if_its_service_has_had_no_pod(world: World, old_pods, new_pod) -> None:
+    """A pod that is not ready may still have connections."""
+    world.set_pods("web", **old_pods)
     world.report_owner("web")  # no node announces it
     world.run_pass()
-    world.set_pods("web", node_2="unready")
+    world.set_pods("web", node_2=new_pod)
     world.run_pass()
-    assert world.node_of("web") == "node-2"
-
-
-@pytest.mark.parametrize("old_pod", ["unready", "terminating"])
-def test_a_pod_that_is_not_ready_may_still_have_connections(world: World, old_pod: str) -> None:
-    world.set_pods("web", node_3=old_pod)
-    world.report_owner("web")
-    world.run_pass()
-    world.set_pods("web", node_2="ready")
-    world.run_pass()
-    assert world.node_of("web") == "node-1"
+    assert world.node_of("web") == ("node-1" if old_pods else "node-2")
 
 
 def test_a_delayed_move_of_an_unused_vip_is_dropped(world: World) -> None:
@@ -221,8 +207,7 @@ def test_a_shared_address_moves_only_if_the_pods_of_all_its_services_are_on_one_
     world.run_pass()
     world.wait(10_000.0)
     assert world.count_per_node() == {"node-1": 3}  # three Services
-    del world.services["default/web"]
-    world.placement.observe("default/web", None, world.now)
+    world.delete("web")
     world.run_pass()  # without `web`, the only pod left is on node-2
     world.wait(REPLICAS_DELAY, blocked=frozenset({"default/without-pods"}))
     assert world.count_per_node() == {"node-1": 2}  # one blocked Service holds the other back

@@ -1,14 +1,13 @@
 """Tests that a VIP leaves a cordoned node or a terminating pod at once, and leaves a node that fails.
 
-`World` runs the controller's placement with the nodes node-1 to node-5, and no speakers.  `configure` takes
-the L2Advertisement's fields.  `allocate` creates a Service and returns its node, the annotation
-`crier.dev/node`; `node_of` reads it later.  `wait(seconds)` and `run_pass` let the controller decide, and
-write at most `limit` Services.  `report_owner` sets the nodes that have a ServiceL2Status.  Its `safe_to` is
-the node to which a handover would reset no connection; even an urgent move waits for that.  `unanswered`
-lists clients without a reply, and `answered_before_by` is the node that served them before: the VIP goes back
-there, and then avoids the failed node.  `set_pods` replaces a Service's pods.  Normally a VIP follows its
-ready pods only if all are on one node: after `SINGLE_POD_DELAY`, or `REPLICAS_DELAY` if it has several pods.
-After a move among replicas, the *hold-down* raises this to `HOLD_DOWN_DELAY`.  `local`: the policy Local.
+Normally a VIP follows its ready pods only if all are on one node: after `SINGLE_POD_DELAY`, or
+`REPLICAS_DELAY` if it has several pods.  After a move among replicas, the *hold-down* raises this to
+`HOLD_DOWN_DELAY`.  An urgent move waits only until the owner reports that it is safe.  If clients get no
+reply afterwards, the VIP goes back, and avoids the failed node.
+
+`World` runs the controller's placement for node-1 to node-5; the tests play the speakers.  `node_of` reads a
+Service's annotation `crier.dev/node`.  `wait(seconds)` and `run_pass` let the controller write at most
+`limit` Services.  `configure` takes the L2Advertisement's fields, and `local` is the policy Local.
 """
 
 from __future__ import annotations
@@ -21,22 +20,17 @@ from allocator.placement.displaced import CORDON_DELAY
 from allocator.placement.failed_moves import FIRST_AVOIDANCE, MAX_AVOIDANCE
 from allocator.placement.move_timing import HOLD_DOWN_DELAY, REPLICAS_DELAY, SINGLE_POD_DELAY
 from tests.allocator.footprint import count_references
-from tests.allocator.placement.world import NODES, World
+from tests.allocator.placement.world import NODES, World, world_with_web_on_node_1
 from tests.speaker.controlplane.builders import cordoned, node
 
 VIP = "10.20.30.1"
 UNANSWERED = ("TCP/80/192.0.2.7",)
 
 
-def make_world(*, local: bool = False) -> World:
-    """Return a cluster in which node-1 announces the Service `web`, and has its only pod."""
-    world = World()
-    world.configure()
-    world.set_pods("web", node_1="ready")
-    assert world.allocate("web", VIP, local=local) == "node-1"
-    world.report_owner("web", "node-1")
-    world.wait(1000.0)
-    return world
+@pytest.fixture
+def world() -> World:
+    """A cluster in which node-1 announces the Service `web`, and has its only pod."""
+    return world_with_web_on_node_1(VIP)
 
 
 def cordon(world: World, *names: str) -> None:
@@ -46,14 +40,17 @@ def cordon(world: World, *names: str) -> None:
 
 
 def report(world: World, owner: str, **fields) -> str:
-    """Let the owner's speaker write its status.  Return the Service's node afterwards."""
+    """Let the owner's speaker write its status.  Return the Service's node afterwards.
+
+    `safe_to` is the node to which a handover would reset no connection.  `unanswered` lists clients without a
+    reply, and `answered_before_by` is the node that served them before.
+    """
     world.report_owner("web", owner, **fields)
     world.run_pass()
     return world.node_of("web")
 
 
-def test_a_vip_leaves_a_cordoned_node_as_soon_as_that_is_safe_and_does_not_return() -> None:
-    world = make_world()
+def test_a_vip_leaves_a_cordoned_node_as_soon_as_that_is_safe_and_does_not_return(world) -> None:
     world.set_pods("web", node_1="ready", node_2="ready")
     cordon(world, "node-1")
     world.wait(10_000.0)
@@ -64,8 +61,7 @@ def test_a_vip_leaves_a_cordoned_node_as_soon_as_that_is_safe_and_does_not_retur
     assert report(world, "node-2", safe_to="node-1") == "node-2"
 
 
-def test_the_report_may_arrive_before_the_cordon() -> None:
-    world = make_world()
+def test_the_report_may_arrive_before_the_cordon(world) -> None:
     world.set_pods("web", node_2="ready", node_3="ready")
     assert report(world, "node-1", safe_to="node-2") == "node-1"
     cordon(world, "node-1")
@@ -75,8 +71,7 @@ def test_the_report_may_arrive_before_the_cordon() -> None:
 @pytest.mark.parametrize(
     "later", [{"node_1": "terminating"}, {"node_1": "ready", "node_3": "ready"}], ids=["evicted", "surge"]
 )
-def test_a_vip_stays_with_its_only_pod_on_a_cordoned_node_until_that_is_replaced(later) -> None:
-    world = make_world()
+def test_a_vip_stays_with_its_only_pod_on_a_cordoned_node_until_that_is_replaced(world, later) -> None:
     cordon(world, "node-1")
     assert report(world, "node-1", safe_to="node-3") == "node-1"
     world.set_pods("web", **later)
@@ -84,8 +79,7 @@ def test_a_vip_stays_with_its_only_pod_on_a_cordoned_node_until_that_is_replaced
     assert world.node_of("web") == "node-3"
 
 
-def test_a_vip_does_not_leave_for_another_cordoned_node_or_against_a_user_s_choice() -> None:
-    world = make_world()
+def test_a_vip_does_not_leave_for_another_cordoned_node_or_against_a_user_s_choice(world) -> None:
     world.set_pods("web", node_2="ready", node_3="ready")
     cordon(world, *NODES)
     assert report(world, "node-1", safe_to="node-2") == "node-1"
@@ -94,8 +88,7 @@ def test_a_vip_does_not_leave_for_another_cordoned_node_or_against_a_user_s_choi
     assert world.node_of("web") == "node-1"
 
 
-def test_a_hold_down_does_not_delay_a_move_from_a_cordoned_node_and_is_not_caused_by_one() -> None:
-    world = make_world()
+def test_a_hold_down_does_not_delay_a_move_from_a_cordoned_node_and_is_not_caused_by_one(world) -> None:
     world.set_pods("web", node_1="unready", node_2="ready")
     cordon(world, "node-1")
     assert report(world, "node-1", safe_to="node-2") == "node-2"
@@ -111,8 +104,7 @@ def test_a_hold_down_does_not_delay_a_move_from_a_cordoned_node_and_is_not_cause
     assert world.node_of("web") == "node-4"
 
 
-def test_a_vip_that_fails_over_to_a_cordoned_node_moves_on() -> None:
-    world = make_world()
+def test_a_vip_that_fails_over_to_a_cordoned_node_moves_on(world) -> None:
     world.set_pods("web", node_3="ready", node_4="ready")
     cordon(world, "node-2")
     world.report_owner("web", "node-1", "node-2")  # for a moment, both have a status
@@ -123,7 +115,7 @@ def test_a_vip_that_fails_over_to_a_cordoned_node_moves_on() -> None:
 
 @pytest.mark.parametrize(("local", "expected"), [(True, "node-2"), (False, "node-1")])
 def test_only_a_local_vip_leaves_a_terminating_pod(local: bool, expected: str) -> None:
-    world = make_world(local=local)
+    world = world_with_web_on_node_1(VIP, local=local)
     world.set_pods("web", node_1="terminating", node_2="ready", node_3="ready")
     assert report(world, "node-1", safe_to="node-2") == expected
 
@@ -140,8 +132,7 @@ def fail_on_node_2(world: World) -> float:
     return world.now - started_at
 
 
-def test_a_failed_move_is_undone_and_tried_ever_more_rarely() -> None:
-    world = make_world()
+def test_a_failed_move_is_undone_and_tried_ever_more_rarely(world) -> None:
     world.set_pods("web", node_2="ready")
     waits = [fail_on_node_2(world) for _ in range(11)]
     # The Service avoids node-2 for 10 minutes, and twice as long after each failure, up to a day.
@@ -150,8 +141,7 @@ def test_a_failed_move_is_undone_and_tried_ever_more_rarely() -> None:
     assert world.events == ["NodeChanged", "MoveUndone"] * 11
 
 
-def test_a_vip_does_not_bounce_between_two_nodes_that_both_seem_to_fail() -> None:
-    world = make_world()
+def test_a_vip_does_not_bounce_between_two_nodes_that_both_seem_to_fail(world) -> None:
     world.set_pods("web", node_2="ready")
     fail_on_node_2(world)
     assert report(world, "node-1", unanswered=UNANSWERED, answered_before_by="node-2") == "node-1"
@@ -160,8 +150,7 @@ def test_a_vip_does_not_bounce_between_two_nodes_that_both_seem_to_fail() -> Non
     assert report(world, "node-1", safe_to="node-3") == "node-3"  # only node-2 is avoided
 
 
-def test_a_vip_returns_even_to_a_cordoned_node_but_not_against_a_user_s_choice() -> None:
-    world = make_world()
+def test_a_vip_returns_even_to_a_cordoned_node_but_not_against_a_user_s_choice(world) -> None:
     cordon(world, "node-2")
     world.put(replace(world.services["default/web"], is_pinned_by_user=True))
     assert report(world, "node-1", unanswered=UNANSWERED, answered_before_by="node-2") == "node-1"
@@ -170,41 +159,38 @@ def test_a_vip_returns_even_to_a_cordoned_node_but_not_against_a_user_s_choice()
     assert world.node_of("web") == "node-2"
 
 
-def test_only_unanswered_clients_of_the_present_node_undo_a_move_to_another_one() -> None:
-    world = make_world()
+def test_only_unanswered_clients_of_the_present_node_undo_a_move_to_another_one(world) -> None:
     report(world, "node-1", answered_before_by="node-2")  # no client is unanswered
     report(world, "node-1", unanswered=UNANSWERED, answered_before_by="node-1")  # no other node
     report(world, "node-3", unanswered=UNANSWERED, answered_before_by="node-2")  # not the VIP's node
     assert world.events == []
 
 
-def test_a_service_avoids_all_nodes_on_which_it_has_failed() -> None:
-    world = make_world()
+def test_a_service_avoids_all_nodes_on_which_it_has_failed(world) -> None:
     for failed, former in (("node-1", "node-2"), ("node-2", "node-3"), ("node-3", "node-1")):
         report(world, failed, unanswered=UNANSWERED, answered_before_by=former)
     assert world.node_of("web") == "node-3"  # the third report would lead back to node-1
 
 
 def test_the_speaker_may_choose_a_less_preferred_node_for_an_urgent_move() -> None:
-    world = make_world(local=True)
+    world = world_with_web_on_node_1(VIP, local=True)
     preferred = [{"weight": 1, "preference": {"matchLabels": {"kubernetes.io/hostname": "node-1"}}}]
     world.configure(preferredNodeSelectors=preferred)
     world.set_pods("web", node_1="terminating", node_2="ready")
     assert report(world, "node-1", safe_to="node-2") == "node-2"
 
 
-def test_a_change_of_nodes_reviews_only_the_vips_of_a_newly_cordoned_node() -> None:
+def test_a_change_of_nodes_reviews_only_the_vips_of_a_newly_cordoned_node(world) -> None:
     def count_reviews(*nodes) -> int:
         """Return for how many VIPs the controller checks whether they must move; it yields after each."""
         world.set_nodes(*nodes)
         return len(list(world.placement.plan_moves(world.services, set(), world.now, knows_pods=True)))
 
-    world = make_world()
     assert count_reviews(node("node-1", zone="x"), cordoned("node-2")) == 0
     assert not world.placement.has_vips_on_cordoned_nodes
     assert [count_reviews(cordoned("node-1"), node(other)) for other in NODES[1:3]] == [1, 0]
     assert world.placement.has_vips_on_cordoned_nodes
-    world.placement.observe("default/web", None, world.now)  # the Service is deleted
+    world.delete("web")
     assert not world.placement.has_vips_on_cordoned_nodes
 
 
@@ -225,8 +211,7 @@ def test_a_deleted_service_leaves_nothing_behind(state: str) -> None:
             world.run_pass()
             world.set_pods(name, **{state: "unready"})
         world.wait(HOLD_DOWN_DELAY, limit=0)  # moves become due, but are not written
-        del world.services[f"default/{name}"]
-        world.placement.observe(f"default/{name}", None, world.now)
+        world.delete(name)
         world.report_owner(name)
         world.placement.read_slices([f"default/{name}"], {})
         sizes.append(count_references(world.placement))  # a measure of its memory

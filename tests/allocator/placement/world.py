@@ -87,6 +87,10 @@ class World:
         self.services[changed.key] = changed
         self.placement.observe(changed.key, changed, self.now)
 
+    def delete(self, name: str) -> None:
+        del self.services[f"default/{name}"]
+        self.placement.observe(f"default/{name}", None, self.now)
+
     def annotate(self, name: str, annotated: str) -> None:
         before = self.services[f"default/{name}"]
         self.put(replace(before, annotations={**before.annotations, NODE_ANNOTATION: annotated}))
@@ -146,6 +150,18 @@ class World:
 
     def count_per_node(self) -> Mapping[str, int]:
         return Counter(found.annotations[NODE_ANNOTATION] for found in self.services.values())
+
+
+def world_with_web_on_node_1(vip: str, *, local: bool = False) -> World:
+    """Return a cluster in which node-1 has long announced the Service `web`, and has its only pod."""
+    world = World()
+    world.configure()
+    world.set_pods("web", node_1="ready")
+    assert world.allocate("web", vip, local=local) == "node-1"
+    world.report_owner("web", "node-1")
+    world.run_pass()
+    world.wait(1000.0)
+    return world
 
 
 def _status(name: str, key: str, on: str) -> ServiceL2Status:

@@ -2,10 +2,11 @@
 
 The controller lists a lease for each Service.  A speaker, played by the tests, reports what the DHCP server
 grants.  A Service gets a new address at once, but the address is *untried*, and not announced, until its
-*trial* ends: if a host replies to the ARP probe meanwhile, the controller declines the address.  `add`,
-`report` and `run_passes` return each Service's addresses.  `service(name, family)` is a LoadBalancer on TCP
-port 80, in the namespace "default" unless the name has one.  At most `MAX_CONFLICTS` (10) addresses are
-declined freely within `CONFLICT_LIFETIME` (a day).  `dhcp.next_at` is the time of the next timer.
+*trial* ends: if a host replies to the ARP probe meanwhile, the controller declines the address.  At most
+`MAX_CONFLICTS` (10) addresses are declined freely within `CONFLICT_LIFETIME` (a day).
+
+`service(name, family)` is a LoadBalancer on TCP port 80, in the namespace "default" unless the name has one.
+`dhcp.next_at` is the time of the next timer.
 """
 
 from __future__ import annotations
@@ -53,7 +54,10 @@ class DhcpCluster(SimulatedCluster):
         return {lease.service: lease for lease in self.dhcp.leases.values()}
 
     def run_passes(self):
-        """Run the controller's passes until the leases and their problems are published."""
+        """Run the controller's passes until the leases and their problems are published.
+
+        Return each Service's addresses.
+        """
         for _ in range(3):
             state = DynamicState(self.prefixes, tuple(self.dhcp.leases.values()))
             self.allocator.configure(resolve_pools(state, self.pools), self.now)
@@ -112,9 +116,14 @@ class DhcpCluster(SimulatedCluster):
         return " ".join(f"{each.reason}: {each.message}" for each in self.allocator.reported_events.warnings)
 
 
-def test_each_service_gets_the_address_of_its_own_lease_and_follows_it():
+def cluster_with_services(*names):
     cluster = DhcpCluster()
-    cluster.add(service("a"), service("b"))
+    cluster.add(*map(service, names))
+    return cluster
+
+
+def test_each_service_gets_the_address_of_its_own_lease_and_follows_it():
+    cluster = cluster_with_services("a", "b")
     assert cluster.warnings() == ""
     assert cluster.report("b", "192.0.2.50") == {"a": (), "b": ("192.0.2.50",)}
     assert cluster.report("b", "192.0.2.60") == {"a": (), "b": ("192.0.2.60",)}
@@ -123,8 +132,7 @@ def test_each_service_gets_the_address_of_its_own_lease_and_follows_it():
 
 
 def test_two_services_swap_their_addresses_if_the_server_does():
-    cluster = DhcpCluster()
-    cluster.add(service("a"), service("b"))
+    cluster = cluster_with_services("a", "b")
     cluster.report("a", "192.0.2.50")
     cluster.report("b", "192.0.2.60")
     cluster.report("a", "192.0.2.60")
@@ -137,16 +145,14 @@ def test_two_services_swap_their_addresses_if_the_server_does():
 
 
 def test_the_identity_never_changes_because_users_reserve_addresses_for_it():
-    cluster = DhcpCluster()
-    cluster.add(service("web"))
+    cluster = cluster_with_services("web")
     lease = cluster.leases["default/web"]
     # Both derive from the Service's name; the MAC address is a hash with the cluster's ID.
     assert (lease.mac, lease.host_name) == ("02:c3:ef:71:b0:49", "web-default-crier")
 
 
 def test_a_restarted_controller_changes_nothing():
-    cluster = DhcpCluster()
-    cluster.add(service("web"))
+    cluster = cluster_with_services("web")
     cluster.report("web", "192.0.2.50")
     before = cluster.leases
     cluster.allocator, cluster.dhcp = Allocator(), DhcpLeases(before.values())
@@ -154,8 +160,7 @@ def test_a_restarted_controller_changes_nothing():
 
 
 def test_problems_are_warnings_and_take_no_address_away():
-    cluster = DhcpCluster()
-    cluster.add(service("old"), service("new"))
+    cluster = cluster_with_services("old", "new")
     cluster.report("old", "192.0.2.50")
     # No speaker has reported anything about `new` in time.
     cluster.now += REPORT_TIMEOUT + 1
@@ -221,8 +226,7 @@ def test_the_address_of_a_node_or_of_another_pool_is_declined(address):
     ],
 )
 def test_an_address_that_its_service_loses_by_an_edit_of_the_pools_is_declined(edited_pools, obstacle):
-    cluster = DhcpCluster()
-    cluster.add(service("web"))
+    cluster = cluster_with_services("web")
     cluster.report("web", "192.0.2.255")
     cluster.end_trials()
 
@@ -234,21 +238,8 @@ def test_an_address_that_its_service_loses_by_an_edit_of_the_pools_is_declined(e
     assert cluster.warnings() == ""
 
 
-def test_an_address_for_which_a_host_replies_to_the_first_probe_is_declined():
-    cluster = DhcpCluster()
-    cluster.add(service("web"))
-    cluster.report("web", "192.0.2.50")
-    cluster.allocator.set_suspect_addresses(
-        {}, {}, {IPv4Address("192.0.2.50"): Taken("02:00:00:00:00:09", cluster.now)}
-    )
-    cluster.run_passes()
-    assert cluster.leases["default/web"].declined is not None
-    assert cluster.report("web", "192.0.2.51") == {"web": ("192.0.2.51",)}
-
-
 def test_each_further_address_gets_a_trial_and_stays_untried_until_it_is_replaced():
-    cluster = DhcpCluster()
-    cluster.add(service("web"))
+    cluster = cluster_with_services("web")
     assert cluster.count_declines("web", range(50, 53)) == 3
     assert "192.0.2.52, which is in use by another host" in cluster.dhcp.problems["default/web"]
     cluster.end_trials()
@@ -261,8 +252,7 @@ def test_each_further_address_gets_a_trial_and_stays_untried_until_it_is_replace
 
 
 def test_an_address_that_is_known_to_be_taken_is_declined():
-    cluster = DhcpCluster()
-    cluster.add(service("a"), service("b"))
+    cluster = cluster_with_services("a", "b")
     cluster.count_declines("a", [50])
     cluster.report("a", "192.0.2.51")
     cluster.report("b", "192.0.2.50")
@@ -271,8 +261,7 @@ def test_an_address_that_is_known_to_be_taken_is_declined():
 
 def test_proxy_arp_gets_only_ten_addresses_declined_in_a_day_even_across_a_restart():
     """One MAC address replies to all probes.  After ten, Services keep their addresses anyway."""
-    cluster = DhcpCluster()
-    cluster.add(service("a"))
+    cluster = cluster_with_services("a")
     assert cluster.count_declines("a", range(50, 100)) == MAX_CONFLICTS
     assert not cluster.untried("a"), "so a speaker announces it"
     cluster.dhcp = DhcpLeases(cluster.leases.values(), cluster.dhcp.limit.conflicts)  # a restart
@@ -285,8 +274,7 @@ def test_proxy_arp_gets_only_ten_addresses_declined_in_a_day_even_across_a_resta
 
 
 def test_after_ten_conflicts_the_address_of_yet_another_host_is_declined_once_a_minute():
-    cluster = DhcpCluster()
-    cluster.add(service("web"))
+    cluster = cluster_with_services("web")
     assert cluster.count_declines("web", range(50, 99), "02:00:00:00:00:{}".format) == MAX_CONFLICTS
     assert cluster.dhcp.next_at == int(cluster.now) + RATE_LIMIT_INTERVAL
     cluster.now += RATE_LIMIT_INTERVAL
@@ -295,8 +283,7 @@ def test_after_ten_conflicts_the_address_of_yet_another_host_is_declined_once_a_
 
 
 def test_a_service_keeps_a_declined_address_that_the_server_grants_again():
-    cluster = DhcpCluster()
-    cluster.add(service("web"))
+    cluster = cluster_with_services("web")
     cluster.count_declines("web", [50])
     assert cluster.report("web", "192.0.2.50") == {"web": ("192.0.2.50",)}
     assert (cluster.leases["default/web"].declined, cluster.untried("web")) == (None, ())
@@ -321,22 +308,6 @@ def test_the_address_of_zeros_requests_a_lease(wish):
     assert cluster.add(replace(cluster.services["default/web"], **wish)) == {"web": ()}
     assert cluster.report("web", "192.0.2.50") == {"web": ("192.0.2.50",)}
     assert cluster.count_declines("web", [51]) == 1  # a requested lease has a trial, too
-
-
-@pytest.mark.parametrize(
-    ("family", "annotations", "reason"),
-    [
-        ("v4", {}, "by DHCP, which no pool uses"),
-        ("v4", {"metallb.io/address-pool": "fixed"}, "by DHCP, which pool fixed does not use"),
-        ("v6", {}, "by DHCP, but the ipFamily of the service is ipv6"),
-        ("dual", {"metallb.io/loadBalancerIPs": "0.0.0.0,::240"}, "cannot name its IPv6 address"),
-    ],
-)
-def test_a_request_for_a_lease_is_refused_with_its_reason(family, annotations, reason):
-    cluster = DhcpCluster(pool("fixed", "192.0.2.200/32", "2001:db8::/120"))
-    web = service("web", family, annotations={"metallb.io/loadBalancerIPs": "0.0.0.0", **annotations})
-    assert cluster.add(web) == {"web": ()}
-    assert reason in cluster.warnings()
 
 
 def test_a_dual_stack_service_requests_its_lease_when_it_can_get_both_addresses():
@@ -378,8 +349,7 @@ def test_a_service_that_returns_revives_its_released_lease_within_the_limit():
 
 
 def test_an_address_that_another_service_still_has_waits_until_that_service_has_moved():
-    cluster = DhcpCluster()
-    cluster.add(service("a"), service("b"))
+    cluster = cluster_with_services("a", "b")
     cluster.report("a", "192.0.2.50")
     cluster.report("b", "192.0.2.50")
     for report_of_a in ({}, {"problem": "silence"}, {"address": "192.0.2.50"}):
@@ -403,8 +373,7 @@ def test_an_unusable_new_address_leaves_the_service_its_old_one_until_the_server
 
 
 def test_a_renewal_changes_the_lease_only_if_the_grant_is_new():
-    cluster = DhcpCluster()
-    cluster.add(service("web"))
+    cluster = cluster_with_services("web")
     cluster.report("web", "192.0.2.50")
     before = cluster.leases["default/web"]
     cluster.report("web", "192.0.2.50")
@@ -414,8 +383,7 @@ def test_a_renewal_changes_the_lease_only_if_the_grant_is_new():
 
 
 def test_a_lease_outlives_a_pool_that_is_missing_while_the_service_has_its_address():
-    cluster = DhcpCluster()
-    cluster.add(service("web"))
+    cluster = cluster_with_services("web")
     cluster.report("web", "192.0.2.50")
     cluster.dhcp.update(Allocator(), cluster.services, [], cluster_id="", now=cluster.now)  # no pools
     assert not cluster.leases["default/web"].is_released

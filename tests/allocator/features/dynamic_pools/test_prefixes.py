@@ -56,12 +56,6 @@ def test_each_service_keeps_its_suffix(restarts):
     }
 
 
-def test_without_a_prefix_services_are_pending_with_that_reason():
-    cluster = SimulatedCluster().put(service("any", "v6"), requesting("suffix", "::240"))
-    assert use_prefix(cluster, None) == {"any": (), "suffix": ()}
-    assert ["no node reports an IPv6 prefix" in each.message for each in cluster.events] == [True, True]
-
-
 def test_a_fixed_pool_keeps_its_addresses_in_the_prefix():
     both = pools(pool("fixed", "2001:db8:1::200/128"), pool("home", "::200-::201"))
     _, home = resolve_pools(DynamicState({"home": GLOBAL_1}), both)
