@@ -77,7 +77,7 @@ def decision(*args: Any, **options: Any) -> ServiceDecision:
     return only
 
 
-def reason(found: ServiceDecision, me: str, alive: Iterable[str]) -> str:
+def metallb_reason(found: ServiceDecision, me: str, alive: Iterable[str]) -> str:
     """Return the result of MetalLB's ShouldAnnounce on node `me`: "" if it announces, or why it does not."""
     objection = found.why_not_candidate(me)
     if objection is NodeExclusion.NOT_SELECTED:
@@ -143,9 +143,7 @@ CONDITIONS = [
 
 
 @pytest.mark.parametrize(("ready", "serving", "usable"), CONDITIONS)
-def test_the_policy_local_needs_a_usable_endpoint_on_the_node(
-    ready: bool | None, serving: bool | None, usable: bool
-) -> None:
+def test_the_policy_local_needs_a_usable_endpoint_on_the_node(ready, serving, usable) -> None:
     """TestUsableNodesEPSlices: with externalTrafficPolicy Local, a node needs a usable endpoint."""
     other = endpoint("iris2")
     mine = endpoint("iris1", ready=ready, serving=serving)
@@ -156,9 +154,7 @@ def test_the_policy_local_needs_a_usable_endpoint_on_the_node(
 
 
 @pytest.mark.parametrize(("ready", "serving", "usable"), CONDITIONS)
-def test_one_servable_endpoint_is_enough_for_cluster(
-    ready: bool | None, serving: bool | None, usable: bool
-) -> None:
+def test_one_servable_endpoint_is_enough_for_cluster(ready, serving, usable) -> None:
     elected = decision(
         service("web", "10.20.30.1"), [endpoint("iris1", ready=ready, serving=serving)], nodes(*NAMES)
     )
@@ -210,7 +206,7 @@ def test_the_endpoints_decide_the_owner_as_in_metallb(
     for address, winner in (("10.20.30.1", owner_of_1), ("10.20.30.2", owner_of_2)):
         for me in NAMES:
             elected = decision(service("web", address, local=local), some, nodes(*NAMES), me=me)
-            assert reason(elected, me, NAMES) == ("" if me == winner else "notOwner")
+            assert metallb_reason(elected, me, NAMES) == ("" if me == winner else "notOwner")
 
 
 # --------------------------------------------------------------------------- TestShouldAnnounceFromNodes
@@ -251,7 +247,7 @@ def test_node_selectors_and_labels_decide_the_owner_as_in_metallb(
     some, rules = [endpoint(name) for name in local or NAMES], ServiceOptions(ignore_exclude_lb=ignores_label)
     for me, expected in zip(NAMES, (on_iris1, on_iris2), strict=True):
         web = service("web", "10.20.30.1", local=bool(local))
-        assert reason(decision(web, some, all_nodes, *ads, me=me, rules=rules), me, NAMES) == expected
+        assert metallb_reason(decision(web, some, all_nodes, *ads, me=me, rules=rules), me, NAMES) == expected
 
 
 # ------------------------------------------------------------------------------------- TestClusterPolicy
@@ -337,18 +333,7 @@ def test_the_interfaces_differ_by_node_but_not_the_owner() -> None:
 
 
 def test_one_advertisement_must_select_both_service_and_node() -> None:
-    """TestL2NoMatchingAdForServiceAndNode: one advertisement selects the Service, another one the node."""
-    ads = [
-        ad_object("a", nodeSelectors=on_node("iris1"), serviceSelectors=with_labels(app="db")),
-        ad_object("b", nodeSelectors=on_node("iris2")),
-    ]
-    elected = decision(service("web", "10.20.30.2"), [endpoint()], nodes(*NAMES), *ads)
-    assert reason(elected, "iris1", NAMES) == "noMatchingAdvertisement"
-    assert elected.candidates == ("iris2",)
-
-
-def test_an_advertisement_for_other_services_adds_no_candidate() -> None:
-    """TestL2ServiceSelectorFiltersCandidateNodes."""
+    """TestL2ServiceSelectorFiltersCandidateNodes and TestL2NoMatchingAdForServiceAndNode."""
     ads = [
         ad_object("web", nodeSelectors=on_node("iris1"), serviceSelectors=with_labels(app="web")),
         ad_object("db", nodeSelectors=on_node("iris2"), serviceSelectors=with_labels(app="db")),
@@ -360,6 +345,7 @@ def test_an_advertisement_for_other_services_adds_no_candidate() -> None:
     found = decide(pair, [endpoint()], nodes(*NAMES), *ads).decisions
     assert found["default/web"].candidates == ("iris1",)
     assert found["default/db"].candidates == ("iris2",)
+    assert metallb_reason(found["default/db"], "iris1", NAMES) == NO_AD
 
 
 ETH0 = ad_object("a", interfaces=["eth0"])
@@ -509,21 +495,20 @@ ZONED = [
 ]
 
 
+def rank_zoned_nodes(*ads: Any) -> tuple[str, ...]:
+    return decision(service("web", "10.20.30.1"), [endpoint()], ZONED, *ads).candidates
+
+
 def test_preferred_nodes_come_first_and_the_hash_decides_among_equals() -> None:
-    plain = decision(service("web", "10.20.30.1"), [endpoint()], ZONED).candidates
-    found = decision(
-        service("web", "10.20.30.1"),
-        [endpoint()],
-        ZONED,
-        ad_object(preferredNodeSelectors=prefer((100, {"role": "edge"}))),
-    ).candidates
+    plain = rank_zoned_nodes()
+    found = rank_zoned_nodes(ad_object(preferredNodeSelectors=prefer((100, {"role": "edge"}))))
     assert set(found[:2]) == {"edge-a", "edge-b"}
     assert found == tuple(sorted(plain, key=lambda name: (not name.startswith("edge"), plain.index(name))))
 
 
 def test_weights_are_added_up() -> None:
     ad = ad_object(preferredNodeSelectors=prefer((60, {"zone": "primary"}), (50, {"role": "edge"})))
-    found = decision(service("web", "10.20.30.1"), [endpoint()], ZONED, ad).candidates
+    found = rank_zoned_nodes(ad)
     assert found == ("edge-a", "worker-a", "edge-b", "worker-b")  # 110, 60, 50 and 0
 
 
@@ -536,7 +521,7 @@ def test_weights_of_several_advertisements_are_added_for_the_nodes_that_they_sel
             preferredNodeSelectors=prefer((1, {"zone": "primary"}), (2, {})),  # {} matches every node
         ),
     ]
-    found = decision(service("web", "10.20.30.1"), [endpoint()], ZONED, *ads).candidates
+    found = rank_zoned_nodes(*ads)
     assert found[:2] == ("worker-a", "worker-b")  # 3 and 2
     assert set(found[2:]) == {"edge-a", "edge-b"}
 
@@ -550,8 +535,8 @@ def test_a_preference_of_an_advertisement_for_other_services_does_not_count() ->
             preferredNodeSelectors=prefer((100, {"role": "worker"})),
         ),
     ]
-    plain = decision(service("web", "10.20.30.1"), [endpoint()], ZONED).candidates
-    assert decision(service("web", "10.20.30.1"), [endpoint()], ZONED, *ads).candidates == plain
+    plain = rank_zoned_nodes()
+    assert rank_zoned_nodes(*ads) == plain
 
 
 # ---------------------------------------------------------------------------------------------- drain

@@ -38,7 +38,6 @@ from speaker.controlplane.bgp.service_routes import NotRouted
 
 WEB, WEB6 = "198.51.100.1", "2001:db8::1"
 GROUP = AddressGroup((WEB,), ("default/web",))
-NODES = ("a", "b")
 
 Reply = RoutesDocument | str
 """An answer of a speaker, or the error message if it does not answer."""

@@ -113,15 +113,22 @@ async def running(changed=lambda: None) -> AsyncIterator[tuple[NativeBackend, Ro
         nursery.cancel_scope.cancel()
 
 
+@asynccontextmanager
+async def announcing_web(node: Node = NODE, **settings: Any) -> AsyncIterator[tuple[NativeBackend, Router]]:
+    """Run a session with the peer `tor`, and wait until the router has the route `WEB`."""
+    async with running() as (backend, router):
+        backend.apply([peer(port=router.port, **settings)], {"tor": WEB_ROUTE}, node)
+        await until(lambda: router.prefixes() == {WEB})
+        yield backend, router
+
+
 def session_states(backend: NativeBackend) -> dict[str, str]:
     return {view.peer: view.state for view in backend.sessions()}
 
 
 async def test_a_peer_that_stays_the_same_keeps_its_session() -> None:
-    async with running() as (backend, router):
+    async with announcing_web() as (backend, router):
         here = peer(port=router.port)
-        backend.apply([here], {"tor": WEB_ROUTE}, NODE)
-        await until(lambda: router.prefixes() == {WEB})
         backend.apply([peer(port=router.port)], {"tor": {WEB: WEB_ROUTE[WEB], DB: Path()}}, NODE)
         await until(lambda: router.prefixes() == {WEB, DB})
         backend.apply([here], {"tor": {DB: Path((1,))}}, NODE)
@@ -198,10 +205,8 @@ async def test_a_changed_peer_gets_a_new_session() -> None:
     ids=lambda change: next(iter(change)),
 )
 async def test_a_change_that_the_router_does_not_notice_keeps_the_session(change: dict[str, Any]) -> None:
-    async with running() as (backend, router):
+    async with announcing_web() as (backend, router):
         before = peer(port=router.port)
-        backend.apply([before], {"tor": WEB_ROUTE}, NODE)
-        await until(lambda: router.prefixes() == {WEB})
         since = backend.sessions()[0].since
         after = replace(before, **change)
         backend.apply([after], {after.name: {DB: Path()}}, NODE)
@@ -214,28 +219,22 @@ async def test_a_change_that_the_router_does_not_notice_keeps_the_session(change
     ("change", "notification"), [({"hold_time": 30}, None), ({"local_asn": 64999}, CONFIGURATION_CHANGE)]
 )
 async def test_with_graceful_restart_only_a_new_as_number_causes_a_notification(change, notification):
-    async with running() as (backend, router):
+    async with announcing_web(graceful_restart=True) as (backend, router):
         before = peer(port=router.port, graceful_restart=True)
-        backend.apply([before], {"tor": WEB_ROUTE}, NODE)
-        await until(lambda: router.prefixes() == {WEB})
         backend.apply([replace(before, **change)], {"tor": WEB_ROUTE}, NODE)
         await until(lambda: len(router.connections) == 2 and router.prefixes() == {WEB})
         assert router.notification(0) == notification
 
 
 async def test_a_removed_peer_gets_a_notification() -> None:
-    async with running() as (backend, router):
-        backend.apply([peer(port=router.port)], {"tor": WEB_ROUTE}, NODE)
-        await until(lambda: router.prefixes() == {WEB})
+    async with announcing_web() as (backend, router):
         backend.apply([], {}, NODE)
         assert session_states(backend) == {}
         await until(lambda: router.notification(0) == PEER_DECONFIGURED)
 
 
 async def test_close_drains_then_withdraws_then_sends_cease() -> None:
-    async with running() as (backend, router):
-        backend.apply([peer(port=router.port)], {"tor": WEB_ROUTE}, NODE)
-        await until(lambda: router.prefixes() == {WEB})
+    async with announcing_web() as (backend, router):
         await backend.close()
         await until(lambda: router.notification(0) == SHUTDOWN)
         updates = [each for each in router.connections[0] if isinstance(each, Update) and not each.end_of_rib]
@@ -254,9 +253,7 @@ def test_only_the_first_session_with_graceful_restart_reports_a_restart(has_grac
 
 
 async def test_cancellation_closes_without_a_notification() -> None:
-    async with running() as (backend, router):
-        backend.apply([peer(port=router.port, graceful_restart=True)], {"tor": WEB_ROUTE}, NODE)
-        await until(lambda: router.prefixes() == {WEB})
+    async with announcing_web(graceful_restart=True) as (_, router):
         (hello,) = [each for each in router.connections[0] if isinstance(each, Open)]
         promised = hello.capabilities.graceful_restart  # the restart time is 120 s
         assert isinstance(promised, GracefulRestart)
@@ -269,9 +266,7 @@ async def test_cancellation_closes_without_a_notification() -> None:
 
 
 async def test_with_graceful_restart_close_sends_no_notification() -> None:
-    async with running() as (backend, router):
-        backend.apply([peer(port=router.port, graceful_restart=True)], {"tor": WEB_ROUTE}, NODE)
-        await until(lambda: router.prefixes() == {WEB})
+    async with announcing_web(graceful_restart=True) as (backend, router):
         before = len(router.connections[0])
         await backend.close()
         backend.apply([], {}, NODE)  # ignored after `close`
@@ -281,17 +276,13 @@ async def test_with_graceful_restart_close_sends_no_notification() -> None:
 
 @pytest.mark.parametrize("node", [replace(NODE, leaving=True), replace(NODE, without_speaker=True)])
 async def test_a_node_that_may_get_no_next_speaker_withdraws_in_spite_of_graceful_restart(node: Node) -> None:
-    async with running() as (backend, router):
-        backend.apply([peer(port=router.port, graceful_restart=True)], {"tor": WEB_ROUTE}, node)
-        await until(lambda: router.prefixes() == {WEB})
+    async with announcing_web(node, graceful_restart=True) as (backend, router):
         await backend.close()
         await until(lambda: router.notification(0) == SHUTDOWN)
 
 
 async def test_bfd_ends_the_session_and_it_tries_again() -> None:
-    async with running() as (backend, router):
-        backend.apply([peer(port=router.port)], {"tor": WEB_ROUTE}, NODE)
-        await until(lambda: router.prefixes() == {WEB})
+    async with announcing_web() as (backend, router):
         backend.handle_bfd(BfdChange("tor", "Down", failed=True, counters={}))
         await until(lambda: len(router.connections) == 2 and router.prefixes() == {WEB})
         assert router.notification(0) == BFD_DOWN
@@ -301,9 +292,7 @@ async def test_bfd_ends_the_session_and_it_tries_again() -> None:
 
 async def test_each_change_of_a_session_is_logged_once(caplog):
     caplog.set_level("INFO", logger="speaker")
-    async with running() as (backend, router):
-        backend.apply([peer(port=router.port)], {"tor": WEB_ROUTE}, NODE)
-        await until(lambda: router.prefixes() == {WEB})
+    async with announcing_web() as (backend, _):
         for state, failed in (("Up", False), ("Up", False), ("Down", True)):
             backend.handle_bfd(BfdChange("tor", state, failed=failed, counters={}))
         await until(lambda: session_states(backend) != {"tor": "Established"})
@@ -331,9 +320,7 @@ async def test_a_session_that_is_down_is_replaced_at_once_after_any_change(monke
 
 
 async def test_applying_the_same_peers_and_routes_costs_a_session_nothing(monkeypatch):
-    async with running() as (backend, router):
-        backend.apply([peer(port=router.port)], {"tor": WEB_ROUTE}, NODE)
-        await until(lambda: router.prefixes() == {WEB})
+    async with announcing_web() as (backend, router):
         with monkeypatch.context() as patch:
             patch.setattr(Driver, "send_changes", work := Mock())
             patch.setattr(Driver, "perform", work)

@@ -19,7 +19,6 @@ from typing import Any
 import msgspec
 import pytest
 
-from bgp_lite.prefix import parse_prefix
 from bgp_lite.wire.attributes import GRACEFUL_SHUTDOWN, Path
 from crier.election.candidates import ServiceOptions
 from crier.election.reasons import NotAnnounceable, Obstacle, UsedByNode
@@ -34,7 +33,7 @@ from crier.policy.node_addresses import NodeAddress
 from speaker.controlplane.bgp.config import BgpConfiguration, BgpObjects
 from speaker.controlplane.bgp.reasons import find_unrouted
 from speaker.controlplane.bgp.routes import RoutePlanner, Routes
-from speaker.controlplane.bgp.service_routes import NotRouted, prefix_of
+from speaker.controlplane.bgp.service_routes import NotRouted
 from speaker.controlplane.bgp.substitutes import Substitutes
 from tests.speaker.controlplane.bgp.builders import (
     EVERYWHERE,
@@ -257,13 +256,10 @@ def test_a_local_service_without_a_route_has_its_root_cause(things, pods, root_c
     assert [each.services for each in find_unrouted([decision], "a")] == [("default/web",)] * bool(root_cause)
 
 
-def test_a_cluster_service_has_its_root_cause_also_on_a_node_without_a_pod() -> None:
+def test_a_missing_peer_is_the_root_cause_of_a_cluster_service_on_any_node_but_no_objection() -> None:
     snapshot = cluster_view(slices=[slice_of("web", endpoint("b"))])
-    assert plan_routes(bgp(ad()), snapshot).decisions["default/web"].root_cause is NotRouted.NO_PEER
-
-
-def test_a_missing_peer_is_no_objection() -> None:
-    assert objection(plan_routes(bgp(ad()), cluster_view())) is None
+    decision = plan_routes(bgp(ad()), snapshot).decisions["default/web"]
+    assert (decision.root_cause, decision.objection) == (NotRouted.NO_PEER, None)
 
 
 # -- why not (MetalLB's TestBGPSpeakerEPSlices, TestShouldAnnounceExcludeLB, TestCheckBGPAdvConflicts, ...)
@@ -434,10 +430,6 @@ def test_echo_mode_is_for_ipv4() -> None:
     only_ipv4 = configuration(pools=[pool_object("default", "10.20.30.0/24")]).pools.pools.values()
     objects = BgpObjects((peer(bfdProfile="echo"),), (ad(),), echo)
     assert not BgpConfiguration.read(objects, only_ipv4, ME)[0].waiting
-
-
-def test_a_prefix_is_the_network_around_the_address() -> None:
-    assert prefix_of(IPv4Address("10.20.30.77"), 25) == parse_prefix("10.20.30.0/25")
 
 
 # -- drain

@@ -1,13 +1,13 @@
 """Tests which Services a node announces by ARP, and the changes that `AnnouncedServices.update` returns.
 
-The *plan* says which nodes may own each VIP.  The data plane elects the owners, and sends a report
-(*snapshot*) of the VIPs, which counts only for the plan with its generation: the numbers 1 to 10 here.
-`is_current`: such a report has come, and the speaker has joined gossip.  `vip_status` takes address and
-owner, and `announces` names the Services that this node owns.  `Announced` is (addresses, interfaces or ()
-for all).  `Assigned` begins an announcement, and `Withdrawn` (Service, addresses, MetalLB's reason, text)
-ends it; `no_successor`: no other node may announce the Service either.  A speaker *stands in* with proxy ARP
-for a node whose speaker is down.  The *status* is the ServiceL2Status of each Service, which the speaker
-writes from `announced.interfaces`, and from `stand_in_nodes` if it names another node.
+The *plan* says which nodes may own each VIP.  The data plane elects the owners, and sends a report, which
+counts only for the plan of the same generation.  The result `is_current` once such a report has come and the
+speaker has joined gossip.
+
+`Announced` is (addresses, interfaces or () for all).  `Assigned` begins an announcement, and `Withdrawn`
+(Service, addresses, MetalLB's reason, text) ends it, with `no_successor` if no other node may announce the
+Service either.  The speaker writes each ServiceL2Status (*status*) from `interfaces`, and from
+`stand_in_nodes` while it *stands in* with proxy ARP for a node whose speaker is down.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ ME, OTHER = "iris1", "iris2"
 
 
 class Node:
-    """The services that iris1 announces, and the snapshots of its data plane."""
+    """The services that iris1 announces, and the reports of its data plane."""
 
     def __init__(self) -> None:
         self.announced = AnnouncedServices(ME)
@@ -60,7 +60,7 @@ class Node:
         members = [MemberStatus(name, "192.0.2.1", 7946, "alive", reachable=True) for name in (ME, OTHER)]
         self.dataplane.store_report(Members(tuple(members), joined=True))
 
-    def report_vips(self, generation: int, *states: VipStatus) -> None:
+    def report_vips(self, *states: VipStatus, generation: int) -> None:
         self.dataplane.store_report(VipStatuses(generation, states))
 
     def update(self, l2_plan: L2Plan, generation: int) -> list[Change]:
@@ -68,6 +68,7 @@ class Node:
 
 
 def owned_here(address: str, *, missing: bool = False) -> VipStatus:
+    """Return the status of a VIP that iris1 owns, and announces only for the Service `web`."""
     return vip_status(address, ME, answering=True, missing_interfaces=missing, announces=("default/web",))
 
 
@@ -86,44 +87,51 @@ def planned(*ips: str, ready: bool = True, node_addresses=None, **advertisement)
     return plan(replace(world, node_addresses=node_addresses or {}), ME, ServiceOptions())
 
 
+def announcing(address: str, generation: int) -> Node:
+    node = Node()
+    node.report_vips(owned_here(address), generation=generation)
+    assert node.update(planned(address), generation) == [Assigned("default/web", (address,))]
+    return node
+
+
 def test_the_owner_announces_once_it_responds() -> None:
     node = Node()
-    assert node.update(planned("10.20.30.2"), 7) == []
+    assert node.update(planned("10.20.30.2"), generation=7) == []
     for states in ((), (owned_elsewhere("10.20.30.2"),)):
-        node.report_vips(7, *states)
-        assert node.update(planned("10.20.30.2"), 7) == []
-    node.report_vips(7, owned_here("10.20.30.2"))
-    assert node.update(planned("10.20.30.2"), 7) == [Assigned("default/web", ("10.20.30.2",))]
+        node.report_vips(*states, generation=7)
+        assert node.update(planned("10.20.30.2"), generation=7) == []
+    node.report_vips(owned_here("10.20.30.2"), generation=7)
+    assert node.update(planned("10.20.30.2"), generation=7) == [Assigned("default/web", ("10.20.30.2",))]
     assert node.announced.is_current
     assert node.announced.services == {"default/web": Announced(("10.20.30.2",), ())}
-    assert node.update(planned("10.20.30.2"), 7) == []
+    assert node.update(planned("10.20.30.2"), generation=7) == []
 
 
 def test_assigned_has_the_reason_of_the_takeover() -> None:
     node = Node()
-    node.report_vips(7, msgspec.structs.replace(owned_here("10.20.30.1"), why=f"no answer from {OTHER}"))
-    (assigned,) = node.update(planned("10.20.30.1"), 7)
+    node.report_vips(
+        msgspec.structs.replace(owned_here("10.20.30.1"), why=f"no answer from {OTHER}"), generation=7
+    )
+    (assigned,) = node.update(planned("10.20.30.1"), generation=7)
     assert assigned == Assigned("default/web", ("10.20.30.1",), f"no answer from {OTHER}")
 
 
 def test_a_node_that_still_responds_during_a_handover_no_longer_announces() -> None:
-    node = Node()
-    node.report_vips(7, owned_here("10.20.30.1"))
-    assert node.update(planned("10.20.30.1"), 7) == [Assigned("default/web", ("10.20.30.1",))]
-    node.report_vips(7, owned_elsewhere("10.20.30.1", answering=True))
-    assert node.update(planned("10.20.30.1"), 7) == [
+    node = announcing("10.20.30.1", generation=7)
+    node.report_vips(owned_elsewhere("10.20.30.1", answering=True), generation=7)
+    assert node.update(planned("10.20.30.1"), generation=7) == [
         Withdrawn("default/web", ("10.20.30.1",), "notOwner", "another node owns its addresses")
     ]
     assert node.announced.services == {}
 
 
-def test_a_snapshot_older_than_the_plan_changes_nothing() -> None:
+def test_a_report_older_than_the_plan_changes_nothing() -> None:
     node = Node()
-    node.report_vips(6, owned_here("10.20.30.2"))
-    assert node.update(planned("10.20.30.2"), 7) == []
-    node.report_vips(7, owned_here("10.20.30.2"))
-    assert node.update(planned("10.20.30.2"), 7) != []
-    assert node.update(planned("10.20.30.2"), 8) == []
+    node.report_vips(owned_here("10.20.30.2"), generation=6)
+    assert node.update(planned("10.20.30.2"), generation=7) == []
+    node.report_vips(owned_here("10.20.30.2"), generation=7)
+    assert node.update(planned("10.20.30.2"), generation=7) != []
+    assert node.update(planned("10.20.30.2"), generation=8) == []
     assert not node.announced.is_current
 
 
@@ -132,34 +140,30 @@ def test_of_services_that_share_an_address_only_those_in_the_report_are_announce
     slices = [slice_of(name, endpoint()) for name in ("web", "mail")]
     l2_plan = plan(view(services, slices, nodes(ME, OTHER), configuration(ad_object())), ME, ServiceOptions())
     node = Node()
-    node.report_vips(7, owned_here("10.20.30.2"))
-    assert node.update(l2_plan, 7) == [Assigned("default/web", ("10.20.30.2",))]  # `owned_here` omits mail
+    node.report_vips(owned_here("10.20.30.2"), generation=7)
+    assert node.update(l2_plan, generation=7) == [Assigned("default/web", ("10.20.30.2",))]
 
 
 def test_a_changed_address_is_withdrawn_and_announced_again() -> None:
-    node = Node()
-    node.report_vips(7, owned_here("10.20.30.2"))
-    node.update(planned("10.20.30.2"), 7)
-    node.report_vips(8, owned_here("10.20.30.5"))
-    assert node.update(planned("10.20.30.5"), 8) == [
+    node = announcing("10.20.30.2", generation=7)
+    node.report_vips(owned_here("10.20.30.5"), generation=8)
+    assert node.update(planned("10.20.30.5"), generation=8) == [
         Withdrawn("default/web", ("10.20.30.2",), "loadBalancerIPChanged", "its addresses changed"),
         Assigned("default/web", ("10.20.30.5",)),
     ]
 
 
 def test_a_withdrawal_has_the_reason_from_the_plan() -> None:
-    node = Node()
-    node.report_vips(7, owned_here("10.20.30.2"))
-    node.update(planned("10.20.30.2"), 7)
-    node.report_vips(8)  # a report without VIPs
-    (change,) = node.update(planned("10.20.30.2", ready=False), 8)
+    node = announcing("10.20.30.2", generation=7)
+    node.report_vips(generation=8)  # a report without VIPs
+    (change,) = node.update(planned("10.20.30.2", ready=False), generation=8)
     assert isinstance(change, Withdrawn)
     assert (change.reason, change.text) == ("notOwner", "no endpoint is ready or serving")
     assert change.no_successor
-    node.report_vips(9, owned_here("10.20.30.2"))
-    node.update(planned("10.20.30.2"), 9)
-    node.report_vips(10)
-    (change,) = node.update(L2Plan(), 10)  # an empty plan
+    node.report_vips(owned_here("10.20.30.2"), generation=9)
+    node.update(planned("10.20.30.2"), generation=9)
+    node.report_vips(generation=10)
+    (change,) = node.update(L2Plan(), generation=10)  # an empty plan
     assert isinstance(change, Withdrawn)
     assert change.reason == "serviceDeleted"
     assert not change.no_successor  # set only for a Service that still exists
@@ -169,14 +173,14 @@ def test_a_service_without_its_interfaces_is_not_announced() -> None:
     node = Node()
     l2_plan = planned("10.20.30.2", interfaces=["eth9"])
     without = owned_here("10.20.30.2", missing=True)  # iris1 owns the VIP, but has no eth9
-    node.report_vips(7, without)
-    assert node.update(l2_plan, 7) == [NoInterface("default/web", "10.20.30.2")]
-    assert node.update(l2_plan, 7) == []
+    node.report_vips(without, generation=7)
+    assert node.update(l2_plan, generation=7) == [NoInterface("default/web", "10.20.30.2")]
+    assert node.update(l2_plan, generation=7) == []
     assert node.announced.interfaces == {}
-    node.report_vips(7, owned_here("10.20.30.2"))
-    assert node.update(l2_plan, 7) == [Assigned("default/web", ("10.20.30.2",))]
-    node.report_vips(7, without)
-    withdrawn, lacking = node.update(l2_plan, 7)
+    node.report_vips(owned_here("10.20.30.2"), generation=7)
+    assert node.update(l2_plan, generation=7) == [Assigned("default/web", ("10.20.30.2",))]
+    node.report_vips(without, generation=7)
+    withdrawn, lacking = node.update(l2_plan, generation=7)
     assert isinstance(withdrawn, Withdrawn)
     assert (withdrawn.reason, lacking) == ("noInterface", NoInterface("default/web", "10.20.30.2"))
 
@@ -184,54 +188,50 @@ def test_a_service_without_its_interfaces_is_not_announced() -> None:
 def test_a_pattern_stands_for_the_interfaces_that_respond() -> None:
     node = Node()
     l2_plan = planned("10.20.30.2", interfaces=["bond*"])
-    node.report_vips(1, msgspec.structs.replace(owned_here("10.20.30.2"), interfaces=("bond1",)))
-    node.update(l2_plan, 1)
+    node.report_vips(msgspec.structs.replace(owned_here("10.20.30.2"), interfaces=("bond1",)), generation=1)
+    node.update(l2_plan, generation=1)
     assert node.announced.interfaces == {"default/web": ("bond1",)}
 
 
 def test_the_list_of_services_is_not_current_until_the_speaker_has_joined_gossip() -> None:
     node = Node()
     node.dataplane.store_report(Members((), joined=False))
-    node.report_vips(7)
-    node.update(planned("10.20.30.2"), 7)
+    node.report_vips(generation=7)
+    node.update(planned("10.20.30.2"), generation=7)
     assert not node.announced.is_current
 
 
 def test_new_interfaces_change_the_status_but_announce_nothing_again() -> None:
-    node = Node()
-    node.report_vips(7, owned_here("10.20.30.2"))
-    node.update(planned("10.20.30.2"), 7)
-    assert node.update(planned("10.20.30.2", interfaces=["eth1"]), 7) == []
+    node = announcing("10.20.30.2", generation=7)
+    assert node.update(planned("10.20.30.2", interfaces=["eth1"]), generation=7) == []
     assert node.announced.interfaces == {"default/web": ("eth1",)}
     assert node.announced.stand_in_nodes == {}
 
 
 def test_a_speaker_that_stands_in_writes_the_status_for_the_other_node() -> None:
     node = Node()
-    node.report_vips(7, vip_status("10.20.30.2", OTHER, stand_in_for=OTHER))
-    assert node.update(planned("10.20.30.2"), 7) == []
+    node.report_vips(vip_status("10.20.30.2", OTHER, stand_in_for=OTHER), generation=7)
+    assert node.update(planned("10.20.30.2"), generation=7) == []
     assert node.announced.stand_in_nodes == {"default/web": OTHER}
 
 
 def test_a_node_that_is_no_candidate_any_more_says_why() -> None:
-    node = Node()
-    node.report_vips(7, owned_here("10.20.30.2"))
-    node.update(planned("10.20.30.2"), 7)
-    node.report_vips(8, owned_elsewhere("10.20.30.2"))
-    (change,) = node.update(planned("10.20.30.2", nodeSelectors=on_node(OTHER)), 8)  # selects only iris2
+    node = announcing("10.20.30.2", generation=7)
+    node.report_vips(owned_elsewhere("10.20.30.2"), generation=8)
+    (change,) = node.update(planned("10.20.30.2", nodeSelectors=on_node(OTHER)), generation=8)
     assert (change.text, change.no_successor) == (NodeExclusion.NOT_SELECTED.text, False)
 
 
 def test_a_service_that_no_speaker_announces_is_reported_once(monkeypatch) -> None:
     node, user = Node(), NodeAddress(OTHER, "eth0")  # the VIP is also iris2's own address on eth0
-    node.report_vips(7)
+    node.report_vips(generation=7)
     used = planned("10.20.30.2", node_addresses={ip_address("10.20.30.2"): user})
     refusal = UsedByNode(ip_address("10.20.30.2"), user)
-    assert node.update(used, 7) == [AddressUsedByNode("default/web", refusal)]
-    assert node.update(used, 7) == []
-    assert node.update(planned("10.20.30.2"), 7) == []
+    assert node.update(used, generation=7) == [AddressUsedByNode("default/web", refusal)]
+    assert node.update(used, generation=7) == []
+    assert node.update(planned("10.20.30.2"), generation=7) == []
     monkeypatch.setattr(vip_room, "ROOM", 0)  # no VIP fits into the message to the data plane
-    assert node.update(planned("10.20.30.2"), 7) == [LeftOut("default/web")]
+    assert node.update(planned("10.20.30.2"), generation=7) == [LeftOut("default/web")]
 
 
 def test_a_label_that_gives_the_node_another_interface_changes_the_status() -> None:
@@ -240,10 +240,10 @@ def test_a_label_that_gives_the_node_another_interface_changes_the_status() -> N
         ad_object("b", interfaces=["eth1"], nodeSelectors=with_labels(rack="b")),
     )
     node, planner = Node(), L2Planner(ME, ServiceOptions())
-    node.report_vips(7, owned_here("10.20.30.2"))
+    node.report_vips(owned_here("10.20.30.2"), generation=7)
     for rack, interfaces in (("a", ("eth0",)), ("b", ("eth0", "eth1"))):
         world = view(
             [service("web", "10.20.30.2")], [slice_of("web", endpoint())], [builders.node(ME, rack=rack)], ads
         )
-        node.update(planner.plan(world), 7)
+        node.update(planner.plan(world), generation=7)
         assert node.announced.interfaces == {"default/web": interfaces}

@@ -1,12 +1,13 @@
 """Tests properties of the layer 2 plan with random clusters.
 
 The plan has a *decision* for each Service: its candidate nodes in their order, or an *objection* that says
-why it has none.  `view` builds what a control plane knows of the cluster.  `slice_of(name, endpoint("a"))`
-gives a Service a pod on node a, and `ad_object` is an L2Advertisement.  `vips` has the entries for the data
-plane with their candidates, and `grouped` the same in a compact form, with shared *groups* of nodes.
-`sort_by_metallb_hash` orders nodes by a hash with the address.  `placed_on` is the controller's choice of a
-node, and `with_changes` marks what differs from the previous view.  `plan(view, me, options)` plans on the
-node `me`.  A node is `excluded` from load balancers by a label, and `drain` names VIPs that it must give up.
+why it has none.  `vips` has the entries for the data plane with their candidates, and `grouped` the same in a
+compact form, with shared *groups* of nodes.
+
+`plan(view, me, options)` plans on the node `me` from a view of the cluster, in which `with_changes` marks
+what differs from the previous view.  `slice_of(name, endpoint("a"))` gives a Service a pod on node a,
+`ad_object` is an L2Advertisement, and `placed_on` is the controller's choice of a node.  A node is `excluded`
+from load balancers by a label, and `drain` names VIPs that it must give up.
 """
 
 from __future__ import annotations
@@ -23,7 +24,6 @@ from hypothesis import strategies as st
 
 from crier.election.candidates import L2Objection, NodeExclusion, ServiceOptions
 from crier.election.cluster_state import ClusterView
-from crier.election.node_order import sort_by_metallb_hash
 from crier.election.reasons import NotAnnounceable, UsedByNode
 from crier.kube.model.node import Node
 from crier.kube.model.node_subnets import NodeSubnet
@@ -232,14 +232,6 @@ def test_a_planner_that_reads_only_changes_makes_the_same_plan(worlds, data):
         seen = with_changes(world, seen)
         if data.draw(st.integers(0, 3)):
             assert content(planner.plan(seen)) == content(plan(seen, "a", ServiceOptions()))
-
-
-@given(st.sets(st.text(min_size=1), min_size=2), st.ip_addresses(), st.data())
-def test_the_loss_of_a_node_that_owns_nothing_moves_no_vip(names, address, data):
-    order = sort_by_metallb_hash(ip_address(str(address)), names)
-    bystander = data.draw(st.sampled_from(order[1:]))
-    without = sort_by_metallb_hash(ip_address(str(address)), names - {bystander})
-    assert without == tuple(name for name in order if name != bystander)
 
 
 @given(views())

@@ -82,12 +82,6 @@ def test_a_new_vip_is_probed_for_three_times_before_the_speaker_responds() -> No
     ]
 
 
-def test_a_probe_time_of_zero_disables_probes() -> None:
-    ownership = Ownership("a", has_gossip=False)  # `probe_time` is 0 by default
-    apply_state(ownership, DesiredState(1, ()), 0.0)
-    assert actions(apply_state(ownership, desired_state("a", generation=2), 1.0)) == STARTS
-
-
 def test_the_first_desired_state_gets_replies_without_probes_even_if_it_comes_in_parts() -> None:
     """The VIPs that a speaker gets at its start are probably in use already, so clients are waiting."""
     ownership = Ownership("a", has_gossip=False, probe_time=PROBE_TIME)

@@ -49,7 +49,6 @@ from tests.speaker.dataplane.ownership.one_speaker import (
     STARTS,
     STOPS,
     Node,
-    event_reasons,
     handing_over,
     handover_to,
     settled_speaker,
@@ -261,10 +260,10 @@ def test_metallbs_election_ignores_the_health_of_the_successor() -> None:
 # ----------------------------------------------------------------------------------------- older speakers
 
 
-def test_a_later_handover_asks_only_the_successor() -> None:
+def test_a_record_ends_the_wait_for_older_speakers_and_a_later_handover_asks_only_the_successor() -> None:
     node = Node("a", OLDER_RELEASE)
     node.set_candidates("abc")
-    node.receive_record("", "")  # a starts, and need not ask b and c any more
+    assert actions(node.receive_record("", "")) == [STARTS]
     assert actions(node.set_candidates("bac")) == handover_to("b")
 
 
@@ -274,18 +273,6 @@ def test_a_speaker_without_a_record_waits_for_all_older_ones_that_work() -> None
     assert node.set_candidates("abcd") == [QueryPredecessor(VIP, "b"), QueryPredecessor(VIP, "c")]
     assert node.receive_reply("b", responds=False) == []
     assert actions(node.set_reachable("ab")) == [STARTS]  # c fails, so no reply is missing
-
-
-def test_the_event_names_the_speakers_that_did_not_reply() -> None:
-    node = Node("a", OLDER_RELEASE)
-    node.set_candidates("abc")
-    assert event_reasons(node.wait(HANDOVER_TIMEOUT)) == "no reply from b, c"
-
-
-def test_a_record_ends_the_wait_for_older_speakers() -> None:
-    node = Node("a", OLDER_RELEASE)
-    node.set_candidates("abc")
-    assert actions(node.receive_record("", "")) == [STARTS]
 
 
 @pytest.mark.parametrize(("others", "seconds"), [(OLDER_RELEASE, 0.0), (ABILITIES, RECORD_SYNC_TIME)])

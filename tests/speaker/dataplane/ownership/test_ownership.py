@@ -99,11 +99,11 @@ def test_a_speaker_waits_for_its_bpf_program_until_a_timeout_or_the_failure_of_a
         assert actions(ownership.tick(5.0)) == []
         return ownership
 
-    assert actions(start().handle_first_contact(5.0)) == [StartResponding(VIP, None)]  # the program is ready
-    assert actions(start().tick(0.1 + BPF_READY_TIMEOUT)) == [StartResponding(VIP, None)]
+    assert actions(start().handle_first_contact(5.0)) == STARTS  # the program is ready
+    assert actions(start().tick(0.1 + BPF_READY_TIMEOUT)) == STARTS
     after_failure = start()
     assert actions(set_reachable(after_failure, {"b"}, 6.0)) == []  # c fails
-    assert actions(after_failure.tick(after_failure.next_deadline())) == [StartResponding(VIP, None)]
+    assert actions(after_failure.tick(after_failure.next_deadline())) == STARTS
     assert after_failure.next_deadline() > 6.0  # so it began at the failure, not at the timeout (5.1)
 
 
@@ -114,11 +114,11 @@ def test_a_starting_speaker_responds_when_it_has_joined_or_waited_long_enough() 
     ownership.handle_gossip_start(100.0)
     assert ownership.tick(100.0 + JOIN_TIMEOUT - 0.01) == []
     assert ownership.next_deadline() == 100.0 + JOIN_TIMEOUT
-    assert actions(ownership.tick(100.0 + JOIN_TIMEOUT)) == [StartResponding(VIP, None)]
+    assert actions(ownership.tick(100.0 + JOIN_TIMEOUT)) == STARTS
     joined = Ownership("a", has_gossip=True)
     apply_state(joined, desired_state("a"), 0.0)
     joined.handle_gossip_start(0.0)
-    assert actions(joined.handle_first_contact(0.2)) == [StartResponding(VIP, None)]
+    assert actions(joined.handle_first_contact(0.2)) == STARTS
     assert joined.handle_first_contact(0.3) == []
 
 
@@ -317,7 +317,7 @@ def test_a_speaker_does_not_respond_for_a_node_address_that_becomes_a_vip() -> N
 def test_a_node_without_working_interface_is_passed_over_until_it_has_one() -> None:
     ownership = joined_speaker("b", "a", "b", others={"a"})
     assert set_reachable(ownership, {"a"}, 1.0, unable={"a": {7}}) == [], "other interfaces than the VIP's"
-    assert actions(set_reachable(ownership, {"a"}, 2.0, unable={"a": {0}})) == [StartResponding(VIP, None)]
+    assert actions(set_reachable(ownership, {"a"}, 2.0, unable={"a": {0}})) == STARTS
     assert actions(set_reachable(ownership, {"a"}, 3.0, unable={})) == [
         StopGratuitous(VIP),
         QuerySuccessor(VIP, "a"),
@@ -330,7 +330,7 @@ def test_a_node_that_loses_its_own_interfaces_stops_at_once(others: set[str]) ->
     effects = set_reachable(ownership, others, 1.0, unable={"a": {0}})
     assert actions(effects) == [StopResponding(VIP)]
     assert ownership.handle_frame(VIP, SPEAKER_B, 1.1) == [], "the new owner causes no conflict"
-    assert actions(set_reachable(ownership, {"b"}, 9.0, unable={})) == [StartResponding(VIP, None)]
+    assert actions(set_reachable(ownership, {"b"}, 9.0, unable={})) == STARTS
 
 
 def test_without_gossip_a_broken_interface_moves_no_vip() -> None:

@@ -1,21 +1,20 @@
 """Tests what the records decide: who responds for a VIP after failures, returns and partitions.
 
-A VIP's `Record` is (version, owning `node`, responding `speaker`); gossip spreads it, and the highest wins.
-`joined_speaker(me, *candidates, others=...)` has one VIP, by default with only `me` as a candidate.  The
-first candidate responds at once, with version 1; a speaker that does not respond is `Idle`.  `set_reachable`
-says which peers gossip reaches, and `apply_state` sets the candidates; both take the time last.  `actions`
-are effects without events, records and a takeover's gratuitous ARP.  `record_receivers` has None for all.
-`away` nodes work without their speaker; `speakers` has the abilities of all peers, even lost ones.  `tiers`
-has the sizes of the groups of equally good candidates, the best first.  Within a tier, a working owner keeps
-the VIP until the API names another first candidate.
+A VIP's `Record` is (version, owning `node`, responding `speaker`).  Gossip spreads it, and the highest wins.
+`handle_records(records, now, sender)` has no sender in the periodic push/pull.  A record with "" *releases*
+the VIP.  `tiers` has the sizes of the groups of equally good candidates, the best first.  Within a tier, a
+working owner keeps the VIP until the API names another first candidate.  After a failure, each candidate has
+a *turn* of `TURN_TIMEOUT`, 0.5 s.  A *stand-in* does proxy ARP for an `away` node, which works without its
+speaker.
 
-`handle_records(records, now, sender)` has no sender in gossip's periodic push/pull.  After a failure, each
-candidate has a *turn* of `TURN_TIMEOUT`, 0.5 s.  In a handover, the owner sends `QuerySuccessor`; the
-successor gets this *offer* in `handle_query`, which returns (VIPs for which it responds, effects), and starts
-after `OFFER_DELAY`.  With `wants_to_start`, the query is `QueryPredecessor`, "do you respond?", whose answer
-goes to `handle_reply`.  A *stand-in* does proxy ARP for an away node.  An `OLDER_RELEASE` keeps no records,
-and `Ability(0)` is MetalLB.  `unable` names the networks on which a node has no interface; the VIP's is 0.  A
-record with "" *releases* the VIP.  `handle_first_contact` lets a new speaker respond.
+In a handover, the owner sends `QuerySuccessor`.  The successor gets this *offer* in `handle_query`, which
+returns (VIPs for which it responds, effects), and starts after `OFFER_DELAY`.
+
+`joined_speaker(me, *candidates, others=...)` has one VIP, by default with only `me` as a candidate.  The
+first candidate responds at once, with version 1; a bare `Ownership` waits for `handle_first_contact`.
+`set_reachable` says which peers gossip reaches (its `speakers` include lost ones), and `apply_state` sets the
+candidates; both take the time.  `actions` are effects without events, records and a takeover's gratuitous
+ARP.  In `record_receivers`, None stands for all.
 """
 
 from __future__ import annotations
@@ -50,6 +49,7 @@ from speaker.dataplane.ownership.state import Idle, StandingIn, Waiting
 from speaker.dataplane.peers.metadata import ABILITIES, Ability
 from speaker.dataplane.peers.sender import Sender
 from speaker.ipc.messages import DesiredState
+from tests.speaker.dataplane.ownership.one_speaker import METALLB, event_reasons
 from tests.speaker.ownership_helpers import (
     MAC,
     OLDER_RELEASE,
@@ -174,6 +174,7 @@ def test_a_vip_moves_to_a_better_tier_and_without_tiers_to_the_first_candidate()
 
 
 def test_a_node_without_an_interface_says_that_nobody_has_the_vip() -> None:
+    """`unable` names the networks on which a node has no interface; the VIP's is 0."""
     ownership = joined_speaker("a", "a", "b", others={"b"}, tiers=(2,))
     effects = set_reachable(ownership, {"b"}, 1.0, unable={"a": {0}})
     assert (actions(effects), record_receivers(effects)) == ([StopResponding(VIP)], [None])
@@ -334,6 +335,8 @@ def test_an_owner_that_stops_without_a_handover_tells_why() -> None:
 
 
 # ------------------------------------------------------------------------------ speakers that keep no records
+# These are the `OLDER_RELEASE` and `METALLB`.  Before it starts, a speaker asks the former whether it
+# responds.  This `QueryPredecessor` arrives with `wants_to_start`, and its answer goes to `handle_reply`.
 
 
 def starting(**speakers: Ability) -> Ownership:
@@ -354,18 +357,19 @@ def test_a_new_speaker_leaves_the_vip_to_an_older_one_until_that_hands_it_over()
     assert actions(ownership.tick(3.0 + OFFER_DELAY)) == STARTS
 
 
-def test_a_new_speaker_responds_if_the_older_ones_do_not_reply() -> None:
-    ownership = starting(a=OLDER_RELEASE)
+def test_a_new_speaker_responds_if_the_older_ones_do_not_reply_and_names_them_in_its_event() -> None:
+    ownership = starting(a=OLDER_RELEASE, c=OLDER_RELEASE)
     ownership.handle_first_contact(0.0)
     while (now := ownership.next_deadline()) < HANDOVER_TIMEOUT:
-        assert actions(ownership.tick(now)) == [QueryPredecessor(VIP, "a")]
-    assert actions(ownership.tick(now)) == STARTS
+        assert actions(ownership.tick(now)) == [QueryPredecessor(VIP, "a"), QueryPredecessor(VIP, "c")]
+    effects = ownership.tick(HANDOVER_TIMEOUT)
+    assert (actions(effects), event_reasons(effects)) == (STARTS, "no reply from a, c")
 
 
 def test_speakers_of_metallb_are_not_asked() -> None:
     """They stop as soon as their election names another node."""
-    assert actions(starting(a=Ability(0)).handle_first_contact(0.0)) == STARTS
-    ownership = starting(a=Ability(0))
+    assert actions(starting(a=METALLB).handle_first_contact(0.0)) == STARTS
+    ownership = starting(a=METALLB)
     ownership.handle_records([(VIP, Record(5, "a", "a"))], 0.0)
     assert actions(ownership.handle_first_contact(0.0)) == STARTS
 

@@ -17,7 +17,7 @@ from memberlist import Keyring, metallb_key
 from speaker.dataplane.peers import key_rotation
 from speaker.dataplane.peers.key_rotation import FORGET_AFTER, MAX_RETIRED, READ_INTERVAL, USE_AFTER, Rotation
 
-OLD, NEW, NEXT = (bytes([number]) * 32 for number in range(3))
+OLD, NEW = (bytes([number]) * 32 for number in range(2))
 
 
 def keys_of(ring: Keyring) -> list[bytes]:
