@@ -78,9 +78,10 @@ class Peer:
 pool = st.sampled_from(
     [parse_prefix(f"192.0.2.{n}") for n in range(6)] + [parse_prefix(f"2001:db8::{n}") for n in range(6)]
 )
+paths_with_next_hop = paths.map(lambda path: replace(path, next_hop=IPV6_HOP))
 steps = st.lists(
     st.one_of(
-        st.tuples(st.just("announce"), pool, paths | paths.map(lambda path: replace(path, next_hop=IPV6_HOP))),
+        st.tuples(st.just("announce"), pool, paths | paths_with_next_hop),
         st.tuples(st.just("withdraw"), pool, st.none()),
         st.tuples(st.just("read some"), st.integers(0, 4), st.none()),
         st.tuples(st.just("refresh"), st.sampled_from(Family), st.none()),

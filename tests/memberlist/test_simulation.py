@@ -129,8 +129,7 @@ def test_a_crash_is_detected_in_a_lossy_network(seed: int) -> None:
     simulation.run(5.0)
     assert first_reports(simulation, Unreachable) == {}
     simulation.crash("n3")
-    simulation.run(1.0)
-    assert set(first_reports(simulation, Unreachable)) == {(who, "n3") for who in simulation.running}
+    assert max(wait_until_unreachable(simulation, "n3")) <= 1.0
 
 
 # ----------------------------------------------------------------------------------- false alarms
@@ -506,12 +505,8 @@ def test_repeated_crashes_are_detected_equally_fast(seed: int) -> None:
     simulation = start_cluster(seed, 3)
     for _ in range(5):
         simulation.log.clear()
-        at = simulation.now
         simulation.crash("n2")
-        simulation.run(1.0)
-        unreachable = first_reports(simulation, Unreachable)
-        assert set(unreachable) == {("n0", "n2"), ("n1", "n2")}
-        assert max(unreachable.values()) - at < DETECTION_TIME
+        assert max(wait_until_unreachable(simulation, "n2")) < DETECTION_TIME
         simulation.start("n2")
         simulation.join("n2", "n0")
         assert simulation.run_until(lambda: all_agree(simulation), limit=5.0)

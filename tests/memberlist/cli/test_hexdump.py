@@ -31,7 +31,6 @@ from memberlist.cli.pcap import MAX_CAPTURE
 ETHER = Ether(src="02:00:00:00:00:01", dst="02:00:00:00:00:02")
 """Without addresses, scapy would ask the host's network for them, and wait for the answer."""
 
-ROOT = Path(__file__).resolve().parents[3]
 UPDATE = bytes.fromhex("ff" * 16 + "003002000000144001010040020602010000fbf4400304c000020120c000020a")
 """A BGP message."""
 NACK = bytes.fromhex("0b81a55365714e6f08")

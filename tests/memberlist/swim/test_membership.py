@@ -1,17 +1,15 @@
 """Tests the rules by which a member becomes alive, suspect, dead or left.
 
-`start_table` returns the `MemberTable` of the member "me", and `table_with_x` one that also knows x.  Each
-method of the table takes a message and the time, and returns broadcasts and events.  The number in `Alive`,
-`Suspect` and `Dead` is the member's incarnation, the version of its state; `Dead(1, "x", "y")` means that y
-declares x dead, and `Dead(1, "x", "x")` that x leaves.  A member *refutes* such a message about itself with a
-higher incarnation.
+Each method of the `MemberTable` takes a message and the time, and returns broadcasts and events.  The number
+in a message is the member's incarnation, the version of its state.  `Dead(1, "x", "y")` means that y declares
+x dead, and `Dead(1, "x", "x")` that x leaves.  A member *refutes* such a message about itself with a higher
+incarnation.  In a cluster of two, a suspect has 4 s for that, and gets two notices in the last 0.5 s; in a
+larger one it has longer, until other members confirm the suspicion.
 
-In a cluster of two, a suspect has 4 s to refute, and gets two notices in the last 0.5 s; in a larger one it
-has longer, until other members confirm the suspicion.  Incarnations have 32 bits, so a forged high one could
-never be exceeded.  Accusations above `MAX_ACCUSED_INCARNATION` are therefore ignored, and alive messages may
-go beyond it only in steps of `MAX_STEP`.  `Unrefutable` says that others may believe a higher one about "me",
-which must then start an `IncarnationReset`: it leaves, and returns with a low incarnation, at first on
-another port (`detour_port`).  `meta` is the application's metadata of a member.
+Incarnations have 32 bits, so a forged high one could never be exceeded.  Accusations above
+`MAX_ACCUSED_INCARNATION` are therefore ignored, and alive messages may go beyond it only in steps of
+`MAX_STEP`.  `Unrefutable` says that others may believe a higher one about "me", which must then start an
+`IncarnationReset`: it leaves, and returns with a low incarnation, at first on another port (`detour_port`).
 """
 
 import dataclasses
@@ -38,7 +36,7 @@ from memberlist.swim.table import (
 )
 from memberlist.wire.messages import Alive, Dead, PushNodeState, State, Suspect
 
-ME, X = bytes((10, 0, 0, 1)), bytes((10, 0, 0, 2))
+ME, X, OTHER = (bytes((10, 0, 0, number)) for number in (1, 2, 3))
 
 
 def start_table(**settings: Any) -> MemberTable:
@@ -54,6 +52,15 @@ def alive(incarnation: int = 1, name: str = "x", addr: bytes = X, **changes: Any
 def events_of(effects: list[MembershipEffect]) -> list[MemberEvent]:
     not_events = Broadcast | Refutation | NotifySuspect | Unrefutable
     return [effect for effect in effects if not isinstance(effect, not_events)]
+
+
+def event_types(effects: list[MembershipEffect]) -> list[type]:
+    return [type(event) for event in events_of(effects)]
+
+
+def add_members(table: MemberTable, count: int) -> None:
+    for number in range(count):
+        table.alive(alive(name=f"n{number}", addr=bytes((10, 0, 1, number))), 0.0)
 
 
 def table_with_x(**settings: Any) -> MemberTable:
@@ -77,7 +84,7 @@ def test_a_new_member_is_broadcast() -> None:
     table = start_table()
     effects = table.alive(alive(), 1.0)
     assert effects[0] == Broadcast("x", alive())
-    assert [type(event) for event in events_of(effects)] == [Joined]
+    assert event_types(effects) == [Joined]
     assert table.members["x"].ip_and_port == ("10.0.0.2", 7946)
 
 
@@ -87,7 +94,7 @@ def test_alive_again_needs_a_higher_incarnation() -> None:
     assert table.alive(alive(1), 2.0) == []
     assert table.members["x"].state is State.SUSPECT
     effects = table.alive(alive(2), 3.0)
-    assert [type(event) for event in events_of(effects)] == [Refuted]
+    assert event_types(effects) == [Refuted]
     assert table.members["x"].changed_at == 3.0
     assert table.next_deadline() == float("inf")
 
@@ -101,7 +108,7 @@ def test_a_higher_incarnation_while_alive_is_no_event() -> None:
 
 def test_changed_metadata_is_an_update() -> None:
     table = table_with_x()
-    assert [type(event) for event in events_of(table.alive(alive(2, meta=b"new"), 1.0))] == [Updated]
+    assert event_types(table.alive(alive(2, meta=b"new"), 1.0)) == [Updated]
     assert table.members["x"].meta == b"new"
 
 
@@ -141,7 +148,7 @@ def test_port_0_means_our_own_port() -> None:
 
 def test_another_address_is_a_conflict_while_the_owner_lives() -> None:
     table = table_with_x()
-    effects = table.alive(alive(9, addr=bytes((10, 0, 0, 3))), 1.0)
+    effects = table.alive(alive(9, addr=OTHER), 1.0)
     (conflict,) = effects
     assert isinstance(conflict, Conflict)
     assert (conflict.node.name, conflict.node.address, conflict.other_address) == (
@@ -150,7 +157,7 @@ def test_another_address_is_a_conflict_while_the_owner_lives() -> None:
         "10.0.0.3",
     )
     assert table.members["x"].incarnation == 1
-    assert table.alive(alive(9, addr=bytes((10, 0, 0, 3))), 1.5) == [], "reported once a second"
+    assert table.alive(alive(9, addr=OTHER), 1.5) == [], "reported once a second"
     assert table.alive(alive(9, addr=bytes((10, 0, 0, 4))), 1.6) != [], "a third address is reported at once"
     assert table.alive(alive(9, addr=bytes((10, 0, 0, 4))), 2.7) != []
 
@@ -173,20 +180,18 @@ def test_an_ipv4_mapped_address_counts_as_another_address() -> None:
 def test_another_address_may_take_a_dead_members_name_only_after_the_reclaim_time() -> None:
     table = table_with_x(dead_node_reclaim_time=10.0)
     table.dead(Dead(1, "x", "y"), 1.0)
-    other = bytes((10, 0, 0, 3))
-    assert isinstance(table.alive(alive(1, addr=other), 5.0)[0], Conflict)
-    effects = table.alive(alive(1, addr=other), 12.0)
-    assert [type(event) for event in events_of(effects)] == [Joined]
+    assert isinstance(table.alive(alive(1, addr=OTHER), 5.0)[0], Conflict)
+    effects = table.alive(alive(1, addr=OTHER), 12.0)
+    assert event_types(effects) == [Joined]
     assert table.members["x"].ip_and_port == ("10.0.0.3", 7946)
 
 
 def test_an_unreachable_member_may_return_from_another_address() -> None:
     """`watch` is the fast failure detector, which marks a member unreachable long before it is dead."""
     table = table_with_x(watch=True)
-    other = bytes((10, 0, 0, 3))
-    assert isinstance(table.alive(alive(5, addr=other), 1.0)[0], Conflict), "both are alive"
+    assert isinstance(table.alive(alive(5, addr=OTHER), 1.0)[0], Conflict), "both are alive"
     table.members["x"].unreachable = True
-    assert table.alive(alive(5, addr=other), 1.1) != []
+    assert table.alive(alive(5, addr=OTHER), 1.1) != []
     assert table.members["x"].ip_and_port == ("10.0.0.3", 7946)
     table.members["x"].unreachable = False  # in a real member, the table's caller clears it on that message
     assert table.alive(alive(1), 1.2) == [], "gossip from before the move is no conflict"
@@ -196,7 +201,7 @@ def test_an_unreachable_member_may_return_from_another_address() -> None:
 def test_with_the_fast_failure_detector_a_dead_member_may_change_its_address_at_once() -> None:
     table = table_with_x(watch=True)
     table.dead(Dead(1, "x", "y"), 1.0)
-    table.alive(alive(5, addr=bytes((10, 0, 0, 3))), 1.1)
+    table.alive(alive(5, addr=OTHER), 1.1)
     assert table.members["x"].ip_and_port == ("10.0.0.3", 7946)
 
 
@@ -215,9 +220,9 @@ def test_an_accusation_that_could_not_be_refuted_is_ignored() -> None:
 def test_a_member_that_left_may_return_from_another_address_with_a_lower_incarnation() -> None:
     table = table_with_x()
     table.alive(alive(7), 0.5)
-    table.dead(Dead(7, "x", "x"), 1.0)
-    effects = table.alive(alive(1, addr=bytes((10, 0, 0, 3))), 2.0)
-    assert [type(event) for event in events_of(effects)] == [Joined]
+    assert event_types(table.dead(Dead(7, "x", "x"), 1.0)) == [Left]
+    effects = table.alive(alive(1, addr=OTHER), 2.0)
+    assert event_types(effects) == [Joined]
     assert table.members["x"].incarnation == 1
 
 
@@ -305,7 +310,7 @@ def test_after_leaving_messages_about_us_are_ignored() -> None:
     table = table_with_x()
     effects = table.leave(1.0)
     assert effects[0] == Broadcast("me", Dead(1, "me", "me"))
-    assert [type(event) for event in events_of(effects)] == [Left]
+    assert event_types(effects) == [Left]
     for message in (Dead(5, "me", "y"), Dead(5, "me", "me")):
         assert table.dead(message, 2.0) == []
     assert table.suspect(Suspect(5, "me", "y"), 2.0) == []
@@ -317,7 +322,7 @@ def test_an_update_raises_the_incarnation() -> None:
     table = start_table()
     effects = table.update(b"new")
     assert effects[0] == Broadcast("me", Alive(2, "me", ME, 7946, b"new"))
-    assert [type(event) for event in events_of(effects)] == [Updated]
+    assert event_types(effects) == [Updated]
 
 
 # ----------------------------------------------------------------------------------- suspect, dead
@@ -327,7 +332,7 @@ def test_a_suspect_is_dead_when_its_timeout_ends() -> None:
     table = table_with_x()
     effects = table.suspect(Suspect(1, "x", "y"), 10.0)
     assert effects[0] == Broadcast("x", Suspect(1, "x", "y"))
-    assert [type(event) for event in events_of(effects)] == [Suspected]
+    assert event_types(effects) == [Suspected]
     warning = [NotifySuspect(table.members["x"], Suspect(1, "x", "me"))]
     for at in (13.5, 13.75):
         assert table.next_deadline() == at, "the suspect gets two notices in the last 0.5 s"
@@ -337,13 +342,12 @@ def test_a_suspect_is_dead_when_its_timeout_ends() -> None:
     assert table.tick(13.9) == []
     effects = table.tick(14.0)
     assert effects[0] == Broadcast("x", Dead(1, "x", "me"))
-    assert [type(event) for event in events_of(effects)] == [Died]
+    assert event_types(effects) == [Died]
 
 
 def test_a_suspect_is_notified_before_a_late_confirmation_kills_it() -> None:
     table = table_with_x()
-    for number in range(10):
-        table.alive(alive(name=f"n{number}", addr=bytes((10, 0, 1, number))), 0.0)
+    add_members(table, 10)
     table.suspect(Suspect(1, "x", "me"), 0.0)
     for confirmer in ("n1", "n2"):
         table.suspect(Suspect(1, "x", confirmer), 10.0)
@@ -355,14 +359,14 @@ def test_a_suspect_is_notified_before_a_late_confirmation_kills_it() -> None:
     assert table.next_deadline() == 11.25
     assert table.tick(11.25) == warning
     assert table.tick(11.49) == []
-    assert [type(event) for event in events_of(table.tick(11.5))] == [Died]
+    assert event_types(table.tick(11.5)) == [Died]
 
 
 def test_a_suspect_that_refutes_after_the_notice_stays_alive() -> None:
     table = table_with_x()
     table.suspect(Suspect(1, "x", "y"), 10.0)
     assert table.tick(13.5) != []
-    assert [type(event) for event in events_of(table.alive(alive(2), 13.6))] == [Refuted]
+    assert event_types(table.alive(alive(2), 13.6)) == [Refuted]
     assert table.next_deadline() == float("inf")
 
 
@@ -377,8 +381,7 @@ def test_suspicions_of_unknown_dead_and_newer_members_are_ignored() -> None:
 
 def test_a_new_confirmation_is_broadcast() -> None:
     table = table_with_x()
-    for number in range(10):
-        table.alive(alive(name=f"n{number}", addr=bytes((10, 0, 1, number))), 0.0)
+    add_members(table, 10)
     table.suspect(Suspect(1, "x", "a"), 0.0)
     late = table.next_deadline()
     assert table.suspect(Suspect(1, "x", "a"), 1.0) == []
@@ -396,12 +399,12 @@ def test_a_suspicion_can_be_delayed() -> None:
 def test_a_second_dead_message_is_ignored() -> None:
     table = table_with_x()
     assert table.dead(Dead(1, "nobody", "y"), 1.0) == []
-    assert [type(e) for e in events_of(table.dead(Dead(1, "x", "y"), 1.0))] == [Died]
+    assert event_types(table.dead(Dead(1, "x", "y"), 1.0)) == [Died]
     assert table.dead(Dead(1, "x", "y"), 2.0) == []
     assert table.dead(Dead(2, "x", "x"), 2.0) == []
     assert table.members["x"].state is State.DEAD
     assert table.alive(alive(1), 3.0) == [], "the same incarnation stays dead"
-    assert [type(e) for e in events_of(table.alive(alive(2), 3.0))] == [Joined]
+    assert event_types(table.alive(alive(2), 3.0)) == [Joined]
 
 
 def test_an_outdated_dead_message_is_ignored() -> None:
@@ -409,11 +412,6 @@ def test_an_outdated_dead_message_is_ignored() -> None:
     table.alive(alive(10), 0.0)
     assert table.dead(Dead(1, "x", "y"), 1.0) == []
     assert table.members["x"].state is State.ALIVE
-
-
-def test_a_leave_is_not_a_death() -> None:
-    table = table_with_x()
-    assert [type(e) for e in events_of(table.dead(Dead(1, "x", "x"), 1.0))] == [Left]
 
 
 # --------------------------------------------------------------------------------- merge, probe, remove
@@ -456,8 +454,7 @@ def test_dead_members_in_a_push_pull_become_suspects() -> None:
 
 def test_each_round_probes_every_member_once() -> None:
     table = start_table()
-    for number in range(5):
-        table.alive(alive(name=f"n{number}", addr=bytes((10, 0, 1, number))), 0.0)
+    add_members(table, 5)
     table.dead(Dead(1, "n4", "y"), 0.0)
     while table.next_to_probe(0.0) is not None and table._next_probe < len(table._probe_order):
         pass  # finish the first round, whose order is partly random
@@ -465,9 +462,9 @@ def test_each_round_probes_every_member_once() -> None:
     assert sorted(probed) == ["n0", "n1", "n2", "n3"]
 
 
-def test_with_one_other_member_no_probe_is_lost() -> None:
+def test_the_only_other_member_gets_every_probe_and_is_never_removed_for_its_age() -> None:
     table = table_with_x()
-    assert all(table.next_to_probe(float(second)) is table.members["x"] for second in range(20))
+    assert [table.next_to_probe(hour * 3600.0).name for hour in range(20)] == ["x"] * 20
 
 
 def test_a_single_member_probes_no_other() -> None:
@@ -476,7 +473,7 @@ def test_a_single_member_probes_no_other() -> None:
 
 def test_a_new_round_of_probes_removes_the_members_that_died_or_left_over_30_s_ago() -> None:
     table = table_with_x()
-    table.alive(alive(name="y", addr=bytes((10, 0, 0, 3))), 0.0)
+    table.alive(alive(name="y", addr=OTHER), 0.0)
     table.dead(Dead(1, "x", "z"), 0.0)
     table.dead(Dead(1, "y", "y"), 25.0)
     for _ in range(4):  # more calls than members, so a new round begins
@@ -489,8 +486,7 @@ def test_a_new_round_of_probes_removes_the_members_that_died_or_left_over_30_s_a
 
 def test_a_sample_has_different_other_members() -> None:
     table = start_table()
-    for number in range(8):
-        table.alive(alive(name=f"n{number}", addr=bytes((10, 0, 1, number))), 0.0)
+    add_members(table, 8)
     chosen = [member.name for member in table.sample(3, lambda member: member.name != "n0")]
     assert len(set(chosen)) == 3
     assert not {"me", "n0"} & set(chosen)
@@ -535,8 +531,7 @@ def test_any_messages_keep_incarnations_growing_and_us_alive(steps: list[tuple[A
 @pytest.mark.parametrize("eligible_count", [2, 40])
 def test_a_sample_of_a_large_cluster_is_full_and_has_only_eligible_others(eligible_count: int) -> None:
     table = start_table()
-    for number in range(60):
-        table.alive(alive(name=f"n{number}"), 0.0)
+    add_members(table, 60)
     eligible = {"me", *(f"n{number}" for number in range(eligible_count))}
     for _ in range(50):
         names = {member.name for member in table.sample(2, lambda member: member.name in eligible)}
@@ -594,8 +589,3 @@ def test_a_member_may_not_move_out_of_the_allowed_networks() -> None:
     table = table_with_x(cidrs_allowed=(ipaddress.ip_network("10.0.0.0/24"),))
     table.dead(Dead(1, "x", "x"), 0.0)
     assert table.alive(alive(2, addr=bytes((192, 0, 2, 1))), 0.0) == []
-
-
-def test_a_living_member_is_never_removed_for_its_age() -> None:
-    table = table_with_x()
-    assert [table.next_to_probe(1e6).name for _ in range(3)] == ["x"] * 3

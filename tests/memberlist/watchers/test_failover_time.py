@@ -25,10 +25,6 @@ from tests.memberlist.simulated_cluster import (
 )
 
 
-def start_with_host_pings(seed: int, size: int, **settings: Any) -> Simulation:
-    return start_cluster(seed, size, ping_hosts=True, **settings)
-
-
 class TimesByName(Delegate):
     def __init__(self, times: dict[str, float]) -> None:
         self._times = times
@@ -66,8 +62,7 @@ def test_a_time_out_of_range_or_without_watchers_is_refused(settings: dict[str, 
 def test_all_members_know_of_a_failure_after_the_failover_time(
     seed: int, size: int, failover_time: float
 ) -> None:
-    simulation = start_with_host_pings(seed, size, failover_time=failover_time)
-    simulation.log.clear()
+    simulation = start_cluster(seed, size, ping_hosts=True, failover_time=failover_time)
     began = simulation.now
     simulation.crash("n1")
     simulation.run(failover_time + 0.015)  # the votes reach most members with a delay of 10 ms
@@ -85,8 +80,7 @@ def test_all_members_know_of_a_failure_after_the_failover_time(
 @pytest.mark.parametrize(("failover_time", "pause"), [(2.0, 1.5), (10.0, 8.0)])
 def test_a_long_time_bridges_a_pause(seed: int, size: int, failover_time: float, pause: float) -> None:
     """SWIM alone would declare the member dead after five seconds."""
-    simulation = start_with_host_pings(seed, size, failover_time=failover_time)
-    simulation.log.clear()
+    simulation = start_cluster(seed, size, ping_hosts=True, failover_time=failover_time)
     simulation.pause("n1", pause)
     simulation.run(pause + 2 * failover_time)
     assert not first_reports(simulation, Unreachable)
@@ -95,15 +89,14 @@ def test_a_long_time_bridges_a_pause(seed: int, size: int, failover_time: float,
 
 @for_each_seed
 def test_a_long_time_does_not_delay_the_end_of_a_process(seed: int) -> None:
-    simulation = start_with_host_pings(seed, 3, failover_time=10.0)
+    simulation = start_cluster(seed, 3, ping_hosts=True, failover_time=10.0)
     simulation.kill("n1")
     assert max(wait_until_unreachable(simulation, "n1")) < 0.05  # its kernel closes the watchers' connections
 
 
 @for_each_seed
 def test_a_short_time_gives_a_busy_process_as_long_as_the_default(seed: int) -> None:
-    simulation = start_with_host_pings(seed, 3, failover_time=0.02)
-    simulation.log.clear()
+    simulation = start_cluster(seed, 3, ping_hosts=True, failover_time=0.02)
     for _ in range(20):
         simulation.freeze("n1", 0.14)  # the default allows 0.16 s
         simulation.run(0.4)
@@ -143,7 +136,7 @@ def test_a_slow_network_is_not_measured_again_and_again() -> None:
 @for_each_seed
 def test_the_application_can_change_the_time_of_one_member(seed: int) -> None:
     times: dict[str, float] = {}
-    simulation = start_with_host_pings(seed, 4, delegate=lambda _: TimesByName(times))
+    simulation = start_cluster(seed, 4, ping_hosts=True, delegate=lambda _: TimesByName(times))
     times |= {"n1": 0.02, "n2": 2.0}  # the failover times that all members apply to these two
     simulation.run(2.0)
     simulation.log.clear()

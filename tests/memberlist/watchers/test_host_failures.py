@@ -11,7 +11,6 @@ pair (reporter, subject).  `wait_until_unreachable` returns the seconds after wh
 """
 
 from collections.abc import Collection, Iterable
-from typing import Any
 
 import pytest
 
@@ -32,14 +31,16 @@ from tests.memberlist.simulated_cluster import (
 )
 
 
-def start_with_host_pings(seed: int, size: int, **settings: Any) -> Simulation:
-    return start_cluster(seed, size, ping_hosts=True, **settings)
+def close_idle_connections(simulation: Simulation) -> None:
+    for host in simulation.hosts.values():
+        for address in host.connections:
+            simulation._change_connection(host, address, is_open=False)
 
 
 @for_each_seed
 @pytest.mark.parametrize("size", [2, 3, 4, 12])
 def test_the_failure_of_a_host_is_detected_in_about_100_ms(seed: int, size: int) -> None:
-    simulation = start_with_host_pings(seed, size)
+    simulation = start_cluster(seed, size, ping_hosts=True)
     simulation.crash("n1")
     seconds = wait_until_unreachable(simulation, "n1")
     # A watcher votes 56 ms after the host's first unanswered ping, which leaves within one interval (40 ms).
@@ -56,7 +57,7 @@ def test_those_that_need_a_vote_get_it_first(seed: int) -> None:
         def inform_first(self, name: str) -> Collection[str]:
             return must_act if name == "n1" else []
 
-    simulation = start_with_host_pings(seed, 30, delegate=lambda _: Application())
+    simulation = start_cluster(seed, 30, ping_hosts=True, delegate=lambda _: Application())
     detectors = {name: simulation.hosts[name].core.detector for name in simulation.running}
     watcher_1, watcher_2, watcher_3 = (
         name for name, detector in detectors.items() if detector and "n1" in detector.watched_names
@@ -103,7 +104,7 @@ def test_those_that_need_a_vote_get_it_first(seed: int) -> None:
 @for_each_seed
 @pytest.mark.parametrize("size", [2, 3, 5, 12])
 def test_the_end_of_a_process_is_detected_at_once(seed: int, size: int) -> None:
-    simulation = start_with_host_pings(seed, size)
+    simulation = start_cluster(seed, size, ping_hosts=True)
     simulation.kill("n1")
     seconds = wait_until_unreachable(simulation, "n1")
     assert max(seconds) < 0.05, "the kernel closes its connections"
@@ -112,7 +113,7 @@ def test_the_end_of_a_process_is_detected_at_once(seed: int, size: int) -> None:
 @for_each_seed
 def test_a_busy_member_notices_that_all_others_have_ended(seed: int) -> None:
     """After its freeze, n0 sees their connections end, and then reads old packets, which prove no life."""
-    simulation = start_with_host_pings(seed, 3)
+    simulation = start_cluster(seed, 3, ping_hosts=True)
     simulation.freeze("n0", 1.0)
     for name in ("n1", "n2"):
         simulation.run(0.1)
@@ -125,7 +126,7 @@ def test_a_busy_member_notices_that_all_others_have_ended(seed: int) -> None:
 @pytest.mark.parametrize("size", [3, 5])
 def test_all_watchers_notice_at_the_same_time_that_a_process_hangs(seed: int, size: int) -> None:
     """They ping it only once a second, but the first suspicion makes the others ping at once."""
-    simulation = start_with_host_pings(seed, size)
+    simulation = start_cluster(seed, size, ping_hosts=True)
     simulation.freeze("n1", 3.0)
     simulation.run(2.9)
     unreachable = first_reports(simulation, Unreachable)
@@ -136,24 +137,18 @@ def test_all_watchers_notice_at_the_same_time_that_a_process_hangs(seed: int, si
 @for_each_seed
 def test_without_a_connection_the_next_ping_shows_the_end_of_a_process(seed: int) -> None:
     """Watchers then ping the member every 0.24 s, and its host's kernel refuses the packet."""
-    simulation = start_with_host_pings(seed, 5)
-    for host in simulation.hosts.values():
-        for address in host.connections:
-            simulation._change_connection(host, address, is_open=False)  # closes the idle TCP connection
+    simulation = start_cluster(seed, 5, ping_hosts=True)
+    close_idle_connections(simulation)
     simulation.run(2.0)
     simulation.log.clear()
-    at = simulation.now
     simulation.kill("n1")
-    simulation.run(1.0)
-    unreachable = first_reports(simulation, Unreachable)
-    assert set(unreachable) == {(who, "n1") for who in simulation.running}
-    assert max(unreachable.values()) - at < 0.4
+    assert max(wait_until_unreachable(simulation, "n1")) < 0.4
 
 
 @for_each_seed
 def test_watchers_drop_their_connection_to_an_unreachable_member(seed: int) -> None:
     """A connection makes their pings rarer, but a new one may be impossible after the member's return."""
-    simulation = start_with_host_pings(seed, 5)
+    simulation = start_cluster(seed, 5, ping_hosts=True)
     simulation.freeze("n1", 9.0)
     simulation.run(3.0)
     for name in simulation.running:
@@ -167,11 +162,9 @@ def test_watchers_drop_their_connection_to_an_unreachable_member(seed: int) -> N
 @for_each_seed
 def test_a_member_stays_reachable_if_only_its_connections_end(seed: int) -> None:
     """A firewall may close them."""
-    simulation = start_with_host_pings(seed, 5)
+    simulation = start_cluster(seed, 5, ping_hosts=True)
     for number in range(20):
-        for host in simulation.hosts.values():
-            for address in host.connections:
-                simulation._change_connection(host, address, is_open=False)
+        close_idle_connections(simulation)
         simulation.run(0.1 * number)
     assert first_reports(simulation, Unreachable) == {}
 
@@ -179,10 +172,8 @@ def test_a_member_stays_reachable_if_only_its_connections_end(seed: int) -> None
 @for_each_seed
 @pytest.mark.parametrize("size", [3, 5, 12])
 def test_a_busy_member_stays_reachable_if_a_firewall_resets_all_connections(seed: int, size: int) -> None:
-    simulation = start_with_host_pings(seed, size)
-    for host in simulation.hosts.values():
-        for address in host.connections:
-            simulation._change_connection(host, address, is_open=False)
+    simulation = start_cluster(seed, size, ping_hosts=True)
+    close_idle_connections(simulation)
     simulation.freeze("n1", 0.05)
     simulation.run(1.0)
     assert first_reports(simulation, Unreachable) == {}
@@ -191,7 +182,7 @@ def test_a_busy_member_stays_reachable_if_a_firewall_resets_all_connections(seed
 @for_each_seed
 @pytest.mark.parametrize("size", [2, 3, 12])
 def test_a_process_that_is_frozen_for_150_ms_stays_reachable(seed: int, size: int) -> None:
-    simulation = start_with_host_pings(seed, size)
+    simulation = start_cluster(seed, size, ping_hosts=True)
     for number in range(20):
         simulation.freeze(f"n{number % size}", 0.15)
         simulation.run(0.7)
@@ -201,7 +192,7 @@ def test_a_process_that_is_frozen_for_150_ms_stays_reachable(seed: int, size: in
 @for_each_seed
 @pytest.mark.parametrize("size", [2, 3, 12])
 def test_a_machine_that_stands_still_for_50_ms_stays_reachable(seed: int, size: int) -> None:
-    simulation = start_with_host_pings(seed, size)
+    simulation = start_cluster(seed, size, ping_hosts=True)
     for number in range(40):
         simulation.pause(f"n{number % size}", 0.05)
         simulation.run(0.7)
@@ -212,7 +203,7 @@ def test_a_machine_that_stands_still_for_50_ms_stays_reachable(seed: int, size: 
 @pytest.mark.parametrize("size", [2, 3, 12])
 def test_after_one_or_two_longer_pauses_a_member_gets_more_time(seed: int, size: int) -> None:
     """Some machines stand still for 150 ms now and then, for example during a live migration."""
-    simulation = start_with_host_pings(seed, size)
+    simulation = start_cluster(seed, size, ping_hosts=True)
     false_alarms = 0
     for _ in range(10):
         simulation.log.clear()
@@ -236,7 +227,7 @@ def test_after_one_or_two_longer_pauses_a_member_gets_more_time(seed: int, size:
 @for_each_seed
 @pytest.mark.parametrize("size", [2, 3, 7])
 def test_lost_packets_make_no_member_unreachable(seed: int, size: int) -> None:
-    simulation = start_with_host_pings(seed, size)
+    simulation = start_cluster(seed, size, ping_hosts=True)
     simulation.network.loss = 0.05
     simulation.network.latency = (0.0001, 0.004)
     simulation.run(30.0)
@@ -246,7 +237,7 @@ def test_lost_packets_make_no_member_unreachable(seed: int, size: int) -> None:
 @for_each_seed
 def test_with_icmp_blocked_no_member_is_suspected_and_a_crash_is_still_detected(seed: int) -> None:
     """A firewall can block ICMP from the start, or later."""
-    simulation = start_with_host_pings(seed, 4)
+    simulation = start_cluster(seed, 4, ping_hosts=True)
     for host in simulation.hosts.values():
         host.powered = False  # only its kernel stops replying to pings
     simulation.run(20.0)
@@ -255,15 +246,14 @@ def test_with_icmp_blocked_no_member_is_suspected_and_a_crash_is_still_detected(
     simulation.run(1.0)
     assert first_reports(simulation, Suspected) == {}
     simulation.crash("n1")
-    simulation.run(1.0)
-    assert set(first_reports(simulation, Unreachable)) == {(who, "n1") for who in simulation.running}
+    assert max(wait_until_unreachable(simulation, "n1")) <= 1.0
 
 
 @for_each_seed
 @pytest.mark.parametrize("size", [3, 6])
 @pytest.mark.parametrize("seconds", [1.0, 2.0])
 def test_a_short_partition_is_repaired(seed: int, size: int, seconds: float) -> None:
-    simulation = start_with_host_pings(seed, size)
+    simulation = start_cluster(seed, size, ping_hosts=True)
     others = {f"n{number}" for number in range(1, size)}
     simulation.partition({"n0"}, others)
     simulation.run(seconds)
@@ -291,7 +281,7 @@ def test_a_member_whose_host_answers_needs_fewer_pings() -> None:
 
 @pytest.mark.parametrize("link", [("n0", "n1"), ("n1", "n0")], ids=["request", "reply"])
 def test_a_lossy_link_of_the_simulation_also_loses_host_pings(link: tuple[str, str]) -> None:
-    simulation = start_with_host_pings(1, 3)
+    simulation = start_cluster(1, 3, ping_hosts=True)
     simulation.network.lossy[link] = 1.0
     simulation.run(1.0)
     detector = simulation.hosts["n0"].core.detector
