@@ -220,7 +220,10 @@ async def _run_sessions(
         changed=changed,
     )
     async with anyio.create_task_group() as tasks:
-        start_checks = partial(tasks.start_soon, watcher.watch)
+
+        def start_checks(service: Service) -> None:
+            tasks.start_soon(watcher.watch, service)
+
         ribs = [peer.session.rib for peer in peers]
         routes = Routes(ribs, base, arguments.check, arguments.disable_file, start_checks)
         routes.read_options(arguments.prefix)
