@@ -63,6 +63,8 @@ class Symptom(Flag):
     CLIENTS_FAIL = auto()
     """Clients fail although the nodes' own tests succeed."""
     VIP_UNREACHABLE = NO_ARP_REPLY | PORT_FAILS | PODS_FAIL | CLIENTS_FAIL
+    NODES_MIXED_UP = SPLIT_BRAIN | NODE_SILENT | SECOND_RESPONDER | VIP_UNREACHABLE
+    """All that can happen if two nodes have the same IP or MAC address."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -81,10 +81,15 @@ class NodeLine:
     """True if the speaker does not run, for example during an update, but the node keeps its VIPs."""
 
     @property
+    def is_reached_by_all(self) -> bool:
+        """True if its speaker has responded to `crier`, and all other speakers reach it by gossip."""
+        return self.responding and self.reachable_for == self.asked
+
+    @property
     def is_unusual(self) -> bool:
         """True if the node has a fault, or is drained or excluded.  Of many nodes, only these are shown."""
         all_established = all(session.state == ESTABLISHED for session in self.bgp)
-        is_healthy = self.responding and self.reachable_for == self.asked and all_established
+        is_healthy = self.is_reached_by_all and all_established
         return not is_healthy or bool(self.draining or self.excluded or self.error)
 
     @property
@@ -176,8 +181,7 @@ class VersionLine:
 
 def node_lines(cluster: ClusterState, vips: Iterable[VipLine]) -> tuple[NodeLine, ...]:
     """Return a line for each node that the API server or gossip knows."""
-    # During an update, a node can have an old and a new pod.  The one that has responded comes last, and
-    # wins.
+    # During an update, a node can have two pods.  The one that has responded comes last, and wins.
     in_order = sorted(cluster.speakers, key=lambda speaker: speaker.document is not None)
     speakers = {speaker.node: speaker for speaker in in_order if speaker.node}
     # These speakers have reported whom they reach.  With `lacks_members`, a speaker's list is incomplete.
@@ -186,11 +190,7 @@ def node_lines(cluster: ClusterState, vips: Iterable[VipLine]) -> tuple[NodeLine
     }
     reports = {name: states for name, states in cluster.member_reports.items() if states}
     vip_counts = Counter(node for vip in vips for node in vip.answering)
-    # Several speakers watch each node.  The longest of their timeouts is shown.
-    timeouts: dict[str, float] = {}
-    for document in cluster.speaker_reports.values():
-        for name, seconds in document.dataplane.failure_timeouts.items():
-            timeouts[name] = max(seconds, timeouts.get(name, 0.0))
+    timeouts = _find_longest_timeouts(cluster)
     return tuple(
         _node_line(
             name,
@@ -205,6 +205,15 @@ def node_lines(cluster: ClusterState, vips: Iterable[VipLine]) -> tuple[NodeLine
     )
 
 
+def _find_longest_timeouts(cluster: ClusterState) -> dict[str, float]:
+    """Return for each node the longest failure timeout of the speakers that watch it, in seconds."""
+    timeouts: dict[str, float] = {}
+    for document in cluster.speaker_reports.values():
+        for name, seconds in document.dataplane.failure_timeouts.items():
+            timeouts[name] = max(seconds, timeouts.get(name, 0.0))
+    return timeouts
+
+
 def _node_line(
     name: str,
     node: Node | None,
@@ -215,9 +224,7 @@ def _node_line(
     vips: int,
     failure_timeout: float,
 ) -> NodeLine:
-    """Summarise a node.  `reports` counts the other speakers by the state in which they see this node.
-    `failure_timeout` is in seconds.
-    """
+    """Summarise a node.  `reports` counts the other speakers by the state in which they see this node."""
     document = speaker.document if speaker else None
     line = NodeLine(
         name=name,

@@ -58,17 +58,12 @@ class _Observer:
         self._node_entries = read_node_entries(cluster, self._index)
         """The nodes' own addresses that a pool offers to Services on purpose, such as 192.0.2.1/32."""
         self._kube_proxies = read_kube_proxies(cluster)
-        self._has_kube_proxy = cluster.has_kube_proxy
-        self._hosts = cluster.host_reports
         self._cut_off = {
             node
             for node, document in cluster.speaker_reports.items()
             if any(fault.reason == "cut_off" for fault in document.cannot_serve)
         }
         """The nodes whose ARP or NDP packets pass in neither direction on some LAN."""
-        self._routers, self._nodes_without_speaker = cluster.routers, cluster.nodes_without_speaker
-        self._arp_proxies = cluster.arp_proxies
-        """The MAC addresses of routers that do proxy ARP for the nodes.  Their replies are no conflict."""
         self._planned_peers = planned_peers(cluster.bgp_statuses)
         """For each Service and node, the BGP peers to which the node should announce the Service."""
         # Says from the state of the BGP sessions whether these routes were really sent.
@@ -98,22 +93,21 @@ class _Observer:
             pool=pool,
             now=cluster.read_at,
             reports=reports,
-            # `_kube_proxies` has an entry for each speaker that has responded.
-            reporting_nodes=self._kube_proxies.keys(),
+            reporting_nodes=cluster.speaker_reports.keys(),
             node_with_address=self._node_addresses.get(address) if address else None,
             node_entry=self._node_entries.get(address) if address else None,
-            routers=self._routers,
-            nodes_without_speaker=self._nodes_without_speaker,
-            arp_proxies=self._arp_proxies,
+            routers=cluster.routers,
+            nodes_without_speaker=cluster.nodes_without_speaker,
+            arp_proxies=cluster.arp_proxies,
             announced_by=tuple(sorted(peers.keys() - route_faults.keys())),
             route_faults=route_faults,
             kube_proxies=self._kube_proxies,
-            has_kube_proxy=self._has_kube_proxy,
+            has_kube_proxy=cluster.has_kube_proxy,
             distribution=cluster.distribution,
             connections=self._find_connections(vip, services),
             nodes_on_lan=self._find_connected(vip, reports),
             cut_off=self._cut_off,
-            hosts=self._hosts,
+            hosts=cluster.host_reports,
             vip_count=len(self.vips),
             namespace=cluster.namespace,
         )
@@ -134,11 +128,8 @@ class _Observer:
         if not any(report.anomaly for report in reports.values()):
             return set()  # they are only needed to explain a failed self-check
         owners = {report.owner for report in reports.values()}
-        return {
-            node
-            for node in self._hosts.keys() & owners
-            if _reaches_speaker_in_subnet(self._hosts[node], address)
-        }
+        hosts = self._cluster.host_reports
+        return {node for node in hosts.keys() & owners if _reaches_speaker_in_subnet(hosts[node], address)}
 
 
 def find_skip_reason(
@@ -155,7 +146,7 @@ def find_skip_reason(
     """
     if not connection.error:
         return ""
-    if connection.node:  # to a pod
+    if connection.is_to_pod:
         # If the plugin keeps the client's address, a policy can admit clients although it blocks this node.
         may_differ = not cluster.has_kube_proxy and any(each.blocks_some_clients for each in admissions)
         return "a NetworkPolicy may block the nodes" if may_differ and connection.node != node else ""
@@ -188,8 +179,7 @@ def _reaches_speaker_in_subnet(host: HostDocument, address: str) -> bool:
     """Return whether a node reaches another speaker in the subnet of an address."""
     direct = (route.network for route in host.routes if not route.gateway)
     subnets = [network for network in direct if is_within(address, [network])]
-    # `host.gossip` has the node's tests of other speakers.  `tcp` is the error, or "" after a success.
-    return any(not port.tcp and is_within(port.address, subnets) for port in host.gossip)
+    return any(port.tcp_works and is_within(port.address, subnets) for port in host.gossip)
 
 
 def _read_reports(cluster: ClusterState) -> dict[str, dict[str, SpeakerVip]]:
@@ -217,17 +207,12 @@ def read_kube_proxies(cluster: ClusterState) -> dict[str, KubeProxyStatus]:
     `has_worked` in the result means that the node should have a kube-proxy.  If kube-proxy works on one node,
     it is expected on all.  If it works on none, a network plugin may have replaced it.
     """
-    works_somewhere = any(
-        document.kube_proxy.state == "works" for document in cluster.speaker_reports.values()
-    )
-    # `proxy_mode` is the mode in kube-proxy's ConfigMap, or "" without one.
+    works_somewhere = any(each.kube_proxy.state == "works" for each in cluster.speaker_reports.values())
     has_config_map = bool(cluster.surroundings.proxy_mode)
     statuses = {}
     for node, document in cluster.speaker_reports.items():
         status = document.kube_proxy
-        clock_offset = (
-            cluster.read_at - document.time if document.time else 0.0
-        )  # older speakers report no time
+        clock_offset = cluster.read_at - document.time if document.time else 0.0  # older speakers report 0
         is_expected = works_somewhere or (has_config_map and status.has_worked)
         statuses[node] = KubeProxyStatus(status.state, status.at + clock_offset, has_worked=is_expected)
     return statuses

@@ -73,10 +73,8 @@ def find_moves(
         ]
         if any(member.service.is_pinned_by_user for member in members):
             continue
-        # The due move, if any.  Its `targets` are the allowed nodes, and `rank_targets` prefers those with a
-        # ready pod, and then those with the fewest VIPs.
         move = find_move(owner, members, cluster.nodes, cluster.read_at)
-        if move is not None and move.targets:
+        if move is not None and move.targets:  # a move is due, and some node may take the group
             failed = {node for key in group.services for node in failed_targets.get((key, owner), ())}
             # A target whose test has failed comes last.  `crier rebalance` tests it again.
             target = min(move.rank_targets(counts), key=lambda node: node in failed)
@@ -84,7 +82,6 @@ def find_moves(
             counts.update({owner: -size, target: size})
         elif owner not in choices.leaving:
             nodes = _find_spread_nodes(owner, members, choices.omit_leaving(candidates), cluster.read_at)
-            # A `Mobility` is a group's number of addresses, and the nodes that may have it.
             movable[group] = owner, Mobility(size, nodes)
     return (*due, *_find_spreading_moves(movable, counts))
 
@@ -110,7 +107,7 @@ class _NodeChoices:
     def __init__(self, cluster: ClusterState, usable: AbstractSet[str]) -> None:
         self.leaving = frozenset(name for name, node in cluster.nodes.items() if node.leaving)
         """The nodes that are cordoned, not ready or being deleted, and so get no further VIPs."""
-        self.omit_leaving = cache(self._omit_leaving)
+        self.omit_leaving = cache(lambda nodes: nodes - self.leaving)
         self._usable = usable
         self._reports, self._without_interface = _read_reports(cluster)
         self._find_common = cache(self._intersect)
@@ -118,9 +115,6 @@ class _NodeChoices:
     def find_best_nodes(self, group: AddressGroup) -> frozenset[str]:
         """Return the best usable nodes that all VIPs of a group have in common."""
         return self._find_common(frozenset(map(self._read_options, group.addresses)))
-
-    def _omit_leaving(self, nodes: frozenset[str]) -> frozenset[str]:
-        return nodes - self.leaving
 
     def _intersect(self, options: frozenset[tuple[Tiers, frozenset[str]]]) -> frozenset[str]:
         """Return the best usable nodes that several VIPs have in common.  See `_read_options`."""
@@ -206,10 +200,5 @@ def plan_rebalancing(
         if NODE_PROTOCOL not in vip.protocols
         if vip.owner and (vip.health == "ok" or (vip.health == "unknown" and vip.answering == (vip.owner,)))
     }
-    # A node works if its speaker has responded to `crier`, and all other speakers reach it by gossip.
-    usable = {
-        node.name
-        for node in nodes
-        if node.responding and node.reachable_for == node.asked and not node.draining
-    }
+    usable = {node.name for node in nodes if node.is_reached_by_all and not node.draining}
     return find_moves(cluster, owners, usable)

@@ -16,9 +16,7 @@ A *network ID* is a hash of the interface lists and subnets of a VIP.  A node th
 peers the IDs of the VIPs on eth1, and remains a candidate for those on eth0.
 
 Nodes may use different netmasks, so several subnets can contain one VIP: 192.0.2.10 lies in 192.0.2.0/24 and
-in 192.0.0.0/16.  A *zone* is a number for such a set of subnets, and `SubnetNodes.zones[zone]` lists them.
-Zone 0 and the negative `NO_ZONE6` (for IPv6) mean that no subnet contains the VIP.  `Zones` has one zone for
-each VIP of a Service.
+in 192.0.0.0/16.  A *zone* is a number for such a set of subnets, and has nothing to do with topology zones.
 """
 
 from __future__ import annotations
@@ -34,7 +32,7 @@ import msgspec
 
 from crier.election.node_order import sort_by_metallb_hash, sort_candidates
 from crier.election.reasons import Obstacle, Reason
-from crier.election.subnets import LOST, NO_ZONE6, OutsideSubnet, SubnetNodes, Zones, combine_reports
+from crier.election.subnets import LOST, NO_ZONE, NO_ZONE6, OutsideSubnet, SubnetNodes, Zones, combine_reports
 from crier.kube.model.addresses import Address, Network
 from crier.kube.model.advertisement import L2Advertisement
 from crier.kube.model.endpoints import Endpoint, EndpointSlice
@@ -143,8 +141,7 @@ class NodeSelection:
 
     def _find_within(self, zones: Zones) -> NodeSelection:
         """Compute the result of `restrict_to_subnets`, with a network ID that also covers the subnets."""
-        # For each VIP, the subnets that contain it.  `NO_ZONE6` counts as zone 0, which has none.
-        subnets = [self.subnets.zones[max(zone, 0)] for zone in zones]
+        subnets = [self.subnets.subnets_of(zone) for zone in zones]
         # Reversed, so that the reason names the subnet of the first address that a node lacks.
         outside = {
             node: OutsideSubnet(containing[0])
@@ -270,7 +267,7 @@ def decide_candidates(
         tiers=tiers,
         interfaces=selection.interfaces if candidates else None,
         network_id=selection.network_id if candidates else 0,
-        in_subnet=tuple(text for text, zone in zip(texts, zones, strict=True) if zone > 0),
+        in_subnet=tuple(text for text, zone in zip(texts, zones, strict=True) if zone > NO_ZONE),
         objection=None if candidates else L2Objection.NO_CANDIDATE,
         excluded={
             **selection.excluded,

@@ -64,17 +64,20 @@ def find_owner(
     if not tiers:  # MetalLB's speakers have no health checks, and all speakers must elect the same node
         return next((name for name in candidates if name == owner or is_eligible(name, network_id)), None)
     for tier in split_into_tiers(candidates, tiers):
-        if owner and owner in tier and nodes.check_serving(owner, network_id).can_serve is not False:
-            # The owner stays, also while its health is unknown.  Only the very first candidate may replace
-            # it, and only with `prefer_first`.
-            preferred = tier[:1] if prefer_first and tier[0] == candidates[0] else ()
-            return _find_healthy(nodes, preferred, network_id, nodes.can_respond) or owner
+        if owner and owner in tier and not _has_failed_check(nodes, owner, network_id):
+            challengers = tier[:1] if prefer_first and tier[0] == candidates[0] else ()
+            return _find_healthy(nodes, challengers, network_id, nodes.can_respond) or owner
         if found := _find_healthy(nodes, tier, network_id, is_eligible):
             return found
     # No node is known to be healthy, so a move would reset connections for nothing.
     if owner and owner in candidates:
         return owner
     return find_responding_candidate(nodes, candidates, network_id)
+
+
+def _has_failed_check(nodes: Nodes, name: str, network_id: int) -> bool:
+    """Return whether a node is known to be unhealthy.  One whose checks have no result yet is not."""
+    return nodes.check_serving(name, network_id).can_serve is False
 
 
 def _find_healthy(
@@ -92,15 +95,17 @@ def find_responding_candidate(nodes: Nodes, candidates: Iterable[str], network_i
 
     A health check can be wrong, so a node that has failed one is still better than no node.
     """
-    # The first node of unknown health (None), and the first that has failed a check (False).
-    first: dict[bool | None, str] = {}
+    first_unchecked = first_failed = None
     for name in candidates:
         if nodes.can_respond(name, network_id):
-            verdict = nodes.check_serving(name, network_id).can_serve
-            if verdict:
+            can_serve = nodes.check_serving(name, network_id).can_serve
+            if can_serve:
                 return name
-            first.setdefault(verdict, name)
-    return first.get(None) or first.get(False)
+            if can_serve is None:
+                first_unchecked = first_unchecked or name
+            else:
+                first_failed = first_failed or name
+    return first_unchecked or first_failed
 
 
 def split_into_tiers(candidates: Sequence[str], tiers: Sequence[int]) -> Iterator[Sequence[str]]:

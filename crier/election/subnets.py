@@ -27,7 +27,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import ClassVar, Final, TypeAlias
+from typing import ClassVar, Final, NamedTuple, TypeAlias
 
 from msgspec import Struct
 
@@ -39,8 +39,9 @@ LOST: Final = "-"
 
 Zones: TypeAlias = tuple[int, ...]
 """For each address of a Service, the index of its subnets in `SubnetNodes.zones`, or `NO_ZONE6`."""
+NO_ZONE: Final = 0
 NO_ZONE6: Final = -1
-"""Replaces zone 0 for an IPv6 address.  Unlike an IPv4 address, it needs an interface that works for IPv6."""
+"""Replaces `NO_ZONE` for an IPv6 address, which needs an interface that works for IPv6."""
 
 
 class OutsideSubnet(Struct, frozen=True):
@@ -53,6 +54,13 @@ class OutsideSubnet(Struct, frozen=True):
     @property
     def text(self) -> str:
         return f"it has no interface in {self.subnet}"
+
+
+class _Intervals(NamedTuple):
+    bounds: list[int]
+    """The sorted addresses at which the zone changes."""
+    zones: list[int]
+    """The zone below each bound, and then that above the last one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,43 +82,38 @@ class SubnetNodes:
     """The subnets of each zone, by the zone's number; zone 0 has none.  Within a zone, the subnets with the
     most nodes come first, and among those the smallest.
     """
-    _bounds: Mapping[int, tuple[list[int], list[int]]] = field(init=False, compare=False)
-    """For each IP version, two lists: the sorted addresses (as integers) at which the zone changes, and the
-    zone of each interval.  The second list is one longer, because it begins with the interval below the first
-    bound.
-    """
+    _intervals_by_version: Mapping[int, _Intervals] = field(init=False, compare=False)
     _weak_zone_reporters: Mapping[int, str] = field(init=False, compare=False)
     """For each zone that only one node reports, the name of that node."""
 
     def __post_init__(self) -> None:
         """Cut the address space at the subnets' bounds, so that `find_zones` needs one binary search."""
-        zone_indexes: dict[tuple[Network, ...], int] = {(): 0}
-        bounds: dict[int, tuple[list[int], list[int]]] = {}
-        for version in (4, 6):
-            bounds[version] = self._cut_into_zones(version, zone_indexes)
+        zone_indexes: dict[tuple[Network, ...], int] = {(): NO_ZONE}
+        intervals = {version: self._cut_into_zones(version, zone_indexes) for version in (4, 6)}
         sole_reporters = {}
         for subnets, zone in zone_indexes.items():
             if len(nodes := self.nodes_inside(subnets)) == 1:
                 (sole_reporters[zone],) = nodes
         object.__setattr__(self, "zones", list(zone_indexes))
-        object.__setattr__(self, "_bounds", bounds)
+        object.__setattr__(self, "_intervals_by_version", intervals)
         object.__setattr__(self, "_weak_zone_reporters", sole_reporters)
 
-    def _cut_into_zones(
-        self, version: int, zone_indexes: dict[tuple[Network, ...], int]
-    ) -> tuple[list[int], list[int]]:
-        """Return the `_bounds` of one IP version.  Add the new zones to `zone_indexes`."""
+    def _cut_into_zones(self, version: int, zone_indexes: dict[tuple[Network, ...], int]) -> _Intervals:
+        """Return the intervals of one IP version.  Add the new zones to `zone_indexes`."""
         subnets = sorted(
             (subnet for subnet in self.nodes if subnet.version == version),
             key=lambda subnet: (-len(self.nodes[subnet]), -subnet.prefixlen, subnet.network_address),
         )
         ranges = [(subnet, int(subnet.network_address), int(subnet.broadcast_address)) for subnet in subnets]
         starts = sorted({first for _, first, _ in ranges} | {last + 1 for _, _, last in ranges})
-        zones = [0]
+        zones = [NO_ZONE]
         for start in starts:
             containing = tuple(subnet for subnet, first, last in ranges if first <= start <= last)
             zones.append(zone_indexes.setdefault(containing, len(zone_indexes)))
-        return starts, zones
+        return _Intervals(starts, zones)
+
+    def subnets_of(self, zone: int) -> tuple[Network, ...]:
+        return () if zone == NO_ZONE6 else self.zones[zone]
 
     def find_zones(self, addresses: Iterable[Address], placed_on: str = "") -> Zones:
         """Return the zone of each address.
@@ -120,13 +123,13 @@ class SubnetNodes:
         """
         located: list[int] = []
         for address in addresses:
-            starts, zones = self._bounds[address.version]
+            starts, zones = self._intervals_by_version[address.version]
             zone = zones[bisect_right(starts, int(address))]
             sole_reporter = self._weak_zone_reporters.get(zone)
             if sole_reporter not in (None, placed_on) and self._may_keep_vips(zone, placed_on):
-                zone = 0
+                zone = NO_ZONE
             # `selected` is empty if no node has reported subnets.  Then IPv6 gets no special zone either.
-            if zone == 0 and address.version == 6 and self.selected:
+            if zone == NO_ZONE and address.version == 6 and self.selected:
                 zone = NO_ZONE6
             located.append(zone)
         return tuple(located)
@@ -143,7 +146,7 @@ class SubnetNodes:
 
     def has_several_reporters(self, zone: int) -> bool:
         """Return whether several nodes report subnets of this zone.  Then VIPs are only announced there."""
-        return zone > 0 and zone not in self._weak_zone_reporters
+        return zone > NO_ZONE and zone not in self._weak_zone_reporters
 
     def has_same_zones_as(self, other: SubnetNodes) -> bool:
         """Return whether `find_zones` and `has_several_reporters` have the same results for both."""
@@ -169,7 +172,7 @@ class SubnetNodes:
         for zone in zones:
             failed: set[str] = set()
             working: set[str] = set()  # a node may have lost one subnet of the zone, and still have another
-            for subnet in self.zones[max(zone, 0)]:
+            for subnet in self.subnets_of(zone):
                 failed_here = self.failed.get(subnet, frozenset())
                 working |= self.nodes[subnet] - failed_here
                 failed |= failed_here
@@ -181,8 +184,7 @@ class SubnetNodes:
         containing = [
             subnet
             for zone in zones
-            if zone > 0
-            for subnet in self.zones[zone]
+            for subnet in self.subnets_of(zone)
             # A weak zone counts, too, if a further node was in the subnet, and has lost its interface there.
             if self.has_several_reporters(zone) or self.failed.get(subnet, frozenset()) - self.nodes[subnet]
         ]

@@ -153,12 +153,9 @@ class ClusterState:
         Such a router forwards the packets, so its reply for a VIP is no address conflict.
         """
         hosts = self.host_reports
-        # These are the MAC addresses through which speakers have reached other nodes' gossip ports (`tcp` has
-        # no error).  One that is a router's, and no node's, shows proxy ARP.
-        node_macs_seen = {
-            each.mac for host in hosts.values() for each in host.gossip if each.name in hosts and not each.tcp
-        }
-        return (node_macs_seen & self.routers.keys()) - self.node_macs - {""}
+        reached = (port for host in hosts.values() for port in host.gossip if port.tcp_works)
+        macs_used_for_nodes = {port.mac for port in reached if port.name in hosts}
+        return (macs_used_for_nodes & self.routers.keys()) - self.node_macs - {""}
 
     @cached_property
     def gateway_subnets(self) -> AbstractSet[str]:
@@ -170,7 +167,7 @@ class ClusterState:
 
     @cached_property
     def distribution(self) -> Distribution:
-        # The Kubernetes distribution, such as K3s or Talos, on which some remedies depend.
+        """The Kubernetes distribution, such as K3s or Talos, on which some remedies depend."""
         return choose_for_cluster(node.distribution for node in self.nodes.values())
 
     @cached_property
@@ -227,11 +224,8 @@ class ClusterState:
     def with_services(self, services: Mapping[str, Service]) -> ClusterState:
         """Return the state with these Services, without the Events of deleted ones of the same names."""
         uids = {("Service", key): service.uid for key, service in services.items()}
-        events = (
-            event
-            for event in self.events
-            if event.about_uid in ("", uids.get((event.about_kind, event.about), event.about_uid))
-        )
+        current_uids = ((each, uids.get((each.about_kind, each.about))) for each in self.events)
+        events = (event for event, uid in current_uids if uid is None or event.about_uid in ("", uid))
         return replace(self, services=services, events=tuple(events))
 
     def serves_class_of(self, service: Service) -> bool:

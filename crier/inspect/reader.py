@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, replace
 from typing import Any, Final, TypeVar
@@ -215,14 +215,10 @@ class ClusterReader:
             await self._list(source, fields=f"source={name}{about}", max_size=MAX_EVENTS, timeout=timeout)
 
     async def _list(
-        self,
-        source: Source,
-        fields: str = "",
-        max_size: float = math.inf,
-        timeout: float = math.inf,
+        self, source: Source, fields: str = "", max_size: float = math.inf, timeout: float = math.inf
     ) -> None:
         """Read the objects of one kind, but stop after `max_size` bytes or `timeout` seconds."""
-        kind, size = source.resource, 0
+        kind, size, errors = source.resource, 0, self._read_errors
         objects: list[Any] = []
         pages = self._api.list_pages(
             kind,
@@ -234,33 +230,33 @@ class ClusterReader:
             with trio.move_on_after(timeout) as time_limit:
                 async with aclosing(pages):
                     async for page in pages:
-                        for item in map(bytes, page.items):
-                            size += len(item)
-                            try:
-                                objects.append(source.decode(item))
-                            except DecodeError as problem:
-                                self._invalid_objects[ObjectName.read(kind, item)] = str(problem)
+                        items = list(map(bytes, page.items))
+                        objects += self._decode_valid(source, items)
+                        size += sum(map(len, items))
                         if size > max_size:
-                            self._read_errors[kind.plural] = (
+                            errors[kind.plural] = (
                                 f"only the first {len(objects)} were read, because they are large"
                             )
                             break
             if time_limit.cancelled_caught:
-                self._read_errors[kind.plural] = (
-                    f"only the first {len(objects)} were read within {timeout:g} s"
-                )
+                errors[kind.plural] = f"only the first {len(objects)} were read within {timeout:g} s"
         except Unavailable:
             raise
         except NotFound:
             self._unknown_kinds.append(kind.plural)
-            self._read_errors[kind.plural] = (
-                f"the cluster has no {kind.plural}: Crier's CRDs are not installed"
-            )
+            errors[kind.plural] = f"the cluster has no {kind.plural}: Crier's CRDs are not installed"
         except ApiError as problem:
             if not (source.optional and isinstance(problem, Forbidden)):
                 self._lacks_permission |= isinstance(problem, Forbidden)
-                self._read_errors[kind.plural] = problem.message
+                errors[kind.plural] = problem.message
         self._objects[kind.plural] = (*self._objects.get(kind.plural, ()), *objects)
+
+    def _decode_valid(self, source: Source, items: list[bytes]) -> Iterator[Any]:
+        for item in items:
+            try:
+                yield source.decode(item)
+            except DecodeError as problem:
+                self._invalid_objects[ObjectName.read(source.resource, item)] = str(problem)
 
     async def _read_pods(self, options: ReadOptions) -> None:
         for labels in POD_SELECTORS:
@@ -273,11 +269,7 @@ class ClusterReader:
             await self._read_speakers([pod for pod in pods.values() if pod.component == "speaker"], options)
 
     async def _read_speakers(self, pods: list[ProgramPod], options: ReadOptions) -> None:
-        """Fetch the documents of all speakers.
-
-        The first few return the view `all`, and the rest the view `own`.  If most of the first few do not
-        respond, other speakers take their place.
-        """
+        """Fetch the view `all` from the first few speakers, and the view `own` from the rest."""
         pods = sorted(pods, key=lambda pod: (not pod.ready, pod.name))
         waiting = enumerate(pods)
 
@@ -288,23 +280,24 @@ class ClusterReader:
         async with trio.open_nursery() as nursery:
             for _ in range(MAX_AT_ONCE):
                 nursery.start_soon(read_next)
+        await self._fetch_missing_full_views(pods, options)
+        await self._mark_replaced_pods()
+        self._speakers = {name: self._complete(speaker) for name, speaker in self._speakers.items()}
+
+    async def _fetch_missing_full_views(self, pods: list[ProgramPod], options: ReadOptions) -> None:
+        """Ask further speakers for the view `all`, if fewer than half of the first few have returned it."""
         responding = [pod for pod in pods if (each := self._speakers.get(pod.name)) and each.document]
         with_own_view = [pod for pod in responding if pod not in pods[:FULL_VIEW_SPEAKERS]]
-        full_reports = len(responding) - len(with_own_view)
-        # Ask further speakers for the view `all`, until half of the usual number have returned it.
-        missing = max(0, FULL_VIEW_SPEAKERS // 2 - full_reports)
+        full_views = len(responding) - len(with_own_view)
         async with trio.open_nursery() as nursery:
-            for pod in with_own_view[:missing]:
+            for pod in with_own_view[: max(0, FULL_VIEW_SPEAKERS // 2 - full_views)]:
                 nursery.start_soon(self._read_speaker, pod, options, "all")
-        await self._mark_replaced_pods()
-        for name, speaker in self._speakers.items():
-            if speaker.document is not None:
-                document = speaker.document
-                self._speakers[name] = replace(
-                    speaker,
-                    document=self._completer.complete(document) if document.view == "own" else document,
-                    why=speaker.why and self._completer.complete_why(speaker.why),
-                )
+
+    def _complete(self, speaker: Speaker) -> Speaker:
+        """Fill in what the view `own` leaves out."""
+        if speaker.document is not None and speaker.document.view == "own":
+            speaker = replace(speaker, document=self._completer.complete(speaker.document))
+        return replace(speaker, why=speaker.why and self._completer.complete_why(speaker.why))
 
     async def _read_speaker(self, pod: ProgramPod, options: ReadOptions, view: str) -> None:
         """Fetch one speaker's documents, or note why that has failed.  A deleted pod is left out."""
@@ -319,9 +312,7 @@ class ClusterReader:
             return
         speaker = Speaker(pod, document, why=why)
         if options.host:
-            speaker = await self._add_host_document(
-                speaker, away={each.name for each in document.members if each.away}
-            )
+            speaker = await self._add_host_document(speaker, document)
         self._speakers[pod.name] = speaker
 
     async def _fetch_status(self, pod: ProgramPod, options: ReadOptions, view: str) -> SpeakerDocument:
@@ -343,11 +334,7 @@ class ClusterReader:
         query = urlencode({"view": view, "only": options.why_only})
         return self._completer.complete_why(await self._pods.fetch(pod, f"/why#{query}", WhyDocument))
 
-    async def _add_host_document(self, speaker: Speaker, away: set[str]) -> Speaker:
-        """Return the speaker with its `/host`.
-
-        `away` has the nodes that work, but whose speakers are down.
-        """
+    async def _add_host_document(self, speaker: Speaker, status: SpeakerDocument) -> Speaker:
         sent_at = time.time()
         try:  # may take seconds, because the speaker connects to the gossip ports of other speakers
             host = await self._pods.fetch(speaker.pod, "/host", HostDocument)
@@ -356,7 +343,7 @@ class ClusterReader:
             should_answer = newest is not None and newest.ready and not newest.terminating
             return replace(speaker, host_error=str(problem)) if should_answer else speaker
         skew = clock_skew(sent_at, host.time, time.time())
-        return replace(speaker, host=await self._retest_ports(speaker.pod, host, away), skew=skew)
+        return replace(speaker, host=await self._retest_ports(speaker.pod, host, status), skew=skew)
 
     async def _mark_replaced_pods(self) -> None:
         """Mark as terminating the speakers that a rolling update has ended during this reading.
@@ -374,9 +361,12 @@ class ClusterReader:
                     speaker, pod=replace(speaker.pod, terminating=True)
                 )
 
-    async def _retest_ports(self, pod: ProgramPod, host: HostDocument, away: set[str]) -> HostDocument:
+    async def _retest_ports(
+        self, pod: ProgramPod, host: HostDocument, status: SpeakerDocument
+    ) -> HostDocument:
         """Let a speaker repeat its failed tests of gossip ports, because a busy node replies late."""
-        failed = {port.name for port in host.gossip if port.is_faulty} - away
+        with_stopped_speaker = {member.name for member in status.members if member.away}
+        failed = {port.name for port in host.gossip if port.is_faulty} - with_stopped_speaker
         with suppress(Unreachable):
             new_tests = (await self._pods.fetch(pod, "/host", HostDocument)).gossip if failed else ()
             retested = {port.name: port for port in new_tests if port.name in failed}

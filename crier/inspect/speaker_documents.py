@@ -556,6 +556,10 @@ class Connection(msgspec.Struct, frozen=True):
     protocol: str = "TCP"
     """`TCP` or `UDP`.  Over UDP, only an error shows that something is wrong: a server need not reply."""
 
+    @property
+    def is_to_pod(self) -> bool:
+        return bool(self.node)  # the address is no sign: with hostNetwork, a pod's can be the VIP
+
 
 class WhyDocument(msgspec.Struct, frozen=True):
     """`/why` of a speaker."""
@@ -611,6 +615,10 @@ class PortCheck(msgspec.Struct, frozen=True):
     @property
     def is_faulty(self) -> bool:
         return bool(self.tcp or self.udp or self.other_key or self.lost_size)
+
+    @property
+    def tcp_works(self) -> bool:
+        return not self.tcp
 
     @property
     def is_refused(self) -> bool:

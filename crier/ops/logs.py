@@ -17,10 +17,11 @@ import os
 import re
 import sys
 import traceback
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
 from enum import Enum
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Address, IPv6Interface, IPv6Network
+from itertools import islice
 from typing import Final
 
 import msgspec
@@ -130,9 +131,7 @@ def encode(record: logging.LogRecord) -> bytes:
         line["event"] = _text(str(record.msg))
         for name, value in fields.items():
             # If the name is `ts`, `level`, `caller` or `event`, append "_" to it.
-            line[f"{name}_" if name in line else name] = (
-                HIDDEN if _SECRET_NAME.search(name) else to_json(value)
-            )
+            line[f"{name}_" if name in line else name] = _field_to_json(name, value)
         problem = fields.get("error")
         if isinstance(problem, BaseException) and record.levelno >= logging.ERROR:
             line["stack"] = _stack(problem)
@@ -178,17 +177,21 @@ def to_json(value: object, depth: int = 0) -> object:
             return _text(f"{type(value).__name__}: {_error_text(value)}")
         case _ if isinstance(value, _ADDRESSES):
             return str(value)
-        case Mapping() if depth < MAX_DEPTH:
-            some = list(value.items())[:MAX_ITEMS]
-            return {
-                str(key)[:MAX_TEXT]: HIDDEN if _SECRET_NAME.search(str(key)) else to_json(item, depth + 1)
-                for key, item in some
-            }
-        case list() | tuple() if depth < MAX_DEPTH:
-            return [to_json(item, depth + 1) for item in value[:MAX_ITEMS]]
-        case set() | frozenset() if depth < MAX_DEPTH:
-            return sorted((to_json(item, depth + 1) for item in list(value)[:MAX_ITEMS]), key=str)
+        case Mapping() | list() | tuple() | set() | frozenset() if depth < MAX_DEPTH:
+            return _collection_to_json(value, depth + 1)
     return f"({type(value).__name__})"
+
+
+def _collection_to_json(value: Iterable[object], depth: int) -> object:
+    if isinstance(value, Mapping):
+        pairs = [(str(key), item) for key, item in list(value.items())[:MAX_ITEMS]]
+        return {key[:MAX_TEXT]: _field_to_json(key, item, depth) for key, item in pairs}
+    items = [to_json(item, depth) for item in list(islice(value, MAX_ITEMS))]
+    return sorted(items, key=str) if isinstance(value, set | frozenset) else items
+
+
+def _field_to_json(name: str, value: object, depth: int = 0) -> object:
+    return HIDDEN if _SECRET_NAME.search(name) else to_json(value, depth)
 
 
 def _text(text: str) -> str:

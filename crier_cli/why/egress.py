@@ -17,7 +17,8 @@ from typing import Final
 
 from msgspec.structs import asdict
 
-from crier.diagnosis.checks.egress import EXCLUDED_POD_PROBLEMS, find_pod_nodes, requests_egress
+from crier.diagnosis.checks.egress import find_pod_nodes, requests_egress
+from crier.diagnosis.checks.egress_problems import EXCLUDED_POD_PROBLEMS
 from crier.diagnosis.checks.service import check_udp_source_ports
 from crier.diagnosis.finding import Finding, Symptom, step_finding
 from crier.diagnosis.step_names import StepName

@@ -19,6 +19,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from crier.diagnosis.checks.survey import Survey, check
@@ -30,9 +31,10 @@ from crier.diagnosis.spread import plan_rebalancing
 from crier.diagnosis.vips import VipLine
 from crier.election.candidates import find_nodes_allowed_by_endpoints
 from crier.election.cluster_state import group_by_service
+from crier.inspect.cluster import ClusterState
 from crier.kube.model.addresses import parse_valid_addresses
 from crier.kube.model.annotations import ALLOW_SHARED_IP, PREFIX, SHARE_ACROSS_NAMESPACES
-from crier.ops.remedies import Remedy, edit_service, format_command, kubectl, kubectl_edit_command
+from crier.ops.remedies import Remedy, edit_service, format_command
 from crier.ops.text import short_list
 from crier.policy.cluster_networks import find_pod_ranges
 from crier.policy.common_mistakes import shared_across_namespaces
@@ -85,23 +87,29 @@ def _subjects(vips: Sequence[VipLine]) -> tuple[Subject, ...]:
 @check(DUPLICATES_CHECK, ok="no address is used twice", needs=["services"])
 def duplicates(survey: Survey) -> Iterator[Finding]:
     """Report VIPs that a node, another host, or a Service without the same sharing key uses, too."""
-    cluster, vips = survey.cluster, survey.cluster.services_by_vip
     yield from (finding for finding in _group_vips_by_cause(survey) if finding.check == DUPLICATES_CHECK)
     yield from merge_findings("Address", _find_conflicting_hosts(survey))
+    yield from _find_node_addresses_in_pools(survey)
+    yield from _find_unshared_duplicates(survey.cluster)
+    if not survey.cluster.speaker_reports:
+        yield Finding("skipped", "no speaker reported other hosts on the LAN")
+
+
+def _find_node_addresses_in_pools(survey: Survey) -> Iterator[Finding]:
+    cluster, vips = survey.cluster, survey.cluster.services_by_vip
     for address, node_address in find_node_addresses(cluster.nodes.values(), cluster.node_leases).items():
         # A pool offers a node's address on purpose if an entry is exactly that, and the kubelet reports it.
         if node_address.is_from_kubelet and survey.pool_index.lists_as_single_address(address):
             continue
-        # If a Service has the address, its VIP's health has reported the conflict above.
+        # If a Service has the address, its VIP's health has reported the conflict already.
         if (pool := survey.pool_index.pool_containing(address)) is not None and str(address) not in vips:
             text = f"{address} of pool {pool.name} is also an address of {node_address}"
-            yield Finding(
-                "error",
-                text,
-                advise_freeing_address(str(address), node_address, cluster.namespace),
-                grade="seen",
-            )
-    for vip, keys in sorted(vips.items()):
+            remedy = advise_freeing_address(str(address), node_address, cluster.namespace)
+            yield Finding("error", text, remedy, grade="seen")
+
+
+def _find_unshared_duplicates(cluster: ClusterState) -> Iterator[Finding]:
+    for vip, keys in sorted(cluster.services_by_vip.items()):
         sharing_keys = {cluster.services[key].metallb_annotation(ALLOW_SHARED_IP) for key in keys}
         # Services may share an address only if all have the same, non-empty annotation allow-shared-ip.
         if len(keys) > 1 and (len(sharing_keys) > 1 or "" in sharing_keys):
@@ -109,8 +117,6 @@ def duplicates(survey: Survey) -> Iterator[Finding]:
             text = f"{short_list(keys)} have the address {vip} but do not share it"
             remedy = Remedy(words, edit_service(keys[-1]))
             yield Finding("error", text, remedy, make_subjects("Service", *keys), grade="follows")
-    if not cluster.speaker_reports:
-        yield Finding("skipped", "no speaker reported other hosts on the LAN")
 
 
 def _find_conflicting_hosts(survey: Survey) -> Iterator[tuple[str, Finding]]:
@@ -151,7 +157,7 @@ def cluster_networks(survey: Survey) -> Iterator[Finding]:
                 overlaps.setdefault(containing_pool.name, []).append(f"the cluster IP {address} of {key}")
     for name, overlapped in sorted(overlaps.items()):
         words = "give the pool addresses outside the cluster's ranges for pods and Services"
-        remedy = Remedy(words, kubectl_edit_command("ipaddresspool", cluster.namespace, name))
+        remedy = survey.advise_editing("ipaddresspool", name, words)
         yield Finding("warning", f"pool {name} overlaps {short_list(overlapped)}", remedy, grade="seen")
 
 
@@ -169,43 +175,30 @@ def waiting(survey: Survey) -> Iterator[Finding]:
 
 def _find_refusals(survey: Survey) -> dict[str, Finding]:
     """Return the controller's reason for each Service to which it gives no address."""
-    reasons = {  # MetalLB's controller and older ones say it only in Events
-        event.about: (
-            event.message,
-            Remedy("read its Events", format_command("crier", "events", event.about)),
-        )
-        for event in survey.cluster.events
-        if event.reason == "AllocationFailed"
-    }
+    refusal = partial(Finding, "error", grade="seen", symptom=Symptom.NO_ADDRESS)
+    refusals = {}
+    for event in survey.cluster.events:  # MetalLB's controller and older ones say it only in Events
+        if event.reason == "AllocationFailed":
+            remedy = Remedy("read its Events", format_command("crier", "events", event.about))
+            refusals[event.about] = refusal(f"no address: {event.message}", remedy)
     for document in filter(None, (each.document for each in survey.cluster.controllers)):
         for group in document.refusals:
-            reasons |= dict.fromkeys(group.services, (group.why, read_remedy(group.remedy, group.command)))
-    return {
-        key: Finding("error", f"no address: {why}", remedy, grade="seen", symptom=Symptom.NO_ADDRESS)
-        for key, (why, remedy) in reasons.items()
-    }
+            remedy = read_remedy(group.remedy, group.command)
+            refusals |= dict.fromkeys(group.services, refusal(f"no address: {group.why}", remedy))
+    return refusals
 
 
 def _explain_waiting(survey: Survey) -> Finding:
     """Return the finding for a Service without a VIP for which the controller gives no reason."""
-    why, next_step = (
-        "the controller has not allocated one",
-        Remedy("read its Events", format_command("crier", "events")),
-    )
+    why = "the controller has not allocated one"
+    next_step = Remedy("read its Events", format_command("crier", "events"))
     if reason := survey.cluster.read_errors.get("pods"):
         why = f"the controller could not be asked: {reason}"
     for each in survey.cluster.controllers:
         if each.document and each.document.leading:
-            next_step = Remedy("read its log", kubectl(survey.cluster.namespace, "logs", each.pod.name))
-    suspects = make_subjects("Program", "controller")
-    return Finding(
-        "error",
-        f"no address: {why}",
-        next_step,
-        grade="possible",
-        symptom=Symptom.NO_ADDRESS,
-        suspects=suspects,
-    )
+            next_step = survey.advise_reading_log(each.pod.name)
+    text, suspects = f"no address: {why}", make_subjects("Program", "controller")
+    return Finding("error", text, next_step, grade="possible", symptom=Symptom.NO_ADDRESS, suspects=suspects)
 
 
 @check("sharing")
@@ -226,8 +219,6 @@ def _find_shared_vips_without_local_pod(survey: Survey) -> Iterator[Finding]:
     slices = group_by_service(survey.cluster.slices) if shared else {}
     for vip in shared:
         for key in vip.services:
-            # With the policy Local, these are the nodes with the Service's pods; None means that any node
-            # will do.
             nodes = find_nodes_allowed_by_endpoints(survey.cluster.services[key], slices.get(key, ()))
             if nodes and (without := short_list(sorted(vip.serving_nodes.difference(nodes)))):
                 text = f"{key} has the policy Local, but no pod on {without}, which gets {vip.address}"

@@ -27,7 +27,7 @@ from crier.diagnosis.finding import Finding, Symptom, make_subjects, merge_findi
 from crier.diagnosis.legacy_messages import read_session_error
 from crier.diagnosis.scales import Severity
 from crier.inspect.speaker_documents import SpeakerBgpSession
-from crier.ops.remedies import Remedy, kubectl_edit_command, tcpdump_remedy
+from crier.ops.remedies import Remedy, tcpdump_remedy
 from crier.ops.text import short_list
 
 BGP_FILTER: Final = ("tcp", "port", "179")
@@ -57,17 +57,14 @@ def sessions(survey: Survey) -> Iterator[Finding]:
 
 def _find_failed(survey: Survey) -> Iterator[Finding]:
     """Yield the failed sessions, as mere warnings if another node's session with the peer works."""
-    # `session_problem` is "" if a session is established and has sent all routes.  Older speakers report an
-    # error only as one text, which `read_session_error` splits into problem and remedy.
-    all_sessions = list(_find_sessions(survey))
-    reachable_peers = {session.peer for _, session, _ in all_sessions if not session_problem(session)}
-    failed = [
-        SessionFault(
-            node, session.peer, problem, session.error or read_session_error(session.last_error, addresses)
-        )
-        for node, session, addresses in all_sessions
-        if (problem := session_problem(session))
-    ]
+    reachable_peers, failed = set(), []
+    for node, session, addresses in _find_sessions(survey):
+        if problem := session_problem(session):
+            # Older speakers report problem and remedy as one text.
+            error = session.error or read_session_error(session.last_error, addresses)
+            failed.append(SessionFault(node, session.peer, problem, error))
+        else:
+            reachable_peers.add(session.peer)
     # Faults with a known remedy come first.
     for finding in _merge_faults(survey, sorted(failed, key=lambda fault: not fault.error.remedy)):
         severity: Severity = "warning" if reachable_peers >= {*finding.subject_names("BGPPeer")} else "error"
@@ -82,29 +79,23 @@ def _find_delayed_changes(survey: Survey) -> Iterator[Finding]:
     settings, and give the reason in `held`.
     """
     fix = Explanation(remedy="repair the session of the node that got the new settings")
-    held = (
-        SessionFault(
-            node, each.peer, f"the session with {each.peer} keeps its old settings, because {each.held}", fix
-        )
-        for node, each, _ in _find_sessions(survey)
-        if each.held
-    )
+    held = []
+    for node, session, _ in _find_sessions(survey):
+        if session.held:
+            problem = f"the session with {session.peer} keeps its old settings, because {session.held}"
+            held.append(SessionFault(node, session.peer, problem, fix))
     return _merge_faults(survey, held)
 
 
 @check("bfd")
 def bfd(survey: Survey) -> Iterator[Finding]:
     """Report established BGP sessions whose BFD session is not up."""
-    failed = (
-        SessionFault(
-            node,
-            each.peer,
-            f"the session with {each.peer}: BFD is {each.bfd}",
-            each.bfd_parts or read_session_error(each.bfd_error),  # older speakers and FRR give only a text
-        )
-        for node, each, _ in _find_sessions(survey)
-        if each.bfd not in ("", "Up") and each.state == ESTABLISHED
-    )
+    failed = []
+    for node, session, _ in _find_sessions(survey):
+        if session.bfd not in ("", "Up") and session.state == ESTABLISHED:
+            problem = f"the session with {session.peer}: BFD is {session.bfd}"
+            error = session.bfd_parts or read_session_error(session.bfd_error)  # older speakers, and FRR
+            failed.append(SessionFault(node, session.peer, problem, error))
     return (replace(each, symptom=Symptom.NODE_SILENT) for each in _merge_faults(survey, failed, BFD_FILTER))
 
 
@@ -157,9 +148,7 @@ def _merge_faults(
             )
             yield Finding("warning", text, next_step, subjects, grade="possible", about=short_list(nodes))
         else:
-            # `is_here`: a setting on Crier's side, and so in the BGPPeer, can be wrong.
-            command = (
-                kubectl_edit_command("bgppeers", survey.cluster.namespace, peer) if error.is_here else ""
-            )
-            remedy = Remedy(error.remedy.replace("{local}", short_list(nodes.values())), command)
+            words = error.remedy.replace("{local}", short_list(nodes.values()))
+            # `is_here`: the wrong setting can be on Crier's side, and not only in the router.
+            remedy = survey.advise_editing("bgppeers", peer, words) if error.is_here else Remedy(words)
             yield Finding("warning", text, remedy, subjects, grade="seen", about=short_list(nodes))

@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
-from crier.diagnosis.admission import Admission, Admissions, name_policies
+from crier.diagnosis.admission import Admissions, name_policies
 from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.checks.vip.refused import explain_refused, find_refused_objects
 from crier.diagnosis.checks.vip.unannounced import remedy_for_fix
@@ -29,7 +29,14 @@ from crier.inspect.surroundings import WEBHOOKS
 from crier.kube.model.addresses import parse_valid_addresses
 from crier.kube.model.advertisement import read_l2_advertisements
 from crier.kube.model.annotations import LOAD_BALANCER_IPS, PREFIX
-from crier.ops.remedies import Remedy, edit_service, format_command, kubectl_edit_command, tcpdump_remedy
+from crier.ops.remedies import (
+    DOCTOR_COMMAND,
+    Remedy,
+    edit_service,
+    format_command,
+    kubectl_edit_command,
+    tcpdump_remedy,
+)
 from crier.ops.text import short_list
 from crier.policy.common_mistakes import (
     OLD_CONFIG_MAP,
@@ -61,9 +68,7 @@ def objects(survey: Survey) -> Iterator[Finding]:
     for plural, why in cluster.read_errors.items():
         if plural not in cluster.unknown_kinds:
             remedy = (
-                Remedy("check your permissions", format_command("crier", "doctor"))
-                if cluster.lacks_permission
-                else Remedy()
+                Remedy("check your permissions", DOCTOR_COMMAND) if cluster.lacks_permission else Remedy()
             )
             yield Finding("warning", f"could not be read: {why}", remedy, grade="seen", about=plural)
     for each, why in cluster.invalid_objects.items():
@@ -94,22 +99,15 @@ def pools(survey: Survey) -> Iterator[Finding]:
         yield Finding("hint", text, Remedy("create an IPAddressPool"), grade="follows")
     of_nodes = _find_pools_of_node_addresses(survey)
     for pool in survey.pools:
-        about, command = (
-            f"IPAddressPool {pool.name}",
-            kubectl_edit_command("ipaddresspool", survey.cluster.namespace, pool.name),
-        )
+        about = f"IPAddressPool {pool.name}"
         for mistake in filter(None, map(explain_misaligned_cidr, pool.addresses)):
-            yield Finding("hint", mistake, Remedy("correct it", command), grade="follows", about=about)
+            remedy = survey.advise_editing("ipaddresspool", pool.name, "correct it")
+            yield Finding("hint", mistake, remedy, grade="follows", about=about)
         full = [family.name for family in pool.families if not family.available]
         if full and pool.name not in of_nodes:
             what = "address" if len(full) == len(pool.families) else f"{full[0]} address"
-            yield Finding(
-                "warning",
-                f"has no free {what}",
-                Remedy("add addresses to it", command),
-                grade="follows",
-                about=about,
-            )
+            remedy = survey.advise_editing("ipaddresspool", pool.name, "add addresses to it")
+            yield Finding("warning", f"has no free {what}", remedy, grade="follows", about=about)
 
 
 def _find_pools_of_node_addresses(survey: Survey) -> set[str]:
@@ -266,7 +264,9 @@ def _judge_policies(survey: Survey, admissions: Admissions, key: str) -> Finding
     # address of the node or of the pod range (SNAT), which the NetworkPolicy must admit.
     if admission.service.has_local_policy:
         return Finding("note", text, grade="follows")
-    admits_nodes, admits_pod_range = _find_admitted_sources(survey, admissions, admission)
+    node_ips = [address for node in survey.cluster.nodes.values() for address in node.internal_ips]
+    admits_nodes = not node_ips or any(map(admission.may_admit, node_ips))
+    admits_pod_range = any(map(admission.may_admit, admissions.find_pod_addresses(admission.service)))
     if admits_nodes and admits_pod_range:
         return Finding("note", text, grade="follows")
     port = ("port", str(admission.ports[0].port)) if admission.ports else ("tcp",)
@@ -282,11 +282,3 @@ def _judge_policies(survey: Survey, admissions: Admissions, key: str) -> Finding
     evidence = f"with externalTrafficPolicy Cluster, kube-proxy {_SNAT_EXPLANATION}"
     remedy = Remedy(words, command)
     return Finding("warning", text, remedy, grade="follows", evidence=evidence, explains=explains)
-
-
-def _find_admitted_sources(survey: Survey, admissions: Admissions, admission: Admission) -> tuple[bool, bool]:
-    """Return whether the policies admit the nodes' addresses, and whether they admit the pod range."""
-    nodes = [address for node in survey.cluster.nodes.values() for address in node.internal_ips]
-    admits_nodes = not nodes or any(map(admission.may_admit, nodes))
-    admits_pods = any(map(admission.may_admit, admissions.find_pod_addresses(admission.service)))
-    return admits_nodes, admits_pods

@@ -102,7 +102,7 @@ def _explain_unreached(survey: Survey, node: str, peers: list[str]) -> Finding:
     # Only port tests that have all succeeded rule out causes.
     if not tests or any(port.is_faulty for port in tests):
         return finding
-    next_step = Remedy("read its log", kubectl(survey.cluster.namespace, "logs", survey.speaker_pod(node)))
+    next_step = survey.advise_reading_log(survey.speaker_pod(node))
     return replace(finding, remedy=next_step, ruled_out=("closed ports", "other keys", "a smaller MTU"))
 
 
@@ -148,7 +148,8 @@ def _check_protocols(survey: Survey, port_tests: PortTests, explained: Collectio
         # not blamed.
         if pair not in explained and (port.port == usual_port or not port.is_refused)
     }
-    tcp, udp = (_select_failed(unexplained_tests, protocol) for protocol in PROTOCOLS)
+    tcp = {pair: port for pair, port in unexplained_tests.items() if port.tcp}
+    udp = {pair: port for pair, port in unexplained_tests.items() if port.udp}
     # If the same pairs fail on both protocols, the UDP finding is marked as an effect of the TCP finding.
     both_fail_alike = tcp.keys() == udp.keys()
     for protocol, failed in zip(PROTOCOLS, (tcp, udp), strict=True):
@@ -164,21 +165,10 @@ def _check_protocols(survey: Survey, port_tests: PortTests, explained: Collectio
             )
 
 
-def _select_failed(port_tests: PortTests, protocol: str) -> PortTests:
-    return {pair: port for pair, port in port_tests.items() if getattr(port, protocol)}
-
-
 def _fault(name: str, text: str, fix: Remedy, nodes: list[str], grade: Grade) -> Finding:
     """Return an error of the check `name`, which explains why speakers disagree."""
-    return Finding(
-        "error",
-        text,
-        fix,
-        make_subjects("Node", *nodes),
-        grade=grade,
-        check=name,
-        explains=Symptom.SPLIT_BRAIN,
-    )
+    subjects = make_subjects("Node", *nodes)
+    return Finding("error", text, fix, subjects, grade=grade, check=name, explains=Symptom.SPLIT_BRAIN)
 
 
 def _check_keys(survey: Survey, port_tests: PortTests, key_mismatches: Collection[Pair]) -> Iterator[Finding]:
@@ -202,7 +192,7 @@ def _group_by_key(port_tests: PortTests) -> dict[str, set[str]]:
     """Return for each node the nodes that have the same gossip key, as successful tests over TCP show."""
     groups = {node: {node} for pair in port_tests for node in pair}
     for (source, target), port in port_tests.items():
-        share_key = not port.tcp and not port.other_key
+        share_key = port.tcp_works and not port.other_key
         if share_key and target not in groups[source]:
             merged = groups[source] | groups[target]
             groups.update(dict.fromkeys(merged, merged))
@@ -267,44 +257,28 @@ def _explain_port(
     text = f"{short_list(targets)} {does} not answer {short_list(sources)} on {protocols} port {port.port}"
     if port.node_answers:
         text += ", only on other ports"
-    grade, evidence, remedy = _find_port_cause(survey, protocols, sources, targets, port)
-    # The caller sets the name of the check.
-    fault = _fault(
-        "", f"{text}: {port.tcp or port.udp}", remedy, targets if is_at_targets else sources, grade
-    )
-    return replace(fault, evidence=evidence)
-
-
-def _find_port_cause(
-    survey: Survey, protocols: str, sources: list[str], targets: list[str], port: PortCheck
-) -> tuple[Grade, str, Remedy]:
-    """Return the grade, evidence and remedy for a failed test, from its target's own report."""
+    subjects = make_subjects("Node", *(targets if is_at_targets else sources))
+    text += f": {port.tcp or port.udp}"
+    fault = Finding("error", text, subjects=subjects, grade="seen", explains=Symptom.SPLIT_BRAIN)
     # The target's entry in its own list of gossip members shows the address and port that it really uses.
-    target_member = next(
-        (each for each in survey.cluster.speaker_reports[port.name].members if each.name == port.name), None
-    )
-    if target_member and target_member.port != port.port:
-        where = short_list(targets) if len(targets) <= len(sources) else "all nodes"
+    own_members = survey.cluster.speaker_reports[port.name].members
+    actual = next((each for each in own_members if each.name == port.name), None)
+    if actual and actual.port != port.port:
+        evidence = f"its speaker uses port {actual.port}"
+        where = short_list(targets) if is_at_targets else "all nodes"
         words = f"let the speaker on {where} use gossip port {port.port} (METALLB_ML_BIND_PORT)"
-        return "seen", f"its speaker uses port {target_member.port}", Remedy(words)
-    if target_member and target_member.address != port.address:
+    elif actual and actual.address != port.address:
+        evidence = f"they try {port.address}, but its speaker has the address {actual.address}"
         words = "wait a minute; then compare --ml-bindaddr of the speakers with the addresses of their nodes"
-        return (
-            "seen",
-            f"they try {port.address}, but its speaker has the address {target_member.address}",
-            Remedy(words),
-        )
-    # The target's speaker listens on the tested address and port.  If its node replies on another TCP port,
-    # or only UDP fails, the network works, and a firewall is the remaining cause.
-    if target_member and (port.node_answers or not port.tcp):
+    elif actual and (port.node_answers or port.tcp_works):  # so the network works
+        evidence = "its speaker has the port open, so a firewall drops or rejects the packets"
         words = _advise_firewall(f"{protocols} port {port.port}", sources, targets)
-        return (
-            "seen",
-            "its speaker has the port open, so a firewall drops or rejects the packets",
-            Remedy(words),
+    else:
+        capture = tcpdump_remedy("see whether the packets arrive", port.name, "port", str(port.port))
+        return replace(
+            fault, grade="possible", evidence="the cause is unknown; its speaker runs", remedy=capture
         )
-    next_step = tcpdump_remedy("see whether the packets arrive", port.name, "port", str(port.port))
-    return "possible", "the cause is unknown; its speaker runs", next_step
+    return replace(fault, evidence=evidence, remedy=Remedy(words))
 
 
 def _advise_firewall(port: str, sources: list[str], targets: list[str]) -> str:
@@ -318,7 +292,6 @@ def _advise_firewall(port: str, sources: list[str], targets: list[str]) -> str:
 
 def _check_mtu(survey: Survey, port_tests: PortTests) -> Iterator[Finding]:
     """Report nodes that small packets reach, but packets of full size do not."""
-    # `lost_size` is the size in bytes of the large packets that got lost, or 0.
     lost = {pair: port for pair, port in port_tests.items() if port.lost_size}
     for senders, receivers in _group_pairs(lost):
         fault = _explain_mtu(survey, senders, receivers, lost[senders[0], receivers[0]])

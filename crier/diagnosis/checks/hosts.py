@@ -15,6 +15,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from crier.diagnosis.checks.survey import Survey, check
@@ -22,7 +23,7 @@ from crier.diagnosis.finding import Finding, Symptom, make_subjects, merge_findi
 from crier.diagnosis.scales import Severity
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import HostDocument
-from crier.ops.remedies import Remedy, format_command, kubectl, kubectl_edit_command
+from crier.ops.remedies import Remedy, format_command, kubectl
 from crier.ops.settings import go_regexp
 from crier.ops.text import short_list
 
@@ -50,17 +51,10 @@ def unreported(survey: Survey) -> Iterator[Finding]:
         "check again with a longer timeout", format_command("crier", "doctor", "--timeout", "30")
     )
     causes = "the speaker waits for gossip ports that do not answer", "its node is busy"
-    late = (
-        (
-            each.node,
-            Finding(
-                "hint", f"did not report its settings: {why}", next_step, grade="possible", causes=causes
-            ),
-        )
-        for each in survey.cluster.speakers
-        if (why := each.host_error)
-    )
-    yield from merge_findings("Node", late)
+    hint = partial(Finding, "hint", remedy=next_step, grade="possible", causes=causes)
+    late = (each for each in survey.cluster.speakers if each.host_error)
+    hints = ((each.node, hint(f"did not report its settings: {each.host_error}")) for each in late)
+    yield from merge_findings("Node", hints)
     if why := survey.why_missing("hosts"):
         yield Finding("skipped", why)
 
@@ -212,28 +206,24 @@ def interfaces(survey: Survey) -> Iterator[Finding]:
 
     The list can be invalid, exclude all interfaces, or lack those of container networks.
     """
-    remedy = Remedy(
-        "correct its ConfigMap",
-        kubectl_edit_command("configmap", survey.cluster.namespace, "metallb-excludel2"),
-    )
-    faults = []
-    for node, host in survey.cluster.host_reports.items():
-        if why := host.exclude_l2_problem:  # the file has become invalid since the speaker's start
-            faults.append(
-                (node, Finding("error", f"the speaker cannot start again: {why}", remedy, grade="seen"))
-            )
-        names = [interface.name for interface in host.interfaces if interface.name != "lo"]
-        excluded = list(_compile(host.exclude_l2))
-        used = [name for name in names if not any(pattern.search(name) for pattern in excluded)]
-        if names and not used:
-            text = f"announces on no interface, because all are excluded ({short_list(names)})"
-            faults.append(
-                (node, Finding("error", text, remedy, grade="follows", explains=Symptom.NO_ARP_REPLY))
-            )
-        elif container := list(filter(CONTAINER_INTERFACE.match, used)):
-            text = f"also announces to its container network ({short_list(container)}), which is not excluded"
-            faults.append((node, Finding("hint", text, remedy, grade="follows")))
+    remedy = survey.advise_editing("configmap", "metallb-excludel2", "correct its ConfigMap")
+    hosts = survey.cluster.host_reports
+    faults = ((node, fault) for node, host in hosts.items() for fault in _check_exclusions(host, remedy))
     return merge_findings("Node", faults)
+
+
+def _check_exclusions(host: HostDocument, remedy: Remedy) -> Iterator[Finding]:
+    if why := host.exclude_l2_problem:  # the file has become invalid since the speaker's start
+        yield Finding("error", f"the speaker cannot start again: {why}", remedy, grade="seen")
+    names = [interface.name for interface in host.interfaces if interface.name != "lo"]
+    excluded = list(_compile(host.exclude_l2))
+    used = [name for name in names if not any(pattern.search(name) for pattern in excluded)]
+    if names and not used:
+        text = f"announces on no interface, because all are excluded ({short_list(names)})"
+        yield Finding("error", text, remedy, grade="follows", explains=Symptom.NO_ARP_REPLY)
+    elif container := list(filter(CONTAINER_INTERFACE.match, used)):
+        text = f"also announces to its container network ({short_list(container)}), which is not excluded"
+        yield Finding("hint", text, remedy, grade="follows")
 
 
 def _compile(patterns: tuple[str, ...]) -> Iterator[re.Pattern[str]]:

@@ -106,10 +106,7 @@ def same_mac(survey: Survey) -> Iterator[Finding]:
             Remedy("give each its own MAC address; machines that were cloned often have the same"),
             make_subjects("Node", *nodes),
             grade="seen",
-            explains=Symptom.SPLIT_BRAIN
-            | Symptom.NODE_SILENT
-            | Symptom.VIP_UNREACHABLE
-            | Symptom.SECOND_RESPONDER,
+            explains=Symptom.NODES_MIXED_UP,
         )
 
 
@@ -135,10 +132,9 @@ def _find_shared_macs(survey: Survey) -> Iterator[tuple[str, dict[str, str]]]:
         # Only interfaces on the LAN count.  Virtual ones, such as those of pods, may have the same MAC
         # address on all nodes without harm.
         nodes = {node: name for node, name in reported_by.items() if _is_on_lan(survey, node, name)}
-        # Several nodes also resolve to one MAC address if a router does proxy ARP for them.  That shows if
-        # one of these nodes reports its interfaces without this MAC address.  Then the neighbor tables are
-        # ignored.
-        if all(node in reported_by for node in resolved_to_mac if node in survey.cluster.host_reports):
+        # If a node's own report lacks the MAC address to which others resolve it, a router replies for it.
+        is_proxy_arp = any(node in survey.cluster.host_reports for node in resolved_to_mac - {*reported_by})
+        if not is_proxy_arp:
             nodes = dict.fromkeys(resolved_to_mac, "") | nodes
         if len(nodes) > 1:
             yield mac, dict(sorted(nodes.items()))
@@ -160,9 +156,8 @@ def _find_nodes_by_resolved_mac(survey: Survey) -> dict[str, set[str]]:
     node_by_addresses: dict[tuple[str, str], str] = {}
     for port in survey.gossip_tests.values():
         # Two names with one IP address are one machine that was renamed.  Its speaker has the new name.
-        if port.mac and (
-            port.name in survey.cluster.speaker_reports or (port.mac, port.address) not in node_by_addresses
-        ):
+        has_speaker = port.name in survey.cluster.speaker_reports
+        if port.mac and (has_speaker or (port.mac, port.address) not in node_by_addresses):
             node_by_addresses[port.mac, port.address] = port.name
     resolved_nodes: dict[str, set[str]] = {}
     for (mac, _), name in node_by_addresses.items():

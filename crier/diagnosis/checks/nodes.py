@@ -16,7 +16,6 @@ text.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import replace
 from typing import Final
 
 from crier.diagnosis.checks.survey import Survey, check
@@ -76,10 +75,7 @@ def same_address(survey: Survey) -> Iterator[Finding]:
             ),
             (*make_subjects("Node", *sorted(names)), *make_subjects("Address", *vips)),
             grade="follows",
-            explains=Symptom.SPLIT_BRAIN
-            | Symptom.NODE_SILENT
-            | Symptom.SECOND_RESPONDER
-            | Symptom.VIP_UNREACHABLE,
+            explains=Symptom.NODES_MIXED_UP,
         )
 
 
@@ -87,7 +83,6 @@ def same_address(survey: Survey) -> Iterator[Finding]:
 def drains(survey: Survey) -> Iterator[Finding]:
     """Note the nodes off which `crier drain` has moved Service addresses."""
     for node in survey.nodes:
-        # `draining` lists the drained addresses, or has "*" for all.
         if node.draining:
             text = f"is drained of {'all addresses' if '*' in node.draining else short_list(node.draining)}"
             remedy = Remedy("when the maintenance is over", format_command("crier", "undrain", node.name))
@@ -100,23 +95,16 @@ def drains(survey: Survey) -> Iterator[Finding]:
 def down(survey: Survey) -> Iterator[Finding]:
     """Report the nodes that most speakers consider dead.  The text says what the controller has done."""
     for name, text in survey.cluster.down_nodes.items():
-        next_step = Remedy(
-            "see whether its kubelet still reports", format_command("kubectl", "describe", "node", name)
-        )
-        finding = Finding(
-            "warning",
-            text,
-            next_step,
-            make_subjects("Node", name),
-            grade="possible",
-            about=name,
-            symptom=Symptom.NODE_SILENT,
-        )
-        # The speakers consider the node dead, but its own speaker has responded to `crier`.  So the node
-        # runs, and only the network between the nodes has failed.
-        if name in survey.cluster.speaker_reports:
-            finding = replace(finding, remedy=Remedy("test the network to the other nodes", DOCTOR_COMMAND))
-        yield finding
+        next_step = advise_checking_kubelet(name)
+        if name in survey.cluster.speaker_reports:  # it responds to `crier`, so only its network has failed
+            next_step = Remedy("test the network to the other nodes", DOCTOR_COMMAND)
+        subjects, symptom = make_subjects("Node", name), Symptom.NODE_SILENT
+        yield Finding("warning", text, next_step, subjects, grade="possible", about=name, symptom=symptom)
+
+
+def advise_checking_kubelet(node: str) -> Remedy:
+    command = format_command("kubectl", "describe", "node", node)
+    return Remedy("see whether its kubelet still reports", command)
 
 
 def report_pod_failover_off(cluster: ClusterState) -> Iterator[Finding]:
@@ -128,8 +116,7 @@ def report_pod_failover_off(cluster: ClusterState) -> Iterator[Finding]:
     documents = [each.document for each in cluster.controllers if each.document]
     # A controller that is too old for the option reports None, which is neither on nor off.
     is_off = {document.pod_failover_enabled for document in documents} == {False}
-    # If the option is on but the cluster is too small or too old for it, a controller reports that reason,
-    # and otherwise "".  `max` picks a text that is not empty.
+    # The reason is that the cluster is too small or too old.  `max` picks one that is not empty.
     if why := max((document.pod_failover_inactive for document in documents), default=""):
         yield Finding("note", f"is inactive: {why}", grade="seen", check="pod-failover")
     elif is_off and len(cluster.speakers) >= MIN_POD_FAILOVER_SPEAKERS:

@@ -24,6 +24,7 @@ from collections.abc import Container, Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
+from crier.diagnosis.checks.nodes import advise_checking_kubelet
 from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.checks.vip.serving_nodes import kube_proxy_fault
 from crier.diagnosis.finding import Finding, Symptom, make_subjects, merge_findings
@@ -54,9 +55,8 @@ def controller(survey: Survey) -> Iterator[Finding]:
     """Report that no controller is the leader, or that its `--pod-failover` does not work."""
     controllers = survey.cluster.controllers
     documents = [each.document for each in controllers if each.document]
-    # `--pod-failover` takes a dead node's pods out of the Services.  The field has the reason why it does not
-    # work, or "".
-    for text in sorted({document.pod_failover for document in documents} - {""}):
+    pod_failover_errors = {document.pod_failover for document in documents} - {""}
+    for text in sorted(pod_failover_errors):
         remedy = Remedy("docs/pod-failover.md lists its requirements")
         yield Finding("error", text, remedy, grade="seen", about="--pod-failover")
     if not any(document.leading for document in documents):
@@ -74,9 +74,8 @@ def _explain_no_leader(survey: Survey) -> Finding:
         )
         return Finding("error", "there is no controller pod", remedy, grade="seen")
     # `waiting_for` has the pods of controllers outside the leader election, such as MetalLB's.
-    if other_controllers := sorted(
-        {pod for each in controllers if each.document for pod in each.document.waiting_for}
-    ):
+    documents = [each.document for each in controllers if each.document]
+    if other_controllers := sorted({pod for document in documents for pod in document.waiting_for}):
         remedy = Remedy(
             "let the rollout finish, or remove the other controller; several of Crier's need --leader-elect",
             kubectl(survey.cluster.namespace, "describe", "pod", other_controllers[0]),
@@ -84,13 +83,12 @@ def _explain_no_leader(survey: Survey) -> Finding:
         text = f"the controller pauses until another one has ended: {', '.join(other_controllers)}"
         return Finding("error", text, remedy, grade="seen")
     first = next((each for each in controllers if each.document), controllers[0])
-    next_step = Remedy("read its log", kubectl(survey.cluster.namespace, "logs", first.pod.name))
+    next_step = survey.advise_reading_log(first.pod.name)
     no_api = "a network policy blocks its API connections"
     if first.document:
         causes = "another one has just ended", no_api, "it may not write its Lease"
         return Finding("error", "no controller is the leader", next_step, grade="possible", causes=causes)
-    # If no speaker responds either, the API server probably cannot reach the pods, and the controller may
-    # work.
+    # If no speaker responds either, the controller may work, and the API server just cannot reach the pods.
     severity: Severity = "error" if survey.cluster.speaker_reports else "warning"
     text = f"the controller did not answer: {first.error}"
     causes = _describe_closed_port(first.pod), no_api, "it hangs"
@@ -122,8 +120,7 @@ def _find_affected_services(survey: Survey, dead: Container[str]) -> Iterator[st
     for key in sorted({key for vip in survey.vips for key in vip.services}):
         pods = [pod for each in slices.get(key, ()) for pod in each.endpoints]
         lost = [pod for pod in pods if pod.node_name in dead]
-        # With the policy Cluster, the other nodes keep sending connections to a pod until it is marked
-        # unready.
+        # With the policy Cluster, other nodes send connections to a pod until it is marked unready.
         is_in_use = not survey.cluster.services[key].has_local_policy and any(pod.ready for pod in lost)
         if lost and (is_in_use or len(lost) == len(pods)):
             yield key
@@ -179,20 +176,18 @@ def _explain_unreachable_node(node: NodeLine, pod: ProgramPod, ports: Sequence[P
 
     `ports` are the other speakers' tests of its gossip port.
     """
-    # `asked` counts the other speakers that have reported their gossip state, and `reachable_for` those of
-    # them that reach this node.  Without such a report, nothing is known.
-    if not node.asked or node.responding or node.reachable_for:
+    is_missed_by_all_speakers = node.asked > 0 and node.reachable_for == 0
+    if node.responding or not is_missed_by_all_speakers:
         return None
-    # `node_answers` says whether the node replies on any TCP port.  So {False} means that no test got a
-    # reply, and an empty set that there are no such tests.
-    node_replies = {port.node_answers for port in ports} - {None}
+    was_tested = any(port.node_answers is not None for port in ports)  # older speakers try no further ports
+    is_silent_on_all_ports = was_tested and not any(port.node_answers for port in ports)
     causes = ["it has no power", "its network cable or switch port"]
-    if node_replies == {False} and node.away:  # an away node replies to ARP or NDP, so it has power
+    if is_silent_on_all_ports and node.away:  # an away node replies to ARP or NDP, so it has power
         text = "answers on no port, only by ARP or NDP: it is cut off from the network of the nodes"
         causes = ["one of its cables or switch ports", "a firewall"]
-    elif node_replies == {False}:
+    elif is_silent_on_all_ports:
         text = "answers on no port: it is down, or cut off from the network"
-    elif not node_replies and not node.away and not pod.terminating and pod.phase != "Pending":
+    elif not was_tested and not node.away and not pod.terminating and pod.phase != "Pending":
         text = "is down, or its speaker does not run: no other speaker reaches it"
         causes.append("its speaker does not start")
     else:
@@ -200,12 +195,10 @@ def _explain_unreachable_node(node: NodeLine, pod: ProgramPod, ports: Sequence[P
     return Finding(
         "error",
         text,
-        Remedy(
-            "see whether its kubelet still reports", format_command("kubectl", "describe", "node", node.name)
-        ),
+        advise_checking_kubelet(node.name),
         grade="possible",
         causes=tuple(causes),
-        symptom=Symptom.NODE_SILENT | Symptom.NODE_DOWN if node_replies else Symptom.NODE_SILENT,
+        symptom=Symptom.NODE_SILENT | Symptom.NODE_DOWN if was_tested else Symptom.NODE_SILENT,
         explains=Symptom.SPLIT_BRAIN | Symptom.NO_ARP_REPLY | Symptom.PORT_FAILS | Symptom.PODS_FAIL,
     )
 

@@ -22,12 +22,12 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from crier.diagnosis.checks.survey import Survey, check
-from crier.diagnosis.finding import Finding, Subject, Symptom, make_subjects, merge_findings
+from crier.diagnosis.finding import Finding, Symptom, make_subjects, merge_findings
 from crier.diagnosis.vips import VipLine
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import GatewayStatus, HostDocument, KernelRoute
 from crier.kube.model.gateways import GATEWAYS_ANNOTATION, explain_invalid_gateways
-from crier.ops.remedies import Remedy, kubectl_edit_command
+from crier.ops.remedies import Remedy
 from crier.policy.network_policy import is_within
 
 GUIDE: Final = "docs/symmetric-routing.md"
@@ -61,11 +61,9 @@ class Asymmetry(NamedTuple):
         """What to do about the asymmetry, or why the pool's gateway does not end it."""
         if self.gateway is None:
             return f"if a firewall drops replies, annotate pool {self.vip.pool} with {GATEWAYS_ANNOTATION}"
-        return (
-            _GATEWAYS_BYPASSED
-            if self.has_active_gateway
-            else f"the gateway {self.gateway.gateway} is not in use"
-        )
+        if self.has_active_gateway:
+            return _GATEWAYS_BYPASSED
+        return f"the gateway {self.gateway.gateway} is not in use"
 
 
 def find_asymmetry(cluster: ClusterState, node: str, vip: VipLine) -> Asymmetry | None:
@@ -90,8 +88,7 @@ def find_asymmetry(cluster: ClusterState, node: str, vip: VipLine) -> Asymmetry 
 
 def _find_request_interfaces(cluster: ClusterState, node: str, vip: VipLine) -> set[str]:
     """Return the interfaces on which the requests for a VIP arrive at a node."""
-    # If only BGP announces the VIP, the requests come from the BGP peers.  Otherwise they come from the VIP's
-    # subnet.
+    # They come from the BGP peers, or else from the VIP's own subnet.
     senders = [peer.spec.peer_address or "" for peer in cluster.peers] if vip.is_bgp_only else [vip.address]
     if interfaces := find_attached_interfaces(cluster.host_reports[node].routes, senders):
         return interfaces
@@ -117,21 +114,12 @@ def return_path(survey: Survey) -> Iterator[Finding]:
     """Report invalid gateway annotations, gateways that nodes cannot use, and asymmetric return paths."""
     for name, pool in survey.cluster.pools.items():
         if why := explain_invalid_gateways(pool.gateways):
-            remedy = Remedy(
-                "correct the annotation",
-                kubectl_edit_command("ipaddresspool", survey.cluster.namespace, name),
-            )
-            yield Finding(
-                "warning", f"pool {name}: {why}", remedy, _list_services(survey, name), grade="seen"
-            )
+            remedy = survey.advise_editing("ipaddresspool", name, "correct the annotation")
+            services = sorted({key for vip in survey.vips if vip.pool == name for key in vip.services})
+            subjects = make_subjects("Service", *services)
+            yield Finding("warning", f"pool {name}: {why}", remedy, subjects, grade="seen")
     yield from merge_findings("Node", _find_unusable_gateways(survey))
     yield from merge_findings("Node", _find_asymmetries(survey))
-
-
-def _list_services(survey: Survey, pool: str) -> tuple[Subject, ...]:
-    return make_subjects(
-        "Service", *sorted({key for vip in survey.vips if vip.pool == pool for key in vip.services})
-    )
 
 
 def _group_addresses(survey: Survey) -> dict[tuple[str, bool], list[VipLine]]:
@@ -147,17 +135,10 @@ def _find_unusable_gateways(survey: Survey) -> Iterator[tuple[str, Finding]]:
     for node, document in survey.cluster.speaker_reports.items():
         for each in document.gateways:
             if each.problem:
-                remedy = Remedy(
-                    each.fix, kubectl_edit_command("ipaddresspool", survey.cluster.namespace, each.pool)
-                )
-                text = f"pool {each.pool}: {each.problem}"
+                remedy = survey.advise_editing("ipaddresspool", each.pool, each.fix)
+                fault = Finding("warning", f"pool {each.pool}: {each.problem}", remedy, grade="seen")
                 scope = scopes.get((each.pool, ":" in each.gateway), frozenset())
-                yield (
-                    node,
-                    Finding(
-                        "warning", text, remedy, grade="seen", explains=Symptom.CLIENTS_FAIL, scope=scope
-                    ),
-                )
+                yield node, replace(fault, explains=Symptom.CLIENTS_FAIL, scope=scope)
 
 
 def _find_asymmetries(survey: Survey) -> Iterator[tuple[str, Finding]]:
@@ -184,7 +165,7 @@ def _report_asymmetry(asymmetry: Asymmetry, host: HostDocument) -> Finding | Non
         paths = f"arrive on {incoming}, but the default route is on {outgoing}"
         text = f"the return path is asymmetric: requests for pool {asymmetry.vip.pool} {paths}"
         return Finding("hint", text, remedy, grade="seen")
-    if asymmetry.gateway.state != "active":
+    if not asymmetry.has_active_gateway:
         return None
     # The gateway is active, so `find_asymmetry` has reported the node only because it has no kube-proxy.
     has_plugin = any(each.name in _EBPF_PLUGIN_INTERFACES for each in host.interfaces)

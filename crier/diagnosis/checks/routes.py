@@ -27,7 +27,7 @@ from crier.diagnosis.obstacles import USE_NODE_SUBNET, Fix
 from crier.diagnosis.vips import VipLine
 from crier.inspect.speaker_documents import HostDocument, KernelRoute
 from crier.kube.model.addresses import Network
-from crier.ops.remedies import Remedy, edit_service, format_command, kubectl_edit_command
+from crier.ops.remedies import Remedy, edit_service, format_command
 from crier.ops.subnet_edge import explain_reserved_address
 from crier.ops.text import short_list
 from crier.policy.network_policy import is_within
@@ -214,10 +214,7 @@ def subnet_edges(survey: Survey) -> Iterator[Finding]:
                 )
             # No Service has the address yet, but a pool could allocate it.
             elif mistake and (pool := survey.pool_index.pool_that_may_allocate(edge)):
-                remedy = Remedy(
-                    f"remove {edge} from it",
-                    kubectl_edit_command("ipaddresspool", survey.cluster.namespace, pool.name),
-                )
+                remedy = survey.advise_editing("ipaddresspool", pool.name, f"remove {edge} from it")
                 yield Finding("warning", mistake, remedy, grade="follows", about=f"pool {pool.name}")
 
 

@@ -15,6 +15,7 @@ from crier.diagnosis.finding import Finding
 from crier.diagnosis.lines import node_lines, pool_lines
 from crier.diagnosis.observer import build_pool_index
 from crier.inspect.cluster import ClusterState
+from crier.ops.remedies import Remedy, kubectl, kubectl_edit_command
 
 
 class Survey:
@@ -42,6 +43,13 @@ class Survey:
     def speaker_pod(self, node: str) -> str:
         """Return the name of the speaker's pod on a node; "" if it has none."""
         return next(line.speaker for line in self.nodes if line.name == node)
+
+    def advise_reading_log(self, pod: str, words: str = "read its log") -> Remedy:
+        return Remedy(words, kubectl(self.cluster.namespace, "logs", pod))
+
+    def advise_editing(self, kind: str, name: str, words: str) -> Remedy:
+        """Return a remedy that ends with `kubectl edit` for an object in Crier's namespace."""
+        return Remedy(words, kubectl_edit_command(kind, self.cluster.namespace, name))
 
     def why_missing(self, need: str) -> str:
         """Return why an input of a check is missing; "" if it was read.  `check` lists the inputs."""

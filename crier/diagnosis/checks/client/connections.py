@@ -79,14 +79,8 @@ class FailureExplainer:
                 suspects=make_subjects("Node", *conclusive),
                 symptom=fault.symptom | Symptom.CLIENTS_FAIL,
             )
-        # This machine reaches the only serving node from the LAN, so only the other nodes are blocked, and no
-        # client.
-        if (
-            local
-            and port in local.open_ports
-            and not local.location.doubt
-            and self._vip.serving_nodes == {node}
-        ):
+        serves_lan_client = local and port in local.open_ports and not local.location.doubt
+        if serves_lan_client and self._vip.serving_nodes == {node}:  # so only the other nodes are blocked
             text += f", but it answers {THIS_MACHINE}, which is a client"
             return step_finding(StepName.CLIENT, "skipped", text)
         barrier = "a firewall or policy that admits clients, but no nodes"

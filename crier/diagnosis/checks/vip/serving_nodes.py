@@ -48,15 +48,12 @@ def _find_node_fault(observed: Observations, node: str) -> VipHealth | None:
     """Return the health if a node's test connections fail, or its kube-proxy does not work; else None."""
     problem = kube_proxy_problem(observed.kube_proxies.get(node), observed.now)
     tests = observed.connections.get(node, ())
-    # A connection to a pod has the pod's `node`.  The address is no sign: with hostNetwork, it can be the
-    # VIP.
-    pods = [test for test in tests if test.node]
-    to_vip = [test for test in tests if not test.node and test.address == observed.address]
+    pods = [test for test in tests if test.is_to_pod]
+    to_vip = [test for test in tests if not test.is_to_pod and test.address == observed.address]
     failed = [test for test in to_vip if test.error]
     if failed and problem:
-        return unhealthy(
-            "unserved", _blame_proxy(observed, node, problem, f"does not serve {_name_ports(failed)}")
-        )
+        effect = f"does not serve {_name_ports(failed)}"
+        return unhealthy("unserved", _blame_proxy(observed, node, problem, effect))
     if any(pod.error for pod in pods):
         return unhealthy("unserved", _explain_pods(observed, node, pods))
     if failed:
@@ -77,13 +74,8 @@ def _blame_proxy(observed: Observations, node: str, problem: str, effect: str) -
     text = f"the address reaches {node}, whose {_name_proxy(has_kube_proxy=observed.has_kube_proxy)} {effect}"
     # Reuse the remedy of the node's finding, but make this one its effect, so that it is printed once.
     fault = kube_proxy_fault(node, problem, observed.distribution, has_kube_proxy=observed.has_kube_proxy)
-    return replace(
-        fault,
-        text=text,
-        explains=Symptom.NONE,
-        symptom=Symptom.PORT_FAILS,
-        suspects=make_subjects("Node", node),
-    )
+    suspects = make_subjects("Node", node)
+    return replace(fault, text=text, explains=Symptom.NONE, symptom=Symptom.PORT_FAILS, suspects=suspects)
 
 
 def _explain_port(
