@@ -63,8 +63,8 @@ class ConfigStatusWriter:
         self._recorder = recorder
         self._namespace = namespace
         self._pod_name = pod_name
-        self._owner: dict[str, Any] | None = None
-        """The owner reference of the ConfigurationState; {} without a Pod, None before the first look-up."""
+        self._owners: list[dict[str, str]] | None = None
+        """Caches the result of `_read_owner_references`."""
         self._reported: tuple[ConfigFinding, ...] = ()
         self._wakeup = Wakeup()
         self._next_at = inf
@@ -120,20 +120,15 @@ class ConfigStatusWriter:
         """
         controller = self._controller
         pools = controller.pools.objects.values()
-        # `problems` has the error texts of the invalid pools.
-        faults = status_document.pool_findings(controller.config.problems, pools, self._namespace)
-        self._report((*faults, *(self._validate() or ())))
+        findings = [*status_document.pool_findings(controller.config.problems, pools, self._namespace)]
+        if self._config.synced and controller.synced:
+            findings += self._config.findings(controller.allocator.table.pools)
+        self._report(tuple(findings))
         if controller.allocator.has_valid_pools:
             for key in list(controller.pools.objects):
                 await self._write_counters(key)
         if controller.states.synced and controller.synced:
             await self._write_state()
-
-    def _validate(self) -> tuple[ConfigFinding, ...] | None:
-        """Return the findings about the configuration, or None until all its objects have been read."""
-        if not (self._config.synced and self._controller.synced):
-            return None
-        return self._config.findings(self._controller.allocator.table.pools)
 
     def _report(self, findings: tuple[ConfigFinding, ...]) -> None:
         """Log each new finding, and record an Event for it."""
@@ -252,20 +247,20 @@ class ConfigStatusWriter:
             "namespace": self._namespace,
             "labels": {COMPONENT_LABEL: "controller"},
         }
-        if self._owner is None:
-            self._owner = await self._find_owner()
-        if self._owner:
-            metadata["ownerReferences"] = [self._owner]
+        if self._owners is None:
+            self._owners = await self._read_owner_references()
+        if self._owners:
+            metadata["ownerReferences"] = self._owners
         try:
             await self._api.create(CONFIGURATION_STATES, {"metadata": metadata}, namespace=self._namespace)
         except AlreadyExists:
             log.debug("state_exists", name=STATE_NAME)
 
-    async def _find_owner(self) -> dict[str, Any]:
-        """Return an owner reference to the controller's own Pod, or {} if it does not run in a Pod."""
+    async def _read_owner_references(self) -> list[dict[str, str]]:
+        """Return a reference to the controller's own Pod, if it runs in one."""
         try:
             pod = Pod.decode(await self._api.get(PODS, self._pod_name, namespace=self._namespace))
         except (NotFound, DecodeError) as problem:
             log.warning("own_pod_not_found", pod=self._pod_name, error=problem)
-            return {}
-        return {"apiVersion": "v1", "kind": "Pod", "name": pod.name, "uid": pod.uid}
+            return []
+        return [{"apiVersion": "v1", "kind": "Pod", "name": pod.name, "uid": pod.uid}]

@@ -150,9 +150,9 @@ class DhcpLeases:
         has_failed_trial = any(map(trials.is_suspended, holders))
         if not has_failed_trial or table.avoided.reason_to_avoid(address).risk < UNUSABLE:
             return lease
-        taken = table.taken.get(address)
-        # `taken` is that reply.  Declines are rate-limited, or proxy ARP would empty the server's range.
-        allowed_at = self.limit.find_earliest_decline(lease.pool, taken.mac) if taken else now
+        arp_reply = table.taken.get(address)
+        # Declines are rate-limited, or proxy ARP would empty the server's range.
+        allowed_at = self.limit.find_earliest_decline(lease.pool, arp_reply.mac) if arp_reply else now
         if any(address not in trials.untried_addresses(service) for service in holders):  # past its trial
             allocator.keep_leased_address(address, "another Service uses it already")
         elif allowed_at == inf:
@@ -161,8 +161,8 @@ class DhcpLeases:
         elif now < allowed_at:
             self.next_at = min(self.next_at, allowed_at)
         else:
-            if taken:
-                self.limit.add(lease.pool, taken.mac, now)
+            if arp_reply:
+                self.limit.add(lease.pool, arp_reply.mac, now)
             return self._revise(lease, now, declined=lease.grant)
         return lease
 
@@ -232,31 +232,25 @@ def _find_users(
     # If the server has granted a new address, the pool still has the old one until the controller has stored
     # the change.  The Services have the pool's address.
     published_address = pool.leases.get(lease.client) if pool else None
-    holders = table.services_with(published_address or lease.grant.address)
+    if holders := table.services_with(published_address or lease.grant.address):
+        return holders
     # While its pool is missing or invalid, a Service keeps its address only in its status.
-    requesting_service = services.get(lease.service)
-    keeps_address = (
-        requesting_service is not None and str(lease.grant.address) in requesting_service.ingress_ips
-    )
-    return holders or ((lease.service,) if keeps_address else ())
+    service = services.get(lease.service)
+    return (lease.service,) if service and str(lease.grant.address) in service.ingress_ips else ()
 
 
 def _find_obstacle(grant: Grant, pool_name: str, table: AllocationTable) -> str:
     """Return why no Service may get a granted address, as the end of "ADDRESS is ..."; or ""."""
-    reason, containing = (
-        table.avoided.reason_to_avoid(grant.address),
-        table.pools.pool_containing(grant.address),
-    )
+    reason = table.avoided.reason_to_avoid(grant.address)
+    containing = table.pools.pool_containing(grant.address)
     if reason.risk >= Risk.SUBNET_ADDRESS:  # a network or broadcast address, or one of a node or gateway
         return reason.what
     if containing is not None and not containing.uses_dhcp:
         return f"in pool {containing.name}"
     pool = table.pools.pools.get(pool_name)
-    return (
-        "excluded by avoidBuggyIPs"
-        if pool and pool.avoid_buggy_ips and ends_in_0_or_255(grant.address)
-        else ""
-    )
+    if pool and pool.avoid_buggy_ips and ends_in_0_or_255(grant.address):
+        return "excluded by avoidBuggyIPs"
+    return ""
 
 
 def _make_mac(cluster_id: str, client: str) -> str:

@@ -263,25 +263,27 @@ class PodFailover:
 
     # -------------------------------------------------------------------------------- writing
 
+    async def _list_pods(self, node: str, *, cached: bool) -> list[ReadyCondition]:
+        return await self._api.in_thread(partial(list_ready_conditions, self._api, node, cached=cached))
+
     async def _make_unready(self, node: str, leadership: Leadership) -> None:
         """Make the pods of a node unready.  Raises ApiError."""
         started = self._clock()
         self._transport.close()  # an idle connection may lead to an API server on the dead node
-        pods = await self._api.in_thread(partial(list_ready_conditions, self._api, node, cached=True))
+        pods = await self._list_pods(node, cached=True)
         own_namespace_pods = {pod.pod for pod in pods if pod.namespace == self._settings.namespace}
         # Let the leader act first, unless its pod is on the failed node.
         if not leadership.is_leading() and leadership.leader not in own_namespace_pods:
             await trio.sleep(STANDBY_DELAY)
-            pods = await self._api.in_thread(partial(list_ready_conditions, self._api, node, cached=True))
-        # `make_unready` maps each failed node to the time of the newest report: here, `failed_at` is the
-        # node's failure, not the API's.  A pod that became ready later shows that its kubelet works again.
-        failed_at = self._decide().make_unready.get(node)
-        if failed_at is None:
+            pods = await self._list_pods(node, cached=True)
+        # A pod that became ready after the newest report shows that its kubelet works again.
+        reported_at = self._decide().make_unready.get(node)
+        if reported_at is None:
             return  # the evidence has changed during the requests
         # The writes take time, so begin with the pods behind Services of type LoadBalancer.
         pods = load_balanced_first(pods, leadership.services.values())
         changed, refused = await self._change_readiness(
-            node, pods, lambda pod: pod.was_ready_at(failed_at), ready=False
+            node, pods, lambda pod: pod.was_ready_at(reported_at), ready=False
         )
         self.handled[node] = changed
         if changed or refused:
@@ -292,7 +294,7 @@ class PodFailover:
 
     async def _make_ready(self, node: str) -> None:
         """Make the pods of a node ready again, unless its kubelet has decided otherwise.  Raises ApiError."""
-        pods = await self._api.in_thread(partial(list_ready_conditions, self._api, node, cached=False))
+        pods = await self._list_pods(node, cached=False)
         await self._restore(node, pods)
         del self.handled[node]
         self._forgotten.wake()
@@ -331,7 +333,7 @@ class PodFailover:
             may_progress = written.changed or written.invalid
             if not may_progress and (written.refused or written.problem):
                 break
-            pods = await self._api.in_thread(partial(list_ready_conditions, self._api, node, cached=False))
+            pods = await self._list_pods(node, cached=False)
         if written.problem is not None:
             raise written.problem
         return total, written.refused | written.invalid
