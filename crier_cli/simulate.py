@@ -149,15 +149,13 @@ def _shift(
     old_owner, new_owner = before.owner(decision), after.owner(new_decision)
     bgp_after = tuple(name for name in bgp_nodes if name != node)
     outcome: Outcome = "none"
-    # After a drain, the reason for the node should be "it is the node to drain".  Only a drain changes the
-    # Node in `view`: it marks the Node as drained, and as excluded from load balancers.
-    to_drain = node if after.view.nodes.get(node) != before.view.nodes.get(node) else ""
+    is_drain = after.view.nodes.get(node) != before.view.nodes.get(node)  # a failure leaves the Node as it is
+    to_drain = node if is_drain else ""
     # A Service that only BGP announces needs no owner.
     why = after.why_no_owner(new_decision, to_drain) if old_owner or not bgp_nodes else ""
     if old_owner:
         outcome = _compare(old_owner, new_owner)
-        # A move to a node that cannot serve the VIP, for example without a working kube-proxy, is a loss,
-        # too.
+        # A move to a node that cannot serve the VIP, for example without kube-proxy, is a loss, too.
         if outcome == "moves" and _stops_serving(before, [old_owner], [new_owner], decision.network_id):
             outcome, why = "lost", after.explain_unable_candidates(new_decision)
     elif bgp_nodes:
@@ -165,16 +163,8 @@ def _shift(
         if outcome == "moves" and _stops_serving(before, bgp_nodes, bgp_after, None):
             reasons = (f"{name}: {after.speakers.check_serving(name).value}" for name in bgp_after)
             outcome, why = "lost", "; ".join(reasons)
-    return Shift(
-        service=decision.service,
-        addresses=decision.addresses,
-        before=old_owner,
-        after=new_owner,
-        outcome=outcome,
-        why=why,
-        bgp_before=bgp_nodes,
-        bgp_after=bgp_after,
-    )
+    key, addresses = decision.service, decision.addresses
+    return Shift(key, addresses, old_owner, new_owner, outcome, why, bgp_nodes, bgp_after)
 
 
 def _shift_by_cordon(
@@ -184,20 +174,8 @@ def _shift_by_cordon(
 
     A cordon changes no owner by itself.  With BGP, the node asks its routers to prefer other nodes.
     """
-    owner, view, key = before.owner(decision), after.view, decision.service
-    slices = view.slices.get(key, ())
-    ready_nodes = find_ready_nodes(slices)
-    needs_local_pod = find_nodes_allowed_by_endpoints(view.services[key], slices) is not None
-    # A substitute is a node that announces the Service, too, can serve it, and is neither cordoned nor
-    # unready.
-    has_substitute = any(
-        name in view.nodes and not view.nodes[name].leaving and after.speakers.check_serving(name).can_serve
-        for name in bgp_nodes
-        if not needs_local_pod or name in ready_nodes
-    )
-    # `should_routers_avoid_node` is False if the Service needs this node anyway, as when all its ready pods
-    # are there.
-    is_avoided = has_substitute and should_routers_avoid_node(view.nodes[node], view.services[key], slices)
+    owner, key = before.owner(decision), decision.service
+    is_avoided = _do_routers_avoid(after, key, node, bgp_nodes)
     bgp_after = tuple(name for name in bgp_nodes if name != node or not is_avoided)
     outcome: Outcome = "none"
     if owner:
@@ -206,6 +184,17 @@ def _shift_by_cordon(
         outcome = _compare(bgp_nodes, bgp_after)
     why = before.why_no_owner(decision) if outcome == "none" else ""
     return Shift(key, decision.addresses, owner, owner, outcome, why, bgp_nodes, bgp_after)
+
+
+def _do_routers_avoid(election: Election, key: str, cordoned: str, bgp_nodes: Sequence[str]) -> bool:
+    """Return whether a Service can do without a cordoned node, and a healthy node announces it instead."""
+    view = election.view
+    service, slices = view.services[key], view.slices.get(key, ())
+    substitutes = {name for name in bgp_nodes if name in view.nodes and not view.nodes[name].leaving}
+    if find_nodes_allowed_by_endpoints(service, slices) is not None:  # externalTrafficPolicy Local
+        substitutes &= find_ready_nodes(slices)
+    has_substitute = any(election.speakers.check_serving(name).can_serve for name in substitutes)
+    return has_substitute and should_routers_avoid_node(view.nodes[cordoned], service, slices)
 
 
 def _add_later_moves(shifts: Sequence[Shift], after: Election, *, cordoned: str) -> Iterator[Shift]:
@@ -246,12 +235,8 @@ class _LaterMove(NamedTuple):
 def _find_later_move(
     election: Election, decision: ServiceDecision, owner: str, vip_counts: Counter[str]
 ) -> _LaterMove:
-    # `tiers` groups the possible owners by preference.  It is empty if the controller has not placed the
-    # Service on a node.  Then the speakers elect by MetalLB's hash.
-    if not decision.tiers:
+    if not decision.tiers:  # the controller has not placed the Service on a node
         return _LaterMove(why_not="a hash elects the owner")
-    # None means that the controller wants no move.  `rank_targets` prefers nodes with a ready pod, and then
-    # those with the fewest VIPs.
     due = election.find_due_move(decision, owner)
     if due is None:
         return _LaterMove(why_not="its pods need this node")

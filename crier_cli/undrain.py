@@ -109,41 +109,39 @@ async def undrain(command: Command, cluster: ClusterState, node: str, *, verify:
         vips = NO_ADDRESSES  # the annotation cannot name them, so all move at once
 
     def expand_wildcard(mark: DrainMark) -> DrainMark:
-        """Replace `*` (all addresses) in the drain annotation with the list of VIPs.
-
-        The node can then get the VIPs back one by one.  If there are more than `MAX_DRAINED`, the annotation
-        becomes empty instead, and the node gets all VIPs back at once.  Also remove the label `EXCLUDE_LABEL`
-        if `crier drain` has set it, or with --force.
-        """
+        """Replace `*` in the annotation by the list of VIPs, and remove the label that a drain has set."""
         removable = mark.label == steps.OUR_LABEL_VALUE or command.options.force
         drained = vips if mark.drains_all else mark.drained & vips
         return DrainMark(drained, None if removable else mark.label)
 
     mark = await steps.update_drain_mark(command, node, expand_wildcard)
-    moved: list[Moved] = []
-    stuck: list[Stuck] = []
+    result = Undrained(node, complete=True, moved=(), stuck=(), label=mark.label)
     # If the label stays, the node remains excluded, so no VIP would move and there is nothing to check.
     if mark.label is None and verify:
-        cluster = await read_cluster(command, FOR_ELECTION)
-        returning_services = _find_returning_services(cluster, node)
-        remaining, avoiding = set(mark.drained), _find_addresses_that_avoid(cluster, node)
-        for group in groups:
-            if not set(group.addresses) & mark.drained:
-                continue
-            remaining -= set(group.addresses)
-            becomes_owner = not returning_services.isdisjoint(group.services)
-            outcome = await _restore(
-                command, cluster.speakers, node, group, remaining | avoiding, becomes_owner=becomes_owner
-            )
-            if isinstance(outcome, Moved):
-                moved.append(outcome)
-            elif outcome is not None:
-                stuck.append(outcome)
-                break
-    # Clear the rest of the annotation, which without `verify` is all of it.
-    if not stuck:
+        result = await _restore_one_by_one(command, node, groups, mark.drained)
+    if result.complete:
         await steps.update_drain_mark(command, node, lambda mark: replace(mark, drained=NO_ADDRESSES))
-    return Undrained(node, not stuck, tuple(moved), tuple(stuck), mark.label)
+    return result
+
+
+async def _restore_one_by_one(
+    command: Command, node: str, groups: Sequence[AddressGroup], drained: frozenset[str]
+) -> Undrained:
+    cluster = await read_cluster(command, FOR_ELECTION)
+    returning_services = _find_returning_services(cluster, node)
+    remaining, avoiding = set(drained), _find_addresses_that_avoid(cluster, node)
+    moved: list[Moved] = []
+    for group in (each for each in groups if drained.intersection(each.addresses)):
+        remaining -= set(group.addresses)
+        becomes_owner = not returning_services.isdisjoint(group.services)
+        outcome = await _restore(
+            command, cluster.speakers, node, group, remaining | avoiding, becomes_owner=becomes_owner
+        )
+        if isinstance(outcome, Stuck):
+            return Undrained(node, complete=False, moved=tuple(moved), stuck=(outcome,), label=None)
+        if outcome is not None:
+            moved.append(outcome)
+    return Undrained(node, complete=True, moved=tuple(moved), stuck=(), label=None)
 
 
 def _find_addresses_that_avoid(cluster: ClusterState, node: str) -> set[str]:

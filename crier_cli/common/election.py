@@ -30,6 +30,7 @@ from crier.election.unready_senders import UnreadySenders
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import SpeakerMember
 from crier.kube.model.annotations import NODE_ANNOTATION
+from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.node import ALL_ADDRESSES, EXCLUDE_LABEL, Node
 from crier.kube.model.timestamps import format_time
 from crier.ops.text import short_list
@@ -98,11 +99,9 @@ class Election:
         """Return the node that should have a Service's VIPs, or "".  The present owner keeps them, unless it
         cannot serve them, or a node of a better tier can.
         """
-        present_owner = next(filter(None, map(self.owners.get, decision.addresses)), None)
-        return (
-            find_owner(self.speakers, decision.candidates, decision.network_id, decision.tiers, present_owner)
-            or ""
-        )
+        present = next(filter(None, map(self.owners.get, decision.addresses)), None)
+        owner = find_owner(self.speakers, decision.candidates, decision.network_id, decision.tiers, present)
+        return owner or ""
 
     def find_ready_nodes(self, decision: ServiceDecision) -> frozenset[str]:
         """Return the nodes with ready pods of a Service, and of those that share its addresses."""
@@ -114,28 +113,22 @@ class Election:
         if not decision.tiers:
             return None  # a hash elects the owner
         group = [self.plan.decisions[key] for key in sorted(self._find_group(decision))]
-        members = [
-            GroupMember(
-                self.view.services[each.service],
-                self.view.slices.get(each.service, ()),
-                _find_preferred(each),
-            )
-            for each in group
-        ]
+        members = list(map(self._make_member, group))
         if (move := find_move(owner, members, self.view.nodes, self.at)) is None:
             return None
-        services = (member.service for member in members)
-        if any(
-            each.is_pinned_by_user and each.annotations.get(NODE_ANNOTATION) == owner for each in services
-        ):
-            return DueMove(
-                move._replace(targets=frozenset()), f"a user has set the annotation {NODE_ANNOTATION}"
-            )
+        pinned = (member.service for member in members if member.service.is_pinned_by_user)
+        if any(service.annotations.get(NODE_ANNOTATION) == owner for service in pinned):
+            why_not = f"a user has set the annotation {NODE_ANNOTATION}"
+            return DueMove(move._replace(targets=frozenset()), why_not)
         # A move off a cordoned node may go anywhere.  The other moves go to the nodes with ready pods.
         wanted = self.view.nodes.keys() if move.reason is MoveReason.CORDON else move.ready_nodes
         refusals = {node: self._explain_refusal(group, owner, node) for node in sorted({*wanted} - {owner})}
         targets = frozenset(node for node in move.targets if not refusals.get(node))
         return DueMove(move._replace(targets=targets), "" if targets else _join_refusals(move, refusals))
+
+    def _make_member(self, decision: ServiceDecision) -> GroupMember:
+        key = decision.service
+        return GroupMember(self.view.services[key], self.view.slices.get(key, ()), _find_preferred(decision))
 
     def _explain_refusal(self, group: Iterable[ServiceDecision], owner: str, node: str) -> str:
         """Return why the VIPs of some Services do not move from their owner to a node; "" if they may."""
@@ -201,9 +194,8 @@ def _join_refusals(move: Move, refusals: Mapping[str, str]) -> str:
 
 def _find_preferred(decision: ServiceDecision) -> frozenset[str] | None:
     """Return a Service's most preferred candidates; None if it has no candidate."""
-    return (
-        frozenset(decision.candidates[: decision.tiers[0]] if decision.tiers else decision.candidates) or None
-    )
+    best_tier = decision.candidates[: decision.tiers[0]] if decision.tiers else decision.candidates
+    return frozenset(best_tier) or None
 
 
 def elect(cluster: ClusterState) -> Election:
@@ -232,18 +224,20 @@ def elect(cluster: ClusterState) -> Election:
     options = ServiceOptions(flag("lb-class"), flag("ignore-exclude-lb") == "true")
     has_egress = any(each.egress.enabled for each in cluster.speaker_reports.values())
     planned = _plan(view, options, has_egress=has_egress)
-    votes = Counter(
-        (vip.address, vip.owner) for each in cluster.speaker_reports.values() for vip in each.vips
-    )
-    # The most frequent vote comes last, and so wins.
-    owners = {address: owner for (address, owner), _ in reversed(votes.most_common()) if owner}
     shared = SharedAddresses()
     for key, planned_service in planned.services.items():
         shared.put(key, planned_service.addresses)
-    failed = find_failed_move_targets(cluster)
+    owners, failed = _read_owners(cluster), find_failed_move_targets(cluster)
     return Election(
         view, options, planned, speakers, faults, owners, shared, cluster.read_at, failed, has_egress
     )
+
+
+def _read_owners(cluster: ClusterState) -> dict[str, str]:
+    """Return for each VIP the owner that most speakers name.  It comes last, and overwrites the others."""
+    documents = cluster.speaker_reports.values()
+    votes = Counter((vip.address, vip.owner) for document in documents for vip in document.vips)
+    return {address: owner for (address, owner), _ in reversed(votes.most_common()) if owner}
 
 
 def _plan(view: ClusterView, options: ServiceOptions, *, has_egress: bool) -> L2Plan:
@@ -267,15 +261,11 @@ def _mark_nodes_without_speaker(cluster: ClusterState, speakers: Availability) -
 
 def elect_after_failure(election: Election, node: str) -> Election:
     """Run the election again as if the node had failed, together with its speaker and its endpoints."""
-    slices = {
-        service: tuple(
-            replace(
-                group, endpoints=tuple(endpoint for endpoint in group.endpoints if endpoint.node_name != node)
-            )
-            for group in groups
-        )
-        for service, groups in election.view.slices.items()
-    }
+
+    def without_node(part: EndpointSlice) -> EndpointSlice:
+        return replace(part, endpoints=tuple(each for each in part.endpoints if each.node_name != node))
+
+    slices = {service: tuple(map(without_node, parts)) for service, parts in election.view.slices.items()}
     view = replace(election.view, slices=slices)
     reachable = (election.speakers.reachable or frozenset()) - {node}
     speakers = replace(election.speakers, reachable=reachable, away=election.speakers.away - {node})

@@ -224,27 +224,28 @@ class _Drain:
                 return self._report_stuck(group, f"stays: {reason}", reason)
         await self._hand_over(group)
         result = await steps.wait_for_check(partial(self._check, group), self._timeout)
-        new_nodes, fault = result.names, result.fault
-        # One `fault` does not count as `failed`: that the routes cannot be checked, because FRR runs BGP.
         if not result.failed:
-            move = Moved(
-                group.addresses, group.services, self._node, new_nodes, round(result.seconds, 2), fault
-            )
-            if self._is_in_layer2(group):
-                # Write the one new owner into the Services, if permitted.  The controller does that, too, but
-                # only after a few seconds, and an earlier `crier undrain` would move the VIPs back.
-                with suppress(Forbidden):
-                    await steps.write_node_annotation(self._command, group.services, new_nodes)
-                self._command.say(f"{group}: {self._node} -> {new_nodes} {move.confirmation_text}")
-            else:
-                self._command.say(
-                    f"{group}: BGP peers now prefer {new_nodes or 'other nodes'}, {move.confirmation_text}"
-                )
-            return move
+            return await self._finish_move(group, result)
+        fault = result.fault
         if self._force:
             return self._report_stuck(group, f"not verified: {fault}", fault)
         await steps.update_drain_mark(self._command, self._node, lambda mark: mark.without(group))
         return self._report_stuck(group, f"moved back, because within {self._timeout:g} s {fault}", fault)
+
+    async def _finish_move(self, group: AddressGroup, result: CheckResult) -> Moved:
+        """Report a move.  It is unverified if FRR runs BGP, because the routes cannot be checked then."""
+        after, seconds = result.names, round(result.seconds, 2)
+        move = Moved(group.addresses, group.services, self._node, after, seconds, unverified=result.fault)
+        if self._is_in_layer2(group):
+            # Write the one new owner into the Services, if permitted.  The controller does that, too, but
+            # only after a few seconds, and an earlier `crier undrain` would move the VIPs back.
+            with suppress(Forbidden):
+                await steps.write_node_annotation(self._command, group.services, after)
+            text = f"{self._node} -> {after}"
+        else:
+            text = f"BGP peers now prefer {after or 'other nodes'},"
+        self._command.say(f"{group}: {text} {move.confirmation_text}")
+        return move
 
     async def _check(self, group: AddressGroup) -> CheckResult:
         """Check that one other node has the group in layer 2, and that BGP peers prefer other nodes."""
@@ -309,11 +310,7 @@ class _Drain:
         return any(shift.after or shift.before for shift in self._shifts(group))
 
     def _shifts(self, group: AddressGroup) -> list[Shift]:
-        return [
-            self._shifts_by_service[service]
-            for service in group.services
-            if service in self._shifts_by_service
-        ]
+        return [self._shifts_by_service[key] for key in group.services if key in self._shifts_by_service]
 
 
 def _drain_all(mark: DrainMark) -> DrainMark:

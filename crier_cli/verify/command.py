@@ -108,12 +108,8 @@ class Verifier:
         self.checks += findings.check_speakers(cluster)
         targets, checks = objects.choose_targets(cluster, self.command.options.pool)
         self.checks += checks
-        # For each node whose speaker has sent its status (`document`), the image that the node has already.
-        images = {
-            speaker.node: speaker.pod.image
-            for speaker in cluster.speakers
-            if speaker.document and speaker.pod.image
-        }
+        responding = (speaker for speaker in cluster.speakers if speaker.document)
+        images = {speaker.node: speaker.pod.image for speaker in responding if speaker.pod.image}
         # `checks` has the reason already: there is no pool to test, or no speaker that works.
         if not targets or not images:
             return
@@ -126,14 +122,15 @@ class Verifier:
         if assigned:
             nodes = dict(list(images.items())[: objects.MAX_CLIENTS])
             await stage.start_pods(nodes, tuple(vip.address for vip in assigned))
-        results = await self._check_until_ok(stage, vips)
-        self.checks += results
+        self.checks += await self._check_until_ok(stage, vips)
         if self.command.options.failover:
-            if any(check.state == "fail" for check in self.checks):
-                text = "no speaker was restarted, because other checks fail"
-                self.checks.append(step_finding(StepName.FAILOVER, "skipped", text))
-            else:
-                self.checks.append(await failover.restart_owner(self.command, stage, vips))
+            self.checks.append(await self._check_failover(stage, vips))
+
+    async def _check_failover(self, stage: Stage, vips: tuple[CheckedVip, ...]) -> Finding:
+        if any(check.state == "fail" for check in self.checks):
+            text = "no speaker was restarted, because other checks fail"
+            return step_finding(StepName.FAILOVER, "skipped", text)
+        return await failover.restart_owner(self.command, stage, vips)
 
     async def _check_until_ok(self, stage: Stage, vips: tuple[CheckedVip, ...]) -> list[Finding]:
         """Run all checks again and again until they succeed, or until `CHECK_TIMEOUT`."""

@@ -29,7 +29,7 @@ from crier.ops.text import short_list
 from crier_cli.drain.routes import Announcements
 from crier_cli.verify.objects import BACKEND_PORT, Target
 from crier_cli.verify.reports import Report, VipReport
-from crier_cli.why.command import Explanation
+from crier_cli.why.explanation import Explanation
 
 GUIDE: Final = "docs/operating.md"
 CLUSTER_POLICY: Final = "a policy of the network plugin for the whole cluster"
@@ -74,21 +74,11 @@ def check_speakers(cluster: ClusterState) -> Iterator[Finding]:
     survey = Survey(cluster)
     # `speakers` and `members` are checks of `crier doctor`, for the pods and for their gossip.
     problems = [each for rule in (speakers, members) for each in rule.run(survey) if each.is_problem]
-    # Of the other speakers that have reported (`asked`), `reachable_for` reach the node by gossip.
-    not_joined = [
-        node.name
-        for node in survey.nodes
-        if node.speaker and not (node.responding and node.reachable_for == node.asked)
-    ]
+    not_joined = [node.name for node in survey.nodes if node.speaker and not node.is_reached_by_all]
     if not_joined and not problems:
+        text = f"the speaker on {short_list(not_joined)} has not joined the others"
         problems = [
-            step_finding(
-                StepName.SPEAKERS,
-                "error",
-                f"the speaker on {short_list(not_joined)} has not joined the others",
-                Remedy("look again in a minute", DOCTOR_COMMAND),
-                grade="possible",
-            )
+            Finding("error", text, Remedy("look again in a minute", DOCTOR_COMMAND), grade="possible")
         ]
     yield from (replace(each, severity="error", check=StepName.SPEAKERS) for each in problems)
     if not problems:
@@ -266,9 +256,8 @@ def check_bgp(vip: CheckedVip, cluster: ClusterState, routes: Announcements) -> 
             )
     if routes.errors:
         return step_finding(StepName.BGP, "skipped", f"{vip}: {next(iter(routes.errors.values()))}")
-    if announcements := [
-        f"{node} to {short_list(sorted(peers))}" for node, peers in received.items() if peers
-    ]:
+    announcements = [f"{node} to {short_list(sorted(peers))}" for node, peers in received.items() if peers]
+    if announcements:
         return step_finding(StepName.BGP, "ok", f"{vip}: announced by {'; '.join(announcements)}")
     return _explain_unrouted(vip, placements.values())
 

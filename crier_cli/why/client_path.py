@@ -132,7 +132,7 @@ class ClientPath:
         outcomes = defaultdict[tuple[str, int], list[Outcome]](list)
         for speaker in self._cluster.speakers:
             for test in speaker.why.connections if speaker.why else ():
-                if test.node or test.address != self._vip.address:  # to a pod, or to another VIP
+                if test.is_to_pod or test.address != self._vip.address:
                     continue
                 if test.error:
                     # Clients may work if a policy blocks only nodes, or a plugin replaces kube-proxy.
@@ -192,9 +192,8 @@ class ClientPath:
             self._rows["TCP", port] = replace(self._get_row("TCP", port), other_nodes=combine(port_outcomes))
         steps = [self._describe_working(working)] if working else []
         steps += self._merge_ports(failures)
-        if results and (
-            untested := short_list(sorted(self._vip.serving_nodes - {node for node, _ in results}))
-        ):
+        untested = short_list(sorted(self._vip.serving_nodes - {node for node, _ in results}))
+        if results and untested:
             text = f"{self._vip.address}: no connection went to {untested} over the LAN"
             steps.append(step_finding(StepName.CLIENT, "skipped", text))
         return steps

@@ -158,12 +158,14 @@ def _describe_fault(verdict: Verdict, opening: str, cause: Finding) -> Conclusio
     return Conclusion(verdict, text, cause.remedy, cause.grade)
 
 
-def _list_missing_proofs(results: Results) -> Iterator[tuple[Finding, bool]]:
-    """Yield why ports have no proof, with a remedy that would decide it, the best reason first.
+class _MissingProof(NamedTuple):
+    finding: Finding
+    is_always_named: bool = True
+    """False if the first line omits it when there is a better reason."""
 
-    The flag is True if the first line must name it even beside a better reason: for ports that fail from this
-    machine, and for those that `crier` cannot test.
-    """
+
+def _list_missing_proofs(results: Results) -> Iterator[_MissingProof]:
+    """Yield why ports have no proof, with a remedy that would decide it, the best reason first."""
     unproven = find_unproven(results.rows)
     for address in results.path.addresses or ["it"]:
         if all(row.address != address for row in results.rows):
@@ -174,14 +176,14 @@ def _list_missing_proofs(results: Results) -> Iterator[tuple[Finding, bool]]:
         groups.setdefault((reason, protocol, format_ranges(ports, MAX_NAMED_RANGES)), []).append(address)
     for (reason, protocol, names), addresses in groups.items():
         if reason is Unproven.FAILS_HERE:
-            yield from (
-                (each, True) for address in addresses for each in _find_local_failures(results, address)
-            )
+            for address in addresses:
+                yield from map(_MissingProof, _find_local_failures(results, address))
         elif reason is Unproven.NOT_SENT:
-            yield from ((_explain_not_sent(results, address, names), False) for address in addresses)
+            for address in addresses:
+                yield _MissingProof(_explain_not_sent(results, address, names), is_always_named=False)
         else:
             service, either = results.path.service, " or ".join(addresses)
-            yield _explain_untestable(service, reason, either, protocol, names), True
+            yield _MissingProof(_explain_untestable(service, reason, either, protocol, names))
 
 
 def _advise_client_test(results: Results, address: str) -> Remedy:
@@ -239,12 +241,11 @@ def _describe_unconfirmed(
     progress = _describe_progress(results)
     if any(probe.open_ports for probe in results.local):
         progress, risks = "this machine connects to it", ()
-    # A warning of the step `ANSWER` says that it is uncertain which node replies to ARP or NDP.
-    uncertain = (
-        step for step in results.steps if (step.check, step.severity) == (StepName.ANSWER, "warning")
+    arp_warnings = (
+        step for step in results.steps if step.check == StepName.ANSWER and step.severity == "warning"
     )
     missing_proofs = dict(_list_missing_proofs(results))
-    reason = next(chain(doubts, risks, uncertain, missing_proofs), FAILS_ON_OTHER_NODE)
+    reason = next(chain(doubts, risks, arp_warnings, missing_proofs), FAILS_ON_OTHER_NODE)
     text = f"Not confirmed: {progress}, but {reason}"
     for missing_proof, is_always_named in missing_proofs.items():
         if is_always_named and missing_proof != reason:

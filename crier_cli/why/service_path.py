@@ -113,22 +113,19 @@ class ServicePath:
     def reaches_some_pods(self) -> bool:
         """True if the nodes that get the packets connect to some of the pods, but not to all."""
         reports = [each.why for each in self.cluster.speakers if each.why and each.node in self.serving]
-        # Only a connection to a pod has a `node`.
-        errors = [test.error for report in reports for test in report.connections if test.node]
+        errors = [test.error for report in reports for test in report.connections if test.is_to_pod]
         return any(errors) and not all(errors)
 
     def find_asymmetry(self, tested_from: Collection[str]) -> Asymmetry | None:
         """Return an asymmetric return path of a serving node that no test has covered; else None.
 
-        `tested_from` are the clients that have connected.  Only one behind a router tests the return path;
-        `find_attached_interfaces` returns nothing for such a client.
+        `tested_from` are the clients that have connected.  Only one behind a router tests the return path.
         """
         hosts = self.cluster.host_reports
         for node, vip in product(sorted(self.serving & hosts.keys()), self.vips):
             asymmetry = find_asymmetry(self.cluster, node, vip)
-            if asymmetry and all(
-                find_attached_interfaces(hosts[node].routes, [client]) for client in tested_from
-            ):
+            are_all_on_link = all(find_attached_interfaces(hosts[node].routes, [ip]) for ip in tested_from)
+            if asymmetry and are_all_on_link:
                 return asymmetry
         return None
 
@@ -305,10 +302,8 @@ class ServicePath:
             yield check_spare_candidate(candidates=count, working=count - unable)
         if disagreeing := [role.node for role in self.roles if not role.agrees]:
             yield explain_other_candidates(self.service, disagreeing)
-        if shares := short_list(
-            (f"{role.node} {role.share:.0%}" for role in self.roles if role.share), MAX_NAMES
-        ):
-            yield step_finding(StepName.BALANCING, "ok", f"connections go to {shares}")
+        if shares := [f"{role.node} {role.share:.0%}" for role in self.roles if role.share]:
+            yield step_finding(StepName.BALANCING, "ok", f"connections go to {short_list(shares, MAX_NAMES)}")
 
     def _describe_responders(self) -> Iterator[Finding]:
         """Yield which node responds to ARP or NDP for each VIP, and whether other nodes get its replies.
@@ -348,7 +343,7 @@ class ServicePath:
         if speaker.test_error and node in (vip.owner, *vip.bgp_nodes):
             yield explain_untested_ports(self.service, vip.address, speaker)
         connections = speaker.why.connections if speaker.why else ()
-        tests = [each for each in connections if each.address == vip.address and not each.node]
+        tests = [each for each in connections if each.address == vip.address and not each.is_to_pod]
         if served := _describe_served(tests):
             yield step_finding(StepName.PORT, "ok", f"{vip.address}: {node} {served}")
         yield from self._describe_skipped(node, tests)

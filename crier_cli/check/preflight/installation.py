@@ -164,6 +164,8 @@ class _Steps:
     def _replace_metallb(self) -> Iterator[str]:
         """Yield the commands that put Crier in MetalLB's place, or comments if that needs a commit to Git."""
         migration, source = self._migration, self._describe_source()
+        # A release with the user's objects, or with another chart name, has MetalLB only as a dependency.
+        is_subchart = migration.deleted_user_objects or migration.parent_chart
         match migration.tool:
             case Tool.OPERATOR | Tool.OTHER:
                 manager = find_unsupported_manager(
@@ -171,24 +173,11 @@ class _Steps:
                 )
                 yield _comment(f"{manager} would undo the migration; see {_GUIDE}#other-managers")
                 yield _comment(f"stop it without deleting anything, and then apply {source}")
-            # If the release also has objects of the user, or its chart has another name, then it is the
-            # user's own chart with MetalLB as a dependency.  Crier's chart in its place would delete those
-            # objects.
-            case Tool.HELM | Tool.FLUX_HELM_RELEASE if (
-                migration.deleted_user_objects or migration.parent_chart
-            ):
+            case Tool.HELM | Tool.FLUX_HELM_RELEASE if is_subchart:
                 yield _comment("the release is of your own chart, so do not replace that chart")
                 yield _comment(f"replace its dependency on MetalLB by {source}: {_GUIDE}#helm")
             case Tool.HELM:
-                where = ("--namespace", self._namespace)
-                get_values = format_command(
-                    "helm", "get", "values", migration.release, *where, "--output", "yaml"
-                )
-                yield f"test -f values.yaml || {get_values} > values.yaml"
-                force = ("--force-conflicts",) if self._has_conflicts() else ()
-                yield format_command(
-                    "helm", "upgrade", migration.release, _CHART, *where, *self._value_files, *force
-                )
+                yield from self._upgrade_with_helm()
             case Tool.FLUX_HELM_RELEASE:
                 # `flux_chart` is the name of the chart that is installed now.
                 chart = _CHART if self._snapshot.related.flux_chart == "crier" else _CHART_FOR_FLUX
@@ -217,6 +206,13 @@ class _Steps:
                 command = delete_command(webhook)
                 is_scripted = tool in (Tool.KUBECTL, Tool.KUBECTL_SERVER_SIDE, Tool.HELM)
                 yield command if is_scripted else _comment(f"afterwards: {command}")
+
+    def _upgrade_with_helm(self) -> Iterator[str]:
+        release, where = self._migration.release, ("--namespace", self._namespace)
+        get_values = format_command("helm", "get", "values", release, *where, "--output", "yaml")
+        yield f"test -f values.yaml || {get_values} > values.yaml"
+        force = ("--force-conflicts",) if self._has_conflicts() else ()
+        yield format_command("helm", "upgrade", release, _CHART, *where, *self._value_files, *force)
 
     def _has_conflicts(self) -> bool:
         """Return whether `helm upgrade` needs --force-conflicts.
@@ -247,14 +243,8 @@ class _Steps:
             )
         # After a server-side apply, only the same field manager can remove MetalLB's fields.
         if manager := find_server_side_applier(self._workload.metadata):
-            apply = format_command(
-                "kubectl",
-                "apply",
-                "--server-side",
-                "--force-conflicts",
-                f"--field-manager={manager}",
-                *source,
-            )
+            server_side = "--server-side", "--force-conflicts", f"--field-manager={manager}"
+            apply = format_command("kubectl", "apply", *server_side, *source)
             yield f"{apply} --dry-run=server && {apply}"
         else:
             yield format_command("kubectl", "apply", *source)
@@ -265,11 +255,8 @@ class _Steps:
         """
         for component, differences in self._migration.differences.items():
             workload = self._snapshot.workloads[component]
-            edited = (
-                each
-                for each in differences
-                if each.fate is Fate.RELAXED and is_edited(workload, each.setting)
-            )
+            relaxed = (each for each in differences if each.fate is Fate.RELAXED)
+            edited = (each for each in relaxed if is_edited(workload, each.setting))
             if limits := list(list_changes(edited)):
                 patch = json.dumps(make_merge_patch(component, limits))
                 yield kubectl(

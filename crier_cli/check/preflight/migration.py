@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import chain
 from typing import Final
 
 import yaml
@@ -69,22 +70,6 @@ def plan_migration(snapshot: Snapshot, metallb: MetallbSetup, lb_class: str) -> 
     main, related = snapshot.main_workload, snapshot.related
     tool = find_tool(main.metadata, related.helm_charts) if main else Tool.UNKNOWN
     release = find_release(main.metadata) if main else ""
-    differences = {
-        component: find_differences(workload, has_chart=bool(release))
-        for component, workload in snapshot.workloads.items()
-    }
-    # A setting that is `KEPT` comes from the user's Helm values, and the chart passes a value such as the
-    # loadBalancerClass to both the controller and the speakers.  So no component lacks such a flag.
-    chart_settings = [
-        each.setting
-        for component_differences in differences.values()
-        for each in component_differences
-        if each.fate is Fate.KEPT
-    ]
-    for component_differences in differences.values():
-        settings = [*chart_settings, *(each.setting for each in component_differences if each.survives)]
-        component_differences.extend(_list_missing_flags(settings, snapshot, metallb, lb_class))
-    # `own_frr_configurations` are the user's: no speaker has written them.
     needs_frr_k8s = bool(snapshot.configuration.peers or related.own_frr_configurations)
     # Predict the deletions without and with FRR-K8s kept.  The difference is what the steps must protect.
     deletions = find_deletions(snapshot, tool, has_chart=bool(release), keeps_frr_k8s=False)
@@ -92,13 +77,26 @@ def plan_migration(snapshot: Snapshot, metallb: MetallbSetup, lb_class: str) -> 
     return Migration(
         tool,
         release,
-        differences,
+        _plan_settings(snapshot, metallb, lb_class, has_chart=bool(release)),
         remaining,
         protected=sorted(set(deletions) - set(remaining)),
         keeps_frr_k8s=needs_frr_k8s and metallb.behavior.bgp_type == "frr-k8s",
         own_exclusions="" if _is_stock_file(related.excluded_interfaces) else related.excluded_interfaces,
         parent_chart="" if related.flux_chart in ("metallb", "crier") else related.flux_chart,
     )
+
+
+def _plan_settings(
+    snapshot: Snapshot, metallb: MetallbSetup, lb_class: str, *, has_chart: bool
+) -> dict[str, list[Difference]]:
+    """Return for each component the user's own settings, and the flags that must be added."""
+    planned = {name: find_differences(each, has_chart=has_chart) for name, each in snapshot.workloads.items()}
+    # The chart passes a Helm value such as the loadBalancerClass to both components, so neither lacks it.
+    from_values = [each.setting for each in chain(*planned.values()) if each.fate is Fate.KEPT]
+    for differences in planned.values():
+        settings = [*from_values, *(each.setting for each in differences if each.survives)]
+        differences.extend(_list_missing_flags(settings, snapshot, metallb, lb_class))
+    return planned
 
 
 def _list_missing_flags(

@@ -107,16 +107,9 @@ class RelatedObjects:
 
 
 async def read_related_objects(api: Api, namespace: str, workload: Metadata) -> RelatedObjects:
-    """Read these objects.  `workload` is the metadata of MetalLB's Deployment or DaemonSet.  Raises
-    Unavailable.
-    """
+    """Read these objects.  `workload` is MetalLB's Deployment or DaemonSet.  Raises Unavailable."""
     reader = _Reader(api)
-    release_name, release_namespace = (
-        workload.labels.get(f"helm.toolkit.fluxcd.io/{each}") for each in ("name", "namespace")
-    )
-    release = (
-        await reader.get(_HELM_RELEASES, release_name, release_namespace, _decode) if release_name else None
-    )
+    flux_chart = await _read_flux_chart(reader, workload)
     extras = await reader.get(resources.CONFIG_MAPS, "bgpextras", namespace, ConfigMap.decode)
     excluded = await reader.get(resources.CONFIG_MAPS, EXCLUDED_INTERFACES, namespace, ConfigMap.decode)
     policies = {
@@ -137,9 +130,16 @@ async def read_related_objects(api: Api, namespace: str, workload: Metadata) -> 
         ),
         resource_policies=policies,
         helm_charts=tuple(each.metadata.name for each in await reader.list(_HELM_CHARTS, None)),
-        flux_chart=release.status.history[0].chart_name if release and release.status.history else "",
+        flux_chart=flux_chart,
         unread=tuple(reader.unread),
     )
+
+
+async def _read_flux_chart(reader: _Reader, workload: Metadata) -> str:
+    name = workload.labels.get("helm.toolkit.fluxcd.io/name")
+    namespace = workload.labels.get("helm.toolkit.fluxcd.io/namespace")
+    release = await reader.get(_HELM_RELEASES, name, namespace, _decode) if name else None
+    return release.status.history[0].chart_name if release and release.status.history else ""
 
 
 def _decode(data: bytes) -> _Object:

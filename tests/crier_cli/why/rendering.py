@@ -5,7 +5,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from crier_cli.common.output import Output
-from crier_cli.why.command import Explanation, render
+from crier_cli.why.explanation import Explanation, render
 
 
 def printed_lines(explanation: Explanation, how: Any = render) -> list[str]:

@@ -20,7 +20,8 @@ from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import LanConnection
 from crier.inspect.speaker_documents import Connection
 from crier.kube.model.network_policy import NetworkPolicy
-from crier_cli.why.command import Explanation, explain
+from crier_cli.why.command import explain
+from crier_cli.why.explanation import Explanation
 from tests.crier.diagnosis.builders import network_policy, with_host
 from tests.crier.diagnosis.findings import problems
 from tests.crier_cli.admission_states import CLIENTS, NODE_NETWORK, VIP, restricted_cluster

@@ -23,7 +23,8 @@ from crier.inspect.local_probe import Answer, ClientLocation, LocalProbe
 from crier.inspect.speaker_documents import KernelRoute, SpeakerInterface
 from crier.net import tcp_check
 from crier_cli.why.client_location import Machine, find_location
-from crier_cli.why.command import Explanation, explain
+from crier_cli.why.command import explain
+from crier_cli.why.explanation import Explanation
 from crier_cli.why.local_probes import confirm_with_kernel, probe_from_this_machine, try_closing
 from tests.crier.diagnosis.builders import with_host
 from tests.crier_cli.admission_states import CLIENTS, VIP, restricted_cluster

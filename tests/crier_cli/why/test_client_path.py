@@ -18,7 +18,8 @@ from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import LanConnection
 from crier.inspect.local_probe import ClientLocation, LocalProbe
 from crier_cli.why.client_path import ClientPath
-from crier_cli.why.command import Explanation, explain
+from crier_cli.why.command import explain
+from crier_cli.why.explanation import Explanation
 from tests.crier.diagnosis.builders import TWO_NETWORKS, cloned_nodes, with_host, with_packet_loss
 from tests.crier_cli.builders import cluster
 

@@ -30,7 +30,8 @@ from crier.inspect.speaker_documents import (
 )
 from crier_cli.common.election import elect, elect_after_failure
 from crier_cli.drain.command import count_outgoing
-from crier_cli.why.command import Explanation, Step, explain, render, render_all
+from crier_cli.why.command import explain
+from crier_cli.why.explanation import Explanation, Step, render, render_all
 from tests.crier.diagnosis.builders import ESTABLISHED, with_sessions
 from tests.crier_cli.builders import NODES, change_documents, cluster, doctor_checks, pod
 from tests.crier_cli.why.rendering import printed_lines

@@ -28,7 +28,8 @@ from crier.inspect.speaker_documents import Connection
 from crier.kube.model.endpoints import Endpoint, EndpointPort
 from crier.kube.model.service import ServicePort
 from crier_cli.common.command import Exit
-from crier_cli.why.command import Explanation, explain, render_all
+from crier_cli.why.command import explain
+from crier_cli.why.explanation import Explanation, render_all
 from crier_cli.why.port_table import PortRow, combine, has_differences, proves_all_ports
 from tests.crier.diagnosis.builders import WEB, with_same_address, with_service_ports
 from tests.crier_cli.builders import NODES, cluster, with_why

@@ -29,7 +29,8 @@ from crier.kube.model.annotations import ALLOCATED_FROM
 from crier.kube.model.dynamic_pools import DynamicState, Grant, WantedLease
 from crier.kube.model.node_facts import NodeFacts
 from crier.kube.model.service import ServicePort
-from crier_cli.why.command import explain, render, render_all
+from crier_cli.why.command import explain
+from crier_cli.why.explanation import render, render_all
 from crier_cli.why.speaker_probes import add_result
 from tests.crier.diagnosis.builders import ESTABLISHED, WEB, with_host, with_service_ports, with_sessions
 from tests.crier_cli.builders import (

@@ -26,7 +26,8 @@ from crier.inspect.local_probe import ClientLocation, LocalProbe
 from crier.inspect.speaker_documents import Connection, GatewayStatus, KernelRoute, WhyDocument
 from crier.kube.model.service import ServicePort
 from crier_cli.why.client_location import Machine, find_location
-from crier_cli.why.command import Explanation, explain
+from crier_cli.why.command import explain
+from crier_cli.why.explanation import Explanation
 from tests.crier.diagnosis.builders import (
     ESTABLISHED,
     TWO_NETWORKS,

@@ -36,7 +36,8 @@ from crier.kube.model.network_policy import NetworkPolicy
 from crier.kube.model.states import ConfigurationState
 from crier_cli.common.command import CliError, Exit
 from crier_cli.why import speaker_probes
-from crier_cli.why.command import Explanation, explain, find_service, render_all
+from crier_cli.why.command import explain, find_service
+from crier_cli.why.explanation import Explanation, render_all
 from tests.crier.diagnosis.builders import ESTABLISHED, TWO_NETWORKS, network_policy, with_host, with_sessions
 from tests.crier_cli.builders import (
     AT,

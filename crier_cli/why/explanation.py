@@ -1,0 +1,234 @@
+"""Defines the result of `crier why`, and prints it: a verdict, and the steps from a client to the pods.
+
+A VIP is an address of the Service, and its owner the node that has it in layer 2.  Speakers are Crier's pods
+on the nodes.  With egress, the Service's pods connect out from its VIP (SNAT).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import Final, Literal
+
+from crier.diagnosis.finding import Finding
+from crier.diagnosis.scales import Grade, State, Verdict
+from crier.diagnosis.step_names import StepName
+from crier.diagnosis.vips import VipLine
+from crier.inspect.local_probe import Answer
+from crier.ops.remedies import Remedy, format_command
+from crier.ops.text import short_list
+from crier_cli.common import tables
+from crier_cli.common.command import Command, Exit
+from crier_cli.common.output import Styled, Table
+from crier_cli.why.egress import Sender, make_senders_table
+from crier_cli.why.node_roles import NodeRole
+from crier_cli.why.port_table import PortRow, has_differences, make_ports_table
+
+MAX_STEPS: Final = 6
+"""Number of steps in the short form, unless more have failed.  So a healthy Service takes ten lines."""
+MAIN_STEPS: Final = (
+    StepName.ALLOCATION,
+    StepName.PREFIX,  # the LAN's IPv6 prefix, if the pool builds its addresses from it
+    StepName.DHCP,
+    StepName.ENDPOINTS,
+    StepName.ANSWER,  # which node responds to ARP or NDP, according to the speakers
+    StepName.BGP,
+    StepName.CLIENT,  # a test connection over the LAN, from another node or from this machine
+    StepName.REPLIES,  # replies to real clients, seen in a node's conntrack
+    StepName.BGP_FAILOVER,
+    StepName.LAN,  # which host has replied to an ARP or NDP request on the LAN
+    StepName.PORT,  # a node's own test connection to the VIP
+    StepName.HERE,  # a test from this machine that proves nothing, or was not sent
+)
+"""The steps that the short form shows although nothing is wrong, the most important first."""
+MAX_SENDERS: Final = 10
+"""Number of nodes in the short form of the egress table, which lists the pods that send from the VIP."""
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """One step of the path with its result: a `Finding` in the form that the JSON of `crier why` has."""
+
+    step: str
+    """Name of the step, such as `allocation`, or of a check of `crier doctor`."""
+    state: State
+    """The result of the step."""
+    text: str
+    """What was found."""
+    remedy: str = ""
+    """What to do; "" if nothing needs to be done."""
+    grade: str = ""
+    """How sure the cause is: `seen`, `follows` or `possible`; "" if nothing was found."""
+    command: str = ""
+    """The shell command with which `remedy` ends, ready to paste; "" if there is none."""
+
+    @classmethod
+    def of(cls, finding: Finding, cause: Finding) -> Step:
+        """Return the step with the remedy and grade of its cause, which may be the finding itself."""
+        # `causes` lists guesses, which are needless if another finding has the cause.
+        text, fix = str(finding if cause is finding else replace(finding, causes=())), cause.remedy
+        return cls(finding.check, finding.state, text, str(fix), cause.shown_grade, fix.command)
+
+    @property
+    def fix(self) -> Remedy:
+        return Remedy.from_json_fields(self.remedy, self.command)
+
+
+@dataclass(frozen=True, slots=True)
+class Explanation:
+    """The result of `crier why`."""
+
+    service: str
+    """The Service, as `namespace/name`."""
+    addresses: tuple[str, ...]
+    """The addresses in the Service's status."""
+    owner: str
+    """The node that should get the packets in layer 2; "" if there is none."""
+    steps: tuple[Step, ...]
+    """The result of each stage on the path from a client to the pods."""
+    nodes: tuple[NodeRole, ...]
+    """The nodes in election order, best first."""
+    vips: tuple[VipLine, ...]
+    """The health of each address, as in `crier status`."""
+    answers: tuple[Answer, ...]
+    """The hosts that replied to this machine's ARP or NDP requests."""
+    events: tuple[str, ...]
+    """The last five Events about the Service, each as time, reason and message."""
+    verdict: Verdict = "unconfirmed"
+    """`works` only with proof from where a client is.  `partial` and `broken` are faults."""
+    conclusion: str = ""
+    """The verdict in words, with its cause or its proof."""
+    remedy: str = ""
+    """The next step: it ends the fault or, if there is none, tests from elsewhere."""
+    command: str = ""
+    """The shell command with which `remedy` ends, ready to paste; "" if there is none."""
+    grade: Grade | Literal[""] = ""
+    """How well the cause in the conclusion is known; "" if it names no fault."""
+    untested: tuple[str, ...] = ()
+    """The parts of a client's path that no test has covered, if there is no fault."""
+    egress: tuple[Sender, ...] = ()
+    """With `crier.dev/egress`: the nodes that have pods of the Service."""
+    ports: tuple[PortRow, ...] = ()
+    """The outcomes of each port of each address.  `works` needs proof in every row."""
+    gaps: tuple[str, ...] = ()
+    """The speakers and resources that could not be read.  Without a fault, they make the exit status 6."""
+
+    @property
+    def fix(self) -> Remedy:
+        return Remedy.from_json_fields(self.remedy, self.command)
+
+    @property
+    def healthy(self) -> bool:
+        return self.verdict in ("works", "unconfirmed")
+
+    @property
+    def exit_status(self) -> Exit:
+        if not self.healthy:
+            return Exit.WRONG
+        return Exit.PARTIAL if self.gaps else Exit.OK
+
+    @property
+    def has_moved(self) -> bool:
+        """True if a VIP has moved during the test: a node has replied to this machine, but not the owner."""
+        owners = {vip.address: vip.owner for vip in self.vips}
+        # In `nodes`, "" is a host outside the cluster.
+        return any(any(each.nodes) and owners.get(each.address) not in each.nodes for each in self.answers)
+
+
+def render(command: Command, explanation: Explanation) -> None:
+    """Print the verdict, what to do, and the steps that matter."""
+    _render_verdict(command, explanation)
+    if has_differences(explanation.ports):
+        command.print_table(make_ports_table(explanation.ports))
+    steps = choose_steps(explanation)
+    state_width = max((len(step.state) for step in steps), default=0)
+    name_width = max((len(step.step) for step in steps), default=0)
+    for step in steps:
+        text = "see the first line" if _is_in_conclusion(step, explanation) else step.text
+        padding = " " * (state_width - len(step.state))
+        command.say(tables.colour_state(step.state), f"{padding}  {step.step:{name_width}}  {text}")
+        if step.step == StepName.EGRESS and step.remedy != explanation.remedy:
+            command.out.print_remedy(step.fix, indent=state_width + name_width + 4)
+    if explanation.egress:
+        command.say()
+        command.print_table(make_senders_table(explanation.egress, MAX_SENDERS))
+    # `-o wide`, which all subcommands have, sets the same option as --all.
+    wide = format_command("crier", "why", explanation.service, "-o", "wide")
+    command.say(Styled(f"All steps, the nodes, and what was not tested: {wide}", "dim"))
+
+
+def choose_steps(explanation: Explanation) -> list[Step]:
+    """Return the steps for the short form, in the order of the path, and then all about egress."""
+    steps = [step for step in explanation.steps if step.step != StepName.EGRESS]
+    egress_steps = [step for step in explanation.steps if step.step == StepName.EGRESS]
+    failed = list(filter(_is_always_shown, steps))
+    warnings = [step for step in steps if _is_further_warning(step, explanation)]
+    # Of several steps with one name, show only the last, which is the nearest to the client.
+    last_by_name = {step.step: step for step in steps if step.state in ("ok", "skipped")}
+    main = [last_by_name[name] for name in MAIN_STEPS if name in last_by_name]
+    chosen = [*failed, *warnings, *main][: max(MAX_STEPS, len(failed))]
+    return [step for step in steps if step in chosen] + egress_steps
+
+
+def _is_always_shown(step: Step) -> bool:
+    """Return True for a fault, and for a failed test from this machine, even if that proves no fault."""
+    return step.state == "fail" or (step.step, step.state) == (StepName.HERE, "warn")
+
+
+def _is_further_warning(step: Step, explanation: Explanation) -> bool:
+    return step.state == "warn" and not _is_always_shown(step) and not _is_in_conclusion(step, explanation)
+
+
+def _is_in_conclusion(step: Step, explanation: Explanation) -> bool:
+    return explanation.conclusion.endswith(step.text)
+
+
+def render_all(command: Command, explanation: Explanation) -> None:
+    """Print the long form: the verdict, all steps, the nodes, egress and the Events."""
+    _render_verdict(command, explanation)
+    if explanation.untested:
+        command.say(f"Not tested: {'; '.join(explanation.untested)}.")
+    command.say()
+    addresses = tables.comma_list(explanation.addresses, "no address")
+    command.say(f"{explanation.service}  {addresses}  owner: {explanation.owner or 'none'}")
+    rows = ((tables.colour_state(step.state), step.step, step.grade, step.text) for step in explanation.steps)
+    command.print_table(Table("", "STEP", "GRADE", "RESULT", rows=rows))
+    if explanation.ports:
+        command.print_table(make_ports_table(explanation.ports))
+    if explanation.nodes:
+        command.print_table(_make_nodes_table(explanation.nodes))
+    if explanation.egress:
+        command.print_table(make_senders_table(explanation.egress))
+    for step in explanation.steps:
+        if step.step == StepName.EGRESS and step.remedy:
+            command.out.print_finding(tables.colour_state(step.state), step.text, step.fix)
+    for event in explanation.events:
+        command.say(event)
+
+
+def _render_verdict(command: Command, explanation: Explanation) -> None:
+    command.say(Styled(explanation.conclusion, "bold"))
+    command.out.print_remedy(explanation.fix)
+    if explanation.exit_status is Exit.PARTIAL:
+        command.say(f"Incomplete (exit status {Exit.PARTIAL}): {short_list(explanation.gaps)}")
+
+
+def _make_nodes_table(nodes: Sequence[NodeRole]) -> Table:
+    has_balancing = any(node.share for node in nodes)
+    # With layer 2 balancing, several nodes serve a VIP.  SHARE is each node's percentage of the connections.
+    share_column = ("SHARE",) if has_balancing else ()
+    table = Table("RANK", "NODE", "REACHABLE", "ANSWERS", *share_column, "BGP PEERS", "REASON", title="Nodes")
+    for node in nodes:
+        bgp = f"BGP: {node.bgp_objection}" if node.bgp_objection else ""
+        table.add_row(
+            str(node.rank or "-"),
+            node.node,
+            tables.colour_state("yes" if node.reachable else "no"),
+            tables.colour_state("yes" if node.answers else "no"),
+            *((f"{node.share:.0%}",) if has_balancing else ()),
+            tables.comma_list(node.bgp_peers),
+            # `objection` says why the node is no candidate, and `obstacle` why a candidate cannot serve at
+            # the moment.
+            "; ".join(filter(None, (node.objection, node.obstacle, bgp))),
+        )
+    return table
