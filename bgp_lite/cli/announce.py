@@ -42,8 +42,9 @@ from bgp_lite.cli.report import Report, report_change, report_problem
 from bgp_lite.cli.routes import Routes, Service, read_path
 from bgp_lite.cli.text import LINE_END, encoding
 from bgp_lite.config import PeerConfig
+from bgp_lite.driver.endpoints import canonical
 from bgp_lite.driver.listener import Listener
-from bgp_lite.driver.peer import Driver, canonical
+from bgp_lite.driver.peer import Driver
 from bgp_lite.errors import Cease, UsageError
 from bgp_lite.host import addresses, realtime
 from bgp_lite.host.health_checks import TIMEOUT, hide_credentials

@@ -16,7 +16,8 @@ from anyio.abc import TaskGroup, TaskStatus
 
 from bgp_lite.arguments import AddressLike
 from bgp_lite.driver.connection import Connection, ConnectionLost
-from bgp_lite.driver.peer import READ, Driver, canonical
+from bgp_lite.driver.endpoints import canonical
+from bgp_lite.driver.peer import READ, Driver
 from bgp_lite.errors import Code, PeerError, UsageError
 from bgp_lite.host import socket_options as options
 from bgp_lite.session import OPEN_HOLD

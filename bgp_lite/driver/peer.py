@@ -7,10 +7,8 @@ An *unnumbered* peer is configured only by its interface, and found by its route
 from __future__ import annotations
 
 import errno
-import ipaddress
 import math
 import random
-import socket
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
@@ -22,12 +20,20 @@ from bgp_lite.adj_rib_out import Export
 from bgp_lite.bfd.sockets import Guard, Peer
 from bgp_lite.config import PeerConfig
 from bgp_lite.diagnosis import connect_failed
-from bgp_lite.driver.connection import Connection, ConnectionLost, connect
+from bgp_lite.driver.connection import Connection, ConnectionLost
+from bgp_lite.driver.endpoints import (
+    canonical,
+    dial,
+    is_distant,
+    list_host_addresses,
+    local_address,
+    local_addresses,
+    peer_address,
+)
 from bgp_lite.driver.router_finder import RouterFinder
 from bgp_lite.errors import Cease, Explanation, Timeout, UsageError, check_callback, check_seconds, check_stop
 from bgp_lite.fsm import State
 from bgp_lite.host import addresses
-from bgp_lite.host import socket_options as options
 from bgp_lite.host.address_watch import AddressWatch
 from bgp_lite.prefix import Family, PrefixLike, parse_prefix
 from bgp_lite.session import Adopt, Changed, Close, Connect, Effect, Flush, Session
@@ -255,10 +261,11 @@ class Driver:
         if self._adopted is not None:
             self._stream, self._adopted = self._adopted, None
         else:
-            problem = await self._dial()
-            if self._stream is None:
-                self.perform(self.session.failed(self._now(), problem))
+            outcome = await self._dial()
+            if not isinstance(outcome, Connection):
+                self.perform(self.session.failed(self._now(), outcome))
                 return
+            self._stream = outcome
             now, distant = self._now(), is_distant(self._stream)
             self._local = local_addresses(self._stream)
             self.perform(self.session.connected(now, self._local, distant=distant))
@@ -304,8 +311,8 @@ class Driver:
             self._bfd_guard.sock.close()
             self._bfd_guard = None
 
-    async def _dial(self) -> Explanation | str:
-        """Connect and set `_stream`.  If this fails, return the reason."""
+    async def _dial(self) -> Connection | Explanation | str:
+        """Return a new connection to the peer, or the reason why that has failed."""
         config = self.session.config
         peer = config.peer
         try:
@@ -314,7 +321,7 @@ class Driver:
                     peer = await self._router_finder.wait()
                     self.peer_address = canonical(peer, config.interface)
                     self._found()
-                self._stream = await dial(config, peer)
+                return await dial(config, peer)
         except TimeoutError:
             # The time ran out while the unnumbered peer's address was still unknown.
             if not peer:
@@ -327,7 +334,6 @@ class Driver:
             if self._router_finder is not None and problem.errno == errno.EHOSTUNREACH:
                 self._router_finder.lost()
             return connect_failed(config, _describe_peer(config, peer), problem)
-        return ""
 
     async def _follow_addresses(self, stream: Connection) -> None:
         """Tell the session about changes of this host's addresses.
@@ -342,7 +348,7 @@ class Driver:
             await anyio.sleep_forever()  # the next hops then stay as they are
         with watch:
             while True:
-                host_addresses = _list_host_addresses()
+                host_addresses = list_host_addresses()
                 interfaces = addresses.interfaces_with(local, host_addresses)
                 # If the kernel lists no addresses at all, assume that the address is still there.
                 if interfaces or not host_addresses:
@@ -392,70 +398,6 @@ class Driver:
         stream.close()
         self._writing = False
         self._notify_progress()
-
-
-async def dial(config: PeerConfig, peer: str) -> Connection:
-    """Connect to the peer's address with the socket options of the session.  Raises OSError."""
-    address = peer.partition("%")[0]
-    family = options.family_of(address)
-    with options.open_socket(family, socket.SOCK_STREAM, device=config.device) as sock:
-        options.tune(sock, config)
-        if config.password is not None:
-            options.set_key(sock, address, config.password)
-        scope = 0
-        if family is socket.AF_INET6 and config.scope and ipaddress.ip_address(address).is_link_local:
-            scope = socket.if_nametoindex(config.scope)
-        if config.source is not None:
-            sock.bind((config.source, 0, 0, scope) if family is socket.AF_INET6 else (config.source, 0))
-        await connect(
-            sock, (address, config.port, 0, scope) if family is socket.AF_INET6 else (address, config.port)
-        )
-        return Connection(sock)
-
-
-def canonical(address: str, interface: str | None) -> str:
-    """Return the standard text of an address.  A link-local address gets `%` and its interface at the end."""
-    text, _, scope = address.partition("%")
-    ip = ipaddress.ip_address(text)
-    if isinstance(ip, ipaddress.IPv6Address):
-        if ip.ipv4_mapped:
-            return str(ip.ipv4_mapped)
-        if ip.is_link_local and (scope or interface):
-            return f"{ip}%{scope or interface}"
-    return str(ip)
-
-
-def peer_address(stream: Connection) -> str:
-    """Return the peer's address in a connection, in the form of `canonical`."""
-    name = stream.socket.getpeername()
-    interface = socket.if_indextoname(name[3]) if len(name) == 4 and name[3] else None
-    return canonical(name[0], interface)
-
-
-def local_address(stream: Connection) -> addresses.Ip:
-    """Return this end's address in a connection."""
-    text = stream.socket.getsockname()[0].partition("%")[0]
-    return ipaddress.ip_address(canonical(text, None))
-
-
-def local_addresses(stream: Connection) -> dict[Family, bytes]:
-    """Return the local addresses that routes in this connection get as next hops."""
-    return addresses.next_hops(local_address(stream), _list_host_addresses())
-
-
-def _list_host_addresses() -> list[addresses.Address]:
-    """Return this host's addresses, or [] if the kernel does not list them."""
-    try:
-        return addresses.addresses()
-    except OSError:
-        return []
-
-
-def is_distant(stream: Connection) -> bool:
-    """Return True if the router is not on one of this host's networks.  Only error texts use that."""
-    router = ipaddress.ip_address(peer_address(stream).partition("%")[0])
-    host_addresses = _list_host_addresses()
-    return bool(host_addresses) and not addresses.on_link(router, host_addresses)
 
 
 def _describe_peer(config: PeerConfig, peer: str) -> str:
