@@ -27,7 +27,7 @@ from itertools import accumulate
 from crier.diagnosis.address_groups import AddressGroup, address_groups
 from crier.diagnosis.even_counts import Mobility, spread_evenly
 from crier.diagnosis.lines import NodeLine
-from crier.diagnosis.vips import NODE_PROTOCOL, VipLine
+from crier.diagnosis.vips import VipLine
 from crier.election.candidate_list import Candidates, Tiers
 from crier.election.candidates import find_nodes_allowed_by_endpoints
 from crier.election.cluster_state import group_by_service
@@ -192,12 +192,12 @@ def plan_rebalancing(
     """Return the moves that spread the VIPs evenly over all nodes that work.
 
     A VIP counts if it is healthy, or if only its owner responds for it and no other node has confirmed that.
-    A node's own address (`NODE_PROTOCOL`) cannot move.
+    A node's own address cannot move.
     """
     owners = {
         vip.address: vip.owner
         for vip in vips
-        if NODE_PROTOCOL not in vip.protocols
+        if not vip.is_node_address
         if vip.owner and (vip.health == "ok" or (vip.health == "unknown" and vip.answering == (vip.owner,)))
     }
     usable = {node.name for node in nodes if node.is_reached_by_all and not node.draining}

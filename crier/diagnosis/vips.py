@@ -82,6 +82,11 @@ class VipLine:
     """Why the VIP does not work, or why its health is unknown."""
 
     @property
+    def is_node_address(self) -> bool:
+        """True for a node's own address, which no speaker announces, and which cannot move."""
+        return NODE_PROTOCOL in self.protocols
+
+    @property
     def is_bgp_only(self) -> bool:
         """True if BGP announces the VIP, and no node responds to ARP or NDP for it."""
         return bool(self.bgp_nodes) and not self.answering

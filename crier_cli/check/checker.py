@@ -84,6 +84,7 @@ class Checker:
         """The number of objects that concern Crier, and of all objects."""
         self._namespace, self._lb_class = namespace, lb_class
         self._manifests = Manifests()
+        self._report = self._manifests.report
         self._secrets: dict[str, Secret] = {}
         self._old_configurations: list[tuple[Source, Remark]] = []
         """The ConfigMaps with which MetalLB was configured up to 0.12."""
@@ -111,7 +112,7 @@ class Checker:
                 self._manifests.warn(source, find_unsupported_failover(source.document, source.decoded))
         # If pools exist, the ConfigMap of an old MetalLB is only a leftover.
         for source, (line, cause, fix) in self._old_configurations:
-            self._manifests.report(
+            self._report(
                 source, cause, fix, error=not self._manifests.sources[api.IP_ADDRESS_POOLS], line=line
             )
         return sorted(set(self._manifests.findings))
@@ -129,9 +130,7 @@ class Checker:
         self.seen += bool(kind or version)
         if line := _find_second_object(document):
             self._manifests.incomplete_kinds.update(_CONFIGURATION_KINDS)
-            self._manifests.report(
-                source, "a second object starts here", "put a line with --- before it", line=line
-            )
+            self._report(source, "a second object starts here", "put a line with --- before it", line=line)
         elif kind.endswith("List") and "items" in document:
             self._add(file, document["items"])
         else:
@@ -140,9 +139,9 @@ class Checker:
     def _add_object(self, source: Source, kind: str, version: str) -> None:
         self._manifests.warn(source, find_useless_annotations(source.document, self._lb_class))
         self._old_configurations += [(source, each) for each in find_old_configuration(source.document)]
-        # The object is meant for Crier if its API group is nearly MetalLB's, or if it has one of MetalLB's
-        # kinds and no group at all.
-        if re.match("metal+i?b", version.lower()) or (kind in _CONFIGURATION_KINDS and "." not in version):
+        resembles_metallb_group = re.match("metal+i?b", version.lower())
+        lacks_group = kind in _CONFIGURATION_KINDS and "." not in version
+        if resembles_metallb_group or lacks_group:
             self._manifests.warn(source, find_variables(source.document))
             self._add_configuration(source, kind, version)
         elif (version, kind) == ("v1", "Secret"):
@@ -156,12 +155,8 @@ class Checker:
             self._manifests.workloads.append((source, workload))
             self._uses_frr_k8s |= uses_frr_k8s(source.document)
         else:
-            self._manifests.warn(
-                source,
-                find_misspelled_type(
-                    source.document, (*_CORE_KINDS.values(), *_CONFIGURATION_KINDS.values())
-                ),
-            )
+            known_kinds = *_CORE_KINDS.values(), *_CONFIGURATION_KINDS.values()
+            self._manifests.warn(source, find_misspelled_type(source.document, known_kinds))
 
     def _add_secret(self, document: Fields) -> None:
         # Only the keys count, because tools such as SOPS encrypt the values.
@@ -184,21 +179,19 @@ class Checker:
         """Check the kind, version, namespace and fields of a custom resource that is meant for Crier."""
         if kind not in _CONFIGURATION_KINDS:
             if kind not in _IGNORED_KINDS:
-                self._manifests.report(
+                self._report(
                     source, "kind: Crier has no such kind", f"write one of {', '.join(_CONFIGURATION_KINDS)}"
                 )
             return
         resource = _CONFIGURATION_KINDS[kind]
         if version not in (resource.api_version, conversion.OLD):
             fix = f"write {resource.api_version}"
-            self._manifests.report(source, f"apiVersion: {version or 'nothing'} is no version of {kind}", fix)
+            self._report(source, f"apiVersion: {version or 'nothing'} is no version of {kind}", fix)
         if not self._decode(source, resource, self._namespace):
             return
         if source.decoded.namespace != self._namespace:
             cause = f"metadata.namespace: Crier reads only {self._namespace}, not {source.decoded.namespace}"
-            self._manifests.report(
-                source, cause, f"write {self._namespace}, or name Crier's namespace with -n"
-            )
+            self._report(source, cause, f"write {self._namespace}, or name Crier's namespace with -n")
         self._check_fields(source, source.document, "", None)
         self._check_fields(source, source.document["metadata"], "metadata.", None)
         spec = source.document.get("spec")
@@ -207,9 +200,7 @@ class Checker:
         if spec and resource is api.BGP_PEERS and version == conversion.OLD:
             old = conversion.convert({**source.document, "apiVersion": conversion.NEW}, version)["spec"]
             for key in (spec.keys() - old.keys()) & {*source.decoded.spec.__struct_encode_fields__}:
-                self._manifests.report(
-                    source, f"spec.{key}: {version} has no such field", f"use {conversion.NEW}"
-                )
+                self._report(source, f"spec.{key}: {version} has no such field", f"use {conversion.NEW}")
 
     def _decode(self, source: Source, resource: api.Resource, namespace: str) -> bool:
         """Decode and keep an object, and return whether that worked.  `namespace` is its default one."""
@@ -220,21 +211,19 @@ class Checker:
             source.decoded = _DECODERS[resource](msgspec.json.encode(document))
         except DecodeError as problem:
             self._manifests.incomplete_kinds.add(resource.kind)
-            self._manifests.report(source, *_explain_decode_error(str(problem)))
+            self._report(source, *_explain_decode_error(str(problem)))
             return False
         name = source.decoded.name
         if not _NAME.fullmatch(name):
             self._manifests.incomplete_kinds.add(resource.kind)
-            self._manifests.report(source, "metadata.name: the name is invalid", "use only a-z, 0-9, - and .")
+            self._report(source, "metadata.name: the name is invalid", "use only a-z, 0-9, - and .")
             return False
         key = source.decoded.key if resource is api.SERVICES else name
         first = self._manifests.sources[resource].setdefault(key, source)
         if first is not source and resource.namespaced and first.decoded.key == source.decoded.key:
             fix = "rename one; if it is a patch, check the result: kustomize build | crier check -"
             error = source.has_namespace or resource is not api.SERVICES  # each can get another namespace
-            self._manifests.report(
-                source, f"metadata.name: {first.place} defines the same object", fix, error=error
-            )
+            self._report(source, f"metadata.name: {first.place} defines the same object", fix, error=error)
         return True
 
     def _apply_server_defaults(self, given: Fields, resource: api.Resource, namespace: str) -> dict[str, Any]:
@@ -267,7 +256,7 @@ class Checker:
         if not isinstance(value, Fields):
             return
         for key, line in value.repeated:
-            self._manifests.report(
+            self._report(
                 source, f"{path}{_printable_key(key)}: the key is there twice", "remove one", line=line
             )
         # A map, such as `matchLabels`, may have any keys.
@@ -278,7 +267,7 @@ class Checker:
             if key not in valid_keys and path + key not in _WITHOUT_EFFECT:
                 similar = difflib.get_close_matches(key[:100], valid_keys, n=1)
                 fix = f"write {similar[0]}" if similar else "correct its indentation, or remove it"
-                self._manifests.report(
+                self._report(
                     source, f"{path}{_printable_key(key)}: there is no such field", fix, line=value.lines[key]
                 )
             elif key in valid_keys and decoded is not None:
@@ -297,7 +286,7 @@ class Checker:
                 fix = f"remove these addresses here or at {sources[overlapped[1]].place}"
             else:
                 self._manifests.incomplete_kinds.add(api.IP_ADDRESS_POOLS.kind)
-            self._manifests.report(sources[name], cause, fix)
+            self._report(sources[name], cause, fix)
         for pool in pools:
             self._manifests.warn(sources[pool.name], find_useless_gateways(sources[pool.name].document, pool))
         return pools
@@ -319,19 +308,17 @@ class Checker:
             if kind := mistake.missing:  # it names an object of this kind that the input lacks
                 error = self._manifests.has_all_objects_of(_CONFIGURATION_KINDS[kind])
                 fix = f"correct the name, or add the {kind}" if error else _FIX_ELSEWHERE
-                self._manifests.report(source, mistake.text, fix, error=error)
+                self._report(source, mistake.text, fix, error=error)
             else:
-                self._manifests.report(
-                    source, mistake.text, _FIX_FIELD, error=mistake.reason != LIKELY_MISTAKE
-                )
-        # Check only the passwords of the valid peers ([0]).  `validate` has checked their BFDProfiles.
-        for peer in read_bgp_peers(objects.peers, {}, self._secrets)[0]:
+                self._report(source, mistake.text, _FIX_FIELD, error=mistake.reason != LIKELY_MISTAKE)
+        valid_peers, _ = read_bgp_peers(objects.peers, {}, self._secrets)
+        for peer in valid_peers:  # `validate` has checked all but their passwords
             # `blocked`: the peer has no usable password.  That is a mistake only if the input has the Secret.
             # The last entry of `waiting` says what is wrong with it.
             if peer.blocked and f"{self._namespace}/{peer.password_secret}" in self._secrets:
                 cause = f"spec.passwordSecret: {peer.waiting[-1].splitlines()[0].strip()}"
                 fix = f"give the Secret the type {BASIC_AUTH} and the key password"
-                self._manifests.report(self._manifests.sources[api.BGP_PEERS][peer.name], cause, fix)
+                self._report(self._manifests.sources[api.BGP_PEERS][peer.name], cause, fix)
 
 
 def _explain_decode_error(cause: str) -> tuple[str, str]:

@@ -161,13 +161,10 @@ class ServiceChecker:
         labels["kubernetes.io/metadata.name"] = service.namespace
         # A manifest has no cluster IP yet, so use a placeholder.  Its IP family is corrected below.
         request = read_request(replace(service, cluster_ips=("192.0.2.1",)), labels)
-        # `spec.externalIPs` can request an address, too.  Without pools in the input, a requested pool cannot
-        # be checked.
-        request = (
-            add_external_ips(request, self._table)
-            if self._pools
-            else replace(request, pool="", wants_dhcp=False)
-        )
+        if self._pools:
+            request = add_external_ips(request, self._table)
+        else:  # a requested pool cannot be checked
+            request = replace(request, pool="", wants_dhcp=False)
         return _assume_request_family(service, request)
 
 
@@ -202,11 +199,8 @@ def _assume_lan(pool: Pool) -> Pool:
 
 def _find_request(service: Fields, request: AddressRequest) -> int:
     """Return the line in which a Service asks for its address or pool."""
-    ending = (
-        "/loadBalancerIPs"
-        if request.addresses or request.wants_dhcp or request.why_invalid
-        else "/address-pool"
-    )
+    requests_address = request.addresses or request.wants_dhcp or request.why_invalid
+    ending = "/loadBalancerIPs" if requests_address else "/address-pool"
     annotations = get_mapping(service["metadata"], "annotations")
     paths = [f"metadata.annotations[{key}]" for key in annotations if key.endswith(ending)]
     paths += [f"spec.{key}" for key in ("loadBalancerIP", "externalIPs") if service["spec"].get(key)]

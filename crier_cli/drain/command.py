@@ -23,7 +23,6 @@ from typing import Final
 
 from crier.diagnosis.address_groups import AddressGroup, address_groups
 from crier.diagnosis.checks.vip.all_vips import vip_lines
-from crier.diagnosis.vips import NODE_PROTOCOL
 from crier.inspect.cluster import ClusterState
 from crier.inspect.pod_client import Unreachable
 from crier.kube.errors import Forbidden
@@ -123,7 +122,7 @@ async def run(command: Command) -> Exit:
 def _warn_of_own_addresses(cluster: ClusterState, node: str) -> None:
     """Name the Services that have the node's own address, because no other node can take that over."""
     for vip in vip_lines(cluster):
-        if NODE_PROTOCOL in vip.protocols and vip.owner == node:
+        if vip.is_node_address and vip.owner == node:
             text = (
                 f"{short_list(vip.services)} stays on {node}, "
                 f"because {vip.address} is that node's own address"

@@ -45,7 +45,7 @@ from crier.diagnosis.finding import Finding, Subject, Symptom, make_subjects, st
 from crier.diagnosis.observer import find_skip_reason
 from crier.diagnosis.obstacles import explain_no_candidate
 from crier.diagnosis.step_names import StepName
-from crier.diagnosis.vips import NODE_PROTOCOL, VipLine
+from crier.diagnosis.vips import VipLine
 from crier.election.own_addresses import find_status_addresses_in_pools
 from crier.election.reasons import ServedByNode
 from crier.inspect.cluster import ClusterState, Speaker
@@ -234,7 +234,7 @@ class ServicePath:
     def _describe_node_addresses(self) -> Iterator[Finding]:
         """Yield a step for each address that is a node's own, which no speaker announces."""
         for vip, vip_health in self.vips_with_health:
-            if NODE_PROTOCOL not in vip.protocols:
+            if not vip.is_node_address:
                 continue
             text = (
                 f"{vip.address}: {describe_node_entry(vip.owner)}; the node's kernel replies to ARP and NDP"

@@ -25,7 +25,7 @@ from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.checks.vip.endpoints import explain_no_ready_pod
 from crier.diagnosis.finding import Finding, merge_findings
 from crier.diagnosis.step_names import StepName
-from crier.diagnosis.vips import NODE_PROTOCOL, VipLine
+from crier.diagnosis.vips import VipLine
 from crier.election.candidates import serving_endpoints
 from crier.election.cluster_state import group_by_service
 from crier.inspect.cluster import ClusterState
@@ -62,9 +62,8 @@ def egress(survey: Survey) -> Iterator[Finding]:
 
 def _read_requests(survey: Survey) -> tuple[list[str], list[tuple[str, Finding]]]:
     """Return the Services that ask for egress, and a finding for each one that does so wrongly."""
-    # Skip Services whose VIP is a node's own address (`NODE_PROTOCOL`).  The check `annotations` reports that
-    # egress has no effect for them.
-    announced = {key for vip in survey.vips if NODE_PROTOCOL not in vip.protocols for key in vip.services}
+    # On a node's own address, egress has no effect, which the check `annotations` reports.
+    announced = {key for vip in survey.vips if not vip.is_node_address for key in vip.services}
     only_on_node_address = {key for vip in survey.vips for key in vip.services} - announced
     egress_services, mistakes = [], []
     for key, service in sorted(survey.cluster.services.items()):

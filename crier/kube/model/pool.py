@@ -118,21 +118,22 @@ class PoolObject(Namespaced):
     def decode(cls, data: bytes) -> PoolObject:
         """Decode the JSON of an IPAddressPool. Raises DecodeError if it is invalid."""
         meta, spec, counters = _DECODER.decode(data)
+        annotations = meta.annotations or {}
         return cls(
             namespace=meta.namespace or "",
             name=meta.name,
             uid=meta.uid or "",
             labels=meta.labels or NO_LABELS,
             resource_version=meta.resource_version or "",
-            share_across_namespaces=(meta.annotations or {}).get(SHARE_ACROSS_NAMESPACES, ""),
-            gateways=(meta.annotations or {}).get(GATEWAYS_ANNOTATION, ""),
+            share_across_namespaces=annotations.get(SHARE_ACROSS_NAMESPACES, ""),
+            gateways=annotations.get(GATEWAYS_ANNOTATION, ""),
             since=meta.since,
             spec=spec,
             # All counters are unknown until the controller has written the status.
             counters=None if counters == Counters() else counters,
             document=data,
-            max_leases=(meta.annotations or {}).get(MAX_LEASES_ANNOTATION, ""),
-            max_namespace_leases=(meta.annotations or {}).get(MAX_NAMESPACE_LEASES_ANNOTATION, ""),
+            max_leases=annotations.get(MAX_LEASES_ANNOTATION, ""),
+            max_namespace_leases=annotations.get(MAX_NAMESPACE_LEASES_ANNOTATION, ""),
             has_suffixes=any(map(is_suffix_entry, spec.addresses or ())),
         )
 
@@ -322,15 +323,13 @@ def _claim(
     return tuple(part for network in networks for part in claimed.add(network, pool, problems))
 
 
-def _parse_pool(source: PoolObject, problems: list[str]) -> Pool:
-    name, spec = source.name, source.spec
+def _parse_addresses(name: str, entries: Sequence[str], problems: list[str]) -> list[tuple[Network, ...]]:
+    """Return the networks of each valid entry of `spec.addresses`, except that for DHCP."""
     items: list[tuple[Network, ...]] = []
     total = 0
-    if not name:
-        problems.append("metadata.name: missing pool name")
-    if not spec.addresses:
+    if not entries:
         problems.append(f"{name}: spec.addresses: pool has no prefixes defined: {FORMS}")
-    for index, text in enumerate(spec.addresses or ()):
+    for index, text in enumerate(entries):
         if text == DHCP_ENTRY:
             continue
         try:
@@ -343,6 +342,14 @@ def _parse_pool(source: PoolObject, problems: list[str]) -> Pool:
             problems.append(f"{name}: spec.addresses: more than {MAX_NETWORKS} networks")
             break
         items.append(networks)
+    return items
+
+
+def _parse_pool(source: PoolObject, problems: list[str]) -> Pool:
+    name, spec = source.name, source.spec
+    if not name:
+        problems.append("metadata.name: missing pool name")
+    items = _parse_addresses(name, spec.addresses or (), problems)
     share_annotation = source.share_across_namespaces.strip().lower()
     if share_annotation not in ("", "true", "false"):
         path = f"metadata.annotations[{SHARE_ACROSS_NAMESPACES}]"

@@ -180,13 +180,9 @@ def _advise_on_restored_label(cluster: ClusterState, labeled_node: str) -> Remed
         f"{cluster.distribution.name} restores the label, so let Crier ignore it; to keep this flag in "
         f"upgrades, see {GUIDE}"
     )
-    workloads = (
-        next((each.pod.workload for each in cluster.speakers if each.pod.workload), "daemonset/speaker"),
-        next(
-            (each.pod.workload for each in cluster.controllers if each.pod.workload), "deployment/controller"
-        ),
-    )
+    speakers = (each.pod.workload for each in cluster.speakers if each.pod.workload)
+    controllers = (each.pod.workload for each in cluster.controllers if each.pod.workload)
+    workloads = next(speakers, "daemonset/speaker"), next(controllers, "deployment/controller")
     patch = [{"op": "add", "path": "/spec/template/spec/containers/0/args/-", "value": "--ignore-exclude-lb"}]
-    return Remedy(
-        words, kubectl(cluster.namespace, "patch", *workloads, "--type=json", "-p", json.dumps(patch))
-    )
+    command = kubectl(cluster.namespace, "patch", *workloads, "--type=json", "-p", json.dumps(patch))
+    return Remedy(words, command)
