@@ -356,7 +356,7 @@ class Controller:
     @property
     def _background_capacity(self) -> int:
         """Number of writes that may be added now although they change only an annotation."""
-        return MAX_BACKGROUND_WRITES - self.updater.queue.under_way
+        return MAX_BACKGROUND_WRITES - self.updater.queue.in_flight
 
     def _signal_changed_reservations(self) -> None:
         """Wake the task that stores the reserved addresses and the paused writes, if these have changed."""

@@ -83,12 +83,16 @@ class SessionEncoding:
 
 
 def session_next_hops(
-    local: Mapping[Family, bytes], configured: Mapping[Family, bytes], theirs: Capabilities, *, six: bool
+    local: Mapping[Family, bytes],
+    configured: Mapping[Family, bytes],
+    theirs: Capabilities,
+    *,
+    over_ipv6: bool,
 ) -> dict[Family, bytes]:
     """Return the next hop of each family: the configured one, or else this end's address.
 
-    `local` has this end's addresses, and `theirs` the capabilities of the peer.  `six` is True if the session
-    runs over IPv6.  IPv4 routes then also get this end's IPv6 address as next hop, if the peer supports this
+    `local` has this end's addresses, and `theirs` the capabilities of the peer.  If the session runs over
+    IPv6, IPv4 routes also get this end's IPv6 address as next hop, if the peer supports this
     (RFC 8950).  The router can reach this address, because the session itself uses it.
     """
     hops = dict(local)
@@ -97,7 +101,7 @@ def session_next_hops(
     if is_link_local and not theirs.link_local_next_hop:
         # Peers without the capability expect two addresses: repeat the link-local one.
         hops[Family.IPV6] = own + own
-    if six and theirs.extended_next_hop and Family.IPV6 in hops:
+    if over_ipv6 and theirs.extended_next_hop and Family.IPV6 in hops:
         hops[Family.IPV4] = hops[Family.IPV6]
     usable = {
         family: hop
@@ -126,7 +130,7 @@ class AdjRibOut:
     leaves out the routes that have changed in the meantime."""
     _end_of_rib_due: set[Family] = field(default_factory=set)
     _end_of_refresh_due: set[Family] = field(default_factory=set)
-    _checked: Path | None = None
+    _last_valid_path: Path | None = None
     """The path of the last announced route, if it is valid for any prefix.  Most routes have the same."""
     _export: Export = Export.NORMAL
     _last_resorts: dict[Path, Path] = field(default_factory=dict)
@@ -134,10 +138,9 @@ class AdjRibOut:
 
     def announce(self, prefix: Prefix, path: Path) -> None:
         """Announce a route, or change its path."""
-        # Skip the full check for the path that was checked last.
-        if path is None or path is not self._checked or not _is_valid(prefix):
+        if path is None or path is not self._last_valid_path or not _is_valid(prefix):
             _check_route(prefix, path)
-            self._checked = path if path.next_hop is None else None
+            self._last_valid_path = path if path.next_hop is None else None
         self.wanted[prefix] = path
         self._mark(prefix)
 

@@ -94,10 +94,10 @@ class Session:
         self._framer = Framer()
         self._out = bytearray()
         """The encoded messages that wait to be written, ahead of any further UPDATE."""
-        self._batches: Iterator[bytes] | None = None
+        self._updates: Iterator[bytes] | None = None
         """The generator of the UPDATEs that are being sent.  When dropped, it returns the rest to `rib`."""
         self._encoding: SessionEncoding | None = None
-        self._local: Mapping[Family, bytes] = {}
+        self._local_next_hops: Mapping[Family, bytes] = {}
         self._retry = RetryTimer(rng)
         self._hold_at = self._keepalive_at = self._send_hold_at = math.inf
         self._established_at: float | None = None
@@ -112,7 +112,7 @@ class Session:
     def start(self, now: float) -> list[Effect]:
         if self.config.passive and self.state is State.IDLE:
             return self._enter(State.ACTIVE, "waiting for the peer to connect")
-        return self._fire(Event.START, now, "started")
+        return self._apply_event(Event.START, now, "started")
 
     def stop(self, now: float, cease: Cease | None = Cease.ADMIN_SHUTDOWN, text: str = "") -> list[Effect]:
         """End the session with a NOTIFICATION.
@@ -123,12 +123,12 @@ class Session:
         """
         check_stop(cease, text)
         if cease is None:
-            return self._leave(State.IDLE, "closed for restart", b"", now)
+            return self._close_and_enter(State.IDLE, "closed for restart", b"", now)
         data = b""
         if text and cease in (Cease.ADMIN_SHUTDOWN, Cease.ADMIN_RESET):
             message = text.encode()[:255].decode(errors="ignore").encode()
             data = bytes((len(message),)) + message
-        return self._fire(Event.STOP, now, text or "stopped", Notification(Code.CEASE, cease, data))
+        return self._apply_event(Event.STOP, now, text or "stopped", Notification(Code.CEASE, cease, data))
 
     def change(self, config: PeerConfig) -> bool:
         """Use other settings for the established session, and for all later connections.
@@ -168,22 +168,22 @@ class Session:
         `local` has this end's next hop for each family, in 4, 16 or 32 bytes.  `distant` is True if the
         router is not on one of this host's networks.
         """
-        self._local, self._distant = local, distant
-        return self._fire(Event.CONNECTED, now, "connected")
+        self._local_next_hops, self._distant = local, distant
+        return self._apply_event(Event.CONNECTED, now, "connected")
 
     def moved(self, local: Mapping[Family, bytes]) -> list[Effect]:
         """Handle new addresses of this host.  `local` is as in `connected`.
 
         Routes whose next hop has changed are sent again.  Routes without next hop are withdrawn.
         """
-        self._local = local
+        self._local_next_hops = local
         if self._encoding is None or self.peer_open is None:
             return []
         before, hops = self._encoding.next_hops, self._next_hops(self.peer_open.capabilities)
         changed = [family for family in self._encoding.families if hops.get(family) != before.get(family)]
         if not changed:
             return []
-        self._batches = None
+        self._updates = None
         self._encoding = replace(self._encoding, next_hops=hops)
         for family in changed:
             self.rib.resend(family)
@@ -199,14 +199,14 @@ class Session:
         before, self._med = self._med, med
         if self._encoding is None or med == before:
             return []
-        self._batches = None
+        self._updates = None
         self._encoding = replace(self._encoding, med=med)
         self.rib.resend_sorted()
         return [Flush()]
 
     def failed(self, now: float, why: Explanation | str) -> list[Effect]:
         """Handle a failed attempt to connect."""
-        return self._fire(Event.FAILED, now, why)
+        return self._apply_event(Event.FAILED, now, why)
 
     def lost(self, now: float, problem: OSError | None = None, *, bfd_awaited: bool = False) -> list[Effect]:
         """Handle the end of the TCP connection.  `problem` is None if the router has closed it.
@@ -216,7 +216,9 @@ class Session:
         if self.state is not State.OPEN_SENT:
             why = diagnosis.connection_lost(problem, hold_time=self.hold_time)
         elif problem is not None and problem.errno == errno.ETIMEDOUT:
-            why = self._no_open("the router accepted the connection and does not answer the OPEN")
+            why = self._explain_missing_open(
+                "the router accepted the connection and does not answer the OPEN"
+            )
         elif bfd_awaited:
             why = diagnosis.router_awaits_bfd()
         elif self._refusal.problem:
@@ -226,13 +228,13 @@ class Session:
                 since = "Since then, it has closed each connection without a reason"
                 why = replace(why, problem=f"{why.problem}. {since}")
         else:
-            why = self._no_open("the router closed the connection before it sent an OPEN")
-        return self._fire(Event.FAILED, now, why)
+            why = self._explain_missing_open("the router closed the connection before it sent an OPEN")
+        return self._apply_event(Event.FAILED, now, why)
 
     def bfd_down(self, now: float) -> list[Effect]:
         """Close the connection and try again, because BFD reports that the path has failed (RFC 9384)."""
         why = "BFD: the path to the router failed"
-        return self._fire(Event.BROKEN, now, why, Notification(Code.CEASE, Cease.BFD_DOWN))
+        return self._apply_event(Event.BROKEN, now, why, Notification(Code.CEASE, Cease.BFD_DOWN))
 
     def greet(self) -> bytes:
         """Return the OPEN for a connection that the peer has opened.  Raises PeerError to refuse it."""
@@ -286,12 +288,12 @@ class Session:
             last = encode(Notification(Code.CEASE, Cease.COLLISION))
             self.counters.notifications_sent += 1
         # Close an established connection without a NOTIFICATION, so that the peer keeps the routes.
-        effects = self._drop(last, now)
-        self._local, self._framer, self._peer_opened = local, framer, True
+        effects = self._reset_connection(last, now)
+        self._local_next_hops, self._framer, self._peer_opened = local, framer, True
         self.peer_open = theirs
         self.counters.opens_sent += 1
         self.counters.opens_received += 1
-        effects += [Adopt(), *self._fire(Event.ACCEPTED, now, "connected by the peer")]
+        effects += [Adopt(), *self._apply_event(Event.ACCEPTED, now, "connected by the peer")]
         return effects + self.received(b"", now)
 
     def received(self, data: bytes, now: float) -> list[Effect]:
@@ -300,11 +302,11 @@ class Session:
         self._framer.feed(data)
         try:
             while self.state >= State.OPEN_SENT and (frame := self._framer.next_frame()):
-                effects += self._message(*frame, now)
+                effects += self._handle_message(*frame, now)
         except PeerError as problem:
             notification = Notification(problem.code, problem.subcode, problem.data)
             self._refusal, self._refused_at = problem.why, now
-            effects += self._fire(Event.BROKEN, now, problem.why, notification)
+            effects += self._apply_event(Event.BROKEN, now, problem.why, notification)
         return effects
 
     def tick(self, now: float) -> list[Effect]:
@@ -312,17 +314,19 @@ class Session:
         effects: list[Effect] = []
         if self._retry.at <= now:
             self._retry.at = math.inf
-            effects += self._fire(Event.RETRY, now, "retry")
+            effects += self._apply_event(Event.RETRY, now, "retry")
         if self._hold_at <= now:
             established = self.state is State.ESTABLISHED
             why = diagnosis.hold_timer_expired(self.hold_time if established else OPEN_HOLD)
             if self.state is State.OPEN_SENT:
-                why = self._no_open(f"the router accepted the connection and sent no OPEN in {OPEN_HOLD:g} s")
-            effects += self._fire(Event.HOLD_EXPIRED, now, why, Notification(Code.HOLD_TIMER, 0))
+                why = self._explain_missing_open(
+                    f"the router accepted the connection and sent no OPEN in {OPEN_HOLD:g} s"
+                )
+            effects += self._apply_event(Event.HOLD_EXPIRED, now, why, Notification(Code.HOLD_TIMER, 0))
         if self._send_hold_at <= now:
             # A NOTIFICATION would not reach a peer that does not read (RFC 9687 §3.2).
             why = Explanation("send hold timer expired: the router does not read what this end sends")
-            effects += self._leave(State.ACTIVE, why, b"", now)
+            effects += self._close_and_enter(State.ACTIVE, why, b"", now)
         if self._keepalive_at <= now:
             self._keepalive_at = now + self._keepalive_interval()
             self._send_keepalive()
@@ -354,7 +358,7 @@ class Session:
     @property
     def synced(self) -> bool:
         """True if the session is up and `next_octets` has returned all messages."""
-        return self.state is State.ESTABLISHED and self._batches is None and not self.rib.pending
+        return self.state is State.ESTABLISHED and self._updates is None and not self.rib.pending
 
     def withheld(self) -> str:
         """Return the reason why some routes are not sent although the session is up, or ""."""
@@ -371,22 +375,22 @@ class Session:
         is_complete = self._encoding is not None and self.synced
         return tuple(sorted(self.rib.withheld_families())) if is_complete else ()
 
-    def _message(self, kind: Type, body: bytes, now: float) -> list[Effect]:
+    def _handle_message(self, kind: Type, body: bytes, now: float) -> list[Effect]:
         if kind is Type.UPDATE:
             # This end ignores the peer's routes.  So check only the lengths in the message.
             split_update(body)
             self.counters.updates_received += 1
-            return self._fire(Event.UPDATE, now, "")
+            return self._apply_event(Event.UPDATE, now, "")
         match decode(kind, body):
             case Open() as message:
                 self.counters.opens_received += 1
                 if self.state is State.OPEN_SENT:
                     self.check(message)
                     self.peer_open = message
-                return self._fire(Event.OPEN, now, "OPEN received")
+                return self._apply_event(Event.OPEN, now, "OPEN received")
             case Keepalive():
                 self.counters.keepalives_received += 1
-                return self._fire(Event.KEEPALIVE, now, "session up")
+                return self._apply_event(Event.KEEPALIVE, now, "session up")
             case Notification() as message:
                 return self._handle_notification(message, now)
             case RouteRefresh() as message:
@@ -400,17 +404,17 @@ class Session:
             self._retry.note_rejection(now)
         why = diagnosis.notification_received(message, asn=self.config.local_as, local=self._local_address)
         self._refusal, self._refused_at = why, now
-        return self._fire(Event.NOTIFICATION, now, why)
+        return self._apply_event(Event.NOTIFICATION, now, why)
 
     def _handle_refresh(self, message: RouteRefresh, now: float) -> list[Effect]:
         self.counters.refreshes_received += 1
-        effects = self._fire(Event.REFRESH, now, "")
+        effects = self._apply_event(Event.REFRESH, now, "")
         families = self._encoding.families if self._encoding else frozenset()
         is_request = message.subtype == 0  # the others only mark the peer's own repeated routes
         is_negotiated = message.safi == UNICAST and message.afi in families
         if self.state is not State.ESTABLISHED or not is_request or not is_negotiated:
             return effects
-        self._batches = None
+        self._updates = None
         enhanced = self.peer_open is not None and self.peer_open.capabilities.enhanced_refresh
         if enhanced:
             self._out += encode(RouteRefresh(message.afi, UNICAST, REFRESH_BEGINS))
@@ -444,7 +448,7 @@ class Session:
             why = diagnosis.no_common_family(self.config.families, message.capabilities)
             raise PeerError(Code.OPEN, 7, why, capabilities.encode(wanted))
 
-    def _fire(
+    def _apply_event(
         self, event: Event, now: float, why: Explanation | str, notification: Notification | None = None
     ) -> list[Effect]:
         """Apply an event by the table in `fsm.py`.  `notification` is sent if the action is NOTIFY."""
@@ -471,7 +475,7 @@ class Session:
                 self._restart_hold(now)
                 return []
             case Action.CLOSE:
-                return self._leave(new, why, b"", now)
+                return self._close_and_enter(new, why, b"", now)
             case Action.UNEXPECTED:
                 notification = Notification(Code.FSM, UNEXPECTED_SUBCODE[self.state])
                 why = f"{event.value} in state {self.state.name}"
@@ -479,7 +483,7 @@ class Session:
                 pass
         assert notification is not None
         self.counters.notifications_sent += 1
-        return self._leave(new, why, encode(notification), now)
+        return self._close_and_enter(new, why, encode(notification), now)
 
     def _enter(self, new: State, why: Explanation | str) -> list[Effect]:
         if new is self.state:
@@ -487,9 +491,9 @@ class Session:
         old, self.state = self.state, new
         return [Changed(old, new, str(why))]
 
-    def _leave(self, new: State, why: Explanation | str, last: bytes, now: float) -> list[Effect]:
+    def _close_and_enter(self, new: State, why: Explanation | str, last: bytes, now: float) -> list[Effect]:
         """Close the connection and change to state IDLE, or to ACTIVE with a running retry timer."""
-        effects = self._drop(last, now)
+        effects = self._reset_connection(last, now)
         self.explanation = Explanation.of(why)
         if new is State.IDLE:
             self._retry = RetryTimer(self._rng)
@@ -497,7 +501,7 @@ class Session:
             self._retry.start(now, self.config.connect_time)
         return effects + self._enter(new, why)
 
-    def _drop(self, last: bytes, now: float) -> list[Effect]:
+    def _reset_connection(self, last: bytes, now: float) -> list[Effect]:
         """Close the present connection, if there is one, and reset all values that were negotiated on it."""
         had_connection = self.state not in (State.IDLE, State.ACTIVE)
         if self._established_at is not None and now - self._established_at >= (self.hold_time or OPEN_HOLD):
@@ -505,7 +509,7 @@ class Session:
         self._established_at = None
         self._hold_at = self._keepalive_at = self._send_hold_at = math.inf
         self._out.clear()
-        self._batches, self._encoding, self.peer_open, self.hold_time = None, None, None, 0
+        self._updates, self._encoding, self.peer_open, self.hold_time = None, None, None, 0
         return [Close(last)] if had_connection else []
 
     def _negotiate(self, now: float) -> None:
@@ -521,7 +525,9 @@ class Session:
         )
 
     def _next_hops(self, theirs: Capabilities) -> dict[Family, bytes]:
-        return session_next_hops(self._local, self.config.next_hops, theirs, six=self._over_ipv6)
+        return session_next_hops(
+            self._local_next_hops, self.config.next_hops, theirs, over_ipv6=self._over_ipv6
+        )
 
     def _establish(self, now: float) -> list[Effect]:
         assert self._encoding is not None
@@ -547,10 +553,10 @@ class Session:
 
     @property
     def _local_address(self) -> str:
-        own = self._local.get(Family.IPV6 if self._over_ipv6 else Family.IPV4, b"")
+        own = self._local_next_hops.get(Family.IPV6 if self._over_ipv6 else Family.IPV4, b"")
         return str(ip_address(own)) if len(own) in (4, 16) else "this host"
 
-    def _no_open(self, what: str) -> Explanation:
+    def _explain_missing_open(self, what: str) -> Explanation:
         return diagnosis.no_open(self.config, self._local_address, what, distant=self._distant)
 
     @property
@@ -587,15 +593,15 @@ class Session:
 
     def _next_batch(self) -> bytes:
         assert self._encoding is not None
-        if self._batches is None:
+        if self._updates is None:
             if not self.rib.pending:
                 return b""
-            self._batches = self.rib.messages(self._encoding)
+            self._updates = self.rib.messages(self._encoding)
         out = bytearray()
         for _ in range(BATCH):
-            update = next(self._batches, None)
+            update = next(self._updates, None)
             if update is None:
-                self._batches = None
+                self._updates = None
                 break
             out += update
             # Byte 18 is the message's type.  The generator also yields ROUTE-REFRESH messages.

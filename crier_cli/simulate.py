@@ -6,11 +6,6 @@ The difference for one Service is a `Shift`, such as from node-1 to node-2.
 
 Then it adds the moves that the controller would make later: to the node with the Service's pods, or off a
 cordoned node.  A cordon causes only such moves.
-
-An election has a `decision` for each Service, with the nodes that may own its VIPs.  Its `network_id`
-identifies the interfaces on which they are announced, such as one VLAN.  Its `view` has the API objects on
-which it is based.  `speakers.check_serving` says whether a node can serve (`can_serve`), and if not, why
-(`value`).
 """
 
 from __future__ import annotations
@@ -117,7 +112,7 @@ def simulate(cluster: ClusterState, action: str, node: str) -> Simulation:
     elect_after = {"cordon": elect_after_cordon, "drain": elect_after_drain, "fail": elect_after_failure}
     after = elect_after[action](before, node)
     planned_bgp_peers = planned_peers(cluster.bgp_statuses)
-    compare = _shift_by_cordon if action == "cordon" else _shift
+    compare = _predict_cordon if action == "cordon" else _predict_removal
     shifts = tuple(
         compare(decision, before, after, node, tuple(sorted(planned_bgp_peers.get(key, ()))))
         for key, decision in sorted(before.plan.decisions.items())
@@ -141,10 +136,10 @@ def simulate(cluster: ClusterState, action: str, node: str) -> Simulation:
     )
 
 
-def _shift(
+def _predict_removal(
     decision: ServiceDecision, before: Election, after: Election, node: str, bgp_nodes: tuple[str, ...]
 ) -> Shift:
-    """Compare one Service in both elections.  `bgp_nodes`: the nodes that announce it to BGP peers now."""
+    """Compare one Service before and after a drain or failure.  `bgp_nodes` announce it to BGP peers now."""
     new_decision = after.plan.decisions[decision.service]
     old_owner, new_owner = before.owner(decision), after.owner(new_decision)
     bgp_after = tuple(name for name in bgp_nodes if name != node)
@@ -167,7 +162,7 @@ def _shift(
     return Shift(key, addresses, old_owner, new_owner, outcome, why, bgp_nodes, bgp_after)
 
 
-def _shift_by_cordon(
+def _predict_cordon(
     decision: ServiceDecision, before: Election, after: Election, node: str, bgp_nodes: tuple[str, ...]
 ) -> Shift:
     """Compare one Service before and after a cordon.
@@ -256,7 +251,7 @@ def _stops_serving(
 ) -> bool:
     """Return whether a node `before` may serve an address, and no node `after` is known to.
 
-    `network_id` is None for BGP, where the node's LAN interfaces do not matter.
+    `network_id` identifies its LAN.  It is None for BGP, where the node's LAN interfaces do not matter.
     """
     # `can_serve` is True if a node can serve, False if it cannot, and None if that is not known yet.
     get_state = election.speakers.check_serving

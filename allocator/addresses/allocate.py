@@ -7,10 +7,8 @@ If an untried address turns out to be unusable, the Service gets another one.
 For example, `web` gets 192.0.2.10, and a printer replies to the probe.  That raises the address's `Risk` of a
 conflict to `UNUSABLE`.  In the next pass, `replace_unusable` gives `web` 192.0.2.11, whose trial begins.
 
-A `ServiceReview` holds what the pass has found out about one Service; stage 1 has set its `decision`, such as
-`Keep` or `Allocate`.  Its `resolved_request.addresses` are those that the Service requests by name, if any.
-An address is *pending release* if a Service has lost it, but still has it in its status.  A DHCP server has
-granted a *leased* address.  The generators yield after each Service, so that other tasks can run.
+Each Service arrives as a `ServiceReview`, in which stage 1 has decided whether it keeps its addresses.  This
+stage adds the Events, or the refusal.  It yields after each Service, so that other tasks can run.
 """
 
 from __future__ import annotations
@@ -64,7 +62,7 @@ class NewAddresses:
     def _allocate(self, review: ServiceReview, request: AddressRequest) -> None:
         """Give a Service without addresses new ones, or note in the review why it gets none."""
         key = request.service
-        # The Service may get back an address that is pending release in its own status.
+        # The Service may get back an address that it has lost, but that is still in its own status.
         with self._table.ignoring_pending_release(key):
             choice = choose_addresses(request, self._table)
             if isinstance(choice, Refusal):

@@ -3,10 +3,10 @@
 A Service keeps its addresses if a pool still allows them, the Service requests no others, and they conflict
 with no other Service.  If two Services can no longer share an address, the one that has changed loses it.
 
-A `ServiceReview` holds what the pass finds out about one Service.  This stage sets its `decision`: `Keep`,
-`Allocate` (needs new addresses), `Release` (must have none), or `KeepWithoutPool` (its pool is gone, and a
-grace period runs).  *Former* addresses are those that a Service has lost, and that stay reserved for it.  A
-*trial* is the time in which a new address waits for its ARP probe.  The generator yields after each Service.
+For example, `web` and `dns` share 192.0.2.10, and a user gives `web` the port of `dns`.  The decision in the
+`ServiceReview` of `web` becomes `Allocate`, so stage 2 gives it another address.  192.0.2.10 becomes its
+*former* address, and is reserved for a while.  Had `web` become a ClusterIP Service, the decision would be
+`Release`.  Had its pool been deleted, it would be `KeepWithoutPool` for a grace period.
 """
 
 from __future__ import annotations

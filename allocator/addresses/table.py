@@ -75,9 +75,8 @@ class AllocationTable:
         """The reservation of each Service."""
         self.reservation_changes = 0
         """Number of reservations that were made or ended."""
-        self._reserved: dict[Address, dict[str, Reservation]] = {}
-        """For each address, its reservations by Service.  If several Services shared the address, each can
-        have one."""
+        self._reservations_by_address: dict[Address, dict[str, Reservation]] = {}
+        """If several Services have shared an address, each can have a reservation for it."""
         self.avoided = AvoidedAddresses()
         self._pod_ranges: Mapping[Network, str] = {}
         """The podCIDRs of all nodes, each with its node."""
@@ -85,15 +84,15 @@ class AllocationTable:
         """For each address that is pending release, the Services in whose status it still is."""
         self._pending_release: dict[str, frozenset[Address]] = {}
         """The same addresses by Service."""
-        self._has_new_capacity = False
-        self._index = PoolIndex(())
+        self._may_have_free_address = False
+        self._pools = PoolIndex(())
         self.configure(pools)
 
     # ---------------------------------------------------------------------- reading
 
     @property
     def pools(self) -> PoolIndex:
-        return self._index
+        return self._pools
 
     @property
     def assignments(self) -> Mapping[str, Assignment]:
@@ -120,7 +119,7 @@ class AllocationTable:
 
     def is_dhcp_address(self, address: Address) -> bool:
         """Return whether a DHCP server has granted the address."""
-        pool = self._index.pool_containing(address) if address.version == 4 else None
+        pool = self._pools.pool_containing(address) if address.version == 4 else None
         return pool is not None and pool.uses_dhcp
 
     def belongs_to_node(self, address: Address) -> bool:
@@ -129,7 +128,7 @@ class AllocationTable:
     def list_node_entries(self, pool: str, versions: Container[int]) -> list[Address]:
         """Return the nodes' own addresses of these IP versions that a pool offers, the lowest first."""
         entries = sorted((each for each in self.avoided.node_entries if each.version in versions), key=int)
-        return [ip for ip in entries if (owner := self._index.pool_containing(ip)) and owner.name == pool]
+        return [ip for ip in entries if (owner := self._pools.pool_containing(ip)) and owner.name == pool]
 
     def explain_host_or_reservation(
         self, address: Address, service: str, tcp_ports: Iterable[int] = ()
@@ -148,7 +147,7 @@ class AllocationTable:
                 pass
             case NodeAddress() | OtherHost() as user:
                 return f'"{address}" is an address of {user}'
-        reservations = self._reserved.get(address, {})
+        reservations = self._reservations_by_address.get(address, {})
         is_exclusive = any(reservation.exclusive for reservation in reservations.values())
         if is_exclusive and service not in reservations:
             names = format_service_names(reservations)
@@ -212,7 +211,9 @@ class AllocationTable:
             for address_range in ranges:
                 if address := self._lowest_in_range(address_range, risk, service, ports, key):
                     return address
-            if last_resort := find_available(itertools.chain(self._reserved, self._releasing_services), risk):
+            if last_resort := find_available(
+                itertools.chain(self._reservations_by_address, self._releasing_services), risk
+            ):
                 return last_resort
         return find_available(_list_avoided(ranges, below), below)
 
@@ -243,7 +244,7 @@ class AllocationTable:
         self, address: Address, pool: str, service: str, ports: frozenset[ServicePort], key: SharingKey
     ) -> bool:
         """Return whether the address is in the pool, and nothing keeps the Service from getting it."""
-        owner = self._index.pool_that_may_allocate(address)  # None for .0 and .255 with avoidBuggyIPs
+        owner = self._pools.pool_that_may_allocate(address)  # None for .0 and .255 with avoidBuggyIPs
         if owner is None or owner.name != pool or self.explain_host_or_reservation(address, service):
             return False
         return not self.explain_sharing_conflict(address, service, ports, key)
@@ -252,8 +253,8 @@ class AllocationTable:
 
     def take_may_have_free_address(self) -> bool:
         """Return whether an address may have become free or shareable since the last call."""
-        has_new_capacity, self._has_new_capacity = self._has_new_capacity, False
-        return has_new_capacity
+        result, self._may_have_free_address = self._may_have_free_address, False
+        return result
 
     def note_if_address_freed(self, service: str, before: Assignment | None) -> None:
         """Compare a Service's assignment with the one that it had `before`, for `take_may_have_free_address`.
@@ -263,9 +264,9 @@ class AllocationTable:
         """
         after = self._assignments.get(service)
         if before is not None and after != before:
-            self._has_new_capacity = True  # an address or a port may be free
+            self._may_have_free_address = True  # an address or a port may be free
         elif before is None and after is not None and after.sharing_key.shared_ip_annotation:
-            self._has_new_capacity = True  # other Services may share the new address
+            self._may_have_free_address = True  # other Services may share the new address
 
     def assign(self, assignment: Assignment) -> None:
         """Record an assignment.  It replaces the previous assignment of the Service.
@@ -278,7 +279,7 @@ class AllocationTable:
             family_of_all(assignment.addresses)
         except ValueError as problem:
             raise AssignmentError(str(problem)) from None
-        pool = self._index.pool_that_may_allocate_all(assignment.addresses)
+        pool = self._pools.pool_that_may_allocate_all(assignment.addresses)
         if pool is None or pool.name != assignment.pool:
             raise AssignmentError(f"{format_quoted_list(assignment.addresses)} is not allowed in config")
         service, ports = assignment.service, assignment.ports
@@ -315,25 +316,25 @@ class AllocationTable:
         Returns:
             The assignments that were removed, because no pool allows them any more.
         """
-        before, self._index = self._index, PoolIndex(pools)
-        assignments, self._has_new_capacity = self._assignments, True
-        self._assignments, self._holders = {}, HolderIndex(self._index)
+        before, self._pools = self._pools, PoolIndex(pools)
+        assignments, self._may_have_free_address = self._assignments, True
+        self._assignments, self._holders = {}, HolderIndex(self._pools)
         pod_ranges = self.avoided.pod_ranges = self._find_overlapping_pod_ranges()
-        self._ranges = {name: make_ranges(pool, pod_ranges) for name, pool in self._index.pools.items()}
+        self._ranges = {name: make_ranges(pool, pod_ranges) for name, pool in self._pools.pools.items()}
         self._ordered_ranges = {4: [], 6: []}
         for address_range in sorted(itertools.chain(*self._ranges.values()), key=lambda item: item.start):
             self._ordered_ranges[address_range.version].append(address_range)
-        for address in itertools.chain(self._reserved, self._releasing_services, self.avoided):
+        for address in itertools.chain(self._reservations_by_address, self._releasing_services, self.avoided):
             self._update_range(address)
             yield
         for reservation in tuple(self._reservations.values()):
-            if (addresses := renumber(reservation.addresses, before, self._index)) != reservation.addresses:
+            if (addresses := renumber(reservation.addresses, before, self._pools)) != reservation.addresses:
                 self.reserve(replace(reservation, addresses=addresses))
             yield
         removed: list[Assignment] = []
         for assignment in assignments.values():
-            addresses = renumber(assignment.addresses, before, self._index)
-            pool = self._index.pool_that_may_allocate_all(addresses)
+            addresses = renumber(assignment.addresses, before, self._pools)
+            pool = self._pools.pool_that_may_allocate_all(addresses)
             try:
                 self.assign(replace(assignment, addresses=addresses, pool=pool.name if pool else ""))
             except AssignmentError:
@@ -349,7 +350,7 @@ class AllocationTable:
         self._reservations[reservation.service] = reservation
         self.reservation_changes += 1
         for address in reservation.addresses:
-            self._reserved.setdefault(address, {})[reservation.service] = reservation
+            self._reservations_by_address.setdefault(address, {})[reservation.service] = reservation
             self._update_range(address)
 
     @property
@@ -366,21 +367,21 @@ class AllocationTable:
             return
         self.reservation_changes += 1
         for address in reservation.addresses:
-            del self._reserved[address][service]
-            if not self._reserved[address]:
-                del self._reserved[address]
+            del self._reservations_by_address[address][service]
+            if not self._reservations_by_address[address]:
+                del self._reservations_by_address[address]
                 self._update_range(address)
         # If the Service has got its addresses back, `note_if_address_freed` decides.
         assignment = self._assignments.get(service)
         if assignment is None or not set(reservation.addresses) <= set(assignment.addresses):
-            self._has_new_capacity = True
+            self._may_have_free_address = True
 
     def set_node_addresses(self, node_addresses: Mapping[Address, AddressUser]) -> None:
         """Replace the addresses of nodes and other hosts.  A Service that already has one keeps it."""
         before, self.avoided.hosts = self.avoided.hosts, node_addresses
         self._update_changed(before, node_addresses)
         if not before.items() <= node_addresses.items():  # an address has left its host
-            self._has_new_capacity = True
+            self._may_have_free_address = True
 
     def set_node_entries(self, entries: Mapping[Address, NodeEntry]) -> set[Address]:
         """Replace the *node entries*: the nodes' own addresses that a pool offers to Services on purpose.
@@ -390,7 +391,7 @@ class AllocationTable:
         before, self.avoided.node_entries = self.avoided.node_entries, entries
         changed = self._update_changed(before, entries)
         if changed:
-            self._has_new_capacity = True
+            self._may_have_free_address = True
         return changed
 
     def set_taken(self, taken: Mapping[Address, Taken]) -> set[Address]:
@@ -407,10 +408,10 @@ class AllocationTable:
         """Replace the podCIDRs of the nodes.  `pod_ranges` has the node of each."""
         before, self._pod_ranges = self._pod_ranges, pod_ranges
         if before != pod_ranges and self._find_overlapping_pod_ranges() != self.avoided.pod_ranges:
-            self.configure(tuple(self._index.pools.values()))
+            self.configure(tuple(self._pools.pools.values()))
 
     def _find_overlapping_pod_ranges(self) -> dict[Network, str]:
-        return {each: node for each, node in self._pod_ranges.items() if self._index.overlaps(each)}
+        return {each: node for each, node in self._pod_ranges.items() if self._pools.overlaps(each)}
 
     def set_spec_addresses(
         self, service: str, cluster_ips: Iterable[Address], external_ips: Iterable[Address]
@@ -420,8 +421,8 @@ class AllocationTable:
         for address in changed | self.avoided.external_ips.put(service, external_ips):
             self._update_range(address)
         # Only a cluster IP can leave a Service without an address.  An external IP is merely chosen last.
-        if any(map(self._index.pool_containing, changed)):
-            self._has_new_capacity = True
+        if any(map(self._pools.pool_containing, changed)):
+            self._may_have_free_address = True
 
     def is_still_in_other_status(self, addresses: Iterable[Address], service: str) -> bool:
         """Return whether one of the addresses is still in the status of another Service that has lost it."""
@@ -436,7 +437,7 @@ class AllocationTable:
         before, after = self.pending_release(service), frozenset(addresses)
         self._replace_pending_release(service, after)
         if not before <= after:
-            self._has_new_capacity = True
+            self._may_have_free_address = True
 
     @contextmanager
     def ignoring_pending_release(self, service: str) -> Iterator[None]:
@@ -487,7 +488,7 @@ class AllocationTable:
             address_range.avoided[number] = reason
         else:
             address_range.avoided.pop(number, None)
-        is_blocked = address in self._reserved or address in self._releasing_services
+        is_blocked = address in self._reservations_by_address or address in self._releasing_services
         if is_avoided or is_blocked or address in self._holders:
             address_range.take(number)
         else:

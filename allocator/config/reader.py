@@ -29,7 +29,7 @@ class ConfigReader:
     """Compares each `Mirror`, the watched copy of one kind of objects, with what it has last seen."""
 
     def __init__(self, allocator: Allocator, labels: SelectedLabels, features: Sequence[PassFeature]) -> None:
-        """The `features` give pools the addresses that come from DHCP or the LAN's IPv6 prefix."""
+        """Start without pools.  `features` add the addresses from DHCP or the LAN's IPv6 prefix to them."""
         self.problems: tuple[str, ...] = ()
         """Faults of the newest pools."""
         self.errors = 0

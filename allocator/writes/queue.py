@@ -33,7 +33,7 @@ WRITERS: Final = 8
 MAX_BATCH: Final = 16
 """Largest number of writes that one thread makes in a row."""
 MAX_REFUSED: Final = 1000
-"""Largest number of refused writes that `under_way` leaves out.  It is limited because each is retried.
+"""Largest number of refused writes that `in_flight` leaves out.  It is limited because each is retried.
 
 The controller starts a write that changes only an annotation when few writes are under way.  An admission
 policy can refuse a write for a long time, and such writes must not block all others.
@@ -91,7 +91,7 @@ class WriteQueue:
         return self._busy
 
     @property
-    def under_way(self) -> int:
+    def in_flight(self) -> int:
         """Number of writes that the API will probably accept soon."""
         return len(self._busy) - min(len(self._refused), MAX_REFUSED)
 

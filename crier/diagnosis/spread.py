@@ -43,8 +43,8 @@ class Relocation:
     group: AddressGroup
     before: str
     after: str
-    is_due: bool = False
-    """True if the reason is their pods or a cordon, not that `before` has too many VIPs."""
+    is_for_pods_or_cordon: bool = False
+    """False if the reason is that `before` has too many VIPs."""
 
 
 def find_moves(
@@ -78,7 +78,7 @@ def find_moves(
             failed = {node for key in group.services for node in failed_targets.get((key, owner), ())}
             # A target whose test has failed comes last.  `crier rebalance` tests it again.
             target = min(move.rank_targets(counts), key=lambda node: node in failed)
-            due.append(Relocation(group, owner, target, is_due=True))
+            due.append(Relocation(group, owner, target, is_for_pods_or_cordon=True))
             counts.update({owner: -size, target: size})
         elif owner not in choices.leaving:
             nodes = _find_spread_nodes(owner, members, choices.omit_leaving(candidates), cluster.read_at)

@@ -28,7 +28,7 @@ class VipHealth:
     """
     evidence: str = ""
     """The observation which shows that the VIP works, with its age."""
-    is_obstacle: bool = False
+    is_barred_from_announcing: bool = False
     """True if the cause is that the speakers may not announce the VIP, for example without a ready pod."""
 
 

@@ -233,7 +233,7 @@ async def watch(
                 with api.restartable():
                     await watcher.follow()
             # A watch that `read_again` has cancelled is no failure.
-            failures = 0 if watcher.worked or watching.cancelled_caught else failures + 1
+            failures = 0 if watcher.made_progress or watching.cancelled_caught else failures + 1
         except ApiError as problem:
             mirror.problem = str(problem)
             failures = await watcher.handle(problem, failures)
@@ -254,7 +254,7 @@ class _Watcher(Generic[T]):
         changed: Callable[[], None],
         max_silence: float,
     ) -> None:
-        self.worked = False
+        self.made_progress = False
         """True if the last list was complete, or if the last watch has received an event or was open for a
         while.  If so, a failure is the first in a row."""
         self._transport = api.transport
@@ -266,14 +266,14 @@ class _Watcher(Generic[T]):
         self._opened_at = 0.0
         self._confirmed_at = -math.inf
         """The time at which a watch has last received something, if there was no error since."""
-        self._newest = 0
+        self._newest_version = 0
         """The last version that the API has reported; 0 if there is none, or it is not a number."""
         self._decoder = EventDecoder(mirror.decode)
         self._limiter = trio.CapacityLimiter(1)
 
     async def handle(self, problem: ApiError, failures: int) -> int:
         """Log a failure, and prepare the next attempt. Return the number of failures in a row."""
-        failures = 1 if self.worked else failures + 1
+        failures = 1 if self.made_progress else failures + 1
         self._confirmed_at = -math.inf
         if isinstance(problem, Gone):  # the API server no longer has all events since our version
             self._mirror.resource_version = ""
@@ -302,15 +302,15 @@ class _Watcher(Generic[T]):
         # request.
         if monotonic() - self._confirmed_at < self._max_silence / 2:
             return False
-        self.worked = False
+        self.made_progress = False
         version = await trio.to_thread.run_sync(
             self._pager.fetch_version, abandon_on_cancel=True, limiter=self._limiter
         )
-        return 0 < version_number(version) < self._newest
+        return 0 < version_number(version) < self._newest_version
 
     async def list_all(self) -> None:
         """List all objects, and update the local copy with them. Raises ApiError."""
-        self.worked = False
+        self.made_progress = False
         generation = self._mirror.generation
         seen: set[str] = set()
         different = False
@@ -327,12 +327,12 @@ class _Watcher(Generic[T]):
         different |= self._mirror.remove_except(seen, received_at=monotonic())
         if generation != self._mirror.generation:
             return  # `read_again` was called meanwhile
-        if 0 < version_number(version) < self._newest:
+        if 0 < version_number(version) < self._newest_version:
             log.warning("api_version_went_back", extra={"kind": self._resource.kind, "version": version})
             self._mirror.restores += 1
             different = True
-        self._mirror.resource_version, self._newest = version, version_number(version)
-        self.worked = self._mirror.synced = True
+        self._mirror.resource_version, self._newest_version = version, version_number(version)
+        self.made_progress = self._mirror.synced = True
         # Report the first complete list even if nothing differs, because callers wait for it.
         first, self._mirror.is_complete = not self._mirror.is_complete, True
         if different or first:
@@ -347,7 +347,7 @@ class _Watcher(Generic[T]):
 
     async def follow(self) -> None:
         """Update the local copy with the events of one watch, until the watch ends. Raises ApiError."""
-        self.worked = False
+        self.made_progress = False
         # Until the stream opens, the watch must not count as having been open for a while.
         self._opened_at = math.inf
         handle = _StreamHandle()
@@ -363,7 +363,7 @@ class _Watcher(Generic[T]):
         finally:
             handle.abort()
             if monotonic() - self._opened_at >= min(_SHORT_WATCH, self._max_silence):
-                self.worked = True
+                self.made_progress = True
 
     def _read_events(self, handle: _StreamHandle, generation: int) -> None:
         query = {
@@ -407,10 +407,10 @@ class _Watcher(Generic[T]):
             return  # The next watch gets these events, too. Late ones would overwrite its newer ones.
         if generation != self._mirror.generation:
             return  # `decode` kept less of these objects than it does now
-        self.worked, self._confirmed_at = True, received_at
+        self.made_progress, self._confirmed_at = True, received_at
         different = self._apply(changes, received_at)
         if version:
-            self._mirror.resource_version, self._newest = version, version_number(version)
+            self._mirror.resource_version, self._newest_version = version, version_number(version)
         if different:
             self._changed()
 

@@ -6,10 +6,9 @@ them over, and the command waits until they confirm that.  With BGP, the node ma
 GRACEFUL_SHUTDOWN, so that routers prefer other nodes.  At the end, the command labels the Node, which then
 withdraws its routes.  Pods are not touched.
 
-In layer 2, a VIP's owner is the node that has it.  A `DrainMark` is the Node's annotation together with its
-label.  Before it changes anything, the command simulates the drain: each Service gets a `Shift`, with its
-owner `before` and `after`, its BGP nodes, and the outcome `lost` if no other node can serve it.  A
-`CheckResult` has the `names` of the nodes that have a group now, and a `fault` if the move is not confirmed.
+Before it changes anything, the command simulates the drain, which predicts a `Shift` for each Service.  If
+`web` has externalTrafficPolicy Local and its only pod on this node, the outcome is `lost`, so its VIP stays
+unless --force is given.  In layer 2, a VIP's owner is the node that has it.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ A step is one stage of that path with its result, such as the allocation of the 
 This folder runs the tests, and puts the steps in order.  The explanation of each fault comes from
 `crier/diagnosis/checks/`.
 
-  command.py          puts the parts together and prints the result
+  command.py          puts the parts together; `explanation.py` prints the result
   speaker_probes.py   lets the speakers (Crier's pods on the nodes) connect to the Service
   local_probes.py     connects from this machine; `client_location.py` says what that proves
   service_path.py     lists the steps that the cluster's state shows, with `owner.py`, `node_roles.py`,

@@ -7,13 +7,10 @@ Each row is one port, and has an outcome for each of four places:
 - other nodes have sent TCP SYNs over the LAN to the serving nodes;
 - this machine, on which `crier` runs, has resolved the VIP by ARP or NDP, and connected to it.
 
-Speakers, Crier's pods on the nodes, have run the first three tests; `speaker.why` has a speaker's own
-connections.  An outcome is `ok`, `partial`, `fail`, `inconclusive` (a client need not fail), or "" without a
-test.  A `LanConnection` counts the SYNs that were `sent` to one port of one node, and those `accepted`.
-
-The results also become steps, the lines of the output: `PORT` for a node's own connections, `REPLIES` for
-real clients, `CLIENT` for connections over the LAN, and `HERE` for a test from this machine that was not sent
-or proves nothing.  `FailureExplainer` words a failure, and decides whether it is a fault or inconclusive.
+Speakers, Crier's pods on the nodes, have run the first three tests.  Say node-1 serves the VIP, and accepts
+all SYNs of node-2 for port 80, but this machine is behind a router, and gets no connection.  The row then has
+`ok` for other nodes, and `inconclusive` for this machine.  On the nodes' LAN, that would be `fail`, or
+`partial` if some connections worked.  The results also become *steps*, the lines of the output.
 """
 
 from __future__ import annotations
@@ -88,7 +85,7 @@ def _find_accepting(tests: TestsBySender, local: Iterable[LocalProbe]) -> set[tu
     return accepting
 
 
-class Judgement(NamedTuple):
+class PortResults(NamedTuple):
     """What the tests of one VIP have shown."""
 
     steps: list[Finding]
@@ -109,7 +106,7 @@ class ClientPath:
 
     def judge(
         self, tests: TestsBySender, local: LocalProbe | None, clients: Mapping[str, Sequence[ClientFlows]]
-    ) -> Judgement:
+    ) -> PortResults:
         """Return the steps, and a row for each port.  `clients`: the flows in each node's conntrack."""
         address, ports = self._vip.address, self._service.ports
         self._rows = {
@@ -121,7 +118,7 @@ class ClientPath:
         if local is not None:  # last, because the meaning of its failure depends on the other places
             steps += self._judge_this_machine(local)
         steps += _describe_replies(replies)
-        return Judgement(steps, [row for _, row in sorted(self._rows.items())], replies)
+        return PortResults(steps, [row for _, row in sorted(self._rows.items())], replies)
 
     def _get_row(self, protocol: str, port: int) -> PortRow:
         """Return the row of a port.  The Service may have got the port after `crier` has read it."""

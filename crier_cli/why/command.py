@@ -22,7 +22,7 @@ from crier_cli.common import tables
 from crier_cli.common.cluster import read_cluster
 from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
 from crier_cli.why.causes import find_cause
-from crier_cli.why.client_path import ClientPath, Judgement, TestsBySender, drop_disproved
+from crier_cli.why.client_path import ClientPath, PortResults, TestsBySender, drop_disproved
 from crier_cli.why.conclusion import Results, conclude
 from crier_cli.why.egress import describe_senders, find_senders
 from crier_cli.why.explanation import (
@@ -154,12 +154,12 @@ def _judge_client_tests(
     tests: TestsBySender,
     local: Sequence[LocalProbe],
     clients: Mapping[str, Sequence[ClientFlows]],
-) -> Judgement:
+) -> PortResults:
     """Return what the test connections, and the flows of real clients, show about all addresses."""
     local_probes = {probe.address: probe for probe in local}
-    result = Judgement(steps=[], rows=[], replies=[])
-    # An idle Service only provides egress, and has no pod at the moment, so no port has to be open.
-    for vip in () if path.is_idle else path.vips:
+    result = PortResults(steps=[], rows=[], replies=[])
+    # A Service that only provides SNAT needs no open port between two runs of its Job.
+    for vip in () if path.has_egress_but_no_pod else path.vips:
         of_vip = ClientPath(path.cluster, service, vip).judge(tests, local_probes.get(vip.address), clients)
         result.steps.extend(of_vip.steps)
         result.rows.extend(of_vip.rows)

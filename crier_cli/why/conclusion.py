@@ -9,11 +9,9 @@ the results of the test connections.  There are three kinds of first lines:
 - "Not confirmed: other nodes connect to it over the LAN, but no client has tested 192.0.2.10" says how far
   the tests have got, if there is neither a fault nor that proof.
 
-Steps and the results of the cluster's checks (`path.findings`) are `Finding`s, and `check` is their name:
-`PORT` is a node's own connection to the Service, `CLIENT` a connection over the LAN, and `HERE` a test from
-this machine that proves nothing.  A finding's `symptom` is what was observed, and `explains` names the
-symptoms that it can cause.  Its grade is `possible` if its cause is only a guess.  A Service is *idle* if it
-only provides SNAT for pods (egress), and has no pod at the moment.
+Say a connection over the LAN (the step `CLIENT`) has failed with the `symptom` PORT_FAILS.  If one of the
+cluster's checks (`path.findings`) `explains` that symptom, such as a dead kube-proxy, the line names this
+cause instead.  `PORT` is a node's own connection, and `HERE` a test from this machine that proves nothing.
 """
 
 from __future__ import annotations
@@ -113,7 +111,7 @@ def _find_doubts(results: Results) -> Iterator[Finding]:
     path, steps = results.path, results.steps
     # If a foreign host has the address, too, the replies may come from that host.
     yield from (each for each in steps if each.symptom & Symptom.ADDRESS_CONFLICT)
-    yield from (each for each in steps if path.is_idle and each.check == StepName.ENDPOINTS)
+    yield from (each for each in steps if path.has_egress_but_no_pod and each.check == StepName.ENDPOINTS)
     if not any(each.open_ports for each in results.local):  # the replies to clients may predate an error
         yield from (
             each for each in path.findings if each.severity == "error" and each.explains & UNTESTED_SYMPTOMS
@@ -252,8 +250,8 @@ def _describe_unconfirmed(
             text += f"; {missing_proof}"
     if asymmetry:
         text = f"{text.removesuffix('.')}. {asymmetry}"
-    # No fault, no grade: the Service is idle, the test proves nothing, or (`shown_grade`) it was skipped.
-    grade = "" if results.path.is_idle or reason.check == StepName.HERE else reason.shown_grade
+    # Only a fault has a grade.  An egress Service needs no pod, and a test from `HERE` proves nothing.
+    grade = "" if results.path.has_egress_but_no_pod or reason.check == StepName.HERE else reason.shown_grade
     untested = *_list_untested(results, asymmetry), *map(str, missing_proofs or doubts[:1])
     return Conclusion("unconfirmed", text, reason.remedy, grade, untested)
 

@@ -6,11 +6,8 @@ owner, which gets the packets; node-1 replies to ARP; node-1 serves port 80.  Th
 no fault.  A failed step is a finding from `crier/diagnosis/checks/`, printed under the step's name.  The
 findings of the cluster-wide checks follow, as far as they concern this Service or its nodes.
 
-The speakers, Crier's pods on the nodes, elect the owner; `elect` repeats that election.  An *obstacle* is a
-reason why no node may announce the Service, such as a missing L2Advertisement.  A finding `explains` the
-symptoms that its fault can cause.  `speaker.why` has the test connections of a speaker.  `step_finding` takes
-the printed name, the severity and the text.  A `Survey` holds the cluster's table of VIPs, and `diagnose`
-runs all checks on it.
+The speakers, Crier's pods on the nodes, elect the owner.  `elect` repeats that election, to show why a node
+is no candidate.  The speakers have also tried the Service's ports, and `speaker.why` has the results.
 """
 
 from __future__ import annotations
@@ -95,8 +92,8 @@ class ServicePath:
         """Each VIP with its health.  `unserved`: packets reach a node that does not forward them."""
         self.vips = tuple(vip for vip, _ in self.vips_with_health)
         self._slices = election.view.slices.get(key, ())
-        self.is_idle = has_egress_but_no_pod(cluster, service, self._slices)
-        """True if the Service has egress and no pod, as between two Jobs.  Then no port has to be open."""
+        self.has_egress_but_no_pod = has_egress_but_no_pod(cluster, service, self._slices)
+        """True if it only provides SNAT, as between two runs of a Job.  Then no port has to be open."""
         self.owner = next((vip.owner for vip in self.vips if vip.owner), "") or election.owner(self._decision)
         # One row for each node: its rank, why it cannot serve now (`obstacle`), its `share` of the
         # connections with `--balance`, and whether its speaker `agrees` with this election.
@@ -199,7 +196,7 @@ class ServicePath:
             yield from OwnerExplainer(self.cluster, self.service, self._election, self.owner).list_steps()
             yield from self._describe_candidates()
             yield from self._describe_responders()
-            if not self.is_idle:
+            if not self.has_egress_but_no_pod:
                 yield from self._describe_ports()
         if ranges := short_list(self.service.source_ranges, MAX_NAMES):
             text = f"only clients in {ranges} may connect (loadBalancerSourceRanges)"
@@ -221,7 +218,7 @@ class ServicePath:
         return replace(cause, check=StepName.ALLOCATION, about="", evidence=evidence)
 
     def _describe_endpoints(self) -> Finding:
-        if self.is_idle:
+        if self.has_egress_but_no_pod:
             return describe_egress_without_pod(self.service)
         ready = [each for part in self._slices for each in part.endpoints if each.ready or each.serving]
         if not ready:
@@ -249,8 +246,8 @@ class ServicePath:
         # The address is a node's own, which `_describe_node_addresses` describes.
         if isinstance(decision.objection, ServedByNode):
             return
-        speakers_report_obstacle = any(vip_health.is_obstacle for _, vip_health in self.vips_with_health)
-        if (candidates := decision.candidates) and not speakers_report_obstacle:
+        is_barred = any(vip_health.is_barred_from_announcing for _, vip_health in self.vips_with_health)
+        if (candidates := decision.candidates) and not is_barred:
             yield step_finding(
                 StepName.LAYER2, "ok", f"{len(candidates)} candidates: {short_list(candidates, MAX_NAMES)}"
             )
@@ -268,7 +265,9 @@ class ServicePath:
     def _find_obstacle(self) -> Finding:
         """Return why no node may announce the Service."""
         for _, vip_health in self.vips_with_health:
-            if vip_health.is_obstacle and vip_health.cause:  # the speakers' reason is more exact
+            if (
+                vip_health.is_barred_from_announcing and vip_health.cause
+            ):  # the speakers' reason is more exact
                 return vip_health.cause
         if obstacle := explain_no_candidate(self._decision, has_bgp=bool(self.cluster.peers)):
             pool = next((vip.pool for vip in self.vips if vip.pool), "")

@@ -1,18 +1,11 @@
-"""Checks that each LoadBalancer Service has an address (a VIP) that works, and that no other host uses.
+"""Checks for `crier doctor` that each LoadBalancer Service has an address (VIP) of its own that works.
 
-Each function with `@check` is one check of `crier doctor`, and yields a finding for each fault.  The
-controller allocates the VIPs.  The speakers, Crier's pods on the nodes, announce them, and report which hosts
-reply to ARP or NDP for them.  `survey.vips_with_health` has the health of each VIP, which `vip/` derives from
-these reports.
+The controller allocates the VIPs.  The speakers, Crier's pods on the nodes, announce them, and report which
+hosts reply to ARP or NDP for them.  From that, `vip/` has derived each VIP's health, with at most one cause.
 
-`@check` takes the check's printed name, the text to print if it finds nothing (`ok`), and the inputs without
-which it is skipped (`needs`).  A VIP's health has at most one `cause`, a finding that says why the VIP does
-not work.
-
-A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
-it) or `possible` (only a symptom was observed).  A finding with a `symptom` counts as the effect of another
-finding that `explains` this symptom at the same node, address or Service.  `merge_findings` joins the equal
-findings of several nodes or Services into one.
+A finding's grade says whether its cause was `seen`, `follows` from the configuration, or is only `possible`.
+For example, a Service without an address and without a reason has only the `symptom` NO_ADDRESS.  If another
+finding `explains` that symptom, such as a second load balancer, the first one is shown as its effect.
 """
 
 from __future__ import annotations
@@ -254,8 +247,7 @@ def uneven(survey: Survey) -> Iterator[Finding]:
         # EndpointSlices, such an intended placement would be reported as a fault.
         return
     moves = plan_rebalancing(survey.cluster, survey.vips, survey.nodes)
-    # A move with `is_due` follows pods or leaves a cordoned node, and is no sign of an uneven spread.
-    spreading_moves = sum(not move.is_due for move in moves)
+    spreading_moves = sum(not move.is_for_pods_or_cordon for move in moves)
     if survey.vips and spreading_moves * VIPS_PER_REPORTED_MOVE >= len(survey.vips):
         counts = short_list((f"{node.name} has {node.vips}" for node in survey.nodes if node.responding), 10)
         text = f"are not spread evenly ({counts}); `crier rebalance` moves {len(moves)} of them"

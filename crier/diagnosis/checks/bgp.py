@@ -1,17 +1,11 @@
-"""Checks the BGP and BFD sessions between the nodes and their routers.
+"""Checks the BGP and BFD sessions between the nodes and their routers, for `crier doctor`.
 
-Each function with `@check` is one check of `crier doctor`, and yields a finding for each fault.  Each speaker
-(Crier's pod on a node) reports its sessions with an explanation of the last error, which the findings repeat.
-`cluster.speakers` has these reports, and `survey.vips` the addresses of Services, each with the nodes that
-announce it by BGP (`bgp_nodes`).
+Each speaker (Crier's pod on a node) reports its sessions, and explains the last error of each.  It writes
+`{local}` for its node's address, so the same fault on ten nodes has the same text, and becomes one finding.
 
-A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
-it) or `possible` (only a symptom was observed).  A finding with a `symptom` counts as the effect of another
-finding that `explains` this symptom at the same node, address or Service.  `NODE_SILENT` is the symptom of a
-node that does not reply, here to its router.
-
-The speaker's explanations have the placeholder `{local}` for the node's own address, so that the same fault
-has the same text on all nodes.
+If the speaker knows the cause, such as a wrong AS number, the finding has the grade `seen` and a remedy.
+Otherwise its grade is `possible`, and it suggests a packet capture.  With the `symptom` NODE_SILENT, it is
+shown as an effect if another check knows why that node does not reply.
 """
 
 from __future__ import annotations

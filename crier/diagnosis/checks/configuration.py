@@ -1,14 +1,9 @@
 """Checks what users have configured: CRDs, pools, advertisements, annotations, webhooks and NetworkPolicies.
 
-Each function with `@check` is one check of `crier doctor`, and yields a finding for each fault.  Most
-findings have the grade `follows`: the configuration proves them.  With `seen`, the cause was observed; with
-`possible`, it is a guess.
-
-Crier's controller allocates the VIPs (addresses of Services), and its speakers, one pod on each node,
-announce them.  `@check` takes the check's printed name, the text to print if it finds nothing (`ok`), and the
-inputs without which it is skipped (`needs`).  A finding with a `symptom` counts as the effect of another
-finding that `explains` this symptom at the same node, address or Service.  `merge_findings` joins the equal
-findings of several nodes or Services into one.
+`crier doctor` runs each function with `@check`, unless the objects that it `needs` could not be read.  Most
+findings have the grade `follows`, because the configuration proves them; others are `seen` or just
+`possible`.  A finding that `explains` a symptom is shown as its cause: a NetworkPolicy, for example, as the
+reason why a test connection to the Service's address (VIP) fails.
 """
 
 from __future__ import annotations

@@ -89,7 +89,9 @@ def unready(survey: Survey) -> Iterator[Finding]:
     if not has_slices or not any(each.egress.enabled for each in cluster.speaker_reports.values()):
         return
     slices, faults = group_by_service(cluster.slices), []
-    announced = (vip for vip, vip_health in survey.vips_with_health if not vip_health.is_obstacle)
+    announced = (
+        vip for vip, vip_health in survey.vips_with_health if not vip_health.is_barred_from_announcing
+    )
     for key in sorted({key for vip in announced for key in vip.services}):
         service, own_slices = cluster.services[key], slices.get(key, ())
         with suppress(EgressMistake):

@@ -2,20 +2,12 @@
 
 Speakers are Crier's pods on the nodes.  They detect each other's failures by gossip (SWIM, over one TCP and
 UDP port, encrypted with a shared key).  For `crier doctor`, each speaker tests the gossip ports of other
-speakers.  Only the tests in both directions together show whether a port is closed, or in which direction
-packets get lost.
+speakers, and whether their nodes reply on any other port (`node_answers`).
 
-Each function with `@check` is one check, with its printed name and its text for success (`ok`).  It is
-skipped without the input that it `needs`: "speakers" are the speakers' own states
-(`cluster.speaker_reports`), and "hosts" their nodes' interfaces (`cluster.host_reports`) and port tests
-(`survey.gossip_tests`).  In a test, `node_answers` says whether the target node replies on any TCP port; it
-is None if the testing speaker is too old to check that.
-
-A `Finding` has a severity, a text, a remedy, and the nodes that it concerns; `about` is only its printed
-heading.  Its `grade` is `seen` if the cause was observed, and else `possible`.  Findings are linked later, so
-that one fault is printed once: "node-1 does not reach node-2" has the `symptom` `SPLIT_BRAIN` (speakers
-disagree about which speakers run), and becomes an effect of "node-2's port is closed", which `explains` that
-symptom.  The cause must concern one of the effect's nodes, or of its further `suspects`.
+Say a firewall on node-2 closes port 7946.  The check `members` finds that its speaker misses the others.
+That is only the `symptom` SPLIT_BRAIN, so its grade is `possible`.  The check `ports` finds that node-2 has
+the port open, but replies only on other ports.  This cause has the grade `seen`, and `explains` that symptom
+on the same node, so the first finding is later marked as its effect.
 """
 
 from __future__ import annotations

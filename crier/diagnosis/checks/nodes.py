@@ -1,16 +1,11 @@
-"""Checks the Node objects, and reports the nodes that are drained or that pod failover treats as dead.
+"""Checks the Node objects for `crier doctor`, and reports the nodes that are drained or count as dead.
 
 With the option `--pod-failover`, the speakers (Crier's pods on the nodes) report a dead node, and the
-controller takes that node's pods out of the Services.  Each function with `@check` is one check of `crier
-doctor`, and yields a finding for each fault.  `ok` is its text for success, and `needs` names the API objects
-without which it is skipped.
+controller takes that node's pods out of the Services.
 
-`cluster.nodes` has the Node objects by name.  `survey.nodes` has the rows of nodes in `crier status`.
-
-A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
-it) or `possible` (only a symptom was observed).  A finding with a `symptom` counts as the effect of another
-finding that `explains` this symptom at the same node, address or Service.  `about` is printed before the
-text.
+A finding's grade says whether its cause was `seen`, `follows` from the configuration, or is only `possible`.
+For example, a node that counts as dead is only a `symptom`.  If it has another node's IP address, that
+finding `explains` the symptom, and is shown as its cause.
 """
 
 from __future__ import annotations

@@ -1,21 +1,12 @@
-"""Checks that Crier's pods and the nodes' kube-proxies run.
+"""Checks for `crier doctor` that Crier's pods and the nodes' kube-proxies run.
 
-The controller allocates the addresses of Services.  The speakers, one pod on each node, announce them, and
-watch each other by gossip.  A node is "away" if gossip has lost its speaker, but the node still replies to
-the other speakers' ARP or NDP requests.  It keeps its addresses then, as in a rolling update.
+The controller allocates the addresses of Services (VIPs).  The speakers, one pod on each node, announce them,
+and watch each other by gossip.  `crier` has asked each pod for its status `document`, which is None if it has
+not responded.  A node is *away* if its speaker is down, as in a rolling update, but it still replies to ARP.
 
-Each function with `@check` is one check of `crier doctor`, and yields a finding for each fault.  `ok` is its
-text for success, and `needs` names the API objects without which it is skipped.
-
-A pod's `document` is its status report, or None if it has not responded to `crier`.  `survey.nodes` has a
-summary of each node, with `responding` for its speaker.  A VIP is an address of a Service.
-
-A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
-it) or `possible` (only a symptom was observed).  A finding with a `symptom` counts as the effect of another
-finding that `explains` this symptom at the same node, address or Service.  `NODE_SILENT` means that a node
-does not reply to some hosts, `NODE_DOWN` that it replies on no TCP port (it may still reply to ARP), and
-`SPLIT_BRAIN` that speakers disagree about which speakers run.  `merge_findings` joins the equal findings of
-several nodes or Services into one.
+Say node-2 loses power.  The check `speakers` reports that it replies on no port.  That is only a `symptom`,
+so the finding has the grade `possible` instead of `seen`, and lists the usual causes.  It `explains` what
+other checks observe there, such as missing ARP replies, and these are then shown as its effects.
 """
 
 from __future__ import annotations

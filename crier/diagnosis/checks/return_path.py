@@ -1,18 +1,12 @@
 """Checks that a node's replies leave by the interface where requests for a VIP (a Service's address) arrive.
 
-On a node with several networks, replies follow the default route, and a stateful firewall may drop them.  The
-pool annotation `crier.dev/gateways` (symmetric routing) sends them to a gateway on the VIP's network instead.
-Each speaker, Crier's pod on a node, reports its routes and the state of these gateways.  The function with
-`@check` is a check of `crier doctor`; `crier why` also calls `find_asymmetry`.
+Say node-1 gets the requests for 198.51.100.10 on eth1, but has its default route on eth0.  A stateful
+firewall then sees only one direction, and may drop the replies.  With `crier.dev/gateways: 198.51.100.1/24`
+on the pool, the node sends them to that router instead, and reports the gateway as `active`.
 
-`cluster.host_reports` has each node's routes and the mode of its kube-proxy ("" without one), and
-`cluster.speaker_reports` the state of its gateways, which is `active` if the node uses the gateway.  A VIP's
-`owner` is the node that has it in layer 2, `answering` are the nodes that reply to ARP or NDP for it, and
-`bgp_nodes` those that announce it by BGP.
-
-A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
-it) or `possible` (only a symptom was observed).  `explains` names the symptoms that the fault causes, and
-`scope` the only VIPs that it affects.  `merge_findings` joins the equal findings of several nodes.
+Routes and gateways come from the reports of the speakers, Crier's pods on the nodes.  The findings are about
+nodes, but their `scope` limits them to one pool's VIPs, so that `crier why` omits them for other Services.
+Their grade says whether the cause was `seen`, or `follows` from the configuration.
 """
 
 from __future__ import annotations

@@ -145,7 +145,6 @@ def _is_protected(meta: Metadata, tool: Tool) -> bool:
 def _describe_instance(instance: Member, snapshot: Snapshot) -> Deletion:
     """Return the deletion of a custom resource, which Kubernetes deletes together with its CRD."""
     meta = instance.metadata
-    # `own_frr_configurations` are those that the user has written, and no speaker.
-    is_written_by_user = f"{meta.namespace}/{meta.name}" in snapshot.related.own_frr_configurations
+    is_written_by_user = f"{meta.namespace}/{meta.name}" in snapshot.related.user_frr_configurations
     origin: Origin = "frr-k8s" if instance.kind in _FRR_K8S_STATE and not is_written_by_user else "user"
     return Deletion(instance.kind, meta.namespace, meta.name, origin)

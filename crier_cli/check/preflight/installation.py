@@ -108,7 +108,7 @@ class _Steps:
         """Return the kustomization with the user's settings; {} if Crier's manifests need no change."""
         patches = make_patches(self._changes)
         # The user has changed the list of interfaces on which nothing is announced.
-        if text := self._migration.own_exclusions:
+        if text := self._migration.edited_excludel2:
             operation = {"op": "replace", "path": "/data/excludel2.yaml", "value": text}
             target = {"kind": "ConfigMap", "name": EXCLUDED_INTERFACES}
             patches.append({"target": target, "patch": render([operation])})

@@ -4,11 +4,9 @@
 tool that installed MetalLB.  A component is the controller or the speaker, which both load balancers have.
 This module does no I/O.
 
-Each of the user's settings has a `Fate`, which says what the steps do with it: `KEPT` by the user's Helm
-values, or `ADDED` because Crier needs it, for example.  A `Difference` is a setting with its fate; it
-`survives` if Crier's workload has it afterwards.  Helm, Flux and Argo CD delete (prune) the objects of
-MetalLB's release that Crier's lacks, unless an annotation protects them.  FRR-K8s is the separate program
-that may run MetalLB's BGP sessions.
+For example, a user has installed MetalLB with Helm, with a toleration, and with FRR-K8s for the BGP sessions.
+The toleration is a `Difference` from the defaults, which the steps carry over.  Helm would delete FRR-K8s,
+because Crier's chart lacks it, so the steps first protect its objects with an annotation.
 """
 
 from __future__ import annotations
@@ -54,7 +52,7 @@ class Migration:
     """The objects of an FRR-K8s in use that the installer would delete.  The steps annotate them."""
     keeps_frr_k8s: bool
     """True if MetalLB's speakers use FRR-K8s and it is still needed, so Crier's must use it too."""
-    own_exclusions: str
+    edited_excludel2: str
     """The file excludel2.yaml, which lists interfaces not to announce on; "" unless the user changed it."""
     parent_chart: str
     """The name of the user's chart that has MetalLB's as a dependency, if a HelmRelease shows it."""
@@ -70,7 +68,7 @@ def plan_migration(snapshot: Snapshot, metallb: MetallbSetup, lb_class: str) -> 
     main, related = snapshot.main_workload, snapshot.related
     tool = find_tool(main.metadata, related.helm_charts) if main else Tool.UNKNOWN
     release = find_release(main.metadata) if main else ""
-    needs_frr_k8s = bool(snapshot.configuration.peers or related.own_frr_configurations)
+    needs_frr_k8s = bool(snapshot.configuration.peers or related.user_frr_configurations)
     # Predict the deletions without and with FRR-K8s kept.  The difference is what the steps must protect.
     deletions = find_deletions(snapshot, tool, has_chart=bool(release), keeps_frr_k8s=False)
     remaining = find_deletions(snapshot, tool, has_chart=bool(release), keeps_frr_k8s=needs_frr_k8s)
@@ -81,7 +79,7 @@ def plan_migration(snapshot: Snapshot, metallb: MetallbSetup, lb_class: str) -> 
         remaining,
         protected=sorted(set(deletions) - set(remaining)),
         keeps_frr_k8s=needs_frr_k8s and metallb.behavior.bgp_type == "frr-k8s",
-        own_exclusions="" if _is_stock_file(related.excluded_interfaces) else related.excluded_interfaces,
+        edited_excludel2="" if _is_stock_file(related.excluded_interfaces) else related.excluded_interfaces,
         parent_chart="" if related.flux_chart in ("metallb", "crier") else related.flux_chart,
     )
 
@@ -138,10 +136,10 @@ def report_migration(snapshot: Snapshot, migration: Migration) -> Iterator[Clust
     yield from _report_user_objects(migration)
     title = f"ConfigMap {EXCLUDED_INTERFACES}"
     cause = "you have changed the excluded interfaces, and Crier ships its own list"
-    if migration.own_exclusions and migration.release:
+    if migration.edited_excludel2 and migration.release:
         fix = "the chart has no value for it: edit it again right after the upgrade, and restart the speakers"
         yield ClusterFinding("error", title, cause, fix)
-    elif migration.own_exclusions:
+    elif migration.edited_excludel2:
         yield ClusterFinding("warning", title, cause, "use the steps below, which carry yours over")
 
 

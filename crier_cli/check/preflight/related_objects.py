@@ -94,7 +94,7 @@ class RelatedObjects:
     """The file excludel2.yaml."""
     legacy_pools: tuple[str, ...] = ()
     """The names of AddressPools, MetalLB's old kind of pool."""
-    own_frr_configurations: tuple[str, ...] = ()
+    user_frr_configurations: tuple[str, ...] = ()
     """The FRRConfigurations that no speaker has written, as `namespace/name`."""
     resource_policies: Mapping[str, bool] = field(default_factory=dict)
     """For each LimitRange and ResourceQuota, by kind and name: whether it forces a CPU limit on pods."""
@@ -123,7 +123,7 @@ async def read_related_objects(api: Api, namespace: str, workload: Metadata) -> 
         has_bgp_extras=bool(extras and extras.data.get("extras", "").strip()),
         excluded_interfaces=excluded.data.get("excludel2.yaml", "") if excluded else "",
         legacy_pools=tuple(each.metadata.name for each in await reader.list(_ADDRESS_POOLS, namespace)),
-        own_frr_configurations=tuple(
+        user_frr_configurations=tuple(
             f"{each.metadata.namespace}/{each.metadata.name}"
             for each in await reader.list(_FRR_CONFIGURATIONS, None)
             if not _is_written_by_speaker(each)

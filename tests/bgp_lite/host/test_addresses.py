@@ -1,8 +1,8 @@
 """Tests reading addresses from the kernel, and choosing next hops from them.
 
 `next_hops(local, host_addresses, present)` returns the next hop of each family for a session from `local`;
-`present` has those in use.  `session_next_hops(local, configured, capabilities, six=...)` then applies the
-settings and the peer's capabilities; `six` says that the session runs over IPv6.
+`present` has those in use.  `session_next_hops(local, configured, capabilities, over_ipv6=...)` then applies
+the settings and the peer's capabilities.
 """
 
 from __future__ import annotations
@@ -85,23 +85,25 @@ PLAIN, EXTENDED_NEXT_HOP = Capabilities(), Capabilities(extended_next_hop=True)
 
 
 def test_ipv4_routes_over_ipv6_have_an_ipv6_next_hop_if_the_peer_supports_it() -> None:
-    assert session_next_hops(BOTH, {}, PLAIN, six=False) == BOTH
-    assert session_next_hops(BOTH, {}, EXTENDED_NEXT_HOP, six=False) == BOTH, "the session runs over IPv4"
-    assert session_next_hops(BOTH, {}, PLAIN, six=True) == BOTH, "RFC 8950 was not agreed on"
+    assert session_next_hops(BOTH, {}, PLAIN, over_ipv6=False) == BOTH
+    assert session_next_hops(BOTH, {}, EXTENDED_NEXT_HOP, over_ipv6=False) == BOTH, (
+        "the session runs over IPv4"
+    )
+    assert session_next_hops(BOTH, {}, PLAIN, over_ipv6=True) == BOTH, "RFC 8950 was not agreed on"
     six = {Family.IPV4: IPV6.packed, Family.IPV6: IPV6.packed}
-    assert session_next_hops(BOTH, {}, EXTENDED_NEXT_HOP, six=True) == six
+    assert session_next_hops(BOTH, {}, EXTENDED_NEXT_HOP, over_ipv6=True) == six
 
 
 def test_a_link_local_next_hop_is_repeated_unless_the_peer_accepts_one_address() -> None:
     local = {Family.IPV6: LINK_LOCAL.packed}
     twice = LINK_LOCAL.packed * 2  # other peers expect a global and a link-local address
-    assert session_next_hops(local, {}, PLAIN, six=True) == {Family.IPV6: twice}
-    assert session_next_hops(local, {}, EXTENDED_NEXT_HOP, six=True) == dict.fromkeys(Family, twice)
+    assert session_next_hops(local, {}, PLAIN, over_ipv6=True) == {Family.IPV6: twice}
+    assert session_next_hops(local, {}, EXTENDED_NEXT_HOP, over_ipv6=True) == dict.fromkeys(Family, twice)
     one = Capabilities(extended_next_hop=True, link_local_next_hop=True)
-    assert session_next_hops(local, {}, one, six=True) == dict.fromkeys(Family, LINK_LOCAL.packed)
+    assert session_next_hops(local, {}, one, over_ipv6=True) == dict.fromkeys(Family, LINK_LOCAL.packed)
 
 
 def test_a_configured_next_hop_is_used_if_the_peer_supports_it() -> None:
     configured = {Family.IPV4: IPV6.packed}
-    assert session_next_hops(BOTH, configured, PLAIN, six=False) == BOTH
-    assert session_next_hops(BOTH, configured, EXTENDED_NEXT_HOP, six=False)[Family.IPV4] == IPV6.packed
+    assert session_next_hops(BOTH, configured, PLAIN, over_ipv6=False) == BOTH
+    assert session_next_hops(BOTH, configured, EXTENDED_NEXT_HOP, over_ipv6=False)[Family.IPV4] == IPV6.packed

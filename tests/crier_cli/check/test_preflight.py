@@ -301,7 +301,7 @@ def test_the_steps_keep_an_frr_k8s_that_is_in_use():
         **WITH_FRR_K8S,
         **BGP,
         instances={FRR_CRD: [owned_object("FRRConfiguration", "mine")]},
-        related={"own_frr_configurations": ("metallb-system/mine",)},
+        related={"user_frr_configurations": ("metallb-system/mine",)},
     )
     (error,) = errors(result)
     assert "end all BGP sessions at once and delete your FRRConfiguration metallb-system/mine" in error

@@ -117,7 +117,7 @@ def test_a_patch_removes_the_other_source_of_a_variable_that_crier_may_set():
 FRR, FRR_K8S = running(env=mode("frr")), running(env=mode("frr-k8s"))
 IN_CHART = running(annotations=HELM)
 FRR_K8S_IN_CHART = IN_CHART | {"members": [owned_object("DaemonSet", "frr-k8s", "frr")]}
-EXTRAS, OWN_FRR = {"related": {"has_bgp_extras": True}}, {"related": {"own_frr_configurations": ("a/b",)}}
+EXTRAS, OWN_FRR = {"related": {"has_bgp_extras": True}}, {"related": {"user_frr_configurations": ("a/b",)}}
 OWN_EXCLUSIONS = {"related": {"excluded_interfaces": "announcedInterfacesToExclude: []"}}
 EXCLUDED = {"nodes": (node("n1", {EXCLUDE_LABEL: ""}),)}
 GOSSIP_FAILOVER = {"peers": (replace(BGP["peers"][0], annotations={"crier.dev/gossip-failover": "true"}),)}
@@ -267,5 +267,5 @@ async def test_related_objects_show_forced_cpu_limits_and_the_users_frr_configur
     related = await read_related_objects(api, SYSTEM, Metadata())
     forcing = [name for name, forces_cpu_limit in related.resource_policies.items() if forces_cpu_limit]
     assert forcing == ["LimitRange cpu", "ResourceQuota limits.cpu"]
-    assert related.own_frr_configurations == (f"{SYSTEM}/mine",)
+    assert related.user_frr_configurations == (f"{SYSTEM}/mine",)
     assert (related.has_admission_policies, related.unread) == (False, ())  # the policies need 1.30

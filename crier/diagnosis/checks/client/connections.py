@@ -5,14 +5,11 @@ the nodes that serve the VIP.  And the user's machine ("this machine") connects 
 fault only if a real client would fail, too.  For example, if port 80 refuses node-2, but
 loadBalancerSourceRanges admits only 198.51.100.0/24, the step is `skipped`.
 
-`location.doubt` is the reason why a failure from this machine proves nothing, such as a router in between; it
-is "" on the nodes' LAN.  Each result is a `Finding`, printed as one line (a step): under the name `here` for
-such a failure, and `client` for a real fault.  The findings have the grade `possible`: a test shows only a
-`symptom`.  `crier why` then looks for a finding of the cluster's checks that `explains` this symptom.
-`PORT_FAILS` means that the node does not accept a connection, and `CLIENTS_FAIL` that the fault can also lie
-on the way to the node.
+Likewise, a laptop behind a router may just have no route to the VIP.  Its `location.doubt` says so, and its
+failure is printed under the name `here`.  On the nodes' LAN, the same failure is an error, named `client`.
 
-A `LanConnection` counts the SYNs that were `sent` to one port, `accepted` and `refused`.
+A test shows only a symptom, so the findings have the grade `possible`.  `crier why` then looks for the cause
+among the cluster's checks: on the node for `PORT_FAILS`, and also on the way there for `CLIENTS_FAIL`.
 """
 
 from __future__ import annotations

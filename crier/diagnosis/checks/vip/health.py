@@ -15,11 +15,8 @@ wrong reply or none.  The health is:
 - `several` if two speakers say that they respond, and `moving` if the responder is not the owner that
   speakers name.
 
-`unhealthy` takes the health, the `Finding` with its cause, and optionally a short note for the table of VIPs.
-`symptom_finding` makes a finding whose cause was not observed: a text, a next step for the user, the
-`Symptom` by which another check's finding can be linked as the cause, and the nodes on which that cause can
-be.  `observed.reporting_nodes` are the nodes whose speakers have returned their status.  `observed.reports`
-has what each says about the VIP, by node; its `candidates` are the nodes that may own it.
+Most of these are only symptoms.  `symptom_finding` therefore gets a next step for the user, and the nodes on
+which another check may find the cause, such as a closed gossip port.
 """
 
 from __future__ import annotations
@@ -251,7 +248,9 @@ def _judge_without_responder(observed: Observations) -> VipHealth:
         )
     # An obstacle is a reason in the configuration or the endpoints why no node may announce the VIP.
     if observed.obstacle is not None:
-        return VipHealth("unanswered", observed.obstacle.text, observed.obstacle, is_obstacle=True)
+        return VipHealth(
+            "unanswered", observed.obstacle.text, observed.obstacle, is_barred_from_announcing=True
+        )
     for node, report in sorted(observed.reports.items()):
         if report.missing_interfaces:
             return _explain_missing_interface(observed, node)

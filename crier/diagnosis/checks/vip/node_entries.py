@@ -56,8 +56,8 @@ def judge_node_entry(
     if "endpointslices" not in cluster.read_errors and cluster.slices:
         for key in services:
             if fault := _find_missing_pod(cluster, cluster.services[key], slices.get(key, ()), node):
-                # `is_obstacle` marks causes that would also keep the speakers from announcing a normal VIP.
-                return VipHealth("unserved", fault.text, fault, is_obstacle=True)
+                # This would also keep the speakers from announcing a normal VIP.
+                return VipHealth("unserved", fault.text, fault, is_barred_from_announcing=True)
     if not speaker_has_responded:
         text = f"it is the own address of {node}, whose speaker did not respond"
         return unhealthy("unknown", symptom_finding(text, inspect_node, Symptom.NONE, node))
