@@ -5,13 +5,7 @@ flow.  It may use only tested *paths*: a path leads from one interface of this n
 peer.  The test is a frame with a foreign source IP address, as a client's packets have, which the peer's
 program returns.  So no MAC address is guessed, and a switch that drops such frames is noticed.
 
-The life of the path from eth0 to node-2, which loses power:
-
-    0 s      Gossip has node-2's MAC addresses.  One of them returns a test frame, so the path is *up*.
-    60 s     Gossip loses node-2, or `MAX_MISSES` tests get no reply.  The path is *silent*.  Packets of
-             node-2's connections are dropped and not reset, because node-2 may only have a hiccup.
-    65 s     `--connection-wait` has passed.  The path is *dead* and is forgotten, so the clients get resets.
-             If node-2 had announced its shutdown, that would happen after `SHUTDOWN_WAIT`.
+A path is *up* while its tests return, then *silent*, and after `--connection-wait` *dead* (`path_state.py`).
 
 With `--balance`, a peer also gets new connections, but only while it *serves*: it accepts a test SYN for a
 Service over the path.  A peer without a Service port that can be tested serves untested.
@@ -19,9 +13,7 @@ Service over the path.  A peer without a Service port that can be tested serves 
 A switch sends the frames for a MAC address to the port where it has last seen it.  So no test is sent from or
 to a MAC address that several hosts share.
 
-Nodes are keyed by their *node ID*, a hash of the name, and interfaces (`link`) by their index.  Of a gossip
-member, `keeps` says that it has connection persistence, `balances` that it takes new connections from peers,
-and `away` that its node works while its speaker is down.
+Nodes are keyed by their *node ID*, a hash of the name, and interfaces (`link`) by their index.
 """
 
 from __future__ import annotations
@@ -35,13 +27,12 @@ from collections.abc import Set as AbstractSet
 from itertools import islice
 from typing import Final, NamedTuple
 
-from msgspec import Struct, field
-
 from speaker.features.persistence.kernel.keys import Contents, index_key
 from speaker.features.persistence.kernel.layout import Bound, Order, Peer, PeerKey
 from speaker.features.persistence.kernel.node_ids import node_id
 from speaker.features.persistence.kernel.shares import Port
 from speaker.features.persistence.kernel.state_file import KnownPath
+from speaker.features.persistence.path_state import RETRY_INTERVAL, PathState, Schedule
 from speaker.ipc.messages import LanLink, MemberStatus
 
 MAX_ASKED: Final = int(Bound.MAX_ASKED)
@@ -50,8 +41,6 @@ MAX_LISTENING: Final = 4096
 """The size of the BPF map `listening`, which has the peers' further MAC addresses."""
 MAX_MISSES: Final = 2
 """A path is silent after this many misses in a row.  Test SYNs are allowed one miss more."""
-RETRY_INTERVAL: Final = 0.2
-"""Seconds until a test is repeated if it gets no reply."""
 TEST_INTERVAL: Final = 10.0
 """Seconds between two tests of a path that works."""
 SHORT_TEST_INTERVAL: Final = 2.0
@@ -62,16 +51,6 @@ these tests can show that such a node has lost power.
 """
 MAX_UNWATCHED_TEST_RATE: Final = 100
 """Limit for those tests per second.  With more such paths, the interval grows up to `SHORT_TEST_INTERVAL`."""
-SHUTDOWN_RETRY_INTERVAL: Final = 0.1
-"""Replaces `RETRY_INTERVAL` for a node that has announced its shutdown."""
-SHUTDOWN_WAIT: Final = 0.4
-"""Replaces `--connection-wait` for such a node, which is then dead 0.6 to 0.8 s after it has lost power.  A
-client retransmits after 0.2, 0.6, 1.4 and 3 s, so it gets its reset at most 0.8 s later.
-"""
-MIN_SHUTDOWN_MISSES: Final = 6
-"""Number of tests in a row that such a node must miss, so that a few lost frames reset no connection."""
-OWN_OUTAGE_TIME: Final = 1.0
-"""Seconds without any frame after which an interface, or its switch, counts as down rather than quiet."""
 MAX_TEST_RATE: Final = 20
 """Limit for the regular tests per second of each kind.  With more paths, the intervals grow."""
 MAX_DISCOVERY_INTERVAL: Final = 300.0
@@ -96,74 +75,11 @@ class Probe(NamedTuple):
     """The port that gets a SYN; None: the frame only tests the path."""
 
 
-class _TestSchedule(Struct):
-    """When a repeated test is due, and how many in a row had no reply."""
-
-    due: float = -math.inf
-    unanswered: int = 0
-    sent_at: float = -math.inf
-
-
-class _Path(Struct):
-    """The state of the path from one interface to one peer."""
-
-    mac: bytes = b""
-    """The peer's MAC address; b"" before the first reply, and after the peer's death."""
-    silent_since: float | None = None
-    frames_at_silence: int = 0
-    """The number of frames that the interface had received when the path fell silent; 0 if it is unknown."""
-    frames_at_last_test: int = 0
-    """The number of frames that the interface had received at the last test."""
-    shuts_down: bool = False
-    """True from the node's announcement of its shutdown until it works again, even if gossip forgets it."""
-    had_own_outage: bool = False
-    """True if this node or the switch seemed to be down at some time since the path fell silent."""
-    listening: frozenset[bytes] = frozenset()
-    """All MAC addresses of the node that have replied.  It may have several interfaces on one LAN."""
-    confirms: bool = False
-    """True if the peer's program is new enough to confirm that it has the flow of a forwarded datagram."""
-    serves: bool = False
-    """True if the peer accepts test SYNs."""
-    port_index: int = 0
-    """Chooses the port for the test SYN.  It grows with each miss, so the next SYN tries another port.
-    Otherwise one broken Service would exclude the peer from all new connections.
-    """
-    frame: _TestSchedule = field(default_factory=_TestSchedule)
-    """The schedule of the test frames."""
-    syn: _TestSchedule = field(default_factory=_TestSchedule)
-    """The schedule of the test SYNs."""
-
-    @property
-    def is_up(self) -> bool:
-        return bool(self.mac) and self.silent_since is None
-
-    @property
-    def expects_power_off(self) -> bool:
-        """True if a silence means that the node is off.  After a fault of the switch it does not: the node's
-        port may come back later than that of this node.
-        """
-        return self.shuts_down and not self.had_own_outage
-
-    @property
-    def retry_interval(self) -> float:
-        return SHUTDOWN_RETRY_INTERVAL if self.expects_power_off else RETRY_INTERVAL
-
-    def is_dead(self, wait: float) -> bool:
-        """Return whether the path has been silent for too long.  `wait`: `--connection-wait`."""
-        if self.silent_since is None or not self.frame.unanswered:
-            return False
-        if self.expects_power_off and self.frame.unanswered >= MIN_SHUTDOWN_MISSES:
-            wait = min(wait, SHUTDOWN_WAIT)
-        # Measure up to the last unanswered test, not up to the present: if this process was paused, the peer
-        # had no test to reply to.
-        return self.frame.sent_at + self.retry_interval >= self.silent_since + wait
-
-
 class _SentTest(NamedTuple):
     """A test that waits for its reply."""
 
     probe: Probe
-    path: _Path
+    path: PathState
     at: float
 
 
@@ -183,7 +99,7 @@ class Paths:
         """The MAC addresses that each peer has published in gossip, without the shared ones."""
         self._ports: Mapping[bytes, Sequence[Port]] = {}
         """For each peer, the Service ports to which a test SYN may go."""
-        self._paths: dict[tuple[int, bytes], _Path] = {}
+        self._paths: dict[tuple[int, bytes], PathState] = {}
         """By interface index and node ID."""
         self._sent: dict[int, _SentTest] = {}
         """By the number of the test."""
@@ -203,7 +119,7 @@ class Paths:
         tested = self._list_tested_links()
         for each in known:
             if each.link in tested and each.node != self._me:
-                self._paths[each.link, each.node] = _Path(each.mac, serves=each.serves)
+                self._paths[each.link, each.node] = PathState(each.mac, serves=each.serves)
         self.version += 1
 
     def set_links(self, links: Iterable[LanLink]) -> None:
@@ -251,7 +167,7 @@ class Paths:
         """Look for the missing paths of these interfaces now.  The fault may have been this node's own."""
         for (index, _), path in self._paths.items():
             if index in links and not path.mac:
-                path.frame.due = -math.inf
+                path.frame_test.due = -math.inf
 
     def _is_shared(self, mac: bytes) -> bool:
         return mac in self._shared_macs or mac.startswith(_VIRTUAL_ROUTERS)
@@ -272,8 +188,8 @@ class Paths:
             if index in tested and not self._is_shared(path.mac)
         }
         for node, member in self._members.items():
-            for index in tested if member.keeps and _is_working(member) else ():
-                self._paths.setdefault((index, node), _Path())
+            for index in tested if _runs_persistence(member) else ():
+                self._paths.setdefault((index, node), PathState())
         self.version += 1
 
     def set_ports(self, ports: Mapping[str, Sequence[Port]]) -> None:
@@ -295,7 +211,7 @@ class Paths:
     ) -> list[Probe]:
         """Apply the numbers of the tests that got a reply.  Return the SYNs among them, which need a reset.
 
-        `confirming`: the tests whose replies say that the peer can confirm UDP flows (`_Path.confirms`).
+        `confirming`: the tests whose replies say that the peer can confirm UDP flows (`PathState.confirms`).
         """
         replied = set(numbers)
         accepted_syns: list[Probe] = []
@@ -310,17 +226,17 @@ class Paths:
                     recovered_links.add(test.link.index)
                 self._handle_returned_frame(path, test.mac, confirms=test.number in confirming)
                 if test.mac == path.mac:
-                    path.frame = _TestSchedule(self._next_test_at(now, TEST_INTERVAL), sent_at=sent_at)
+                    path.frame_test = Schedule(self._next_test_at(now, TEST_INTERVAL), sent_at=sent_at)
         if recovered_links:
             self._retest_missing_paths(recovered_links)
         return accepted_syns
 
-    def _handle_accepted_syn(self, path: _Path, now: float) -> None:
+    def _handle_accepted_syn(self, path: PathState, now: float) -> None:
         if not path.serves:
             self.version += 1
-        path.serves, path.syn = True, _TestSchedule(self._next_test_at(now, SHORT_TEST_INTERVAL))
+        path.serves, path.syn_test = True, Schedule(self._next_test_at(now, SHORT_TEST_INTERVAL))
 
-    def _handle_returned_frame(self, path: _Path, mac: bytes, *, confirms: bool) -> None:
+    def _handle_returned_frame(self, path: PathState, mac: bytes, *, confirms: bool) -> None:
         """Mark the path as up, and note that its peer receives at this MAC address."""
         if not path.is_up:
             path.mac, path.silent_since = mac, None
@@ -349,14 +265,14 @@ class Paths:
             default=math.inf,
         )
 
-    def _find_due(self, node: bytes, path: _Path) -> tuple[float, float]:
+    def _find_due(self, node: bytes, path: PathState) -> tuple[float, float]:
         """Return the times of the next test frame and of the next SYN."""
-        member, frame = self._members.get(node), path.frame.due
-        if path.is_up and not _is_working(member) and not path.frame.unanswered and frame > -math.inf:
+        member, frame = self._members.get(node), path.frame_test.due
+        if path.is_up and not _is_working(member) and not path.frame_test.unanswered and frame > -math.inf:
             # multiples of the interval, so that the tests of all unwatched paths share one wake-up
-            frame = (round(path.frame.sent_at / self._unwatched_interval) + 1) * self._unwatched_interval
+            frame = (round(path.frame_test.sent_at / self._unwatched_interval) + 1) * self._unwatched_interval
         is_tested = path.is_up and member is not None and member.balances and node in self._ports
-        return frame, path.syn.due if is_tested else math.inf
+        return frame, path.syn_test.due if is_tested else math.inf
 
     def tick(self, now: float, frames: Mapping[int, int]) -> list[Probe]:
         """Decide which paths are silent or dead, and return the tests that are due.
@@ -374,7 +290,7 @@ class Paths:
             frame, syn = self._find_due(node, path)
             if now >= frame:
                 if path.silent_since is not None and (received := frames.get(index)):
-                    _discount_own_outage(path, received, now, are_all_silent=index in all_silent_links)
+                    path.discount_own_outage(received, now, are_all_silent=index in all_silent_links)
                 tests += self._test_path(index, node, path, now)
             if now >= syn and path.is_up:
                 tests.append(self._test_service(index, self._ports[node], path, now))
@@ -391,45 +307,42 @@ class Paths:
         working = {index for (index, _), path in self._paths.items() if path.is_up}
         return {index for index, count in known.items() if count > 1} - working
 
-    def _test_path(self, index: int, node: bytes, path: _Path, now: float) -> list[Probe]:
+    def _test_path(self, index: int, node: bytes, path: PathState, now: float) -> list[Probe]:
         """Mark the path as silent or dead if it has timed out, and return its next test frames."""
-        schedule, member = path.frame, self._members.get(node)
-        if path.is_up and schedule.unanswered >= MAX_MISSES:
+        if path.is_up and path.frame_test.unanswered >= MAX_MISSES:
             path.silent_since = now
             self.version += 1
         if path.is_dead(self._dead_after):
-            self._paths[index, node] = path = _Path()
-            schedule = path.frame
+            self._paths[index, node] = path = PathState()
             self.version += 1
-        if not path.mac and not (member is not None and member.keeps and _is_working(member)):
+        if not path.mac and not _runs_persistence(self._members.get(node)):
             del self._paths[index, node]
             return []
+        schedule = path.frame_test
         if path.mac:
             pause = path.retry_interval
         else:  # no reply yet: look for the node with exponential backoff
             pause = min(RETRY_INTERVAL / 4 * 2 ** min(schedule.unanswered, 20), MAX_DISCOVERY_INTERVAL)
-        path.frame = _TestSchedule(now + pause, schedule.unanswered + 1, now)
-        is_known = path.is_up and schedule.sent_at > -math.inf  # and the node has not changed since
-        # Test a known path only at its MAC address.  Otherwise try all that the peer has published.
-        macs = dict.fromkeys((path.mac, *(() if is_known else self._macs.get(node, ()))))
-        return [self._send(index, mac, path, now) for mac in macs if mac]
+        path.frame_test = Schedule(now + pause, schedule.unanswered + 1, now)
+        is_first_since_change = schedule.sent_at == -math.inf
+        published_macs = self._macs.get(node, ()) if is_first_since_change or not path.is_up else ()
+        return [
+            self._send(index, mac, path, now) for mac in dict.fromkeys((path.mac, *published_macs)) if mac
+        ]
 
-    def _test_service(self, index: int, ports: Sequence[Port], path: _Path, now: float) -> Probe:
+    def _test_service(self, index: int, ports: Sequence[Port], path: PathState, now: float) -> Probe:
         """Return the next test SYN.  After too many misses, the peer no longer serves."""
-        misses = path.syn.unanswered
+        misses = path.syn_test.unanswered
         if misses:
             path.port_index += 1
-        # `misses` counts the unanswered SYNs before this one.  `version` grows only once in a series.
-        if path.serves and misses > MAX_MISSES:
-            path.serves = False
         if misses == MAX_MISSES + 1:
+            path.serves = False
             self.version += 1
-        path.syn = _TestSchedule(
-            now + (RETRY_INTERVAL if misses < _MAX_QUICK_SYNS else SHORT_TEST_INTERVAL), misses + 1, now
-        )
+        pause = RETRY_INTERVAL if misses < _MAX_QUICK_SYNS else SHORT_TEST_INTERVAL
+        path.syn_test = Schedule(now + pause, misses + 1, now)
         return self._send(index, path.mac, path, now, ports[path.port_index % len(ports)])
 
-    def _send(self, index: int, mac: bytes, path: _Path, now: float, port: Port | None = None) -> Probe:
+    def _send(self, index: int, mac: bytes, path: PathState, now: float, port: Port | None = None) -> Probe:
         test = Probe(self._rng.randrange(1, 1 << 32), self._links[index], mac, port)
         self._sent[test.number] = _SentTest(test, path, now)
         return test
@@ -454,7 +367,7 @@ class Paths:
         return sorted(
             each.name
             for node, each in self._members.items()
-            if each.keeps and _is_working(each) and node not in reached
+            if _runs_persistence(each) and node not in reached
         )
 
     def find_nodes_taking_new_flows(self) -> frozenset[str]:
@@ -466,18 +379,16 @@ class Paths:
     def find_nodes_refusing_syns(self) -> list[str]:
         """Return the peers that get no new flows because they accept no test SYN."""
         # `unanswered` includes the SYN that has just been sent.
-        missed = (node for (_, node), path in self._paths.items() if path.syn.unanswered > MAX_MISSES + 1)
+        missed = (
+            node for (_, node), path in self._paths.items() if path.syn_test.unanswered > MAX_MISSES + 1
+        )
         names = {self._members[node].name for node in missed if node in self._members and node in self._ports}
         return sorted(names - self.find_nodes_taking_new_flows())
 
-    def _serves(self, node: bytes, path: _Path) -> bool:
+    def _serves(self, node: bytes, path: PathState) -> bool:
         member = self._members.get(node)
-        return (
-            bool(path.mac)
-            and member is not None
-            and member.balances
-            and (path.serves or node not in self._ports)
-        )
+        is_untestable = node not in self._ports
+        return bool(path.mac) and member is not None and member.balances and (path.serves or is_untestable)
 
     def count_up_and_silent(self) -> tuple[int, int]:
         up_paths = sum(path.is_up for path in self._paths.values())
@@ -538,36 +449,19 @@ def _find_shared_macs(members: Iterable[MemberStatus], macs: Mapping[str, tuple[
 
 
 def _retest_after_member_change(
-    path: _Path, old: MemberStatus | None, new: MemberStatus | None, now: float, *, has_new_macs: bool
+    path: PathState, old: MemberStatus | None, new: MemberStatus | None, now: float, *, has_new_macs: bool
 ) -> None:
     """Test a path again at once if gossip has news about its node."""
     if _is_working(old) and not _is_working(new) and path.is_up:
-        path.silent_since, path.frame = now, _TestSchedule()
+        path.silent_since, path.frame_test = now, Schedule()
     elif _is_working(new) and (new != old or has_new_macs):
-        path.frame = _TestSchedule()
+        path.frame_test = Schedule()
     if new is not None and not new.balances:
-        path.serves, path.syn = False, _TestSchedule()
+        path.serves, path.syn_test = False, Schedule()
 
 
-def _discount_own_outage(path: _Path, received: int, now: float, *, are_all_silent: bool) -> None:
-    """Move `silent_since` forward by the time in which this node or the switch may have been down.
-
-    A peer must not count as dead because of a local fault.  The sign of such a fault is an interface that
-    receives no frames at all.  `received`: its counter of received frames.  `are_all_silent`: all paths on
-    that interface are silent.
-    """
-    assert path.silent_since is not None
-    is_quiet_for_long = (
-        received == path.frames_at_silence and path.frame.unanswered * path.retry_interval >= OWN_OUTAGE_TIME
-    )
-    path.had_own_outage |= are_all_silent or is_quiet_for_long
-    # No frame at all has arrived since the path fell silent, so the silence starts anew.
-    if received == path.frames_at_silence:
-        path.silent_since = now
-    elif are_all_silent and received == path.frames_at_last_test:  # none since the last test: skip that time
-        path.silent_since = min(now, path.silent_since + RETRY_INTERVAL)
-    path.frames_at_silence = path.frames_at_silence or received
-    path.frames_at_last_test = received
+def _runs_persistence(member: MemberStatus | None) -> bool:
+    return member is not None and member.keeps and _is_working(member)
 
 
 def _is_working(member: MemberStatus | None) -> bool:
