@@ -9,11 +9,9 @@ The speakers share a *record* for each VIP, of which the highest version wins.  
 the *responder*, which replies to ARP.  They differ here because node-1 is *away*: it works, but its speaker
 is down.
 
-The *desired state* is the list of VIPs from the speaker's control plane process.  Each *entry* (`Vip`) has an
-address and its *candidates*: the nodes that may own it, best first.  An address has several entries if
-Services with different candidates share it.  Then `machine.advance` sets `vip.entry` to the first for which a
-speaker can respond.  A VIP's *phase* is the state of its state machine: `Owned` if this node owns it and
-responds, `Probing` during its ARP probes, `Idle` if this speaker leaves it alone.
+The speaker's control plane process sends the *desired state*: a list of *entries* (`Vip`), each with an
+address and the candidate nodes that may own it.  If two Services share 192.0.2.10 but allow different nodes,
+the address has two entries, and `VipState.entry` is the first that has a working candidate.
 
 A dead node may have had 10,000 VIPs, and ARP requests and gossip's pings must get replies meanwhile.  So each
 call decides about at most `BATCH_SIZE` VIPs, and `tick` continues with the rest.  For the same reason, a
@@ -159,26 +157,22 @@ class Ownership:
             # With more than 50 speakers, omit the peers that were only away.  A restarted speaker gets all
             # records when it joins gossip, and a packet from each owner would only flood it.
             needs_records = change.returned - was_away
-        # Urgent are the VIPs without a responder, and those of nodes that have failed or lost an interface.
-        urgent = self._context.without_responder
-        if change.may_have_lost_vips:
-            urgent = urgent | self._list_vips_of(change.may_have_lost_vips)
-        else:
+        cause = Cause(change.why, returned=frozenset(needs_records))
+        # The VIPs for which this speaker responds come last, because they still work.
+        self._decide_later(self._list_urgent(change.may_have_lost_vips) | self._context.responding, cause)
+        return self._decide_batch(now)
+
+    def _list_urgent(self, failed: AbstractSet[str]) -> dict[str, None]:
+        """Return, as an ordered set, the VIPs without a responder and those of the `failed` nodes."""
+        if not failed:
             # After a partition, hundreds of members return one by one, while thousands of VIPs are queued.
             # Do not queue these again for each member.
             is_queued = self._undecided.keys().__contains__
-            urgent = dict.fromkeys(filterfalse(is_queued, urgent))
-        # The VIPs for which this speaker responds come last, because they still work.
-        cause = Cause(change.why, returned=frozenset(needs_records))
-        self._decide_later(urgent | self._context.responding, cause)
-        return self._decide_batch(now)
-
-    def _list_vips_of(self, nodes: AbstractSet[str]) -> dict[str, None]:
-        """Return the VIPs whose owner or responder is one of these nodes.  It takes 0.3 ms for 5,000 VIPs."""
-        return {
+            return dict.fromkeys(filterfalse(is_queued, self._context.without_responder))
+        return self._context.without_responder | {  # 0.3 ms for 5,000 VIPs
             vip.address: None
             for vip in self._vips.values()
-            if (record := vip.record) is not None and (record.node in nodes or record.speaker in nodes)
+            if (record := vip.record) is not None and (record.node in failed or record.speaker in failed)
         }
 
     def handle_records(
@@ -553,14 +547,13 @@ class Ownership:
             if vip is not None:
                 self._remove(vip, now, effects)
             return
-        # `remember` returns True if the address was never in the desired state, and needs ARP probes.
-        is_new = self._new_addresses.remember(address)
+        needs_arp_probes = self._new_addresses.remember(address)
         if vip is None:
             vip = self._vips[address] = VipState(address, entries, entries[0])
             if (record := self._unknown_vip_records.pop(address, now)) is not None and record != NO_RECORD:
                 vip.set_record(record)
         vip.entries = entries
-        trigger = Trigger.NEW_ADDRESS if is_new else Trigger.CHANGE
+        trigger = Trigger.NEW_ADDRESS if needs_arp_probes else Trigger.CHANGE
         self._advance(vip, Cause("the eligible nodes changed", trigger), now, effects)
 
     def _remove(self, vip: VipState, now: float, effects: list[Effect]) -> None:

@@ -281,7 +281,6 @@ def _resolve_split_brain(vip: VipState, facts: Facts, now: float) -> Decision:
 
 def _wins_partition(vip: VipState, facts: Facts, now: float) -> bool:
     """Return whether this speaker's side of a partition wins against that of the record's responder."""
-    # `written_at`: when this speaker last wrote the record.
     was_owner_before = facts.partitioned_at is not None and vip.written_at < facts.partitioned_at
     if facts.side is Side.ALONE:
         # A lone node wins only against another lone node.  And if no frame has reached it, it has probably
@@ -291,7 +290,6 @@ def _wins_partition(vip: VipState, facts: Facts, now: float) -> bool:
         return True  # the rival had lost all its peers; this speaker need not have noticed that
     if facts.partitioned_at is None:
         return False  # no partition was seen: this speaker's process hung, or the rival stands in for it
-    # `CONVERGENCE_TIME`: the seconds in which gossip notices all returns after a partition.
     if now < vip.reasserted_at + CONVERGENCE_TIME:
         return False  # it has just reasserted; two sides that both count a majority would do so forever
     if facts.side is Side.HALF:
@@ -313,13 +311,11 @@ def _find_turn(vip: VipState, turn: int, now: float) -> float:
 def collect_facts(context: Context, vip: VipState, now: float) -> Facts:
     """Return the facts about a VIP."""
     election, record = context.election, vip.record or NO_RECORD
-    # Services that share the address can have different candidates, so there may be several `vip.entries`.
-    # `vip.entry` is the one whose candidates count, and `network_id` identifies its LAN.
     me, peers, network_id = election.me, election.peers, vip.entry.network_id
     owner_works = peers.can_get_packets(record.node, network_id)
     has_other_responder = record.speaker not in ("", me)  # "" means that there is no responder
     # A starting speaker has no list of members yet, so it must not replace an owner that only seems dead.
-    may_elect = context.has_joined or owner_works  # `has_joined` says only that the start is over
+    may_elect = context.has_joined or owner_works
     facts = Facts(
         me=me,
         has_joined=context.has_joined,
@@ -343,11 +339,15 @@ def collect_facts(context: Context, vip: VipState, now: float) -> Facts:
         _add_election(facts, context, vip, election.find_desired_node(vip))
         if vip.is_responding or (facts.may_start and not facts.responder_runs):
             _add_partition(facts, context, vip, now)
-    # A speaker that has just started waits for records, if another candidate runs that could send one.
-    has_just_started = facts.may_start and now < context.awaits_records_until
-    if has_just_started and any(election.list_able_to_respond(vip.entry, without=me)):
+    if facts.may_start and _may_still_get_record(context, vip, now):
         facts.awaits_records_until = context.awaits_records_until
     return facts
+
+
+def _may_still_get_record(context: Context, vip: VipState, now: float) -> bool:
+    """Return whether this speaker has just started, and another candidate runs that could send a record."""
+    election, has_just_started = context.election, now < context.awaits_records_until
+    return has_just_started and any(election.list_able_to_respond(vip.entry, without=election.me))
 
 
 def _add_election(facts: Facts, context: Context, vip: VipState, desired_node: str | None) -> None:
@@ -389,11 +389,9 @@ def _add_partition(facts: Facts, context: Context, vip: VipState, now: float) ->
         return
     phase = vip.phase
     interfaces = phase.interfaces if isinstance(phase, Responding) else context.select_own_interfaces(vip)
-    # The keys of `abilities` are all known speakers.  `sides.known` counts both sides of the partition.
-    sides = election.history.count_side(election.peers.abilities, rival, interfaces, now)
+    sides = election.count_side(rival, interfaces, now)
     facts.side = sides.side
     facts.is_alone = sides.side is Side.ALONE and sides.known > 2
-    # The *outage* is the last period in which this speaker did not reach the rival.
     if rival is not None and (outage := election.history.find_last_outage(rival, interfaces)).is_recent(now):
         facts.partitioned_at = outage.began
         # Of two speakers, each was alone.

@@ -1,7 +1,7 @@
 """Tracks which speakers and nodes work, and elects the node that should own a VIP.  Does no I/O.
 
 `Ownership` passes each new view of the gossip members to `update`, which says what has changed.  Each
-decision about a VIP then asks `find_desired_node` and `find_responding_candidate`.  No vote is needed:
+decision about a VIP then asks `find_desired_node` and `elect_speaker`.  No vote is needed:
 speakers with the same view get the same result.
 
 For example, 192.0.2.10 has the *candidates* node-1, node-2 and node-3: the nodes that may own it, best first.
@@ -108,17 +108,14 @@ class OwnerElection:
         self.preferred_successors: Mapping[str, str] = {}
         """For some VIPs, the node on which the controller would place them next, such as that of the pods."""
         self.provisional = ProvisionalTakeovers()
-        """The VIPs that this node has taken over, although it may itself be the node that is cut off: no
-        frame has arrived since, or it had no majority.  They go back if the first candidate returns.  The
-        takeovers become final, and leave this set, 0.5 to 3 s after the next frame from the LAN.
-        """
+        """The VIPs that this node has taken over although it may itself be cut off.  They can fail back."""
         self.lan_activity = LanActivity()
         """Shows whether frames still arrive while this speaker reaches no peer."""
         self.peers = PeerView(frozenset({me}) if has_gossip else None)
         self.history = NodeHistory(me)
         """When this speaker lost and regained each node."""
-        self._last_takeover: tuple[str | None, Interfaces] = None, None
-        """The node from which this node last took a VIP over, and the interfaces of that VIP."""
+        self._last_taken_from: str | None = None
+        self._last_takeover_interfaces: Interfaces = None
         self._takeovers_blocked_until = LONG_AGO
         """Infinity while this speaker is alone among over 50; then a time just after its peers' return."""
 
@@ -126,8 +123,7 @@ class OwnerElection:
         """Store a new view of the peers, and return how it differs from the last view."""
         before = self.peers
         none: frozenset[str] = frozenset()
-        # None: gossip is disabled, so nothing ever changes.
-        if before.reachable is None or peers.reachable is None:
+        if before.reachable is None or peers.reachable is None:  # gossip is disabled
             return MembershipChange(none, none, none, none)
         lost, returned = before.reachable - peers.reachable, peers.reachable - before.reachable
         was_away, away = before.away_macs.keys(), peers.away_macs.keys()
@@ -180,15 +176,19 @@ class OwnerElection:
 
     def note_takeover(self, address: str, node: str, interfaces: Interfaces, now: float) -> None:
         """Note that this node takes a VIP over from a node that it does not reach."""
-        self._last_takeover = node, interfaces
+        self._last_taken_from, self._last_takeover_interfaces = node, interfaces
         self.provisional.add(address, now)
 
     def had_majority(self, now: float) -> bool:
         """Return whether this speaker has the majority in the partition that caused its last takeover."""
-        node, interfaces = self._last_takeover
-        # `history` knows when each speaker was lost.  `count_side` compares those that are reached `now` with
-        # those lost together with `node` or later.  Speakers that had failed before count for neither side.
-        return self.history.count_side(self.peers.abilities, node, interfaces, now).side is Side.MAJORITY
+        return (
+            self.count_side(self._last_taken_from, self._last_takeover_interfaces, now).side is Side.MAJORITY
+        )
+
+    def count_side(self, rival: str | None, interfaces: Interfaces, now: float) -> Connectivity:
+        """Count the speakers on this side, and on both sides, of the partition that has cut `rival` off."""
+        known_speakers = self.peers.abilities.keys()
+        return self.history.count_side(known_speakers, rival, interfaces, now)
 
     def has_ability(self, speaker: str, ability: Ability) -> bool:
         """Return whether a speaker advertises a feature flag by gossip.  Older versions lack some flags."""

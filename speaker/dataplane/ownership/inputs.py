@@ -5,14 +5,9 @@
 VIP's state machine.  For example, node-3 sends gratuitous ARP for a VIP that this node owns.  The frame could
 be forged, so this speaker only sends node-3 its record.  The speaker with the lower record then stops.
 
-A VIP's *record* is a versioned value in gossip that names its *owner*, the node that gets the packets, and
-its *responder*, the speaker that replies to ARP for it.  An *ownership query* asks a peer by gossip whether
-it responds for a VIP, before the sender starts (`wants_to_start`) or stops responding.  In a *handover*, a
-running speaker passes a VIP to a peer, its *successor*.  A *legacy speaker* is one of MetalLB, or of an early
-Crier, and keeps no records.  An *untried* address is new, and the controller replaces it if a host has it.
-
-A frame's sender is a known `speaker`, or certainly no speaker (`is_other_host`), or neither, if it may be a
-speaker whose MAC address is unknown.
+The *record* is a versioned value in gossip that says which speaker responds for the VIP.  To hand a VIP over,
+a speaker sends its successor an *ownership query* ("do you respond?").  Before it starts to respond, it sends
+the same query with `wants_to_start` to the *legacy* speakers, whose old release keeps no records.
 """
 
 from __future__ import annotations
@@ -122,17 +117,18 @@ class Inputs:
 
     def _handle_frame_while_probing(self, vip: VipState, frame: ForeignFrame) -> Cause | None:
         sender = frame.sender
-        # Without gossip, no MAC address of a speaker is known.  But then all speakers elect the same owner
-        # for a new VIP, so an unknown sender is no speaker.
+        # An unknown MAC address may be a speaker's.  But without gossip, all speakers elect the same owner
+        # for a new VIP, so the sender must be another host.
         is_foreign_host = sender.is_other_host or (sender.speaker is None and not self._election.has_gossip)
         if not is_foreign_host:
             # A peer is no address conflict.  The records decide which speaker continues.
             return None if frame.probing else Cause("another speaker has it", Trigger.PROBES_ENDED)
         how = "also probes for it" if frame.probing else "has it already"
         why = f"a host that is not a speaker, MAC address {sender.mac}, {how}"
-        is_untried = self._context.is_untried(vip)
-        self._effects.append(ReportEvent("taken" if is_untried else "conflict", vip.address, why, sender.mac))
-        if is_untried or self._context.policy is ConflictPolicy.YIELD:
+        controller_replaces_it = self._context.is_untried(vip)
+        event = "taken" if controller_replaces_it else "conflict"
+        self._effects.append(ReportEvent(event, vip.address, why, sender.mac))
+        if controller_replaces_it or self._context.policy is ConflictPolicy.YIELD:
             return Cause(why, Trigger.ADDRESS_IN_USE)
         why = "another host has the address, but the conflict policy is not yield"
         return Cause(why, Trigger.PROBES_ENDED)

@@ -1,12 +1,10 @@
 """Handles the replies and frames of legacy speakers, and writes ownership records on their behalf.
 
-A VIP's *record* is a versioned value in gossip that names its *owner*, the node that gets the packets, and
-its *responder*, the speaker that replies to ARP for it.  A *legacy speaker* is one of MetalLB, or of an early
-Crier, and keeps no records.  An *ownership query* asks a peer by gossip whether it responds for a VIP;
-MetalLB's speakers ignore it.  In a *handover*, a running speaker passes a VIP to a peer, its *successor*.  If
-a legacy speaker and another both respond, the first by name keeps the VIP.  A returned `Cause` makes the
-caller decide about the VIP again.  `PendingQueries` are repeated at each `NextQuery` timer, and given up at
-their time `until`.
+Speakers gossip a versioned *record* that says who responds for a VIP.  *Legacy* speakers, those of MetalLB
+and of Crier's earliest releases, write none.  Suppose that this speaker hands 192.0.2.10 over to one on
+node-2.  It repeats an *ownership query* ("do you respond?") at each `NextQuery` timer.  An early Crier
+replies.  MetalLB does not, so its gratuitous ARP ends the wait.  This speaker then writes the record for
+node-2, and returns a `Cause`, with which the caller runs the VIP's state machine.
 """
 
 from __future__ import annotations
@@ -65,9 +63,7 @@ class LegacyReplies:
         if isinstance(phase, HandingOver) or isinstance(phase.queries, FinalQueries):
             return
         if not ignores_queries(self._election, speaker):
-            phase.reacted_to_frame_at = (
-                self._now
-            )  # the caller uses it to rate-limit the reactions to such frames
+            phase.reacted_to_frame_at = self._now
             phase.queries = PendingQueries(frozenset({speaker}), self._now + HANDOVER_TIMEOUT / 2)
             self._actions.send_queries(vip, phase.queries)
 

@@ -1,14 +1,11 @@
 """Adapts to legacy speakers, which keep no ownership records: MetalLB's, and early versions of Crier's.
 
-During an update, they share a cluster with this speaker.  `machine.py` calls `adapt_facts` before each
-decision about a VIP, and `adapt_decision` after it.  This speaker writes the records on their behalf.
-Crier's legacy speakers reply to ownership queries (`legacy_replies.py`).  MetalLB's ignore them, so only
-their frames and timeouts show what they do.
+A current speaker that starts to respond to ARP for a VIP says so in a versioned *record* in gossip.  If the
+elected speaker sends none in time, it is the next candidate's *turn*.  So if node-1 runs MetalLB and is
+elected, node-2 would soon respond beside it.  Instead, node-2 writes the record on node-1's behalf.
+`machine.py` calls `adapt_facts` before each decision about a VIP, and `adapt_decision` after it.
 
-A VIP's *record* is a versioned value in gossip that names its *owner*, the node that gets the packets, and
-its *responder*, the speaker that replies to ARP for it.  An *ownership query* asks a peer by gossip whether
-it responds for a VIP.  `decide` elects the responder from `Facts`.  If the elected speaker
-(`elected_speaker`) writes no record in time, it is the next candidate's *turn*.
+Crier's legacy speakers at least reply to an *ownership query* ("do you respond?").  MetalLB's ignore it.
 """
 
 from __future__ import annotations
@@ -81,7 +78,6 @@ def _list_awaited_legacy_speakers(election: OwnerElection, vip: VipState) -> fro
     legacy = frozenset(
         name for name in running if is_legacy(election, name) and not ignores_queries(election, name)
     )
-    # In the phase `Waiting`, the queries are out, and `queries.speakers` have not replied yet.
     return legacy & vip.phase.queries.speakers if isinstance(vip.phase, Waiting) else legacy
 
 

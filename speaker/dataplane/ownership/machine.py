@@ -72,12 +72,10 @@ def advance(context: Context, vip: VipState, cause: Cause, now: float, effects: 
     """Decide about a VIP, change its phase, and append the resulting effects to `effects`."""
     context.decision_count += 1
     election, actions = context.election, Actions(context, now, effects)
-    # `returned`: the peers that have just become reachable again.
-    was_owned, returned = isinstance(vip.phase, Owned), cause.returned
+    was_owned, returned_peers = isinstance(vip.phase, Owned), cause.returned
     # Services that share the address may differ in their candidate nodes; choose whose candidates count.
     vip.entry = election.choose_entry(vip.entries)
     for _ in range(MAX_STEPS):
-        # The *facts* are the record and which speakers run.  `adapt_*` correct for legacy speakers.
         facts = legacy_speakers.adapt_facts(election, vip, collect_facts(context, vip, now), now)
         decision = decide(vip, facts, cause, now)
         decision = legacy_speakers.adapt_decision(election, vip, facts, cause, decision, now)
@@ -92,19 +90,18 @@ def advance(context: Context, vip: VipState, cause: Cause, now: float, effects: 
             break
         # The next step keeps the text for the log, but must not handle the event's trigger again.
         cause = Cause(cause.why)
-    # Send the record regularly to the peer that must act next, if there is one.
     context.retransmitter.set_peer_to_remind(vip.address, _find_peer_to_remind(context, vip, facts), now)
     _include(context.responding, vip.address, vip.is_responding)
     _include(context.without_responder, vip.address, not (vip.is_responding or facts.responder_runs))
     # Returned peers may lack the record.  If one has responded meanwhile, gratuitous ARP wins the clients.
-    if returned and vip.is_responding:
-        effects += [SendRecord(vip.address, name) for name in sorted(returned)]
-        if was_owned and _may_have_responded(context, vip, returned):
+    if returned_peers and vip.is_responding:
+        effects += [SendRecord(vip.address, name) for name in sorted(returned_peers)]
+        if was_owned and _may_have_responded(context, vip, returned_peers):
             context.schedule_gratuitous(vip, now)
 
 
 def remove(context: Context, vip: VipState, now: float, effects: list[Effect]) -> None:
-    """Stop responding for a VIP that has left the *desired state*, the list of VIPs to announce."""
+    """Stop responding for a VIP that the control plane no longer lists."""
     context.decision_count += 1
     context.retransmitter.stop(vip.address)
     context.responding.pop(vip.address, None)
@@ -407,10 +404,10 @@ def _is_lone_owner(step: Step) -> bool:
 class Row(NamedTuple):
     """A transition: in one of `phases`, one of `results` leads to `next_phase`, and runs `actions`.
 
-    The less obvious results: FOLLOW, a peer responds; AWAIT_TURN, a peer should, and gets more time;
-    STAY_OUT, this speaker must not; AWAIT_RECORD, it should, but a peer's record may be on its way; RELEASE,
-    write a record without a responder; ASSIGN, write it for a peer; REASSERT, outbid the record of a second
-    responder with a higher version; YIELD, leave the address to another host.
+    FOLLOW         a peer responds                        STAY_OUT   this speaker must not respond
+    AWAIT_TURN     a peer should, and gets more time      YIELD      another host keeps the address
+    AWAIT_RECORD   a peer's record may be on its way      ASSIGN     write the record for a peer
+    REASSERT       outbid a second responder's record     RELEASE    write a record without a responder
     """
 
     phases: tuple[type[Phase], ...]

@@ -108,5 +108,4 @@ class NodeHistory:
         other_side = sum(
             outage.ended < NEVER or outage.began >= began - CONVERGENCE_TIME for outage in missed
         )
-        # The nodes reached, and all nodes of both sides.
-        return Connectivity(own_side, own_side + other_side + (rival is not None))
+        return Connectivity(reached=own_side, known=own_side + other_side + (rival is not None))

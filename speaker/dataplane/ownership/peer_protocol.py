@@ -1,13 +1,11 @@
 """The protocol between speakers: exchanges ownership records and ownership queries by gossip.  Does no I/O.
 
-It passes the peers' messages to `Ownership`, which decides who responds to ARP for each VIP, and turns the
-effects of `Ownership` into messages.
-
-A VIP's *record* is a versioned value in gossip that names its *owner*, the node that gets the packets, and
-its *responder*, the speaker that replies to ARP for it.  An *ownership query* asks a peer by gossip whether
-it responds for a VIP.  A node is *away* if it works while its speaker is down.  A *push/pull* is gossip's
-exchange of the full state over TCP.  An *effect* is an instruction for I/O.  `peers.view` is a snapshot of
-the peers' states, which `refresh` builds anew.
+`Ownership` decides who responds to ARP for each VIP.  This module passes it the peers' messages, and turns
+its *effects*, which are instructions for I/O, into messages.  For example, node-1 hands 192.0.2.10 over to
+node-2.  It sends an `OwnershipQuery` ("do you respond?").  node-2 starts to respond, and sends all peers
+`Records` with a higher version that names node-2.  A new speaker gets all records in a push/pull,
+memberlist's exchange of the full state over TCP.  `Records` also lists the owners that are *away*: they work,
+but their speaker is down.
 """
 
 from __future__ import annotations
@@ -103,17 +101,8 @@ class PeerProtocol:
                 effects = self._handle_away_nodes(message, now) if message.away else []
                 # The Unix time limits the versions, so that absurd ones are rejected.
                 return effects + self._handle_records(ungroup_records(groups, unix_time), sender or None, now)
-            case messages.OwnershipQuery(number, sender, addresses, wants_to_start):
-                vips = self._to_texts(addresses)
-                confirmed, effects = self._ownership.handle_query(
-                    vips, sender, now, wants_to_start=wants_to_start
-                )
-                # None: this speaker has just started, and sends no reply, because it may not know the owners.
-                if confirmed is not None:
-                    effects.append(
-                        _send([sender], messages.OwnershipReply(number, tuple(map(ip_to_bytes, confirmed))))
-                    )
-                return effects
+            case messages.OwnershipQuery():
+                return self._handle_query(message, now)
             case messages.OwnershipReply():
                 return self._handle_reply(message, now)
             # A peer has found that this away node's VIPs get no ARP replies, so the node loses them.
@@ -127,6 +116,15 @@ class PeerProtocol:
             case messages.VipRepliesArrive(address):
                 return [NoteVipReply(vip) for vip in self._to_texts([address])]
         return []
+
+    def _handle_query(self, query: messages.OwnershipQuery, now: float) -> list[Effect]:
+        confirmed, effects = self._ownership.handle_query(
+            self._to_texts(query.addresses), query.sender, now, wants_to_start=query.wants_to_start
+        )
+        if confirmed is None:
+            return effects  # this speaker has just started, and may not know the owners yet
+        reply = messages.OwnershipReply(query.number, tuple(map(ip_to_bytes, confirmed)))
+        return [*effects, _send([query.sender], reply)]
 
     def _handle_reply(self, reply: messages.OwnershipReply, now: float) -> list[Effect]:
         # A repeated or late reply may describe a state that is over, and could stop this speaker needlessly.
@@ -187,7 +185,6 @@ class PeerProtocol:
 
     def route_effects(self, effects: Sequence[Effect], now: float) -> Iterator[Effect]:
         """Yield the local effects first, and then the gossip messages, each of which covers many VIPs."""
-        # The VIPs to query, by peer and by whether this speaker wants to start responding or to stop.
         # `Ownership` works in small batches, so one datagram is enough for each list.
         queries: dict[tuple[str, bool], list[bytes]] = {}
         # The records by receiver.  None means all peers but MetalLB's and old ones, which keep no records.
@@ -195,10 +192,9 @@ class PeerProtocol:
         encoded_messages: list[Effect] = []
         for effect in effects:
             match effect:
-                case QuerySuccessor(address, speaker):
-                    queries.setdefault((speaker, False), []).append(ip_to_bytes(address))
-                case QueryPredecessor(address, speaker):
-                    queries.setdefault((speaker, True), []).append(ip_to_bytes(address))
+                case QuerySuccessor(address, speaker) | QueryPredecessor(address, speaker):
+                    wants_to_start = isinstance(effect, QueryPredecessor)
+                    queries.setdefault((speaker, wants_to_start), []).append(ip_to_bytes(address))
                 case SendRecord(address, speaker):
                     record = self._ownership.record(address)
                     records_to_send.setdefault(speaker, {})[ip_to_bytes(address)] = record

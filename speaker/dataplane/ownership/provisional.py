@@ -11,6 +11,7 @@ The data plane calls `add` for each takeover, and then `handle_frame_count` at e
 
 from __future__ import annotations
 
+from enum import Enum, auto
 from typing import Final
 
 INTERVAL: Final = 0.05
@@ -28,40 +29,37 @@ def find_reading_interval(silence: float) -> float:
     return min(max(silence / 8, INTERVAL), MAX_INTERVAL)
 
 
+class _State(Enum):
+    IDLE = auto()
+    AWAITING_FRAME = auto()
+    """The counter is read again and again, until it grows."""
+    AWAITING_OWNER = auto()
+    """The first frame may have been the end of a partition, so the former owner gets time to return."""
+
+
 class ProvisionalTakeovers:
-    """The set of VIPs whose takeover is provisional.  It follows the counter of received frames.
-
-    All recent takeovers share one state:
-
-        idle      `due_at` is infinity, and the set is empty.  `add` leads to "silent".
-        silent    The counter is read again and again.  When it grows, "waiting" follows if there is doubt,
-                  and otherwise "idle": the takeovers are final.
-        waiting   `_has_received` is True.  The next reading, after `MIN_WAIT` to `MAX_WAIT`, leads to "idle".
-                  `add` leads back to "silent".
-
-    There is doubt (`_is_doubtful`) once a reading has shown no new frame, or was made without a majority.
-    Only then do the takeovers count as provisional.
-    """
+    """The set of VIPs whose takeover is provisional.  All recent takeovers share one `_State`."""
 
     def __init__(self) -> None:
         self.due_at = float("inf")
         """The time at which to call `handle_frame_count`."""
         self._addresses: set[str] = set()
-        self._since = 0.0
-        """The time of the takeover that has started the state "silent"."""
+        self._state = _State.IDLE
+        self._silent_since = 0.0
         self._frames: int | None = None
         """The last reading of the counter; None before the first reading after a takeover."""
-        self._is_doubtful = self._has_received = False
+        self._may_be_cut_off = False
 
     def __contains__(self, address: str) -> bool:
-        return self._is_doubtful and address in self._addresses
+        return self._may_be_cut_off and address in self._addresses
 
     def add(self, address: str, now: float) -> None:
         """Note a takeover, and start to watch the frame counter."""
         self._addresses.add(address)
         # If the readings of an earlier takeover still show silence, they count for this one, too.
-        if self._frames is None or self._has_received:
-            self.due_at, self._since, self._frames, self._has_received = now, now, None, False
+        if self._state is not _State.AWAITING_FRAME or self._frames is None:
+            self._state, self._frames = _State.AWAITING_FRAME, None
+            self.due_at = self._silent_since = now
 
     def handle_frame_count(self, frames: int, now: float, *, has_majority: bool) -> None:
         """Handle a reading of the number of frames that this node has received from the LAN.
@@ -70,16 +68,12 @@ class ProvisionalTakeovers:
         Without a majority, it may be on the small side of a partition, even if frames arrive.
         """
         is_first_reading, is_unchanged = self._frames is None, frames == self._frames
-        self._frames, silence = frames, now - self._since
-        if is_unchanged or not has_majority:
-            self._is_doubtful = True
-        if not self._has_received and (is_first_reading or is_unchanged):
-            # Still silent, or the first reading, which has nothing to compare with.
+        self._frames, silence = frames, now - self._silent_since
+        self._may_be_cut_off |= is_unchanged or not has_majority
+        if self._state is _State.AWAITING_FRAME and (is_first_reading or is_unchanged):
             self.due_at = now + find_reading_interval(silence)
-        elif not self._has_received and self._is_doubtful:
-            # The first frame after a doubt may be the end of a partition.  Give the owner time to return.
-            self.due_at, self._has_received = now + min(max(silence, MIN_WAIT), MAX_WAIT), True
-        else:
-            # There was no doubt, or the wait is over: the takeovers are final.
+        elif self._state is _State.AWAITING_FRAME and self._may_be_cut_off:
+            self._state, self.due_at = _State.AWAITING_OWNER, now + min(max(silence, MIN_WAIT), MAX_WAIT)
+        else:  # the takeovers are final
             self._addresses.clear()
-            self.due_at, self._frames, self._is_doubtful = float("inf"), None, False
+            self._state, self.due_at, self._may_be_cut_off = _State.IDLE, float("inf"), False

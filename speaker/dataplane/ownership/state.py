@@ -3,11 +3,10 @@
 Entering a phase creates a new object and stops all timers of the VIP.  So no phase sees values of an earlier
 phase.
 
-A VIP's *record* is a versioned value in gossip that names its *owner*, the node that gets the packets, and
-its *responder*, the speaker that replies to ARP for it.  A VIP's *candidates* are the nodes that may own it,
-best first.  An *ownership query* asks a peer by gossip whether it responds for a VIP.  In a *handover*, a
-running speaker passes a VIP to a peer, its *successor*.  A node is *away* if it works while its speaker is
-down.  A *legacy speaker* is one of MetalLB, or of an early Crier, and keeps no records.
+For example, 192.0.2.10 is new, and node-1 is the first of its candidate nodes.  There it goes from `Idle`
+through `Probing` to `Owned`, and the speaker gossips a versioned `Record`: node-1 is the *owner*, which gets
+the packets, and the *responder*, which replies to ARP.  When the VIP must move to node-2, the phase becomes
+`HandingOver`.  node-1 sends *ownership queries* ("do you respond?") until node-2's record arrives.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ IDLE: Final = Idle()
 
 class Waiting(Struct):
     """This speaker has just started, or no record names an owner.  It waits for a record, and queries the
-    legacy speakers, which send none.
+    *legacy* speakers (MetalLB's, and Crier's earliest), which send none.
     """
 
     queries: PendingQueries
@@ -76,7 +75,7 @@ class Owned(Responding):
 
 @dataclass(slots=True, kw_only=True)
 class StandingIn(Responding):
-    """The owner's speaker is away.  This speaker responds with the owner's MAC address (proxy ARP)."""
+    """The owner is *away*: it works, but its speaker is down.  This speaker does proxy ARP for it."""
 
     node: str
 
