@@ -3,26 +3,18 @@
 It connects `Peers` (which nodes work), `Ownership` (which speaker responds for a VIP) and `SelfChecks` (who
 really replies).  `dataplane.py` drives it with sockets and the clock, and the tests with a virtual LAN.
 
-A method that returns `Effects` is a generator, and does nothing until the driver iterates over it.  The
-driver performs each effect before it takes the next one.  So the gratuitous ARP of a failover leaves before
-the core does its bookkeeping.  After each input, the driver must read `next_deadline` again.
+A method that returns `Effects` is a generator of instructions for I/O.  The driver performs each before it
+takes the next, so the gratuitous ARP of a failover leaves before the core does its bookkeeping.  At a
+`CHECKPOINT` it lets other tasks run, and at a `Snapshot` it reports that part of the state to the control
+plane, the speaker's other process.  After each input, the driver must read `next_deadline` again.
 
 When a node dies, `handle_gossip_event` only notes that, and makes `tick` due.  There, `_apply_member_changes`
 lets `Ownership` decide about the first batch of VIPs.  `_emit` yields `StartResponding` and
 `AnnounceTakeover`, which queues the gratuitous ARP, for each VIP that this node takes.  Then
 `Command.FLUSH_GRATUITOUS` sends the queued frames.  Further ticks handle the remaining batches.
 
-Terms:
-- An *effect* is an instruction for I/O.  A *checkpoint* lets other tasks run, and a `Snapshot` sends a part
-  of the state to the control plane.
-- The *desired state* is the list of VIPs that the speaker's control plane process sends.  Its *generation* is
-  its serial number.
-- A VIP's *record* is a versioned value in gossip that names its owner.  `Ownership` decides with the records.
-- A node is *away* if it works while its speaker is down; a peer then *stands in* for it with proxy ARP.  *ARP
-  pings* to the node's own addresses show whether it works.
-- A *self-check* is an ARP request for a VIP, which shows who really replies.
-- The *metadata* is what this speaker tells all peers about its node, such as failed interfaces.
-- The *BPF program* keeps connections alive when a VIP moves, by forwarding their packets to the old node.
+If only the node's speaker has died, its kernel still replies to *ARP pings* for the node's own addresses.
+Such a node is *away*: it keeps its VIPs, and a peer stands in for its speaker with proxy ARP.
 """
 
 from __future__ import annotations
@@ -136,7 +128,7 @@ class DataPlaneCore:
         self._pinged_nodes: frozenset[bytes] = frozenset()
         """The IP addresses of other nodes whose ARP replies the packet filter lets through."""
         self._next_generation = 0
-        """The generation of the desired state that is being applied."""
+        """The serial number of the desired state, the control plane's list of VIPs, that is being applied."""
         self._reported_decisions = 0
         """`Ownership.decision_count` when a snapshot of the VIPs was last requested."""
         self._reported_joined = not self._has_gossip
@@ -178,7 +170,7 @@ class DataPlaneCore:
         yield from self._apply_member_changes(now)
 
     def _run_self_checks(self, now: float) -> Effects:
-        """Evaluate the replies to the last round of self-checks, and send the next round."""
+        """Evaluate who has replied to the last ARP requests for VIPs, and send the next ones."""
         if effects := self.self_checks.evaluate(now):
             yield from self._emit(effects, now)
             yield from self._publish_metadata(now)
@@ -229,7 +221,6 @@ class DataPlaneCore:
         yield from self._apply_vips(state, clock)
         self.own.network_ids = [state.network_ids]
         yield from self._publish_metadata(clock())
-        # `claimed`: VIPs that another node reports as its own addresses.  See who really replies.
         self.self_checks.check_vips_that_nodes_list_as_own(state.claimed, clock())
         if self._has_gossip and self.peers.leaving != state.leaving:
             self.peers.leaving = state.leaving
@@ -269,7 +260,7 @@ class DataPlaneCore:
         yield from self._publish_metadata(now)
 
     def set_bpf_program(self, state: ConnectionRules, now: float) -> Effects:
-        """Publish the BPF program's state.  If the speaker has only waited for it, start to respond."""
+        """Publish the state of connection persistence's BPF program.  A starting speaker waits for it."""
         self.own.bpf_program = state
         yield from self._publish_metadata(now)
         if self.own.knows_members and state.ready:
@@ -331,7 +322,7 @@ class DataPlaneCore:
             yield from self._ping_nodes(now)
 
     def merge_state(self, state: bytes, clock: Callable[[], float], unix_time: float) -> Effects:
-        """Handle the records of a push/pull.  Yields checkpoints.  Raises BadPeerMessage."""
+        """Handle a peer's full list of the VIPs' owners.  Yields checkpoints.  Raises BadPeerMessage."""
         yield from self._reply_to_pending()
         for effects in self.peer_protocol.merge_state(state, clock, unix_time):
             yield from self._emit(effects, clock())
@@ -384,6 +375,7 @@ class DataPlaneCore:
     # ---------------------------------------------------------------------------------- consequences
 
     def _publish_metadata(self, now: float) -> Effects:
+        """Tell all peers by gossip if this node's state has changed, such as its failed interfaces."""
         if not self._has_gossip:
             return
         metadata = msgspec.structs.replace(
@@ -430,7 +422,6 @@ class DataPlaneCore:
                 case SendGossip():
                     yield Command.FLUSH_GRATUITOUS
                     yield effect
-                # These two carry a peer's self-check result: it got no reply for the VIP, or it got one.
                 case CheckVipReplies(address, speaker):
                     yield from self.self_checks.handle_peer_got_no_reply(address, speaker, now)
                 case NoteVipReply(address):

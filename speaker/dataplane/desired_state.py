@@ -1,14 +1,11 @@
 """Decodes and checks the *desired state*: the list of VIPs that the control plane sends to the data plane.
 
-Each VIP has *candidates*, the nodes that may own it, in order of preference.  To keep the message small, most
-VIPs name only a *group* of nodes, and the data plane ranks these by MetalLB's hash.
+Each *entry* (`Vip`) has an address and its *candidates*, the nodes that may own it, best first.  To keep the
+message small, most entries only say "192.0.2.10, group 0".  Group 0 lists its nodes once, in *tiers* of equal
+preference, and the decoder sorts each tier by MetalLB's hash of node and address.
 
 The decoder works in batches, so that the event loop is never blocked.  It does not decode an unchanged entry
 again, unless a node has changed.
-
-An *entry* is one `Vip` of the message; an address has several if Services with different candidates share it.
-A *network ID* is a hash of the interfaces and subnets that a VIP uses, so it identifies the VIP's LAN.  A
-*tier* is a set of equally preferred candidates.
 """
 
 from __future__ import annotations
@@ -44,7 +41,7 @@ MAX_CANDIDATES: Final = 16384
 MAX_NAME: Final = 255
 
 VipsByNetwork: TypeAlias = dict[int, dict[int, Vip]]
-"""For each network ID, one example VIP of each IP version, by the address length in bytes."""
+"""For the ID of each LAN, one example VIP of each IP version, by the address length in bytes."""
 
 
 class _Entry(NamedTuple):
@@ -172,9 +169,8 @@ class DesiredStateDecoder:
         for number, encoded in enumerate(chain(message.vips, message.grouped.vips), 1):
             key = bytes(encoded)
             entry = self._entry_cache.get(key)
-            # The first entries bring their own lists of candidates.  The remaining ones name a group, and
-            # need new candidates if the nodes or groups have changed.
-            if number <= len(message.vips):
+            has_own_candidates = number <= len(message.vips)
+            if has_own_candidates:
                 entry = entry or _check(decode_vip(encoded))
             elif entry is None or not has_same_nodes:
                 entry = _decode_grouped(encoded, cluster, entry, nodes, new_nodes)

@@ -322,17 +322,19 @@ class Layer2Driver:
                 working, routed = ipv4 if subnet.size == IPV4 else ipv6, self._find_route(subnet)
                 order = sorted(names, key=lambda name: (name not in working, name != routed))
                 interfaces[subnet] = tuple(order)
-        # A subnet with VIPs stays lost, with its former interfaces, until an interface is in it again.
-        lost = {subnet: names for subnet, names in self.subnets.lost.items() if subnet not in interfaces}
-        newly_lost = find_lost(self.subnets.interfaces, interfaces)
-        lost |= {subnet: names for subnet, names in newly_lost.items() if subnet in self.vip_subnets}
         return Subnets(
             interfaces,
             working=frozenset(ipv4 | ipv6),
             without_ipv6=frozenset(ipv4 - ipv6),
             links=frozenset(link.name for link in links),
-            lost=lost,
+            lost=self._find_lost_subnets(interfaces),
         )
+
+    def _find_lost_subnets(self, present: Mapping[Subnet, tuple[str, ...]]) -> dict[Subnet, tuple[str, ...]]:
+        """Return the subnets with VIPs that this node is no longer in, each with its former interfaces."""
+        lost = {subnet: names for subnet, names in self.subnets.lost.items() if subnet not in present}
+        newly_lost = find_lost(self.subnets.interfaces, present)
+        return lost | {subnet: names for subnet, names in newly_lost.items() if subnet in self.vip_subnets}
 
     def _find_route(self, subnet: Subnet) -> str:
         """Return the interface through which the kernel sends packets to a subnet; "" if it has no route."""

@@ -10,10 +10,8 @@ and it then pings them itself.
 
 If the kernel stops replying, the node loses its VIPs until its speaker runs again.  New ARP replies are not
 enough, because a machine that boots replies to ARP long before it forwards packets.  A host that forges the
-replies can delay a failover, but at most for the stand-in time.
-
-A *stand-in* is the speaker that does proxy ARP for an away node's VIPs, at most for the *stand-in time*.  A
-node's *watchers* are the few peers that ping its speaker in gossip, and its *successors* would take its VIPs.
+replies can delay a failover, but at most for the *stand-in time*: the longest time for which a peer, the
+*stand-in*, does proxy ARP for the node's VIPs.
 
 Each node has one state:
 
@@ -52,7 +50,8 @@ MAX_EARLY_PINGS: Final = 25
 MAX_PINGERS: Final = 32
 """Number of speakers that may all ping one node at the full rate.  In a larger cluster, only the stand-ins
 do.  The other speakers ping less often, so that together they send as many pings as 32 would.  A node that is
-only suspected is then pinged by its watchers and successors alone.
+only suspected is then pinged only by its *watchers*, the few peers that ping its speaker in gossip, and by
+the nodes that would take its VIPs.
 """
 AWAY_REPORT_TTL: Final = 1.0
 """Seconds for which a peer's report that a node is away counts."""
@@ -247,7 +246,6 @@ class AwayNodes:
         self._unsettled_peers: dict[str, Peer] = {}
         """The peers for which `Peer.needs_each_update` holds."""
         self._running_speakers = frozenset({me})
-        """The speakers that run."""
 
     # -- results -------------------------------------------------------------------------------------------
 
@@ -259,9 +257,8 @@ class AwayNodes:
         node is away or has failed.
         """
         waiting = {name for name, state in self._pinged.items() if not state.pinger.is_conclusive}
-        return (
-            self._running_speakers if waiting <= self._running_speakers else self._running_speakers | waiting
-        )
+        reached = self._running_speakers
+        return reached if waiting <= reached else reached | waiting  # avoids copying 1,000 names
 
     @property
     def macs_by_away_node(self) -> Mapping[str, Mapping[str, bytes]]:
@@ -337,7 +334,6 @@ class AwayNodes:
             self._unsettled_peers.pop(peer.name, None)
 
     def _update_running_speakers(self, changed: Mapping[str, Peer]) -> None:
-        """Note which speakers run."""
         running = {name for name, peer in changed.items() if peer.reachable}
         returned = running - self._running_speakers
         lost = self._running_speakers.intersection(changed) - running
@@ -455,8 +451,8 @@ class AwayNodes:
         """Choose the state of a node whose speaker gossip reaches."""
         node.had_second_chance = False
         state = node.state
-        # In this first case, gossip has no doubt about the speaker.  In the others, it suspects the speaker.
-        if node.peer is not None and not node.peer.suspected:
+        is_trusted_by_gossip = node.peer is not None and not node.peer.suspected
+        if is_trusted_by_gossip:
             # A watcher notices a silence before gossip does, so the ARP pings that it has requested go on.
             if not isinstance(state, _Suspected):
                 self._enter(node, _Running())

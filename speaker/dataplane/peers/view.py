@@ -3,10 +3,9 @@
 An event only marks a member as changed.  `Peers.refresh` then reads only the changed members.  So many events
 cause one decision, and an event costs nearly the same in a cluster of any size.
 
-An *ARP ping* is a request for a node's own address.  A node is *away* if its kernel replies while its speaker
-is down; it keeps its VIPs then.  *Abilities* are the feature flags in a speaker's gossip metadata, and
-*ownership records* say which node has each VIP.  A *network ID* is a hash of the interfaces and subnets that
-a VIP uses, so it identifies the VIP's LAN.
+For example, gossip loses node-2's speaker, and this node sends ARP requests (*ARP pings*) for node-2's own
+address.  If its kernel replies, the view lists node-2 as *away*, and it keeps its VIPs.  The view also has
+each speaker's gossip metadata: its feature flags (`Ability`), and the IDs of the LANs on which it has faults.
 """
 
 from __future__ import annotations
@@ -46,7 +45,7 @@ class PeerView(Availability):
     abilities: Mapping[str, Ability] = field(default_factory=dict)
     """The abilities of all of Crier's speakers that gossip knows, including those that failed recently."""
     record_keepers: AbstractSet[str] = frozenset()
-    """The peers that keep ownership records, including peers that hang or are cut off at the moment."""
+    """The peers that must be told each VIP's new owner, even if they hang or are cut off at the moment."""
     leaving: AbstractSet[str] = frozenset()
     """The nodes that are cordoned, not ready or being deleted."""
     members: Mapping[str, Node] = field(default_factory=dict)
@@ -76,7 +75,7 @@ class Peers:
         """
         self._me, self._look_up, self._balances = me, look_up, balances
         self.away_nodes = AwayNodes(me, stand_in_time)
-        self.view = PeerView(frozenset({me}))  # `reachable`: the nodes whose speakers run
+        self.view = PeerView(reachable=frozenset({me}))
         self.is_outdated = False
         """True if `refresh` must be called soon."""
         self.leaving: AbstractSet[str] = frozenset()
@@ -107,9 +106,8 @@ class Peers:
         self._networks_without_interface: dict[str, tuple[int, ...]] = {}
         """Those for which it lacks the interfaces that the L2Advertisements name."""
         self._with_outdated_shares: AbstractSet[str] = frozenset()
-        """With `--balance`, a VIP's owner gives a *share* of the new connections to each of some nodes.  Only
-        its speaker can update the shares, so an away node goes on forwarding to a node that fails meanwhile.
-        These are the away nodes to which that has happened.  They lose their VIPs.
+        """With `--balance`, node-1 passes a share of its VIP's new connections to node-2.  If node-2 fails
+        while node-1 is away, no speaker ends that.  So node-1 enters this set, and loses its VIPs.
         """
 
     def mark_member_changed(self, name: str) -> None:
@@ -231,6 +229,13 @@ class Peers:
         targets = reversed(self.away_nodes.list_own_addresses(name))
         return {interface: each.mac for each in targets if (interface := self.find_interface(each.address))}
 
+    def _update_macs(self, away: Mapping[str, Mapping[str, bytes]]) -> None:
+        """Keep the MAC addresses of members and of away nodes, which gossip may not know (any more)."""
+        for name in self._macs.keys() - self._members.keys() - away.keys():
+            del self._macs[name]
+        for name, macs in away.items():
+            self._macs.setdefault(name, MemberMacs(name, "", tuple(macs.values())))
+
     def _make_view(self) -> PeerView:
         running, self._replying_macs = self.away_nodes.running_speakers, self.away_nodes.macs_by_away_node
         away = {name: {**self._assume_macs(name), **macs} for name, macs in self._replying_macs.items()}
@@ -241,12 +246,7 @@ class Peers:
             # split brain.  `ALL_BUT` alone in the set means that no interface works in any network.
             unable[self._me] = frozenset({ALL_BUT})
         without_kube_proxy = self._find_without_kube_proxy()
-        # Gossip removes a dead member after some time, but its node may keep its VIPs for longer.  A speaker
-        # that has just started has never seen this member.
-        for name in self._macs.keys() - self._members.keys() - away.keys():
-            del self._macs[name]
-        for name, macs in away.items():
-            self._macs.setdefault(name, MemberMacs(name, "", tuple(macs.values())))
+        self._update_macs(away)
         return PeerView(
             reachable=running,
             unable=unable,

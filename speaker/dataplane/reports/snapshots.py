@@ -122,13 +122,10 @@ class VipReport:
         address = ip_to_bytes(vip.address)
         interfaces = self._layer2.list_responding_interfaces(address) if vip.is_responding else ()
         counters = self._layer2.counters.get(address)
-        monitor: VipMonitor | None = self._monitor
-        if self._monitor.blames_former_owner(vip.address, vip.owner):
-            monitor = None  # omit a fault from before the VIP moved, or users would blame the new owner
-        answered_by, anomaly = (
-            monitor.last_repliers_and_fault(vip.address) if monitor is not None else ((), "")
-        )
-        answered_at = monitor.evaluated_at(vip.address) if monitor is not None else None
+        # Omit a fault from before the VIP moved, or users would blame the new owner.
+        is_outdated = self._monitor.blames_former_owner(vip.address, vip.owner)
+        answered_by, anomaly = ((), "") if is_outdated else self._monitor.last_repliers_and_fault(vip.address)
+        answered_at = None if is_outdated else self._monitor.evaluated_at(vip.address)
         return VipStatus(
             address=vip.address,
             owner=vip.owner,
@@ -143,7 +140,7 @@ class VipReport:
             answered_at=0.0 if answered_at is None else round(self._epoch + answered_at, 1),
             anomaly=anomaly,
             # True if the self-check got no reply, but no other node replies on this LAN either.
-            is_isolated=monitor is not None and monitor.is_isolated(vip.address),
+            is_isolated=not is_outdated and self._monitor.is_isolated(vip.address),
             # The owner, if its speaker is down and this speaker does proxy ARP for it.
             stand_in_for=vip.stand_in_for or "",
             announces=self._announced_services(vip),
@@ -282,13 +279,12 @@ class StatusReports:
 
     async def _vips(self) -> VipChanges | EncodedVipStatuses:
         """Return the VIPs whose state may have changed; all VIPs if many have, or if the list is short."""
-        # This is the set itself, so `clear` marks its VIPs as reported.
-        decided = self._ownership.unreported_vips
+        changed = self._ownership.unreported_vips
         total = len(self._ownership.addresses())
-        if self._needs_all_vips or not is_worth_sending_changes(len(decided), total):
+        if self._needs_all_vips or not is_worth_sending_changes(len(changed), total):
             return await self._all_vips()
-        changes = self._vip_report.make_changes(decided, self._own.generation)
-        decided.clear()
+        changes = self._vip_report.make_changes(changed, self._own.generation)
+        self._ownership.unreported_vips.clear()
         return changes
 
     async def _all_vips(self) -> EncodedVipStatuses:

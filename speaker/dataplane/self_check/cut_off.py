@@ -27,7 +27,12 @@ from msgspec import Struct
 from crier.ops.hold_down import HoldDown
 from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.peers.metadata import MAX_FAULTY_NETWORKS
-from speaker.dataplane.self_check.lost_replies import MAX_PEERS_CONSULTED, SUSPICION_TIMEOUT, may_give_up
+from speaker.dataplane.self_check.lost_replies import (
+    MAX_PEERS_CONSULTED,
+    SUSPICION_TIMEOUT,
+    can_show_lan_fault,
+    may_give_up,
+)
 from speaker.dataplane.self_check.monitor import VipMonitor
 
 EVIDENCE_TIME: Final = 3.0
@@ -83,9 +88,7 @@ class CutOffTest:
         forever.
         """
         self._retests: dict[int, _Retest] = {}
-        """The running retest for each network from which this node is cut off.  So its keys are the list of
-        these networks.
-        """
+        """The networks from which this node is cut off, each with the running test for its return."""
         self._hold_downs: dict[int, HoldDown] = {}
         """`is_down` ends with one successful retest, or with several if the fault has returned soon."""
         self._requesters: dict[str, dict[str, float]] = {}
@@ -107,19 +110,13 @@ class CutOffTest:
         `speakers`: the running speakers.
         """
         vip = self._ownership.vip_state(address)
-        # Without `tiers`, the speakers elect owners by MetalLB's hash alone, and giving up would move no VIP.
-        # Without `in_subnet`, the nodes do not share the VIP's subnet, so a missing reply proves nothing.
-        if vip is None or not (vip.entry.tiers and vip.entry.in_subnet):
+        if vip is None or not can_show_lan_fault(vip):
             return {}
         network_id = vip.entry.network_id
         if network_id in self._retests or now < self._quiet_until.get(network_id, now):
             return {}
         if not self._ownership.peers.has_interface(self._ownership.me, network_id):
-            # This node's interface is down, which explains the missing replies and has already moved its
-            # VIPs.  A node that is cut off returns only after successful retests.  That would delay its
-            # return when the carrier is back, so begin no suspicion.
-            return {}
-        # `SUSPICION_TIMEOUT` is the time within which the evidence must be complete.
+            return {}  # its VIPs have moved already, and retests would delay its return after a link flap
         self._quiet_until[network_id] = now + SUSPICION_TIMEOUT
         vip_by_owner = self._ownership.pick_vip_per_owner(network_id)
         own_vip = vip_by_owner.pop(self._ownership.me, None)
@@ -167,15 +164,12 @@ class CutOffTest:
         retested = [self._test_again(network_id, now) for network_id in tuple(self._retests)]
         changes = [change for change in retested if change is not None]
         for network_id, suspicion in tuple(self._suspicions.items()):
-            # Gossip metadata is limited to 512 bytes, so it lists at most `MAX_FAULTY_NETWORKS` such
-            # networks.
-            has_room = len(self._retests) < MAX_FAULTY_NETWORKS
-            # `may_give_up`: more than half of the speakers would still serve this LAN.
-            is_allowed = has_room and may_give_up(self._ownership.me, network_id, speakers, given_up_by_node)
+            metadata_has_room = len(self._retests) < MAX_FAULTY_NETWORKS
+            majority_remains = may_give_up(self._ownership.me, network_id, speakers, given_up_by_node)
             other_vip_replies = self._find_replying_vip(suspicion.comparison_vips, suspicion.since) != ""
             if other_vip_replies or now >= suspicion.since + SUSPICION_TIMEOUT:
                 del self._suspicions[network_id]
-            elif is_allowed and _is_proven(suspicion, now):
+            elif metadata_has_room and majority_remains and _is_proven(suspicion, now):
                 del self._suspicions[network_id]
                 self._retests[network_id] = _Retest(now)
                 self._hold_downs.setdefault(network_id, HoldDown()).record_failure(now)

@@ -66,9 +66,7 @@ class LostRepliesTest:
         `speakers`: the running speakers.
         """
         vip = self._ownership.vip_state(address)
-        # Without `tiers`, the candidates by preference, MetalLB's hash alone elects the owner: no VIP moves.
-        # Without `in_subnet`, the nodes do not share the VIP's subnet, so a missing reply proves nothing.
-        if vip is None or not (vip.entry.tiers and vip.entry.in_subnet):
+        if vip is None or not can_show_lan_fault(vip):
             return []
         other_candidates = [
             name for name in vip.entry.candidates if name in speakers and name != self._ownership.me
@@ -81,21 +79,19 @@ class LostRepliesTest:
         if suspicion is not None and now < suspicion.since + SUSPICION_TIMEOUT:
             suspicion.reporters.add(reporter)
             return []
-        suspicion = self._suspicions[network_id] = _Suspicion(
-            address, now, self._pick_comparison_vips(vip), {reporter}
-        )
-        for comparison_vip in suspicion.comparison_vips:
-            self._monitor.check_soon(comparison_vip, now)  # queries the VIP
-        if not suspicion.comparison_vips:
-            # No other node has a VIP to compare with.  A *control* queries other nodes' own addresses.
-            self._monitor.check_soon(address, now, with_control=True)
+        self._suspicions[network_id] = _Suspicion(address, now, self._query_other_nodes(vip, now), {reporter})
         return [name for name in other_candidates if name != reporter][:MAX_PEERS_CONSULTED]
 
-    def _pick_comparison_vips(self, vip: VipState) -> tuple[str, ...]:
-        """Return one VIP for each of some other nodes, with the same LAN and IP version."""
+    def _query_other_nodes(self, vip: VipState, now: float) -> tuple[str, ...]:
+        """Test condition 2: query and return one VIP each of some other nodes on the same LAN."""
         vip_by_owner = self._ownership.pick_vip_per_owner(vip.entry.network_id, is_ipv6=":" in vip.address)
         vip_by_owner.pop(self._ownership.me, None)
-        return tuple(vip_by_owner.values())[:MAX_PEERS_CONSULTED]
+        comparison_vips = tuple(vip_by_owner.values())[:MAX_PEERS_CONSULTED]
+        for address in comparison_vips:
+            self._monitor.check_soon(address, now)
+        if not comparison_vips:  # the control experiment queries the nodes' own addresses instead
+            self._monitor.check_soon(vip.address, now, with_control=True)
+        return comparison_vips
 
     def decide(
         self, speakers: AbstractSet[str], given_up_by_node: AbstractSet[tuple[str, int]], now: float
@@ -106,13 +102,17 @@ class LostRepliesTest:
         `given_up_by_node`: each node and network ID for which the node has given up its VIPs.
         """
         for network_id, suspicion in tuple(self._suspicions.items()):
-            # The gossip metadata has room for only `MAX_FAULTY_NETWORKS` networks.
-            has_room = len(self.network_ids) < MAX_FAULTY_NETWORKS
-            is_allowed = has_room and may_give_up(self._ownership.me, network_id, speakers, given_up_by_node)
+            metadata_has_room = len(self.network_ids) < MAX_FAULTY_NETWORKS
+            majority_remains = may_give_up(self._ownership.me, network_id, speakers, given_up_by_node)
             is_confirmed = len(suspicion.reporters) >= MIN_REPORTERS
             if now >= suspicion.since + SUSPICION_TIMEOUT:
                 del self._suspicions[network_id]
-            elif is_allowed and is_confirmed and self._lan_carries_replies(suspicion):
+            elif (
+                metadata_has_room
+                and majority_remains
+                and is_confirmed
+                and self._lan_carries_replies(suspicion)
+            ):
                 del self._suspicions[network_id]
                 self.network_ids += (network_id,)
                 return suspicion.address
@@ -127,6 +127,13 @@ class LostRepliesTest:
         if not suspicion.comparison_vips:
             return self._monitor.has_working_control(suspicion.address, suspicion.since)
         return any(self._monitor.got_reply(address, suspicion.since) for address in suspicion.comparison_vips)
+
+
+def can_show_lan_fault(vip: VipState) -> bool:
+    """Return whether missing replies for a VIP are a reason to test this node."""
+    nodes_share_its_subnet = vip.entry.in_subnet
+    uses_metallb_election = not vip.entry.tiers  # which would ignore the result
+    return nodes_share_its_subnet and not uses_metallb_election
 
 
 def may_give_up(

@@ -109,8 +109,17 @@ class _History(Struct):
     latest: CheckResult = CheckResult.OK
     count: int = 0
     """Number of queries in a row with the result `latest`."""
-    control_works: bool | None = None
-    """True if a node has replied to the control of the last query; None if it had none."""
+    had_control: bool = False
+    control_works: bool = False
+    """True if a node has replied to the control of the last query."""
+
+    def add(self, open_query: _OpenQuery, result: CheckResult, me: str, now: float) -> None:
+        self.owner, self.evaluated_at = open_query.query.owner, now
+        own_name = {me} if self.owner == me else set()  # an owner does not get its own reply
+        self.answered_by = tuple(sorted(own_name | {sender.name for sender in open_query.replies}))
+        self.had_control, self.control_works = bool(open_query.query.control), open_query.control_works
+        self.count = self.count + 1 if result is self.latest else 1
+        self.latest = result
 
 
 class VipMonitor:
@@ -128,7 +137,7 @@ class VipMonitor:
         self._round_interval = min(max(interval / 12, 1.0), ROUND_INTERVAL)
         """Seconds between two regular rounds: a twelfth of the interval, within limits."""
         self._tokens = 0.0
-        """Number of queries that may be sent now, so that each VIP is queried once per interval."""
+        """The token bucket that spreads the regular queries over the interval."""
         self._refilled_at = -math.inf
         self._open_queries: dict[str, _OpenQuery] = {}
         self._recheck_at: dict[str, float] = {}
@@ -166,7 +175,6 @@ class VipMonitor:
         if elapsed < self._round_interval / 2:
             return chosen
         self._refilled_at = now
-        # The regular queries follow a token bucket: `_tokens` grows by `rate` per second.
         share = min(1, MAX_SPEAKERS_AT_FULL_RATE / speakers)
         rate = min(len(addresses) / self._interval, MAX_RATE) * share
         self._tokens = min(self._tokens + rate * elapsed, MAX_QUERIES)
@@ -262,12 +270,14 @@ class VipMonitor:
     def has_working_control(self, address: str, since: float) -> bool:
         """Return True if the last query was evaluated after `since`, and its control has worked."""
         history = self._histories.get(address)
-        return history is not None and history.evaluated_at > since and history.control_works is True
+        return history is not None and history.evaluated_at > since and history.control_works
 
     def is_isolated(self, address: str) -> bool:
         """Return True if neither the last query nor its control got a reply."""
         history = self._histories.get(address)
-        return history is not None and history.control_works is False and not history.answered_by
+        return (
+            history is not None and history.had_control and not (history.control_works or history.answered_by)
+        )
 
     def got_replies_only_from_others(self, address: str, mac: str, since: float) -> bool:
         """Return True if a query after `since` got a reply, but not from `mac`, which is no speaker's."""
@@ -285,28 +295,20 @@ class VipMonitor:
         if result is None:
             return
         history = self._histories.setdefault(address, _History())
-        own_name = {self._me} if owner == self._me else set()  # an owner does not get its own reply
-        answered_by = tuple(sorted(own_name | {sender.name for sender in replies}))
-        history.answered_by, history.evaluated_at = answered_by, now
-        history.owner = owner
-        history.control_works = open_query.control_works if query.control else None
+        history.add(open_query, result, self._me, now)
         self.newly_checked_vips.add(address)
         if any(sender.speaker for sender in replies):
             self.replied_by_speaker.append(query)
-        if result is history.latest:
-            history.count += 1
-        else:
-            history.latest, history.count = result, 1
-        is_confirmed = result is CheckResult.OK or history.count >= CONFIRMATIONS
-        if is_confirmed and result is CheckResult.UNANSWERED:
-            self.unanswered_queries.append(query)
-        if not is_confirmed:
+        if result is not CheckResult.OK and history.count < CONFIRMATIONS:
             self._recheck_at[address] = now + RECHECK_AFTER
-        elif result is not history.reported and not self.is_isolated(address):
+            return
+        if result is CheckResult.UNANSWERED:
+            self.unanswered_queries.append(query)
+        if result is not history.reported and not self.is_isolated(address):
             history.reported = result
             intruders = (sender.mac for sender in replies if sender.speaker != owner)
             mac = "" if result is CheckResult.OK else next(intruders, "")
-            findings.append(Finding(address, result, _explain(result, owner, answered_by), mac))
+            findings.append(Finding(address, result, _explain(result, owner, history.answered_by), mac))
 
     def _result(self, query: Query, replies: list[Sender]) -> CheckResult | None:
         """Return the result of one query.  None: it shows nothing."""
@@ -319,12 +321,8 @@ class VipMonitor:
             return CheckResult.UNANSWERED if self._me in query.candidates else None
         if len(names) > 1:
             return CheckResult.TWICE
-        # `certain` is False if the sender's MAC address is unknown and may be the owner's.  Such a reply
-        # proves no fault.
-        sender = replies[0]
-        return (
-            CheckResult.OK if sender.speaker == query.owner or not sender.certain else CheckResult.WRONG_HOST
-        )
+        may_be_owner = replies[0].speaker == query.owner or not replies[0].certain  # an unknown MAC address
+        return CheckResult.OK if may_be_owner else CheckResult.WRONG_HOST
 
 
 def _explain(result: CheckResult, owner: str, answered_by: tuple[str, ...]) -> str:

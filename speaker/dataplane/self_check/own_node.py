@@ -66,11 +66,9 @@ class OwnNodeTests:
             peers_to_ask = self._cut_off_test.handle_missing_reply(query.address, running, now)
             for address, peers in peers_to_ask.items():
                 effects += self._send_replies_missing(peers, address)
-        # Peers have asked this node to query some VIPs.  Tell them of each VIP that has got a reply.
         for address, requesters in self._cut_off_test.take_answered_requests(now).items():
-            effects.append(
-                SendGossip(requesters, messages.encode(messages.VipRepliesArrive(ip_to_bytes(address))))
-            )
+            message = messages.VipRepliesArrive(ip_to_bytes(address))
+            effects.append(SendGossip(requesters, messages.encode(message)))
         return effects + self._decide(now)
 
     def _decide(self, now: float) -> list[Effect]:
@@ -78,9 +76,8 @@ class OwnNodeTests:
         # The `faulty_networks` of all nodes, as pairs of a node and a network ID.  If too many nodes have
         # given up their VIPs already, the tests let this node keep its own.
         given_up = self._ownership.peers.unheard
-        # The result is the VIP whose lost replies have just been proven, or "".
-        if address := self._lost_replies_test.decide(self._running_speakers, given_up, now):
-            effects.append(ReportEvent("unheard", address, lost_replies.ADVICE))
+        if vip_with_lost_replies := self._lost_replies_test.decide(self._running_speakers, given_up, now):
+            effects.append(ReportEvent("unheard", vip_with_lost_replies, lost_replies.ADVICE))
         for change in self._cut_off_test.decide(self._running_speakers, given_up, now):
             if change.is_cut_off:
                 effects.append(ReportEvent("cut_off", change.address, cut_off.ADVICE))

@@ -73,13 +73,10 @@ class SelfChecks:
         for finding in self.monitor.evaluate(now, self._expected_owner):
             effects.append(ReportEvent(finding.result.value, finding.address, finding.why, finding.mac))
             if finding.result is CheckResult.UNANSWERED and (owner := self._expected_owner(finding.address)):
-                # If the owner is away, its stand-in's replies do not arrive.  Otherwise this call does
-                # nothing.
-                effects += self._peer_protocol.fail_away_node(owner)
+                effects += self._peer_protocol.fail_away_node(owner)  # no effect unless the owner is away
         for query in self.monitor.replied_by_speaker:
-            # A speaker has replied to these queries, so nodes reach each other on the VIP's LAN.  If the
-            # owner is away, the reply was its stand-in's.  An away owner whose kernel replies only on other
-            # LANs has lost this LAN, and so loses its VIPs.
+            # The stand-in's reply arrives on eth0, but the owner's kernel replies only on eth1.  So the
+            # switch does not isolate the nodes: the owner has lost its link to the VIP's LAN.
             if self._peers.replies_only_on_other_lans(query.owner, query.interfaces):
                 effects += self._peer_protocol.fail_away_node(query.owner)
         return effects + self.own_node.evaluate(now)
@@ -196,6 +193,5 @@ class SelfChecks:
         if vip is None or vip.stand_in_for:
             return None
         is_elected = vip.owner == self._ownership.me
-        # `vip.owner` is the elected node.  `owns` says whether this node really responds as the owner.
-        is_moving = is_elected != self._ownership.owns(address)
-        return None if is_moving else vip.owner
+        responds_as_owner = self._ownership.owns(address)
+        return vip.owner if is_elected == responds_as_owner else None
