@@ -226,9 +226,9 @@ class BgpController:
     def handle_members(self) -> bool:
         """Read which nodes can serve.  Return True if the routes must be planned again."""
         can_serve, before = self._dataplane.can_serve(), self._substitute_nodes
-        # None means not known yet, as after a restart.  A node that has withdrawn nothing then keeps its
-        # routes, and one that has withdrawn them still leaves them to others.
-        if can_serve or (can_serve is None and not before):
+        if can_serve is None:  # kube-proxy is starting, so keep the last decision
+            can_serve = not before
+        if can_serve:
             self._substitute_nodes = frozenset()
         else:
             nodes = self._dataplane.availability
@@ -319,11 +319,10 @@ class BgpController:
     def sessions(self) -> Sequence[SessionView]:
         """The state of all sessions.  `held` says why a session still has its old settings."""
         held = self._turns.why_held
-        # `bfd_time`: the seconds in which BFD detects a failure.
         profiles = ((peer.name, peer.bfd) for peer in self._peers if peer.bfd)
-        bfd_times = {name: bfd.transmit_interval * bfd.detect_multiplier / 1000 for name, bfd in profiles}
+        detection_ms = {name: bfd.transmit_interval * bfd.detect_multiplier for name, bfd in profiles}
         return [
-            replace(view, held=held.get(view.peer, ""), bfd_time=bfd_times.get(view.peer, 0.0))
+            replace(view, held=held.get(view.peer, ""), bfd_time=detection_ms.get(view.peer, 0) / 1000)
             for view in self.backend.sessions()
         ]
 

@@ -58,12 +58,7 @@ class NativeBackend:
             return
         self._leaving = node.leaving or node.without_speaker
         wanted = {peer.name: peer for peer in peers}
-        for name in wanted.keys() - self._sessions.keys():
-            # If a BGPPeer was renamed, its session goes on.
-            for old in self._sessions.keys() - wanted.keys():
-                if self._sessions[old].try_change_in_place(wanted[name]):
-                    self._sessions[name] = self._sessions.pop(old)
-                    break
+        self._keep_sessions_of_renamed_peers(wanted)
         for name in self._sessions.keys() - wanted.keys():
             self._end(self._sessions.pop(name), Cease.DECONFIGURED)
         for name, peer in wanted.items():
@@ -80,6 +75,13 @@ class NativeBackend:
                 self._begin(session.successor(peer, peer_routes))
         self.set_meds(self._meds)
         self._changed()
+
+    def _keep_sessions_of_renamed_peers(self, wanted: Mapping[str, BgpPeer]) -> None:
+        for name in wanted.keys() - self._sessions.keys():
+            for old in self._sessions.keys() - wanted.keys():
+                if self._sessions[old].try_change_in_place(wanted[name]):
+                    self._sessions[name] = self._sessions.pop(old)
+                    break
 
     def set_meds(self, meds: Mapping[str, int]) -> None:
         """Set the MED of all routes to each peer, by the peer's name.  Other peers get none."""

@@ -1,10 +1,8 @@
 """Tracks which Services this node announces by ARP and NDP, and reports each change once.
 
-It compares the plan with the VIPs that the data plane reports, and does no I/O.
-
-The *plan* lists each Service's VIPs and *candidates*, the nodes that may own them, or an *objection*: the
-reason why no node may.  The *data plane*, the speaker's other process, gets the plan as its *desired state*,
-whose serial number is its *generation*.  It elects the owners and replies to ARP.
+The `L2Plan` says that node-1 or node-2 may announce `web`, or has an `objection`: the reason why no node may.
+The data plane, the speaker's other process, elects one of them and reports the result.  If it is this node,
+`update` returns `Assigned`, and after the VIP has moved away, `Withdrawn`.  Does no I/O.
 """
 
 from __future__ import annotations
@@ -16,7 +14,7 @@ from msgspec import Struct
 
 from crier.election.candidates import ServiceDecision
 from crier.election.reasons import Limit, UsedByNode
-from speaker.controlplane.l2.plan import L2Plan
+from speaker.controlplane.l2.plan import L2Plan, PlannedService
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import VipStatus
 from speaker.ipc.sorted_vips import find_changed_addresses, find_entries
@@ -120,11 +118,10 @@ class AnnouncedServices:
     def update(self, plan: L2Plan, generation: int, dataplane: DataPlaneState) -> list[Change]:
         """Return what has changed since the last call, by the plan and the VIPs that the data plane reports.
 
-        `generation`: the generation of the desired state that was made from `plan`.  Nothing changes until
-        the data plane has applied it.
+        `generation`: the serial number under which the data plane got `plan`.  Older reports are ignored.
         """
         has_newest_plan = dataplane.vips is not None and dataplane.vips.generation == generation
-        self.is_current = has_newest_plan and dataplane.has_joined  # False while it still joins gossip
+        self.is_current = has_newest_plan and dataplane.has_joined
         if not has_newest_plan:
             return []
         statuses = dataplane.vip_statuses
@@ -210,9 +207,12 @@ def _read_state(plan: L2Plan, statuses: tuple[VipStatus, ...], key: str) -> _Loc
         return _LocalState(refusal=planned.objection)
     if planned.objection is not None:
         return _UNINVOLVED
-    # An address has several statuses if Services with different candidates share it.
     vips = [vip for address in sorted(planned.addresses) for vip in find_entries(statuses, address)]
-    owned = [vip for vip in vips if key in vip.announces]  # those that this node owns for this Service
+    return _read_vip_statuses(plan, planned, vips)
+
+
+def _read_vip_statuses(plan: L2Plan, planned: PlannedService, vips: list[VipStatus]) -> _LocalState:
+    owned = [vip for vip in vips if planned.service.key in vip.announces]
     responding = [vip for vip in owned if not vip.missing_interfaces]
     without_interface = tuple(vip.address for vip in owned if vip.missing_interfaces)
     interfaces = _interfaces(plan.selections[planned.selection_index].interfaces, responding)

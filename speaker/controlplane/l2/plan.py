@@ -182,8 +182,7 @@ class L2Planner:
         self._groups: dict[tuple[int, Zones], int] = {}
         """For each index in `_selections` and the zones of the addresses, the index of the `NodeGroup`."""
         self._annotated_nodes = AnnotatedNodes()
-        """Reads each Service's `placed_on` from its annotation.  Services that share an address get the same
-        node, so `update` returns further Services to plan."""
+        """Reads each Service's `placed_on` from its annotation."""
         self._metallb_election = False
         self._vips = VipTable()
         self._message_budget = MessageBudget()
@@ -196,16 +195,8 @@ class L2Planner:
 
     def plan(self, view: ClusterView) -> L2Plan:
         """Return the plan for this state of the cluster; the same object as before if nothing has changed."""
-        changed = view.changed_services(self._planned_view_number)
-        self._planned_view_number = view.number
-        if changed is None:  # this is the first view, or one was skipped
-            changed = view.services.keys() | self._plan.services.keys()
-        changed = changed | self._annotated_nodes.update(changed, view.services)
-        has_new_configuration = self._update_configuration(view)
-        has_new_election = self._update_election(view)
-        if has_new_configuration or has_new_election:
-            changed = view.services.keys() | self._plan.services.keys()
-        updates: dict[str, PlannedService | None] = {}
+        changed = self._take_changed_services(view)
+        updates: dict[str, PlannedService | None] = {}  # None removes a Service
         nodes_before = self._nodes.keys()
         has_new_nodes = self._update_nodes(view, updates)
         # Plan some unchanged Services again, too: those that were left out may fit now, and others name a
@@ -227,6 +218,19 @@ class L2Planner:
         if updates or has_new_nodes:
             self._plan = self._make_plan(updates)
         return self._plan
+
+    def _take_changed_services(self, view: ClusterView) -> AbstractSet[str]:
+        """Return the Services that may differ from the last plan; all of them with a new configuration."""
+        changed = view.changed_services(self._planned_view_number)
+        self._planned_view_number = view.number
+        if changed is None:  # this is the first view, or one was skipped
+            changed = view.services.keys() | self._plan.services.keys()
+        sharing_their_addresses = self._annotated_nodes.update(changed, view.services)
+        has_new_election = view.metallb_election != self._metallb_election
+        self._metallb_election = view.metallb_election
+        if self._update_configuration(view) or has_new_election:
+            return view.services.keys() | self._plan.services.keys()
+        return changed | sharing_their_addresses
 
     def _find_services_naming(self, nodes: AbstractSet[str]) -> set[str]:
         """Return the Services that are placed on one of these nodes, or need their endpoints there."""
@@ -287,11 +291,6 @@ class L2Planner:
         self._groups.clear()
         self._plan, self._vips, self._message_budget = L2Plan(), VipTable(), MessageBudget()
         return True
-
-    def _update_election(self, view: ClusterView) -> bool:
-        """Store whether MetalLB's election is in use, and return whether that has changed."""
-        before, self._metallb_election = self._metallb_election, view.metallb_election
-        return before != self._metallb_election
 
     def _update_nodes(self, view: ClusterView, updates: dict[str, PlannedService | None]) -> bool:
         """Select the nodes for each set of L2Advertisements again if a node or its subnets changed.
@@ -400,9 +399,5 @@ def _is_up_to_date(
     planned: PlannedService, service: Service, slices: tuple[EndpointSlice, ...], placed_on: str
 ) -> bool:
     """Return True if this part of the plan is about this Service with these EndpointSlices and this node."""
-    return (
-        planned.placed_on == placed_on
-        # `is` is faster than comparing all fields, and most objects have not changed
-        and (planned.service is service or planned.service == service)
-        and (planned.slices is slices or planned.slices == slices)
-    )
+    # Tuples compare identical items without looking into them, and most objects have not changed.
+    return (planned.placed_on, planned.service, planned.slices) == (placed_on, service, slices)

@@ -51,6 +51,7 @@ from crier.inspect.speaker_documents import (
 from crier.ops.clock import unix_time
 from speaker.controlplane.bgp.reasons import find_unrouted
 from speaker.controlplane.bgp.routes import Routes
+from speaker.controlplane.bgp.service_routes import RouteDecision
 from speaker.controlplane.feature import NodeWeights
 from speaker.controlplane.l2.own_faults import list_own_faults
 from speaker.controlplane.l2.plan import L2Plan
@@ -127,27 +128,27 @@ class Snapshot:
         head = replace(head, cannot_serve=list_own_faults(self._dataplane, self._plan.grouped))
         vips: Iterable[GroupedVip] = self._plan.grouped.vips
         if view == "own":
-            head = self._add_unreachable_members(head, speakers)
-            count = max(1, len(speakers), len(self._dataplane.member_statuses))
-            head = replace(head, answers=self._list_arp_replies(count))
+            head = replace(
+                self._add_unreachable_members(head, speakers), answers=self._list_arp_replies(speakers)
+            )
             vips = self._choose_vips_for_own_view()
             # Local Services with a pod here, but without a BGP route.  Only this node knows why.
             unrouted = [each for each in decisions.values() if each.is_local]
         else:
             unannounced = yield from self._find_unannounced(has_bgp=bool(head.bgp))
-            # Only older versions of `crier` need these nodes, and they request no view.
-            bypassed_nodes = set() if view == "all" else self._find_bypassed_nodes()
-            members = tuple(
-                _describe_member(each, bypassed_nodes) for each in self._dataplane.member_statuses
-            )
-            groups = tuple(map(self._describe_group, self._plan.grouped.groups)) if view == "all" else ()
-            head = replace(head, members=members, unannounced=unannounced, groups=groups)
+            head = replace(self._add_all_members(head, view), unannounced=unannounced)
             unrouted = [decisions[key] for each in unannounced for key in each.services if key in decisions]
         head = replace(head, unrouted=find_unrouted(unrouted, self._node))
         reports = (self._describe_vip(vip, view) for vip in filter(self._plan.find_candidates, vips))
-        yield from _encode_in_pieces(
-            replace(head, vips=_PLACEHOLDER), b"[]", map(msgspec.json.encode, reports)
-        )
+        entries = map(msgspec.json.encode, reports)
+        yield from _encode_in_pieces(replace(head, vips=_PLACEHOLDER), b"[]", entries)
+
+    def _add_all_members(self, head: SpeakerDocument, view: str) -> SpeakerDocument:
+        # Only older versions of `crier` need these nodes, and they request no view.
+        bypassed_nodes = set() if view == "all" else self._find_bypassed_nodes()
+        members = tuple(_describe_member(each, bypassed_nodes) for each in self._dataplane.member_statuses)
+        groups = tuple(map(self._describe_group, self._plan.grouped.groups)) if view == "all" else ()
+        return replace(head, members=members, groups=groups)
 
     def _add_unreachable_members(self, head: SpeakerDocument, speakers: AbstractSet[str]) -> SpeakerDocument:
         """Add this speaker as a member, and the speakers that it does not reach."""
@@ -178,18 +179,15 @@ class Snapshot:
         chosen.update(state.address for state in islice(faulty, MAX_UNUSUAL))
         return [vip for vip in self._plan.grouped.vips if vip.address in chosen]
 
-    def _list_arp_replies(self, speakers: int) -> tuple[LanAnswer, ...]:
-        """Return the newest ARP or NDP replies that this node has got for the VIPs of other nodes.
-
-        `speakers`: the number of speakers, among which the reporting is divided.
-        """
+    def _list_arp_replies(self, speakers: AbstractSet[str]) -> tuple[LanAnswer, ...]:
+        """Return this speaker's part of the newest ARP or NDP replies for the VIPs of other nodes."""
+        reporters = max(1, len(speakers), len(self._dataplane.member_statuses))
         states = self._dataplane.vip_statuses
         with_one_responder = (
             state for state in states if state.owner != self._node and len(state.answered_by) == 1
         )
-        newest = nlargest(
-            ceil(REPLIES_PER_VIP * len(states) / speakers), with_one_responder, key=attrgetter("answered_at")
-        )
+        count = ceil(REPLIES_PER_VIP * len(states) / reporters)
+        newest = nlargest(count, with_one_responder, key=attrgetter("answered_at"))
         return tuple(
             LanAnswer(state.address, state.owner, state.answered_by[0], state.answered_at) for state in newest
         )
@@ -289,9 +287,7 @@ class Snapshot:
         yield from _encode_in_pieces(replace(head, time=unix_time(), services=_PLACEHOLDER), b"{}", entries)
 
     def _describe_placement(self, key: str, routes: Routes, *, is_own: bool) -> ServicePlacement:
-        decision, routed = self._plan.decisions[key], routes.decisions.get(key)
-        # Why this node has no BGP route, or else why no node has one.
-        objection = (routed.objection or routed.root_cause) if routed else None
+        decision = self._plan.decisions[key]
         owners = {state.owner for state in map(self._states.get, decision.addresses) if state}
         return ServicePlacement(
             addresses=decision.addresses,
@@ -299,11 +295,16 @@ class Snapshot:
             objection=decision.objection.text if decision.objection else None,
             nodes={} if is_own else {name: why.text for name, why in sorted(decision.excluded.items())},
             here=reason.text if (reason := decision.why_not_candidate(self._node)) else None,
-            bgp=BgpPlacement(routed.peers if routed else (), objection.text if objection else None),
+            bgp=_describe_routes(routes.decisions.get(key) or RouteDecision(key)),
             shares={} if is_own and self._node not in owners else find_shares(self._find_weights(key)),
             # A hash replaces the list, so that `crier` can still compare the speakers' candidates.
             digest=checksum_candidates(decision.candidates) if is_own else 0,
         )
+
+
+def _describe_routes(decision: RouteDecision) -> BgpPlacement:
+    why_no_route = decision.objection or decision.root_cause
+    return BgpPlacement(decision.peers, why_no_route.text if why_no_route else None)
 
 
 def _is_listed(service: str, patterns: AbstractSet[str]) -> bool:
