@@ -63,9 +63,10 @@ class _Lost(NamedTuple):
     state: State
     bid: MedBid | None
     """Describes these routes; None if nothing is known about them."""
-    until: float | None
-    """The time at which the routers remove them.  None afterwards: the entry then only keeps the speaker
-    from counting as newly lost."""
+    until: float
+    """The time at which the routers remove them."""
+    has_routes: bool = True
+    """False after that time.  The entry stays, so that the speaker does not count as newly lost."""
 
 
 class Bidder:
@@ -98,7 +99,7 @@ class Bidder:
 
     def next_deadline(self) -> float:
         """Return the time at which `update` may decide otherwise without any news."""
-        return min((each.until for each in self._lost.values() if each.until is not None), default=math.inf)
+        return min((each.until for each in self._lost.values() if each.has_routes), default=math.inf)
 
     def _follow(self, speakers: Mapping[str, Speaker], stale_time: float, now: float) -> None:
         """Remember each speaker that does not run, for as long as routers may have its routes."""
@@ -116,11 +117,11 @@ class Bidder:
                 continue
             # An away node may be behind a partition, and keep its sessions.
             until = now + stale_time if State.AWAY in (old.state, state) else old.until
-            until = until if until is not None and now < until else None
-            if name in speakers or until is not None:
+            has_routes = now < until
+            if name in speakers or has_routes:
                 # Keep the old bid.  A node that only this speaker has lost adopts each new MED, and other
                 # speakers relay that.  With its newer bids, it would be outbid again and again.
-                lost[name] = _Lost(_find_next_state(old.state, state), old.bid, until)
+                lost[name] = _Lost(_find_next_state(old.state, state), old.bid, until, has_routes)
         self._running, self._lost = running, lost
 
     def _find_last_bid(self, published: MedBid, now: float, *, is_large: bool) -> MedBid:
@@ -134,11 +135,11 @@ class Bidder:
         return MedBid(published.peers, med, published.is_sent and self.bid.is_sent)
 
     def _lower(self, *, may_bid: bool, now: float) -> None:
-        """Apply the rules 1 to 3."""
+        """Adopt the lowest published MED, and go below that of each failed node (rules 1 to 3)."""
         meds = [bid.med for bid in self._running.values() if bid.med]
-        for state, bid, until in self._lost.values():
+        for state, bid, _, has_routes in self._lost.values():
             if bid is not None and bid.med:
-                is_outbid = may_bid and state is State.FAILED and until is not None
+                is_outbid = may_bid and state is State.FAILED and has_routes
                 meds.append(max(bid.med - 1, 1) if is_outbid else bid.med)
         if (lowest := min(meds, default=FIRST_MED)) < self.lowest:
             # The first MED that a starting speaker learns is no news for the others.
@@ -146,7 +147,7 @@ class Bidder:
             self.lowest, self._converged_at = lowest, now + CONVERGENCE_TIME
 
     def _decide(self, peers: int, *, has_half: bool) -> None:
-        """Apply the rules 4 and 5."""
+        """Decide whether the routes carry the MED, and what this speaker publishes (rules 4 and 5)."""
         if not peers:
             self.med, self.bid, self.blocking_nodes = None, MedBid(), ()
             return
@@ -156,14 +157,14 @@ class Bidder:
         stale = {
             name: each.bid
             for name, each in self._lost.items()
-            if each.until is not None and not _sends_med(each.bid, peers)
+            if each.has_routes and not _sends_med(each.bid, peers)
         }
         self.blocking_nodes = tuple(sorted((*unready, *stale)))
         is_in_effect = not self.blocking_nodes
         # Exception to rule 5: a speaker that starts on the small side of a partition would win all traffic
-        # without a MED.  It sends one, although `is_sent` stays False.  It has seen no bid of the lost
-        # speakers, so all values in `stale` are None.
-        has_started_cut_off = not has_half and not unready and not any(stale.values())
+        # without a MED.  It sends one, although `is_sent` stays False.
+        has_never_seen_them = all(bid is None for bid in stale.values())
+        has_started_cut_off = not has_half and not unready and has_never_seen_them
         is_ready = not stale or has_started_cut_off
         self.med = self.lowest if is_in_effect or has_started_cut_off else None
         self.bid = MedBid(peers if is_ready else 0, self.lowest, is_sent=is_in_effect)

@@ -110,12 +110,7 @@ class BgpFailover(Feature):
         peers = participants.peer_names_hash if takes_part else 0
         if self._bidder is None:
             if not dataplane.knows_members:
-                # Gossip has listed at most some members.  The first bid must say that this speaker is ready,
-                # or the others would drop their MED.
-                if dataplane.members is not None and self._publisher.published.peers != peers:
-                    first_bid = MedBid(peers, dataplane.own_med_bid.med or FIRST_MED)
-                    self._publisher.publish_if_due(first_bid, speakers={}, now=now)
-                    context.send(PublishBid(self._publisher.published))
+                self._publish_first_bid(peers, now)
                 return
             self._bidder = Bidder(dataplane.own_med_bid)  # the last bid survives a control plane's restart
             context.replan()  # `may_announce_routes` is True now
@@ -123,7 +118,6 @@ class BgpFailover(Feature):
             dataplane.member_statuses, context.cluster.speaker_nodes(), nodes
         )
         speakers.pop(self._me, None)
-        # `stale_route_time`: the longest time for which a router keeps the routes of a dead node.
         self._bidder.update(peers, speakers, participants.stale_route_time, now)
         med = self._bidder.med
         meds = {} if med is None else dict.fromkeys(participants.names, med)
@@ -134,6 +128,14 @@ class BgpFailover(Feature):
         if self._publisher.publish_if_due(self._bidder.bid, speakers, now):
             context.send(PublishBid(self._publisher.published))
         self._deadline_changed.set()
+
+    def _publish_first_bid(self, peers: int, now: float) -> None:
+        """Say that this speaker is ready while it still joins gossip, or the others would drop their MED."""
+        dataplane = self._context.dataplane
+        if dataplane.members is not None and self._publisher.published.peers != peers:
+            first_bid = MedBid(peers, dataplane.own_med_bid.med or FIRST_MED)
+            self._publisher.publish_if_due(first_bid, speakers={}, now=now)
+            self._context.send(PublishBid(self._publisher.published))
 
     def _explain_no_effect(self, peer: BgpPeerObject) -> str:
         if peer.gossip_failover is None:

@@ -37,6 +37,10 @@ class DoubtfulNetwork(NamedTuple):
     vip_subnet: Network | None = None
     """This node's subnet that contains the VIP; None if there is none, or if the VIP has only BGP."""
 
+    @property
+    def is_directly_connected(self) -> bool:
+        return self.kind != "other_interface"
+
 
 def list_destinations(request: EgressRequest, version: int) -> list[Network]:
     """Return the networks of one IP version in `crier.dev/egress-to`; the default route without it."""

@@ -197,10 +197,7 @@ class ReplyEvidence:
         """Record a success or a failure, if the change of a watched flow since the last scan shows one."""
         history = self._histories[flow.address]
         if flow.tcp_state == watch.flow.tcp_state == TCP_ESTABLISHED:
-            # Each packet resets the entry's timeout.  A timeout above that of an idle connection, and above
-            # the limit for unacknowledged data, shows that data was acknowledged since the last scan.
-            timeout_if_idle = watch.flow.timeout - (now - self._scanned_at) + 1
-            is_acknowledged = flow.timeout > max(timeout_if_idle, _UNACKNOWLEDGED_TIMEOUT)
+            is_acknowledged = _has_acknowledged_data(watch.flow, flow, now - self._scanned_at)
             has_reply = arrival and not arrival.is_icmp_error and arrival.second >= int(self._scanned_at)
             if is_acknowledged and has_reply:
                 history.add_traffic(Destination.of(flow), now)
@@ -246,9 +243,7 @@ class ReplyEvidence:
         """Judge one VIP.  `subnets` are directly connected; the hosts in `alive` reply to ARP or NDP."""
         # Servers are grouped by these networks.  A default route (prefix length 0) would group them all.
         known = {*subnets, *(each.network for each in doubts if each.network.prefixlen)}
-        # The kind "other_interface" lies behind a router.  All other doubtful networks are directly
-        # connected, so ARP or NDP shows which of their hosts are up.
-        doubtful_lans = [each.network for each in doubts if each.kind != "other_interface"]
+        doubtful_lans = [each.network for each in doubts if each.is_directly_connected]
         history = self._histories[vip.packed]
         doubtful_hosts = {host for host in alive if any(host in each for each in doubtful_lans)}
         successes = history.replies | history.traffic
@@ -263,6 +258,12 @@ class ReplyEvidence:
             connections=history.connections,
             with_handshakes=frozenset(networks[to.server] for to in successes if to.protocol == IPPROTO_TCP),
         )
+
+
+def _has_acknowledged_data(before: Flow, after: Flow, elapsed: float) -> bool:
+    """Return whether a connection has had an ACK between two scans.  Each packet resets its timeout."""
+    timeout_if_idle = before.timeout - elapsed + 1
+    return after.timeout > max(timeout_if_idle, _UNACKNOWLEDGED_TIMEOUT)
 
 
 def _find_loss(watch: _Watch, flow: Flow, arrival: Arrival | None) -> Loss | None:
@@ -313,12 +314,11 @@ class _FaultFinder:
         # so only a reply from the same network refutes NOT_FORWARDED.
         dropped, not_forwarded, unexplained = [], [], []
         for each, failure in self._history.failures.items():
-            network = self._networks[each.server]
-            if failure.loss is Loss.DROPPED and failure.since >= self._replied_at(each.protocol, None):
+            last_from_anywhere = self._replied_at(each.protocol, None)
+            last_from_network = self._replied_at(IPPROTO_TCP, self._networks[each.server])
+            if failure.loss is Loss.DROPPED and failure.since >= last_from_anywhere:
                 dropped.append(each)
-            elif failure.loss is Loss.NOT_FORWARDED and failure.since >= self._replied_at(
-                IPPROTO_TCP, network
-            ):
+            elif failure.loss is Loss.NOT_FORWARDED and failure.since >= last_from_network:
                 not_forwarded.append(each)
             elif each.protocol == IPPROTO_TCP:
                 unexplained.append(each)

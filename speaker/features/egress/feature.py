@@ -9,10 +9,6 @@ of Services, pods or Leases leads to three writes:
 - the *steering*: the BPF maps with which this node forwards a reply to the node that has its port.
 
 A second task scans conntrack, to count the ports in use and to find lost replies.
-
-The *sources* are the Services with egress SNAT.  A *claimer* requests and releases this node's ports of one
-VIP.  A node is *dead* if both the API and gossip have lost it; its claims are void.  The *boundary* tells the
-destinations inside the cluster from those that get SNAT.  A *return path* is a route by a pool's gateway.
 """
 
 from __future__ import annotations
@@ -120,7 +116,7 @@ class Egress(Feature):
         )
         self._plan_due, self._scan_due = Wakeup(), Wakeup()
         self._sources: Sources | None = None
-        """None before the first plan."""
+        """The Services with egress SNAT; None before the first plan."""
         self._l2_plan = L2Plan()
         self._pools: PoolIndex | None = None
         """With `_l2_plan`, the speaker's list of Services and VIPs: the inputs of `_sources`."""
@@ -130,7 +126,7 @@ class Egress(Feature):
         self._restarting = RestartingSpeakers()
         self._last_interfaces: NodeAddresses | None = None
         self._lan_addresses_annotation = ""
-        """This node's LAN addresses for its Lease, from which all nodes compute the boundary."""
+        """This node's LAN addresses for its Lease, so that other nodes do not SNAT packets to them."""
         self._schedule = ScanSchedule()
         self._stale_flows = StaleFlows()
         self._exhausted_ports = ExhaustedPorts()
@@ -230,6 +226,7 @@ class Egress(Feature):
             self._bpf_manager.set_steering(self._planner.plan_steering(self._sources, self._find_dead()))
 
     def _find_dead(self) -> set[str]:
+        """Return the nodes that both the API and gossip have lost.  Their claims are void."""
         working = self._dataplane.availability.working_nodes if self._dataplane.knows_members else None
         return self._planner.find_dead_nodes(self._nodes, working)
 
@@ -309,7 +306,7 @@ class Egress(Feature):
             await self._review()
 
     def _is_scan_due(self) -> bool:
-        """Return whether the schedule calls for a scan, or a claimer must learn if its ports are idle."""
+        """Return whether the schedule calls for a scan, or ports can be released if they are idle."""
         planner = self._planner
         if not planner.claimers or self._written is None:
             return False
@@ -354,12 +351,8 @@ class Egress(Feature):
     async def _review(self) -> None:
         """Look for problems, and record an Event for each new one."""
         pods, boundary = self._planner.pods, self._boundary_tracker.boundary
-        # For each Service, the networks from which this node's routes suggest no way back to the VIP.
-        doubts = (
-            await trio.to_thread.run_sync(find_doubts, pods, boundary, self._return_paths)
-            if pods.of_services
-            else {}
-        )
+        find_networks_without_return_path = partial(find_doubts, pods, boundary, self._return_paths)
+        doubts = await trio.to_thread.run_sync(find_networks_without_return_path) if pods.of_services else {}
         await self._monitor.review(boundary, self._kernel_error, doubts, self._exhausted_ports)
 
     def _list_facts(self) -> report.Facts:

@@ -9,11 +9,7 @@ Egress SNAT gives pods their Service's VIP as source.  That can fail in two ways
   packets, and the pod then counts as *bypassing*.
 
 All nodes SNAT to the same VIP, each with its own source ports.  The BPF program of the node that gets a reply
-forwards it to the node that has the port.  The planner's `claimers` are keyed by the VIPs for which this node
-reserves ports, and its `pod_snats` by the pods that get SNAT.
-
-A *doubt* is a network from which this node's routes suggest no way back to the VIP; a completed handshake
-*disproves* it.  The `ClusterBoundary` tells the destinations that get SNAT from those in the cluster.
+forwards it to the node that has the port.  The planner has a `claimers` entry for each VIP with ports here.
 """
 
 from __future__ import annotations
@@ -114,7 +110,8 @@ class EgressMonitor:
     ) -> None:
         """Update the problems, and record an Event for each new one.
 
-        `kernel_error`: why the nftables table could not be written, or "".  `doubts` are by Service.
+        `kernel_error`: why the nftables table could not be written, or "".
+        `doubts`: for each Service, the networks from which this node's routes suggest no way back to the VIP.
         `exhausted`: the VIPs for which SNAT finds no free source port.
         """
         self._exhausted = exhausted
@@ -131,11 +128,8 @@ class EgressMonitor:
     async def _update_verdicts(self, boundary: ClusterBoundary, doubts: set[DoubtfulNetwork]) -> None:
         """Judge the replies to each VIP for which this node claims source ports."""
         planner, alive = self._planner, list[Address]()
-        # A server that does not reply may simply be down.  If it is directly connected, which holds for all
-        # kinds of doubts but "other_interface", the kernel's neighbor table shows whether it is up.
-        if self._evidence.has_failures_in(
-            {each.network for each in doubts if each.kind != "other_interface"}
-        ):
+        # A server that does not reply may simply be down.  The kernel's neighbor table shows if it is up.
+        if self._evidence.has_failures_in({each.network for each in doubts if each.is_directly_connected}):
             with suppress(OSError):
                 alive += parse_valid_addresses(await trio.to_thread.run_sync(list_neighbours))
         self.reset_if_idle()

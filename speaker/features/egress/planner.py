@@ -57,7 +57,8 @@ class EgressPlanner:
     def set_pods(self, pods: Iterable[LocalPod]) -> None:
         """Apply all pods of this node.  Call it after a change of `sources`, too."""
         before, self.pods = self.pods, choose_services(self.sources, pods)
-        self._pod_generation += bool(self.pods.awaiting_ip_address - before.awaiting_ip_address)
+        if self.pods.awaiting_ip_address - before.awaiting_ip_address:
+            self._pod_generation += 1
         # At the first call, continue with the claims that the previous speaker has left in the Lease.
         if not self.knows_pods:
             published = self.claims.of_node(self._node)

@@ -162,13 +162,13 @@ class PortBlockClaimer:
         self._unpropagated.update(restarting, now)
         if not has_pods:
             self._use(0)
-            missing = self._release(self._find_unclaimed(peers))
+            missing = self._release_idle(peers)
         elif peers.live:
             # Claim no reserve while a holder of `CATCH_ALL` may have flows in any block, or peers restart: if
             # this speaker restarted too, the next one could not tell which blocks those peers know.
             may_add_reserve = not restarting and not peers.taken & CATCH_ALL
             missing = self._plan_shared(peers, self._count_wanted(peers, may_add_reserve), now)
-            missing |= self._release(self._find_unclaimed(peers))
+            missing |= self._release_idle(peers)
         else:
             missing = self._plan_alone(peers)
         if missing and not self.claim.requested:
@@ -181,10 +181,10 @@ class PortBlockClaimer:
         live = {node: each for node, each in peers.items() if node not in dead}
         own_rank = self.claim.serial, self._node
         return _PeerClaims(
-            len(live),
-            _union(each.held | each.requested for each in live.values()),
-            _union(each.held for node, each in peers.items() if (each.serial, node) > own_rank),
-            _union(each.held | each.requested for node, each in peers.items() if node in dead),
+            live=len(live),
+            taken=_union(each.held | each.requested for each in live.values()),
+            newer=_union(each.held for node, each in peers.items() if (each.serial, node) > own_rank),
+            of_dead_nodes=_union(each.held | each.requested for node, each in peers.items() if node in dead),
         )
 
     def _resolve_request(self, own: Claim | None, peers: _PeerClaims, now: float) -> None:
@@ -233,19 +233,17 @@ class PortBlockClaimer:
     def _count_wanted(self, peers: _PeerClaims, may_add_reserve: bool) -> int:
         """Return the number of blocks for new flows.
 
-        A node stops taking blocks well before it must return some, so that claims do not oscillate.
+        With three nodes, each wants a fair share of 42 of the 252 blocks, and more only if its flows need
+        them.  A node stops taking blocks well before it must return some, so that claims do not oscillate.
         """
         held = (self.claim.held & UNPRIVILEGED).bit_count()
         available = (UNPRIVILEGED & ~peers.taken).bit_count()  # the free blocks, and this node's
-        # Half of all blocks are split evenly among the nodes.
         fair_share = max(1, UNPRIVILEGED.bit_count() // (2 * (peers.live + 1)))
-        # Up to its fair share, a node wants the largest of: a start, what it has, a reserve, and its demand.
         for_start = min(BASE_BLOCK_COUNT, max(1, available // 4))
         with_reserve = available - FREE_AFTER_RESERVE if may_add_reserve else 0
         within_fair_share = min(fair_share, max(for_start, held, with_reserve, self._demand))
-        # Only its flows' demand takes it further.  It stops growing at `FREE_AFTER_GROWTH` free blocks, and
-        # returns blocks when fewer than `BASE_BLOCK_COUNT` are free.
-        maximum = min(max(held, available - FREE_AFTER_GROWTH), available - BASE_BLOCK_COUNT)
+        may_grow_to, must_shrink_to = available - FREE_AFTER_GROWTH, available - BASE_BLOCK_COUNT
+        maximum = min(max(held, may_grow_to), must_shrink_to)
         return max(within_fair_share, min(self._demand, maximum))
 
     def _choose_free(self, count: int, peers: _PeerClaims, now: float) -> Blocks:
@@ -254,9 +252,8 @@ class PortBlockClaimer:
         if peers.taken & CATCH_ALL:
             # The holder of `CATCH_ALL` may have flows in any block but the bootstrap blocks.  If it does not
             # release `CATCH_ALL` in time, avoid at least the ports where its flows are most likely.
-            free &= (
-                BOOTSTRAP_BLOCKS if now < self._catch_all_seen_at + CATCH_ALL_RELEASE_TIMEOUT else ~EPHEMERAL
-            )
+            is_overdue = now >= self._catch_all_seen_at + CATCH_ALL_RELEASE_TIMEOUT
+            free &= ~EPHEMERAL if is_overdue else BOOTSTRAP_BLOCKS
         # Take the blocks of dead nodes only if no others are free.
         free = (free & ~peers.of_dead_nodes) or free
         if not count or not free:
@@ -270,8 +267,9 @@ class PortBlockClaimer:
             return 0
         return self._may_have_flows & ~(self.claim.held | peers.taken)
 
-    def _release(self, unclaimed: Blocks) -> Blocks:
-        """Release the idle blocks.  Keep `CATCH_ALL` while there are `unclaimed` ones, and return those."""
+    def _release_idle(self, peers: _PeerClaims) -> Blocks:
+        """Release the blocks without flows.  Return those to request before `CATCH_ALL` can go, too."""
+        unclaimed = self._find_unclaimed(peers)
         kept = self._may_have_flows | (CATCH_ALL if unclaimed else 0)
         self.claim = self.claim._replace(held=self.claim.held & kept)
         return unclaimed

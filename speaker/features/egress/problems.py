@@ -146,10 +146,10 @@ def _find_reply_problems(source: Source, state: NodeState) -> Iterator[EgressPro
     yield from describe_doubts(source.request, [each for each in doubts if each not in state.disproved])
 
 
-def _list_event_keys(key: str, problem: EgressProblem) -> set[tuple[str, str, str]]:
+def _list_event_keys(problem: EgressProblem) -> set[tuple[str, str]]:
     """Return the keys by which a problem is recognized as already reported."""
     subjects = problem.subjects if problem.kind in _PER_NETWORK_KINDS else ()
-    return {(key, problem.kind, subject) for subject in subjects or [""]}
+    return {(problem.kind, subject) for subject in subjects or [""]}
 
 
 class LastingProblems:
@@ -165,27 +165,19 @@ class LastingProblems:
         """Return the new problems, each with its Service."""
         self._update_disproved(state)
         state = state._replace(disproved=self.disproved_doubts)
-        found = [
-            (key, each)
-            for key, selected in pods.of_services.items()
-            for each in find_problems(selected, state)
-        ]
-        self._since = {(key, each.kind): self._since.get((key, each.kind), now) for key, each in found}
-        known = {
-            event_key
-            for key, problems in self.of_services.items()
-            for each in problems
-            for event_key in _list_event_keys(key, each)
-        }
-        lasting = [
-            (key, each)
-            for key, each in found
-            if each.kind not in _TRANSIENT_KINDS or now >= self._since[key, each.kind] + PROBLEM_GRACE_PERIOD
-        ]
-        self.of_services = {}
-        for key, each in lasting:
-            self.of_services[key] = (*self.of_services.get(key, ()), each)
-        return [(key, each) for key, each in lasting if _list_event_keys(key, each) - known]
+        reported, self.of_services = self.of_services, {}
+        found_before, self._since = self._since, {}
+        new: list[tuple[str, EgressProblem]] = []
+        for key, selected in pods.of_services.items():
+            known = {event for each in reported.get(key, ()) for event in _list_event_keys(each)}
+            for problem in find_problems(selected, state):
+                since = self._since[key, problem.kind] = found_before.get((key, problem.kind), now)
+                if problem.kind in _TRANSIENT_KINDS and now < since + PROBLEM_GRACE_PERIOD:
+                    continue
+                self.of_services[key] = (*self.of_services.get(key, ()), problem)
+                if _list_event_keys(problem) - known:
+                    new.append((key, problem))
+        return new
 
     def _update_disproved(self, state: NodeState) -> None:
         """Disprove the most specific doubt about each network with which a TCP handshake has completed."""

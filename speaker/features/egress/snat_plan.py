@@ -76,31 +76,26 @@ def _plan_pod_snat(source: Source, version: int, ports: Mapping[Address, SourceP
     address = next((each for each in source.addresses if each.version == version), None)
     if address is None and source.addresses:  # the Service has only the other family
         return None
-    # There is no VIP or no source port yet.  A `PodSnat` without an address makes new flows wait.
-    if address is None or address not in ports:
-        return PodSnat(
-            None, source.service.key, source.request.destinations, exceptions=source.request.exceptions
-        )
+    key, request = source.service.key, source.request
+    if address is None or address not in ports:  # without an address, new flows wait
+        return PodSnat(None, key, request.destinations, exceptions=request.exceptions)
     # A pod that sends from its Service's own UDP port, as SIP does, keeps that port if possible.
     udp_ports = _list_udp_ports(source.udp_ports, ports[address].preserved)
-    return PodSnat(
-        address, source.service.key, source.request.destinations, udp_ports, source.request.exceptions
-    )
+    return PodSnat(address, key, request.destinations, udp_ports, request.exceptions)
 
 
 @lru_cache(maxsize=512)
 def _list_udp_ports(ports: frozenset[int], preserved: tuple[range, ...]) -> tuple[tuple[range, range], ...]:
     """Return the ranges of a Service's UDP ports, each with the range from which SNAT may choose instead.
 
-    The kernel replaces a port that is taken only within the rule's range, so that range includes the
-    following ports.
+    If port 5060 is taken, the kernel looks for another only within the rule's range.  So 5060 is paired with
+    5060 and all free ports that follow it.
     """
-    following = {each.start: each for each in preserved}
-    # Without `preserved` ranges, other nodes use the VIP too, and no pod may keep a Service's port.
-    merged = _merge(range(port, port + 1) for port in sorted(ports)) if preserved else ()
-    return tuple(
-        (own, range(own.start, following.get(own.stop, own).stop)) for own in _choose_largest(merged)
-    )
+    if not preserved:
+        return ()  # other nodes use the VIP too, so no pod may keep a Service's port
+    end_of_free_ports = {each.start: each.stop for each in preserved}
+    merged = _choose_largest(_merge(range(port, port + 1) for port in sorted(ports)))
+    return tuple((own, range(own.start, end_of_free_ports.get(own.stop, own.stop))) for own in merged)
 
 
 @lru_cache(maxsize=512)

@@ -73,7 +73,8 @@ def find_mismatch(
         return Mismatch.ADDRESS
     if not gets_snat:
         return None
-    if not plan.held[pod_snat.address] & (CATCH_ALL | 1 << flow.port // PORTS_IN_BLOCK):
+    block_of_port = 1 << (flow.port // PORTS_IN_BLOCK)
+    if not plan.held[pod_snat.address] & (CATCH_ALL | block_of_port):
         return Mismatch.FOREIGN_PORT
     # The source ports that SNAT leaves unchanged, including the Service's own UDP ports.
     preserved = (*plan.snat_plan.ports[pod_snat.address].preserved, *(own for own, _ in pod_snat.udp_ports))

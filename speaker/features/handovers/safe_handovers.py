@@ -79,10 +79,10 @@ class _WaitingGroup(NamedTuple):
 
 
 class _TestResult(NamedTuple):
+    has_passed: bool = False
     failures: int = 0
-    """The number of failed tests in a row; 0 after a passed one."""
+    """The number of failed tests in a row."""
     next_at: float = -inf
-    """When the next test is due; -inf before the first one."""
     ready_nodes: frozenset[str] = frozenset()
     """The nodes with ready pods at the time.  With other pods, a failed test is repeated at once."""
 
@@ -171,11 +171,7 @@ class SafeHandovers:
         vips = self.plan.grouped.vips if self.services_to_move else ()
         vip_counts = Counter(vip.placed_on for vip in vips)
         for group in self._list_waiting(announced, now):
-            options = [
-                Handover(group.services, group.addresses, target)
-                for target in group.move.rank_targets(vip_counts)
-                if all(can_take_over(self.plan, each, target, availability) for each in group.announced)
-            ]
+            options = self._rank_targets(group, availability, vip_counts)
             # Prefer targets that keep connections, then those with a ready pod, then those already being
             # tested.  The sort is stable, so the fewest VIPs decide among the rest.
             options.sort(
@@ -194,6 +190,15 @@ class SafeHandovers:
         review.to_test.sort(key=lambda each: self._results[each].next_at)
         return review
 
+    def _rank_targets(
+        self, group: _WaitingGroup, availability: Availability, vip_counts: Counter[str]
+    ) -> list[Handover]:
+        return [
+            Handover(group.services, group.addresses, target)
+            for target in group.move.rank_targets(vip_counts)
+            if all(can_take_over(self.plan, each, target, availability) for each in group.announced)
+        ]
+
     def _list_waiting(self, announced: Container[str], now: float) -> Iterator[_WaitingGroup]:
         """Yield the groups that should leave this node, and of which it announces a Service."""
         addresses = (
@@ -204,9 +209,8 @@ class SafeHandovers:
             served = [each for each in members if each.vips and each.service.key in announced]
             if served and (move := self._find_move(group, now)):
                 vips = tuple(dict.fromkeys(address for each in members for address in each.addresses))
-                yield _WaitingGroup(
-                    served, vips, move, any(each.service.is_pinned_by_user for each in members)
-                )
+                is_pinned = any(each.service.is_pinned_by_user for each in members)
+                yield _WaitingGroup(served, vips, move, is_pinned)
 
     def _add_tests(
         self,
@@ -222,12 +226,12 @@ class SafeHandovers:
             if result is None or (result.failures and result.ready_nodes != ready_nodes):
                 result = _TestResult()
             self._results[handover] = result._replace(ready_nodes=ready_nodes)
-            # The second condition holds if the clock was set back.
-            if now >= result.next_at or now < result.next_at - RETEST_INTERVAL:
+            clock_was_set_back = now < result.next_at - RETEST_INTERVAL
+            if now >= result.next_at or clock_was_set_back:
                 review.to_test.append(handover)
             if result.failures >= FAILURES_TO_REPORT:
                 review.failed.append(handover)
-            elif result.failures == 0 and result.next_at > -inf:
+            elif result.has_passed:
                 review.passed.append(handover)
             if not self._is_skipped(handover):
                 return
@@ -238,11 +242,9 @@ class SafeHandovers:
     def note_test(self, handover: Handover, now: float, *, has_passed: bool) -> None:
         """Record the result of a test that the last review has asked for."""
         before = self._results[handover]
-        if has_passed:
-            self._results[handover] = before._replace(failures=0, next_at=now + RETEST_INTERVAL)
-        else:
-            pause = min(FIRST_RETRY * 2 ** min(before.failures, 16), RETEST_INTERVAL)
-            self._results[handover] = before._replace(failures=before.failures + 1, next_at=now + pause)
+        backoff = min(FIRST_RETRY * 2 ** min(before.failures, 16), RETEST_INTERVAL)
+        failures, pause = (0, RETEST_INTERVAL) if has_passed else (before.failures + 1, backoff)
+        self._results[handover] = _TestResult(has_passed, failures, now + pause, before.ready_nodes)
 
     @property
     def next_test_at(self) -> float:

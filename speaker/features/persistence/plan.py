@@ -113,16 +113,10 @@ class SharePlanner:
         self._eligible = {vip_class: _find_eligible(vip_class, plan.grouped) for vip_class in vip_classes}
         earlier, self._weights = self._weights, {}
 
-        # Most ports have the same arguments, and then get one `Share`.  `new`: the nodes whose endpoints are
-        # waiting.  `sticky`: all flows of a client go to one node.
-        @cache
-        def share(vip_class: _VipClass, new: frozenset[str], sticky: bool) -> Share:
+        @cache  # most ports have the same arguments
+        def share(vip_class: _VipClass, waiting_nodes: frozenset[str], sticky: bool) -> Share:
             nodes = self._eligible[vip_class].intersection(serving)
-            # A cordoned node keeps its share until a new endpoint on another node can replace it.
-            staying = nodes - _find_nodes_to_leave(vip_class, plan.cordoned)
-            if staying - new:
-                nodes = staying
-            weights = _divide(nodes, dict(vip_class.endpoints), new)
+            weights = _weigh_nodes(vip_class, nodes, waiting_nodes, plan.cordoned)
             return Share(self._weights.setdefault(weights, earlier.get(weights, weights)), sticky)
 
         waiting_nodes: dict[str, frozenset[str]] = defaultdict(frozenset)
@@ -217,11 +211,8 @@ def _add_test_ports(ports_by_node: dict[str, list[Port]], nodes: Iterable[str], 
 
 def _find_eligible(vip_class: _VipClass, cluster: GroupedVips) -> frozenset[str]:
     """Return the nodes that may get flows of a class of VIPs."""
-    # The *tiers* are the group's nodes in sets of equal preference, filtered by `only_on` and `not_on`.
-    # Preference does not matter here, so all tiers count, and the two arguments for the order are empty.
-    tiers = Candidates(
-        cluster.groups[vip_class.group].tiers, "", "", vip_class.only_on, vip_class.not_on
-    ).tiers
+    selected = cluster.groups[vip_class.group].tiers  # sets of nodes by preference, which is ignored here
+    tiers = Candidates(selected, "", "", only_on=vip_class.only_on, not_on=vip_class.not_on).tiers
     nodes = tiers[0] if len(tiers) == 1 else frozenset[str]().union(*tiers)
     return nodes.intersection(dict(vip_class.endpoints)) if vip_class.is_local else nodes
 
@@ -235,9 +226,14 @@ def _find_nodes_to_leave(vip_class: _VipClass, cordoned: Iterable[Node]) -> set[
     return {node.name for node in cordoned if find_move_reason(node, ready_nodes, is_local=is_local)}
 
 
-def _divide(nodes: frozenset[str], endpoints: Mapping[str, int], new: AbstractSet[str]) -> Weights:
-    """Return the weights of these nodes.  Those in `new` get none, unless no other node remains."""
-    weights = {node: count for node, count in endpoints.items() if node in nodes}
+def _weigh_nodes(
+    vip_class: _VipClass, nodes: frozenset[str], waiting: AbstractSet[str], cordoned: Iterable[Node]
+) -> Weights:
+    """Return the weights of these nodes.  Waiting and cordoned ones get none, unless no other remains."""
+    staying = nodes - _find_nodes_to_leave(vip_class, cordoned)
+    if staying - waiting:
+        nodes = staying
+    weights = {node: count for node, count in vip_class.endpoints if node in nodes}
     # Without counts, or if no node with endpoints serves, all serving nodes get the same weight.
     weights = weights or dict.fromkeys(nodes, 1)
-    return make_weights({node: weight for node, weight in weights.items() if node not in new} or weights)
+    return make_weights({node: weight for node, weight in weights.items() if node not in waiting} or weights)

@@ -177,21 +177,19 @@ class Owners:
         """Read the data plane's newest report.  Return the IDs of the peers that have lost a VIP to another
         peer.  These keep the open connections, so a search should try them first.
         """
-        # A status has a VIP's address and its present owner.  `find_entries` looks up those of an address.
         changed = find_changed_addresses(self._statuses, statuses)
         self._statuses = statuses
         owners = {each.address: each.owner for address in changed for each in find_entries(statuses, address)}
         owned = {address for address, owner in owners.items() if owner == self._me}
         if owned != self.own_vips & changed:
             self.own_vips = (self.own_vips - changed) | owned
-        # A VIP that still exists keeps its entry, unless its new owner is another node.
-        outdated = {
-            address: self.former_owner_ids[address] for address in changed if address in self.former_owner_ids
-        }
-        current = {address: node for address, node in outdated.items() if address in owners}
-        current |= {
-            address: node_id(owner) for address, owner in owners.items() if owner and owner != self._me
-        }
+        return self._update_former_owners(changed, owners)
+
+    def _update_former_owners(self, changed: Iterable[str], owners: Mapping[str, str | None]) -> set[bytes]:
+        outdated = {vip: self.former_owner_ids[vip] for vip in changed if vip in self.former_owner_ids}
+        still_existing = {vip: node for vip, node in outdated.items() if vip in owners}
+        owned_by_peers = {vip: node_id(owner) for vip, owner in owners.items() if owner and owner != self._me}
+        current = still_existing | owned_by_peers
         self.former_owner_ids = _replace_items(self.former_owner_ids, outdated, current)
         return {node for address, node in outdated.items() if current.get(address, node) != node}
 

@@ -174,23 +174,21 @@ class LostNodes:
         if node is None or (node.address, node.port) != (probe.address, probe.port):
             return
         node.is_being_probed = False
-        had_replied = node.has_replied
         node.has_replied |= result is not ConnectResult.TIMEOUT
         if probe.changes != node.changes:
             # The speaker was lost or came back during the probe.
             node.due_at = now if node.needs_probe else math.inf
-        elif node.reachable and not node.has_replied:
-            node.due_at = now + UNPROVEN_INTERVAL
-        elif not node.reachable and result is ConnectResult.REFUSED:
+        elif node.reachable:
+            node.due_at = math.inf if node.has_replied else now + UNPROVEN_INTERVAL
+        elif result is ConnectResult.REFUSED:
             is_new = now < node.lost_at + FAST_PERIOD
             node.due_at = now + (FAST_INTERVAL if is_new else REPEAT_INTERVAL)
-        elif not node.reachable and result is ConnectResult.ACCEPTED:
+        elif result is ConnectResult.ACCEPTED:
             # A speaker that hangs accepts no connections, so they stay in the kernel's listen queue.  A full
             # queue drops SYNs, and the node would look down.  So probe less and less often.
             node.due_at = now + REPEAT_INTERVAL * 2.0**node.accepted
             node.accepted += 1
         else:
-            # No further probe: the speaker is reachable and its port has replied, or the node is silent.
             node.due_at = math.inf
-            if not node.reachable and had_replied and result is ConnectResult.TIMEOUT:
+            if node.has_replied:  # so no firewall explains the timeout
                 self.down_since[probe.node] = time

@@ -78,24 +78,26 @@ def locate_gateways(
     `ads`: the L2Advertisements that select the pool and this node.  `own`: this node's interfaces and
     subnets.  `known_subnets`: the subnets of all nodes.
     """
-    links = [link for link in own.links if not ads or any(ad.selects_interface(link.name) for ad in ads)]
+    links = _select_links(ads, own)
     if not links and any(ad.interfaces for ad in ads):
         return  # the node has none of the named interfaces, so it is not on the pool's network
     connected_links = {gateway: _find_connected(gateway, pool, links, own) for gateway in gateways}
     for gateway, link in connected_links.items():
         alternatives = [other for other in gateways if other != gateway and other.version == gateway.version]
         networks = _list_served_networks(pool, gateway, alternatives)
-        if not networks:
+        uses_alternative = any(connected_links[other] is not None for other in alternatives)
+        is_in_node_subnet = any(gateway.ip in subnet for subnet in known_subnets)
+        is_for_other_nodes = link is None and (uses_alternative or is_in_node_subnet)  # as in another rack
+        if not networks or is_for_other_nodes:
             continue
-        if link is None:
-            uses_alternative = any(connected_links[other] is not None for other in alternatives)
-            is_in_subnet_of_other_nodes = any(gateway.ip in subnet for subnet in known_subnets)
-            if uses_alternative or is_in_subnet_of_other_nodes:
-                continue  # the gateway is meant for other nodes, as in another rack
         # A node needs no address in the gateway's subnet, if it is clear which interface leads there.
         outgoing = link or _find_unnumbered(links, ads, own)
         uplink = Uplink(gateway, outgoing.name, outgoing.index) if outgoing else None
         yield PoolGateway(pool.name, gateway, uplink, networks)
+
+
+def _select_links(ads: Collection[L2Advertisement], own: NodeAddresses) -> list[LanLink]:
+    return [link for link in own.links if not ads or any(ad.selects_interface(link.name) for ad in ads)]
 
 
 def _list_served_networks(pool: Pool, gateway: Gateway, others: Collection[Gateway]) -> tuple[Network, ...]:
@@ -166,17 +168,15 @@ class ReturnPathPlanner:
 
     def _assign_number(self, uplink: Uplink) -> int | None:
         """Assign a number that no uplink of this IP version has had, or else that of a silent uplink."""
-        # Each IP version has its own numbers.  The key of an IPv6 uplink contains a colon.
-        key_by_number = {
-            number: key for key, number in self.numbers.items() if (":" in key) == (":" in uplink.key)
-        }
+        is_ipv6 = ":" in uplink.key
+        key_by_number = {number: key for key, number in self.numbers.items() if (":" in key) == is_ipv6}
         free = [
             each
             for each in range(1, self._max_gateways + 1)
             if key_by_number.get(each) not in self._replied_at and each not in self._taken
         ]
-        # False sorts first, so a number that was never used wins.
-        number = min(free, key=key_by_number.__contains__, default=None)
+        never_used = [each for each in free if each not in key_by_number]
+        number = min(never_used or free, default=None)
         if number is not None:
             self.numbers.pop(key_by_number.get(number, ""), None)
             self.numbers[uplink.key] = number

@@ -99,13 +99,11 @@ class Worker:
             if pool := view.configuration.pools.pools.get(name):
                 pool_ads = view.configuration.ads_by_pool[name]
                 node_ads = [ad for ad in pool_ads if node is None or ad.selects_node(node.labels)]
-                with_named_interfaces = _add_named_interfaces(own, node_ads or pool_ads)
-                for each in locate_gateways(
-                    pool, gateways, node_ads or pool_ads, with_named_interfaces, cluster_subnets
-                ):
-                    # A gateway without an interface is reported as a fault, unless the pool's
-                    # L2Advertisements select only other nodes.  Then this node need not be on that network.
-                    if each.uplink or node_ads or not pool_ads:
+                ads = node_ads or pool_ads
+                must_reach_gateway = bool(node_ads) or not pool_ads  # then a missing interface is a fault
+                interfaces = _add_named_interfaces(own, ads)
+                for each in locate_gateways(pool, gateways, ads, interfaces, cluster_subnets):
+                    if each.uplink or must_reach_gateway:
                         yield each
 
 

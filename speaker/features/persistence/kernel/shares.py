@@ -67,6 +67,13 @@ class Table(NamedTuple):
     rows: int
 
 
+class _ComputedTable(NamedTuple):
+    blocks: Entries
+    """Its entries in the map `shares`.  Each holds 16 rows."""
+    first_nodes: list[bytes]
+    """The node that gets the flows of each row."""
+
+
 class Tables:
     """Lists the entries of the maps that describe shares, and computes only new tables."""
 
@@ -74,46 +81,41 @@ class Tables:
         self.of_ports: dict[Port, Table] = {}
         self.nodes_losing_rows: set[bytes] = set()
         """The nodes that have just lost a row.  A search for the node of an open flow asks them first."""
-        self._blocks: dict[Table, Entries] = {}
-        """The entries of the map `shares` for each table.  One entry, a *block*, holds 16 rows."""
-        self._first_nodes: dict[Table, list[bytes]] = {}
-        """The first node of each row."""
+        self._computed: dict[Table, _ComputedTable] = {}
 
     def list_entries(self, shares: Shares) -> Contents:
         """Return the entries of `shares` and `sharing`, and update `of_ports` and `nodes_losing_rows`."""
         weights = {share.weights.table: share.weights for share in shares.values()}
         tables = {table_id: Table(table_id, rows) for table_id, rows in choose_sizes(weights).items()}
-        for table in tables.values():
-            if table not in self._blocks:
-                self._compute(table, weights[table.id])
-        before = self.of_ports
-        self.of_ports = {port: tables[share.weights.table] for port, share in shares.items()}
-        changes = {(before[port], table) for port, table in self.of_ports.items() if port in before}
-        self.nodes_losing_rows = {
-            node for old, new in changes if old != new for node in self._find_nodes_losing_rows(old, new)
+        old_tables, cache = self.of_ports, self._computed
+        self._computed = {
+            each: cache.get(each) or _compute(each, weights[each.id]) for each in tables.values()
         }
-        self._blocks = {table: self._blocks[table] for table in tables.values()}
-        self._first_nodes = {table: self._first_nodes[table] for table in tables.values()}
-        blocks = (entry for entries in self._blocks.values() for entry in entries.items())
+        self.of_ports = {port: tables[share.weights.table] for port, share in shares.items()}
+        self.nodes_losing_rows = set()
+        for old, new in {(old_tables.get(port, table), table) for port, table in self.of_ports.items()}:
+            if old != new:
+                self.nodes_losing_rows |= _find_nodes_losing_rows(cache[old], self._computed[new])
+        blocks = (entry for each in self._computed.values() for entry in each.blocks.items())
         return {"shares": dict(islice(blocks, MAX_BLOCKS)), "sharing": _list_sharing(shares)}
 
-    def _compute(self, table: Table, weights: Weights) -> None:
-        rows = assign_rows(weights, table.rows)
-        first = [node_id(name) for name, _ in rows]
-        second = [node_id(name) if name else NO_NODE for _, name in rows]
-        blocks = {}
-        for number, start in enumerate(range(0, len(rows), Bound.ROWS_IN_BLOCK)):
-            part = slice(start, start + Bound.ROWS_IN_BLOCK)
-            block = Block(b"".join(first[part]), b"".join(second[part]))
-            blocks[BlockKey(table.id, table.rows, number).pack()] = block.pack()
-        self._blocks[table] = blocks
-        self._first_nodes[table] = first
 
-    def _find_nodes_losing_rows(self, old: Table, new: Table) -> set[bytes]:
-        before, after = self._first_nodes[old], self._first_nodes[new]
-        if len(before) != len(after):
-            return set(before)
-        return {was for was, now in zip(before, after, strict=True) if was != now}
+def _compute(table: Table, weights: Weights) -> _ComputedTable:
+    rows = assign_rows(weights, table.rows)
+    first = [node_id(name) for name, _ in rows]
+    second = [node_id(name) if name else NO_NODE for _, name in rows]
+    blocks = {}
+    for number, start in enumerate(range(0, len(rows), Bound.ROWS_IN_BLOCK)):
+        part = slice(start, start + Bound.ROWS_IN_BLOCK)
+        block = Block(b"".join(first[part]), b"".join(second[part]))
+        blocks[BlockKey(table.id, table.rows, number).pack()] = block.pack()
+    return _ComputedTable(blocks, first)
+
+
+def _find_nodes_losing_rows(old: _ComputedTable, new: _ComputedTable) -> set[bytes]:
+    if len(old.first_nodes) != len(new.first_nodes):
+        return set(old.first_nodes)
+    return {was for was, now in zip(old.first_nodes, new.first_nodes, strict=True) if was != now}
 
 
 def _list_sharing(shares: Shares) -> Entries:
