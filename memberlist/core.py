@@ -10,10 +10,8 @@ each message and each timeout to the part that handles it:
     swim/push_pull.py      checks of the member lists that are exchanged over TCP
     watchers/detector.py   the optional fast failure detector, which finds a failure in 0.1 to 0.2 s
 
-An *incarnation* is a counter that only the member itself raises; the higher one wins, so the member *refutes*
-a suspicion by raising it.  A *push/pull* is an exchange of whole member lists over TCP.  The *delegate* has
-the hooks of the application.  `member.speaks_protocol(5)` is True if a member knows protocol version 5, and
-so accepts checksums.
+For example, a datagram says that this member is suspect with *incarnation* 7, its version number.  The table
+*refutes* that with "alive, incarnation 8", and the disseminator returns the `SendPacket`s for it.
 """
 
 from __future__ import annotations
@@ -91,7 +89,7 @@ class Core:
         rng: random.Random,
         delegate: Delegate | None = None,
     ) -> None:
-        """Create a member that is not started yet.  `address` and `port` are those that peers send to."""
+        """Create a member that peers reach at `address`.  `delegate` has the application's hooks."""
         self.config = config
         self.health = Awareness(config.awareness_max)
         """Lifeguard's score of this member's own health.  A bad score makes its probes wait longer."""
@@ -193,7 +191,8 @@ class Core:
     def send_user(self, names: Iterable[str], payload: bytes) -> list[Effect]:
         """Send a user message in one datagram to each of these members that is in the table."""
         parts, members = (codec.encode(User(payload)),), filter(None, map(self.table.members.get, names))
-        return [SendPacket(member.ip_and_port, parts, member.speaks_protocol(5)) for member in members]
+        # Protocol version 5 added checksums.
+        return [SendPacket(member.ip_and_port, parts, crc=member.speaks_protocol(5)) for member in members]
 
     def ping(self, to: MemberEntry, now: float) -> tuple[int, list[Effect]]:
         """Send one ping for the application.  Return its sequence number and the effects.
@@ -357,7 +356,7 @@ class Core:
         return []
 
     def _on_suspect(self, message: Suspect, now: float) -> list[Effect]:
-        effects = self._repeat_refutation(message) + self._apply(self.table.suspect(message, now), now)
+        effects = self._repeat_refutation(message) + self._suspect(message, now)
         if self.detector is not None and message.sender != self.config.name:
             self.detector.suspect_received(message, now)
         return effects
@@ -372,8 +371,7 @@ class Core:
         # A member announces that it leaves with a dead message about itself.
         has_left = message.sender == message.node
         if not has_left and self._is_reachable_by_detector(message.node):
-            suspicion = Suspect(message.incarnation, message.node, message.sender)
-            return effects + self._apply(self.table.suspect(suspicion, now), now)
+            return effects + self._suspect(Suspect(message.incarnation, message.node, message.sender), now)
         return effects + self._apply(self.table.dead(message, now), now)
 
     def _is_reachable_by_detector(self, name: str) -> bool:

@@ -83,6 +83,12 @@ MAX_PUSH_PULLS: Final = 4
 """Limit for periodic push/pulls at the same time.  Without it, they would pile up if peers do not reply."""
 
 
+@dataclasses.dataclass
+class _PendingPing:
+    acked: anyio.Event
+    rtt: float = 0.0
+
+
 class Member:
     """This program's membership in a cluster.  `open_member` creates it."""
 
@@ -107,8 +113,7 @@ class Member:
         self._finished: dict[int, anyio.Event] = {}
         """For each broadcast that `leave` or `update` waits for: its event, by the core's token."""
         self._push_pulls = 0
-        self._pending_pings: dict[int, tuple[anyio.Event, list[float]]] = {}
-        """For each running `ping`, by sequence number: its event, and a list for the round-trip time."""
+        self._pending_pings: dict[int, _PendingPing] = {}  # by sequence number
         self._received = self._dropped = self._sent = self._unsent = 0
         self._messages: Counter[type] = Counter()
         self._backlog: deque[SendPacket] = deque(maxlen=MAX_BACKLOG)
@@ -223,7 +228,7 @@ class Member:
         timeout = self._core.broadcast_time() if timeout is None else timeout
         check_seconds("timeout", timeout)
         self._reconnector.replace((), 0)  # no addresses to join again, so the port does not matter
-        await self._wait(self._core.leave(self._now()), timeout)
+        await self._broadcast(*self._core.leave(self._now()), timeout)
 
     async def update(self, timeout: float | None = None) -> None:
         """Announce the delegate's new metadata, and wait until it was gossiped.
@@ -233,7 +238,7 @@ class Member:
         self._check_open()
         timeout = self._core.broadcast_time() if timeout is None else timeout
         check_seconds("timeout", timeout)
-        await self._wait(self._core.update(self._now()), timeout)
+        await self._broadcast(*self._core.update(self._now()), timeout)
 
     async def ping(self, name: str, timeout: float | None = None) -> float:
         """Send one UDP ping and return the seconds until its reply.  Changes no membership state.
@@ -245,18 +250,18 @@ class Member:
         check_seconds("timeout", timeout)
         entry = self._entry(name)
         seq_no, effects = self._core.ping(entry, self._now())
-        acked, rtts = self._pending_pings[seq_no] = (anyio.Event(), [])
+        ping = self._pending_pings[seq_no] = _PendingPing(anyio.Event())
         try:
             self._perform(effects)
             with anyio.move_on_after(timeout):
-                await acked.wait()
+                await ping.acked.wait()
         finally:
             del self._pending_pings[seq_no]
             self._core.forget_ping(seq_no)
-        if not rtts:
+        if not ping.acked.is_set():
             ip, port = entry.ip_and_port
             raise Timeout(f"{name} ({ip} port {port}): no answer to a ping in {timeout:g} s")
-        return rtts[0]
+        return ping.rtt
 
     def statistics(self) -> Statistics:
         """Return the counters and the state of this member."""
@@ -367,9 +372,7 @@ class Member:
     def _handle_packets_and_timers(self) -> None:
         now = self._now()
         core = self._core
-        late = now - core.next_deadline()
-        if late > self._late_max:
-            self._late_max = late
+        self._late_max = max(self._late_max, now - core.next_deadline())
         # Read all packets first, so that no member is suspected while its reply waits in the socket.
         # If some remain, `drained=False` makes the core extend the fast failure detector's deadlines.
         drained = self._drain(now)
@@ -399,21 +402,23 @@ class Member:
             source = (host, sender[1])
             if allowed and not any(ipaddress.ip_address(source[0]) in network for network in allowed):
                 continue
-            try:
-                opened = self._wire.examine(datagram)
-                messages = opened.readable()
-            except DecodeError as problem:
-                self._dropped += 1
-                log.debug("packet_dropped", extra={"sender": source, "why": str(problem)})
-                continue
-            self._received += 1
-            # -1: the packet was not encrypted.  Otherwise, reply to this sender in the same form.
-            if opened.form >= 0:
-                self._wire.peer_forms.record(source, opened.form, now)
-            for message in messages:
-                self._messages[type(message)] += 1
-            self._execute(self._core.handle_packet(messages, source, now))
+            self._handle_datagram(datagram, source, now)
         return False
+
+    def _handle_datagram(self, datagram: bytes, source: Address, now: float) -> None:
+        try:
+            opened = self._wire.examine(datagram)
+            messages = opened.readable()
+        except DecodeError as problem:
+            self._dropped += 1
+            log.debug("packet_dropped", extra={"sender": source, "why": str(problem)})
+            return
+        self._received += 1
+        if opened.form >= 0:  # it was encrypted, so reply with the same variant of the key
+            self._wire.peer_forms.record(source, opened.form, now)
+        for message in messages:
+            self._messages[type(message)] += 1
+        self._execute(self._core.handle_packet(messages, source, now))
 
     def _perform(self, effects: Sequence[Effect]) -> None:
         """Execute the core's effects, and set the timer to its next deadline."""
@@ -450,10 +455,9 @@ class Member:
                     if (waiting := self._finished.get(effect.token)) is not None:
                         waiting.set()
                 case PingAcked():
-                    if (pinged := self._pending_pings.get(effect.seq_no)) is not None:
-                        acked, rtts = pinged
-                        rtts.append(effect.rtt)
-                        acked.set()
+                    if (ping := self._pending_pings.get(effect.seq_no)) and not ping.acked.is_set():
+                        ping.rtt = effect.rtt
+                        ping.acked.set()
 
     def _send(self, effect: SendPacket) -> None:
         parts = [part if isinstance(part, bytes) else codec.encode(part) for part in effect.parts]
@@ -545,9 +549,8 @@ class Member:
             if isinstance(reply, Ack) and reply.seq_no == effect.ping.seq_no:
                 self._perform(self._core.stream_acked(reply.seq_no, self._now()))
 
-    async def _wait(self, command: tuple[int, list[Effect]], timeout: float) -> None:
-        """Perform a command of the core, a token and effects, and wait until its broadcast is finished."""
-        token, effects = command
+    async def _broadcast(self, token: int, effects: list[Effect], timeout: float) -> None:
+        """Perform the effects that start a broadcast, and wait for `BroadcastFinished` with this token."""
         finished = self._finished[token] = anyio.Event()
         try:
             self._perform(effects)

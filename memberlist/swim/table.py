@@ -1,9 +1,8 @@
 """The table of all members, and SWIM's rules that decide which are alive, suspect, dead or have left.
 
-An *incarnation* is a counter that only the member itself raises; the higher one wins, so the member *refutes*
-a suspicion by raising it.  A *push/pull* is an exchange of whole member lists over TCP.  A member is *gone*
-if it is dead or has left.  It is *unreachable* if the optional fast failure detector (`Config.watch`) has
-lost it, which happens seconds before SWIM declares it dead.
+Each message about a member has its *incarnation*, a counter that only the member itself raises.  If node-1
+hears "node-1 is suspect, incarnation 7", it *refutes* that with "alive, incarnation 8".  The optional fast
+failure detector (`Config.watch`) marks a member as *unreachable* seconds before SWIM declares it dead.
 """
 
 from __future__ import annotations
@@ -164,11 +163,8 @@ class MemberTable:
         if message.node == self._config.name:
             return self._handle_alive_about_self(message, now)
         member = self.members.get(message.node)
-        if member is not None and message.incarnation <= member.incarnation:
-            endpoint = (message.addr, message.port)
-            # `former` is its previous address.  From any other one, the member may have restarted there.
-            if endpoint in ((member.addr, member.port), member.former):
-                return []  # the message is old, which is the most frequent case
+        if member is not None and _is_old(message, member):
+            return []
         if self._refuse_alive is not None and self._refuse_alive(_new_entry(message, now).node()) is not None:
             return []
         if member is None:
@@ -291,7 +287,7 @@ class MemberTable:
         return not isinstance(message, Alive) and message.sender == name and message.node != name
 
     def merge(self, state: PushNodeState, now: float) -> list[MembershipEffect]:
-        """Handle one entry of a member list from a push/pull.
+        """Handle one entry of the member list that a peer has sent over TCP (push/pull).
 
         A member that is dead in the list becomes only a suspect here, so that it can refute.
         """
@@ -397,6 +393,12 @@ class MemberTable:
             return True
         address = ipaddress.ip_address(address_text(addr))
         return any(address in network for network in networks)
+
+
+def _is_old(message: Alive, member: MemberEntry) -> bool:
+    """Return whether an alive message has no news.  At a new address, the member may have restarted."""
+    known_endpoints = (member.addr, member.port), member.former
+    return message.incarnation <= member.incarnation and (message.addr, message.port) in known_endpoints
 
 
 def _is_plausible(incarnation: int, member: MemberEntry) -> bool:

@@ -17,11 +17,8 @@ holds an idle TCP connection to the member, which the kernel closes when the mem
 A watcher that receives no packets at all is *isolated*. It votes against nobody, because its own network may
 have failed, and counts all other members as *lost* until each replies again (`isolation.py`).
 
-The *watch interval* is the time between two pings of a watcher.  A member's *failover time* is the longest
-time until all members know that its host has failed; the timeouts scale with it.
-
-The methods return *effects*, which are instructions for I/O.  The *delegate* has the hooks of the
-application.  A *stream* is a TCP connection.
+The methods return `Effect`s, which are instructions for I/O.  Times count in *watch intervals*, the time
+between two pings, or follow from a member's *failover time*, within which all must know of its host's death.
 """
 
 from __future__ import annotations
@@ -175,9 +172,7 @@ class FailureDetector:
 
     def delay(self, seconds: float, now: float) -> None:
         """Extend all deadlines by this time, in which this process did not run."""
-        # The times of pings, acks and checks are compared with each other, so all of them move.  None moves
-        # beyond `now`: a time that was recorded after the pause would otherwise lie in the future, and delay
-        # the detection of a dead member by the length of the pause.
+        # No time moves beyond `now`, or one from after the pause would delay the detection of a dead member.
         self._isolation.delay(seconds, now)
         self._pings.delay(seconds, now)
         for watched in self._watched.values():
@@ -198,8 +193,8 @@ class FailureDetector:
 
     def packet_received(self, now: float) -> list[Effect]:
         """Record that a packet has come in.  Call this before its messages are handled."""
-        # The rest applies only if this packet ends an isolation.
-        if not self._isolation.packet_received(now):
+        ends_isolation = self._isolation.packet_received(now)
+        if not ends_isolation:
             return []
         # Schedule the votes that the isolation has held back, late enough for healthy members to reply.
         for watched in self._watched.values():
@@ -412,9 +407,9 @@ class FailureDetector:
 
     def _new_ping(self, member: MemberEntry, purpose: Purpose, now: float) -> Ping:
         """Return the next ping, and record it as pending."""
-        me, seq_no = self._table.me, self._next_seq()
+        seq_no = self._next_seq()
         self._pings.add(seq_no, purpose, member.name, now)
-        return Ping(seq_no, member.name, me.addr, me.port, me.name)
+        return self._table.build_ping(seq_no, member.name)
 
     # ------------------------------------------------------------------------------- silent members
 
@@ -441,14 +436,17 @@ class FailureDetector:
         """
         effects = self._vote_sender.send_to_all(suspect.member, state, now)
         if suspect.member.reachable:
-            tested_at = max((at for _, at in self._pings.list_send_times(Purpose.NETWORK_TEST)), default=now)
-            # No packet has arrived since the last test of the network, which is long enough ago.
-            if self._isolation.received_at < tested_at <= now - suspect.timing.isolated_after:
+            if self._is_network_test_overdue(suspect.timing.isolated_after, now):
                 return effects + self._mark_isolated()
             effects += self._ping_indirectly(suspect, state, now)
         elif state.tcp_ping_is_due:  # a new firewall rule may drop all but TCP
             effects += self._ping_over_tcp(suspect.member, state, now)
         return effects
+
+    def _is_network_test_overdue(self, timeout: float, now: float) -> bool:
+        """Return whether no packet has arrived since the last pings to helpers, at least `timeout` ago."""
+        tested_at = max((at for _, at in self._pings.list_send_times(Purpose.NETWORK_TEST)), default=now)
+        return self._isolation.received_at < tested_at <= now - timeout
 
     def _start_indirect_pings(self, watched: WatchedMember, check: IndirectCheck, now: float) -> list[Effect]:
         self._votes.recount()  # votes against the member had no effect while it replied to this watcher
@@ -634,9 +632,7 @@ class FailureDetector:
                 has_changed = True
             if watched.needs_rtt_samples and watched.state is RESPONSIVE:
                 watched.ping_at = now  # only a few slow acks have raised its failover time, so measure again
-        if not has_changed:
-            return []
-        return self._monitor_hosts()
+        return self._monitor_hosts() if has_changed else []
 
     def _monitor_hosts(self) -> list[Effect]:
         """Ping the hosts of the watched members, if the configuration allows it."""
