@@ -256,6 +256,8 @@ class AdjRibOut:
                     for prefix in batch:
                         changed.pop(prefix, None)
                 self._changed = {**changed, **self._changed}
+        if any(prefix in changed and self.sent.get(prefix, _RESEND) is _RESEND for prefix in self._changed):
+            return  # a route was left for the next call, and an end marker would make the peer delete it
         for family in sorted(self._end_of_rib_due) if is_complete else ():
             self._end_of_rib_due.discard(family)
             if family in encoding.families:

@@ -606,4 +606,4 @@ class Session:
             out += update
             # Byte 18 is the message's type.  The generator also yields ROUTE-REFRESH messages.
             self.counters.updates_sent += update[18] == Type.UPDATE
-        return bytes(out)
+        return bytes(out) or self._next_batch()  # routes may have changed since the generator began

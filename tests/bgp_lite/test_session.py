@@ -362,6 +362,26 @@ def test_a_refresh_during_a_long_update_has_all_routes_between_its_markers() -> 
     )
 
 
+@pytest.mark.parametrize("is_refresh", [False, True])
+def test_the_end_marker_waits_for_a_route_that_changes_before_its_turn(is_refresh: bool) -> None:
+    router = Router()
+    router.establish()
+    rib = router.session.rib
+    routes = {parse_prefix(f"203.0.113.{number}"): Path((number,)) for number in range(BATCH + 1)}
+    rib.replace(routes)
+    if is_refresh:
+        router.perform([])
+        rib.refresh(Family.IPV4, enhanced=True)
+    else:
+        rib.session_up([Family.IPV4])
+    assert router.session.next_octets(router.now)  # all routes but the last
+    rib.announce(list(routes)[-1], Path())
+    router.received_messages.clear()
+    router.perform([])
+    _, end = router.received_messages
+    assert end == (RouteRefresh(1, 1, 2) if is_refresh else Update(end_of_rib=Family.IPV4))
+
+
 def test_everything_is_sent_again_in_a_new_session() -> None:
     router = Router()
     router.session.rib.announce(parse_prefix("203.0.113.1"), Path())
