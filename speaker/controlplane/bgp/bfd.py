@@ -44,14 +44,14 @@ class PeerBfd:
         """Start without sessions.  `neighbor` returns an unnumbered peer's `address%interface`, or ""."""
         self._neighbor = neighbor
         self._needs_multihop: dict[BgpPeer, bool] = {}
-        """The cached results of `_is_off_link`."""
+        """The results of `_is_off_link` that are final."""
         self._downs: dict[Key, int] = {}
         """How often each session had gone down at the last report."""
 
     def wanted(self, peers: Iterable[BgpPeer]) -> tuple[BfdPeer, ...]:
-        """Return the BFD sessions to run, one for each address.
+        """Return the BFD sessions to run, one for each `Key`.
 
-        If several peers have the same address, the first one by name determines the settings.
+        If several peers have the same key, the first one by name determines the settings.
         """
         peers = tuple(peers)
         self._needs_multihop = {
@@ -87,7 +87,9 @@ class PeerBfd:
         changes: list[BfdChange] = []
         for peer in peers:
             key = self._key(peer)
-            if peer.bfd is not None and key is not None and (state := states.get(key)) is not None:
+            if key is not None and (state := states.get(key)) is not None:
+                if state.ups:
+                    self._needs_multihop[peer] = state.multihop
                 changes.append(
                     BfdChange(peer.name, state.state, key in failed, _counters(state), state.problem)
                 )
@@ -101,19 +103,24 @@ class PeerBfd:
     def _is_off_link(self, peer: BgpPeer, address: Address) -> bool:
         """Return whether an iBGP peer is on none of this node's networks, and so needs multihop BFD.
 
-        The first result is kept, because the node has no address on the network while the link is down.
+        The node has no address on the network while the link is down.  So False is final at once, but True
+        only when the multihop session has come up.
         """
         if peer.peer_asn not in (peer.asn, "internal"):
             return False
         if peer not in self._needs_multihop:
             try:
-                self._needs_multihop[peer] = not on_link(address, addresses())
+                if not on_link(address, addresses()):
+                    return True
             except OSError:
                 return False
+            self._needs_multihop[peer] = False
         return self._needs_multihop[peer]
 
     def _key(self, peer: BgpPeer) -> Key | None:
-        """Return the key of a peer's BFD session; None while an unnumbered peer's address is unknown."""
+        """Return the key of a peer's BFD session; None without BFD, or while its address is unknown."""
+        if peer.bfd is None:
+            return None
         if peer.address is not None:
             return str(peer.address), peer.vrf, peer.multihop or self._is_off_link(peer, peer.address)
         address, _, interface = self._neighbor(peer.name).partition("%")

@@ -92,6 +92,11 @@ def test_an_internal_peer_on_another_network_gets_multihop_bfd(monkeypatch: pyte
     assert [session.multihop for session in tracker.wanted([near, far])] == [False, True]
     assert not tracker.wanted([peer()])[0].multihop, "an external peer says whether it is multihop"
     assert tracker.wanted([near])[0].multihop, "a peer that comes back is checked again"
+    networks["192.0.2.1"] = True
+    assert not tracker.wanted([near])[0].multihop, "its link was only down"
+    tracker.changes([far], statuses(address="198.51.100.1", multihop=True))
+    networks["198.51.100.1"] = True
+    assert tracker.wanted([far])[0].multihop, "a session that has come up stays"
 
 
 def test_a_failure_is_reported_once() -> None:
