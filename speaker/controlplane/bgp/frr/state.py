@@ -92,19 +92,19 @@ def decode_neighbors(text: str) -> dict[Key, NeighborState]:
 
 def decode_bfd(peers: str, counters: str) -> dict[str, BfdState]:
     """Decode the output of `SHOW_BFD` and `SHOW_BFD_COUNTERS`, by address.  Raises BadState."""
-    counts: dict[str, dict[str, int]] = {}
+    counts: dict[tuple[str, str], dict[str, int]] = {}  # routers on two links may both be fe80::1
     for entry in _list(_json(counters)):
         session = _object(entry)
-        counts[_text(session, "peer")] = {
+        counts[_text(session, "peer"), _text(session, "interface")] = {
             name: _number(session, key) for key, name in _BFD_COUNTERS.items() if key in session
         }
     states: dict[str, BfdState] = {}
     for entry in _list(_json(peers)):
         session = _object(entry)
-        address = _text(session, "peer")
+        address, interface = _text(session, "peer"), _text(session, "interface")
         state = BFD_STATES.get(_text(session, "status"), "Down")
-        states[address] = BfdState(state, counts.get(address, {}))
-        if interface := _text(session, "interface"):
+        states[address] = BfdState(state, counts.get((address, interface), {}))
+        if interface:
             # An unnumbered peer is known by its interface, so that is a key, too.
             states.setdefault(interface, states[address])
     return states

@@ -232,7 +232,10 @@ def test_a_notification_from_the_router_is_explained() -> None:
 
 def test_bfd_sessions_are_found_by_address_and_by_interface() -> None:
     peers = '[{"peer":"10.9.0.1","interface":"eth0","status":"up"},{"peer":"10.9.0.3","status":"down"}]'
-    counters = '[{"peer":"10.9.0.1","control-packet-input":7,"session-up":1}]'
+    counters = (
+        '[{"peer":"10.9.0.1","interface":"eth0","control-packet-input":7,"session-up":1},'
+        '{"peer":"10.9.0.1","interface":"eth1","control-packet-input":9}]'
+    )
     found = state.decode_bfd(peers, counters)
     assert {address: each.state for address, each in found.items()} == {
         "10.9.0.1": "Up",
