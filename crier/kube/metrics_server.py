@@ -107,6 +107,7 @@ class _UserWire(msgspec.Struct, frozen=True):
     username: str = ""
     uid: str = ""
     groups: tuple[str, ...] = ()
+    extra: dict[str, tuple[str, ...]] = {}
 
 
 class _ReviewStatusWire(msgspec.Struct, frozen=True):
@@ -149,7 +150,7 @@ class Reviewer:
             if trio.current_time() < expires_at:
                 return cached_refusal
         # Count the token as refused until the API responds.  Otherwise concurrent requests would bypass the
-        # limit.
+        # limit.  It also stays counted after an error, so that no client can flood an overloaded API.
         if not self._refusals.try_acquire(request.client, trio.current_time()):
             return Response.text(f"too many refused tokens; try again in {REFUSAL_INTERVAL:g} s\n", 429)
         try:
@@ -174,6 +175,7 @@ class Reviewer:
             "user": user.username,
             "uid": user.uid,
             "groups": user.groups,
+            "extra": user.extra,  # such as the scopes that restrict a token
             "nonResourceAttributes": {"path": path, "verb": "get"},
         }
         allowed = (await self._post(resources.SUBJECT_ACCESS_REVIEWS, spec)).allowed

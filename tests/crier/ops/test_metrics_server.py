@@ -39,6 +39,7 @@ from tests.tools.waiting import eventually, until
 pytestmark = on_steady_clock
 
 ROUTES = {"/metrics": lambda: Response.text("a 1\n")}
+EXTRA = {"scopes": ["metrics"]}
 
 
 class FakeApi(Api):
@@ -64,8 +65,9 @@ class FakeApi(Api):
         spec = body["spec"]
         if resource is TOKEN_REVIEWS:
             known = spec["token"] in ("good", "unauthorized")
-            user = {"username": f"{spec['token']}-user", "groups": ["g"]} if known else {}
+            user = {"username": f"{spec['token']}-user", "groups": ["g"], "extra": EXTRA} if known else {}
             return json.dumps({"status": {"authenticated": known, "user": user}}).encode()
+        assert json.dumps(spec["extra"]) == json.dumps(EXTRA)
         allowed = spec["user"] == "good-user" and spec["nonResourceAttributes"] == {
             "path": "/metrics",
             "verb": "get",
