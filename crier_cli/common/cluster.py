@@ -6,7 +6,7 @@ The state comes from the Kubernetes API and from the speakers, Crier's pods on t
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final, TypeVar
 from urllib.parse import urlencode
 
@@ -62,7 +62,8 @@ def has_missing_data(cluster: ClusterState) -> bool:
 def require_node(cluster: ClusterState, node: str) -> None:
     """Check that the node exists.  Raises CliError if it does not, or if the nodes cannot be read."""
     if "nodes" in cluster.read_errors:
-        raise CliError(Exit.FORBIDDEN, f"cannot read nodes: {cluster.read_errors['nodes']}")
+        status = Exit.FORBIDDEN if cluster.lacks_permission else Exit.WRONG
+        raise CliError(status, f"cannot read nodes: {cluster.read_errors['nodes']}")
     if node not in cluster.nodes:
         names = ", ".join(sorted(cluster.nodes)) or "none"
         raise CliError(Exit.NOT_FOUND, f"there is no node {node}; existing nodes: {names}")
@@ -76,7 +77,7 @@ def require_responding_speaker(cluster: ClusterState) -> None:
 
 
 async def fetch_from_speakers(
-    command: Command, speakers: Iterable[Speaker], path: str, document_type: type[T], only: Iterable[str] = ()
+    command: Command, speakers: Iterable[Speaker], path: str, document_type: type[T], only: Sequence[str] = ()
 ) -> tuple[dict[str, T], dict[str, str]]:
     """Fetch a document from all these speakers in parallel.  Return the documents and the errors, by node.
 
