@@ -64,7 +64,7 @@ def run(arguments: argparse.Namespace) -> int:
         with hexdump.open_input(given) as file:
             if pcap.is_capture(file):
                 return _show(_from_capture(file, arguments.port), arguments.json)
-            return _show(_from_text(file, has_name=given is not None), arguments.json)
+            return _show(_from_text(file, has_name=given not in (None, "-")), arguments.json)
     except BrokenPipeError:
         raise
     except (OSError, pcap.PcapError) as problem:
@@ -223,7 +223,7 @@ def _attribute(attribute: RawAttribute) -> dict[str, Any]:
 
 
 def _as_path(value: bytes, *, wide: bool) -> list[int] | str:
-    """Decode an AS_PATH.  Return hex digits if it is invalid.
+    """Return the AS numbers of all segments of an AS_PATH, also of an AS_SET, or hex digits if it is invalid.
 
     With `wide`, AS numbers have four bytes.  Otherwise the size is unknown, because it was negotiated in
     OPEN messages that the capture may not contain.  Then try four bytes, and after that two.

@@ -113,7 +113,7 @@ def _from_text(file: io.BufferedReader, wire: Wire, args: argparse.Namespace) ->
         return not decode(data).keys() & {"error", "problems"}
 
     # `is_whole` tells the reader whether each line is a packet, or several lines make one.
-    for packet_or_error in hexdump.read(file, is_whole, has_name=args.file is not None):
+    for packet_or_error in hexdump.read(file, is_whole, has_name=args.file not in (None, "-")):
         yield {"error": packet_or_error} if isinstance(packet_or_error, str) else decode(packet_or_error)
 
 

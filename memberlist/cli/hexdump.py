@@ -13,6 +13,7 @@ The commands of two independent libraries share this file: `bgp_lite/cli/hexdump
 from __future__ import annotations
 
 import io
+import os
 import re
 import sys
 from collections.abc import Callable, Iterable, Iterator
@@ -55,7 +56,7 @@ def open_input(given: str | None) -> io.BufferedReader:
         binary: io.BufferedReader | None = getattr(sys.stdin, "buffer", None)
         return binary or _buffered(sys.stdin.read())
     assert given is not None
-    if parse_digits(given) and not Path(given).exists():
+    if parse_digits(given) and not os.path.exists(given):  # `Path.exists` raises for a long name
         return _buffered(given)
     return Path(given).open("rb")
 
@@ -134,6 +135,8 @@ class _Dump:
                 break
             groups.append(match[1])
             ends.append(match.end())
+            if match[0].endswith(" " * 5):  # the padding of a short line; groups are at most 4 spaces apart
+                break
         count = len(groups)
         columns = columns[: ends[-1] + 4 * _MAX_GROUPS]  # there are not more characters than bytes
         # The column of characters may itself look like digits.  Take the most groups after which the rest of
@@ -150,7 +153,7 @@ class _Dump:
         """Return the whole packet.  `offset`: that of its end, if the dump has it on a line of its own."""
         data = self._data
         if self._is_swapped:
-            data[::2], data[1::2] = data[1::2], data[::2]
+            data[:-1:2], data[1::2] = data[1::2], data[:-1:2]  # an odd last byte stays
         if offset and len(data) - 1 in self._distances(offset):
             data.pop()  # hexdump fills the last word
         return bytes(data)
@@ -201,7 +204,7 @@ class _Reader:
                 yield from self._read_source(text)
             elif (data := parse_digits(text)) is not None:
                 yield from self._read_digits(data)
-            else:
+            elif text != "*" or self._dump is None:  # in a dump, `*` is a gap, which the next offset shows
                 yield from self._end()
                 self._non_hex_lines += 1
         yield from self._end()

@@ -17,7 +17,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from scapy.layers.inet import IP, TCP, UDP
 from scapy.layers.inet6 import IPv6
@@ -147,19 +147,26 @@ def test_several_dumps_are_several_packets(
     assert len(capsys.readouterr().out.splitlines()) == 3
 
 
-def test_a_dump_with_a_missing_line_says_so() -> None:
+@pytest.mark.parametrize("gap", [[], ["*"]])  # hexdump and od print `*` for repeated lines
+def test_a_dump_with_a_missing_line_says_so(gap: list[str]) -> None:
     lines = dump(UPDATE, "{:04x}  ").splitlines()
-    file = io.BufferedReader(io.BytesIO("\n".join([lines[0], lines[2]]).encode()))
+    file = io.BufferedReader(io.BytesIO("\n".join([lines[0], *gap, lines[2]]).encode()))
     decoded = list(hexdump.read(file, lambda _: True))
     assert decoded == [UPDATE[:16], "bytes are missing before offset 0020", UPDATE[32:48]]
 
 
+def test_digits_in_an_argument_may_be_longer_than_a_file_name() -> None:
+    assert bgp_lite(["decode", UPDATE.hex() * 3]) == 0
+
+
+@example(bytes(16) + b"ab", "xxd")  # the characters look like digits
 @given(st.binary(min_size=9, max_size=70), st.sampled_from(sorted(FORMS)))
 def test_any_packet_is_read_from_any_form(data: bytes, form: str) -> None:
     file = io.BufferedReader(io.BytesIO(FORMS[form](data).encode()))
     assert list(hexdump.read(file, lambda raw: raw == data)) == [data]
 
 
+@example(b"0000000 6162 63")  # hexdump's words, cut off
 @given(st.binary(max_size=200) | st.text(max_size=200).map(lambda text: text.encode("utf-8", "replace")))
 def test_any_input_is_read_or_refused(data: bytes) -> None:
     for decoded in hexdump.read(io.BufferedReader(io.BytesIO(data)), lambda _: False):
@@ -185,9 +192,10 @@ def test_both_decoders_have_the_same_messages_and_statuses(
     assert program(["decode", "/nowhere"]) == 2
     assert capsys.readouterr().err.endswith("decode: /nowhere: No such file or directory\n")
     # Only a named file is refused as a whole.  On stdin, such a line counts as a bad packet.
-    monkeypatch.setattr("sys.stdin", SimpleNamespace(buffer=io.BufferedReader(io.BytesIO(b"zz\n"))))
-    assert program(["decode"]) == 1
-    assert capsys.readouterr().out == "error: not hexadecimal\n"
+    for arguments in (["decode"], ["decode", "-"]):
+        monkeypatch.setattr("sys.stdin", SimpleNamespace(buffer=io.BufferedReader(io.BytesIO(b"zz\n"))))
+        assert program(arguments) == 1
+        assert capsys.readouterr().out == "error: not hexadecimal\n"
 
 
 def pcapng(frame: bytes, order: str, *, old: bool = False, simple: bool = False) -> bytes:
