@@ -175,7 +175,7 @@ async def _join(member: Member, seeds: list[str]) -> None:
             return
         problem = "only this member itself answered"
     except JoinError as failure:
-        problem = str(failure)
+        problem = printable(str(failure))
     print(f"memberlist join: {problem}; it is tried again until it succeeds", file=sys.stderr, flush=True)
 
 

@@ -50,7 +50,7 @@ def run(args: argparse.Namespace) -> int:
     try:
         states = anyio.run(ask, host, port, wire, args.timeout)
     except (MemberlistError, OSError) as problem:
-        print(f"memberlist members: {args.address}: {reason(problem)}", file=sys.stderr)
+        print(f"memberlist members: {args.address}: {printable(reason(problem))}", file=sys.stderr)
         return 1
     for state in sorted(states, key=lambda state: state.name):
         print(json.dumps(describe(state)) if args.json else line(state))

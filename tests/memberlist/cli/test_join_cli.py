@@ -15,6 +15,7 @@ import threading
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -23,6 +24,7 @@ from memberlist.__main__ import main
 from memberlist.cli.join import describe, printable, show
 from memberlist.cli.options import parse_address
 from memberlist.errors import ConfigError
+from memberlist.wire.messages import Error
 from tests.tools.places import loopback_network
 from tests.tools.waiting import PATIENCE, eventually
 
@@ -198,6 +200,12 @@ def test_an_error_does_not_repeat_the_secret(tmp_path: Path, capsys: pytest.Capt
     errors = capsys.readouterr().err
     assert f"--secret-file: {secret}: 7 bytes that are neither a raw key" in errors
     assert "hunter2" not in errors
+
+
+def test_members_escapes_the_error_of_a_peer(capsys: pytest.CaptureFixture[str]) -> None:
+    with patch("memberlist.cli.members.exchange", return_value=Error("\x1b[2J")):
+        assert main(["members", host(1)]) == 1
+    assert capsys.readouterr().err.endswith("remote error: \\x1b[2J\n")
 
 
 def test_members_reports_a_refused_connection(capsys: pytest.CaptureFixture[str]) -> None:
