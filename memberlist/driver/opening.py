@@ -111,9 +111,10 @@ def _bind(bind: Address) -> tuple[socket.socket, socket.socket]:
     """Return a UDP and a TCP socket with the same port.  Port 0 chooses a port that is free for both."""
     family = socket.AF_INET6 if ":" in bind[0] else socket.AF_INET
     for attempt in range(BIND_TRIES):
-        listening = socket.socket(family, socket.SOCK_STREAM)
-        udp = socket.socket(family, socket.SOCK_DGRAM)
+        opened = contextlib.ExitStack()
         try:
+            listening = opened.enter_context(socket.socket(family, socket.SOCK_STREAM))
+            udp = opened.enter_context(socket.socket(family, socket.SOCK_DGRAM))
             listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             for either in (listening, udp):
                 either.setblocking(False)
@@ -124,8 +125,7 @@ def _bind(bind: Address) -> tuple[socket.socket, socket.socket]:
             udp.bind((bind[0], listening.getsockname()[1]))
             listening.listen(tcp.MAX_INBOUND)
         except OSError as problem:
-            listening.close()
-            udp.close()
+            opened.close()
             if problem.errno == errno.EADDRINUSE and bind[1] == 0 and attempt + 1 < BIND_TRIES:
                 continue
             advice = IN_USE if problem.errno == errno.EADDRINUSE else ""

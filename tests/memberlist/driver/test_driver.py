@@ -10,12 +10,14 @@ and `member_names` omit the members that are dead or have left; `nodes()` includ
 """
 
 import dataclasses
+import errno
 import random
 import socket
 import threading
 import time
 from collections.abc import Awaitable, Callable
 from typing import Any
+from unittest.mock import Mock, patch
 
 import anyio
 import pytest
@@ -133,6 +135,15 @@ async def test_a_port_in_use_is_a_clear_error() -> None:
         ):
             async with open_member(taken):
                 raise AssertionError
+
+
+@with_drivers()
+async def test_a_kernel_without_ipv6_is_a_clear_error() -> None:
+    refusal = OSError(errno.EAFNOSUPPORT, "")
+    without_ipv6 = patch("memberlist.driver.opening.socket", socket=Mock(side_effect=refusal))
+    with without_ipv6, pytest.raises(ConfigError, match=r"^bind: ::1 port 0: Address family not supported"):
+        async with open_member(config("a", "::1")):
+            raise AssertionError
 
 
 @with_drivers()
