@@ -49,7 +49,7 @@ PORTS = tuple(ServicePort("TCP", port) for port in range(1, 1000))
 )
 def test_messages_about_a_large_service_are_short(fields: dict[str, Any]) -> None:
     cluster = simulate([ONLY], service("default/large", **fields), service("default/other")).settle()
-    assert len(cluster.events) < 10
+    assert 0 < len(cluster.events) < 10
     assert sum(len(event.message) for event in cluster.events) < 5000
 
 
@@ -64,8 +64,9 @@ def test_a_service_that_waits_is_not_read_again() -> None:
     ):
         cluster.delete("a").settle()
     assert [call.args[0].key for call in read.call_args_list] == ["tenant/0"], "its status was written"
-    # It requests an address outside the pool, so the released one cannot help it.
-    assert "tenant/outside" not in {call.args[0].service for call in choosing.call_args_list}
+    tried = {call.args[0].service for call in choosing.call_args_list}
+    assert "tenant/0" in tried
+    assert "tenant/outside" not in tried, "it requests another address than the released one"
 
 
 def test_a_service_that_is_edited_all_the_time_fills_no_log() -> None:

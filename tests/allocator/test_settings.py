@@ -22,7 +22,8 @@ def test_the_environment_of_metallbs_manifests() -> None:
     )
     assert (settings.namespace, settings.pod_name) == ("metallb-system", "controller-0")
     assert (settings.ml_secret_name, settings.deployment) == ("memberlist", "controller")
-    assert (settings.metrics_port, settings.health_port, settings.log_level) == (7472, 17472, "debug")
+    assert (settings.metrics_port, settings.log_level) == (7472, "debug")
+    assert settings.health_port == 17472  # the default, whatever --port is
     assert (settings.lb_class, settings.health_host, settings.tls_cipher_suites) == ("", "", ())
 
 

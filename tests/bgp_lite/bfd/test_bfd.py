@@ -174,12 +174,13 @@ def test_a_failure_is_detected_within_the_detection_time() -> None:
 
 
 def test_the_larger_interval_of_both_ends_applies() -> None:
-    link = Link(FAST, replace(FAST, receive_interval=1.0))  # jitter shortens each interval by up to 25 %
+    link = Link(FAST, replace(FAST, receive_interval=0.5))  # jitter shortens each interval by up to 25 %
     link.run(5)
     before = link.sent[0]
     link.run(60)
-    assert 60 <= link.sent[0] - before <= 85, "one packet each 0.75 to 1 s"
-    assert link.ends[1].detection_time == 3.0  # three intervals of 1 s
+    assert link.states == [State.UP, State.UP]
+    assert 120 <= link.sent[0] - before <= 160, "one packet each 0.375 to 0.5 s"
+    assert link.ends[1].detection_time == 1.5  # three intervals
 
 
 def test_admin_down_is_not_a_failure() -> None:
@@ -220,6 +221,7 @@ def test_loss_below_the_multiplier_is_no_failure() -> None:
     link.run(5)
     settled = len(link.changes)
     link.run(600)
+    assert link.states == [State.UP, State.UP]
     assert len(link.changes) == settled
 
 

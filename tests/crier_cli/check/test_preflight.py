@@ -85,6 +85,7 @@ def test_each_change_has_its_reason():
     assert [each.change for each in result.changes] == ["loses", "unannounced", "moves", "gains"]
     assert 'is not for namespace "default"' in excluded.why
     assert "192.0.2.9 is an address of node n1" in of_node.why
+    # `orphan` keeps its address for a grace period, so `waits` gets the first free one.
     assert (waits.after, orphan.after, result.services) == (("192.0.2.2",), ("192.0.2.3",), 5)
 
 
@@ -182,7 +183,8 @@ def test_of_two_local_services_with_one_address_and_different_nodes_the_newer_on
 def test_local_services_whose_only_common_node_is_excluded_are_reported():
     slices = slice_of("old", endpoint("n1"), endpoint("n2")), slice_of("new", endpoint("n1"), endpoint("n3"))
     nodes = node("n1", EXCLUDED), node("n2", EXCLUDED), node("n3")
-    result = preflight(OLD, NEW, slices=slices, nodes=nodes)  # MetalLB has `new` on n3; Crier tries only n1
+    # MetalLB announces `new` from n3.  Crier tries only n1, because it alone has pods of both Services.
+    result = preflight(OLD, NEW, slices=slices, nodes=nodes)
     assert [(each.service, each.change) for each in result.changes] == [("default/new", "unannounced")]
 
 
@@ -365,7 +367,7 @@ K3S = {"objectset.rio.cattle.io/owner-gvk": "k3s.cattle.io/v1, Kind=Addon"}
         (
             {"annotations": HELM, "labels": {"helm.toolkit.fluxcd.io/name": "lb"}},
             "flux-helmrelease",
-            "at dist/manifests/metallb",
+            "at dist/manifests/metallb",  # Crier's chart under MetalLB's name, which Flux needs
         ),
         ({"labels": {"kustomize.toolkit.fluxcd.io/name": "infra"}}, "flux-kustomization", "#flux"),
         (
@@ -414,7 +416,8 @@ def test_only_a_server_side_installation_first_releases_the_ca_bundle(operation,
 
 @pytest.mark.parametrize("arguments", [(), ("--cluster", "a.yaml"), ("--context=prod", "a.yaml")])
 def test_it_checks_either_files_or_the_cluster(arguments):
-    finished = crier("/nonexistent", "check", *arguments)
+    kubeconfig = "/nonexistent"  # the arguments are refused before it is read
+    finished = crier(kubeconfig, "check", *arguments)
     assert finished.returncode == 2
     assert "--cluster" in finished.stderr
 

@@ -92,4 +92,8 @@ def test_missing_interfaces_do_not_make_the_metadata_too_long() -> None:
     full = member_metadata.MemberMetadata(
         macs, numbers, unheard=numbers[:4], cut_off=numbers[:4], missing=numbers[:32]
     )
-    assert member_metadata.decode(member_metadata.encode(full)).unable == numbers
+    encoded = member_metadata.encode(full)
+    assert len(encoded) <= 512
+    decoded = member_metadata.decode(encoded)
+    assert decoded.unable == numbers
+    assert len(decoded.missing) < len(full.missing)

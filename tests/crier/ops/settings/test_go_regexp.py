@@ -21,7 +21,7 @@ NAMES = ("docker0", "DOCKER1", "eth0", "Eth1", "br-1a2b", "bond0.12", "a{2}", "x
         ("((?i)E|T)h", ["eth0", "Eth1"]),
         ("(?i)docker|(?-i)eth", ["docker0", "DOCKER1", "eth0"]),
         ("(?i)((?-i)E)TH", ["Eth1"]),
-        ("(?s)e.h", ["eth0"]),
+        ("(?s)e.h", ["eth0"]),  # the flag is only accepted: no name has a line break
         ("^[[:alnum:]]+$", ["docker0", "DOCKER1", "eth0", "Eth1", "aab"]),
         ("^[[:^alpha:]]", ["ü1", "_"]),
         (r"\Qbond0.\E", ["bond0.12"]),

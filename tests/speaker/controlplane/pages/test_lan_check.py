@@ -28,7 +28,7 @@ def test_only_some_tcp_ports_of_addresses_in_a_pool_are_tested() -> None:
     targets = find_targets(many, nodes * 2)
     assert len(set(targets)) == len(targets) == MAX_TARGETS
     assert {each.node for each in targets} == set(nodes)
-    assert len({each.port for each in find_targets(many, nodes[:1])}) == MAX_PORTS
+    assert {each.port for each in find_targets(many, nodes[:1])} == set(range(80, 80 + MAX_PORTS))
     assert find_targets(planned(("TCP", 80), objection=NotAnnounceable.NOT_IN_POOL), nodes) == []
 
 

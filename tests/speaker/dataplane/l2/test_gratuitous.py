@@ -101,7 +101,7 @@ def test_the_number_of_rounds_is_bounded_and_none_follow_a_stop(steps, limit):
         now += wait
         if action == "start":
             schedule.start(key, now)
-            allowed[key] += ROUNDS
+            allowed[key] = ROUNDS
         elif action == "stop":
             schedule.stop(key)
             allowed[key] = 0
@@ -111,6 +111,6 @@ def test_the_number_of_rounds_is_bounded_and_none_follow_a_stop(steps, limit):
             assert len(set(due)) == len(due), "one round of a key at a time"
             for sent in due:
                 allowed[sent] -= 1
-    assert all(left >= 0 for left in allowed.values())
+                assert allowed[sent] >= 0
     left = {key for _, key in run_schedule(schedule, now + 100.0, now)}
     assert left <= {key for key, count in allowed.items() if count > 0}

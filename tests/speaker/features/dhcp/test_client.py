@@ -84,7 +84,7 @@ def test_without_a_server_the_address_stays_beyond_its_expiry():
     lan = Lan(HELD)
     lan.run(7200, silence)
     assert (lan.lease.grant, lan.lease.problem) == (HELD.grant, NO_REPLY)
-    lan.run(60, server(OURS))
+    lan.run(60, server(OURS))  # long enough for the next attempt
     assert lan.lease.problem == ""
 
 
@@ -113,7 +113,8 @@ def test_a_nak_for_an_offer_does_not_refuse_the_present_address():
     def offer_and_take_back(message):
         if message.type is DISCOVER:
             return OFFER, OURS
-        return (NAK, IPv4Address(0)) if lan.sent[-2:][0][1].type is DISCOVER else None  # ignores renewals
+        requests_the_offer = [each.type for _, each in lan.sent[-2:]] == [DISCOVER, REQUEST]
+        return (NAK, IPv4Address(0)) if requests_the_offer else None  # ignores renewals
 
     lan = Lan(HELD)
     lan.run(60, offer_and_take_back)
@@ -124,9 +125,10 @@ def test_a_nak_for_an_offer_does_not_refuse_the_present_address():
 def test_a_server_that_returns_during_a_discover_does_not_move_an_expired_lease():
     lan = Lan(HELD)
     lan.run(7200, silence)
-    # The server misses the REQUESTs of an attempt.  So the lease skips one offer, and requests `OURS` again.
-    while lan.run(1, silence) != [DISCOVER] or lan.sent[-2][1].type is DISCOVER:  # to its first DISCOVER
-        pass
+    while [each.type for _, each in lan.sent[-2:]] != [REQUEST, DISCOVER]:
+        lan.run(1, silence)
+        assert lan.now < 7300
+    # The server has missed this attempt's REQUESTs.  So the lease skips its offer, and requests `OURS` again.
     lan.run(60, lambda message: (OFFER, OTHER) if message.type is DISCOVER else (ACK, message.address))
     assert (lan.lease.grant, lan.lease.problem) == (HELD.grant, "")
 
@@ -233,6 +235,8 @@ def test_the_pauses_between_failed_attempts_grow_and_each_has_its_own_transactio
     lan.run(1000, silence)
     pauses = [after - before for (before, _), (after, _) in pairwise(lan.sent)]
     assert min(pauses) == pytest.approx(REPLY_TIMEOUT)
+    first_retry = pauses[TRANSMISSIONS - 1]
+    assert first_retry < REPLY_TIMEOUT + MAX_RETRY_DELAY / 10
     assert REPLY_TIMEOUT + MAX_RETRY_DELAY / 2 <= max(pauses) <= REPLY_TIMEOUT + MAX_RETRY_DELAY
     assert len({message.xid for _, message in lan.sent}) == ceil(len(lan.sent) / TRANSMISSIONS)
 

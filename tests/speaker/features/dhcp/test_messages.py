@@ -131,5 +131,8 @@ def test_a_damaged_frame_raises_only_bad_frame(damages):
 
 @given(st.binary(max_size=100), st.binary(max_size=128), st.integers(0, 3))
 def test_random_options_raise_only_bad_frame(options, file, overload):
+    required = [("message-type", 5), SERVER_OPTION, ("lease_time", 3600)]  # or all frames would be refused
     with suppress(BadFrame):
-        assert decode(build(options=[bytes([52, 1, overload]) + options], file=file)).xid == ACK.xid
+        assert (
+            decode(build(options=[*required, bytes([52, 1, overload]) + options], file=file)).xid == ACK.xid
+        )
