@@ -59,6 +59,7 @@ async def show(command: Command) -> Exit:
 
 def _is_about(event: Event, wanted: str | None, scope: str) -> bool:
     """Return whether an Event is about `wanted` or, without it, in `scope`: the namespace of -n, or ""."""
+    # With -n, `run_subcommand` has already put the namespace before a bare name.
     namespace, _, name = event.about.partition("/")
     return scope in ("", namespace) if wanted is None else wanted in (event.about, name)
 

@@ -43,7 +43,10 @@ class ConfigReader:
         self._namespaces_seen: dict[str, Namespace] | None = None
 
     def read_pools(self, mirror: Mirror[PoolObject], now: float) -> Steps[bool]:
-        """Use the newest pools, as far as they are valid.  Return True if all Services must be reconciled."""
+        """Use the newest pools, as far as they are valid.  Return True if all Services must be reconciled.
+
+        This generator yields between its steps, so that the controller's other tasks can run.
+        """
         errors = tuple(f"{key.partition('/')[2]}: {why}" for key, why in sorted(mirror.errors.items()))
         objects = sorted(mirror.objects.values(), key=lambda pool: pool.name)
         dynamic_addresses = [feature.pool_inputs for feature in self._features]
@@ -57,7 +60,7 @@ class ConfigReader:
         self.problems = (*errors, *problems)
         faulty_pools = set(map(object_name_in_error, self.problems))
         yield from self._allocator.use_pools_in_steps(pools, faulty_pools, now)
-        if self._allocator.has_valid_pools:
+        if self._allocator.has_valid_pools:  # False only if all pools have been faulty since the start
             log.info("config_accepted", pools=[pool.name for pool in pools])
         if self.problems:
             self.errors += 1

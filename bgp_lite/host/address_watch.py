@@ -51,7 +51,7 @@ class AddressWatch:
             except BlockingIOError:
                 return changed
             except OSError:
-                changed = True  # the kernel has dropped messages
+                changed = True  # ENOBUFS: the kernel has dropped messages, which it reports once
                 continue
             with suppress(netlink.BadNetlink):
                 for message in netlink.messages(data):

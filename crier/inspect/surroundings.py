@@ -74,7 +74,7 @@ class Surroundings:
     has_old_configuration: bool = False
     """True if Crier's namespace has the ConfigMap of MetalLB 0.12."""
     unread: Mapping[str, str] = field(default_factory=dict)
-    """The inputs that were not read, each with the reason."""
+    """The inputs that were not read, each with the reason.  An unreadable ConfigMap counts as absent."""
     webhooks: tuple[Webhook, ...] = ()
     """The admission webhooks that cover MetalLB's custom resources."""
 

@@ -24,6 +24,7 @@ async def probe_host(
 
     Only that host gets the frames.  Linux replies to an ARP probe for an address of any of its interfaces,
     unless `arp_ignore` is set, and never as a proxy.  Waits `TIMEOUT` seconds, and raises OSError.
+    `mac` must be in lower case, and `addresses` not empty.
     """
     own_mac, receiver = hardware_address(interface), bytes.fromhex(mac.replace(":", ""))
     index, first = socket.if_nametoindex(interface), next(iter(addresses))

@@ -37,8 +37,8 @@ SYNS_PER_PORT: Final = 12
 """Number of raw SYNs for each port.  Speakers with `--balance` pass each SYN to a random node, so fewer
 would miss some nodes."""
 FULLY_TESTED_PORTS: Final = 8
-"""With more ports, each gets only `SYNS` (3) raw SYNs, and one connection instead of three.  macOS lets a
-program open only 256 sockets."""
+"""With more ports, each gets only `SYNS` (3) raw SYNs.  Through the kernel, it gets one connection instead of
+three, because macOS lets a program open only 256 sockets."""
 CONNECT_TIMEOUT: Final = 2.0
 
 T = TypeVar("T")

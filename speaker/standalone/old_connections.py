@@ -42,6 +42,7 @@ from speaker.standalone.kernel import Address
 
 PRIORITY: Final = -300
 MAX_NEW_CONNECTIONS: Final = 65536
+"""Further new connections count as old.  None expires, because the table lasts less than two seconds."""
 
 
 def forward(interface: str, vip: Address, old_owner: Address) -> KernelTable:

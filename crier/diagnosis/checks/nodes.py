@@ -4,8 +4,9 @@ With the option `--pod-failover`, the speakers (Crier's pods on the nodes) repor
 controller takes that node's pods out of the Services.
 
 A finding's grade says whether its cause was `seen`, `follows` from the configuration, or is only `possible`.
-For example, a node that counts as dead is only a `symptom`.  If it has another node's IP address, that
-finding `explains` the symptom, and is shown as its cause.
+
+If one finding `explains` the `symptom` of another, it is shown as the cause.  For example, two nodes with the
+same IP address explain why one of them counts as dead.
 """
 
 from __future__ import annotations
@@ -70,7 +71,7 @@ def same_address(survey: Survey) -> Iterator[Finding]:
             ),
             (*make_subjects("Node", *sorted(names)), *make_subjects("Address", *vips)),
             grade="follows",
-            explains=Symptom.NODES_MIXED_UP,
+            explains=Symptom.NODES_MIXED_UP,  # a set of symptoms, which includes NODE_SILENT
         )
 
 

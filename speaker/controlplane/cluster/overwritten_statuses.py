@@ -29,7 +29,7 @@ class OverwrittenStatuses:
     def update(
         self, changed: Iterable[str], services: Mapping[str, Service], pools: PoolIndex | None
     ) -> set[str]:
-        """Read the changed Services again.  Return them, and those that have changed because of the pools."""
+        """Read the changed Services again.  Return their keys, and those that new pools may affect."""
         keys = {*changed}
         if pools is not self._pools:
             self._pools = pools

@@ -76,6 +76,7 @@ def advance(context: Context, vip: VipState, cause: Cause, now: float, effects: 
     # Services that share the address may differ in their candidate nodes; choose whose candidates count.
     vip.entry = election.choose_entry(vip.entries)
     for _ in range(MAX_STEPS):
+        # `decide` assumes that all speakers keep records, so correct its input and output for legacy ones.
         facts = legacy_speakers.adapt_facts(election, vip, collect_facts(context, vip, now), now)
         decision = decide(vip, facts, cause, now)
         decision = legacy_speakers.adapt_decision(election, vip, facts, cause, decision, now)
@@ -339,7 +340,8 @@ class Actions:
         vip, first = step.vip, step.vip.entry.candidates[0]
         is_moving_to_first = isinstance(vip.phase, HandingOver) and vip.phase.successor == first
         if is_moving_to_first and step.facts.record.node != first:
-            # `set_record` has taken the rival's record for a failover, which would cancel the move.
+            # A VIP moves only to a first candidate that is new since the takeover.  The rival's record has
+            # counted as a takeover, so make `first` look new again.
             vip.first_candidate_at_takeover = vip.owner
         if step.facts.record.speaker != self._me:
             step.vip.reasserted_at = self._now  # so that two rivals do not outbid each other forever
@@ -349,6 +351,7 @@ class Actions:
     def mark_record_alone(self, step: Step) -> None:
         """Note in the record that this speaker is alone.  It may have lost its last peer only now."""
         if _is_lone_owner(step):
+            # The version stays, because neither the owner nor the responder changes.
             step.vip.set_record(Record(step.facts.record.version, self._me, self._me, was_alone=True))
 
     def release_record(self, step: Step) -> None:
@@ -371,12 +374,12 @@ class Actions:
 
     def write_next_record(self, vip: VipState, node: str, speaker: str, *, was_alone: bool = False) -> None:
         """Replace the record by the next version, and broadcast it."""
-        is_first = vip.record is None
+        is_first_record = vip.record is None
         vip.set_record(Record((vip.record or NO_RECORD).version + 1, node, speaker, was_alone))
         # When a cluster boots, node-2 may write the first record because the first candidate, node-1, has not
         # started yet.  Pretend that node-2 was first.  Then node-1 counts as a new first candidate, and gets
         # the VIP when it runs.
-        if is_first:
+        if is_first_record:
             vip.first_candidate_at_takeover = node
         if self._election.has_gossip:
             vip.written_at = self._now  # after a partition, this shows who was the owner before it

@@ -59,8 +59,8 @@ class BgpFailover(Feature):
 
     async def _run_timer(self) -> None:
         while True:
-            expiry = self._bidder.next_deadline() if self._bidder else math.inf
-            deadline = min(expiry, self._publisher.due_at)
+            stale_routes_expire_at = self._bidder.next_deadline() if self._bidder else math.inf
+            deadline = min(stale_routes_expire_at, self._publisher.due_at)
             await self._deadline_changed.wait(deadline)
             if trio.current_time() >= deadline:
                 self._update()
@@ -107,10 +107,10 @@ class BgpFailover(Feature):
         context, participants, now = self._context, self._participants, trio.current_time()
         dataplane, nodes = context.dataplane, context.cluster.nodes.objects
         takes_part = not self._unsupported and participants.selects_node(nodes.get(self._me))
-        peers = participants.peer_names_hash if takes_part else 0
+        peers_hash = participants.peer_names_hash if takes_part else 0
         if self._bidder is None:
-            if not dataplane.knows_members:
-                self._publish_first_bid(peers, now)
+            if not dataplane.knows_members:  # the MED depends on the bids of all other speakers
+                self._publish_first_bid(peers_hash, now)
                 return
             self._bidder = Bidder(dataplane.own_med_bid)  # the last bid survives a control plane's restart
             context.replan()  # `may_announce_routes` is True now
@@ -118,7 +118,7 @@ class BgpFailover(Feature):
             dataplane.member_statuses, context.cluster.speaker_nodes(), nodes
         )
         speakers.pop(self._me, None)
-        self._bidder.update(peers, speakers, participants.stale_route_time, now)
+        self._bidder.update(peers_hash, speakers, participants.stale_route_time, now)
         med = self._bidder.med
         meds = {} if med is None else dict.fromkeys(participants.names, med)
         if meds != self._meds:
@@ -129,12 +129,13 @@ class BgpFailover(Feature):
             context.send(PublishBid(self._publisher.published))
         self._deadline_changed.set()
 
-    def _publish_first_bid(self, peers: int, now: float) -> None:
+    def _publish_first_bid(self, peers_hash: int, now: float) -> None:
         """Say that this speaker is ready while it still joins gossip, or the others would drop their MED."""
         dataplane = self._context.dataplane
-        if dataplane.members is not None and self._publisher.published.peers != peers:
-            first_bid = MedBid(peers, dataplane.own_med_bid.med or FIRST_MED)
-            self._publisher.publish_if_due(first_bid, speakers={}, now=now)
+        has_dataplane_reported = dataplane.members is not None  # before that, its last bid is unknown
+        if has_dataplane_reported and self._publisher.published.peers != peers_hash:
+            first_bid = MedBid(peers_hash, dataplane.own_med_bid.med or FIRST_MED)
+            self._publisher.publish_if_due(first_bid, speakers={}, now=now)  # no speaker to wait for
             self._context.send(PublishBid(self._publisher.published))
 
     def _explain_no_effect(self, peer: BgpPeerObject) -> str:

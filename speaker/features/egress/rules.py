@@ -48,9 +48,9 @@ from crier.net.route_lookup import NextHop
 HOOK: Final = Hook("nat", NF_INET_POST_ROUTING, priority=90)
 """Network plugins masquerade at priority 100."""
 MAX_WAITING: Final = 4096
-"""Limit for the unknown sources whose packets are being dropped."""
+"""Size of the sets `seen` and `waiting`, which have the unknown sources."""
 WAIT_TIME: Final = 30
-"""Longest time in seconds for which the new flows of one source wait."""
+"""Longest time in seconds for which the new flows of one source wait, unless the set `seen` is full."""
 SEEN_TIME: Final = 3600
 """An unknown source that has been silent for this many seconds waits again."""
 LEASE: Final = "lease"
@@ -261,6 +261,7 @@ def _build_wait_chain(family: Family) -> tuple[bytes, ...]:
     seen, waiting = f"seen-{family.name}", f"waiting-{family.name}"
     return (
         # A source enters `waiting` only when it is first seen, and is dropped until that entry expires.
+        # If `seen` has no room for it, it then enters again.
         source + nft.not_in_set(seen) + nft.saddr(family) + nft.add(waiting),
         source + nft.update(seen),
         source + nft.in_set(waiting) + nft.DROP,
