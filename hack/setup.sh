@@ -156,6 +156,11 @@ install_packages() {
 
 # -------------------------------------------------------------------------------------------- virtual environment
 
+install_with_pip() {
+    $VENV/bin/python -m pip install --quiet --disable-pip-version-check --no-compile --constraint constraints.txt "$@" ||
+        die "pip could not install the Python packages named in setup.cfg"
+}
+
 install_python_packages() {
     # The stamp changes with everything that decides what is installed, and with the path of the checkout, which an
     # editable install remembers.
@@ -166,9 +171,11 @@ install_python_packages() {
     [ ! -e $VENV ] || [ -w $VENV ] || die "$VENV belongs to another user. Take it over: sudo chown -R $(id -u) ."
     echo "setup: Python packages into $VENV"
     [ -x $VENV/bin/pip ] || "$PYTHON" -m venv $VENV || die "cannot make a virtual environment in $VENV"
-    $VENV/bin/python -m pip install --quiet --disable-pip-version-check --constraint constraints.txt \
-        --config-settings editable_mode=compat --editable ".[$extras]" ||
-        die "pip could not install the Python packages named in setup.cfg"
+    # Debian 12's pip would need a minute longer to read PyPI's lists of files.
+    install_with_pip pip
+    install_with_pip --config-settings editable_mode=compat --editable ".[$extras]"
+    # pip would compile everything, on one core. Most of that is generated code of `kubernetes`, which Crier never imports.
+    $VENV/bin/python -m compileall -qq -j0 -x '/(kubernetes/(aio|client/(api|models))|mypyc?|pip|scapy/contrib)/' $VENV/lib
     echo "$stamp $extras" >$VENV/.stamp
 }
 
