@@ -492,8 +492,7 @@ def test_graceful_shutdown_comes_before_the_withdrawal(routers: Routers, started
     wait_until(lambda: routers.bird.count("n_other") == 1)
     announcer.process.send_signal(signal.SIGTERM)
     wait_until(lambda: "(65535,0)" in routers.bird.routes("n_other"))  # the community GRACEFUL_SHUTDOWN
-    shown = wait_until(lambda: routers.frr.ask("show bgp ipv4 unicast 203.0.113.31/32"))
-    assert "graceful-shutdown" in json.dumps(shown)
+    wait_until(lambda: "graceful-shutdown" in str(routers.frr.ask("show bgp ipv4 unicast 203.0.113.31/32")))
     assert routers.line("bird", "203.0.113.31"), "it is still there for whoever has no other way"
     announcer.process.send_signal(signal.SIGTERM)
     assert announcer.process.wait(15) == 0, "a second signal ends the wait, and not the withdrawal"

@@ -71,10 +71,10 @@ def includes(given: Right, needed: Right) -> bool:
 @pytest.mark.parametrize("version", [*releases.RELEASES, *metallb.VERSIONS])
 def test_running_speakers_keep_their_permissions(version: str, tmp_path: Path) -> None:
     earlier, ours = manifests(version, tmp_path), manifests("", MANIFESTS.parent)
-    for running, applied in ((earlier, ours), (ours, earlier)):
-        needed = set(rights("speaker", running)) - UNUSED_AFTER_ROLLBACK
+    for running, applied, unused in ((earlier, ours, set()), (ours, earlier, UNUSED_AFTER_ROLLBACK)):
+        needed = set(rights("speaker", running)) - unused
         left = set(rights("speaker", (*running, *applied)))
         assert needed
         lost = {right for right in needed if not any(includes(given, right) for given in left)}
         # The API group `policy` is that of PodSecurityPolicy, which no longer exists.
-        assert not {right for right in lost if right[1] != "policy"}, "from Kubernetes before 1.25"
+        assert not {right for right in lost if right[1] != "policy"}
