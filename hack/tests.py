@@ -33,6 +33,8 @@ PARTS: Final = {
     "long": ("-m", "long", "-n0"),
 }
 """The arguments of pytest for each part."""
+GO_RUNTIME: Final = {"GOMAXPROCS": "1", "GOGC": "400"}
+"""Saves a third of the CPU time of kube-apiserver, Helm and kubectl, which the system tests start often."""
 MOST_REPEATS: Final = 5
 """If more tests fail, chance is not the cause."""
 INTERRUPTED: Final = 130
@@ -91,6 +93,8 @@ def main(parts: Sequence[str], given: Sequence[str]) -> int:
     if set(parts) <= {"test", "extended"}:
         restart_in_user_namespace()
     os.environ.setdefault("PYTHONHASHSEED", "0")  # the order of sets must not change what a seed does
+    if "system" in parts:
+        os.environ.update(GO_RUNTIME)
     notes: Notes = defaultdict(dict)
     for part in parts:
         for what, tests in run_part(part, given).items():

@@ -20,6 +20,8 @@ Kubernetes needs five minutes on two idle cores, much more on busy ones.
 """
 GO_PLACES: Final = ("/usr/local/go/bin",)
 """Directories in which to look for Go if it is not on PATH, because Go's installer does not change PATH."""
+RUNTIME_VARIABLES: Final = ("GOGC", "GOMAXPROCS")
+"""The settings of Go's runtime that the lab passes on to its programs."""
 
 Progress = Callable[[str], None]
 
@@ -32,6 +34,12 @@ def cache_directory(kind: str) -> Path:
 def search_path() -> str:
     """Return PATH with the directory before it into which hack/setup.sh downloads programs."""
     return f"{cache_directory('programs') / 'bin'}{os.pathsep}{os.environ.get('PATH', os.defpath)}"
+
+
+def clean_environment(home: Path) -> dict[str, str]:
+    """Return the environment for a Go program such as kubectl, without the user's proxy and kubeconfig."""
+    runtime = {name: os.environ[name] for name in RUNTIME_VARIABLES if name in os.environ}
+    return {"PATH": os.environ.get("PATH", os.defpath), "HOME": str(home), **runtime}
 
 
 def find_go(purpose: str) -> str:
@@ -50,6 +58,7 @@ def run_go(go: str, *arguments: str, cwd: Path, **environment: str) -> str:
     nice = ["nice", "-n", "10"] if shutil.which("nice") else []
     # No debugging information and fewer garbage collections make a build faster, and the program no slower.
     flags = f"{os.environ.get('GOFLAGS', '')} -trimpath -gcflags=all=-dwarf=false -ldflags=-w"
+    flags += f" -p={len(os.sched_getaffinity(0))}"  # one compiler for each core, whatever GOMAXPROCS says
     ours = {"GOWORK": "off", "GOFLAGS": flags.strip(), "GOGC": "400", "GOMEMLIMIT": "1500MiB"}
     try:
         done = subprocess.run(

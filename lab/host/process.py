@@ -21,12 +21,12 @@ import trio
 
 from crier.ops.system_calls import pidfd_open, pidfd_send_signal
 from lab.errors import LabError
-from lab.host import netns
+from lab.host import gobuild, netns
 from lab.host.run_directory import Run
 
 BIN: Final = Path(sys.executable).parent
 """Directory with Crier's installed programs."""
-_INHERITED: Final = ("LANG", "LC_ALL", "TZ", "PYTHONPATH")
+_INHERITED: Final = ("LANG", "LC_ALL", "TZ", "PYTHONPATH", *gobuild.RUNTIME_VARIABLES)
 _SYSTEM_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from lab.errors import LabError
+from lab.host.gobuild import clean_environment
 from lab.kube.build import KubePrograms
 from lab.kube.pki import Keys, make_keys
 from lab.kubeconfig import write_kubeconfig
@@ -70,6 +71,7 @@ def etcd_command(programs: KubePrograms, directory: Path) -> list[str]:
         *("--listen-peer-urls", _ETCD_PEERS, "--initial-advertise-peer-urls", _ETCD_PEERS),
         *("--initial-cluster", f"lab={_ETCD_PEERS}", "--unsafe-no-fsync"),
         f"--quota-backend-bytes={3 * 1024**3}",
+        *("--heartbeat-interval=20", "--election-timeout=100"),  # ms; a single member waits for it, too
         *("--logger", "zap", "--log-level", "warn"),
     ]
     if os.geteuid() != 0:
@@ -147,7 +149,7 @@ class Kube:
         """
         command = [str(self.programs.kubectl), f"--kubeconfig={self.kubeconfig}", *arguments]
         # kubectl caches discovery by host and port, and ports are reused, so each server gets its own HOME
-        environment = {"PATH": os.environ.get("PATH", os.defpath), "HOME": str(self.directory)}
+        environment = clean_environment(self.directory)
         try:
             done = subprocess.run(
                 command, input=stdin, capture_output=True, text=True, check=False, env=environment,
@@ -248,8 +250,7 @@ def _spawn(stack: ExitStack, name: str, command: Sequence[str], directory: Path)
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=log,
-            # do not use the HTTP proxy in the environment, because the server is on loopback
-            env={"PATH": os.environ.get("PATH", os.defpath), "HOME": str(directory)},
+            env=clean_environment(directory),
             start_new_session=True,  # only the caller gets Ctrl-C, and then ends this process
         )
     stack.callback(_stop, process)

@@ -385,7 +385,7 @@ def all_fields() -> list[tuple[str, str, str, bool]]:
     """Return the kind and the results of `fields_of`, for all fields in the schemas of all versions."""
     found = set()
     for file in CRDS.glob("metallb.io_*.yaml"):
-        spec = yaml.safe_load(file.read_text())["spec"]
+        spec = yaml.load(file.read_text(), yaml.CSafeLoader)["spec"]
         for version in spec["versions"]:
             properties = version["schema"]["openAPIV3Schema"]["properties"]
             for part in properties.keys() & {"spec", "status"}:

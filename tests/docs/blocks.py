@@ -11,17 +11,20 @@ The line before each block of shell commands says how to run it, or why it is no
 
 from __future__ import annotations
 
+import atexit
+import functools
 import importlib
-import os
 import re
 import shutil
 import subprocess
 import sys
+import tempfile
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from types import ModuleType
 
+from lab.host.gobuild import clean_environment
 from tests.manifests import helm
 
 CHECKOUT = Path(__file__).parents[2]
@@ -83,6 +86,13 @@ def import_hack(name: str) -> ModuleType:
 
 def write_dist(place: Path, image: str) -> None:
     """Write the manifests and the chart into `place`/dist, as `make image` does."""
+    shutil.copytree(_build_dist(image), place / "dist")
+
+
+@functools.cache
+def _build_dist(image: str) -> Path:
+    place = Path(tempfile.mkdtemp(prefix="crier-dist-"))
+    atexit.register(shutil.rmtree, place)
     deliver, release = import_hack("deliver"), import_hack("release")
     source = place / "source"
     shutil.copytree(CHECKOUT / "manifests", source / "manifests")
@@ -91,6 +101,7 @@ def write_dist(place: Path, image: str) -> None:
     made = release.Release(source, place / "dist", version, name, release.URL, 0)
     release.name_release(made)
     deliver.write_manifests(made)
+    return made.out
 
 
 class Shell:
@@ -115,10 +126,8 @@ class Shell:
 
     def __call__(self, script: str, kubeconfig: Path | None) -> str:
         """Run a script, and return its output."""
-        environment = {
-            "PATH": f"{self._tools}:{os.environ.get('PATH', os.defpath)}",
-            "HOME": str(self._place),
-        }
+        environment = clean_environment(self._place)
+        environment["PATH"] = f"{self._tools}:{environment['PATH']}"
         if kubeconfig is not None:
             environment["KUBECONFIG"] = str(kubeconfig)
         done = subprocess.run(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import shutil
 import subprocess
@@ -14,7 +13,7 @@ import yaml
 
 from lab.host import gobuild
 from lab.kube.install import MANIFESTS
-from tests.manifests.render import Document
+from tests.manifests.render import Document, parse_documents
 
 VERSION = "v3.18.6"
 KUBERNETES = "1.34.0"
@@ -36,9 +35,7 @@ def _build(go: str, scratch: Path) -> Path:
 
 def run(kubeconfig: Path, directory: Path, *arguments: str) -> str:
     """Run a Helm command that needs a cluster, and return its output.  The command must succeed."""
-    environment = {
-        "PATH": os.environ.get("PATH", os.defpath), "HOME": str(directory), "KUBECONFIG": str(kubeconfig),
-    }  # fmt: skip
+    environment = gobuild.clean_environment(directory) | {"KUBECONFIG": str(kubeconfig)}
     command = [str(program()), *arguments, "--namespace", "metallb-system"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, env=environment, check=False)
     assert done.returncode == 0, f"{' '.join(arguments)}: {done.stdout}{done.stderr}"
@@ -60,11 +57,11 @@ def template(
     file.write_text(yaml.safe_dump(values), encoding="utf-8")
     command = [str(program()), "template", release, str(chart), "--namespace", "metallb-system"]
     command += ["--kube-version", KUBERNETES, "--values", str(file)]
-    environment = {"PATH": os.environ.get("PATH", os.defpath), "HOME": str(directory)}
+    environment = gobuild.clean_environment(directory)
     return subprocess.run(command, capture_output=True, text=True, timeout=60, env=environment, check=False)
 
 
 def render(values: dict[str, Any], directory: Path) -> tuple[Document, ...]:
     done = template(values, directory)
     assert done.returncode == 0, done.stderr
-    return tuple(document for document in yaml.safe_load_all(done.stdout) if document)
+    return parse_documents(done.stdout)

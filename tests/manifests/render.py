@@ -25,7 +25,12 @@ def kustomize(*components: str) -> tuple[Document, ...]:
             check=False,
         )
     assert done.returncode == 0, done.stderr
-    return tuple(document for document in yaml.safe_load_all(done.stdout) if document)
+    return parse_documents(done.stdout)
+
+
+def parse_documents(text: str) -> tuple[Document, ...]:
+    """Return the YAML documents that are not empty.  libyaml reads the CRDs ten times faster than PyYAML."""
+    return tuple(filter(None, yaml.load_all(text, yaml.CSafeLoader)))
 
 
 def find(documents: tuple[Document, ...], kind: str, name: str) -> Document:

@@ -10,12 +10,11 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-import yaml
 
 from lab.kube import Kube, KubePrograms, start_kube
 from tests.docs.blocks import Shell, find_block, write_dist
 from tests.manifests import helm
-from tests.manifests.render import Document, find, kustomize
+from tests.manifests.render import Document, find, kustomize, parse_documents
 from tests.tools.waiting import wait_until
 
 pytestmark = pytest.mark.usefixtures("helm_program")
@@ -29,7 +28,7 @@ def dist(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def read(file: Path) -> tuple[Document, ...]:
-    return tuple(yaml.safe_load_all(file.read_text()))
+    return parse_documents(file.read_text())
 
 
 def names(documents: tuple[Document, ...]) -> set[tuple[str, str]]:

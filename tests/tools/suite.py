@@ -6,7 +6,7 @@ import gc
 import json
 import os
 import shutil
-import sys
+import subprocess
 from collections.abc import Generator, Sequence
 from pathlib import Path
 from typing import Any, Final
@@ -85,11 +85,16 @@ class Guard:
 
     def __init__(self) -> None:
         self._armed = False
-        sys.addaudithook(self._audit)
+        start = subprocess.Popen.__init__
 
-    def _audit(self, event: str, arguments: tuple[Any, ...]) -> None:
-        if event == "subprocess.Popen" and self._armed and (program := real_program(arguments[1])):
-            pytest.fail(f"this test starts {program}, so it needs the marker `system`")
+        # An audit hook would see the same commands, but Python also calls it for each `id` and stack frame.
+        def check_and_start(process: subprocess.Popen[Any], args: Any, *rest: Any, **options: Any) -> None:
+            command = [args] if isinstance(args, str | bytes | os.PathLike) else args
+            if self._armed and (program := real_program(command)):
+                pytest.fail(f"this test starts {program}, so it needs the marker `system`")
+            start(process, args, *rest, **options)
+
+        subprocess.Popen.__init__ = check_and_start  # type: ignore[method-assign,assignment]
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_protocol(self, item: pytest.Item) -> Generator[None, object, object]:

@@ -13,6 +13,7 @@ from lab.rest import RestError
 from tests.allocator.controller_process import SERVICE, program
 from tests.docs.blocks import Shell
 from tests.e2e.installers import nodes
+from tests.manifests.render import parse_documents
 from tests.tools.waiting import eventually, wait_until
 
 CRDS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
@@ -164,8 +165,7 @@ class Site:
 
     def check_workloads(self, manifests):
         """Check that each workload equals a newly created one, so that nothing is left of earlier ones."""
-        documents = filter(None, yaml.load_all(manifests, yaml.CSafeLoader))
-        workloads = [each for each in documents if each["kind"] in WORKLOADS]
+        workloads = [each for each in parse_documents(manifests) if each["kind"] in WORKLOADS]
         assert workloads
         for wanted in workloads:
             path = WORKLOADS[wanted["kind"]]

@@ -113,6 +113,7 @@ class _Mirror:
             "Dir::State::Lists": self._apt / "lists",
             "Dir::State::Status": "/dev/null",
             "Dir::Cache": self._apt,
+            "Dir::Cache::pkgcache": "pkgcache.bin",  # containers turn it off; then each call parses all lists
         }
         return _run(program, *(f"-o{name}={value}" for name, value in settings.items()), *arguments, cwd=cwd)
 
