@@ -57,8 +57,9 @@ def run_go(go: str, *arguments: str, cwd: Path, **environment: str) -> str:
     """Run Go with low priority, and return its output.  Raises LabError with the end of its error output."""
     nice = ["nice", "-n", "10"] if shutil.which("nice") else []
     # No debugging information and fewer garbage collections make a build faster, and the program no slower.
-    flags = f"{os.environ.get('GOFLAGS', '')} -trimpath -gcflags=all=-dwarf=false -ldflags=-w"
-    flags += f" -p={len(os.sched_getaffinity(0))}"  # one compiler for each core, whatever GOMAXPROCS says
+    # -p runs one compiler for each core, whatever GOMAXPROCS says.  The caller's flags override these.
+    cores = len(os.sched_getaffinity(0))
+    flags = f"-trimpath -gcflags=all=-dwarf=false -ldflags=-w -p={cores} {os.environ.get('GOFLAGS', '')}"
     ours = {"GOWORK": "off", "GOFLAGS": flags.strip(), "GOGC": "400", "GOMEMLIMIT": "1500MiB"}
     try:
         done = subprocess.run(

@@ -14,7 +14,6 @@ come up n times in total, and `stop` sends SIGTERM.  `--bfd 50x3` is the interva
 from __future__ import annotations
 
 import itertools
-import json
 import os
 import random
 import re

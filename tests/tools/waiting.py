@@ -26,7 +26,7 @@ T = TypeVar("T")
 PATIENCE: Final = 60.0
 """Seconds until a test gives up.  Most waits take milliseconds, but a busy machine can pause for long."""
 _FIRST_PAUSE: Final = 0.002
-_LONGEST_PAUSE: Final = 0.05
+LONGEST_PAUSE = 0.05
 
 
 class Attempts:
@@ -82,7 +82,7 @@ class Attempts:
             self._deadline = now + self._patience
         # Only an attempt that begins after the deadline may fail: the machine can pause during an attempt.
         self._is_last = now >= self._deadline
-        self._pause = min(max(2 * self._pause, _FIRST_PAUSE), _LONGEST_PAUSE)
+        self._pause = min(max(2 * self._pause, _FIRST_PAUSE), LONGEST_PAUSE)
         self._passed = None
         return self
 
