@@ -113,9 +113,11 @@ async def upgrade(client: Client) -> None:
     ("plugin", "balance"),
     [
         pytest.param(PluginSettings("tcx", "before", health=True), False, id="tcx-before"),
-        pytest.param(PluginSettings("tcx", "after"), True, id="tcx-after"),
-        pytest.param(PluginSettings("tc", "before"), True, id="tc-before"),
-        pytest.param(PluginSettings("tc", "after", health=True), False, id="tc-after"),
+        pytest.param(PluginSettings("tcx", "after"), True, id="tcx-after", marks=pytest.mark.long),
+        pytest.param(
+            PluginSettings("tc", "before", health=True), False, id="tc-before", marks=pytest.mark.long
+        ),
+        pytest.param(PluginSettings("tc", "after"), True, id="tc-after"),
     ],
 )
 async def test_connections_survive_beside_the_plugin(plugin: PluginSettings, balance: bool) -> None:

@@ -43,12 +43,7 @@ from tests.tools.shared_api import at_rest
 from tests.tools.waiting import eventually, until
 
 FIRST_SEED = int(os.environ.get("CRIER_FIRST_SEED", "0"))
-QUICK, ALL = 12, 200  # numbers of seeds: those that always run, and with the `long` ones
-CLUSTERS = [
-    pytest.param(seed, generate(seed).version, marks=[pytest.mark.long] * (index >= QUICK))
-    for index, seed in enumerate((*range(QUICK), *range(FIRST_SEED + QUICK, FIRST_SEED + ALL)))
-]
-"""Each seed, with the version of its speakers.  The controller always has the newest version."""
+FIXED_SEEDS, NEW_SEEDS = range(20), range(FIRST_SEED + 20, FIRST_SEED + 200)
 COMPATIBILITY = (Path(__file__).parents[3] / "docs/compatibility.md").read_text()
 RENDER_INSTEAD = """kubectl() {
   case "$1 $2" in "apply -k") command kubectl kustomize "$3";; "apply -f") cat "$3";; esac
@@ -204,7 +199,15 @@ def find_outage_exception(generated, service, services):
     return "`namespaceSelectors` match no namespace" if selects_no_namespace(generated, addresses) else None
 
 
-@pytest.mark.parametrize(("seed", "metallb_programs"), CLUSTERS, indirect=["metallb_programs"])
+def list_clusters():
+    """Yield each seed with the version of its speakers.  The controller always has the newest version."""
+    for seed in (*FIXED_SEEDS, *NEW_SEEDS):
+        version = generate(seed).version
+        is_quick = seed in FIXED_SEEDS and version == metallb.VERSION  # another one takes minutes to build
+        yield pytest.param(seed, version, marks=() if is_quick else pytest.mark.long)
+
+
+@pytest.mark.parametrize(("seed", "metallb_programs"), [*list_clusters()], indirect=["metallb_programs"])
 async def test_services_stay_served_as_the_preflight_predicts(
     kube, writer, lan, render, metallb_programs, progress, seed
 ):

@@ -53,6 +53,11 @@ MIGRATIONS = [
     for tool in (*TOOLS, HelmRelease)
     for start in STARTS
 ]
+INSTALLATIONS = [
+    pytest.param(tool, marks=pytest.mark.long if tool in (Helm4, ServerSide, Template) else ())
+    for tool in TOOLS
+]
+"""Each `long` tool runs nearly the same commands as another one, and has a migration in `QUICK`."""
 UNPREPARED = {
     Helm4: "kubectl patch crd",
     HelmRelease: "kubectl patch crd",
@@ -71,6 +76,7 @@ def tool(request, site):
     return request.param(site)
 
 
+@pytest.mark.parametrize("tool", INSTALLATIONS, indirect=True)
 def test_install_and_uninstall(site, tool):
     tool.install()
     site.check_workloads(tool.manifests())

@@ -25,8 +25,9 @@ NEWEST: Final = "newest"
 WITHOUT_BTF: Final = "without-btf"
 """User-mode Linux: Debian builds this kernel without BTF, as Raspberry Pi OS builds its own."""
 TOO_OLD: Final = "5.10"
-COMMON: Final = ("6.1", "6.12", "6.18", NEWEST)
-"""The series with long-term support, and the newest."""
+OLDEST: Final = "6.1"
+LONG_TERM: Final = ("6.12", "6.18")
+"""The later series with long-term support."""
 MODULES: Final = {
     "modules": ("ipv6", "veth", "bridge", "sch_ingress", "cls_bpf"),
     "netfilter": (
@@ -83,7 +84,7 @@ def fetch(progress: Callable[[str], None], name: str) -> Kernel:
 
 def fetch_some(progress: Callable[[str], None], *names: str) -> None:
     """Download these kernels; without a name, those of `make test-system`."""
-    for name in names or (*COMMON, WITHOUT_BTF, TOO_OLD):
+    for name in names or (OLDEST, NEWEST, WITHOUT_BTF, TOO_OLD):
         fetch(progress, name)
 
 

@@ -11,7 +11,6 @@ from tests.e2e.kernels import debian, machine, pytest_guest
 pytestmark = [pytest.mark.system, pytest.mark.timeout(3600)]
 
 TESTS = "tests/speaker/features/egress/test_kernel.py"
-OLDEST, *NEWER = debian.COMMON  # the series with long-term support, and the newest
 QUICK = "not short_connections and not large_table"
 """The two load tests take long in an emulator."""
 
@@ -30,9 +29,12 @@ def pack(tmp_path_factory):
 @pytest.mark.parametrize(
     ("series", "selection"),
     [
-        pytest.param(OLDEST, "", id=OLDEST),
-        *(pytest.param(each, QUICK, id=f"{each}-quick") for each in NEWER),
-        *(pytest.param(each, "", id=each, marks=pytest.mark.long) for each in NEWER),
+        pytest.param(debian.OLDEST, "", id=debian.OLDEST),
+        pytest.param(debian.NEWEST, QUICK, id="newest-quick"),
+        *(
+            pytest.param(each, "", id=each, marks=pytest.mark.long)
+            for each in (*debian.LONG_TERM, debian.NEWEST)
+        ),
     ],
 )
 def test_the_egress_table_works(series, selection, pack, progress):

@@ -63,7 +63,14 @@ def check(report):
 
 @pytest.mark.parametrize(
     "debian_kernel",
-    [*debian.COMMON, *(pytest.param(name, marks=pytest.mark.long) for name in ("6.1-arm64", "6.12-arm64"))],
+    [
+        debian.OLDEST,
+        debian.NEWEST,
+        *(
+            pytest.param(name, marks=pytest.mark.long)
+            for name in (*debian.LONG_TERM, "6.1-arm64", "6.12-arm64")
+        ),
+    ],
     indirect=True,
 )
 def test_a_kernel_keeps_flows(debian_kernel, boot):
@@ -87,8 +94,9 @@ def test_a_kernel_that_is_too_old_gets_a_clear_message(debian_kernel, boot):
 
 @pytest.mark.long
 def test_all_other_series_keep_flows(boot, progress):
-    """Debian's mirror lists the series, such as 6.1.  Other tests boot its last one and `COMMON`."""
-    others = [name for name in debian.list_series()[:-1] if name not in (*debian.COMMON, debian.TOO_OLD)]
+    """Debian's mirror lists the series, such as 6.1.  The last one is `NEWEST`."""
+    tested_above = (debian.TOO_OLD, debian.OLDEST, *debian.LONG_TERM)
+    others = [name for name in debian.list_series()[:-1] if name not in tested_above]
     assert others
     failures = []
     for series in others:
