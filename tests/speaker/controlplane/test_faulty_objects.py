@@ -200,9 +200,9 @@ def give_pools(controller: Controller, store: Store, cluster: simulated_cluster.
         controller.pools.apply(Change(thing.key, thing))
     # A pool that selects by a new label waits until the watches have listed their objects again
     # (`is_complete`).  So the pools are read twice.
-    run_at_once(controller._read_pools(cluster.now))
+    run_at_once(controller.config.read_pools(controller.pools, cluster.now))
     controller.services.is_complete = controller.namespaces.is_complete = True
-    run_at_once(controller._read_pools(cluster.now))
+    run_at_once(controller.config.read_pools(controller.pools, cluster.now))
     cluster.allocator = controller.allocator
     cluster.put(*cluster.services.values())
     cluster.wait(3600)  # past all grace periods, after which a Service without a pool would lose its address
