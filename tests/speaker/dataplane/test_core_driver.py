@@ -26,6 +26,9 @@ from speaker.dataplane.settings import DataPlaneSettings
 from speaker.ipc import messages
 from speaker.ipc.messages import AskLan, ConnectionRules, DesiredState, Vip
 from tests.speaker.ownership_helpers import VIP
+from tests.tools.virtual import on_virtual_clock
+
+pytestmark = on_virtual_clock
 
 ADDRESS, MAC = bytes([192, 0, 2, 102]), b"node-b"
 """Those of node b, which it publishes in its gossip metadata `META`."""
@@ -58,7 +61,7 @@ class FakeGossip:
 
 
 @pytest.fixture
-async def plane(monkeypatch, nursery, autojump_clock) -> DataPlane:
+async def plane(monkeypatch, nursery) -> DataPlane:
     """The data plane of node a, which knows b and the VIP's owner, but has no list of all members yet."""
     monkeypatch.setattr(dataplane, "Gossip", FakeGossip)
     settings = DataPlaneSettings("a", stand_in_time=300.0, self_check_interval=3600.0)
