@@ -83,5 +83,6 @@ class Suspicion:
 
     def delay(self, seconds: float) -> None:
         """Extend the deadlines by the time in which this process did not run."""
+        self.started_at += seconds
         self.due_at += seconds
         self._notified_at += seconds

@@ -86,6 +86,13 @@ def test_a_late_confirmation_makes_it_due_at_once() -> None:
     assert suspicion.due_at == 5.0
 
 
+def test_a_confirmation_does_not_take_back_the_time_of_a_pause() -> None:
+    suspicion = Suspicion("first", wanted=1, shortest=4.0, longest=24.0, now=0.0)
+    suspicion.delay(10.0)
+    suspicion.confirm("a", now=11.0)
+    assert suspicion.due_at == 14.0
+
+
 @given(st.lists(st.integers(-20, 20)), st.integers(1, 10))
 def test_the_health_score_stays_in_range(deltas: list[int], limit: int) -> None:
     """A member's score is 0 while it is healthy.  A higher one stretches its probe interval."""
