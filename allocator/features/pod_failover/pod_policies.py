@@ -140,7 +140,7 @@ class PolicyCheck:
             self._api.call("PATCH", f"{path}/status", query=query, body=FORBIDDEN_CHANGE, content_type=kind)
         except Forbidden as problem:
             # A refusal that does not name the policy comes from RBAC or a webhook.
-            if POLICIES[0] in problem.message:
+            if f"{POLICIES[0]}.{self._settings.namespace}" in problem.message:
                 return ""
             return f"the controller may not change pods: {problem.message}"
         return (

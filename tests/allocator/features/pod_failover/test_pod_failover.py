@@ -617,6 +617,21 @@ async def test_it_is_inactive_until_kubernetes_has_admission_policies(
 
 
 @on_virtual_clock
+async def test_a_missing_permission_is_not_taken_for_the_policy_of_the_same_name(monkeypatch) -> None:
+    class WithoutPermission(Transport):
+        def request(self, method: str, path: str, **options: Any) -> bytes:
+            if method == "PATCH":
+                raise Forbidden(403, "Forbidden", 'User "system:serviceaccount:a:crier-controller" cannot')
+            return super().request(method, path, **options)
+
+    monkeypatch.setattr(pod_policies, "POLICY_GRACE_PERIOD", -1.0)
+    async with open_world() as world:
+        api = Api(WithoutPermission(world.cluster.access))
+        async with run_failover(world, api=api) as failover:
+            await until(lambda: "may not change pods" in failover.problem)
+
+
+@on_virtual_clock
 async def test_no_pod_changes_before_the_admission_policies_exist(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pod_policies, "POLICY_GRACE_PERIOD", -1.0)  # report a missing policy at once
     async with open_world() as world:
