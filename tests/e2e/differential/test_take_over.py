@@ -14,6 +14,7 @@ import json
 import os
 import subprocess
 from contextlib import closing, contextmanager
+from enum import StrEnum
 from pathlib import Path
 
 import pytest
@@ -51,6 +52,20 @@ RENDER_INSTEAD = """kubectl() {
 """Lets the steps print the manifests.  test_steps.py applies them, which takes longer."""
 
 pytestmark = pytest.mark.netns
+
+
+class Difference(StrEnum):
+    """The permitted differences from MetalLB, in the words of docs/compatibility.md."""
+
+    NO_NAMESPACE = "`namespaceSelectors` match no namespace"
+    EXTERNAL_IPS = "**`spec.externalIPs`** can [request an address]"
+    IN_USE = "skips the addresses of nodes, gateways and other known hosts"
+    NOT_ANNOUNCED = "keeps it, but Crier does not announce it"
+    SHARED_LOCAL = "**`Local` Services with different pods**"
+
+
+def test_users_can_read_each_permitted_difference():
+    assert [each for each in Difference if each not in COMPATIBILITY] == []
 
 
 @pytest.fixture(scope="module")
@@ -162,16 +177,16 @@ def selects_no_namespace(generated, addresses):
 
 
 def find_exception(generated, service, addresses, existing):
-    """Return the words of docs/compatibility.md by which Crier may deny MetalLB's addresses to a Service."""
+    """Return the `Difference` by which Crier may deny MetalLB's addresses to a Service."""
     if selects_no_namespace(generated, addresses):
-        return "`namespaceSelectors` match no namespace"
+        return Difference.NO_NAMESPACE
     if key_of(service) in existing:  # the exceptions below are only for newcomers
         return None
     in_use = {each["address"] for node in generated.nodes for each in node["status"]["addresses"]}
     if set(service["spec"].get("externalIPs", ())) - in_use:
-        return "**`spec.externalIPs`** can request an address"
+        return Difference.EXTERNAL_IPS
     in_use.update([PEER] * generated.has_peer, *(each["spec"]["clusterIPs"] for each in existing.values()))
-    return "certainly in use" if addresses & in_use else None  # by a node, the peer or a cluster IP
+    return Difference.IN_USE if addresses & in_use else None  # by a node, the peer or a cluster IP
 
 
 def predict(preflight, side):
@@ -188,15 +203,15 @@ def predict(preflight, side):
 
 
 def find_outage_exception(generated, service, services):
-    """Return the words of docs/compatibility.md by which Crier may stop announcing a Service."""
+    """Return the `Difference` by which Crier may stop announcing a Service."""
     addresses = addresses_of(service)
     hosts = {each["address"] for node in generated.nodes for each in node["status"]["addresses"]}
     if addresses & hosts.union([PEER] * generated.has_peer):
-        return "keeps it, but Crier does not announce it"
+        return Difference.NOT_ANNOUNCED
     is_shared = sum(bool(addresses & addresses_of(each)) for each in services.values()) > 1
     if is_shared and service["spec"]["externalTrafficPolicy"] == "Local":
-        return "**`Local` Services with different pods**"
-    return "`namespaceSelectors` match no namespace" if selects_no_namespace(generated, addresses) else None
+        return Difference.SHARED_LOCAL
+    return Difference.NO_NAMESPACE if selects_no_namespace(generated, addresses) else None
 
 
 def list_clusters():
@@ -262,7 +277,6 @@ def check_addresses(generated, preflight, before, after, outcomes):
     for service, addresses in denied:
         exception = find_exception(generated, service, addresses, before)
         assert exception, f"Crier denies {key_of(service)} what MetalLB gave it: {addresses}\n{generated}"
-        assert exception in COMPATIBILITY
 
     predicted = [each for each in preflight["changes"] if each["change"] != "unannounced"]
     assert {each["service"]: {*each["after"]} for each in predicted} == changed
@@ -283,7 +297,6 @@ def check_outages(generated, preflight, services, before, after):
         for key in named:
             exception = find_outage_exception(generated, services[key], services)
             assert exception, f"Crier does not announce {key}, but MetalLB did\n{generated}"
-            assert exception in COMPATIBILITY
 
 
 def read_if_written(kube, controller):
