@@ -17,7 +17,9 @@ import subprocess
 import sys
 import tempfile
 from collections import Counter, defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
+from pathlib import Path
 from typing import Final
 
 import pytest
@@ -35,6 +37,8 @@ PARTS: Final = {
 """The arguments of pytest for each part."""
 GO_RUNTIME: Final = {"GOMAXPROCS": "1", "GOGC": "400"}
 """Saves a third of the CPU time of kube-apiserver, Helm and kubectl, which the system tests start often."""
+SESSION_NICENESS: Final = -6
+"""Gives a session the CPU share of four."""
 MOST_REPEATS: Final = 5
 """If more tests fail, chance is not the cause."""
 INTERRUPTED: Final = 130
@@ -89,6 +93,22 @@ def run_part(part: str, given: Sequence[str]) -> Notes:
     return notes
 
 
+@contextmanager
+def raised_session_priority() -> Iterator[None]:
+    """Keep the labs from starving the tests that drive them.
+
+    With autogroups (sched(7)), each session gets the same CPU share.  Each program of a lab has its own
+    session, while all workers of pytest and their commands share this one.
+    """
+    autogroup = Path("/proc/self/autogroup")
+    with ExitStack() as stack:
+        with suppress(OSError):  # no autogroups, or no root
+            niceness = autogroup.read_text().rpartition(" ")[2]
+            autogroup.write_text(str(SESSION_NICENESS))
+            stack.callback(autogroup.write_text, niceness or "0")
+        yield
+
+
 def main(parts: Sequence[str], given: Sequence[str]) -> int:
     if set(parts) <= {"test", "extended"}:
         restart_in_user_namespace()
@@ -97,8 +117,9 @@ def main(parts: Sequence[str], given: Sequence[str]) -> int:
         os.environ.update(GO_RUNTIME)
     notes: Notes = defaultdict(dict)
     for part in parts:
-        for what, tests in run_part(part, given).items():
-            notes[what].update(tests)
+        with raised_session_priority() if part == "system" else nullcontext():
+            for what, tests in run_part(part, given).items():
+                notes[what].update(tests)
     for test, failure in notes["unsteady"].items():
         print(f"\n===== unsteady: {test} passed its second try.  The first failure: =====\n{failure}")
     for what in ("unsteady", "failed"):

@@ -48,10 +48,17 @@ settings.load_profile("seeded")
 os.environ["CRIER_NO_CLIENT_TEST"] = "1"
 
 FIRST: Final = tuple(
-    f"tests/{folder}/"
-    for folder in ("e2e/routed", "e2e/installers", "e2e/migration", "e2e/kernels", "e2e", "bgp_lite")
+    f"tests/{start}"
+    for start in (
+        *("e2e/routed", "e2e/test_demo", "e2e/installers", "e2e/migration", "e2e/kernels", "e2e/test_"),
+        *("e2e", "bgp_lite"),
+    )
 )
-"""The folders with the longest system tests.  They start first, so that the workers end together."""
+"""The paths of the longest system tests.  They start first, so that the workers end together.
+
+A lab uses CPU time for as long as it runs, so four at once slow each other down.  In this order, labs run
+beside installers and kernels.
+"""
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -87,7 +94,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if _programs_of(item) or item.get_closest_marker("long"):
             item.add_marker("system")
-    items.sort(key=lambda item: [not item.nodeid.startswith(folder) for folder in FIRST])
+    items.sort(key=lambda item: [not item.nodeid.startswith(start) for start in FIRST])
 
 
 @pytest.hookimpl(tryfirst=True)

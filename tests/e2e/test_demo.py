@@ -101,6 +101,7 @@ def test_a_server_outside_sees_the_address_while_the_owner_fails(tmp_path: Path)
     assert (back["connections_open"], back["connections_reset"]) == (100, 0)
 
 
+@pytest.mark.alone  # two clusters with real-time priority leave no CPU time to other tests
 def test_the_comparison_runs_the_same_scenarios_with_metallb(tmp_path: Path) -> None:
     report = run_demo(tmp_path, "--compare", "metallb", "--scenario", "power-off,return,drain")
     theirs = json.loads((tmp_path / "metallb/report.json").read_text(encoding="utf-8"))
