@@ -56,7 +56,8 @@ def test_each_container_has_a_log_with_its_name(
 
 def test_a_bundle_that_replaces_a_public_file_is_private(tmp_path: Path) -> None:
     target = tmp_path / "bundle"
-    target.touch(mode=0o644)
+    target.touch()
+    target.chmod(0o644)
     write(target, "x", {"README.txt": b"hello"}, 0.0)
     assert target.stat().st_mode & 0o777 == 0o600
 
@@ -87,7 +88,9 @@ TOKEN = "eyJhbGciOiJSUzI1NiIsImtpZCI6IjEifQ.eyJzdWIiOiJhYmNkZWZnaCJ9.c2lnbmF0dXJ
 
 @pytest.mark.parametrize("before", ["", "%22", "a.b.", "eyJ.", "eyJabc.", "abcdefghij.klmnopqrst."])
 def test_a_web_token_is_removed_wherever_it_begins(before: str) -> None:
-    assert redact_text(f"x {before}{TOKEN} y").partition("(removed)")[2] == " y"
+    kept, _, after = redact_text(f"x {before}{TOKEN} y").partition("(removed)")
+    assert f"x {before}".startswith(kept)
+    assert after == " y"
 
 
 @pytest.mark.parametrize(

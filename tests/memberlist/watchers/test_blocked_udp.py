@@ -42,4 +42,5 @@ def test_a_crash_is_detected_although_udp_is_blocked() -> None:
     cluster.log.clear()
     cluster.crash("n1")
     cluster.run(1.5)
-    assert {name for _, name, event in cluster.log if isinstance(event, Unreachable)} == {"n0", "n2"}
+    reports = {(name, event.node.name) for _, name, event in cluster.log if isinstance(event, Unreachable)}
+    assert reports == {("n0", "n1"), ("n2", "n1")}

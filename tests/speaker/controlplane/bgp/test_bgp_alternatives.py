@@ -1,6 +1,6 @@
 """Tests when a node asks the routers to prefer other nodes: after a cordon, or while its pods terminate.
 
-Such a node *yields*: its routes get worse attributes.  Its open connections then go to other nodes, which
+Such a node depreferences its routes.  Its open connections then go to other nodes, which
 reset them, unless they are `persistent` and forward them back.  `working` nodes are up; `serving` ones also
 have a speaker and kube-proxy.  Strings have a letter for each node.  `peer` and `ad` build a BGPPeer (`tor`)
 and a BGPAdvertisement.  `Path` takes a route's communities first.  By default, the nodes are a, b and c, a is
@@ -34,7 +34,7 @@ from tests.speaker.controlplane.builders import (
 )
 
 NORMAL = Path()
-YIELDED = Path((GRACEFUL_SHUTDOWN,), local_pref=0, prepend=1)
+DEPREFERENCED = Path((GRACEFUL_SHUTDOWN,), local_pref=0, prepend=1)
 TERMINATING = replace(endpoint("a", ready=False, serving=True), terminating=True)
 A, B = endpoint("a"), endpoint("b")  # ready pods on these nodes
 
@@ -51,7 +51,7 @@ class Speaker:
         its_peer, ads = its_peer or peer(), (its_ad or ad(), *more_ads)
         self._objects, self._configured = BgpObjects((its_peer,), ads), bgp(its_peer, *ads)
         self._planner = RoutePlanner("a", ServiceOptions())
-        self.reads = 0  # how often a plan has read the other nodes; only one that may yield does
+        self.reads = 0  # how often a plan has read the other nodes; only depreferencing needs them
 
     def plan(self, view, working="bc", serving="bc", persistent="bc"):
         def find():
@@ -69,36 +69,36 @@ class Speaker:
 @pytest.mark.parametrize(
     ("view", "others", "wanted"),
     [
-        pytest.param(make_view(), {}, YIELDED, id="cordoned"),
-        pytest.param(make_view(local=True), {}, YIELDED, id="cordoned, Local"),
+        pytest.param(make_view(), {}, DEPREFERENCED, id="cordoned"),
+        pytest.param(make_view(local=True), {}, DEPREFERENCED, id="cordoned, Local"),
         pytest.param(make_view([B], cordon=""), {}, NORMAL, id="only the pods are elsewhere"),
         pytest.param(make_view([A]), {}, NORMAL, id="all pods are here"),  # each connection needs a anyway
-        pytest.param(make_view([TERMINATING]), {}, YIELDED, id="they terminate"),  # a is still cordoned
+        pytest.param(make_view([TERMINATING]), {}, DEPREFERENCED, id="they terminate"),  # a is still cordoned
         pytest.param(make_view([TERMINATING], local=True), {}, NORMAL, id="the last resort"),  # no other pod
-        pytest.param(make_view([TERMINATING, B], local=True, cordon=""), {}, YIELDED, id="a ready pod"),
+        pytest.param(make_view([TERMINATING, B], local=True, cordon=""), {}, DEPREFERENCED, id="a ready pod"),
         pytest.param(make_view(cordon="abc"), {}, NORMAL, id="all are cordoned"),
         pytest.param(make_view(local=True, cordon="ab"), {}, NORMAL, id="all with pods are cordoned"),
         pytest.param(make_view(), {"serving": ""}, NORMAL, id="no other serves"),
         pytest.param(make_view(), {"persistent": "b"}, NORMAL, id="one would reset"),  # c is not persistent
-        pytest.param(make_view(), {"persistent": "b", "working": "b"}, YIELDED, id="that one is dead"),
-        pytest.param(make_view(local=True), {"persistent": "b"}, YIELDED, id="that one has no route"),
+        pytest.param(make_view(), {"persistent": "b", "working": "b"}, DEPREFERENCED, id="that one is dead"),
+        pytest.param(make_view(local=True), {"persistent": "b"}, DEPREFERENCED, id="that one has no route"),
     ],
 )
-def test_a_node_yields_only_if_others_take_over_without_a_reset(view, others, wanted):
+def test_a_route_is_depreferenced_only_if_others_take_over_without_a_reset(view, others, wanted):
     assert Speaker().path(view, **others) == wanted
 
 
-def test_a_node_that_alone_may_announce_does_not_yield():
+def test_a_node_that_alone_may_announce_keeps_its_normal_route():
     assert Speaker(its_ad=ad(nodeSelectors=on_node("a"))).path(make_view()) == NORMAL
 
 
 def test_the_as_path_stays_valid():
     """A peer in the node's own AS 64500 gets no prepended AS number, and 10 is the limit."""
-    assert Speaker(its_peer=peer(peerASN=64500)).path(make_view()) == replace(YIELDED, prepend=0)
-    assert Speaker(its_ad=ad(asPathPrepend=10)).path(make_view()) == replace(YIELDED, prepend=10)
+    assert Speaker(its_peer=peer(peerASN=64500)).path(make_view()) == replace(DEPREFERENCED, prepend=0)
+    assert Speaker(its_ad=ad(asPathPrepend=10)).path(make_view()) == replace(DEPREFERENCED, prepend=10)
 
 
-def test_a_route_that_fills_a_message_yields_without_a_longer_as_path():
+def test_a_route_that_fills_a_message_is_depreferenced_without_a_longer_as_path():
     # These communities leave room in a 4096-byte UPDATE for one more, but not for another AS number as well.
     full = [f"large:1:1:{number}" for number in range(255)] + [f"1:{number}" for number in range(227)]
     ads = [ad(f"ad{start}", communities=full[start : start + 50]) for start in range(0, len(full), 50)]
@@ -108,7 +108,7 @@ def test_a_route_that_fills_a_message_yields_without_a_longer_as_path():
 
 def test_a_cordon_and_its_end_change_only_the_paths():
     speaker, view, decisions = Speaker(), None, []
-    for cordon, wanted in (("", NORMAL), ("a", YIELDED), ("", NORMAL)):
+    for cordon, wanted in (("", NORMAL), ("a", DEPREFERENCED), ("", NORMAL)):
         view = with_changes(replace(view or make_view(), nodes=make_view(cordon=cordon).nodes), view)
         routes = speaker.plan(view)
         assert list(routes.by_peer["tor"].values()) == [wanted]
@@ -141,7 +141,7 @@ def test_a_shared_address_stays_while_one_service_needs_the_node():
     slices = [slice_of("web", A, B), slice_of("mail", A)]
     speaker, view = Speaker(), cluster_view(*services, slices=slices, nodes=make_view().nodes.values())
     assert speaker.path(view) == NORMAL  # the only pod of `mail` is on a
-    assert speaker.path(replace(view, services={"default/web": services[0]})) == YIELDED
+    assert speaker.path(replace(view, services={"default/web": services[0]})) == DEPREFERENCED
 
 
 async def test_a_change_of_persistence_causes_a_plan_only_while_it_matters(autojump_clock):

@@ -233,7 +233,8 @@ async def test_peers_with_graceful_restart_outlive_the_speaker_unless_it_leaves(
     await FrrK8sBackend(cluster.api, "node-2", SPACE).close()  # without an `apply`, it changes nothing
     left = await cluster.configuration()
     assert (left is None) == is_leaving
-    for router in left["spec"]["bgp"]["routers"] if left else ():
+    if not is_leaving:
+        (router,) = left["spec"]["bgp"]["routers"]
         assert [each["address"] for each in router["neighbors"]] == ["10.9.0.1"]
         assert router["prefixes"] == ["203.0.113.9/32"]
 
