@@ -109,7 +109,7 @@ async def undrain(command: Command, cluster: ClusterState, node: str, *, verify:
         vips = NO_ADDRESSES  # the annotation cannot name them, so all move at once
 
     def expand_wildcard(mark: DrainMark) -> DrainMark:
-        """Replace `*` in the annotation by the list of VIPs, and remove the label that a drain has set."""
+        """Replace `*` in the annotation by the VIPs.  Remove a drain's label, or with --force anybody's."""
         removable = mark.label == steps.OUR_LABEL_VALUE or command.options.force
         drained = vips if mark.drains_all else mark.drained & vips
         return DrainMark(drained, None if removable else mark.label)

@@ -188,7 +188,7 @@ class AllocationTable:
         """Return the best address of the pool for a Service, of those with a risk below `below`, or None.
 
         1. The address that the Service had before.
-        2. For each base risk, from the lowest up: the lowest free or shareable address; else one that is
+        2. For each base risk, from the lowest up: the first free or shareable address; else one that is
            pending release, or reserved for another Service, but not exclusively.
         3. An avoided address, the lowest risk first.
         """

@@ -79,7 +79,7 @@ class ServiceUpdater:
 
     def retry_without_foreign_addresses(self) -> None:
         """Let `end_pauses` return the Services with foreign addresses, whose load balancer may be gone."""
-        self.paused_until |= dict.fromkeys(self.overwrites.end_sharing(), 0.0)
+        self.paused_until |= dict.fromkeys(self.overwrites.end_sharing(), 0.0)  # these pauses end at once
 
     def end_pauses(self, now: float) -> set[str]:
         ended = {key for key, until in self.paused_until.items() if until <= now}

@@ -9,7 +9,7 @@ addresses of its interfaces that lie in a pool, in an annotation of its Lease.  
 The controller gives no new Service a claimed address (`find_node_addresses`).  But a Service may have it
 already, and one claim alone does not stop its announcement: an attacker with one speaker's service account
 token could write any claim, and so take any Service down.  So if node-1 claims 192.0.2.10, the speakers stop
-only when node-2 has seen node-1 reply for it on the LAN, too (`find_confirmed_addresses`).
+only when node-2 has found it in use on the LAN, too (`find_confirmed_addresses`).
 """
 
 from __future__ import annotations

@@ -121,8 +121,8 @@ class ServicePath:
         hosts = self.cluster.host_reports
         for node, vip in product(sorted(self.serving & hosts.keys()), self.vips):
             asymmetry = find_asymmetry(self.cluster, node, vip)
-            are_all_on_link = all(find_attached_interfaces(hosts[node].routes, [ip]) for ip in tested_from)
-            if asymmetry and are_all_on_link:
+            clients_on_link = (find_attached_interfaces(hosts[node].routes, [ip]) for ip in tested_from)
+            if asymmetry and all(clients_on_link):
                 return asymmetry
         return None
 

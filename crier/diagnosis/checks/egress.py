@@ -7,7 +7,7 @@ reports from conntrack which networks are `replying`, and which servers have lef
 These checks of `crier doctor` find what no single speaker can see, such as a server that replies to the pods
 of node-1, but not to those of node-2.  A finding's `grade` says whether its cause was `seen`, `follows` from
 the configuration, or is only `possible`.  Each is filed under its Service alone: filed under a node, it would
-also appear in `crier why` for that node's other Services.
+also appear in `crier why` for that node's other Services.  None explains a symptom of clients.
 """
 
 from __future__ import annotations
@@ -89,7 +89,7 @@ def unready(survey: Survey) -> Iterator[Finding]:
     if not has_slices or not any(each.egress.enabled for each in cluster.speaker_reports.values()):
         return
     slices, faults = group_by_service(cluster.slices), []
-    announced = (
+    announced = (  # `answers` reports the other VIPs
         vip for vip, vip_health in survey.vips_with_health if not vip_health.is_barred_from_announcing
     )
     for key in sorted({key for vip in announced for key in vip.services}):

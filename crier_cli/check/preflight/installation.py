@@ -165,6 +165,7 @@ class _Steps:
         """Yield the commands that put Crier in MetalLB's place, or comments if that needs a commit to Git."""
         migration, source = self._migration, self._describe_source()
         # A release with the user's objects, or with another chart name, has MetalLB only as a dependency.
+        # Crier's chart in its place would delete those objects.
         is_subchart = migration.deleted_user_objects or migration.parent_chart
         match migration.tool:
             case Tool.OPERATOR | Tool.OTHER:

@@ -36,7 +36,7 @@ class MulticastGroups:
     def join(self, group: bytes) -> None:
         """Join a group if it is not joined yet.
 
-        Raises OSError if one of the two memberships fails.  The other membership may still work.
+        Raises OSError if a membership fails.  That of the packet socket stays if only the other one fails.
         """
         if group in self._joined:
             return

@@ -53,6 +53,7 @@ class LegacyReplies:
         # Any host can forge the frame.  So it does not count if the successor will reply to the query.
         if not may_be_successor or confirms or phase.queries is None:
             return False
+        # Bring the queries' timeout forward.  When it expires, this speaker stops responding.
         phase.queries.until = min(phase.queries.until, self._now + MIN_QUERY_INTERVAL)
         self._timers.set(vip.address, phase.queries.until, NextQuery())
         return True
@@ -63,7 +64,7 @@ class LegacyReplies:
         if isinstance(phase, HandingOver) or isinstance(phase.queries, FinalQueries):
             return
         if not ignores_queries(self._election, speaker):
-            phase.reacted_to_frame_at = self._now
+            phase.reacted_to_frame_at = self._now  # the caller rate-limits the reactions to such frames
             phase.queries = PendingQueries(frozenset({speaker}), self._now + HANDOVER_TIMEOUT / 2)
             self._actions.send_queries(vip, phase.queries)
 

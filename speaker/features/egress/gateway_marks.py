@@ -4,8 +4,8 @@ Egress SNAT gives a pod's flows its Service's VIP as source.  The feature *symme
 `ReturnPath` for each gateway, and routing rules that replace the default route with the gateway for packets
 with its fwmark.  This module adds the chains that set this mark on a flow's first packet.
 
-The mark is set before routing, when the next hop is unknown, so it may also hit a flow to another node's pod.
-That is harmless: only the default route is replaced, and the route to the pod stays.
+The mark is set before routing, when the next hop is unknown, so it may hit a flow to a pod that is known only
+by its route.  That is harmless: only the default route is replaced, and the route to the pod stays.
 
 A `PodSnat` has a pod's VIP (`address`), and the networks that get SNAT (`destinations`; empty for all) or
 none (`exceptions`).  In a rule, `+` joins the matches and the action.  These sets come from `rules.py`:
