@@ -175,7 +175,8 @@ install_python_packages() {
     install_with_pip pip
     install_with_pip --config-settings editable_mode=compat --editable ".[$extras]"
     # pip would compile everything, on one core. Most of that is generated code of `kubernetes`, which Crier never imports.
-    $VENV/bin/python -m compileall -qq -j0 -x '/(kubernetes/(aio|client/(api|models))|mypyc?|pip|scapy/contrib)/' $VENV/lib
+    $VENV/bin/python -m compileall -qq -j0 -x '/(kubernetes/(aio|client/(api|models))|mypyc?|pip|scapy/contrib)/' $VENV/lib ||
+        warn "some Python packages could not be compiled ahead of their first use"
     echo "$stamp $extras" >$VENV/.stamp
 }
 
