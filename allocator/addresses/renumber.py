@@ -30,8 +30,7 @@ def renumber(addresses: Iterable[Address], before: PoolIndex, after: PoolIndex) 
     successors: list[Address] = []
     for address in addresses:
         old_pool = before.pool_containing(address)
-        new_pool = after.pools.get(old_pool.name) if old_pool else None
-        if old_pool is None or new_pool is None:
+        if old_pool is None or (new_pool := after.pools.get(old_pool.name)) is None:
             successors.append(address)
         # `leases` has the address of each DHCP client, which is a Service or a sharing key.
         elif client := next((name for name, leased in old_pool.leases.items() if leased == address), ""):

@@ -155,9 +155,7 @@ class ServicePath:
         """Return the nodes with ready pods; none with externalTrafficPolicy Local."""
         if self.service.has_local_policy:
             return set()
-        return {
-            pod.node_name for part in self._slices for pod in part.endpoints if pod.ready and pod.node_name
-        }
+        return {pod.node_name for part in self._slices for pod in part.endpoints if pod.ready}
 
     def steps(self) -> Iterator[Finding]:
         """Yield the steps, and then the findings on the path.  An error of a node alone becomes a warning."""

@@ -29,6 +29,7 @@ from crier.kube.model.scheduling import Taint
 from crier.kube.model.service import Service
 from crier.kube.model.webhooks import Webhook
 from crier_cli.check.preflight.announcements import Route
+from crier_cli.check.preflight.result import compute_preflight
 from crier_cli.check.preflight.stock import CONTROL_PLANE_TOLERATIONS
 from crier_cli.check.preflight.workloads import decode_metadata
 from tests.crier_cli.check.preflight_builders import (
@@ -47,6 +48,7 @@ from tests.crier_cli.check.preflight_builders import (
     preflight,
     printed_steps,
     service,
+    snapshot,
     workload,
     written_file,
 )
@@ -425,6 +427,14 @@ def test_it_checks_either_files_or_the_cluster(arguments):
 def test_argo_cd_stops_syncing_before_any_other_step():
     result = preflight(running=metallb(managedFields=[{"manager": "argocd-controller"}]))
     assert "turn off automated sync" in result.installation.steps[0]
+
+
+@pytest.mark.parametrize("namespace", [SYSTEM, "network"])
+@pytest.mark.parametrize("annotations", [{}, HELM])
+def test_only_plain_manifests_need_an_edit_for_another_namespace(namespace, annotations):
+    cluster = replace(snapshot(running=metallb(annotations=annotations)), namespace=namespace)
+    needs_edit = f"in dist/ by {namespace}" in printed_steps(compute_preflight(cluster, None))
+    assert needs_edit == (namespace != SYSTEM and not annotations)
 
 
 # No endpoint serves `HOOK`.  It counts as MetalLB's if its Service is gone, or selects MetalLB's controller.

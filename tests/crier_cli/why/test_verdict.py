@@ -190,6 +190,7 @@ def test_replies_may_be_older_than_an_error_of_their_node() -> None:
     assert result.conclusion.startswith(
         "Not confirmed: some clients get replies, but iris1: net.ipv4.ip_forward"
     )
+    assert "net.ipv4.ip_forward" in result.untested[-1]
 
 
 def test_bgp_brings_a_shared_address_to_a_node_without_the_pod() -> None:
