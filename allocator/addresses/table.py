@@ -127,8 +127,9 @@ class AllocationTable:
 
     def list_node_entries(self, pool: str, versions: Container[int]) -> list[Address]:
         """Return the nodes' own addresses of these IP versions that a pool offers, the lowest first."""
-        entries = sorted((each for each in self.avoided.node_entries if each.version in versions), key=int)
-        return [ip for ip in entries if (owner := self._pools.pool_containing(ip)) and owner.name == pool]
+        entries = (each for each in self.avoided.node_entries if each.version in versions)
+        offered = (ip for ip in entries if (owner := self._pools.pool_containing(ip)) and owner.name == pool)
+        return sorted(offered, key=int)
 
     def explain_host_or_reservation(
         self, address: Address, service: str, tcp_ports: Iterable[int] = ()

@@ -48,6 +48,7 @@ class PolicyCheck:
         self._api = api
         self._settings = settings
         self._changed = changed
+        self._policy_names = [f"{policy}.{settings.namespace}" for policy in POLICIES]
 
     async def run(self, task_status: trio.TaskStatus[None]) -> None:
         """Check again and again whether the admission policies have an effect.  Never returns.
@@ -93,8 +94,7 @@ class PolicyCheck:
 
         Raises ApiError.
         """
-        for policy in POLICIES:
-            name = f"{policy}.{self._settings.namespace}"
+        for name in self._policy_names:
             for kind in (resources.ADMISSION_POLICIES, resources.ADMISSION_POLICY_BINDINGS):
                 try:
                     found = decode_document(await self._api.get(kind, name))
@@ -140,10 +140,10 @@ class PolicyCheck:
             self._api.call("PATCH", f"{path}/status", query=query, body=FORBIDDEN_CHANGE, content_type=kind)
         except Forbidden as problem:
             # A refusal that does not name the policy comes from RBAC or a webhook.
-            if f"{POLICIES[0]}.{self._settings.namespace}" in problem.message:
+            if self._policy_names[0] in problem.message:
                 return ""
             return f"the controller may not change pods: {problem.message}"
         return (
             "the API server accepts a change of a pod that the ValidatingAdmissionPolicy "
-            f"{POLICIES[0]}.{self._settings.namespace} forbids; apply Crier's manifests again"
+            f"{self._policy_names[0]} forbids; apply Crier's manifests again"
         )
