@@ -14,7 +14,7 @@ import re
 import subprocess
 import sys
 import tokenize
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
@@ -75,10 +75,25 @@ RETIRED_NAMES: Final = {
 PROPERTY: Final = frozenset({"property", "cached_property", "setter", "fixture", "composite"})
 
 
+def walk_statements(parent: ast.AST) -> Iterator[ast.AST]:
+    """Yield all nested statements.  `ast.walk` would also visit the expressions, which are most nodes."""
+    for field in ("body", "handlers", "cases", "orelse", "finalbody"):
+        for statement in getattr(parent, field, ()):
+            yield statement
+            yield from walk_statements(statement)
+
+
+def tokenize_if_found(patterns: Iterable[str], source: str) -> Iterator[tokenize.TokenInfo]:
+    """Yield the tokens of a source, or none if it has none of the patterns.  The tokenizer is slow."""
+    as_one_line = " ".join(source.replace("#", " ").split())  # a comment may wrap within a match
+    if any(re.search(pattern, as_one_line) for pattern in patterns):
+        yield from tokenize.generate_tokens(io.StringIO(source).readline)
+
+
 def python(path: Path) -> Iterator[tuple[int, str, bool]]:
-    """Yield line number, text and whether it is a function's docstring, for each docstring and comment."""
+    """Yield line number, text and whether it is a function's docstring, for docstrings and comments."""
     source = path.read_text(encoding="utf-8")
-    for node in ast.walk(ast.parse(source)):
+    for node in walk_statements(ast.parse(source)):
         if (
             isinstance(node, ast.Expr)
             and isinstance(node.value, ast.Constant)
@@ -91,7 +106,7 @@ def python(path: Path) -> Iterator[tuple[int, str, bool]]:
                 yield node.body[0].lineno, text, True
     block: list[str] = []
     first = last = 0
-    for token in tokenize.generate_tokens(io.StringIO(source).readline):
+    for token in tokenize_if_found((pattern for pattern, _ in RULES), source):
         if token.type != tokenize.COMMENT or token.string.startswith(("#!", "# noqa", "# type:", "# fmt:")):
             continue
         if block and token.start[0] != last + 1:
@@ -124,13 +139,13 @@ def markdown(path: Path) -> Iterator[tuple[int, str, bool]]:
 def check_definitions(path: Path) -> Iterator[tuple[int, str]]:
     """Yield line number and complaint for each class without a purpose, and each use of a retired name."""
     source = path.read_text(encoding="utf-8")
-    for node in ast.walk(ast.parse(source)):
+    for node in walk_statements(ast.parse(source)):
         if not isinstance(node, ast.ClassDef) or node.name.startswith("_"):
             continue
         has_methods = any(isinstance(each, ast.FunctionDef | ast.AsyncFunctionDef) for each in node.body)
         if has_methods and not ast.get_docstring(node):
             yield node.lineno, f"class {node.name} needs a docstring that says what it is for"
-    for token in tokenize.generate_tokens(io.StringIO(source).readline):
+    for token in tokenize_if_found(RETIRED_NAMES, source):
         if token.type == tokenize.NAME and token.string in RETIRED_NAMES:
             yield token.start[0], f"{token.string} is retired: write {RETIRED_NAMES[token.string]}"
 
