@@ -40,8 +40,8 @@ from lab.client.prober import ProbedVip, Prober
 from lab.cluster import Cluster, ClusterSettings
 from lab.comparison import metallb
 from lab.host import netns, run_directory
-from lab.router import BFD, KINDS, NUMBER, Router
-from lab.services import CATALOGUE, ROUTED_POOL
+from lab.router import KINDS, NUMBER, Router
+from lab.services import BFD, CATALOGUE, ROUTED_POOL
 from tests.e2e.routed.stage import AllProcesses, Stage
 from tests.tools.waiting import wait_until
 

@@ -43,8 +43,8 @@ from lab.node.pods import Launch, PodPlacement, Workloads
 from lab.outside import network as outside
 from lab.outside.server import SERVING
 from lab.rest import Object, Rest
-from lab.router import BgpFailover, Neighbour, Router
-from lab.services import ROUTED_NETWORKS, LabService, routed_manifests
+from lab.router import Neighbour, Router
+from lab.services import BFD, ROUTED_NETWORKS, BgpFailover, LabService, routed_manifests
 
 API_PORT: Final = 6443
 STATUS_PORT: Final = 17472
@@ -194,7 +194,7 @@ class Cluster:
         kind = router.KINDS[self.settings.router]
         homes = self.run.directory / "routers"
         started = kind.make(self.lan, self.processes, homes, "router", router.NUMBER, kind.asn)
-        bfd = router.BFD if self.settings.bgp_failover == "bfd" else None
+        bfd = BFD if self.settings.bgp_failover == "bfd" else None
         started.start(
             [
                 Neighbour(address=str(host.ipv4), asn=router.NODES_ASN, bfd=bfd)

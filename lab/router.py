@@ -18,7 +18,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address
 from pathlib import Path
-from typing import Any, Final, Literal, TypeAlias
+from typing import Any, Final
 
 from lab.errors import LabError, NotPossible
 from lab.host import netns
@@ -40,10 +40,6 @@ NUMBER: Final = 120
 """Last part of the router's addresses.  The client's ARP requests use 128 to 191 (see `frames.py`)."""
 NODES_ASN: Final = 64500
 """AS number of the lab's nodes."""
-BFD: Final = (50, 3)
-"""The BFD interval in milliseconds, and the multiplier."""
-BgpFailover: TypeAlias = Literal["bfd", "gossip", "hold-time"]
-"""What makes the router drop a dead node."""
 MARK: Final = "198.18.255.254"
 """An unused address.  `watch_fib` adds and removes a route to it, to check that the monitor has started."""
 PATHS: Final = 16

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, Literal, TypeAlias
 
 from crier.kube.model.annotations import GOSSIP_FAILOVER_ANNOTATION
 from lab.errors import LabError
-from lab.router import BFD, BgpFailover
 
 NAMESPACE: Final = "default"
 POOL: Final = ("172.30.0.200-172.30.0.250", "fd00:c71e:7::200-fd00:c71e:7::250")
@@ -17,6 +16,10 @@ ROUTED_NETWORKS: Final = ("198.51.100.0/24", "fd00:c71e:9::/64")
 """The networks of `ROUTED_POOL`.  They are not on the LAN, so clients reach them only through the router."""
 POD_NETWORKS: Final = ("10.244.0.0/16", "fd00:244::/32")
 """The addresses of the pods that have a network namespace of their own."""
+BFD: Final = (50, 3)
+"""The BFD interval in milliseconds, and the multiplier."""
+BgpFailover: TypeAlias = Literal["bfd", "gossip", "hold-time"]
+"""What makes the router drop a dead node."""
 
 
 @dataclass(frozen=True, slots=True)

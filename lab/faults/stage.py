@@ -28,8 +28,8 @@ from lab.host.process import LabProcess
 from lab.lan import Host
 from lab.node.kubelet import SECRET_FILE, SYSTEM, speaker_pod
 from lab.rest import Object
-from lab.router import BFD, NODES_ASN, Neighbour, Router
-from lab.services import NAMESPACE
+from lab.router import NODES_ASN, Neighbour, Router
+from lab.services import BFD, NAMESPACE
 
 REPLY_TIMEOUT: Final = 0.8
 """Seconds in which a client must get its reply."""

@@ -9,7 +9,6 @@ from typing import Any
 
 import anyio
 import anyio.to_thread
-import pytest
 
 import memberlist
 from memberlist import BlockingMember, Config, Event, Member, open_blocking_member
@@ -31,6 +30,7 @@ def run(driver: str, program: Callable[[], Awaitable[None]]) -> None:
 
 def with_drivers(*drivers: str) -> Callable[[Callable[..., Awaitable[None]]], Callable[..., None]]:
     """Run an async test once with each driver."""
+    import pytest  # the many processes of e2e/interop/python_peer.py start faster without it
 
     def decorate(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
         def run_test(*, driver: str, **arguments: Any) -> None:

@@ -25,7 +25,8 @@ from lab.kubeconfig import write_kubeconfig
 from lab.lan import Lan
 from lab.node.kubelet import node_manifest, pod_manifest, speaker_pod
 from lab.rest import Rest
-from lab.router import BFD, KINDS, NODES_ASN, NUMBER, Bird, Frr, Neighbour, Router
+from lab.router import KINDS, NODES_ASN, NUMBER, Bird, Frr, Neighbour, Router
+from lab.services import BFD
 from tests.tools.waiting import PATIENCE, wait_until
 
 SPACE = "metallb-system"
