@@ -3,7 +3,6 @@ from __future__ import annotations
 import os
 import signal
 import sys
-from collections.abc import Iterator
 from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Final
@@ -16,8 +15,7 @@ from lab import cluster
 from lab.comparison import metallb
 from lab.errors import LabError
 from lab.host.gobuild import Progress
-from lab.kube import Kube, KubePrograms, programs, start_kube
-from lab.kube.install import Accounts, install
+from lab.kube import KubePrograms, programs
 from tests.manifests import dashboard, helm
 from tests.tools.programs import BUILDERS
 
@@ -47,17 +45,15 @@ settings.load_profile("seeded")
 # `crier why` would try addresses of the tests on this machine's own network.  Only hosts of a lab may test.
 os.environ["CRIER_NO_CLIENT_TEST"] = "1"
 
-FIRST: Final = tuple(
-    f"tests/{start}"
-    for start in (
-        *("e2e/routed", "e2e/test_demo", "e2e/installers", "e2e/migration", "e2e/kernels", "e2e/test_"),
-        *("e2e", "bgp_lite"),
-    )
+LABS: Final = (
+    *("e2e/routed", "e2e/test_demo", "e2e/migration", "e2e/test_", "e2e/dynamic_pools", "e2e/image"),
+    *("crier_cli/test_lan", "e2e/interop", "bgp_lite"),
 )
-"""The paths of the longest system tests.  They start first, so that the workers end together.
+"""The paths at the front of the queue, the longest tests first."""
+WITHOUT_TIMERS: Final = ("e2e/installers", "e2e/kernels", "e2e/differential", "manifests")
+"""The paths at the back of the queue, from its end.  These tests use the CPU time that the labs leave.
 
-A lab uses CPU time for as long as it runs, so four at once slow each other down.  In this order, labs run
-beside installers and kernels.
+Workers take tests from both ends (tests/tools/suite.py), and so finish together with the short ones between.
 """
 
 
@@ -90,11 +86,12 @@ def _programs_of(item: pytest.Item) -> set[tuple[str, ...]]:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Give the marker `system` to the tests whose fixtures need programs, and start with the long ones."""
+    """Give the marker `system` to the tests whose fixtures need programs, and order the queue."""
     for item in items:
         if _programs_of(item) or item.get_closest_marker("long"):
             item.add_marker("system")
-    items.sort(key=lambda item: [not item.nodeid.startswith(start) for start in FIRST])
+    items.sort(key=lambda item: [item.nodeid.startswith(f"tests/{start}") for start in WITHOUT_TIMERS])
+    items.sort(key=lambda item: [not item.nodeid.startswith(f"tests/{start}") for start in LABS])
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -136,10 +133,3 @@ def dashboard_reader(progress: Progress) -> Path:
 def helm_program(progress: Progress) -> Path:
     """Helm.  A test that runs it names this fixture, so that Helm is there before the first test."""
     return helm.program(progress)
-
-
-@pytest.fixture(scope="module")
-def real(kube_programs: KubePrograms) -> Iterator[tuple[Kube, Accounts]]:
-    """A real API server with Crier's manifests.  All tests of a file share it."""
-    with start_kube(kube_programs) as kube:
-        yield kube, install(kube)

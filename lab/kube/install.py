@@ -31,7 +31,6 @@ class Accounts:
 def install_crds(kube: Kube) -> None:
     """Apply the CRDs, and wait until the server serves them.  Raises LabError if it refuses one."""
     _apply(kube, _manifests() / "crds")
-    kube.kubectl("wait", "--for=condition=Established", f"--timeout={ESTABLISHED_TIMEOUT}", "crds", "--all")
 
 
 def install(kube: Kube, *, components: Sequence[str] = (), url: str | None = None) -> Accounts:
@@ -41,7 +40,6 @@ def install(kube: Kube, *, components: Sequence[str] = (), url: str | None = Non
         components: directories in manifests/components to apply, too.
         url: address of the server for controller and speakers.  If None, the address that this process uses.
     """
-    install_crds(kube)
     with kustomization(components) as directory:
         _apply(kube, directory)
     return Accounts(
@@ -51,8 +49,10 @@ def install(kube: Kube, *, components: Sequence[str] = (), url: str | None = Non
 
 
 def _apply(kube: Kube, directory: Path) -> None:
+    """Apply a kustomization that includes the CRDs, and wait until the server serves them."""
     # The name of the image is not important, because no pods start.
     kube.kubectl("apply", "--server-side", "--kustomize", str(directory))
+    kube.kubectl("wait", "--for=condition=Established", f"--timeout={ESTABLISHED_TIMEOUT}", "crds", "--all")
 
 
 @contextmanager

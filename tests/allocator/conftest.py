@@ -11,10 +11,11 @@ import pytest
 
 from allocator.addresses import former as former_addresses
 from tests.allocator.clusters import Cluster, open_cluster, open_real
+from tests.tools.shared_api import real
 from tests.tools.virtual import SEEDS, use_virtual_clock, virtual_clock
 from tests.tools.virtual.steady import steady_clock
 
-__all__ = ["OpenCluster", "steady_clock", "virtual_clock"]
+__all__ = ["OpenCluster", "real", "steady_clock", "virtual_clock"]
 
 OpenCluster: TypeAlias = Callable[[], AbstractAsyncContextManager[Cluster]]
 

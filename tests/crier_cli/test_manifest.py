@@ -18,8 +18,7 @@ import yaml
 from crier_cli import manifest
 from crier_cli.common.command import Exit
 from crier_cli.main import main
-from lab.kube import Kube
-from lab.kube.install import Accounts
+from lab.kube import KubePrograms, start_kube
 from speaker.standalone.settings import parse
 
 IMAGE = "--image=registry.example.org/crier:1"
@@ -130,14 +129,14 @@ def test_the_api_server_is_checked_by_default_if_a_vip_of_the_file_has_no_check(
 
 @pytest.mark.system
 def test_an_api_server_accepts_the_static_pod(
-    real: tuple[Kube, Accounts], capsys: pytest.CaptureFixture[str]
+    kube_programs: KubePrograms, capsys: pytest.CaptureFixture[str]
 ) -> None:
     manifest.main(["api-server", IMAGE, "--vips-file=/etc/vips", *FLAGS])  # refused: there is no such file
-    kube, _ = real
     assert "/etc/vips" in capsys.readouterr().err, "the file must exist here, so that mistakes are found now"
     manifest.main(["api-server", IMAGE, *FLAGS])
     pod = capsys.readouterr().out
-    kube.kubectl("apply", "--dry-run=server", "--validate=strict", "--filename=-", stdin=pod)
+    with start_kube(kube_programs) as kube:
+        kube.kubectl("apply", "--dry-run=server", "--validate=strict", "--filename=-", stdin=pod)
 
 
 def test_an_empty_check_in_the_file_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

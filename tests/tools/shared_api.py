@@ -1,18 +1,27 @@
-"""Removes the objects of earlier tests from an API server that several tests use."""
+"""Runs a real API server that several tests share, and removes the objects of earlier tests from it."""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Final
 
+import pytest
 import trio
 
 from crier.kube.client import Api
-from lab.kube import Kube
+from lab.kube import Kube, KubePrograms, start_kube
+from lab.kube.install import Accounts, install
 from lab.rest import RestError
 
 PATIENCE: Final = 60.0
+
+
+@pytest.fixture(scope="package")
+def real(kube_programs: KubePrograms) -> Iterator[tuple[Kube, Accounts]]:
+    """A real API server with Crier's manifests, for all tests of the folder whose conftest.py imports it."""
+    with start_kube(kube_programs) as kube:
+        yield kube, install(kube)
 
 
 def delete_all(kube: Kube, *collections: str) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import gc
 import json
 import os
@@ -40,6 +41,13 @@ NEEDS: Final = {
 TOGETHER: Final = {
     "tests/e2e/differential/": "differential",
     "tests/e2e/routed/": "routed",
+    "tests/allocator/addresses/test_former_addresses_lease.py": "controller",
+    "tests/allocator/test_controller.py": "controller",
+    "tests/allocator/test_controller_metallb.py": "controller",
+    "tests/allocator/test_main.py": "controller",
+    "tests/allocator/writes/test_overwrites.py": "controller",
+    "tests/speaker/controlplane/test_main.py": "control plane",
+    "tests/speaker/controlplane/test_reports.py": "control plane",
     "tests/crier_cli/test_docs.py": "cli",
     "tests/crier_cli/test_like_kubectl.py": "cli",
     "tests/crier_cli/common/test_output.py": "cli",
@@ -163,7 +171,11 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
 def pytest_make_collect_report(
     collector: pytest.Collector,
 ) -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
-    return _without_skip(collector.config, (yield))
+    if not isinstance(collector, pytest.Module):
+        return _without_skip(collector.config, (yield))
+    with collector.path.open("rb") as source:
+        fcntl.flock(source, fcntl.LOCK_EX)  # one worker compiles the module, and the others read its bytecode
+        return _without_skip(collector.config, (yield))
 
 
 def _without_skip(config: pytest.Config, report: Any) -> Any:
@@ -193,6 +205,15 @@ class _Scheduler(LoadScopeScheduling):  # type: ignore[misc]
     def _split_scope(self, nodeid: str) -> str:
         groups = (group for start, group in TOGETHER.items() if nodeid.startswith(start))
         return next(groups, nodeid.partition("::")[0])
+
+    def _assign_work_unit(self, node: Any) -> None:
+        """Let every third worker take from the back of the queue, which has no labs.
+
+        A lab uses CPU time for as long as it runs, so labs that compete for the CPU need more of it.
+        """
+        if self.nodes.index(node) % 3 == 2:
+            self.workqueue.move_to_end(next(reversed(self.workqueue)), last=False)
+        super()._assign_work_unit(node)
 
 
 @pytest.hookimpl(optionalhook=True)

@@ -11,7 +11,10 @@ import pytest
 
 from speaker.controlplane import health as probes
 from tests.speaker.controlplane.lab import Cluster, open_cluster, open_real
+from tests.tools.shared_api import real
 from tests.tools.virtual import SEEDS, use_virtual_clock
+
+__all__ = ["Opened", "real"]
 
 Opened: TypeAlias = Callable[[], AbstractAsyncContextManager[Cluster]]
 
