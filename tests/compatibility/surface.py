@@ -11,6 +11,7 @@ import argparse
 import ast
 import dataclasses
 import enum
+import functools
 import importlib
 import inspect
 import json
@@ -310,6 +311,7 @@ def function(place: str, value: Any) -> Iterator[str]:
                 yield f"needs {place}: {each.name}"
 
 
+@functools.cache
 def texts() -> set[str]:
     """Return all texts in the source of the programs, in which a name may be written in another way."""
     files = [file for package in PACKAGES for file in (ROOT / package).rglob("*.py")]

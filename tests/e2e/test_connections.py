@@ -90,8 +90,7 @@ async def test_connections_outlive_the_speaker_of_a_cordoned_node_and_are_reset_
                 sock.recv(4096)
 
 
-@pytest.mark.parametrize("hook", ["auto", "tc"])  # "auto" prefers tcx; "tc" adds a clsact qdisc
-async def test_remove_bpf_leaves_no_program_state_file_or_pinned_map(hook):
+async def test_remove_bpf_leaves_no_program_state_file_or_pinned_map():
     async with open_client(("IPv4",), bpffs=True) as client:
         cluster, node = client.cluster, "node-1"
         files = cluster.host_files(node)
@@ -105,12 +104,13 @@ async def test_remove_bpf_leaves_no_program_state_file_or_pinned_map(hook):
             return Path(f"/proc/{speaker.pid}/root", *files.bpffs.parts[1:])  # the speaker's bpffs
 
         await client.settle()
-        bpffs = await restart(CRIER_BPF_HOOK=hook)
-        await client.settle()
-        assert all([cluster.list_programs(node), [*files.state.iterdir()], [*bpffs.glob("crier*")]])
-        bpffs = await restart(CRIER_REMOVE_BPF="true")
-        assert [*cluster.list_programs(node), *files.state.iterdir(), *bpffs.glob("crier*")] == []
-        assert "clsact" not in netns.run("tc", "-n", cluster.lan.nodes[node].netns, "qdisc")
+        for hook in ("auto", "tc"):  # "auto" prefers tcx; "tc" adds a clsact qdisc
+            bpffs = await restart(CRIER_BPF_HOOK=hook)
+            await client.settle()
+            assert all([cluster.list_programs(node), [*files.state.iterdir()], [*bpffs.glob("crier*")]])
+            bpffs = await restart(CRIER_REMOVE_BPF="true")
+            assert [*cluster.list_programs(node), *files.state.iterdir(), *bpffs.glob("crier*")] == []
+            assert "clsact" not in netns.run("tc", "-n", cluster.lan.nodes[node].netns, "qdisc")
 
 
 async def test_routed_connections_survive_when_a_node_withdraws_and_joins():

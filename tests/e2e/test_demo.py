@@ -103,7 +103,7 @@ def test_a_server_outside_sees_the_address_while_the_owner_fails(tmp_path: Path)
 
 @pytest.mark.alone  # two clusters with real-time priority leave no CPU time to other tests
 def test_the_comparison_runs_the_same_scenarios_with_metallb(tmp_path: Path) -> None:
-    report = run_demo(tmp_path, "--compare", "metallb", "--scenario", "power-off,return,drain")
+    report = run_demo(tmp_path, "--compare=metallb", "--services=web", "--scenario=power-off,return,drain")
     theirs = json.loads((tmp_path / "metallb/report.json").read_text(encoding="utf-8"))
     assert theirs["problems"] == []
     assert [each["name"] for each in theirs["scenarios"]] == [each["name"] for each in report["scenarios"]]
@@ -171,16 +171,7 @@ def test_ten_nodes(tmp_path: Path) -> None:
 
 
 def test_two_nodes_another_port_and_only_ipv6(tmp_path: Path) -> None:
-    arguments = [
-        "--nodes",
-        "2",
-        "--gossip-port",
-        "17946",
-        "--services",
-        "web6",
-        "--scenario",
-        "kill,power-off",
-    ]
+    arguments = "--nodes=2", "--gossip-port=17946", "--services=web6", "--scenario=kill,power-off"
     report = run_demo(tmp_path, *arguments)
     assert report["settings"]["gossip_port"] == 17946
     _check(report, services=1)
@@ -208,7 +199,7 @@ def test_behind_a_router(
 
 @pytest.mark.parametrize("moment", ["a LAN of", "the Kubernetes API", "speakers on", "kill -9"])
 def test_an_interrupted_demo_leaves_nothing(tmp_path: Path, moment: str) -> None:
-    with demo(tmp_path, "--nodes", "2", "--scenario", "kill") as process:
+    with demo(tmp_path, "--nodes", "2", "--scenario", "kill", "--services", "web") as process:
         run = run_of(process)
         read_until(process, moment)  # reads the output up to these words
         processes = run.processes()
@@ -219,7 +210,7 @@ def test_an_interrupted_demo_leaves_nothing(tmp_path: Path, moment: str) -> None
 
 
 def test_a_killed_demo_is_cleaned_up_by_the_next(tmp_path: Path) -> None:
-    with demo(tmp_path, "--nodes", "2", "--scenario", "kill") as process:
+    with demo(tmp_path, "--nodes", "2", "--scenario", "kill", "--services", "web") as process:
         run = run_of(process)
         read_until(process, "steady")
         processes = run.processes()

@@ -21,6 +21,7 @@ from tests.crier_cli.command import crier
 from tests.docs.blocks import Shell
 from tests.e2e.installers.site import downloaded
 from tests.e2e.migration.metallb_source import source
+from tests.manifests.render import parse_documents
 from tests.tools.waiting import eventually
 
 KINDS = (
@@ -175,7 +176,7 @@ def test_manifests_keep_all_own_settings(user, flags):
     }
     own_variables = [{"name": "METALLB_ML_BIND_ADDR", "value": "0.0.0.0"}, {"name": "TZ", "value": "UTC"}]
     text = (source(metallb.OLD_VERSIONS[0]) / "config/manifests/metallb-frr.yaml").read_text()
-    documents = list(yaml.load_all(text.replace("^veth.*", "^wg.*"), yaml.CSafeLoader))  # in excludel2.yaml
+    documents = parse_documents(text.replace("^veth.*", "^wg.*"))  # in excludel2.yaml
     (template,) = (each["spec"]["template"] for each in documents if each["kind"] == "DaemonSet")
     speaker = template["spec"]["containers"][-1]
     speaker["args"] += ["--lb-class", "lan"]
@@ -207,7 +208,7 @@ def test_the_objects_of_an_argo_cd_application_are_named_and_no_secret_is_read(u
     text = (source(metallb.VERSION) / "config/manifests/metallb-frr-k8s.yaml").read_text()
     secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "mine"}, "data": {"a": "c2VjcmV0"}}
     quota = {"apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": "small"}}
-    documents = [*yaml.load_all(text, yaml.CSafeLoader), secret]
+    documents = [*parse_documents(text), secret]
     for each in documents:
         each["metadata"].setdefault("annotations", {})["argocd.argoproj.io/tracking-id"] = "lb:any"
     documents.append(quota | {"spec": {"hard": {"limits.cpu": "2"}}})

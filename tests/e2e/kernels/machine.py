@@ -36,6 +36,8 @@ EMULATORS: Final = {
 }
 CONSOLES: Final = {"amd64": "ttyS0", "arm64": "ttyAMA0"}
 OPTIONS: Final = "quiet panic=-1 oops=panic mitigations=off cryptomgr.notests init_on_alloc=0"
+FIXED_ADDRESSES: Final = "norandmaps nokaslr"
+"""With ASLR, the emulator translates the code of a program again at each of its starts."""
 SLOW_CLOCKS: Final = "no_timer_check nowatchdog rcupdate.rcu_cpu_stall_suppress=1"
 """Without these options, the kernel takes a pause of the emulator for a fault of its own."""
 INIT: Final = """#!/busybox sh
@@ -143,7 +145,7 @@ def make_emulator_command(kernel: Kernel) -> list[str]:
     return [
         *(program, *board, "-m", "768M", "-nodefaults", "-nographic", "-no-reboot", "-serial", "stdio"),
         *("-kernel", str(kernel.file)),
-        *("-append", f"console={CONSOLES[kernel.architecture]} {OPTIONS} {SLOW_CLOCKS}"),
+        *("-append", f"console={CONSOLES[kernel.architecture]} {OPTIONS} {FIXED_ADDRESSES} {SLOW_CLOCKS}"),
     ]
 
 

@@ -18,11 +18,18 @@ import pytest
 
 from crier_cli.main import main
 from tests.e2e.routed.stage import Stage
+from tests.tools import waiting
 from tests.tools.waiting import wait_until
 
 pytestmark = [pytest.mark.system, pytest.mark.netns]
 
 WEB, WEB6 = "198.51.100.1", "fd00:c71e:8::1"
+
+
+@pytest.fixture(autouse=True)
+def poll_slowly(monkeypatch):
+    """Each attempt runs `crier`, which reads the whole cluster."""
+    monkeypatch.setattr(waiting, "LONGEST_PAUSE", 1.0)
 
 
 def crier(stage: Stage, *words: str) -> dict[str, Any]:

@@ -177,8 +177,7 @@ def test_every_service_has_candidates_or_an_objection(world: ClusterView, me: st
             assert (decision.why_not_candidate(name) is None) is (name in decision.candidates)
 
 
-@given(views())
-def test_every_node_computes_the_same_order(world: ClusterView) -> None:
+def check_every_node_computes_the_same_order(world: ClusterView) -> None:
     plans = [plan(world, me, ServiceOptions()) for me in NAMES]
     orders = [{key: decision.candidates for key, decision in each.decisions.items()} for each in plans]
     assert all(each == orders[0] for each in orders)
@@ -234,8 +233,7 @@ def test_a_planner_that_reads_only_changes_makes_the_same_plan(worlds, data):
             assert content(planner.plan(seen)) == content(plan(seen, "a", ServiceOptions()))
 
 
-@given(views())
-def test_a_removed_node_does_not_change_the_order_of_the_others(world: ClusterView) -> None:
+def check_a_removed_node_does_not_change_the_order_of_the_others(world: ClusterView) -> None:
     world = replace(world, subnets={})  # a subnet that only the removed node had would no longer count
     before = plan(world, "a", ServiceOptions())
     for gone in world.nodes:
@@ -246,8 +244,7 @@ def test_a_removed_node_does_not_change_the_order_of_the_others(world: ClusterVi
             assert after.decisions[key].candidates == kept
 
 
-@given(views())
-def test_only_healthy_nodes_are_candidates(world: ClusterView) -> None:
+def check_only_healthy_nodes_are_candidates(world: ClusterView) -> None:
     for decision in plan(world, "a", ServiceOptions()).decisions.values():
         for name in decision.candidates:
             here: Node = world.nodes[name]
@@ -265,8 +262,7 @@ def test_only_healthy_nodes_are_candidates(world: ClusterView) -> None:
             assert not its.has_local_policy or name in named or named == {""}  # "": a pod names no node
 
 
-@given(views())
-def test_the_vips_match_the_decisions(world: ClusterView) -> None:
+def check_the_vips_match_the_decisions(world: ClusterView) -> None:
     found = plan(world, "a", ServiceOptions())
     said = {
         (address, decision.service, decision.candidates, decision.interfaces)
@@ -292,10 +288,7 @@ def view_with_subnet_on(names: str) -> ClusterView:
     )
 
 
-@example(view_with_subnet_on("a"))
-@example(view_with_subnet_on("ab"))
-@given(views())
-def test_a_vip_in_a_subnet_belongs_to_the_nodes_there(world: ClusterView) -> None:
+def check_a_vip_in_a_subnet_belongs_to_the_nodes_there(world: ClusterView) -> None:
     """`in_subnet` says that several nodes report a subnet around the VIP.  The subnets of an excluded node
     count only if it is drained, because then it will return.
     """
@@ -317,7 +310,7 @@ def test_a_vip_in_a_subnet_belongs_to_the_nodes_there(world: ClusterView) -> Non
 
 @pytest.mark.extended
 def test_the_random_clusters_cover_all_decisions() -> None:
-    """Otherwise the properties above could hold only because no Service is ever announced.
+    """Otherwise the properties could hold only because no Service is ever announced.
 
     How many clusters this needs depends on hypothesis, which also uses constants of our modules.
     """
@@ -347,10 +340,23 @@ def test_the_random_clusters_cover_all_decisions() -> None:
     assert not missing
 
 
-@given(views())
-def test_the_compact_form_has_the_same_candidates_as_the_full_one(world: ClusterView) -> None:
+def check_the_compact_form_has_the_same_candidates_as_the_full_one(world: ClusterView) -> None:
     made = plan(world, "a", ServiceOptions())
     found = [each for each in map(made.find_candidates, made.grouped.vips) if each]  # `vips` omits empty ones
     for candidates, vip in zip(found, made.vips, strict=True):
         assert (tuple(candidates), candidates[0]) == (vip.candidates, vip.candidates[0])
         assert {node for node in world.nodes if node in candidates} == {*vip.candidates}
+
+
+@example(view_with_subnet_on("a"))
+@example(view_with_subnet_on("ab"))
+@settings(max_examples=200)
+@given(views())
+def test_the_invariants_of_a_plan_hold(world: ClusterView) -> None:
+    """The checks share their clusters, because drawing one takes much longer than checking it."""
+    check_every_node_computes_the_same_order(world)
+    check_a_removed_node_does_not_change_the_order_of_the_others(world)
+    check_only_healthy_nodes_are_candidates(world)
+    check_the_vips_match_the_decisions(world)
+    check_a_vip_in_a_subnet_belongs_to_the_nodes_there(world)
+    check_the_compact_form_has_the_same_candidates_as_the_full_one(world)

@@ -18,6 +18,7 @@ STALE_TIME = 90.0
 PEERS = 7
 Frozen = tuple[tuple[str, Any], ...]
 """The attributes of a `Bidder`, in a form that can be hashed."""
+_describe = functools.cache(repr)
 
 
 class Node(NamedTuple):
@@ -50,9 +51,8 @@ class World(NamedTuple):
         return {number for number, med in routes.items() if med == min(routes.values())}
 
     def change(self, number: int, **fields: Any) -> World:
-        nodes = list(self.nodes)
-        nodes[number] = nodes[number]._replace(**fields)
-        return self._replace(nodes=tuple(nodes))
+        nodes = *self.nodes[:number], self.nodes[number]._replace(**fields), *self.nodes[number + 1 :]
+        return World(nodes, self.peers, self.cut_off, self.now)
 
     def decide(self, number: int, **news: Any) -> World:
         """Give a speaker news, and pass its decision to gossip and to the router."""
@@ -86,7 +86,7 @@ class World(NamedTuple):
                 yield f"{number} reads the annotation", self.decide(number, peers=self.peers)
             for other, known in enumerate(node.view):
                 if other != number and (news := self.find_news(number, other, known)) != known:
-                    yield f"{number} learns of {other}: {news}", self.learn(number, other, news)
+                    yield f"{number} learns of {other}: {_describe(news)}", self.learn(number, other, news)
 
     def settle(self) -> World:
         world = self
