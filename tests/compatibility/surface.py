@@ -150,11 +150,17 @@ def settings() -> Iterator[str]:
             yield from [f"needs {program}: {flag.title}"] if flag.required else []
 
 
+def parse_if_found(pattern: str, file: Path) -> ast.Module:
+    """Return the syntax tree of a file, or an empty one if the file lacks the pattern.  That saves time."""
+    source = file.read_text("utf-8")
+    return ast.parse(source if re.search(pattern, source) else "")
+
+
 def routes() -> Iterator[str]:
     """Yield the paths for which a program has a function."""
     for program, package in (("crier-controller", "allocator"), ("crier-speaker", "speaker")):
         for file in (*(ROOT / package).rglob("*.py"), *(ROOT / "crier" / "ops").rglob("*.py")):
-            yield from (f"{program} {key}" for key in keys(ast.parse(file.read_bytes())) if key[:1] == "/")
+            yield from (f"{program} {key}" for key in keys(parse_if_found('"/', file)) if key[:1] == "/")
 
 
 def metrics() -> Iterator[str]:
@@ -193,7 +199,7 @@ def annotations(values: Iterable[object]) -> Iterator[str]:
 
 def reasons(module: ModuleType) -> Iterator[str]:
     """Yield the reasons of Events.  In the source, they follow the type of the Event."""
-    for node in ast.walk(ast.parse(Path(str(module.__file__)).read_bytes())):
+    for node in ast.walk(parse_if_found('"(Normal|Warning)"', Path(str(module.__file__)))):
         values = node.args if isinstance(node, ast.Call) else getattr(node, "elts", ())
         texts = [getattr(value, "value", None) for value in values]
         for kind, reason in pairwise(texts):

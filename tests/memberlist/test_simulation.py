@@ -596,8 +596,7 @@ def test_the_same_seed_gives_the_same_run() -> None:
         simulation.run(5.0)
         return simulation.log, simulation.packets
 
-    assert history(5) == history(5)
-    assert history(5) != history(6)
+    assert history(5) == history(5) != history(6)
 
 
 # ------------------------------------------------------------------------------------------ scale
@@ -615,11 +614,13 @@ def test_a_hundred_members_detect_a_crash() -> None:
     assert_bounded_memory(simulation, 100)
 
 
-def test_the_load_of_a_member_does_not_grow_with_the_cluster() -> None:
+@pytest.mark.parametrize("large_size", [24, 60])
+@pytest.mark.variants
+def test_the_load_of_a_member_does_not_grow_with_the_cluster(large_size: int) -> None:
     def packets_a_second(size: int) -> float:
         simulation = start_cluster(1, size, settle=3.0)
         simulation.packets = 0
         simulation.run(3.0)
         return simulation.packets / size / 3
 
-    assert packets_a_second(60) < 1.2 * packets_a_second(12)
+    assert packets_a_second(large_size) < 1.2 * packets_a_second(12)

@@ -35,9 +35,10 @@ SMALL = {
     "2 speakers with a second LAN": Bounds(2, 2, has_second_lan=True),
     "3 speakers, one is dead, a cut": LAST_TWO,
     "the last two with a second LAN": Bounds(3, 2, kinds=CUTS, dead=1, has_second_lan=True),
-    "3 speakers, 2 events": Bounds(3, 2),
+    "3 speakers, 1 event": Bounds(3, 1),
 }
 MEDIUM = {
+    "3 speakers, 2 events": Bounds(3, 2),
     "the same with a second LAN": Bounds(3, 2, has_second_lan=True),
     "3 speakers, 1 event, 1 delay": Bounds(3, 1, delays=1),
     "4 speakers, 1 event": Bounds(4, 1),

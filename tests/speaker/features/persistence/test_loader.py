@@ -90,6 +90,7 @@ def test_perfmon_is_dropped_after_the_load_and_only_the_control_plane_uses_the_o
     [((), "BPF, NET_ADMIN, PERFMON"), (("net_admin",), "BPF, PERFMON"), (("bpf", "perfmon"), "NET_ADMIN")],
 )
 @pytest.mark.root
+@pytest.mark.variants
 def test_a_missing_capability_is_named(tmp_path, capabilities, missing):
     assert prepare(tmp_path, *capabilities)["result"] == f"the speaker lacks the capability {missing}"
 

@@ -106,6 +106,7 @@ def test_other_programs_keep_their_bits_and_their_routes_to_pods(network, write)
 @pytest.mark.parametrize(
     "priority", [-300, -150, -140, 10], ids=["raw", "NixOS with iptables", "NixOS with nftables", "firewalld"]
 )
+@pytest.mark.variants
 def test_the_flows_pass_the_reverse_path_filter_of_a_firewall(network, write, priority):
     netns.nft(
         network.node,
@@ -118,6 +119,7 @@ def test_the_flows_pass_the_reverse_path_filter_of_a_firewall(network, write, pr
 
 
 @pytest.mark.parametrize("conntrack_mark", [0x1BD10, 0x14, 0x18, 0xFFFF_FFFF], ids=hex)
+@pytest.mark.variants
 def test_a_foreign_flow_keeps_its_packet_mark_whatever_its_conntrack_mark_is(network, write, conntrack_mark):
     """A NetBird routing peer masquerades by an exact packet mark.  The conntrack marks resemble Crier's."""
     netns.nft(
