@@ -82,7 +82,7 @@ def combine(outcomes: Iterable[Outcome]) -> Outcome:
     conclusive = distinct - {"inconclusive"}
     if len(conclusive) > 1:
         return "partial"
-    return next(iter(conclusive or distinct), "")
+    return min(conclusive or distinct, default="")
 
 
 def proves_all_ports(rows: Sequence[PortRow]) -> bool:

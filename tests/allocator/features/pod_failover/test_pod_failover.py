@@ -600,7 +600,7 @@ class BeforePolicies(Transport):
 @pytest.mark.parametrize(("status", "kind"), [(404, NotFound), (403, Forbidden)])
 @on_virtual_clock
 async def test_it_is_inactive_until_kubernetes_has_admission_policies(
-    status: int, kind: type[ApiError]
+    status: int, kind: type[ApiError], caplog: pytest.LogCaptureFixture
 ) -> None:
     async with open_world() as world:
         transport = BeforePolicies(world.cluster.access, kind(status, kind.__name__, "no policies"))
@@ -610,6 +610,7 @@ async def test_it_is_inactive_until_kubernetes_has_admission_policies(
             await world.cluster.rest()
             assert failover.problem == ""
             assert await world.read_ready(DEAD) == ["True", "True"]
+            assert "pod_failover_stopped" not in caplog.messages, "an old Kubernetes is no error"
             transport.is_old = False
             await until(lambda: not failover.why_inactive)
             await world.report(("a", "b", "c"), DEAD)
