@@ -9,6 +9,7 @@ import os
 import shutil
 import subprocess
 from collections.abc import Generator, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -174,7 +175,9 @@ def pytest_make_collect_report(
     if not isinstance(collector, pytest.Module):
         return _without_skip(collector.config, (yield))
     with collector.path.open("rb") as source:
-        fcntl.flock(source, fcntl.LOCK_EX)  # one worker compiles the module, and the others read its bytecode
+        # One worker compiles the module, and the others read its bytecode.
+        with suppress(OSError):  # NFS refuses this lock on a file that is open only for reading
+            fcntl.flock(source, fcntl.LOCK_EX)
         return _without_skip(collector.config, (yield))
 
 
