@@ -189,7 +189,9 @@ def _do_routers_avoid(election: Election, key: str, cordoned: str, bgp_nodes: Se
     if find_nodes_allowed_by_endpoints(service, slices) is not None:  # externalTrafficPolicy Local
         substitutes &= find_ready_nodes(slices)
     has_substitute = any(election.speakers.check_serving(name).can_serve for name in substitutes)
-    return has_substitute and should_routers_avoid_node(view.nodes[cordoned], service, slices)
+    return has_substitute and should_routers_avoid_node(
+        cordoned, service, slices, election.plan.cordoned, election.options
+    )
 
 
 def _add_later_moves(shifts: Sequence[Shift], after: Election, *, cordoned: str) -> Iterator[Shift]:

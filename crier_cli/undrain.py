@@ -19,7 +19,7 @@ from typing import Final
 
 from crier.diagnosis.address_groups import AddressGroup, address_groups
 from crier.election.cluster_state import group_by_service
-from crier.election.moves import should_routers_avoid_node
+from crier.election.moves import find_cordoned_nodes, should_routers_avoid_node
 from crier.inspect.cluster import ClusterState, Speaker
 from crier.kube.model.node import EXCLUDE_LABEL, MAX_DRAINED
 from crier_cli.common.address_query import require_raw_socket_on
@@ -148,13 +148,14 @@ def _find_addresses_that_avoid(cluster: ClusterState, node: str) -> set[str]:
     """Return the VIPs whose routes this node marks with GRACEFUL_SHUTDOWN even without a drain, because it is
     cordoned or its local pods are terminating.
     """
-    slices, node_object = group_by_service(cluster.slices), cluster.nodes.get(node)
+    slices = group_by_service(cluster.slices)
+    cordoned, options = find_cordoned_nodes(cluster.nodes), cluster.speaker_options
     return {
         address
         for address, keys in cluster.services_by_vip.items()
-        if node_object
-        and all(
-            should_routers_avoid_node(node_object, cluster.services[key], slices.get(key, ())) for key in keys
+        if all(
+            should_routers_avoid_node(node, cluster.services[key], slices.get(key, ()), cordoned, options)
+            for key in keys
         )
     }
 

@@ -229,6 +229,13 @@ class Settings(CommonSettings):
         needs="--keep-connections",
         help="seconds for which open connections wait for a silent node, before they are reset",
     )
+    optional_moves: bool = flags.switch(
+        "--optional-moves",
+        env="CRIER_OPTIONAL_MOVES",
+        default=True,
+        help="move traffic off cordoned nodes and terminating pods, and VIPs to their pods; false: only off "
+        "nodes that cannot serve it",
+    )
     balance: bool = flags.switch(
         "--balance",
         env="CRIER_BALANCE",

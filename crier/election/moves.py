@@ -16,12 +16,13 @@ there:
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from enum import Enum
 from typing import NamedTuple
 
-from crier.election.candidates import find_nodes_allowed_by_endpoints
+from crier.election.candidates import ServiceOptions, find_nodes_allowed_by_endpoints
 from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.node import Node
 from crier.kube.model.service import Service
@@ -59,19 +60,54 @@ def find_move_reason(node: Node, ready_nodes: Collection[str], *, is_local: bool
     return MoveReason.PODS if len(ready_nodes) == 1 and "" not in ready_nodes else None
 
 
-def find_ready_nodes(slices: Iterable[EndpointSlice]) -> frozenset[str]:
-    """Return the nodes of the pods that are ready, and do not terminate."""
-    return frozenset(
+def count_ready_pods(slices: Iterable[EndpointSlice]) -> Counter[str]:
+    """Count on each node the pods that are ready, and do not terminate."""
+    return Counter(
         pod.node_name for each in slices for pod in each.endpoints if pod.ready and not pod.terminating
     )
 
 
-def should_routers_avoid_node(node: Node, service: Service, slices: Sequence[EndpointSlice]) -> bool:
+def find_ready_nodes(slices: Iterable[EndpointSlice]) -> frozenset[str]:
+    return frozenset(count_ready_pods(slices))
+
+
+def find_cordoned_nodes(nodes: Mapping[str, Node]) -> frozenset[str]:
+    return frozenset(name for name, node in nodes.items() if node.cordoned)
+
+
+def find_nodes_to_avoid(
+    pod_counts: Mapping[str, int], cordoned: frozenset[str], *, is_local: bool
+) -> frozenset[str]:
+    """Return the cordoned nodes that should get no new connections, where several nodes serve a VIP.
+
+    `pod_counts`: the number of ready pods on each node that has any.  `is_local`: nodes use their own pods,
+    so the pods of an avoided node get no traffic.  Users cordon whole pools of nodes for days, so at least
+    half of the pods must remain.
+    """
+    if is_local:
+        remaining = sum(count for node, count in pod_counts.items() if node not in cordoned)
+        return cordoned if remaining and 2 * remaining >= sum(pod_counts.values()) else frozenset()
+    # If one node has all pods, each connection needs that node anyway.
+    return cordoned.difference(pod_counts) if len(pod_counts) == 1 else cordoned
+
+
+def should_routers_avoid_node(
+    node: str,
+    service: Service,
+    slices: Sequence[EndpointSlice],
+    cordoned: frozenset[str],
+    options: ServiceOptions,
+) -> bool:
     """Return whether routers should send a Service's new connections to other nodes than this one."""
+    if not options.optional_moves:
+        return False
+    pod_counts = count_ready_pods(slices)
     # `find_nodes_allowed_by_endpoints` is None unless the policy is Local and the endpoints name their nodes.
-    is_local = find_nodes_allowed_by_endpoints(service, slices) is not None
-    reason = find_move_reason(node, find_ready_nodes(slices), is_local=is_local)
-    return reason is not None and reason.is_urgent
+    needs_own_pod = find_nodes_allowed_by_endpoints(service, slices) is not None
+    if needs_own_pod and pod_counts and node not in pod_counts:
+        return True  # its pods are terminating
+    is_local = needs_own_pod or (service.prefers_same_node and node in pod_counts)
+    return node in cordoned and node in find_nodes_to_avoid(pod_counts, cordoned, is_local=is_local)
 
 
 class GroupMember(NamedTuple):

@@ -13,6 +13,7 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 
+from crier.election.candidates import ServiceOptions
 from crier.inspect.objects import Event, ProgramPod
 from crier.inspect.speaker_documents import (
     ControllerDocument,
@@ -220,6 +221,15 @@ class ClusterState:
     def speaker_flag(self, name: str) -> str:
         """Return the value of a flag of the speakers; "" if it is not set.  All have the same flags."""
         return self.speakers[0].pod.flag_value(name) if self.speakers else ""
+
+    @property
+    def speaker_options(self) -> ServiceOptions:
+        """The flags of the speakers that affect which node gets a Service's traffic."""
+        return ServiceOptions(
+            lb_class=self.speaker_flag("lb-class"),
+            ignore_exclude_lb=self.speaker_flag("ignore-exclude-lb") == "true",
+            optional_moves=all(each.optional_moves for each in self.speaker_reports.values()),
+        )
 
     def with_services(self, services: Mapping[str, Service]) -> ClusterState:
         """Return the state with these Services, without the Events of deleted ones of the same names."""

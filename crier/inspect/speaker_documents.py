@@ -483,6 +483,8 @@ class SpeakerDocument(msgspec.Struct, frozen=True):
     """In the view `own`: True if the speaker reaches all speakers that `members` leaves out."""
     lacks_members: bool = False
     """In the view `own`: True if the speaker misses too many members for `members` to list them all."""
+    optional_moves: bool = True
+    """The flag `--optional-moves`."""
 
     def find_unreached(self, nodes: Iterable[str]) -> set[str]:
         """Return those of `nodes` that the speaker does not reach by gossip, as far as the document shows."""

@@ -67,7 +67,6 @@ class Election:
     view: ClusterView
     """The Services, EndpointSlices, nodes, pools and advertisements."""
     options: ServiceOptions
-    """The speakers' flags `--lb-class` and `--ignore-exclude-lb`."""
     plan: L2Plan
     """The decision for each Service."""
     speakers: Availability
@@ -220,8 +219,7 @@ def elect(cluster: ClusterState) -> Election:
         has_metallb_election(cluster),
         find_node_subnets(cluster.nodes, cluster.node_leases),
     )
-    flag = cluster.speaker_flag
-    options = ServiceOptions(flag("lb-class"), flag("ignore-exclude-lb") == "true")
+    options = cluster.speaker_options
     has_egress = any(each.egress.enabled for each in cluster.speaker_reports.values())
     planned = _plan(view, options, has_egress=has_egress)
     shared = SharedAddresses()

@@ -196,6 +196,8 @@ speaker:
   conflictPolicy: defend
   # choose the node of each VIP by hash, as MetalLB does, instead of the node with the fewest VIPs
   metallbElection: false
+  # move traffic off cordoned nodes and terminating pods, and VIPs to their pods; false: only off nodes that cannot serve it
+  optionalMoves: true
   # target for the time from a node's failure until others take its VIPs, 10ms to 10s; below 100ms it needs keepConnections
   failoverTime: 100ms
   # open connections stay with their node when a VIP moves; false leaves the capabilities, so that speakers remove their program

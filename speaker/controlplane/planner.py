@@ -44,7 +44,7 @@ class Planner:
     ) -> None:
         self._settings, self._dataplane, self._watches, self._bgp = settings, dataplane, watches, bgp
         self._on_new_config = on_new_config
-        options = ServiceOptions(settings.lb_class, settings.ignore_exclude_lb)
+        options = ServiceOptions(settings.lb_class, settings.ignore_exclude_lb, settings.optional_moves)
         self._l2_planner = L2Planner(settings.node_name, options)
         self._missing_speakers = MissingSpeakers(settings.node_name)
         self.config = ActiveConfig()

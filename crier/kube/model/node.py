@@ -36,11 +36,23 @@ _MAX_ADDRESS_TEXT: Final = 45
 
 
 PRESSURES: Final = ("DiskPressure", "MemoryPressure", "PIDPressure")
+_SHUTDOWN_MESSAGE: Final = "node is shutting down"
+"""The kubelet puts this into the condition Ready at a graceful shutdown, possibly beside other errors."""
+_DEPARTURE_TAINTS: Final = frozenset(
+    {
+        "node.kubernetes.io/out-of-service",
+        "node.cloudprovider.kubernetes.io/shutdown",
+        "ToBeDeletedByClusterAutoscaler",
+        "karpenter.sh/disrupted",
+    }
+)
+"""The taints with which tools announce the end of a node without a cordon."""
 
 
 class _ConditionWire(msgspec.Struct, frozen=True, gc=False):
     type: str = ""
     status: str = ""
+    message: str | None = None
 
 
 class _AddressWire(msgspec.Struct, frozen=True, gc=False):
@@ -95,10 +107,9 @@ class Node:
     ready: bool = True
     """The condition Ready. True if the API has no value for it."""
     cordoned: bool = False
-    """True if the node is cordoned or being deleted, and so may go soon."""
+    """True if the node is cordoned, or says otherwise that it is going: it shuts down or is deleted."""
     leaving: bool = False
-    """True if the node is cordoned, being deleted, or not ready, as during a shutdown or without a
-    kubelet."""
+    """True if the node is `cordoned`, or not ready."""
     taints: tuple[Taint, ...] = ()
     pressures: tuple[str, ...] = ()
     """Its conditions `DiskPressure`, `MemoryPressure` and `PIDPressure`, in which its kubelet ends pods."""
@@ -131,7 +142,7 @@ class Node:
         meta, spec, status = _DECODER.decode(data)
         conditions = {condition.type: condition.status for condition in status.conditions or ()}
         is_ready = conditions.get("Ready", "True") == "True"
-        is_cordoned = bool(spec.unschedulable) or meta.deletion_timestamp is not None
+        is_cordoned = _announces_departure(meta, spec, status)
         annotations, info = meta.annotations or {}, status.node_info or _InfoWire()
         drained, fault = parse_drain(annotations.get(DRAIN_ANNOTATION, ""))
         distribution = recognize_distribution(
@@ -158,6 +169,16 @@ class Node:
             cordoned=is_cordoned,
             leaving=is_cordoned or not is_ready,
         )
+
+
+def _announces_departure(meta: MetaWire, spec: _SpecWire, status: _StatusWire) -> bool:
+    messages = (each.message or "" for each in status.conditions or () if each.type == "Ready")
+    return (
+        bool(spec.unschedulable)
+        or meta.deletion_timestamp is not None
+        or any(_SHUTDOWN_MESSAGE in message for message in messages)
+        or any(taint.key in _DEPARTURE_TAINTS for taint in spec.taints or ())
+    )
 
 
 def _addresses(status: _StatusWire, kind: str) -> tuple[str, ...]:

@@ -20,7 +20,7 @@ from bgp_lite.prefix import Prefix
 from bgp_lite.wire.attributes import Path, fits_into_message, graceful_shutdown_path
 from crier.election.candidates import ServiceOptions, find_nodes_allowed_by_endpoints
 from crier.election.cluster_state import ClusterView, Configuration
-from crier.election.moves import find_ready_nodes, should_routers_avoid_node
+from crier.election.moves import find_cordoned_nodes, find_ready_nodes, should_routers_avoid_node
 from crier.election.reasons import find_pool_or_obstacle
 from crier.kube.model.addresses import Address
 from crier.kube.model.bgpadvertisement import MAX_PREPEND
@@ -231,7 +231,8 @@ class _DepreferencedServices:
         """The announced Services whose new connections should avoid this node."""
         self.keys: set[str] = set()
         """Those of them that other nodes can take over.  Only their routes are depreferenced."""
-        self._was_cordoned = False
+        self._cordoned: frozenset[str] = frozenset()
+        """All cordoned nodes if this node is one of them; otherwise they do not matter."""
         self._alternatives = Alternatives()
         self._path_cache: dict[tuple[Path, bool], Path] = {}
 
@@ -244,15 +245,18 @@ class _DepreferencedServices:
         find_alternatives: Callable[[], Alternatives],
     ) -> set[str]:
         """Review the `changed` Services.  Return all that have entered or left `keys`."""
-        to_review = set(changed) if node.cordoned == self._was_cordoned else {*changed, *services}
-        self._was_cordoned = node.cordoned
+        cordoned = find_cordoned_nodes(view.nodes) if node.cordoned else frozenset()
+        to_review = set(changed) if cordoned == self._cordoned else {*changed, *services}
+        self._cordoned = cordoned
         self._wanted -= to_review
         for key in to_review:
             planned = services.get(key)
             if (
                 planned
                 and planned.routes
-                and should_routers_avoid_node(node, planned.service, planned.slices)
+                and should_routers_avoid_node(
+                    node.name, planned.service, planned.slices, cordoned, self._options
+                )
             ):
                 self._wanted.add(key)
         if self._wanted and (alternatives := find_alternatives()) != self._alternatives:

@@ -33,6 +33,7 @@ from crier.election.candidates import (
     serving_endpoints,
 )
 from crier.election.cluster_state import ClusterView, Configuration, parse_status_addresses
+from crier.election.moves import find_cordoned_nodes
 from crier.election.node_order import sort_by_metallb_hash
 from crier.election.reasons import Limit, NotAnnounceable, Obstacle, find_pool_or_obstacle
 from crier.election.subnets import Zones
@@ -97,8 +98,8 @@ class L2Plan:
     object as in the plan before if only nodes have changed."""
     selections: tuple[NodeSelection, ...] = ()
     """For each set of L2Advertisements, the nodes that it selects."""
-    cordoned: tuple[Node, ...] = ()
-    """The nodes that may go soon.  They remain candidates, but `--balance` avoids them."""
+    cordoned: frozenset[str] = frozenset()
+    """The nodes that `--balance` avoids because they may go soon; none without optional moves."""
     identity: object = field(default_factory=object)
     """A token that identifies this plan in the history of later plans, without keeping the plan in memory."""
     history: tuple[_PlanDiff, ...] = ()
@@ -277,7 +278,7 @@ class L2Planner:
             grouped,
             services if updates else self._plan.services,
             tuple(self._selections),
-            cordoned=tuple(node for node in self._nodes.values() if node.cordoned),
+            cordoned=find_cordoned_nodes(self._nodes) if self._options.optional_moves else frozenset(),
             history=(step, *self._plan.history[: HISTORY_LENGTH - 1]),
         )
 

@@ -7,7 +7,7 @@ the weights node-1: 1 and node-2: 3, and a node's part of the flows is its *shar
 - if it is not *eligible*: the L2Advertisements or the Service's traffic policy exclude it;
 - if it is not *serving*: it has not accepted a test SYN that was forwarded to it;
 - while its endpoint is *waiting*: the pod is new, and the node's kube-proxy does not know it yet;
-- if it is cordoned, and another node can take the connections.  Its open connections continue.
+- if it is cordoned, and at least half of the ready pods get flows without it.  Its open connections continue.
 
 The input is the `L2Plan`, the speaker's list of Services and VIPs.  Its `grouped.groups` are the sets of
 nodes that L2Advertisements select, which many VIPs have in common.  Does no I/O.
@@ -23,9 +23,8 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from crier.election.candidate_list import Candidates
-from crier.election.moves import find_move_reason, find_ready_nodes
+from crier.election.moves import find_nodes_to_avoid, find_ready_nodes
 from crier.kube.model.endpoints import Endpoint
-from crier.kube.model.node import Node
 from speaker.controlplane.l2.plan import L2Plan, PlannedService
 from speaker.features.persistence.kernel.keys import PROTOCOLS
 from speaker.features.persistence.kernel.shares import Port, Share, Shares, Weights, make_weights
@@ -217,20 +216,15 @@ def _find_eligible(vip_class: _VipClass, cluster: GroupedVips) -> frozenset[str]
     return nodes.intersection(dict(vip_class.endpoints)) if vip_class.is_local else nodes
 
 
-def _find_nodes_to_leave(vip_class: _VipClass, cordoned: Iterable[Node]) -> set[str]:
-    """Return the cordoned nodes that new connections should avoid.
-
-    Those are all, except a node with the only ready pods.  With the policy Local and no ready pod, none.
-    """
-    ready_nodes, is_local = vip_class.ready_nodes, vip_class.is_local
-    return {node.name for node in cordoned if find_move_reason(node, ready_nodes, is_local=is_local)}
-
-
 def _weigh_nodes(
-    vip_class: _VipClass, nodes: frozenset[str], waiting: AbstractSet[str], cordoned: Iterable[Node]
+    vip_class: _VipClass, nodes: frozenset[str], waiting: AbstractSet[str], cordoned: frozenset[str]
 ) -> Weights:
     """Return the weights of these nodes.  Waiting and cordoned ones get none, unless no other remains."""
-    staying = nodes - _find_nodes_to_leave(vip_class, cordoned)
+    pod_counts = {node: count for node, count in vip_class.endpoints if node in vip_class.ready_nodes}
+    # A class has counts only if nodes get flows for their own pods.
+    staying = nodes - find_nodes_to_avoid(
+        pod_counts, cordoned, is_local=vip_class.is_local or bool(pod_counts)
+    )
     if staying - waiting:
         nodes = staying
     weights = {node: count for node, count in vip_class.endpoints if node in nodes}

@@ -10,13 +10,16 @@ Local.
 
 from __future__ import annotations
 
+import json
 from dataclasses import replace
 
 import pytest
 
+from crier.election.candidates import ServiceOptions
 from crier.election.moves import GroupMember, MoveReason, find_move, should_routers_avoid_node
 from crier.kube.model.annotations import AVOIDED_NODES_ANNOTATION
 from crier.kube.model.avoided_nodes import AvoidedNode, format_avoided, parse_avoided
+from crier.kube.model.node import Node
 from tests.speaker.controlplane.builders import cordoned, endpoint, node, service, slice_of
 
 CORDON, TERMINATING_POD, PODS = MoveReason.CORDON, MoveReason.TERMINATING_POD, MoveReason.PODS
@@ -94,15 +97,48 @@ def test_a_vip_on_a_deleted_node_fails_over_instead_of_moving() -> None:
     assert find_move("deleted", [pods_on("b")], {"b": node("b")}, now=0.0) is None
 
 
-def test_routers_avoid_a_node_only_if_it_would_lose_new_connections() -> None:
-    """With BGP, no VIP moves.  A node asks the routers to avoid it, for any reason but `PODS`."""
+def prefers_same_node(pods: GroupMember) -> GroupMember:
+    return pods._replace(service=replace(pods.service, prefers_same_node=True))
 
-    def is_avoided(owner, pods: GroupMember) -> bool:
-        return should_routers_avoid_node(owner, pods.service, pods.slices)
 
-    assert is_avoided(cordoned("a"), pods_on("ab"))
-    assert not is_avoided(node("a"), pods_on("ab"))
-    assert not is_avoided(node("a"), pods_on("b"))
+@pytest.mark.parametrize(
+    ("pods", "cordon", "is_avoided"),
+    [
+        (pods_on("ab"), "a", True),
+        (pods_on("ab"), "b", False),
+        (pods_on("b"), "", False),
+        pytest.param(pods_on("aa"), "a", False, id="all pods are there"),
+        pytest.param(pods_on("abcd"), "abc", True, id="d forwards to all pods"),
+        pytest.param(pods_on("abcd", local=True), "ab", True, id="half of the pods remain"),
+        pytest.param(pods_on("abcd", local=True), "abc", False, id="one of four pods would remain"),
+        pytest.param(pods_on("aab", local=True), "a", False, id="pods count, and not nodes"),
+        pytest.param(prefers_same_node(pods_on("abcd")), "abc", False, id="PreferSameNode"),
+        pytest.param(pods_on("bcd", terminating="a", local=True), "abc", True, id="its pod terminates"),
+        pytest.param(pods_on("", terminating="ab", local=True), "a", False, id="all pods terminate"),
+    ],
+)
+def test_routers_avoid_a_node_that_is_going_while_half_of_the_pods_remain(pods, cordon, is_avoided) -> None:
+    situation = "a", pods.service, pods.slices, frozenset(cordon)
+    assert should_routers_avoid_node(*situation, ServiceOptions()) is is_avoided
+    assert not should_routers_avoid_node(*situation, ServiceOptions(optional_moves=False))
+
+
+def not_ready(message: str) -> dict:
+    return {"status": {"conditions": [{"type": "Ready", "status": "False", "message": message}]}}
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_cordoned"),
+    [
+        (not_ready("node is shutting down"), True),
+        (not_ready("[container runtime is down, node is shutting down]"), True),
+        (not_ready("container runtime is down"), False),
+        ({"spec": {"taints": [{"key": "ToBeDeletedByClusterAutoscaler", "effect": "NoSchedule"}]}}, True),
+        ({"spec": {"taints": [{"key": "dedicated", "effect": "NoSchedule"}]}}, False),
+    ],
+)
+def test_a_node_that_says_that_it_is_going_counts_as_cordoned(fields, is_cordoned) -> None:
+    assert Node.decode(json.dumps({"metadata": {"name": "a"}, **fields}).encode()).cordoned is is_cordoned
 
 
 def test_a_node_on_which_the_service_has_failed_is_no_target_for_a_time() -> None:

@@ -13,7 +13,7 @@ import pytest
 from lab.cluster import Programs
 
 ROOT: Final = Path(__file__).parents[3]
-RELEASES: Final = ("95e721b", "9d0d9e2", "400494e", "bbd6de4", "4121519", "a0bf7c2", "8b94687")
+RELEASES: Final = ("95e721b", "9d0d9e2", "400494e", "bbd6de4", "4121519", "a0bf7c2", "8b94687", "96171b8")
 """The versions from which users may update, oldest first.  Add the tag of each release."""
 
 

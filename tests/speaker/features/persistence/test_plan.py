@@ -130,6 +130,7 @@ def terminating(name):
         pytest.param(False, [terminating("a")], "abc", "abc", "a", id="all nodes, the pod terminates"),
         pytest.param(True, SPREAD, "a", "abc", "b", id="Local"),
         pytest.param(True, SPREAD, "ab", "abc", "ab", id="Local, all nodes with pods"),
+        pytest.param(True, [*SPREAD, endpoint("c")], "ab", "abc", "abc", id="Local, most pods"),
         pytest.param(True, [endpoint("a"), terminating("b")], "a", "abc", "a", id="Local, the ready pod"),
         pytest.param(True, [terminating("a")], "a", "abc", "a", id="Local, the last resort"),
     ],
