@@ -12,33 +12,25 @@ controller undoes it.
 
 from __future__ import annotations
 
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
-from urllib.parse import urlencode
 
 import trio
 
 from crier.diagnosis.checks.vip.all_vips import vip_lines
 from crier.diagnosis.lines import node_lines
 from crier.diagnosis.spread import Relocation, plan_rebalancing
-from crier.inspect import move_tests
 from crier.inspect.cluster import ClusterState
-from crier.inspect.lan_document import LanDocument
-from crier.kube.errors import NotFound
-from crier.kube.model.service import Service
-from crier.kube.resources import SERVICES
 from crier_cli.common.address_query import require_raw_socket_on
 from crier_cli.common.cluster import (
     FOR_ELECTION,
-    fetch_from_speakers,
     read_cluster,
     require_responding_speaker,
 )
 from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
 from crier_cli.common.election import has_metallb_election
 from crier_cli.common.output import Table
-from crier_cli.drain import steps
+from crier_cli.drain import safeguards, steps
 from crier_cli.drain.steps import CheckResult, Moved, Stuck
 
 EPILOG: Final = """\
@@ -148,6 +140,7 @@ async def rebalance(
         return Rebalanced(complete=False, planned=planned, moved=(), stuck=())
     moved: dict[Relocation, Moved] = {}
     stuck: list[Stuck] = []
+    watch = safeguards.UndoWatch(command, cluster)
     for move in moves:
         if refusal := await _find_refusal(command, cluster, move):
             stuck.append(_report_stuck(command, move, refusal))
@@ -156,11 +149,10 @@ async def rebalance(
             break
         elif outcome is not None:
             moved[move] = outcome
-    # The controller needs a few seconds to see that clients get no replies.
-    for move in list(moved):
-        if await _is_undone(command, cluster, move):
-            del moved[move]
-            stuck.append(_report_undone(command, move))
+            watch.add(move)
+    while undone := await watch.wait_for_undo():
+        del moved[undone]
+        stuck.append(_report_stuck(command, undone, safeguards.explain_undo(undone)))
     if moved and not stuck:
         command.say(f"The VIPs are spread evenly: {len(moved)} moved.")
     return Rebalanced(not stuck, planned, tuple(moved.values()), tuple(stuck))
@@ -168,51 +160,10 @@ async def rebalance(
 
 async def _find_refusal(command: Command, cluster: ClusterState, move: Relocation) -> str:
     """Return why a planned move must not be made; "" if it may."""
-    services = await _read_services(command, move)
+    services = await safeguards.read_services(command, move)
     if any(service.is_pinned_by_user for service in services):
         return "a user has chosen its node meanwhile"
-    # A Service can be tested only if it has a TCP port and no loadBalancerSourceRanges.
-    if (service := move_tests.choose_testable_service(services)) is None:
-        return ""
-    failed = await _test_node(command, cluster, service, sender=move.before, target=move.after)
-    if not failed:
-        return ""
-    # If the test fails through the present node, too, the cause is not the new node.  The Service may be
-    # down, or a NetworkPolicy may refuse the nodes.
-    third_nodes = (
-        each.node for each in cluster.speakers if each.document and each.node not in (move.before, move.after)
-    )
-    failed -= await _test_node(
-        command, cluster, service, sender=next(third_nodes, move.after), target=move.before
-    )
-    return f"test connections to {', '.join(sorted(failed))} through {move.after} fail" if failed else ""
-
-
-async def _test_node(
-    command: Command, cluster: ClusterState, service: Service, *, sender: str, target: str
-) -> set[str]:
-    """Let one node's speaker send SYNs through another node.  Return the addresses that accept none."""
-    speakers = [each for each in cluster.speakers if each.node == sender]
-    path = f"/why?{urlencode({'service': service.key, 'to': target})}"
-    documents, _ = await fetch_from_speakers(command, speakers, path, LanDocument)
-    results = (each for document in documents.values() for each in document.over_lan)
-    return move_tests.find_failed_addresses(results)
-
-
-async def _read_services(command: Command, move: Relocation) -> list[Service]:
-    """Return the present state of those Services of a move that still exist.  Raises ApiError."""
-    services = []
-    for key in move.group.services:
-        namespace, _, name = key.partition("/")
-        with suppress(NotFound):
-            services.append(Service.decode(await command.api.get(SERVICES, name, namespace=namespace)))
-    return services
-
-
-async def _is_undone(command: Command, cluster: ClusterState, move: Relocation) -> bool:
-    """Return whether the controller has undone a move.  It then lists the target as a node to avoid."""
-    services = await _read_services(command, move)
-    return any(move.after in service.list_avoided_nodes(cluster.read_at) for service in services)
+    return await safeguards.find_test_failure(command, cluster, move)
 
 
 async def _move(command: Command, cluster: ClusterState, move: Relocation) -> Moved | Stuck | None:
@@ -225,7 +176,9 @@ async def _move(command: Command, cluster: ClusterState, move: Relocation) -> Mo
     async def check() -> CheckResult:
         result = await steps.check_owner(command, cluster.speakers, group, to=move.after)
         # If the controller has undone the move, end the wait with a result without `fault` and node `names`.
-        return CheckResult() if result.fault and await _is_undone(command, cluster, move) else result
+        return (
+            CheckResult() if result.fault and await safeguards.is_undone(command, cluster, move) else result
+        )
 
     result = await steps.wait_for_check(check, timeout)
     if result.fault:
@@ -233,15 +186,10 @@ async def _move(command: Command, cluster: ClusterState, move: Relocation) -> Mo
         command.say(f"{group} stays on {move.before}, because within {timeout:g} s {result.fault}")
         return Stuck(group.addresses, group.services, result.fault)
     if not result.names:
-        return _report_undone(command, move)
+        return _report_stuck(command, move, safeguards.explain_undo(move))
     moved = Moved(group.addresses, group.services, move.before, move.after, round(result.seconds, 2))
     command.say(f"{group}: {move.before} -> {move.after} {moved.confirmation_text}")
     return moved
-
-
-def _report_undone(command: Command, move: Relocation) -> Stuck:
-    why = f"clients got no replies from {move.after}, and the controller has undone the move"
-    return _report_stuck(command, move, why)
 
 
 def _report_stuck(command: Command, move: Relocation, why: str) -> Stuck:

@@ -118,6 +118,8 @@ def simulate(cluster: ClusterState, action: str, node: str) -> Simulation:
         for key, decision in sorted(before.plan.decisions.items())
         if decision.addresses
     )
+    if action == "drain":
+        shifts = tuple(_choose_drain_targets(shifts, after, node))
     shifts = tuple(_add_later_moves(shifts, after, cordoned=node if action == "cordon" else ""))
     assumptions = [f"configuration: {fault}" for fault in before.faults]
     if not cluster.speaker_reports:
@@ -192,6 +194,29 @@ def _do_routers_avoid(election: Election, key: str, cordoned: str, bgp_nodes: Se
     return has_substitute and should_routers_avoid_node(
         cordoned, service, slices, election.plan.cordoned, election.options
     )
+
+
+def _choose_drain_targets(shifts: Sequence[Shift], after: Election, drained: str) -> Iterator[Shift]:
+    """Yield the shifts with the node that `crier drain` tries first, instead of that of a failover."""
+    counts = Counter({address: shift.before for shift in shifts for address in shift.addresses}.values())
+    chosen: dict[str, str] = {}  # by address, because Services that share one move together
+    for shift in shifts:
+        if shift.before != drained or shift.outcome != "moves":
+            yield shift
+            continue
+        target = next((chosen[address] for address in shift.addresses if address in chosen), None)
+        if target is None:
+            target = next(
+                iter(after.rank_drain_targets(after.find_decision(shift.service), drained, counts)), ""
+            )
+            counts[target] += len(shift.addresses)
+        chosen |= dict.fromkeys(shift.addresses, target)
+        if target:
+            yield replace(shift, after=target)
+        else:
+            yield replace(
+                shift, outcome="lost", why="its clients got no replies on each node that could take it"
+            )
 
 
 def _add_later_moves(shifts: Sequence[Shift], after: Election, *, cordoned: str) -> Iterator[Shift]:

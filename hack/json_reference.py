@@ -20,7 +20,7 @@ from crier.diagnosis.overview import Overview
 from crier_cli import doctor, rebalance, simulate, undrain
 from crier_cli.check import command as check
 from crier_cli.check.preflight.result import Preflight
-from crier_cli.drain import command as drain
+from crier_cli.drain import node_drain
 from crier_cli.events import Events
 from crier_cli.pools import Pools
 from crier_cli.support_bundle import SupportBundle
@@ -37,7 +37,7 @@ DOCUMENTS: Final[Mapping[str, tuple[str, type]]] = {
     "Pools": ("pools", Pools),
     "Events": ("events", Events),
     "Simulation": ("simulate", simulate.Simulation),
-    "Drain": ("drain", drain.Drained),
+    "Drain": ("drain", node_drain.Drained),
     "Undrain": ("undrain", undrain.Undrained),
     "Rebalance": ("rebalance", rebalance.Rebalanced),
     "SupportBundle": ("support-bundle", SupportBundle),

@@ -3,9 +3,9 @@
 A VIP is a Service's address.  `placement.py` calls `find_due_move` after each change of the Service, its pods
 or its speaker's report.  A move must reset no connection, so it needs one of two kinds of evidence:
 
-- The VIP is *unused*: its address is new, or its Service has had no pod at all, and no node has announced it
-  since.  Such a VIP goes to its pods at once, if possible before they are ready.
-- The speaker (Crier's pod) on the VIP's node reports that a handover to some node is safe.  It has tested
+- The VIP is *unused*: its address is new, and no node has ever announced it.  Such a VIP goes to its pods at
+  once, if possible before they are ready.
+- The speaker on the VIP's node reports why it should move, and to which node that is safe.  It has tested
   that node, and either the two nodes can keep open connections alive, or the VIP is *idle*: it has none.
 
 An *urgent* move, away from a cordoned node or a terminating pod, happens as soon as it is reported.  A VIP
@@ -53,8 +53,8 @@ class VipState(NamedTuple):
     counts the unready pods while none is ready."""
     placed_on: str
     """The node in the annotation `crier.dev/node`."""
-    reason: MoveReason | None
-    """Why the VIP should leave `placed_on`; None if it should stay."""
+    reason: MoveReason
+    """Why the VIP should go to `safe_target`, if there is one."""
     avoided: Mapping[str, float]
     """The nodes on which the Service has failed, each with the Unix time from which it may go there again."""
     is_announced: bool
@@ -129,8 +129,7 @@ class MoveTiming:
         due_at = history.since + _find_delay(history, state.pods) if only_follows_pods else now
         due_at = max(due_at, state.avoided.get(move.node, -inf))
         if now >= due_at:
-            is_reported = state.safe_target == move.node and now < move.valid_until
-            return move if move.reason is None or is_reported else None
+            return move if now < move.valid_until else None
         if due_at < history.timer:
             history.timer = due_at
             self.timers.add(service, due_at)
@@ -147,11 +146,9 @@ def _find_wanted_move(history: _History, state: VipState, now: float) -> DueMove
     """Return where the VIP should be, regardless of delays.  The node is "" if there is no target."""
     if now < history.unused_until:
         return DueMove(state.pods.expected_node, history.unused_until)
-    if state.reason is None:
-        return None
-    # The speaker chooses an urgent move's target: it knows which nodes keep connections and pass its tests.
-    target = state.safe_target if state.reason.is_urgent else state.pods.ready_node
-    return DueMove(target, history.safe_until, state.reason)
+    if state.reason is MoveReason.PODS and state.safe_target != state.pods.ready_node:
+        return None  # the delay counts from when the controller sees all ready pods on the target
+    return DueMove(state.safe_target, history.safe_until, state.reason)
 
 
 def _find_delay(history: _History, pods: PodNodes) -> float:
@@ -166,8 +163,6 @@ def _update_evidence(history: _History, state: VipState, now: float) -> None:
         history.safe_until = now + IDLE_REPORT_LIFETIME if state.idle_at else inf
     if state.is_announced:
         history.unused_until = -inf
-    elif not pods.has_endpoints:
-        history.unused_until = inf
     elif pods.ready:
         history.unused_until = min(history.unused_until, now + UNUSED_GRACE_PERIOD)
 

@@ -35,7 +35,7 @@ from allocator.placement.vip_index import VipIndex
 from allocator.steps import Steps
 from crier.election.candidates import ServiceOptions, format_unique_addresses
 from crier.election.cluster_state import ObjectsByService
-from crier.election.moves import MoveReason, find_move_reason
+from crier.election.moves import MoveReason
 from crier.election.own_addresses import without_foreign_addresses
 from crier.kube.model.addresses import parse_address
 from crier.kube.model.advertisement import L2Advertisement
@@ -107,7 +107,7 @@ class Placement:
         before = self.chooser.nodes
         if self.chooser.set_nodes(nodes, states, node_leases):  # a choice may have another result now
             self._handle_new_candidates()
-            # A speaker may have offered to hand its VIPs over before the controller saw the cordon.
+            # An older speaker may have offered its VIPs before the controller saw the cordon.
             cordoned = {name for name, node in nodes.items() if node.cordoned and node != before.get(name)}
             self._to_review.update(self.vips.list_placed_on(cordoned))
 
@@ -305,14 +305,10 @@ class Placement:
         self, group: set[str], members: Collection[Service], statuses: Collection[ServiceL2Status]
     ) -> VipState:
         placed_on, pods = self.vips.node_of(min(group)), self.endpoints.find_pod_nodes(group)
-        # `pods.ready` names at most two nodes.  With pods on three, `placed_on` may seem to have none, and
-        # the reason is wrong.  That is harmless: the speaker knows all pods, and then reports no safe target.
-        node = self.chooser.nodes.get(placed_on) or Node(name=placed_on)
-        reason = find_move_reason(node, pods.ready, is_local=any(each.has_local_policy for each in members))
         return VipState(
             pods,
             placed_on,
-            reason,
+            _read_reason(statuses) or self._assume_reason(placed_on, members),
             failed_moves.find_avoided_nodes(members),
             is_announced=bool(statuses),
             safe_target=_find_safe_target(statuses, placed_on),
@@ -320,12 +316,21 @@ class Placement:
             idle_at=max((status.idle_at for status in statuses), default=""),
         )
 
-    def _may_move_all(self, members: Iterable[Service], move: DueMove) -> bool:
+    def _assume_reason(self, placed_on: str, members: Iterable[Service]) -> MoveReason:
+        """Return the only reason that an older speaker, which reports none, can have for a handover."""
+        if self.chooser.is_cordoned(placed_on):
+            return MoveReason.CORDON
+        is_local = any(each.has_local_policy for each in members)
+        return MoveReason.TERMINATING_POD if is_local else MoveReason.PODS
+
+    def _may_move_all(self, members: Collection[Service], move: DueMove) -> bool:
         if move.reason is not None and move.reason.is_urgent:  # a cordoned node or a terminating pod
             # The speaker has chosen among the most preferred nodes that can serve.  With the policy Local,
             # these depend on all endpoints, which only speakers keep.
             return self.chooser.is_usable(move.node)
-        return all(self._may_move(each, move.node) for each in members)
+        # As in `find_move`, a Service that no node announces does not hold the others back.
+        announced = [each for each in members if self.is_announced(each.key)]
+        return all(self._may_move(each, move.node) for each in announced or members)
 
     def _may_move(self, service: Service, node: str) -> bool:
         addresses = self.vips.addresses_of(service.key)
@@ -390,6 +395,11 @@ class Placement:
         before = self.vips.node_of(group_key)
         for service in sorted((services[key] for key in group), key=lambda each: (each.created, each.key)):
             yield _write_move(service, before, move, now)
+
+
+def _read_reason(statuses: Iterable[ServiceL2Status]) -> MoveReason | None:
+    """Return the reason that the speaker gives for a handover."""
+    return next(filter(None, (MoveReason.__members__.get(each.move_reason) for each in statuses)), None)
 
 
 def _find_safe_target(statuses: Iterable[ServiceL2Status], placed_on: str) -> str:

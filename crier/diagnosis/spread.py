@@ -29,9 +29,8 @@ from crier.diagnosis.even_counts import Mobility, spread_evenly
 from crier.diagnosis.lines import NodeLine
 from crier.diagnosis.vips import VipLine
 from crier.election.candidate_list import Candidates, Tiers
-from crier.election.candidates import find_nodes_allowed_by_endpoints
 from crier.election.cluster_state import group_by_service
-from crier.election.moves import GroupMember, find_move, find_ready_nodes
+from crier.election.moves import GroupMember, find_move, find_ready_nodes, keep_suitable_nodes
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import SpeakerVip
 
@@ -156,16 +155,9 @@ def _find_spread_nodes(
     owner: str, group: Sequence[GroupMember], nodes: frozenset[str], now: float
 ) -> frozenset[str]:
     """Return where a group may be after the spread: on its owner, or on those of `nodes` that suit it."""
-    ready = [find_ready_nodes(member.slices) for member in group]
-    if frozenset[str]().union(*ready) == {owner}:
+    if find_ready_nodes(each for member in group for each in member.slices) == {owner}:
         return frozenset({owner})  # all its ready pods are there
-    for member, ready_nodes in zip(group, ready, strict=True):
-        # For a while, a Service avoids a node on which it has failed after an earlier move.
-        if avoided := member.service.list_avoided_nodes(now):
-            nodes = nodes.difference(avoided)
-        # With externalTrafficPolicy Local, only nodes with a pod can serve it.
-        if find_nodes_allowed_by_endpoints(member.service, member.slices):
-            nodes &= ready_nodes  # the candidates also include nodes whose pods are all terminating
+    nodes = keep_suitable_nodes(nodes, group, now)
     return nodes if owner in nodes else nodes | {owner}
 
 

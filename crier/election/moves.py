@@ -1,9 +1,10 @@
-"""Says when a VIP (a Service's address) should leave a node that works, and to which nodes it may go.
+"""Gives the reason and the targets of every planned move, by which a VIP leaves a node that works.
 
-Such a move only optimizes, so it happens only if it resets no connection, and if a test has shown that the
-target serves clients.  The speaker that has the VIP checks both (`speaker/features/handovers/`), and the
-controller then moves the VIP (`allocator/placement/`).  Where several nodes serve a VIP (BGP, or the flag
-`--balance`), the same rules keep new connections off a node.  The command `crier` predicts moves with them.
+An *optional* move happens only if it resets no connection, and if the target does as well as the present node
+in a test.  The speaker that has the VIP calls `find_move`, checks both (`speaker/features/handovers/`), and
+reports reason and target to the controller, which moves the VIP (`allocator/placement/`).  `crier drain` and
+a speaker that stops ask the same function for a *forced* move.  Where several nodes serve a VIP (BGP, or the
+flag `--balance`), `find_nodes_to_avoid` keeps new connections off a node instead.
 
 For example, `kubectl drain node-1` evicts the only pod of a Service with the policy Cluster and its VIP
 there:
@@ -31,33 +32,15 @@ from crier.kube.model.service import Service
 class MoveReason(Enum):
     """Why a VIP should leave its node.  The values are the texts that users read."""
 
-    CORDON = "its node is cordoned"
+    CORDON = "its node is cordoned or shuts down"
     TERMINATING_POD = "its pods on that node are terminating, and a ready one runs elsewhere"
     PODS = "all its ready pods are on another node"
+    FORCED = "its node must give it up"
 
     @property
     def is_urgent(self) -> bool:
         """True if new connections would be lost on the present node, so that no delay applies."""
         return self is not MoveReason.PODS
-
-
-def find_move_reason(node: Node, ready_nodes: Collection[str], *, is_local: bool) -> MoveReason | None:
-    """Return why a VIP should leave this node; None if it should stay.
-
-    `ready_nodes`: the nodes with ready pods of the VIP's Services.  `is_local`: a node can serve the VIP only
-    with a pod of its own (externalTrafficPolicy Local).
-    """
-    has_ready_pod = node.name in ready_nodes
-    if has_ready_pod and len(ready_nodes) == 1:
-        return None  # each connection needs this node anyway
-    if is_local and not ready_nodes:
-        return None  # a terminating pod is the last resort
-    if node.cordoned:
-        return MoveReason.CORDON
-    if is_local and not has_ready_pod:
-        return MoveReason.TERMINATING_POD
-    # An endpoint outside the cluster has the node "".
-    return MoveReason.PODS if len(ready_nodes) == 1 and "" not in ready_nodes else None
 
 
 def count_ready_pods(slices: Iterable[EndpointSlice]) -> Counter[str]:
@@ -73,6 +56,11 @@ def find_ready_nodes(slices: Iterable[EndpointSlice]) -> frozenset[str]:
 
 def find_cordoned_nodes(nodes: Mapping[str, Node]) -> frozenset[str]:
     return frozenset(name for name, node in nodes.items() if node.cordoned)
+
+
+def loses_vips_with_speaker(node: Node, *, optional_moves: bool) -> bool:
+    """Return whether a node's VIPs move when its speaker stops.  Otherwise a peer stands in for that."""
+    return node.leaving if optional_moves else not node.ready
 
 
 def find_nodes_to_avoid(
@@ -125,20 +113,38 @@ class Move(NamedTuple):
 
     reason: MoveReason
     targets: frozenset[str]
-    """The nodes that may get the VIP.  If there are none, it stays."""
+    """The nodes that may get the VIP.  Without any, an optional move does not happen."""
     ready_nodes: frozenset[str]
+    last_resorts: frozenset[str] = frozenset()
+    """The other nodes that could announce the VIP, such as cordoned ones, except the `avoided`."""
+    avoided: frozenset[str] = frozenset()
+    """The nodes that could announce it, but on which its clients got no replies after an earlier move."""
 
     def rank_targets(self, vip_counts: Mapping[str, int]) -> list[str]:
         """Return the targets, best first: those with a ready pod, and then those with the fewest VIPs."""
-        return sorted(
-            self.targets, key=lambda name: (name not in self.ready_nodes, vip_counts.get(name, 0), name)
-        )
+        return self._rank(self.targets, vip_counts)
+
+    def rank_all_nodes(self, vip_counts: Mapping[str, int], failing: AbstractSet[str]) -> list[str]:
+        """Return all nodes for a VIP that cannot stay, best first.  `failing`: their test has failed."""
+        usable = self.rank_targets(vip_counts) + self._rank(self.last_resorts, vip_counts)
+        return sorted(usable, key=failing.__contains__) + self._rank(self.avoided, vip_counts)
+
+    def _rank(self, nodes: Iterable[str], vip_counts: Mapping[str, int]) -> list[str]:
+        return sorted(nodes, key=lambda name: (name not in self.ready_nodes, vip_counts.get(name, 0), name))
 
 
-def find_move(owner: str, group: Sequence[GroupMember], nodes: Mapping[str, Node], now: float) -> Move | None:
+def find_move(
+    owner: str,
+    group: Sequence[GroupMember],
+    nodes: Mapping[str, Node],
+    now: float,
+    *,
+    is_forced: bool = False,
+) -> Move | None:
     """Return the move that the VIPs of these Services should make from their owner; None if they should stay.
 
-    `now` is the Unix time.  The caller must skip the move if a user has pinned a Service to its node.
+    `now` is the Unix time.  `is_forced`: the VIPs cannot stay.  The caller must skip any other move if a user
+    has pinned a Service to its node, or has turned optional moves off.
     """
     if owner not in nodes:
         return None
@@ -147,13 +153,41 @@ def find_move(owner: str, group: Sequence[GroupMember], nodes: Mapping[str, Node
     local_members = list(filter(_needs_local_pod, group))
     for member in local_members:
         ready_nodes &= find_ready_nodes(member.slices)
-    reason = find_move_reason(nodes[owner], ready_nodes, is_local=bool(local_members))
+    reason: MoveReason | None = MoveReason.FORCED
+    if not is_forced:
+        reason = _find_optional_reason(nodes[owner], ready_nodes, is_local=bool(local_members))
     if reason is None:
         return None
-    targets = _find_allowed_nodes(group, nodes, now) - {owner}
-    if local_members or reason is MoveReason.PODS:
-        targets &= ready_nodes
-    return Move(reason, targets, ready_nodes)
+    preferences = (member.preferred for member in group if member.preferred is not None)
+    candidates = frozenset(nodes).intersection(*preferences) - {owner}
+    suitable = keep_suitable_nodes(
+        candidates & ready_nodes if reason is MoveReason.PODS else candidates, group, now
+    )
+    targets = frozenset(name for name in suitable if not nodes[name].leaving)
+    avoided = candidates & _find_avoided_nodes(group, now)
+    return Move(reason, targets, ready_nodes, last_resorts=candidates - targets - avoided, avoided=avoided)
+
+
+def _find_optional_reason(node: Node, ready_nodes: Collection[str], *, is_local: bool) -> MoveReason | None:
+    has_ready_pod = node.name in ready_nodes
+    if has_ready_pod and len(ready_nodes) == 1:
+        return None  # each connection needs this node anyway
+    if is_local and not ready_nodes:
+        return None  # a terminating pod is the last resort
+    if node.cordoned:
+        return MoveReason.CORDON
+    if is_local and not has_ready_pod:
+        return MoveReason.TERMINATING_POD
+    # An endpoint outside the cluster has the node "".
+    return MoveReason.PODS if len(ready_nodes) == 1 and "" not in ready_nodes else None
+
+
+def keep_suitable_nodes(nodes: frozenset[str], group: Sequence[GroupMember], now: float) -> frozenset[str]:
+    """Return those of the nodes that no Service avoids, and that have a ready pod of each Local Service."""
+    for member in filter(_needs_local_pod, group):
+        nodes &= find_ready_nodes(member.slices)
+    avoided = _find_avoided_nodes(group, now)
+    return nodes - avoided if avoided else nodes  # thousands of VIPs share one large set
 
 
 def _needs_local_pod(member: GroupMember) -> bool:
@@ -161,16 +195,5 @@ def _needs_local_pod(member: GroupMember) -> bool:
     return is_announced and find_nodes_allowed_by_endpoints(member.service, member.slices) is not None
 
 
-def _find_allowed_nodes(
-    group: Sequence[GroupMember], nodes: Mapping[str, Node], now: float
-) -> frozenset[str]:
-    """Return the nodes that are not about to leave, that all Services prefer, and that none avoids.
-
-    A Service avoids a node for a while if its clients got no replies after a move there.
-    """
-    allowed = frozenset(nodes)
-    for member in group:
-        if member.preferred is not None:
-            allowed = allowed.intersection(member.preferred)
-        allowed = allowed.difference(member.service.list_avoided_nodes(now))
-    return frozenset(name for name in allowed if not nodes[name].leaving)
+def _find_avoided_nodes(group: Iterable[GroupMember], now: float) -> set[str]:
+    return {node for member in group for node in member.service.list_avoided_nodes(now)}

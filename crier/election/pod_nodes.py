@@ -25,8 +25,6 @@ class PodNodes(NamedTuple):
     """The nodes of all pods that are not terminating, ready or not."""
     has_replicas: bool = False
     """True if the pods that are not terminating are on several nodes, or one EndpointSlice has several."""
-    has_endpoints: bool = False
-    """True if there is any endpoint, even a terminating one."""
 
     @classmethod
     def of(cls, slices: Iterable[EndpointSlice]) -> PodNodes:
@@ -44,7 +42,6 @@ class PodNodes(NamedTuple):
             ready=_first_two(node for part in parts for node in part.ready),
             running=running,
             has_replicas=len(running) > 1 or any(part.has_replicas for part in parts),
-            has_endpoints=any(part.has_endpoints for part in parts),
         )
 
     @property
@@ -65,7 +62,7 @@ def _summarize(endpoint_slice: EndpointSlice) -> PodNodes:
     running = _first_two(pod.node_name for pod in pods)
     # Equal tuples are stored once, because the controller keeps a summary of every EndpointSlice.
     running = ready if running == ready else running
-    return PodNodes(ready, running, len(pods) > 1, bool(endpoint_slice.endpoints))
+    return PodNodes(ready, running, len(pods) > 1)
 
 
 def _first_two(nodes: Iterable[str]) -> tuple[str, ...]:

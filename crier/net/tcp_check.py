@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import socket
+import struct
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from typing import Final, TypeVar
@@ -37,11 +38,19 @@ def find_family(address: str) -> int:
     return trio.socket.AF_INET6 if ":" in address else trio.socket.AF_INET
 
 
-async def find_connect_error(address: str, port: int, timeout: float) -> OSError | None:
-    """Return None if a TCP port accepts a connection within `timeout` seconds, otherwise the error."""
+async def find_connect_error(
+    address: str, port: int, timeout: float, *, half_open: bool = False
+) -> OSError | None:
+    """Return None if a TCP port accepts a connection within `timeout` seconds, otherwise the error.
+
+    `half_open`: reply to the SYN-ACK with a reset, so that the server's program sees no connection (Linux).
+    """
     with trio.move_on_after(timeout):
         try:
             with trio.socket.socket(find_family(address)) as sock:
+                if half_open:  # the first option delays the handshake's ACK, the second closes with a reset
+                    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT, 1)
+                    sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
                 await sock.connect((address, port))
         except OSError as problem:
             return problem

@@ -24,7 +24,7 @@ from crier.election.candidates import L2Objection, ServiceDecision, ServiceOptio
 from crier.election.cluster_state import ClusterView, Configuration, group_by_service
 from crier.election.moves import GroupMember, Move, MoveReason, find_move, find_ready_nodes
 from crier.election.own_addresses import without_foreign_addresses
-from crier.election.owner import find_owner
+from crier.election.owner import find_owner, split_into_tiers
 from crier.election.shared_addresses import SharedAddresses
 from crier.election.unready_senders import UnreadySenders
 from crier.inspect.cluster import ClusterState
@@ -115,6 +115,8 @@ class Election:
         members = list(map(self._make_member, group))
         if (move := find_move(owner, members, self.view.nodes, self.at)) is None:
             return None
+        if not self.options.optional_moves:
+            return DueMove(move._replace(targets=frozenset()), "optional moves are turned off")
         pinned = (member.service for member in members if member.service.is_pinned_by_user)
         if any(service.annotations.get(NODE_ANNOTATION) == owner for service in pinned):
             why_not = f"a user has set the annotation {NODE_ANNOTATION}"
@@ -124,6 +126,29 @@ class Election:
         refusals = {node: self._explain_refusal(group, owner, node) for node in sorted({*wanted} - {owner})}
         targets = frozenset(node for node in move.targets if not refusals.get(node))
         return DueMove(move._replace(targets=targets), "" if targets else _join_refusals(move, refusals))
+
+    def rank_drain_targets(
+        self, decision: ServiceDecision, drained: str, vip_counts: Counter[str]
+    ) -> list[str]:
+        """Return the nodes that may get a Service's VIPs from a drained node, best first, and no avoided one.
+
+        Call it for the result of `elect_after_drain`.
+        """
+        elected = self.owner(decision)
+        # The speakers obey the annotation only for a healthy node in the tier that they would elect from.
+        tiers = split_into_tiers(decision.candidates, decision.tiers) if decision.tiers else ()
+        tier = next((each for each in tiers if elected in each), ())
+        able = frozenset(node for node in tier if not self.why_cannot_serve(decision, node)) or {elected}
+        group = [self.plan.decisions[key] for key in self._find_group(decision)]
+        members = [
+            self._make_member(each)._replace(preferred=able.intersection(each.candidates) or None)
+            for each in group
+        ]
+        move = find_move(drained, members, self.view.nodes, self.at, is_forced=True)
+        if move is None or not elected:
+            return []
+        failing = set(self.failed_targets.get((decision.service, drained), ()))
+        return [node for node in move.rank_all_nodes(vip_counts, failing) if node not in move.avoided]
 
     def _make_member(self, decision: ServiceDecision) -> GroupMember:
         key = decision.service

@@ -109,7 +109,7 @@ class OwnerExplainer:
         vip_counts = Counter(self._election.owners.values())
         target = due.move.rank_targets(vip_counts)[0]  # prefers a ready pod, then the fewest addresses
         verb = "follow" if due.move.reason is MoveReason.PODS else f"move to {target}"
-        text = f"; {reason}, and the addresses {verb} as soon as that resets nothing"
+        text = f"; {reason}, and the addresses {verb} as soon as that resets nothing and a test passes"
         if nodes := short_list(filter(self._lacks_persistence, (self._owner, target))):
             text += f": without connection persistence on {nodes}, that is when no connection is open"
             text += " (`crier rebalance` does not wait)"
@@ -120,6 +120,8 @@ class OwnerExplainer:
         node = self._cluster.nodes.get(self._owner)
         if node is None or not node.cordoned or not self._decision.tiers:
             return ""
+        if not self._election.options.optional_moves:
+            return "; the node is cordoned, but optional moves are turned off"
         until = "a pod is ready elsewhere"
         if self._owner in self._election.find_ready_nodes(self._decision):
             until = "its pods terminate, or one is ready elsewhere"

@@ -40,6 +40,7 @@ from speaker.controlplane.kube_proxy import KubeProxyWatch
 from speaker.controlplane.node_facts.collect import FactCollector
 from speaker.controlplane.pages.handlers import Documents
 from speaker.controlplane.pages.lan_check import send_test_syns
+from speaker.controlplane.pages.service_check import connect_half_open
 from speaker.controlplane.planner import Planner
 from speaker.controlplane.reporter import Reporter
 from speaker.controlplane.sender import StateSender
@@ -108,7 +109,14 @@ class ControlPlane:
             dataplane, watches, lambda: planner.config.in_use, lambda: bgp.sessions_to_renew, api.url
         )
         self.sender = StateSender(
-            dataplane, watches, planner, bgp, facts, send=link.send, on_sent=self.metrics.desired_states.add
+            dataplane,
+            watches,
+            planner,
+            bgp,
+            facts,
+            send=link.send,
+            on_sent=self.metrics.desired_states.add,
+            optional_moves=settings.optional_moves,
         )
         self.reporter = Reporter(
             settings,
@@ -130,6 +138,7 @@ class ControlPlane:
             bgp,
             self.reporter.announced.services,
             send_test_syns=partial(send_test_syns, dataplane, balance=settings.balance),
+            connect_half_open=partial(connect_half_open, api),
             send=link.send,
             record_event=self._record_event,
             count_api_error=self.metrics.api_errors.add,

@@ -12,7 +12,7 @@ gossip.  A *plan* (`L2Plan`) lists all VIPs with the nodes that may own them, an
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Container, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple, Protocol, TypeAlias, TypeVar
 
 import trio
@@ -25,6 +25,7 @@ from crier.kube.model.bgppeer import BgpPeerObject
 from crier.kube.model.node import Node
 from crier.kube.model.node_facts import NodeFacts
 from crier.kube.model.pool import PoolObject, ResolvePools
+from crier.kube.model.service import Service
 from crier.kube.model.states import ServiceL2Status
 from crier.ops.metrics import Family
 from speaker.controlplane.l2.plan import L2Plan
@@ -105,8 +106,12 @@ class Context(NamedTuple):
     bgp: BgpRoutes
     announced_in_layer2: Container[str]
     """The Services for which this node replies to ARP or NDP at present, as `namespace/name`."""
-    send_test_syns: Callable[[Iterable[LanConnection], float], Awaitable[list[LanConnection]]]
-    """Sends SYNs for VIPs to other nodes over the LAN, waits so many seconds, and returns the results."""
+    send_test_syns: Callable[[Iterable[LanConnection], float, int], Awaitable[list[LanConnection]]]
+    """Sends SYNs for VIPs to other nodes over the LAN, given a timeout in seconds and the number of SYNs."""
+    connect_half_open: Callable[
+        [Service, Sequence[LanConnection], float, int], Awaitable[list[LanConnection]]
+    ]
+    """Does the same through this node's own kernel."""
     send: Callable[[ControlPlaneMessage], None]
     """Sends a message to the data plane."""
     record_event: Callable[[Event], None]

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from crier.election.moves import loses_vips_with_speaker
 from crier.ops import logs
 from speaker.controlplane.bgp.controller import BgpController
 from speaker.controlplane.cluster.watches import Watches
@@ -34,7 +35,9 @@ class StateSender:
         *,
         send: Callable[[DesiredState | Seeds], None],
         on_sent: Callable[[], None],
+        optional_moves: bool,
     ) -> None:
+        self._optional_moves = optional_moves
         self._dataplane, self._watches, self._planner, self._bgp = dataplane, watches, planner, bgp
         self._facts, self._send, self._on_sent = facts, send, on_sent
         self._seeds: tuple[str, ...] = ()
@@ -47,8 +50,14 @@ class StateSender:
         if self._must_keep_previous_state():
             return
         plan, before = self._planner.plan, self.desired_state
-        # `leaving`: cordoned, being deleted, or not ready.
-        leaving = tuple(sorted(name for name, node in self._watches.nodes.objects.items() if node.leaving))
+        nodes = self._watches.nodes.objects.values()
+        leaving = tuple(
+            sorted(
+                each.name
+                for each in nodes
+                if loses_vips_with_speaker(each, optional_moves=self._optional_moves)
+            )
+        )
         # `claimed`: VIPs that another speaker reports as a host's own address, which ARP must verify.
         parts = (self._bgp.bfd_peers, leaving, plan.grouped, self._facts.find_vips_to_verify(plan))
         if before is not None and (before.bfd, before.leaving, before.grouped, before.claimed) == parts:

@@ -40,7 +40,7 @@ LIBRARIES = (
 )  # fmt: skip
 """The modules in the libraries' READMEs.  Without names: all that they export."""
 DOCUMENTS = {
-    "crier doctor": "crier_cli.doctor:Report", "crier drain": "crier_cli.drain.command:Drained",
+    "crier doctor": "crier_cli.doctor:Report", "crier drain": "crier_cli.drain.node_drain:Drained",
     "crier events": "crier.inspect.objects:Event", "crier pools": "crier.diagnosis.overview:PoolLine",
     "crier rebalance": "crier_cli.rebalance:Rebalanced", "crier simulate": "crier_cli.simulate:Simulation",
     "crier status": "crier.diagnosis.overview:Overview", "crier undrain": "crier_cli.undrain:Undrained",

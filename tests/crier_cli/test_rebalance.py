@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import io
 from argparse import Namespace
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Container, Mapping
 from contextlib import asynccontextmanager
 from typing import Any
 from urllib.parse import parse_qs
@@ -85,7 +85,7 @@ MOVE = Relocation(AddressGroup((VIP,), ("default/web",)), "iris1", "iris2")
 class Speakers:
     """Plays the speakers' pages.  `accepted`: for each node that can be tested, the SYNs that it accepts."""
 
-    def __init__(self, api_server: Cluster, accepted: Mapping[str, int], *, undoes: bool) -> None:
+    def __init__(self, api_server: Cluster, accepted: Mapping[str, int], *, undoes: Container[str]) -> None:
         self._api_server, self._accepted, self._undoes = api_server, accepted, undoes
 
     async def read_annotations(self) -> Mapping[str, str]:
@@ -102,18 +102,20 @@ class Speakers:
                 pod.node, (LanConnection(target, VIP, 80, sent=sent, accepted=self._accepted.get(target, 0)),)
             )
         # As the controller does if clients get no replies: move the VIP back, and avoid the new node.
-        if self._undoes:
-            undone = {NODE_ANNOTATION: "iris1", AVOIDED_NODES_ANNOTATION: "iris2=2099-01-01T00:00:00Z/1"}
+        annotations = await self.read_annotations()
+        owner = annotations.get(NODE_ANNOTATION, "iris1")
+        if owner in self._undoes:
+            avoided = f"{owner}=2099-01-01T00:00:00Z/1,{annotations.get(AVOIDED_NODES_ANNOTATION, '')}"
+            undone = {NODE_ANNOTATION: "iris1", AVOIDED_NODES_ANNOTATION: avoided}
             await self._api_server.patch_service("web", {"metadata": {"annotations": undone}})
-        owner = (await self.read_annotations())[NODE_ANNOTATION]
         return SpeakerDocument(pod.node, vips=(SpeakerVip(VIP, owner=owner, answering=owner == pod.node),))
 
 
 @asynccontextmanager
 async def open_command(
-    accepted: Mapping[str, int], *, undoes: bool = False
+    accepted: Mapping[str, int], *, undoes: Container[str] = ()
 ) -> AsyncIterator[tuple[Command, Speakers]]:
-    options: Any = Namespace(move_timeout=0.0, lan=None)
+    options: Any = Namespace(move_timeout=0.0, lan=None, force=False)
     async with open_cluster() as api_server:
         await api_server.add_service("web")
         speakers: Any = Speakers(api_server, accepted, undoes=undoes)
@@ -122,7 +124,7 @@ async def open_command(
 
 @pytest.mark.parametrize(
     "accepted",
-    [{"iris2": 1}, {}, {"iris1": 0, "iris2": 0}],
+    [{"iris2": 3}, {}, {"iris1": 0, "iris2": 0}],
     ids=["the test passes", "it cannot be run", "it fails through the owner, too"],
 )
 async def test_a_move_is_marked_as_criers_choice(accepted: Mapping[str, int]) -> None:
@@ -137,15 +139,15 @@ async def test_a_move_is_marked_as_criers_choice(accepted: Mapping[str, int]) ->
 
 
 async def test_no_vip_moves_to_a_node_that_fails_the_test() -> None:
-    async with open_command({"iris1": 3, "iris2": 0}) as (command, speakers):
+    async with open_command({"iris1": 3, "iris2": 2}) as (command, speakers):
         result = await rebalance(command, cluster(), (MOVE,), dry_run=False)
         assert await speakers.read_annotations() == {}
     assert not result.complete
-    assert [each.why for each in result.stuck] == [f"test connections to {VIP} through iris2 fail"]
+    assert [each.why for each in result.stuck] == [f"test connections to {VIP} port 80 through iris2 fail"]
 
 
 async def test_a_move_that_the_controller_undoes_is_reported() -> None:
-    async with open_command({}, undoes=True) as (command, _):
+    async with open_command({}, undoes=["iris2"]) as (command, _):
         result = await rebalance(command, cluster(), (MOVE,), dry_run=False)
     assert (result.complete, result.moved) == (False, ())
     assert "the controller has undone the move" in result.stuck[0].why

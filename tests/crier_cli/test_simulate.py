@@ -18,6 +18,7 @@ from dataclasses import replace
 
 import pytest
 from msgspec import structs
+from msgspec.structs import replace as replace_field
 
 from crier.inspect.cluster import ClusterState
 from crier_cli.common.cluster import require_node
@@ -190,7 +191,8 @@ def test_an_address_later_follows_the_pods_that_remain() -> None:
     state = replace(state, slices=(slice_of("web", endpoint("iris1"), endpoint(survivor)),))
     assert simulate(state, "fail", "iris1").shifts == (replace(shift, later=survivor),)
     with_its_pod = replace(state, slices=(slice_of("web", endpoint("iris1")),))  # the only pod is on iris1
-    assert simulate(with_its_pod, "drain", "iris1").shifts == (shift,), "a drain wins"  # no `later` move
+    (drained,) = simulate(with_its_pod, "drain", "iris1").shifts
+    assert (drained.outcome, drained.later) == ("moves", ""), "a drain wins"
 
 
 def test_an_address_does_not_end_on_a_cordoned_or_avoided_node() -> None:
@@ -198,9 +200,22 @@ def test_an_address_does_not_end_on_a_cordoned_or_avoided_node() -> None:
     state = cluster(placed={"web": "iris1"})
     (shift,) = simulate(state, "drain", "iris1").shifts
     third = next(name for name in NODES if name not in ("iris1", shift.after))
-    assert simulate(cordon(state, shift.after), "drain", "iris1").shifts == (replace(shift, later=third),)
+    assert simulate(cordon(state, shift.after), "drain", "iris1").shifts == (replace(shift, after=third),)
     state = replace(state, slices=(slice_of("web", endpoint(third)),))
     assert simulate(with_avoided_node(state, third), "drain", "iris1").shifts == (shift,)
+    both = cordon(with_avoided_node(state, third), shift.after)
+    assert simulate(both, "drain", "iris1").shifts == (shift,), "a cordoned node at least works"
+    only_avoided = with_avoided_node(cluster(placed={"web": "iris1"}, drains={"iris2": "*"}), "iris3")
+    assert simulate(only_avoided, "drain", "iris1").lost == 1
+
+
+def test_without_optional_moves_a_cordon_moves_nothing() -> None:
+    state = cluster(placed={"web": "iris1"})
+    speakers = (
+        replace(each, document=replace_field(each.document, optional_moves=False)) for each in state.speakers
+    )
+    (shift,) = simulate(replace(state, speakers=tuple(speakers)), "cordon", "iris1").shifts
+    assert (shift.after, shift.why) == ("iris1", "optional moves are turned off")
 
 
 def test_a_cordon_spreads_the_addresses_that_do_not_need_the_node() -> None:

@@ -95,6 +95,6 @@ def _find_failed_tests(survey: Survey) -> Iterator[tuple[tuple[str, str], Findin
                 ),
                 grade="possible",
                 evidence="the speaker that has the VIP repeats the test",
-                causes=(*_CAUSES, "the pods accept no connection from nodes, or none at all"),
+                causes=(*_CAUSES, "the pods accept no connection from nodes"),
             )
             yield (key, node), finding

@@ -51,9 +51,10 @@ SERVICE_NAME_LABEL: Final = "metallb.io/service-name"
 SERVICE_NAMESPACE_LABEL: Final = "metallb.io/service-namespace"
 
 SAFE_HANDOVER_ANNOTATION: Final = "crier.dev/safe-handover-to"
+MOVE_REASON_ANNOTATION: Final = "crier.dev/move-reason"
 IDLE_AT_ANNOTATION: Final = "crier.dev/idle-at"
-"""With these two annotations of a ServiceL2Status, a speaker tells the controller that a Service's VIPs can
-move to another node without harm.  See the fields `safe_handover_to` and `idle_at`.
+"""With these annotations of a ServiceL2Status, a speaker tells the controller that a Service's VIPs can
+move to another node without harm.  See the fields `safe_handover_to`, `move_reason` and `idle_at`.
 """
 FAILED_TARGETS_ANNOTATION: Final = "crier.dev/failed-targets"
 UNANSWERED_ANNOTATION: Final = "crier.dev/unanswered-clients"
@@ -259,6 +260,8 @@ class ServiceL2Status(ServiceStatus):
     interfaces: tuple[str, ...] = ()
     safe_handover_to: str = ""
     """The node to which the Service's VIPs should move, if that resets no connection."""
+    move_reason: str = ""
+    """Why they should: the name of a `MoveReason`; "" if the speaker is older."""
     idle_at: str = ""
     """Set if that move is harmless only because the VIPs had no connections: the time of that check."""
     failed_targets: tuple[str, ...] = ()
@@ -266,8 +269,8 @@ class ServiceL2Status(ServiceStatus):
     unanswered: tuple[str, ...] = ()
     """The clients that have had no reply since the VIPs moved here, each as `PROTOCOL/PORT/ADDRESS`."""
     answered_before_by: str = ""
-    """The node that had the VIPs before, if one of these clients got replies there.  That node's speaker
-    writes this annotation."""
+    """The node that had the VIPs before, if it confirms that it serves these clients better.  That node's
+    speaker writes this annotation."""
 
     @classmethod
     def decode(cls, data: bytes) -> ServiceL2Status:
@@ -278,6 +281,7 @@ class ServiceL2Status(ServiceStatus):
             **_common(meta, status),
             interfaces=tuple(entry.name for entry in status.interfaces or ()),
             safe_handover_to=annotations.get(SAFE_HANDOVER_ANNOTATION, ""),
+            move_reason=annotations.get(MOVE_REASON_ANNOTATION, ""),
             idle_at=annotations.get(IDLE_AT_ANNOTATION, ""),
             failed_targets=_split(annotations.get(FAILED_TARGETS_ANNOTATION, "")),
             unanswered=_split(annotations.get(UNANSWERED_ANNOTATION, "")),

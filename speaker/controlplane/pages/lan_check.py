@@ -23,6 +23,7 @@ from msgspec.structs import replace
 
 from crier.election.reasons import Obstacle, ServedByNode
 from crier.inspect.lan_document import MAX_TARGETS, SYNS, ClientFlows, LanConnection, LanDocument
+from crier.inspect.move_tests import MAX_TESTED_PORTS, count_syns
 from crier.kube.client import Api
 from crier.kube.errors import ApiError
 from crier.kube.model.errors import DecodeError
@@ -68,8 +69,11 @@ class LanCheck:
                 )
                 planned, nodes = replace(planned, service=Service.decode(data)), query["to"].split(",")
                 async with self._one_at_a_time:
-                    clients = await self._read_clients(planned)
-                    connections = await check_nodes(self._dataplane, planned, nodes, balance=self._balance)
+                    is_for_move = query.get("for") == "move"
+                    clients = [] if is_for_move else await self._read_clients(planned)
+                    connections = await check_nodes(
+                        self._dataplane, planned, nodes, balance=self._balance, is_for_move=is_for_move
+                    )
         return Response.json(LanDocument(self._dataplane.hello.node, tuple(connections), tuple(clients)))
 
     async def _read_clients(self, planned: PlannedService) -> list[ClientFlows]:
@@ -93,12 +97,23 @@ def find_targets(planned: PlannedService, nodes: Sequence[str]) -> list[LanConne
 
 
 async def check_nodes(
-    dataplane: DataPlaneState, planned: PlannedService, nodes: Sequence[str], *, balance: bool
+    dataplane: DataPlaneState,
+    planned: PlannedService,
+    nodes: Sequence[str],
+    *,
+    balance: bool,
+    is_for_move: bool = False,
 ) -> list[LanConnection]:
-    """Send SYNs for a Service to those of these nodes that gossip knows.  Takes at most 2.5 s."""
+    """Send SYNs for a Service to those of these nodes that gossip knows.  Takes at most 3.5 s.
+
+    `is_for_move`: test fewer ports, but with enough SYNs to reach all pods.
+    """
     peers = _list_peers(dataplane)
     targets = find_targets(planned, [node for node in nodes if node in peers])
-    return await send_test_syns(dataplane, targets, SYN_TIMEOUT, balance=balance)
+    syns = SYNS
+    if is_for_move:
+        targets, syns = targets[:MAX_TESTED_PORTS], count_syns(planned.slices)
+    return await send_test_syns(dataplane, targets, SYN_TIMEOUT, syns, balance=balance)
 
 
 def _list_peers(dataplane: DataPlaneState) -> dict[str, str]:
@@ -108,9 +123,9 @@ def _list_peers(dataplane: DataPlaneState) -> dict[str, str]:
 
 
 async def send_test_syns(
-    dataplane: DataPlaneState, targets: Iterable[LanConnection], timeout: float, *, balance: bool
+    dataplane: DataPlaneState, targets: Iterable[LanConnection], timeout: float, syns: int, *, balance: bool
 ) -> list[LanConnection]:
-    """Send the SYNs for these targets, wait `timeout` seconds for the replies, and return the results."""
+    """Send `syns` SYNs for each target, wait `timeout` seconds for the replies, and return the results."""
     routes = parse_routes(await trio.to_thread.run_sync(read_routes))
     node_addresses = _list_peers(dataplane)
     hops_by_route: dict[tuple[str, str], dict[LanConnection, str]] = {}
@@ -131,7 +146,7 @@ async def send_test_syns(
 
     async def check(interface: str, address: str, hops: Mapping[LanConnection, str]) -> None:
         ttl = SERVE_HERE_TTL if balance else USUAL_TTL
-        results.extend(await connect(interface, address, hops, ttl, timeout=timeout))
+        results.extend(await connect(interface, address, hops, ttl, syns, timeout))
 
     async with trio.open_nursery() as nursery:
         for (interface, address), hops in hops_by_route.items():

@@ -1,6 +1,7 @@
 """Tests a Service for `crier why`: who responds to ARP for its VIPs, and whether this node serves its ports.
 
-This happens only on a user's request.  Regular connections would appear in the logs of the Service's pods.
+This happens only on a user's request, because the connections appear in the logs of the Service's pods.
+`connect_half_open`, the reference for the test before a move, completes no handshake.
 
 The ARP requests are sent by the *data plane*, the speaker's other process.  It reports the time of each VIP's
 last test as `answered_at`.
@@ -12,17 +13,19 @@ import errno
 import socket
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from ipaddress import ip_address
+from itertools import cycle, islice
 from operator import attrgetter
 from typing import Final
 
 import msgspec
 import trio
 
-from crier.inspect.lan_document import select_ports
+from crier.inspect.lan_document import LanConnection, select_ports
 from crier.inspect.speaker_documents import Connection
 from crier.kube.client import Api
 from crier.kube.errors import ApiError
-from crier.kube.model.endpoints import SERVICE_LABEL, EndpointSlice
+from crier.kube.model.addresses import parse_valid_addresses
+from crier.kube.model.endpoints import SERVICE_LABEL, Endpoint, EndpointSlice
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.service import Service, ServicePort
 from crier.kube.resources import ENDPOINT_SLICES, SERVICES
@@ -74,13 +77,8 @@ async def try_connections(api: Api, service: str, node: str) -> tuple[Connection
 
     Returns nothing if the API server does not respond.
     """
-    namespace, _, name = service.partition("/")
-    slices: list[EndpointSlice] = []
     try:
-        current = Service.decode(await api.get(SERVICES, name, namespace=namespace))
-        selector = f"{SERVICE_LABEL}={name}"
-        async for page in api.list_pages(ENDPOINT_SLICES, namespace=namespace, label_selector=selector):
-            slices += [EndpointSlice.decode(bytes(item)) for item in page.items]
+        current, slices = await _read_service(api, service)
     except (ApiError, DecodeError):
         return ()
     results: dict[Connection, str | None] = {}
@@ -96,6 +94,64 @@ async def try_connections(api: Api, service: str, node: str) -> tuple[Connection
     return tuple(msgspec.structs.replace(target, error=results[target]) for target in tried)
 
 
+async def _read_service(api: Api, service: str) -> tuple[Service, list[EndpointSlice]]:
+    """Read what the watches omit: the ports and the pods' addresses.  Raises ApiError and DecodeError."""
+    namespace, _, name = service.partition("/")
+    current = Service.decode(await api.get(SERVICES, name, namespace=namespace))
+    pages = api.list_pages(ENDPOINT_SLICES, namespace=namespace, label_selector=f"{SERVICE_LABEL}={name}")
+    return current, [EndpointSlice.decode(bytes(item)) async for page in pages for item in page.items]
+
+
+async def connect_half_open(
+    api: Api, service: Service, targets: Sequence[LanConnection], timeout: float, syns: int
+) -> list[LanConnection]:
+    """Count how many of `syns` connections from this node each port of a Service accepts.
+
+    kube-proxy ignores the policy Local for a node's own connections, and source ranges may block them.  For
+    such a Service, the connections go directly to the pods that the target's node uses.
+    """
+    destinations = {target: [(target.address, target.port)] for target in targets}
+    if service.has_local_policy or service.has_source_ranges:
+        try:
+            current, slices = await _read_service(api, service.key)
+        except (ApiError, DecodeError):
+            return []
+        destinations = {target: _list_pods_behind(target, current, slices) for target in targets}
+    errors: dict[LanConnection, list[OSError | None]] = {target: [] for target in targets}
+
+    async def attempt(syn: tuple[LanConnection, tuple[str, int]]) -> None:
+        target, destination = syn
+        errors[target].append(await find_connect_error(*destination, timeout, half_open=True))
+
+    await run_paced(
+        attempt, [(each, to) for each in targets for to in islice(cycle(destinations[each]), syns)]
+    )
+    return [
+        msgspec.structs.replace(
+            target,
+            sent=syns,  # a port without a pod accepts none
+            accepted=found.count(None),
+            refused=sum(isinstance(each, ConnectionRefusedError) for each in found),
+        )
+        for target, found in errors.items()
+    ]
+
+
+def _list_pods_behind(
+    target: LanConnection, service: Service, slices: Iterable[EndpointSlice]
+) -> list[tuple[str, int]]:
+    """Return the addresses and ports of the pods to which the target's node forwards clients."""
+    ports = (each for each in service.ports if (each.protocol, each.port) == ("TCP", target.port))
+    pods = [
+        (endpoint, pod)
+        for port in ports
+        for endpoint, pod in _find_pods([target.address], slices, port)
+        if endpoint.node_name == target.node or not service.has_local_policy
+    ]
+    ready = [(pod.address, pod.port) for endpoint, pod in pods if endpoint.ready]
+    return ready or [(pod.address, pod.port) for endpoint, pod in pods if endpoint.serving]
+
+
 def find_targets(service: Service, slices: Iterable[EndpointSlice], node: str) -> list[Connection]:
     """Return the ports of the Service and its pods to which kube-proxy on `node` can send connections.
 
@@ -106,17 +162,19 @@ def find_targets(service: Service, slices: Iterable[EndpointSlice], node: str) -
     if not ports:
         return []
     pods: dict[str, Connection] = {}
-    for pod in _find_pods(service, slices, ports[0]):
-        if pod.node == node or not service.has_local_policy:
+    for endpoint, pod in _find_pods(service.ingress_ips, slices, ports[0]):
+        if endpoint.ready and (pod.node == node or not service.has_local_policy):
             pods.setdefault(pod.node, pod)
     vips = filter(None, service.ingress_ips)
     addresses = [Connection(vip, port.port, protocol=port.protocol) for vip in vips for port in ports]
     return [*addresses, *list(pods.values())[:MAX_PODS]]
 
 
-def _find_pods(service: Service, slices: Iterable[EndpointSlice], port: ServicePort) -> Iterator[Connection]:
-    """Yield the ready endpoints of one Service port, with their target port, in the Service's IP versions."""
-    versions = {ip_address(ip).version for ip in service.ingress_ips if ip}
+def _find_pods(
+    vips: Iterable[str], slices: Iterable[EndpointSlice], port: ServicePort
+) -> Iterator[tuple[Endpoint, Connection]]:
+    """Yield the endpoints of one Service port, with their target port, in the IP versions of these VIPs."""
+    versions = {vip.version for vip in parse_valid_addresses(vips)}
     for endpoint_slice in slices:
         target_ports = {
             (slice_port.name, slice_port.protocol): slice_port.port for slice_port in endpoint_slice.ports
@@ -124,11 +182,9 @@ def _find_pods(service: Service, slices: Iterable[EndpointSlice], port: ServiceP
         # 0: this slice does not have the port.
         number = target_ports.get((port.name, port.protocol), 0)
         for endpoint in endpoint_slice.endpoints if number else ():
-            address = next(iter(endpoint.addresses), "")
-            if endpoint.ready and address and ip_address(address).version in versions:
-                yield Connection(
-                    address, number, endpoint.node_name or "an unknown node", protocol=port.protocol
-                )
+            if any(each.version in versions for each in parse_valid_addresses(endpoint.addresses[:1])):
+                node = endpoint.node_name or "an unknown node"
+                yield endpoint, Connection(endpoint.addresses[0], number, node, protocol=port.protocol)
 
 
 async def try_connect(address: str, port: int) -> str | None:

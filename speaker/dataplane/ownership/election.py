@@ -262,6 +262,10 @@ class OwnerElection:
             return preferred
         return self.elect_speaker(vip)
 
+    def would_keep(self, vip: Vip) -> bool:
+        """Return whether this node would remain the owner of a VIP that it has just taken over."""
+        return find_owner(self.peers, vip.candidates, vip.network_id, vip.tiers, self.me) == self.me
+
     def find_desired_node(self, state: VipState) -> str | None:
         """Return the node that should own a VIP; None if none can.
 

@@ -178,8 +178,11 @@ class Inputs:
             return
         # Accept only if this speaker elects itself, too, as owner or as responder.  If both knew different
         # candidates, the VIP would move back and forth.  But a *leaving* node, which is cordoned or shuts
-        # down, may choose any successor that stays.
-        may_choose = query.speaker in election.peers.leaving and election.me not in election.peers.leaving
+        # down, may choose any successor that stays, or that would not offer the VIP back.
+        leaving = election.peers.leaving
+        may_choose = query.speaker in leaving and (
+            election.me not in leaving or election.would_keep(vip.entry)
+        )
         if may_choose or election.me in (election.find_desired_node(vip), election.elect_speaker(vip.entry)):
             self._timers.set(vip.address, self._now + OFFER_DELAY, HandoverOffer(query.speaker, vip.record))
 

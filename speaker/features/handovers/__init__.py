@@ -4,10 +4,10 @@
 So the speakers report what they see, in annotations of the Service's ServiceL2Status.  For example, node a
 has 192.0.2.200 and is cordoned:
 
-1. a sends SYNs for 192.0.2.200 to the MAC address of b, and gets SYN-ACKs.  Connection persistence works
+1. a sends SYNs for 192.0.2.200 to the MAC address of b, and all are accepted.  Connection persistence works
    between the two nodes, so a reports `safe-handover-to: b`, and the controller moves the VIP.
 2. The VIP is on *probation* on b.  The client 198.51.100.7 sends SYNs, but b has no route back to it, and no
-   handshake completes.  a still passes the test, so b reports `unanswered-clients: TCP/443/198.51.100.7`.
+   handshake completes.  Port 443 works through a, so b reports `unanswered-clients: TCP/443/198.51.100.7`.
 3. a finds earlier connections of this client in its conntrack, and adds `answered-before-by: a`.  The
    controller moves the VIP back.
 
@@ -17,7 +17,7 @@ has 192.0.2.200 and is cordoned:
     probation.py       after a move: whether the clients get replies
     client_watch.py    runs the probation on the new owner; `attempts.py` samples the clients' packets
     former_owner.py    confirms the new owner's report
-    node_tests.py      sends the test SYNs
+    node_tests.py      compares another node with this one
     vip_flows.py       reads conntrack
     statuses.py        writes the annotations
 """

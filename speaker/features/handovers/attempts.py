@@ -27,6 +27,8 @@ from speaker.features.handovers.vip_flows import PROTOCOL_NAMES, is_answered
 
 SAMPLE_SIZE: Final = 128
 """Largest number of packets that are read from one socket at a time.  The kernel drops what does not fit."""
+_TCP_CLOSE: Final = 8
+"""In the kernel's `enum tcp_conntrack`.  A reset from the server, in reply to the SYN, deletes the entry."""
 _BUFFER_SIZE: Final = 64 * 1024
 _HEADERS: Final = {4: struct.Struct("!9xB2x4s4sHH"), 6: struct.Struct("!6xBx16s16sHH")}
 """The protocol, both addresses and both ports.  The filter passes no packet with IP options."""
@@ -82,6 +84,15 @@ class AttemptSampler:
         return flows
 
 
+def _has_worked(entry: conntrack.Entry) -> bool:
+    """Return whether this node has done its part for an attempt that has a conntrack entry."""
+    if entry.original.protocol == socket.IPPROTO_UDP:
+        return True  # the node has forwarded it, and no test can tell whether the pod would reply
+    # Health checkers, and hosts whose address was forged, reset the connection when they get the SYN-ACK.
+    is_reset_by_client = entry.tcp_state == _TCP_CLOSE and bool(entry.status & conntrack.IPS_SEEN_REPLY)
+    return is_answered(entry) or is_reset_by_client
+
+
 def look_up_outcomes(flows: Collection[FlowTuple]) -> list[Attempt]:
     """Return the outcome of each flow; none if conntrack cannot be read.  Blocks the thread."""
     find_hop, attempts = cache(find_next_hop), []
@@ -92,7 +103,7 @@ def look_up_outcomes(flows: Collection[FlowTuple]) -> list[Attempt]:
             # Clients behind a router are judged apart from those on the LAN: a fault may hit only one kind.
             is_routed = hop is None or hop.gateway is not None
             kind = ClientKind(str(vip), PROTOCOL_NAMES[flow.protocol], flow.destination_port, is_routed)
-            attempts.append(Attempt(kind, str(client), entry is not None and is_answered(entry)))
+            attempts.append(Attempt(kind, str(client), entry is not None and _has_worked(entry)))
     except (OSError, BadNetlink, struct.error):  # for example without the capability NET_ADMIN
         return []
     return attempts

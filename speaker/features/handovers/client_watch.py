@@ -3,10 +3,9 @@
 A node can pass all tests of other nodes, and still fail real clients, for example by a firewall rule.  So
 for two minutes after the controller has moved a Service here, the Service is on *probation*.  This task
 samples the clients' *attempts*, their SYNs and UDP datagrams, and looks up in conntrack whether they got a
-reply.  If they did not, although the VIP's former owner accepts a test SYN from this node, it lists the
-clients in an annotation of the Service's ServiceL2Status.  The former owner confirms that it has served them,
-and the controller moves the VIP back.  Clients are not reported if a similar one has got a reply: for the
-same port, and likewise on the LAN or behind a router.  The task sleeps while no Service is on probation.
+reply.  If the same port works better through the VIP's former owner (`probation.py`), it lists the clients in
+an annotation of the Service's ServiceL2Status.  The former owner confirms that, and the controller moves the
+VIP back.  The task sleeps while no Service is on probation.
 """
 
 from __future__ import annotations
@@ -17,8 +16,10 @@ from contextlib import closing
 from typing import Final
 
 import trio
+from msgspec.structs import replace
 
-from crier.election.moves import find_ready_nodes
+from crier.inspect.lan_document import LanConnection
+from crier.inspect.move_tests import Tally, count_syns
 from crier.kube.model.addresses import parse_valid_addresses
 from crier.kube.model.states import ANSWERED_BEFORE_ANNOTATION, UNANSWERED_ANNOTATION
 from crier.net.conntrack import FlowTuple
@@ -26,8 +27,14 @@ from crier.ops.pacing import Wakeup
 from speaker.controlplane.feature import Context
 from speaker.controlplane.l2.plan import L2Plan, PlannedService, ServiceChange
 from speaker.features.handovers import attempts, node_tests, statuses
-from speaker.features.handovers.probation import PROBATION_TIME, Attempt, Probation, read_move_by_controller
-from speaker.features.handovers.safe_handovers import can_take_over, find_preferred_nodes
+from speaker.features.handovers.probation import (
+    PROBATION_TIME,
+    Attempt,
+    ClientKind,
+    Probation,
+    read_move_by_controller,
+)
+from speaker.features.handovers.safe_handovers import can_take_over
 from speaker.ipc.sorted_vips import find_entries
 
 POLL_INTERVAL: Final = 0.1
@@ -127,28 +134,43 @@ class ClientWatch:
             self._probations[key].note_attempts(of_service)
 
     async def _test_former_owners(self) -> None:
-        """Test the former owners of the Services with failed attempts, unless they have passed already."""
+        """Test the ports with failed attempts through the former owners."""
 
-        async def test(key: str, probation: Probation) -> None:
-            probation.note_test(has_passed=await self._can_move_back(key, probation.former_owner))
+        async def test(key: str, probation: Probation, kind: ClientKind) -> None:
+            probation.note_test(kind, await self._test_port(key, probation.former_owner, kind))
 
-        due = [(key, each) for key, each in self._probations.items() if each.needs_test][:MAX_TESTS]
+        due = [(key, each, kind) for key, each in self._probations.items() for kind in each.kinds_to_test]
         async with trio.open_nursery() as nursery:
-            for key, probation in due:
-                nursery.start_soon(test, key, probation)
+            for arguments in due[:MAX_TESTS]:
+                nursery.start_soon(test, *arguments)
         if due:
-            self._sampler.take()  # discard: only an attempt that fails after a passed test is reported
+            self._sampler.take()  # discard the attempts that began before these tests
 
-    async def _can_move_back(self, key: str, former_owner: str) -> bool:
-        """Return whether the former owner may take the Service back, and accepts a test SYN for it."""
-        plan, planned = self._plan, self._plan.services.get(key)
-        if planned is None or not find_ready_nodes(planned.slices):
-            return False
-        if former_owner not in (find_preferred_nodes(plan, planned) or ()):
-            return False
-        if not can_take_over(plan, planned, former_owner, self._context.dataplane.availability):
-            return False
-        return await node_tests.run_test(self._context, node_tests.choose_test(plan, [planned], former_owner))
+    async def _test_port(self, key: str, former_owner: str, kind: ClientKind) -> Tally:
+        """Return how a port does through the former owner; without tries if the VIP cannot return there."""
+        context, planned = self._context, self._plan.services.get(key)
+        if planned is None or not planned.vips or not self._can_move_back(planned, former_owner):
+            return Tally()
+        if kind.protocol != "TCP":  # no test is needed: a datagram fails only if this node itself drops it
+            return Tally(tries=1)
+        test = (
+            [LanConnection(former_owner, kind.vip, kind.port)],
+            node_tests.SYN_TIMEOUT,
+            count_syns(planned.slices),
+        )
+        if planned.service.has_source_ranges:  # these may block the SYNs, so ask the former owner's pods
+            results = await context.connect_half_open(planned.service, *test)
+        else:
+            results = await context.send_test_syns(*test)
+        return Tally.of(results[0]) if results else Tally()
+
+    def _can_move_back(self, planned: PlannedService, former_owner: str) -> bool:
+        # Ignore `not_on`, the mark of a running `crier drain`.  The command removes it after an undo.
+        tiers = self._plan.find_candidates(replace(planned.vips[0], not_on=())).tiers
+        is_preferred = bool(tiers) and former_owner in tiers[0]
+        return is_preferred and can_take_over(
+            self._plan, planned, former_owner, self._context.dataplane.availability
+        )
 
     async def _report(self) -> None:
         """Make the annotations of this node's ServiceL2Statuses equal to the results of the probations."""

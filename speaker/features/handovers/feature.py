@@ -9,10 +9,8 @@ back.
 from __future__ import annotations
 
 import trio
-from msgspec.structs import replace
 
 from crier.election.cluster_state import ClusterView
-from crier.inspect.speaker_documents import SpeakerDocument
 from speaker.controlplane.feature import Context, Feature
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.features.handovers.client_watch import ClientWatch
@@ -26,7 +24,6 @@ class Handovers(Feature):
 
     def __init__(self, context: Context, persistence: ConnectionPersistence) -> None:
         self._plan = L2Plan()
-        self._optional_moves = context.settings.optional_moves
         # Persistent peers are the nodes that would forward a moved VIP's open connections back here.
         self._reporter = HandoverReporter(context, persistence.find_persistent_peers)
         self._client_watch = ClientWatch(context)
@@ -42,7 +39,7 @@ class Handovers(Feature):
         changes, self._plan = plan.list_changes(self._plan), plan
         self._reporter.handle_plan(plan, view.nodes, changes)
         self._client_watch.handle_plan(plan, changes)
-        self._former_owner.handle_changes(changes)
+        self._former_owner.handle_plan(plan, changes)
 
     def handle_members(self) -> None:
         self._reporter.wake()
@@ -50,6 +47,3 @@ class Handovers(Feature):
     def handle_vip_statuses(self) -> None:
         self._reporter.wake()
         self._client_watch.wake()
-
-    def add_status(self, document: SpeakerDocument) -> SpeakerDocument:
-        return replace(document, optional_moves=self._optional_moves)

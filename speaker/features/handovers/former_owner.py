@@ -1,9 +1,13 @@
-"""Confirms that clients which get no replies on a VIP's new owner got replies on this node, the former owner.
+"""Confirms that this node, the former owner of a VIP, would serve the clients that fail on the new owner.
 
 For two minutes after a move, the *probation*, the new owner lists such clients in the field `unanswered` of
 the Service's ServiceL2Status, as in `TCP/443/198.51.100.7`.  But anybody can forge SYNs that stay unanswered.
-So this node looks the clients up in its conntrack, and the controller moves the VIP back only if it finds
-one.  A TCP connection counts only with a complete handshake, which nobody can forge for another host.
+So the controller moves the VIP back only if this node has evidence of its own, of either kind:
+
+- Its conntrack shows that one of the clients got replies here.  A TCP connection counts only with a complete
+  handshake, which nobody can forge for another host.  The entries can vanish with their pod, so this node
+  also remembers a sample from the time of the move.
+- The new owner fails the test of a move on a reported port.
 """
 
 from __future__ import annotations
@@ -12,31 +16,42 @@ import math
 import struct
 from collections.abc import Collection, Iterable
 from contextlib import suppress
+from dataclasses import dataclass
 from ipaddress import ip_address
-from typing import Final, NamedTuple
+from typing import Final
 
 import trio
 
+from crier.inspect.move_tests import Verdict, is_testable
 from crier.kube.model.states import ANSWERED_BEFORE_ANNOTATION, ServiceL2Status
 from crier.net.netlink import BadNetlink
 from crier.ops.pacing import Wakeup
 from speaker.controlplane.feature import Context
-from speaker.controlplane.l2.plan import ServiceChange
+from speaker.controlplane.l2.plan import L2Plan, PlannedService, ServiceChange
 from speaker.features.handovers import statuses
+from speaker.features.handovers.node_tests import ServiceTest, compare
 from speaker.features.handovers.probation import PROBATION_TIME, describe_client, read_move_by_controller
 from speaker.features.handovers.vip_flows import PROTOCOL_NAMES, is_answered, read_entries
 
 POLL_INTERVAL: Final = 0.2
 """Seconds between two looks at the ServiceL2Statuses, while a VIP of this node is on probation elsewhere."""
 PAUSE_FACTOR: Final = 10
-"""The pause after a look is at least this many times as long as the look, because conntrack is large."""
+"""The pause after a scan of conntrack, which is large, is at least this many times as long as the scan."""
+FAILURES_TO_CONFIRM: Final = 3
+"""Number of tests in a row that the new owner must fail.  One can fail by a lost packet."""
+MAX_CONCURRENT_ANSWERS: Final = 20
+SAMPLED_ENTRIES: Final = 10_000
+"""Number of conntrack entries that are searched for clients at a move."""
 
 
-class _Departed(NamedTuple):
-    """A Service that has just left this node."""
+@dataclass(slots=True)
+class _Departure:
+    """What this node knows about a Service that has just left it."""
 
-    addresses: tuple[str, ...]
     probation_ends: float
+    sampled_clients: list[set[str]] | None = None
+    """For each VIP, some of the clients that got replies here; None until conntrack has been read."""
+    checked_report: tuple[str, ...] = ()
 
 
 class FormerOwner:
@@ -44,37 +59,47 @@ class FormerOwner:
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        self._departed: dict[str, _Departed] = {}
+        self._plan = L2Plan()
+        self._departed: dict[str, _Departure] = {}
         """By `namespace/name`."""
-        self._checked: dict[str, tuple[str, ...]] = {}
-        """The clients that were last looked up for each of them."""
         self._wakeup = Wakeup()
 
-    def handle_changes(self, changes: Iterable[ServiceChange]) -> None:
+    def handle_plan(self, plan: L2Plan, changes: Iterable[ServiceChange]) -> None:
+        self._plan = plan
         for change in changes:
             move = read_move_by_controller(change)  # None also for a user's choice, which is never undone
-            has_left_this_node = move is not None and move.old_node == self._context.settings.node_name
-            if has_left_this_node and change.after is not None:
-                self._departed[change.key] = _Departed(
-                    change.after.addresses, trio.current_time() + PROBATION_TIME
-                )
-                self._checked.pop(change.key, None)
+            if move is not None and move.old_node == self._context.settings.node_name:
+                self._departed[change.key] = _Departure(trio.current_time() + PROBATION_TIME)
                 self._wakeup.set()
 
     async def run(self) -> None:
         """Answer the reports until cancelled."""
         while True:
-            started_at = trio.current_time()
+            now = trio.current_time()
             self._departed = {
-                key: each for key, each in self._departed.items() if started_at < each.probation_ends
+                key: each
+                for key, each in self._departed.items()
+                if now < each.probation_ends and key in self._plan.services
             }
-            self._checked = {key: each for key, each in self._checked.items() if key in self._departed}
             if not self._departed:
                 await self._wakeup.wait(math.inf)
                 continue
-            if reports := self._list_new_reports():
-                await self._answer(reports)
-            await trio.sleep(max(POLL_INTERVAL, PAUSE_FACTOR * (trio.current_time() - started_at)))
+            reports = self._list_new_reports()
+            scan_time = await self._answer(reports) if reports else 0.0
+            await self._sample_clients()
+            await trio.sleep(max(POLL_INTERVAL, PAUSE_FACTOR * scan_time))
+
+    async def _sample_clients(self) -> None:
+        new = [
+            (departure, self._plan.services[key].addresses)
+            for key, departure in self._departed.items()
+            if departure.sampled_clients is None and key in self._plan.services
+        ]
+        if new:
+            vips = {vip for _, addresses in new for vip in addresses}
+            served = await trio.to_thread.run_sync(find_served, vips, None, abandon_on_cancel=True)
+            for departure, addresses in new:
+                departure.sampled_clients = [served[vip] for vip in addresses]
 
     def _list_new_reports(self) -> list[ServiceL2Status]:
         """Return the statuses with new clients, unless they have the confirmation `answered_before_by`."""
@@ -82,31 +107,58 @@ class FormerOwner:
             status
             for status in self._context.cluster.l2_statuses.objects.values()
             if status.unanswered and not status.answered_before_by and status.service_key in self._departed
-            if status.unanswered != self._checked.get(status.service_key)
+            if status.unanswered != self._departed[status.service_key].checked_report
         ]
 
-    async def _answer(self, reports: Collection[ServiceL2Status]) -> None:
-        vips = {status.name: self._departed[status.service_key].addresses for status in reports}
+    async def _answer(self, reports: Collection[ServiceL2Status]) -> float:
+        """Confirm the reports that are right.  Return the seconds that it took to read conntrack."""
+        services, started_at = self._plan.services, trio.current_time()
         clients = {client for status in reports for client in status.unanswered}
-        all_vips = {vip for each in vips.values() for vip in each}
-        served = await trio.to_thread.run_sync(find_served, all_vips, clients, abandon_on_cancel=True)
+        vips = {vip for status in reports for vip in services[status.service_key].addresses}
+        served = await trio.to_thread.run_sync(find_served, vips, clients, abandon_on_cancel=True)
+        scan_time = trio.current_time() - started_at
         confirmation = {ANSWERED_BEFORE_ANNOTATION: self._context.settings.node_name}
-        for status in reports:
-            was_served = any((vip, each) in served for vip in vips[status.name] for each in status.unanswered)
-            # If the write fails, the report stays unchecked, and is answered again.
-            if not was_served or await statuses.annotate(self._context, status, confirmation):
-                self._checked[status.service_key] = status.unanswered
+        limit = trio.CapacityLimiter(MAX_CONCURRENT_ANSWERS)
+
+        async def answer(status: ServiceL2Status, planned: PlannedService) -> None:
+            async with limit:
+                departure = self._departed[status.service_key]
+                known = [*(served[vip] for vip in planned.addresses), *(departure.sampled_clients or ())]
+                was_served = any(each.intersection(status.unanswered) for each in known)
+                is_confirmed = was_served or await self._fails_tests(status, planned)
+                # If the write fails, the report stays unchecked, and is answered again.
+                if not is_confirmed or await statuses.annotate(self._context, status, confirmation):
+                    departure.checked_report = status.unanswered
+
+        async with trio.open_nursery() as nursery:
+            for status in reports:
+                nursery.start_soon(answer, status, services[status.service_key])
+        return scan_time
+
+    async def _fails_tests(self, status: ServiceL2Status, planned: PlannedService) -> bool:
+        """Return whether the new owner repeatedly does worse than this node on the ports in its report."""
+        if not planned.vips or not is_testable(planned.service):
+            return False
+        ports = [
+            port
+            for port in planned.service.tcp_ports
+            if any(each.startswith(describe_client("TCP", port, "")) for each in status.unanswered)
+        ]
+        for _ in range(FAILURES_TO_CONFIRM):
+            if await compare(self._context, [ServiceTest(planned, ports)], status.node) is not Verdict.FAILED:
+                return False
+        return True
 
 
-def find_served(vips: Collection[str], clients: Collection[str]) -> set[tuple[str, str]]:
-    """Return those pairs of a VIP and a client for which conntrack has a flow with a reply.  Blocks."""
-    served: set[tuple[str, str]] = set()
+def find_served(vips: Collection[str], clients: Collection[str] | None) -> dict[str, set[str]]:
+    """Return for each VIP those of the clients that have a flow with a reply; for None, a sample.  Blocks."""
+    served: dict[str, set[str]] = {vip: set() for vip in vips}
     with suppress(OSError, BadNetlink, struct.error):  # for example without the capability NET_ADMIN
-        for vip, entry in read_entries(vips):
+        for vip, entry in read_entries(vips, SAMPLED_ENTRIES if clients is None else None):
             flow = entry.original
             if is_answered(entry):
                 source = str(ip_address(flow.source))
                 client = describe_client(PROTOCOL_NAMES[flow.protocol], flow.destination_port, source)
-                if client in clients:
-                    served.add((vip, client))
+                if clients is None or client in clients:
+                    served[vip].add(client)
     return served

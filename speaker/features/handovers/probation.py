@@ -5,30 +5,40 @@ route back to them.  So a VIP is on *probation* for two minutes after Crier has 
 `client_watch.py` takes a sample of the clients' *attempts*, their SYNs and UDP datagrams, and looks up a
 moment later whether they got a reply.  Without attempts, nothing is concluded.
 
-Clients of one port are of one *kind* if all are on the LAN, or all behind a router.  A single reply shows for
-good that the kind is served, so a client or a pod that fails later is not blamed on the move.  Clients of any
-other kind are reported in three steps:
+Clients of one port are of one *kind* if all are on the LAN, or all behind a router.  After each round in
+which a kind has failures, this node tests that port through the *former owner*, which had the VIP before.
+Attempts count only between two such tests, and are compared with the worse of them.  So a pod that opens or
+closes a port is not blamed on the node.  Clients are reported if their kind fails clearly more often than the
+tests, and than clients do anyway.
 
-1. Their attempts fail.
-2. This node sends a test SYN for the Service to the MAC address of the *former owner*, the node that had the
-   VIP before, and gets a SYN-ACK.  So the pods work, and the VIP could move back: the *way back is open*.
-3. Attempts that began after this test fail, too.  So the fault lies with this node.
-
-Anybody can forge attempts.  So the controller moves the VIP back only if the former owner finds one of the
-reported clients in its own conntrack.  It then keeps the VIP away from this node for a time.
+Anybody can forge attempts.  So the controller moves the VIP back only if the former owner confirms the
+report (`former_owner.py`).  It then keeps the VIP away from this node for a time.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from crier.inspect.move_tests import Tally
 from crier.kube.model.states import MAX_LISTED
 from speaker.controlplane.l2.plan import ServiceChange
 
 PROBATION_TIME: Final = 120.0
 """Seconds for which a moved VIP is watched.  For so long, conntrack remembers a closed connection."""
+USUAL_FAILURES: Final = Tally(tries=1000, failures=150)
+"""So many attempts may fail on a healthy node, because of port scanners and clients with bad links."""
+USUAL_TOLERANCE: Final = 3.0
+"""Standard deviations by which clients must exceed that.  Two failures of two do, and twelve of 35."""
+FORMER_OWNER_TOLERANCE: Final = 4.0
+"""The same for the former owner's failures.  With a broken pod, clients get many chances to be unlucky."""
+ATTEMPTS_TO_CLEAR: Final = 10
+"""Number of attempts after which a kind with no more than the usual failures is no longer suspect."""
+MAX_KINDS: Final = 64
+MAX_CLIENTS: Final = 256
+"""Limits for the suspect kinds of one Service, and for the remembered clients of one kind."""
 
 
 class ClientKind(NamedTuple):
@@ -46,7 +56,6 @@ class Attempt(NamedTuple):
     kind: ClientKind
     client: str
     is_answered: bool
-    """For TCP, True only if the handshake is complete."""
 
 
 def describe_client(protocol: str, port: int, address: str) -> str:
@@ -72,39 +81,77 @@ def read_move_by_controller(change: ServiceChange) -> NodeChange | None:
 
 
 @dataclass(slots=True)
+class _Suspicion:
+    """The evidence about one kind of clients since one of them has failed."""
+
+    untested: Tally = field(default_factory=Tally)
+    """The attempts since the last test of the former owner."""
+    last_test: Tally | None = None
+    attempts: Tally = field(default_factory=Tally)
+    """The attempts between two tests."""
+    tests: Tally = field(default_factory=Tally)
+    failures_by_client: Counter[str] = field(default_factory=Counter)
+
+    @property
+    def is_cleared(self) -> bool:
+        total = self.attempts.plus(self.untested)
+        return total.tries >= ATTEMPTS_TO_CLEAR and total.failure_rate <= USUAL_FAILURES.failure_rate
+
+    def note_test(self, test: Tally) -> None:
+        if self.last_test is not None:
+            reference = max(self.last_test, test, key=lambda each: each.failure_rate)
+            if self.tests.failures and not reference.failures:  # the pods have recovered, so start afresh
+                self.attempts = self.tests = Tally()
+            self.attempts, self.tests = self.attempts.plus(self.untested), self.tests.plus(reference)
+        self.untested, self.last_test = Tally(), test
+
+    def list_harmed_clients(self) -> list[str]:
+        """Return the clients for whose failures this node is to blame, those with the most first."""
+        is_unusual = self.attempts.is_worse_than(USUAL_FAILURES, USUAL_TOLERANCE)
+        if not is_unusual or not self.attempts.is_worse_than(self.tests, FORMER_OWNER_TOLERANCE):
+            return []
+        # While other clients get replies, a single failure may be a lost packet.
+        enough = 1 if self.attempts.failure_rate == 1 else 3
+        return [client for client, count in self.failures_by_client.most_common() if count >= enough]
+
+
+@dataclass(slots=True)
 class Probation:
     """The evidence about one Service since its move."""
 
     former_owner: str
     until: float
-    _served: set[ClientKind] = field(default_factory=set)
-    _failed: dict[tuple[ClientKind, str], None] = field(default_factory=dict)
-    """The newest clients whose attempts have failed since the last test of the former owner."""
-    _can_move_back: bool = False
+    _suspicions: dict[ClientKind, _Suspicion] = field(default_factory=dict)
 
-    def note_attempts(self, attempts: Iterable[Attempt]) -> None:
-        for kind, client, is_answered in attempts:
-            if is_answered:
-                self._served.add(kind)
-            elif kind not in self._served:
-                self._failed[kind, client] = None
-        failed = [(kind, client) for kind, client in self._failed if kind not in self._served]
-        self._failed = dict.fromkeys(failed[-MAX_LISTED:])
-        if not failed:
-            self._can_move_back = False  # any later failure needs a test of its own
+    def note_attempts(self, attempts: Collection[Attempt]) -> None:
+        """Record the attempts of one round.  They must have begun after the last test."""
+        for kind, client, is_answered in sorted(attempts, key=lambda each: each.is_answered):
+            if not is_answered and (kind in self._suspicions or len(self._suspicions) < MAX_KINDS):
+                self._suspicions.setdefault(kind, _Suspicion()).failures_by_client[client] += 1
+            if suspicion := self._suspicions.get(kind):
+                suspicion.untested = suspicion.untested.plus(Tally(tries=1, failures=not is_answered))
+        self._suspicions = {kind: each for kind, each in self._suspicions.items() if not each.is_cleared}
+        for each in self._suspicions.values():
+            each.failures_by_client = Counter(dict(each.failures_by_client.most_common(MAX_CLIENTS)))
 
     @property
-    def needs_test(self) -> bool:
-        """True if the former owner must be tested now."""
-        return bool(self._failed) and not self._can_move_back
+    def kinds_to_test(self) -> list[ClientKind]:
+        """The kinds whose port must be tested through the former owner now."""
+        return [kind for kind, each in self._suspicions.items() if each.untested.failures]
 
-    def note_test(self, *, has_passed: bool) -> None:
-        """Record the test of the former owner.  From now on, note only attempts that began after it."""
-        self._can_move_back = has_passed
-        self._failed.clear()
+    def note_test(self, kind: ClientKind, test: Tally) -> None:
+        """Record such a test.  If the port does not work there either, the failures so far prove nothing."""
+        if test.failures == test.tries:
+            del self._suspicions[kind]
+        else:
+            self._suspicions[kind].note_test(test)
 
     @property
     def unanswered_clients(self) -> tuple[str, ...]:
-        """The clients to report."""
-        failed = self._failed if self._can_move_back else ()
-        return tuple(sorted({describe_client(kind.protocol, kind.port, client) for kind, client in failed}))
+        """The clients to report.  The kinds take turns, so that a flood on one port hides no other."""
+        ranked = sorted(
+            (rank, describe_client(kind.protocol, kind.port, client))
+            for kind, suspicion in self._suspicions.items()
+            for rank, client in enumerate(suspicion.list_harmed_clients())
+        )
+        return tuple(sorted({client for _, client in ranked[:MAX_LISTED]}))

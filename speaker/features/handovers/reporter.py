@@ -1,9 +1,9 @@
 """Tells the controller which VIPs of this node can move to another node without harm.
 
 A VIP *waits* when it should leave this node, for example after a cordon.  A *handover* is its move to one
-*target* node, together with the Services that share the address.  That is *safe* if the target has accepted a
-test SYN (or refused it as this node does, because the pods' port is closed), and if no connection would be
-reset: either the target forwards open connections back to this node, or the VIP is *idle* and has none.
+*target* node, together with the Services that share the address.  That is *safe* if the target has passed a
+test, and if no connection would be reset: either the target forwards open connections back to this node, or
+the VIP is *idle* and has none.
 
 Each *round* runs the tests that `SafeHandovers` asks for, and writes the safe handovers into annotations of
 the Services' ServiceL2Statuses.  It also tells the data plane which node, the *successor*, gets each of these
@@ -22,6 +22,7 @@ from crier.kube.model.node import Node
 from crier.kube.model.states import (
     FAILED_TARGETS_ANNOTATION,
     IDLE_AT_ANNOTATION,
+    MOVE_REASON_ANNOTATION,
     SAFE_HANDOVER_ANNOTATION,
     ServiceL2Status,
 )
@@ -51,9 +52,10 @@ BATCH_SIZE: Final = 20
 
 
 class HandoverReport(NamedTuple):
-    """The safe target; when the VIPs were seen idle, if safety rests on that; and targets that fail."""
+    """What the annotations of a ServiceL2Status should say.  Its fields explain these."""
 
     target: str = ""
+    reason: str = ""
     idle_at: str = ""
     failed_targets: tuple[str, ...] = ()
 
@@ -68,7 +70,9 @@ class HandoverReporter:
         """
         self._context = context
         self._find_persistent_peers = find_persistent_peers
-        self._handovers = SafeHandovers(context.settings.node_name)
+        self._handovers = SafeHandovers(
+            context.settings.node_name, optional_moves=context.settings.optional_moves
+        )
         self._idle_vips = IdleVips()
         self._idle_times: Mapping[Handover, str] = {}
         """The handovers whose VIPs were idle in the last scan, each with the time to report (RFC 3339)."""
@@ -131,9 +135,8 @@ class HandoverReporter:
             plan = self._handovers.plan
             services = [each for each in map(plan.services.get, handover.services) if each and each.vips]
             if services:
-                chosen = node_tests.choose_test(plan, services, handover.target)
-                has_passed = await node_tests.passes_or_refuses_like_this_node(self._context, chosen)
-                self._handovers.note_test(handover, unix_time(), has_passed=has_passed)
+                verdict = await node_tests.judge_target(self._context, plan, services, handover.target)
+                self._handovers.note_test(handover, unix_time(), verdict)
 
         async with trio.open_nursery() as nursery:
             for handover in handovers:
@@ -144,11 +147,10 @@ class HandoverReporter:
         peers = self._find_persistent_peers() if review.passed else frozenset()
         await self._scan_if_due([each for each in review.passed if each.target not in peers])
         reports: dict[str, HandoverReport] = {}
-        for handover in review.passed:
-            if handover.target in peers:
-                reports |= dict.fromkeys(handover.services, HandoverReport(handover.target))
-            elif idle_at := self._idle_times.get(handover):
-                reports |= dict.fromkeys(handover.services, HandoverReport(handover.target, idle_at))
+        for handover, reason in review.passed.items():
+            report = HandoverReport(handover.target, reason.name, self._idle_times.get(handover, ""))
+            if handover.target in peers or report.idle_at:
+                reports |= dict.fromkeys(handover.services, report)
         for handover in review.failed:
             for service in handover.services:
                 report = reports.get(service, HandoverReport())
@@ -182,7 +184,7 @@ class HandoverReporter:
         outdated = [
             (status, report)
             for status, report in wanted
-            if report != (status.safe_handover_to, status.idle_at, status.failed_targets)
+            if report != (status.safe_handover_to, status.move_reason, status.idle_at, status.failed_targets)
         ]
         outdated.sort(key=lambda pair: bool(pair[1].target))  # withdraw wrong reports first
         async with trio.open_nursery() as nursery:
@@ -194,6 +196,7 @@ class HandoverReporter:
     async def _write(self, status: ServiceL2Status, report: HandoverReport) -> None:
         annotations = {
             SAFE_HANDOVER_ANNOTATION: report.target,
+            MOVE_REASON_ANNOTATION: report.reason,
             IDLE_AT_ANNOTATION: report.idle_at,
             FAILED_TARGETS_ANNOTATION: ",".join(report.failed_targets),
         }

@@ -2,15 +2,16 @@
 
 A VIP should leave if this node is cordoned, if it needs a local pod and that terminates, or if all its ready
 pods are on one other node (`find_move`).  The controller moves such a VIP only if its speaker reports the
-*handover* as *safe*.  That takes two things.  The target must have accepted a test SYN that this node has
-sent to its MAC address.  And the move must reset no connection:
+*handover* as *safe*.  That takes two things.  The target must have done as well as this node in a test;
+only an urgent move may go on if the test gives no evidence.  And the move must reset no connection:
 
 - The target's BPF program would forward the open connections back to this node (connection persistence).
 - Or the VIPs are *idle*: they have no connections.  That can change at any moment, so the controller acts
   only on a new report.  `update_idle_times` renews the report's time, less often as the idle period gets
   longer.
 
-Services that share an address form a *group*, and move together.
+On a node that is going, every VIP also gets a *successor*, which takes it if the speaker stops.  Services
+that share an address form a *group*, and move together.
 """
 
 from __future__ import annotations
@@ -20,8 +21,9 @@ from collections.abc import Container, Iterable, Iterator, Mapping
 from math import inf
 from typing import Final, NamedTuple, TypeAlias
 
-from crier.election.moves import GroupMember, Move, find_move
+from crier.election.moves import GroupMember, Move, MoveReason, find_move, loses_vips_with_speaker
 from crier.election.shared_addresses import SharedAddresses
+from crier.inspect.move_tests import MAX_TESTED_NODES, Verdict
 from crier.kube.model.node import Node
 from crier.kube.model.timestamps import format_time
 from speaker.controlplane.l2.plan import L2Plan, PlannedService, ServiceChange
@@ -30,8 +32,6 @@ from speaker.ipc.availability import Availability
 RENEWAL_SHARE: Final = 0.25
 """A report of idle VIPs is renewed after this share of the time for which they have been idle."""
 MAX_RENEWAL_INTERVAL: Final = 60.0
-MAX_TARGETS: Final = 3
-"""Number of targets that are tried for one group.  If all fail their tests, the fault is the Service's."""
 RETEST_INTERVAL: Final = 10.0
 """Seconds for which a passed test counts, and the longest time until a failed one is repeated."""
 FIRST_RETRY: Final = 0.05
@@ -56,8 +56,8 @@ class Handover(NamedTuple):
 class Review(NamedTuple):
     """The state of all handovers that should happen."""
 
-    passed: list[Handover]
-    """For each group, the best target that has passed its test."""
+    passed: dict[Handover, MoveReason]
+    """For each group that should move now, the best target that has passed its test, and the reason."""
     to_test: list[Handover]
     """The targets whose test is due, the longest overdue first."""
     failed: list[Handover]
@@ -79,12 +79,25 @@ class _WaitingGroup(NamedTuple):
 
 
 class _TestResult(NamedTuple):
-    has_passed: bool = False
+    verdict: Verdict | None = None
     failures: int = 0
     """The number of failed tests in a row."""
     next_at: float = -inf
     ready_nodes: frozenset[str] = frozenset()
-    """The nodes with ready pods at the time.  With other pods, a failed test is repeated at once."""
+    """The nodes with ready pods at the time.  With other pods, only a passed test still counts."""
+
+    @property
+    def keeps_failing(self) -> bool:
+        return self.failures >= FAILURES_TO_REPORT
+
+    def for_pods_on(self, ready_nodes: frozenset[str]) -> _TestResult:
+        """Return what remains of the result now that the ready pods are on these nodes."""
+        if ready_nodes == self.ready_nodes or self.verdict is Verdict.PASSED:
+            return self._replace(ready_nodes=ready_nodes)
+        return _TestResult(failures=self.failures if self.keeps_failing else 0, ready_nodes=ready_nodes)
+
+    def allows(self, reason: MoveReason) -> bool:
+        return self.verdict is Verdict.PASSED or (self.verdict is Verdict.NO_EVIDENCE and reason.is_urgent)
 
 
 class _IdlePeriod(NamedTuple):
@@ -101,18 +114,22 @@ def can_take_over(plan: L2Plan, planned: PlannedService, node: str, availability
     )
 
 
-def find_preferred_nodes(plan: L2Plan, planned: PlannedService) -> frozenset[str] | None:
-    """Return the most preferred of the nodes that may own a Service's VIPs; None without any."""
-    return next(iter(plan.find_candidates(planned.vips[0]).tiers), None) if planned.vips else None
+def _find_preferred_nodes(plan: L2Plan, planned: PlannedService, without: set[str]) -> frozenset[str] | None:
+    """Return the best tier of a Service's candidates that has other nodes than these; None without VIPs."""
+    if not planned.vips:
+        return None
+    tiers = plan.find_candidates(planned.vips[0]).tiers
+    return next((tier for tier in tiers if not tier <= without), frozenset() if tiers else None)
 
 
 class SafeHandovers:
     """Tracks the Services that should leave this node, and the tests of their targets."""
 
-    def __init__(self, node: str) -> None:
+    def __init__(self, node: str, *, optional_moves: bool = True) -> None:
+        self._optional_moves = optional_moves
         self.plan = L2Plan()
         self.services_to_move: set[str] = set()
-        """The Services that should leave this node."""
+        """The Services that should leave this node, now or when its speaker stops."""
         self._node = node
         self._nodes: Mapping[str, Node] = {}
         self._placed_here: set[str] = set()
@@ -147,12 +164,25 @@ class SafeHandovers:
             else:
                 self.services_to_move |= group
 
+    @property
+    def _needs_successors(self) -> bool:
+        node = self._nodes.get(self._node)
+        return node is not None and loses_vips_with_speaker(node, optional_moves=self._optional_moves)
+
     def _find_move(self, group: Iterable[str], now: float) -> Move | None:
-        planned = (self.plan.services[key] for key in group)
-        members = [
-            GroupMember(each.service, each.slices, find_preferred_nodes(self.plan, each)) for each in planned
-        ]
-        return find_move(self._node, members, self._nodes, now)
+        """Return a group's optional move.  If it can make none, return the one that a stop would force."""
+        planned = [self.plan.services[key] for key in group]
+
+        def find(*, is_forced: bool) -> Move | None:
+            without = {self._node} if is_forced else set()
+            members = [
+                GroupMember(each.service, each.slices, _find_preferred_nodes(self.plan, each, without))
+                for each in planned
+            ]
+            return find_move(self._node, members, self._nodes, now, is_forced=is_forced)
+
+        move = find(is_forced=False) if self._optional_moves else None
+        return find(is_forced=True) if self._needs_successors and not (move and move.targets) else move
 
     def review(
         self,
@@ -166,12 +196,12 @@ class SafeHandovers:
         `announced`: the Services that this node announces.  `availability`: the faults of all nodes.
         `persistent_peers`: the nodes that would forward open connections back to this node.
         """
-        review = Review(passed=[], to_test=[], failed=[], successors={})
+        review = Review(passed={}, to_test=[], failed=[], successors={})
         earlier, self._results = self._results, {}
         vips = self.plan.grouped.vips if self.services_to_move else ()
         vip_counts = Counter(vip.placed_on for vip in vips)
         for group in self._list_waiting(announced, now):
-            options = self._rank_targets(group, availability, vip_counts)
+            options = list(self._list_handovers(group, group.move.rank_targets(vip_counts), availability))
             # Prefer targets that keep connections, then those with a ready pod, then those already being
             # tested.  The sort is stable, so the fewest VIPs decide among the rest.
             options.sort(
@@ -183,21 +213,34 @@ class SafeHandovers:
             )
             # The controller never moves a Service whose node a user has chosen, so that needs no test.
             if not group.is_pinned:
-                self._add_tests(review, options[:MAX_TARGETS], earlier, group.move.ready_nodes, now)
-            if successor := next((each.target for each in options if not self._is_skipped(each)), ""):
-                review.successors.update(dict.fromkeys(group.addresses, successor))
+                self._add_tests(review, options[:MAX_TESTED_NODES], earlier, group.move, now)
+            if successor := self._find_successor(group, options, availability, vip_counts):
                 vip_counts[successor] += len(group.addresses)
+                if self._needs_successors:
+                    review.successors.update(dict.fromkeys(group.addresses, successor))
         review.to_test.sort(key=lambda each: self._results[each].next_at)
         return review
 
-    def _rank_targets(
-        self, group: _WaitingGroup, availability: Availability, vip_counts: Counter[str]
-    ) -> list[Handover]:
-        return [
-            Handover(group.services, group.addresses, target)
-            for target in group.move.rank_targets(vip_counts)
-            if all(can_take_over(self.plan, each, target, availability) for each in group.announced)
-        ]
+    def _list_handovers(
+        self, group: _WaitingGroup, nodes: Iterable[str], availability: Availability
+    ) -> Iterator[Handover]:
+        """Yield the handovers to those of the nodes that could take a group now."""
+        for node in nodes:
+            if all(can_take_over(self.plan, each, node, availability) for each in group.announced):
+                yield Handover(group.services, group.addresses, node)
+
+    def _find_successor(
+        self,
+        group: _WaitingGroup,
+        options: list[Handover],
+        availability: Availability,
+        vip_counts: Counter[str],
+    ) -> str:
+        """Return the best of the `options` that does not fail its tests, or else the least bad node."""
+        if best := next((each.target for each in options if not self._is_skipped(each)), ""):
+            return best
+        nodes = group.move.rank_all_nodes(vip_counts, failing={each.target for each in options})
+        return next((each.target for each in self._list_handovers(group, nodes, availability)), "")
 
     def _list_waiting(self, announced: Container[str], now: float) -> Iterator[_WaitingGroup]:
         """Yield the groups that should leave this node, and of which it announces a Service."""
@@ -217,34 +260,37 @@ class SafeHandovers:
         review: Review,
         options: Iterable[Handover],
         earlier: Mapping[Handover, _TestResult],
-        ready_nodes: frozenset[str],
+        move: Move,
         now: float,
     ) -> None:
         """Add a group's targets to the review, up to the first that has not failed too often in a row."""
         for handover in options:
-            result = earlier.get(handover)
-            if result is None or (result.failures and result.ready_nodes != ready_nodes):
-                result = _TestResult()
-            self._results[handover] = result._replace(ready_nodes=ready_nodes)
+            result = self._results[handover] = earlier.get(handover, _TestResult()).for_pods_on(
+                move.ready_nodes
+            )
             clock_was_set_back = now < result.next_at - RETEST_INTERVAL
             if now >= result.next_at or clock_was_set_back:
                 review.to_test.append(handover)
-            if result.failures >= FAILURES_TO_REPORT:
+            if result.keeps_failing:
                 review.failed.append(handover)
-            elif result.has_passed:
-                review.passed.append(handover)
+            elif move.reason is not MoveReason.FORCED and result.allows(move.reason):
+                review.passed[handover] = move.reason
             if not self._is_skipped(handover):
                 return
 
     def _is_skipped(self, handover: Handover) -> bool:
         return handover in self._results and self._results[handover].failures >= FAILURES_TO_SKIP
 
-    def note_test(self, handover: Handover, now: float, *, has_passed: bool) -> None:
+    def note_test(self, handover: Handover, now: float, verdict: Verdict) -> None:
         """Record the result of a test that the last review has asked for."""
         before = self._results[handover]
+        if verdict is Verdict.NO_EVIDENCE and before.keeps_failing:
+            verdict = Verdict.FAILED  # pods that stop do not clear a node
         backoff = min(FIRST_RETRY * 2 ** min(before.failures, 16), RETEST_INTERVAL)
-        failures, pause = (0, RETEST_INTERVAL) if has_passed else (before.failures + 1, backoff)
-        self._results[handover] = _TestResult(has_passed, failures, now + pause, before.ready_nodes)
+        failures, pause = (
+            (before.failures + 1, backoff) if verdict is Verdict.FAILED else (0, RETEST_INTERVAL)
+        )
+        self._results[handover] = _TestResult(verdict, failures, now + pause, before.ready_nodes)
 
     @property
     def next_test_at(self) -> float:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import socket
 from collections.abc import Collection, Iterator
 from ipaddress import ip_address
+from itertools import islice
 from typing import Final
 
 from crier.net import conntrack
@@ -22,12 +23,15 @@ def is_answered(entry: conntrack.Entry) -> bool:
     return bool(entry.status & (conntrack.IPS_SEEN_REPLY if is_udp else conntrack.IPS_ASSURED))
 
 
-def read_entries(vips: Collection[str]) -> Iterator[tuple[str, conntrack.Entry]]:
-    """Yield the conntrack entries of TCP, UDP and SCTP flows to these VIPs.  The caller may remove VIPs."""
+def read_entries(vips: Collection[str], limit: int | None = None) -> Iterator[tuple[str, conntrack.Entry]]:
+    """Yield the conntrack entries of TCP, UDP and SCTP flows to these VIPs.  The caller may remove VIPs.
+
+    `limit`: the number of entries to search, for each IP version.
+    """
     addresses = {vip: ip_address(vip) for vip in vips}
     by_packed = {address.packed: vip for vip, address in addresses.items()}
     for version in sorted({address.version for address in addresses.values()}):
-        for body in conntrack.dump(version):
+        for body in islice(conntrack.dump(version), limit):
             # `vips` may shrink between two yields, when the caller knows enough about a VIP.
             if not vips:
                 return

@@ -1,6 +1,6 @@
 """Tests that a VIP goes to the node of its pods, without bouncing and only if that resets no connection.
 
-A VIP is *unused* if it is new or has had no pod, and no node has announced it since; it moves at once.  Any
+A VIP is *unused* if it is new, and no node has ever announced it; it moves at once.  Any
 other VIP waits until its owner reports in `safe_to` that a handover would reset no connection.  Its ready
 pods must also have been on one node for `SINGLE_POD_DELAY` (5 s), or for `REPLICAS_DELAY` (30 s) if there are
 or were further pods, not counting terminating ones.  After a move among replicas, the *hold-down* raises this
@@ -67,14 +67,13 @@ def test_an_unused_vip_goes_to_its_first_pod_at_once(world: World, state: str) -
 
 @pytest.mark.parametrize("new_pod", ["ready", "unready"])
 @pytest.mark.parametrize("old_pods", [{}, {"node_3": "unready"}, {"node_3": "terminating"}], ids=str)
-def test_a_vip_is_unused_again_only_if_its_service_has_had_no_pod(world: World, old_pods, new_pod) -> None:
-    """A pod that is not ready may still have connections."""
+def test_a_vip_that_has_served_never_moves_without_a_test(world: World, old_pods, new_pod) -> None:
     world.set_pods("web", **old_pods)
     world.report_owner("web")  # no node announces it
     world.run_pass()
     world.set_pods("web", node_2=new_pod)
     world.run_pass()
-    assert world.node_of("web") == ("node-1" if old_pods else "node-2")
+    assert world.node_of("web") == "node-1"
 
 
 def test_a_delayed_move_of_an_unused_vip_is_dropped(world: World) -> None:

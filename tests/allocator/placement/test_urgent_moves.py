@@ -61,22 +61,27 @@ def test_a_vip_leaves_a_cordoned_node_as_soon_as_that_is_safe_and_does_not_retur
     assert report(world, "node-2", safe_to="node-1") == "node-2"
 
 
-def test_the_report_may_arrive_before_the_cordon(world) -> None:
+def test_the_report_of_an_older_speaker_may_arrive_before_the_cordon(world) -> None:
     world.set_pods("web", node_2="ready", node_3="ready")
     assert report(world, "node-1", safe_to="node-2") == "node-1"
     cordon(world, "node-1")
     assert world.node_of("web") == "node-2"
 
 
-@pytest.mark.parametrize(
-    "later", [{"node_1": "terminating"}, {"node_1": "ready", "node_3": "ready"}], ids=["evicted", "surge"]
-)
-def test_a_vip_stays_with_its_only_pod_on_a_cordoned_node_until_that_is_replaced(world, later) -> None:
-    cordon(world, "node-1")
-    assert report(world, "node-1", safe_to="node-3") == "node-1"
-    world.set_pods("web", **later)
-    world.run_pass()
-    assert world.node_of("web") == "node-3"
+@pytest.mark.parametrize("reason", ["TERMINATING_POD", "", "of a later release"])
+def test_a_shared_vip_leaves_although_one_of_its_services_has_a_ready_pod_there(reason: str) -> None:
+    world = world_with_web_on_node_1(VIP, local=True)
+    world.set_pods("mail", node_1="ready", node_2="ready")
+    world.allocate("mail", VIP, local=True)
+    world.set_pods("web", node_1="terminating", node_2="ready")
+    world.report_owner("mail", "node-1", safe_to="node-2", move_reason=reason)
+    assert report(world, "node-1", safe_to="node-2", move_reason=reason) == "node-2"
+
+
+def test_the_speaker_s_reason_counts_before_the_controller_sees_it(world) -> None:
+    world.set_pods("web", node_2="ready", node_3="ready")
+    assert report(world, "node-1", safe_to="node-2", move_reason="CORDON") == "node-2"
+    assert "cordoned" in world.writes[-1].events[0].message
 
 
 def test_a_vip_does_not_leave_for_another_cordoned_node_or_against_a_user_s_choice(world) -> None:

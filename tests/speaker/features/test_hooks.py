@@ -176,11 +176,11 @@ async def test_the_hooks_of_handovers_are_called(cluster, monkeypatch):
     hooks = HookRecorder(monkeypatch, Handovers)
     hooks.watch(HandoverReporter, "handle_plan", "wake")
     hooks.watch(ClientWatch, "handle_plan", "wake")
-    hooks.watch(FormerOwner, "handle_changes")
+    hooks.watch(FormerOwner, "handle_plan")
     async with after_each_input(cluster):
         pass
     hooks.check(
-        handle_plan=[HandoverReporter.handle_plan, ClientWatch.handle_plan, FormerOwner.handle_changes],
+        handle_plan=[HandoverReporter.handle_plan, ClientWatch.handle_plan, FormerOwner.handle_plan],
         handle_members=[HandoverReporter.wake],
         handle_vip_statuses=[HandoverReporter.wake, ClientWatch.wake],
     )

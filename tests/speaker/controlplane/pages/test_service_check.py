@@ -13,12 +13,13 @@ import time
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
+from unittest.mock import AsyncMock, MagicMock
 
 import msgspec
 import pytest
 import trio
 
-from crier.inspect.lan_document import MAX_PORTS
+from crier.inspect.lan_document import MAX_PORTS, LanConnection
 from crier.inspect.speaker_documents import Connection
 from crier.kube.model.endpoints import Endpoint, EndpointPort, EndpointSlice
 from crier.kube.model.service import ServicePort
@@ -27,6 +28,7 @@ from speaker.controlplane.kube_proxy import KubeProxyWatch, Reply
 from speaker.controlplane.pages.service_check import (
     LAN_TIMEOUT,
     MAX_VIPS,
+    connect_half_open,
     find_targets,
     find_vips_to_query,
     request_arp_checks,
@@ -39,6 +41,7 @@ from speaker.ipc.messages import AskLan, VipChanges, VipStatus, VipStatuses
 from tests.speaker.controlplane.builders import service
 from tests.speaker.controlplane.dataplane_states import hello_of, vip_status
 from tests.tools.virtual.steady import on_steady_clock
+from tests.tools.waiting import PATIENCE
 
 pytestmark = on_steady_clock
 
@@ -211,3 +214,32 @@ def test_a_node_tries_every_port_up_to_the_limit() -> None:
     web = replace(service("web", "192.0.2.200"), ports=ports)
     assert len(find_targets(replace(web, ports=ports[:100]), [], "n1")) == 100
     assert len(find_targets(web, [], "n1")) == MAX_PORTS
+
+
+@pytest.mark.system
+@pytest.mark.alone  # the kernel sends the handshake's ACK after 0.2 s
+async def test_the_program_in_a_pod_sees_no_half_open_connection() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        target = LanConnection("a", *server.getsockname())
+        (result,) = await connect_half_open(MagicMock(), service(), [target], PATIENCE, 3)
+        assert result.accepted == 3
+        server.setblocking(False)
+        with pytest.raises(BlockingIOError):
+            server.accept()
+
+
+@pytest.mark.parametrize(("node", "counts"), [("a", (3, 0)), ("b", (0, 3)), ("c", (0, 0))])
+async def test_a_local_service_is_tested_at_the_pods_of_one_node(monkeypatch, node, counts) -> None:
+    """Only the terminating pod on node a listens.  Node c has a name instead of an address."""
+    web = replace(service(local=True), ports=(ServicePort("TCP", 80),))
+    pods = Endpoint(("127.0.0.1",), "a", ready=False), Endpoint(("127.0.0.2",), "b"), Endpoint(("db",), "c")
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        ports = (EndpointPort("", "TCP", server.getsockname()[1]),)
+        slices = [EndpointSlice(namespace="", name="", service_key=web.key, endpoints=pods, ports=ports)]
+        monkeypatch.setattr(
+            "speaker.controlplane.pages.service_check._read_service", AsyncMock(return_value=(web, slices))
+        )
+        (result,) = await connect_half_open(
+            MagicMock(), web, [LanConnection(node, "127.0.0.3", 80)], PATIENCE, 3
+        )
+    assert (result.accepted, result.refused) == counts

@@ -242,9 +242,14 @@ def test_a_speaker_that_stops_hands_over_to_the_preferred_node_if_possible(order
     assert not node.ownership.awaits_preferred_successor
 
 
-@pytest.mark.parametrize(("cordoned", "effects"), [("a", [STARTS]), ("ac", [])], ids=["owner", "both"])
-def test_a_cordoned_owner_may_choose_any_successor_that_is_not_cordoned(cordoned, effects) -> None:
+@pytest.mark.parametrize(
+    ("cordoned", "tiers", "effects"),
+    [("a", (3,), [STARTS]), ("ac", (3,), [STARTS]), ("ac", (2, 1), []), ("c", (3,), [])],
+    ids=["owner", "both", "both, and c would hand it back", "successor"],
+)
+def test_a_cordoned_owner_may_choose_its_successor(cordoned, tiers, effects) -> None:
     node = settled_speaker("c")
+    node.set_candidates("abc", tiers=tiers)
     node.ownership.update_members(replace(node.ownership.peers, leaving=set(cordoned)), node.now)
     node.receive_query("a")
     assert actions(node.wait(OFFER_DELAY)) == effects

@@ -8,12 +8,16 @@ attempts fail, the new owner *tests* the former one with a SYN.  A report reads 
 from __future__ import annotations
 
 import socket
+from collections.abc import Sequence
 from ipaddress import ip_address
+from itertools import cycle
 
 import pytest
 
+from crier.inspect.move_tests import Tally
 from crier.kube.model.states import MAX_LISTED
 from crier.net import conntrack
+from speaker.features.handovers import attempts
 from speaker.features.handovers.former_owner import find_served
 from speaker.features.handovers.probation import Attempt, ClientKind, Probation
 
@@ -22,36 +26,74 @@ ROUTED = ClientKind(VIP, "TCP", 80, is_routed=True)
 FAILED, ANSWERED = Attempt(ROUTED, CLIENT, is_answered=False), Attempt(ROUTED, "192.0.2.8", is_answered=True)
 
 
-def run(*rounds: list[Attempt], former_owner_works: bool = True) -> tuple[str, ...]:
-    """Return the clients that are reported after these rounds of attempts."""
+WORKS, PARTLY, CLOSED = Tally(36, failures=0), Tally(36, failures=12), Tally(36, failures=36)
+REPORT = ("TCP/80/192.0.2.7",)
+
+
+def run(*rounds: list[Attempt], tests: Sequence[Tally] = (WORKS,)) -> tuple[str, ...]:
+    """Return the clients that are reported after these rounds.  `tests` has the former owner's results."""
     probation = Probation("a", until=120.0)
-    for attempts in rounds:
-        probation.note_attempts(attempts)
-        if probation.needs_test:
-            probation.note_test(has_passed=former_owner_works)
+    for found, test in zip(rounds, cycle(tests)):
+        probation.note_attempts(found)
+        for kind in probation.kinds_to_test:
+            probation.note_test(kind, test)
     return probation.unanswered_clients
 
 
-def test_a_client_is_reported_if_it_fails_before_and_after_the_former_owner_has_passed_a_test() -> None:
-    assert run([FAILED]) == ()
-    assert run([FAILED], [FAILED]) == ("TCP/80/192.0.2.7",)
+def test_a_client_is_reported_if_it_fails_twice_after_its_port_has_worked_through_the_former_owner() -> None:
+    assert run([FAILED], [FAILED]) == ()
+    assert run([FAILED], [FAILED], [FAILED]) == run([FAILED], [FAILED, FAILED]) == REPORT
 
 
-def test_a_service_that_fails_on_the_former_owner_too_is_not_blamed_on_the_move() -> None:
-    assert run([FAILED], [FAILED], [FAILED], former_owner_works=False) == ()
+@pytest.mark.parametrize("tests", [[CLOSED, CLOSED], [CLOSED, WORKS], [WORKS, CLOSED], [Tally(), Tally()]])
+def test_a_port_that_opens_or_closes_is_not_blamed_on_the_move(tests) -> None:
+    assert run([FAILED] * 99, [FAILED] * 99, tests=tests) == ()
 
 
-@pytest.mark.parametrize("place", range(3))
-def test_one_reply_clears_the_node_for_all_such_clients(place: int) -> None:
-    rounds = [[FAILED], [FAILED], [FAILED]]
-    rounds[place].append(ANSWERED)
-    assert run(*rounds) == ()
+def test_a_node_is_blamed_for_a_third_of_the_attempts_unless_they_fail_through_the_former_one_too() -> None:
+    rounds = [[FAILED, ANSWERED, ANSWERED] * 9] * 3
+    assert run(*rounds) == REPORT
+    assert run(*rounds, tests=[PARTLY]) == run(*rounds, tests=[PARTLY, WORKS]) == ()
+    assert run(*[[FAILED] * 9] * 3, tests=[PARTLY]) == REPORT
+
+
+def test_a_client_with_a_bad_link_is_not_blamed_on_the_node_even_during_a_port_scan() -> None:
+    assert run(*[[FAILED, *[ANSWERED] * 9]] * 99) == ()
+    scan = [FAILED._replace(client="198.51.100.1")] * 9
+    assert run(scan, [*scan, FAILED, ANSWERED]) == ("TCP/80/198.51.100.1",)
+
+
+def test_a_pod_that_has_recovered_hides_no_fault_of_the_node() -> None:
+    assert run(*[[FAILED, ANSWERED, ANSWERED] * 9] * 22, tests=[*[PARTLY] * 19, *[WORKS] * 3]) == REPORT
+
+
+@pytest.mark.parametrize(
+    ("protocol", "status", "tcp_state", "has_worked"),
+    [
+        pytest.param(socket.IPPROTO_TCP, conntrack.IPS_SEEN_REPLY, 2, False, id="the SYN-ACK is lost"),
+        pytest.param(socket.IPPROTO_TCP, conntrack.IPS_SEEN_REPLY, 8, True, id="the client resets"),
+        pytest.param(socket.IPPROTO_UDP, 0, 0, True, id="the pod is silent"),
+        pytest.param(socket.IPPROTO_UDP, None, 0, False, id="the node drops it"),
+    ],
+)
+def test_an_attempt_fails_only_if_the_node_may_be_the_cause(
+    monkeypatch, protocol, status, tcp_state, has_worked
+) -> None:
+    flow = conntrack.FlowTuple(ip_address(CLIENT).packed, ip_address(VIP).packed, protocol, 40000, 80)
+    entry = None if status is None else conntrack.Entry(flow, flow, 1, status, 9, tcp_state, b"", b"")
+    monkeypatch.setattr(conntrack, "find", lambda _: entry)
+    monkeypatch.setattr(attempts, "find_next_hop", lambda _: None)
+    assert [each.is_answered for each in attempts.look_up_outcomes([flow])] == [has_worked]
+
+
+def test_earlier_replies_do_not_end_the_probation() -> None:
+    assert run([FAILED], *[[ANSWERED] * 99] * 9, [FAILED], [FAILED], [FAILED]) == REPORT
 
 
 @pytest.mark.parametrize("other", [{"is_routed": False}, {"port": 443}, {"vip": "fd00::1"}], ids=str)
 def test_replies_to_other_kinds_of_clients_prove_nothing(other) -> None:
     answered = ANSWERED._replace(kind=ROUTED._replace(**other))
-    assert run([answered], [FAILED, answered], [answered, FAILED]) == ("TCP/80/192.0.2.7",)
+    assert run(*[[FAILED, *[answered] * 9]] * 3) == REPORT
 
 
 def test_a_flood_of_forged_clients_makes_a_short_report() -> None:
@@ -77,4 +119,8 @@ def test_the_former_owner_confirms_only_clients_that_got_its_replies(
     monkeypatch.setattr(conntrack, "decode", lambda body, _: body)
     monkeypatch.setattr(conntrack, "peek_original_destination", lambda body, _: body.original.destination)
     client, others = f"{protocol}/80/{CLIENT}", {f"{protocol}/81/{CLIENT}", f"{protocol}/80/192.0.2.8"}
-    assert find_served({VIP}, {client, *others}) == ({(VIP, client)} if is_served else set())
+    assert (
+        find_served({VIP}, {client, *others})
+        == find_served({VIP}, None)
+        == {VIP: {client} if is_served else set()}
+    )

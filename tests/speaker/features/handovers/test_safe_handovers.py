@@ -3,7 +3,7 @@
 A VIP should leave if the node is cordoned, if all its ready pods are on one other node, or if it has the
 policy Local and ready pods only elsewhere.  A `Handover` is (Services, VIPs, target).  The best target is
 among the `persistent_peers`, which forward open connections back; then it has a ready pod, the fewest VIPs,
-and the first name.  Its test sends SYNs to each port of the VIP (`test.targets`).  A `Review` is (`passed`,
+and the first name.  A `Review` is (`passed`,
 `to_test`, `failed`, `successors`); `successors` get the VIPs if the speaker stops now, tested or not.
 Strings have a letter for each node or pod.  A *pinned* Service has a node that a user has chosen.
 """
@@ -11,6 +11,7 @@ Strings have a letter for each node or pod.  A *pinned* Service has a node that 
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterable
 from dataclasses import replace
 from unittest.mock import AsyncMock, MagicMock
 
@@ -19,9 +20,11 @@ from msgspec.structs import replace as replace_field
 
 from crier.election.candidates import ServiceOptions
 from crier.election.cluster_state import ClusterView, Configuration
+from crier.election.moves import MoveReason
+from crier.inspect.move_tests import Verdict
+from crier.kube.model.annotations import AVOIDED_NODES_ANNOTATION, NODE_ANNOTATION
 from speaker.controlplane.l2.plan import plan
 from speaker.features.handovers import node_tests
-from speaker.features.handovers.node_tests import choose_test
 from speaker.features.handovers.safe_handovers import (
     FAILURES_TO_REPORT,
     RETEST_INTERVAL,
@@ -68,19 +71,21 @@ class NodeA:
             slices={**self.view.slices, made.key: (slice_of(name, *pods),)},
         )
 
-    def cordon(self) -> None:
-        self.change(nodes={**self.view.nodes, "a": cordoned("a")})
+    def cordon(self, names: str = "a") -> None:
+        self.change(nodes={**self.view.nodes, **{name: cordoned(name) for name in names}})
 
     def review(self) -> Review:
         availability = Availability(frozenset(self.reachable))
         return self.handovers.review(self.view.services, availability, self.persistent_peers, self.now)
 
-    def run_tests(self, failing: str = "", seconds: float = 1.0) -> Review:
+    def run_tests(self, failing: str = "", seconds: float = 1.0, others=Verdict.PASSED) -> Review:
         """Run all tests that are due in this time.  Those of the `failing` nodes fail."""
         end = self.now + seconds
         while True:
             for handover in self.review().to_test:
-                self.handovers.note_test(handover, self.now, has_passed=handover.target not in failing)
+                self.handovers.note_test(
+                    handover, self.now, Verdict.FAILED if handover.target in failing else others
+                )
             if not (review := self.review()).to_test:
                 if self.handovers.next_test_at > end:
                     return review
@@ -92,14 +97,14 @@ def a() -> NodeA:
     return NodeA()
 
 
-def targets(handovers: list[Handover]) -> str:
+def targets(handovers: Iterable[Handover]) -> str:
     return "".join(each.target for each in handovers)
 
 
 def test_a_handover_to_the_pods_is_offered_only_after_a_test(a: NodeA) -> None:
     a.put_service(ready="bb")
-    assert (a.review().passed, a.review().to_test) == ([], [TO_B])
-    assert a.run_tests().passed == [TO_B]
+    assert (a.review().passed, a.review().to_test) == ({}, [TO_B])
+    assert a.run_tests().passed == {TO_B: MoveReason.PODS}
 
 
 @pytest.mark.parametrize(
@@ -118,7 +123,7 @@ def test_a_handover_to_the_pods_is_offered_only_after_a_test(a: NodeA) -> None:
 def test_no_handover_is_offered_that_must_not_or_would_not_happen(a: NodeA, obstacle) -> None:
     a.put_service(ready="b")
     obstacle(a)
-    assert a.run_tests()[:3] == ([], [], [])
+    assert a.run_tests()[:3] == ({}, [], [])
 
 
 def test_a_cordon_spreads_the_vips_over_the_other_nodes_and_an_uncordon_ends_that(a: NodeA) -> None:
@@ -135,7 +140,7 @@ def test_services_that_share_an_address_get_one_target(a: NodeA) -> None:
     a.put_service("mail", ready="a")
     a.put_service(ready="c")
     a.cordon()
-    assert a.run_tests().passed == [Handover(("default/mail", WEB), (VIP,), "c")]
+    assert list(a.run_tests().passed) == [Handover(("default/mail", WEB), (VIP,), "c")]
 
 
 def test_a_node_that_keeps_the_connections_is_preferred(a: NodeA) -> None:
@@ -159,13 +164,13 @@ def test_a_node_that_fails_its_test_is_passed_over_reported_and_tried_again(a: N
     assert (targets(review.passed), review.failed, review.successors) == ("c", [], {VIP: "c"})
     # `FAILURES_TO_REPORT` is 6 failures in a row.  They take about 3 s, so as many seconds are enough.
     assert a.run_tests(failing="b", seconds=FAILURES_TO_REPORT).failed == [TO_B]
-    assert a.run_tests(seconds=RETEST_INTERVAL)[:3] == ([TO_B], [], [])
+    assert a.run_tests(seconds=RETEST_INTERVAL)[:3] == ({TO_B: MoveReason.CORDON}, [], [])
 
 
 def test_a_passed_test_does_not_count_for_ever(a: NodeA) -> None:
     a.put_service(ready="b")
     a.run_tests()
-    assert a.run_tests(failing="b", seconds=RETEST_INTERVAL).passed == []
+    assert a.run_tests(failing="b", seconds=RETEST_INTERVAL).passed == {}
 
 
 def test_a_change_of_the_ready_pods_repeats_only_the_tests_that_have_failed(a: NodeA) -> None:
@@ -176,13 +181,57 @@ def test_a_change_of_the_ready_pods_repeats_only_the_tests_that_have_failed(a: N
     assert targets(a.review().to_test) == "b"
     a.run_tests()
     a.put_service(ready="b")
-    assert (a.review().passed, a.review().to_test) == ([TO_B], [])
+    assert (a.review().passed, a.review().to_test) == ({TO_B: MoveReason.CORDON}, [])
 
 
 def test_even_a_pinned_vip_has_the_node_of_its_pods_as_its_successor(a: NodeA) -> None:
     a.put_service(ready="c", is_pinned_by_user=True)
     a.cordon()
     assert a.review().successors == {VIP: "c"}
+
+
+@pytest.mark.parametrize(
+    ("cordon", "avoided", "failing", "successor"),
+    [
+        ("ab", "", "", "c"),
+        ("a", "b", "c", "d"),
+        ("acd", "b", "", "c"),
+        ("ad", "b", "c", "d"),
+        ("a", "bcd", "", "b"),
+    ],
+)
+def test_a_vip_that_stays_with_its_pod_has_the_least_bad_successor(
+    a: NodeA, cordon, avoided, failing, successor
+) -> None:
+    entries = ",".join(f"{name}=2099-01-01T00:00:00Z/1" for name in avoided)
+    a.put_service(ready="a", annotations={NODE_ANNOTATION: "a", AVOIDED_NODES_ANNOTATION: entries})
+    a.cordon(cordon)
+    review = a.run_tests(failing)
+    assert (review.passed, review.successors) == ({}, {VIP: successor})
+
+
+def test_without_optional_moves_only_a_node_that_is_not_ready_names_successors(a: NodeA) -> None:
+    a.handovers = SafeHandovers("a", optional_moves=False)
+    a.put_service(ready="c")
+    a.cordon()
+    assert a.run_tests() == ({}, [], [], {})
+    a.change(nodes={**a.view.nodes, "a": replace(cordoned("a"), ready=False)})
+    assert a.run_tests() == ({}, [], [], {VIP: "c"})
+
+
+def test_without_evidence_only_an_urgent_move_happens_and_no_node_is_blamed(a: NodeA) -> None:
+    a.put_service(ready="b")
+    assert a.run_tests(seconds=100, others=Verdict.NO_EVIDENCE)[:3] == ({}, [], [])
+    a.cordon()
+    assert targets(a.review().passed) == "b"
+
+
+def test_a_pod_that_stops_does_not_clear_a_node_that_kept_failing(a: NodeA) -> None:
+    a.put_service(ready="a")
+    a.cordon()
+    a.run_tests(failing="b", seconds=FAILURES_TO_REPORT)
+    a.put_service(terminating="a")
+    assert targets(a.run_tests(others=Verdict.NO_EVIDENCE).passed) == "c"
 
 
 def test_the_report_that_a_vip_has_no_connections_is_renewed_ever_more_rarely() -> None:
@@ -194,41 +243,65 @@ def test_the_report_that_a_vip_has_no_connections_is_renewed_ever_more_rarely() 
     assert handovers.update_idle_times([], 3600.0) == {}
 
 
-def passes(a: NodeA, **outcome: int) -> bool:
-    """Return whether node b passes the test for `web`, if its first SYN has this outcome, and others none."""
-    test = choose_test(a.handovers.plan, [a.handovers.plan.services[WEB]], "b")
-    results = [replace_field(each, sent=3) for each in test.targets]
-    return test.has_passed([*(replace_field(each, **outcome) for each in results[:1]), *results[1:]])
+WORKS, PARTLY, REFUSES, SILENT = (1, 0), (2 / 3, 1 / 3), (0, 1), (0, 0)
+"""The shares of the SYNs that a port accepts and refuses."""
 
 
-def test_a_target_must_accept_a_connection_unless_no_pod_is_ready(a: NodeA) -> None:
-    a.put_service(ready="b", tcp_ports=(80, 443))
-    assert [passes(a, accepted=1), passes(a, refused=3), passes(a)] == [True, False, False]
-    a.put_service(terminating="a")
-    # Without a ready pod, a refusal is enough.  A test that could send nothing shows no fault.
-    assert [passes(a, refused=3), passes(a), passes(a, sent=0)] == [True, False, True]
+async def judge(a: NodeA, through_b: dict, through_a: dict) -> Verdict:
+    """Return the verdict on node b for the Services with `VIP`.  Ports that are not listed work."""
 
+    def count(outcomes: dict, tested, syns: int) -> list:
+        shares = ((each, *outcomes.get(each.port, WORKS)) for each in tested)
+        return [
+            replace_field(each, sent=syns, accepted=round(accepted * syns), refused=round(refused * syns))
+            for each, accepted, refused in shares
+        ]
 
-@pytest.mark.parametrize("untestable", [{"tcp_ports": ()}, {"has_source_ranges": True}], ids=str)
-def test_another_service_tests_the_target_of_one_to_which_no_node_can_connect(a: NodeA, untestable) -> None:
-    a.put_service(ready="b", **untestable)
-    assert passes(a)  # there is nothing to test with
-    a.put_service("other", "10.20.30.2", ready="c")
-    assert [passes(a), passes(a, refused=3)] == [False, True]  # any reply for `other` is enough
+    context = MagicMock(
+        send_test_syns=AsyncMock(side_effect=lambda tested, _, syns: count(through_b, tested, syns)),
+        connect_half_open=AsyncMock(side_effect=lambda _, tested, __, syns: count(through_a, tested, syns)),
+    )
+    services = [each for each in a.handovers.plan.services.values() if VIP in each.addresses]
+    return await node_tests.judge_target(context, a.handovers.plan, services, "b")
 
 
 @pytest.mark.parametrize(
-    ("local", "own_outcome", "may_move"),
-    [(False, ConnectionRefusedError(), True), (False, None, False), (True, ConnectionRefusedError(), False)],
-    ids=["closed port", "works here", "another pod"],
+    ("through_b", "through_a", "verdict"),
+    [
+        pytest.param({}, {}, Verdict.PASSED, id="healthy"),
+        pytest.param({80: PARTLY}, {}, Verdict.FAILED, id="b misses a pod"),
+        pytest.param({25: SILENT}, {}, Verdict.FAILED, id="b fails the other Service"),
+        pytest.param({80: PARTLY}, {80: PARTLY}, Verdict.PASSED, id="a broken pod"),
+        pytest.param({80: SILENT}, {80: PARTLY}, Verdict.FAILED, id="a broken pod and a broken node"),
+        pytest.param({25: REFUSES}, {25: REFUSES}, Verdict.PASSED, id="a closed port"),
+        pytest.param(
+            {25: REFUSES, 80: REFUSES}, {25: REFUSES, 80: REFUSES}, Verdict.NO_EVIDENCE, id="all closed"
+        ),
+        pytest.param(
+            {25: SILENT, 80: SILENT}, {25: REFUSES, 80: REFUSES}, Verdict.FAILED, id="b is filtered"
+        ),
+    ],
 )
-async def test_a_target_is_not_blamed_for_a_port_that_is_closed_through_this_node_too(
-    a: NodeA, monkeypatch: pytest.MonkeyPatch, local: bool, own_outcome, may_move: bool
+async def test_a_target_must_do_as_well_as_this_node_on_each_port(
+    a: NodeA, through_b, through_a, verdict
 ) -> None:
-    """Node b refuses the SYNs.  `own_outcome` is the error of a connection through node a, if any."""
-    a.put_service(ready="b", local=local)  # with Local, node a's error is not about the pod of node b
-    test = choose_test(a.handovers.plan, [a.handovers.plan.services[WEB]], "b")
-    refusals = [replace_field(each, sent=3, refused=3) for each in test.targets]
-    context = MagicMock(send_test_syns=AsyncMock(return_value=refusals))
-    monkeypatch.setattr(node_tests, "find_connect_error", AsyncMock(return_value=own_outcome))
-    assert await node_tests.passes_or_refuses_like_this_node(context, test) is may_move
+    a.put_service(ready="abb")
+    a.put_service("mail", ready="b", tcp_ports=(25,))
+    assert await judge(a, through_b, through_a) is verdict
+
+
+@pytest.mark.parametrize("untestable", [{"tcp_ports": ()}, {"has_source_ranges": True}], ids=str)
+async def test_another_service_tests_the_target_of_one_that_takes_no_syn(a: NodeA, untestable) -> None:
+    a.put_service(ready="b", **untestable)
+    assert await judge(a, {}, {}) is Verdict.NO_EVIDENCE
+    a.put_service("other", "10.20.30.2", ready="c")
+    assert [await judge(a, {80: each}, {}) for each in (WORKS, SILENT)] == [Verdict.PASSED, Verdict.FAILED]
+
+
+async def test_another_service_can_only_speak_against_the_target_of_one_whose_pods_are_silent(
+    a: NodeA,
+) -> None:
+    a.put_service(ready="b")
+    a.put_service("other", "10.20.30.2", ready="c", tcp_ports=(25,))
+    assert await judge(a, {80: SILENT}, {80: SILENT}) is Verdict.NO_EVIDENCE
+    assert await judge(a, {80: SILENT, 25: SILENT}, {80: SILENT}) is Verdict.FAILED

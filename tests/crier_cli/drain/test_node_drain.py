@@ -1,0 +1,35 @@
+"""Tests which node `crier drain iris1` gives the VIP of `web`.  Without a fault, that is iris2."""
+
+from __future__ import annotations
+
+import pytest
+
+from crier.kube.model.annotations import NODE_ANNOTATION
+from crier.kube.model.node import Node
+from crier.kube.resources import NODES
+from crier_cli.drain.node_drain import NodeDrain
+from tests.crier_cli.builders import cluster
+from tests.crier_cli.test_rebalance import open_command
+
+
+@pytest.mark.parametrize(
+    ("accepted", "fails_clients", "owner", "why"),
+    [
+        pytest.param({}, [], "iris2", "", id="no fault"),
+        pytest.param({"iris2": 2}, [], "iris3", "", id="iris2 reaches only some pods"),
+        pytest.param({}, ["iris2"], "iris3", "", id="iris2 fails the clients"),
+        pytest.param({"iris2": 0, "iris3": 0}, [], "iris1", "through iris3 fail", id="both fail the test"),
+        pytest.param({}, ["iris2", "iris3"], "iris1", "no replies from iris3", id="both fail the clients"),
+        pytest.param({"iris1": 0, "iris2": 0}, [], "iris2", "", id="the pod is broken"),
+    ],
+)
+async def test_a_drain_leaves_no_service_worse(accepted, fails_clients, owner, why) -> None:
+    accepted = {"iris1": 3, "iris2": 3, "iris3": 3} | accepted
+    async with open_command(accepted, undoes=fails_clients) as (command, speakers):
+        await command.api.create(NODES, {"apiVersion": "v1", "kind": "Node", "metadata": {"name": "iris1"}})
+        result = await NodeDrain(command, cluster(placed={"web": "iris1"}), "iris1").run()
+        assert (await speakers.read_annotations()).get(NODE_ANNOTATION, "iris1") == owner
+        is_drained = bool(Node.decode(await command.api.get(NODES, "iris1")).drained)
+    assert result.complete == is_drained == (owner != "iris1")
+    assert [each.after for each in result.moved] == [owner] * is_drained
+    assert why in "".join(each.why for each in result.stuck)
