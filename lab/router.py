@@ -8,6 +8,7 @@ pods on the nodes, open.  Its files are in the directory of the lab's run.
 from __future__ import annotations
 
 import json
+import os
 import re
 import shutil
 import signal
@@ -28,7 +29,8 @@ from lab.lan import Host, Lan
 
 TIMEOUT: Final = 15.0
 """Seconds within which a daemon must start, stop or respond."""
-DAEMONS: Final = Path("/usr/lib/frr")
+DAEMONS: Final = Path(os.environ.get("FRR_DIR", "/usr/lib/frr"))
+"""FRR_DIR has the programs of another version of FRR, vtysh included."""
 USER: Final = "frr"
 REALTIME_PREFIX: Final = ("chrt", "--fifo", str(PRIORITY))
 """Command prefix that gives the router real-time priority.
@@ -212,7 +214,7 @@ class Frr(Router):
         (home / f"{daemon}.vty").unlink(missing_ok=True)
         command = [str(DAEMONS / daemon), "--vty_socket", str(home), "-z", str(home / "zserv.api")]
         command += ["-i", str(home / f"{daemon}.pid"), "-f", str(config)]
-        if daemon == "bfdd":
+        if daemon == "bfdd" and "--bfdctl" in netns.run(command[0], "--help"):  # FRR 10 has no such socket
             command += ["--bfdctl", str(home / "bfdd.sock")]
         name = f"{daemon}-{self.host.name}"
         self._daemons[daemon] = self._processes.start(
@@ -287,7 +289,8 @@ class Frr(Router):
         return {name for name, one in output.items() if dict(one).get("bgpState") == "Established"}
 
     def _vtysh(self, *words: str) -> str:
-        command = ["vtysh", "--vty_socket", str(self._home), "--config_dir", str(self._home), *words]
+        program = shutil.which("vtysh", path=DAEMONS) or "vtysh"
+        command = [program, "--vty_socket", str(self._home), "--config_dir", str(self._home), *words]
         return netns.run(*command)
 
 
