@@ -28,6 +28,7 @@ from crier.kube.model.wire import SpecObject
 from crier.ops.settings.duration import parse_duration
 
 PeerAsn: TypeAlias = int | Literal["internal", "external"]
+RouterKey: TypeAlias = tuple[Address | str, str]
 
 MAX_ASN: Final = 0xFFFFFFFF
 DEFAULT_HOLD_TIME: Final = 90
@@ -144,6 +145,11 @@ class BgpPeer:
     def is_internal(self) -> bool:
         """True if the router has the speakers' AS number (iBGP)."""
         return self.peer_asn in ("internal", self.asn)
+
+    @property
+    def router(self) -> RouterKey:
+        """A key that is equal for BGPPeers with the same router.  An unnumbered peer has only its name."""
+        return self.address or self.name, self.vrf
 
     @property
     def versions(self) -> frozenset[int]:

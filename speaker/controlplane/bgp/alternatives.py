@@ -20,6 +20,7 @@ import trio
 
 from crier.election.candidates import ServiceOptions
 from crier.kube.model.addresses import Address
+from crier.kube.model.bgppeer import RouterKey
 from crier.kube.model.node import Node
 from crier.kube.model.pool import Pool
 from crier.kube.model.service import Service
@@ -76,14 +77,19 @@ class Alternatives:
         pool: Pool,
         only_on: AbstractSet[str] | None,
         ready_nodes: AbstractSet[str],
+        *,
+        router: RouterKey,
     ) -> bool:
-        """Return whether routers can send all packets of a Service to other nodes, without a reset.
+        """Return whether a router can send all packets of a Service to other nodes, without a reset.
 
+        A working node must announce it to this very router, or a dead node's stale route could win there.
         `only_on`: the nodes with endpoints if externalTrafficPolicy is Local, otherwise None.
         `ready_nodes`: those whose endpoints are ready, and so accept new connections.
         """
         return all(
-            self.staying.any_announces(service, [address], pool, None if only_on is None else ready_nodes)
+            self.staying.any_announces(
+                service, [address], pool, None if only_on is None else ready_nodes, router
+            )
             and not self.resetting.any_announces(service, [address], pool, only_on)
             for address in addresses
         )

@@ -24,7 +24,7 @@ from crier.election.moves import find_cordoned_nodes, find_ready_nodes, should_r
 from crier.election.reasons import find_pool_or_obstacle
 from crier.kube.model.addresses import Address
 from crier.kube.model.bgpadvertisement import MAX_PREPEND
-from crier.kube.model.bgppeer import BgpPeer
+from crier.kube.model.bgppeer import BgpPeer, RouterKey
 from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.node import Node
 from crier.kube.model.pool import Pool
@@ -78,7 +78,7 @@ class RoutePlanner:
         self._services: dict[str, _PlannedService] = {}
         self._services_of_prefix: dict[Prefix, tuple[str, ...]] = {}
         """The Services that share each prefix, sorted."""
-        self._depreferenced = _DepreferencedServices(self._options)
+        self._depreferenced = _DepreferencedServices(builder.peers, self._options)
         self._tables = {peer.name: RouteTable() for peer in builder.peers}
         self._last = Routes()
 
@@ -215,7 +215,7 @@ class RoutePlanner:
                 if merged is not None and fits_into_message(merged):
                     path = merged  # otherwise the shared route would have too many communities
             # A shared prefix stays as it is while one of its Services needs this node.
-            if path is not None and self._depreferenced.keys.issuperset(keys):
+            if path is not None and self._depreferenced.keys[peer.router].issuperset(keys):
                 path = self._depreferenced.make_path(path, internal=peer.is_internal)
             if table.get(prefix) != path:
                 changes[prefix] = path
@@ -225,12 +225,12 @@ class RoutePlanner:
 class _DepreferencedServices:
     """Tracks the Services for which the routers should prefer other nodes."""
 
-    def __init__(self, options: ServiceOptions) -> None:
+    def __init__(self, peers: Iterable[BgpPeer], options: ServiceOptions) -> None:
         self._options = options
         self._wanted: set[str] = set()
         """The announced Services whose new connections should avoid this node."""
-        self.keys: set[str] = set()
-        """Those of them that other nodes can take over.  Only their routes are depreferenced."""
+        self.keys: dict[RouterKey, set[str]] = {peer.router: set() for peer in peers}
+        """For each router, those that other nodes can take over there.  Only these are depreferenced."""
         self._cordoned: frozenset[str] = frozenset()
         """All cordoned nodes if this node is one of them; otherwise they do not matter."""
         self._alternatives = Alternatives()
@@ -262,20 +262,28 @@ class _DepreferencedServices:
         if self._wanted and (alternatives := find_alternatives()) != self._alternatives:
             self._alternatives = alternatives
             to_review |= self._wanted
-        before = self.keys & to_review
-        after = {key for key in to_review & self._wanted if self._can_others_take_over(services[key], view)}
-        self.keys -= before
-        self.keys |= after
-        return before ^ after
+        toggled: set[str] = set()
+        for router, keys in self.keys.items():
+            before = keys & to_review
+            after = {
+                key
+                for key in to_review & self._wanted
+                if self._can_others_take_over(services[key], view, router)
+            }
+            keys.symmetric_difference_update(before ^ after)
+            toggled |= before ^ after
+        return toggled
 
-    def _can_others_take_over(self, planned: _PlannedService, view: ClusterView) -> bool:
+    def _can_others_take_over(self, planned: _PlannedService, view: ClusterView, router: RouterKey) -> bool:
         service, slices = planned.service, planned.slices
         if (located := _find_addresses_and_pool(service, view, self._options)) is None:
             return False
         ips, pool = located
         # `only_on`: with the policy Local, the nodes with a serving pod, ready or not.  Otherwise None.
         only_on = find_nodes_allowed_by_endpoints(service, slices)
-        return self._alternatives.can_take_over(service, ips, pool, only_on, find_ready_nodes(slices))
+        return self._alternatives.can_take_over(
+            service, ips, pool, only_on, find_ready_nodes(slices), router=router
+        )
 
     def make_path(self, path: Path, *, internal: bool) -> Path:
         """Return the path with which routers prefer other nodes.  Equal paths share one object."""

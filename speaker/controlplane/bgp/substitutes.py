@@ -15,7 +15,7 @@ from crier.election.candidates import ServiceOptions
 from crier.kube.model.addresses import Address
 from crier.kube.model.bfdprofile import read_bfd_profiles
 from crier.kube.model.bgpadvertisement import BgpAdvertisement, read_bgp_advertisements
-from crier.kube.model.bgppeer import BgpPeer, read_bgp_peers
+from crier.kube.model.bgppeer import BgpPeer, RouterKey, read_bgp_peers
 from crier.kube.model.community import read_communities
 from crier.kube.model.node import Node
 from crier.kube.model.pool import Pool
@@ -30,8 +30,10 @@ class Substitutes:
     nodes: tuple[Node, ...] = ()
     peers: tuple[BgpPeer, ...] = ()
     advertisements: tuple[BgpAdvertisement, ...] = ()
-    _announcing: dict[tuple[str, int], frozenset[str]] = field(default_factory=dict, compare=False)
-    """The nodes that use a BGPAdvertisement, by its name and the IP version."""
+    _announcing: dict[tuple[str, int, RouterKey | None], frozenset[str]] = field(
+        default_factory=dict, compare=False
+    )
+    """The nodes that use a BGPAdvertisement, by its name, the IP version and the router."""
 
     @classmethod
     def read(cls, nodes: Iterable[Node], objects: BgpObjects, options: ServiceOptions) -> Substitutes:
@@ -51,9 +53,14 @@ class Substitutes:
         )
 
     def any_announces(
-        self, service: Service, addresses: Iterable[Address], pool: Pool, only_on: AbstractSet[str] | None
+        self,
+        service: Service,
+        addresses: Iterable[Address],
+        pool: Pool,
+        only_on: AbstractSet[str] | None,
+        router: RouterKey | None = None,
     ) -> bool:
-        """Return whether each address of a Service is announced by some substitute.
+        """Return whether each address of a Service is announced by some substitute, to `router` or to any.
 
         `only_on`: the nodes with endpoints if externalTrafficPolicy is Local, otherwise None.
         """
@@ -61,23 +68,30 @@ class Substitutes:
             ad for ad in self.advertisements if ad.selects_pool(pool) and ad.selects_service(service.labels)
         ]
         for address in addresses:
-            groups = (self._find_announcing(ad, address.version) for ad in ads)
+            groups = (self._find_announcing(ad, address.version, router) for ad in ads)
             if not any(nodes if only_on is None else nodes & only_on for nodes in groups):
                 return False
         return True
 
-    def _find_announcing(self, ad: BgpAdvertisement, version: int) -> frozenset[str]:
+    def _find_announcing(
+        self, ad: BgpAdvertisement, version: int, router: RouterKey | None
+    ) -> frozenset[str]:
         """Return the substitutes that the advertisement selects, and that have a peer for it and this IP
         version.
         """
-        if (ad.name, version) not in self._announcing:
-            peers = [peer for peer in self.peers if ad.selects_peer(peer.name) and version in peer.versions]
-            self._announcing[ad.name, version] = frozenset(
+        key = ad.name, version, router
+        if key not in self._announcing:
+            peers = [
+                peer
+                for peer in self.peers
+                if ad.selects_peer(peer.name) and version in peer.versions and router in (None, peer.router)
+            ]
+            self._announcing[key] = frozenset(
                 node.name
                 for node in self.nodes
                 if ad.selects_node(node.labels) and any(peer.selects_node(node.labels) for peer in peers)
             )
-        return self._announcing[ad.name, version]
+        return self._announcing[key]
 
 
 NO_SUBSTITUTES: Final = Substitutes()

@@ -47,9 +47,9 @@ def make_view(pods=(A, B), *, local=False, cordon="a"):  # `local`: externalTraf
 class Speaker:
     """Plans the routes of node a."""
 
-    def __init__(self, its_peer=None, its_ad=None, more_ads=()):
-        its_peer, ads = its_peer or peer(), (its_ad or ad(), *more_ads)
-        self._objects, self._configured = BgpObjects((its_peer,), ads), bgp(its_peer, *ads)
+    def __init__(self, its_peer=None, its_ad=None, more_ads=(), more_peers=()):
+        peers, ads = (its_peer or peer(), *more_peers), (its_ad or ad(), *more_ads)
+        self._objects, self._configured = BgpObjects(peers, ads), bgp(*peers, *ads)
         self._planner = RoutePlanner("a", ServiceOptions())
         self.reads = 0  # how often a plan has read the other nodes; only depreferencing needs them
 
@@ -90,6 +90,22 @@ def test_a_route_is_depreferenced_only_if_others_take_over_without_a_reset(view,
 
 def test_a_node_that_alone_may_announce_keeps_its_normal_route():
     assert Speaker(its_ad=ad(nodeSelectors=on_node("a"))).path(make_view()) == NORMAL
+
+
+def test_only_a_router_with_another_working_node_is_asked_to_prefer_others():
+    speaker = Speaker(peer(nodeSelectors=on_node("a", "b")), more_peers=[peer("all")])
+    view = make_view([A, B, endpoint("c")])
+    assert speaker.path(view) == DEPREFERENCED
+    tables = speaker.plan(view, working="c").by_peer  # the stale route of b would win at `tor`
+    assert (*tables["tor"].values(), *tables["all"].values()) == (NORMAL, DEPREFERENCED)
+
+
+def test_peers_with_the_same_address_are_one_router():
+    of_a, of_b = (
+        peer(name, peerAddress="192.0.2.1", nodeSelectors=on_node(on))
+        for name, on in (("tor", "a"), ("x", "b"))
+    )
+    assert Speaker(of_a, more_peers=[of_b]).path(make_view()) == DEPREFERENCED
 
 
 def test_the_as_path_stays_valid():
