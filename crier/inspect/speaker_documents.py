@@ -193,6 +193,8 @@ class SpeakerBgpSession(msgspec.Struct, frozen=True):
     """
     failover_problem: str = ""
     """Why failover by gossip is not in effect, although the BGPPeer turns it on."""
+    held_down: bool = False
+    """True if the node keeps failing, so that its routes have a worse MED than the others' for a while."""
 
 
 class DataPlaneStatus(msgspec.Struct, frozen=True):

@@ -47,6 +47,18 @@ def sessions(survey: Survey) -> Iterator[Finding]:
     if count and not faults:
         yield Finding("ok", f"{count} sessions are up, and all routes were sent")
     yield from faults
+    yield from _find_held_down(survey)
+
+
+def _find_held_down(survey: Survey) -> Iterator[Finding]:
+    """Yield the nodes that failover by gossip keeps at a worse MED."""
+    text = (
+        "keeps failing, so it stays outbid: routers prefer the other nodes until it has worked for a minute, "
+        "and twice as long after each relapse, up to an hour"
+    )
+    remedy = Remedy("check its link, power and load (docs/failover.md#a-node-that-keeps-failing)")
+    nodes = sorted({node for node, session, _ in _find_sessions(survey) if session.held_down})
+    return merge_findings("Node", ((node, Finding("warning", text, remedy, grade="seen")) for node in nodes))
 
 
 def _find_failed(survey: Survey) -> Iterator[Finding]:

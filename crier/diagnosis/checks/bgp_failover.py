@@ -11,7 +11,9 @@ proves it.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping
+from typing import Final
 
 from crier.diagnosis.bgp_routes import ESTABLISHED
 from crier.diagnosis.finding import Finding, merge_findings
@@ -19,33 +21,80 @@ from crier.diagnosis.step_names import StepName
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import SpeakerBgpSession
 from crier.kube.model.annotations import GOSSIP_FAILOVER_ANNOTATION
-from crier.kube.model.bgppeer import BgpPeer, read_bgp_peers
+from crier.kube.model.bgppeer import BgpPeer, PeerAsn, read_bgp_peers
 from crier.ops.remedies import Remedy, kubectl
+from crier.ops.text import short_list
+
+OUTAGE: Final = "a dead node would get its share of the traffic"
 
 
 def describe_bgp_failover(
     cluster: ClusterState, peers_of_node: Mapping[str, Collection[str]] | None = None
 ) -> Iterator[Finding]:
-    """Yield a finding for each group of BGPPeers with the same outage.  The worst session counts for each.
+    """Yield a finding for each group of BGPPeers with the same outage, and the risks of failover by gossip.
 
-    `peers_of_node`: the sessions that carry one Service; None for all sessions.
+    The worst session counts for each BGPPeer.  `peers_of_node`: the sessions that carry one Service; None for
+    all sessions.
     """
-    sessions = list(_list_established(cluster, peers_of_node))
+    peers = _Peers(cluster)
+    sessions = [pair for pair in _list_established(cluster, peers_of_node) if pair[1].peer in peers.by_name]
     if len({node for node, _ in sessions}) < 2:
         return  # no other node could take the traffic
-    annotated = {peer.name for peer in cluster.peers if peer.gossip_failover}
-    peers = {peer.name: peer for peer in read_bgp_peers(cluster.peers, profiles={}, secrets=None).valid}
+    # A router compares the MED only between routes from the same AS (RFC 4271 §9.1.2.2).
+    comparable_nodes = defaultdict(set)
+    for node, session in sessions:
+        peer = peers.by_name[session.peer]
+        comparable_nodes[peer.router, peer.asn].add(node)
     findings: dict[str, Finding] = {}
     # A peer's first hint stays, and a later `ok` replaces an earlier one.  Sessions with failover by gossip
     # come first, so that the longer time of a session with only BFD is the one that remains.
     for _, session in sorted(sessions, key=lambda pair: not pair[1].med):
-        has_hint = session.peer in findings and findings[session.peer].severity != "ok"
-        if session.peer in peers and not has_hint:
-            peer = peers[session.peer]
-            findings[peer.name] = _describe(
-                session, peer, cluster.namespace, is_annotated=peer.name in annotated
-            )
+        peer = peers.by_name[session.peer]
+        if peer.name not in findings or findings[peer.name].severity == "ok":
+            can_be_outbid = len(comparable_nodes[peer.router, peer.asn]) > 1
+            findings[peer.name] = _describe(session, peers, can_be_outbid=can_be_outbid)
     yield from merge_findings("BGPPeer", sorted(findings.items()))
+    yield from merge_findings("BGPPeer", _find_mixes(peers, findings))
+    yield from _find_missing_persistence(
+        cluster, {node for node, each in sessions if each.peer in peers.annotated}
+    )
+
+
+class _Peers:
+    """The valid BGPPeers, grouped by AS."""
+
+    def __init__(self, cluster: ClusterState) -> None:
+        self._namespace = cluster.namespace
+        self.annotated = {peer.name for peer in cluster.peers if peer.gossip_failover}
+        self.by_name = {
+            peer.name: peer for peer in read_bgp_peers(cluster.peers, profiles={}, secrets=None).valid
+        }
+        self._unannotated: dict[PeerAsn, list[str]] = defaultdict(list)
+        for name in sorted(self.by_name.keys() - self.annotated):
+            self._unannotated[_find_router_asn(self.by_name[name])].append(name)
+
+    def list_unannotated_of_same_as(self, name: str) -> list[str]:
+        """Return the BGPPeers without the annotation whose routers may be in the same AS as this one's."""
+        peer = self.by_name[name]
+        own = _find_router_asn(peer)
+        return sorted(
+            other
+            for asn, others in self._unannotated.items()
+            # With `dynamicASN: external`, a router can be in any AS but that of the nodes.
+            if asn == own or ("external" in (asn, own) and peer.asn not in (asn, own))
+            for other in others
+        )
+
+    def advise_annotating(self, name: str, words: str) -> Remedy:
+        """Return the command that annotates all BGPPeers of an AS, because the MED crosses iBGP."""
+        names, annotation = self.list_unannotated_of_same_as(name), f"{GOSSIP_FAILOVER_ANNOTATION}=true"
+        return Remedy(
+            words, kubectl(self._namespace, "annotate", "--overwrite", "bgppeer", *names, annotation)
+        )
+
+
+def _find_router_asn(peer: BgpPeer) -> PeerAsn:
+    return peer.asn if peer.is_internal else peer.peer_asn
 
 
 def _list_established(
@@ -58,28 +107,57 @@ def _list_established(
                 yield node, session
 
 
-def _describe(session: SpeakerBgpSession, peer: BgpPeer, namespace: str, *, is_annotated: bool) -> Finding:
-    outage = "a dead node would get its share of the traffic"
+def _describe(session: SpeakerBgpSession, peers: _Peers, *, can_be_outbid: bool) -> Finding:
+    peer = peers.by_name[session.peer]
     # Only with failover by gossip do the routes have a MED.
-    if session.med and not session.failover_problem:
-        text = f"{outage} for less than a second (failover by gossip), if the router compares the MED"
+    if can_be_outbid and session.med and not session.failover_problem:
+        text = f"{OUTAGE} for less than a second (failover by gossip), if the router compares the MED"
         return Finding("ok", text, check=StepName.BGP_FAILOVER)
     if session.bfd == "Up" and session.bfd_time:
-        return Finding("ok", f"{outage} for {session.bfd_time:g} s (BFD)", check=StepName.BGP_FAILOVER)
+        return Finding("ok", f"{OUTAGE} for {session.bfd_time:g} s (BFD)", check=StepName.BGP_FAILOVER)
     if session.bfd == "Up":
-        return Finding("ok", f"{outage} until BFD notices it", check=StepName.BGP_FAILOVER)
-    text = f"{outage} for up to {peer.hold_time} s, the hold time" if peer.hold_time else f"{outage} for ever"
-    if not is_annotated:
-        command = kubectl(
-            namespace, "annotate", "--overwrite", "bgppeer", peer.name, f"{GOSSIP_FAILOVER_ANNOTATION}=true"
+        return Finding("ok", f"{OUTAGE} until BFD notices it", check=StepName.BGP_FAILOVER)
+    text = f"{OUTAGE} for up to {peer.hold_time} s, the hold time" if peer.hold_time else f"{OUTAGE} for ever"
+    if not can_be_outbid:
+        evidence = (
+            "failover by gossip cannot help: no other node has a session with this router from the same AS"
         )
-        remedy = Remedy(
-            "use BFD, or turn on failover by gossip (docs/failover.md#bgp-without-bfd has its limits)",
-            command,
+        return Finding(
+            "hint", text, Remedy("use BFD"), grade="follows", evidence=evidence, check=StepName.BGP_FAILOVER
         )
+    if peer.name not in peers.annotated:
+        words = "use BFD, or turn on failover by gossip (docs/failover.md#bgp-without-bfd has its limits)"
+        remedy = peers.advise_annotating(peer.name, words)
         text += f", without BFD or {GOSSIP_FAILOVER_ANNOTATION}"  # `crier why` prints no remedy for a hint
         return Finding("hint", text, remedy, grade="follows", check=StepName.BGP_FAILOVER)
     why = session.failover_problem or "a speaker is too old for it"
     remedy = Remedy("docs/failover.md#bgp-without-bfd says when it starts; otherwise use BFD")
     evidence = f"failover by gossip is not in effect: {why}"
     return Finding("hint", text, remedy, grade="seen", evidence=evidence, check=StepName.BGP_FAILOVER)
+
+
+def _find_mixes(peers: _Peers, in_use: Collection[str]) -> Iterator[tuple[str, Finding]]:
+    """Yield each annotated BGPPeer whose AS also gets routes without a MED."""
+    for name in sorted(peers.annotated.intersection(in_use)):
+        if others := [each for each in peers.list_unannotated_of_same_as(name) if each in in_use]:
+            text = (
+                f"{GOSSIP_FAILOVER_ANNOTATION} is missing on {short_list(others)}; routers of one AS that "
+                "exchange routes by iBGP then prefer one BGPPeer's routes, and lose ECMP and fast failover"
+            )
+            remedy = peers.advise_annotating(name, "annotate all BGPPeers of an AS, or none")
+            yield name, Finding("hint", text, remedy, grade="follows", check=StepName.BGP_FAILOVER)
+
+
+def _find_missing_persistence(cluster: ClusterState, nodes: Collection[str]) -> Iterator[Finding]:
+    """Report those of the nodes with failover by gossip that would reset connections when the MED changes."""
+    text = (
+        "failover by gossip runs without connection persistence, so a hiccup of any node can reset the "
+        "connections of healthy ones"
+    )
+    remedy = Remedy("turn on connection persistence (docs/connections.md), or use BFD instead")
+    hint = Finding("hint", text, remedy, grade="follows", check=StepName.BGP_FAILOVER)
+    reports = cluster.speaker_reports
+    states = ((node, reports[node].keeping) for node in sorted(nodes))
+    return merge_findings(
+        "Node", ((node, hint) for node, state in states if not state.enabled or state.problem)
+    )

@@ -13,24 +13,52 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
+from msgspec import structs
 
 from crier.diagnosis.checks.bgp_failover import describe_bgp_failover
 from crier.diagnosis.diagnose import diagnose
+from crier.diagnosis.finding import Finding
 from crier.inspect.cluster import ClusterState
-from crier.inspect.speaker_documents import SpeakerBgpSession
+from crier.inspect.speaker_documents import KeepingStatus, SpeakerBgpSession
 from crier.kube.model.annotations import GOSSIP_FAILOVER_ANNOTATION
 from crier.kube.model.bgppeer import BgpPeerObject
 from tests.crier.diagnosis.builders import with_sessions
 from tests.crier_cli.builders import cluster
 
+WORKING = KeepingStatus(enabled=True)
+
+
+def peer(name: str = "tor", annotation: str = "true", **spec: Any) -> BgpPeerObject:
+    meta = {"name": name, "namespace": "x", "annotations": {GOSSIP_FAILOVER_ANNOTATION: annotation}}
+    spec = {"myASN": 1, "peerASN": 2, "peerAddress": "192.0.2.1", **spec}
+    return BgpPeerObject.decode(json.dumps({"metadata": meta, "spec": spec}).encode())
+
+
+def with_persistence(state: ClusterState, keeping: KeepingStatus = WORKING) -> ClusterState:
+    speakers = (
+        replace(each, document=structs.replace(each.document, keeping=keeping)) for each in state.speakers
+    )
+    return replace(state, speakers=tuple(speakers))
+
+
+def describe_peers(*peers: BgpPeerObject) -> list[Finding]:
+    """Return the findings if each of the three nodes has a session with one of the BGPPeers."""
+    sessions = {
+        f"iris{number}": SpeakerBgpSession(
+            each.name, state="Established", med=5 if each.gossip_failover else 0
+        )
+        for number, each in enumerate(peers, 1)
+    }
+    return list(
+        describe_bgp_failover(replace(with_persistence(with_sessions(cluster(), **sessions)), peers=peers))
+    )
+
 
 def routed(annotation: str = "false", hold_time: str | None = None, **second: Any) -> ClusterState:
     """Return a cluster whose first session has failover by gossip.  `second` describes the others."""
-    meta = {"name": "tor", "namespace": "x", "annotations": {GOSSIP_FAILOVER_ANNOTATION: annotation}}
-    spec = {"myASN": 1, "peerASN": 2, "peerAddress": "192.0.2.1", "holdTime": hold_time}
-    peer = BgpPeerObject.decode(json.dumps({"metadata": meta, "spec": spec}).encode())
     first, other = (SpeakerBgpSession("tor", state="Established", **each) for each in ({"med": 5}, second))
-    return replace(with_sessions(cluster(), iris1=first, iris2=other, iris3=other), peers=(peer,))
+    state = with_persistence(with_sessions(cluster(), iris1=first, iris2=other, iris3=other))
+    return replace(state, peers=(peer(annotation=annotation, holdTime=hold_time),))
 
 
 @pytest.mark.parametrize(
@@ -54,9 +82,45 @@ def test_the_slowest_session_decides(state: ClusterState, severity: str, words: 
     assert not any(each.check == finding.check for each in diagnose(state)), "crier status shows these"
 
 
-def test_the_remedy_sets_the_annotation() -> None:
-    (finding,) = describe_bgp_failover(routed())
-    assert finding.remedy.command.endswith(f"bgppeer tor {GOSSIP_FAILOVER_ANNOTATION}=true")
+@pytest.mark.parametrize(
+    "different", [{"myASN": 3}, {"localASN": 3}, {"peerAddress": "192.0.2.2"}, {"vrf": "red"}]
+)
+def test_failover_by_gossip_needs_another_node_with_the_same_router_and_as(different: dict[str, Any]) -> None:
+    shared, alone = describe_peers(peer("a"), peer("b"), peer("c", **different))
+    assert (shared.severity, shared.about) == ("ok", "a, b")
+    assert (alone.severity, alone.about, alone.remedy.command) == ("hint", "c", "")
+
+
+@pytest.mark.parametrize(
+    ("third", "names"),
+    [
+        ({"peerAddress": "192.0.2.2"}, "a b c"),
+        ({"peerASN": 3}, "a b"),
+        ({"peerASN": None, "dynamicASN": "external"}, "a b c"),
+        ({"peerASN": None, "dynamicASN": "internal"}, "a b"),
+    ],
+)
+def test_the_remedy_annotates_all_peers_of_an_as(third: dict[str, Any], names: str) -> None:
+    finding, *_ = describe_peers(peer("a", "false"), peer("b", "false"), peer("c", "false", **third))
+    assert finding.remedy.command.endswith(f"bgppeer {names} {GOSSIP_FAILOVER_ANNOTATION}=true")
+
+
+@pytest.mark.parametrize(("asn", "warnings"), [(2, [("warn", "a, b")]), (3, [])])
+def test_a_mix_within_one_as_is_reported(asn: int, warnings: list[tuple[str, str]]) -> None:
+    findings = describe_peers(peer("a"), peer("b"), peer("c", "false", peerAddress="192.0.2.2", peerASN=asn))
+    assert [(each.state, each.about) for each in findings if "is missing on c" in each.text] == warnings
+
+
+@pytest.mark.parametrize("keeping", [KeepingStatus(), KeepingStatus(enabled=True, problem="no BPF")])
+def test_failover_by_gossip_without_persistence_is_reported(keeping: KeepingStatus) -> None:
+    _, finding = describe_bgp_failover(with_persistence(routed("true", med=5), keeping))
+    assert (finding.state, finding.about) == ("warn", "iris1, iris2, iris3")
+    assert len(list(describe_bgp_failover(with_persistence(routed(), keeping)))) == 1
+
+
+def test_status_names_the_nodes_that_stay_outbid() -> None:
+    (finding,) = (each for each in diagnose(routed("true", med=6, held_down=True)) if "outbid" in each.text)
+    assert (finding.severity, finding.about) == ("warning", "iris2, iris3")
 
 
 def test_a_service_on_one_node_has_no_failover() -> None:
