@@ -155,6 +155,18 @@ def is_ready(stage: Stage, routes: int, *, persistence: bool) -> bool:
     return True
 
 
+def forget_failures(stage: Stage, setups: Sequence[Setup]) -> None:
+    """Turn failover by gossip off and on, so that each node's next failure counts as its first."""
+    peers = [setup.name for setup in setups if not setup.name.endswith("-bfd")]
+    for peer in peers:
+        stage.set_gossip_failover(peer, None)
+    wait_until(
+        lambda: not any(stage.session(node, peer).get("med") for node in stage.lan.nodes for peer in peers)
+    )
+    for peer in peers:
+        stage.set_gossip_failover(peer)
+
+
 def run_crier(options: argparse.Namespace) -> list[Setup]:
     with run_directory.create() as run:
         flags = ("--log-level=info", f"--keep-connections={str(options.persistence).lower()}")
@@ -183,6 +195,7 @@ def run_crier(options: argparse.Namespace) -> list[Setup]:
                 for setup in setups:
                     if not setup.name.endswith("-bfd"):
                         stage.forget(setup.router, victim, bfd=None)
+                forget_failures(stage, setups)
                 stage.power_on(victim)
         return setups
 

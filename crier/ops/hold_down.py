@@ -32,6 +32,16 @@ class HoldDown:
         """The time of the first success since the last failure; infinity if there is none."""
         self._recovered_at = -math.inf
 
+    @property
+    def is_flapping(self) -> bool:
+        """True if the test is down, and one success is not enough."""
+        return self.is_down and self._hold > 0
+
+    @property
+    def ends_at(self) -> float:
+        """The time from which a further success ends the hold-down; infinity if no hold time runs."""
+        return self._succeeds_since + self._hold if self.is_down else math.inf
+
     def record_failure(self, now: float) -> None:
         if not self.is_down:
             has_failed_lately = now - self._recovered_at < MAX_HOLD
@@ -41,6 +51,6 @@ class HoldDown:
 
     def record_success(self, now: float) -> None:
         self._succeeds_since = min(self._succeeds_since, now)
-        if self.is_down and now >= self._succeeds_since + self._hold:
+        if now >= self.ends_at:
             self.is_down = False
             self._recovered_at = now

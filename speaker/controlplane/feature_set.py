@@ -50,7 +50,7 @@ class FeatureSet:
             cluster.pools.objects.values(),
             cluster.bgp_peers.objects.values(),
             cluster.own_lease,
-            has_published_med=context.dataplane.own_med_bid.peers != 0,
+            has_published_med=context.dataplane.own_med_bid.med != 0,
             has_node_entries=view is not None and pools_offer_node_addresses(view),
         )
         for entry in feature_list.FEATURES:

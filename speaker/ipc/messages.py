@@ -246,6 +246,11 @@ class Successors(_Message, frozen=True):
     nodes: dict[str, str]
 
 
+MAX_FLAPPING_NODES: Final = 4
+"""Largest number of nodes that a `MedBid` names.  Gossip metadata has only 512 bytes."""
+_Uint32 = Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]
+
+
 class MedBid(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The MED of a speaker's BGP routes.  When a node dies, the others lower theirs, so that its routes lose.
 
@@ -253,12 +258,18 @@ class MedBid(msgspec.Struct, frozen=True, gc=False, array_like=True):
     sends no MED.
     """
 
-    peers: Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)] = 0
+    peers: _Uint32 = 0
     """A hash of the names of the BGPPeers to which the speaker is ready to send a MED; 0 if it is not."""
-    med: Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)] = 0
+    med: _Uint32 = 0
     """The lowest MED that the speaker knows; 0 if it knows none."""
     is_sent: bool = False
     """True if its routes to these BGPPeers have this MED."""
+    sent_to: _Uint32 = 0
+    """A hash of the BGPPeers that get this MED, even if they are only some; 0 from an earlier release."""
+    is_held_down: bool = False
+    """True if `med` is one above the lowest, because the speaker's node keeps failing."""
+    flapping: Annotated[tuple[_Uint32, ...], msgspec.Meta(max_length=MAX_FLAPPING_NODES)] = ()
+    """A hash of the name of each node that keeps failing, and that should therefore stay outbid."""
 
 
 class PublishBid(_Message, frozen=True):

@@ -6,13 +6,13 @@ have sessions with these BGPPeers (`Participants`).  A bid is gossip metadata: a
 hash of the BGPPeers to which it is ready to send it (0: not ready).  `Publisher` delays this speaker's own
 bid in a large cluster.
 
-A route without MED beats all others, so a speaker sends none (`med` is None) while another speaker is not
-ready.  A new MED goes straight to the BGP backend, because planning the routes again would be slow.
+A new MED goes straight to the BGP backend, because planning the routes again would be slow.
 """
 
 from __future__ import annotations
 
 import math
+import time
 
 import trio
 from msgspec.structs import replace
@@ -29,8 +29,8 @@ from crier.ops.text import short_list
 from speaker.controlplane.feature import Context, Feature
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.controlplane.status import events
-from speaker.features.bgp_failover.bidder import FIRST_MED, Bidder
-from speaker.features.bgp_failover.participants import Participants
+from speaker.features.bgp_failover.bidder import HIGHEST_MED, Bidder, find_first_med
+from speaker.features.bgp_failover.participants import NO_PEERS, Participants, hash_names
 from speaker.features.bgp_failover.publisher import Publisher
 from speaker.ipc.messages import MedBid, PublishBid
 
@@ -59,8 +59,7 @@ class BgpFailover(Feature):
 
     async def _run_timer(self) -> None:
         while True:
-            stale_routes_expire_at = self._bidder.next_deadline() if self._bidder else math.inf
-            deadline = min(stale_routes_expire_at, self._publisher.due_at)
+            deadline = min(self._bidder.next_deadline if self._bidder else math.inf, self._publisher.due_at)
             await self._deadline_changed.wait(deadline)
             if trio.current_time() >= deadline:
                 self._update()
@@ -70,9 +69,7 @@ class BgpFailover(Feature):
         if not context.cluster.bgp_peers.synced:
             return
         objects = context.cluster.bgp_peers.objects.values()
-        peers = tuple(peer for peer in objects if peer.gossip_failover)
-        if peers != self._participants.peers:
-            self._participants = Participants(peers)
+        self._participants.set_peers(objects)
         has_gossip = context.dataplane.hello.membership
         self._unsupported = context.bgp.explain_no_med() if has_gossip else "gossip is disabled"
         self._has_plan = True
@@ -93,12 +90,14 @@ class BgpFailover(Feature):
         problem = self._unsupported
         if self._bidder is not None and self._bidder.blocking_nodes:
             problem = f"the routes of {short_list(self._bidder.blocking_nodes)} may have no MED"
-        sessions = (
-            replace(each, med=self._meds.get(each.peer, 0), failover_problem=problem)
-            if each.peer in self._participants.names
-            else each
-            for each in document.bgp
-        )
+        is_held_down = self._bidder is not None and self._bidder.bid.is_held_down
+        sessions = []
+        for session in document.bgp:
+            if med := self._meds.get(session.peer):
+                sessions.append(replace(session, med=med, held_down=is_held_down))
+            else:
+                is_annotated = session.peer in self._participants.names
+                sessions.append(replace(session, failover_problem=problem if is_annotated else ""))
         return replace(document, bgp=tuple(sessions))
 
     def _update(self) -> None:
@@ -106,24 +105,23 @@ class BgpFailover(Feature):
             return
         context, participants, now = self._context, self._participants, trio.current_time()
         dataplane, nodes = context.dataplane, context.cluster.nodes.objects
-        takes_part = not self._unsupported and participants.selects_node(nodes.get(self._me))
-        peers_hash = participants.peer_names_hash if takes_part else 0
+        peers = NO_PEERS if self._unsupported else participants.names
         if self._bidder is None:
             if not dataplane.knows_members:  # the MED depends on the bids of all other speakers
-                self._publish_first_bid(peers_hash, now)
+                self._publish_first_bid(hash_names(peers), now)
                 return
-            self._bidder = Bidder(dataplane.own_med_bid)  # the last bid survives a control plane's restart
+            # The last bid survives a control plane's restart.
+            self._bidder = Bidder(self._me, dataplane.own_med_bid, find_first_med(time.time()), now)
             context.replan()  # `may_announce_routes` is True now
         speakers = participants.list_speakers(
-            dataplane.member_statuses, context.cluster.speaker_nodes(), nodes
+            dataplane.member_statuses, context.cluster.speaker_nodes() | {self._me}, nodes
         )
-        speakers.pop(self._me, None)
-        self._bidder.update(peers_hash, speakers, participants.stale_route_time, now)
-        med = self._bidder.med
-        meds = {} if med is None else dict.fromkeys(participants.names, med)
-        if meds != self._meds:
-            self._meds = meds
-            context.bgp.set_meds(meds)
+        has_sessions = speakers.pop(self._me).has_sessions
+        self._bidder.update(peers, speakers, participants.stale_route_time, now, has_sessions=has_sessions)
+        if self._bidder.meds != self._meds:
+            self._meds = self._bidder.meds
+            context.bgp.set_meds(self._meds)
+            med = max(self._meds.values(), default=None)
             log.info("bgp_med_changed", med=med, waits_for=short_list(self._bidder.blocking_nodes) or None)
         if self._publisher.publish_if_due(self._bidder.bid, speakers, now):
             context.send(PublishBid(self._publisher.published))
@@ -134,7 +132,7 @@ class BgpFailover(Feature):
         dataplane = self._context.dataplane
         has_dataplane_reported = dataplane.members is not None  # before that, its last bid is unknown
         if has_dataplane_reported and self._publisher.published.peers != peers_hash:
-            first_bid = MedBid(peers_hash, dataplane.own_med_bid.med or FIRST_MED)
+            first_bid = MedBid(peers_hash, dataplane.own_med_bid.med or HIGHEST_MED)
             self._publisher.publish_if_due(first_bid, speakers={}, now=now)  # no speaker to wait for
             self._context.send(PublishBid(self._publisher.published))
 

@@ -2,11 +2,11 @@
 
 When a node dies, the other speakers lower their MED, so that routers stop using its routes.  All must send
 the same MED, or routers would not share the traffic among them.  A bid has the speaker's MED (`med`), and its
-readiness: to which BGPPeers it can send a MED (`peers`), and whether it does (`is_sent`).
+readiness: to which BGPPeers it can send a MED (`peers`), and to which it does (`sent_to`).
 
 Each change of the metadata is a message to every speaker.  All speakers change their bids at the same moment,
 so 1,000 of them would send a million messages.  From `LARGE` (50) speakers on, they therefore wait in the
-order of their names, and a speaker does not publish a MED that another one has published already.
+order of their names, and a speaker does not publish a MED or a flapping node that another one has published.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import math
 from collections.abc import Mapping
 from typing import Final, Literal
 
-from speaker.features.bgp_failover.bidder import Speaker, State
+from speaker.features.bgp_failover.participants import Speaker, State
 from speaker.ipc.connectivity import LARGE
 from speaker.ipc.messages import MedBid
 
@@ -50,12 +50,22 @@ class Publisher:
 
     def _find_turn(self, bid: MedBid, speakers: Mapping[str, Speaker], now: float) -> float:
         """Return the time at which to publish the bid; infinity if no other speaker needs it."""
-        running = {name: each.bid for name, each in speakers.items() if each.state is State.RUNNING}
+        old = self.published
+        if bid.is_held_down != old.is_held_down:  # concerns only this speaker
+            return now
+        running = {name: each for name, each in speakers.items() if each.state is State.RUNNING}
         rank = sum(name < self._me for name in running)
+        known = [old, *(each.bid for each in running.values() if each.bid and each.has_sessions)]
         delays: dict[Literal["readiness", "med"], float] = {}
-        if (bid.peers, bid.is_sent) != (self.published.peers, self.published.is_sent):
+        has_released_node = not set(old.flapping) <= set(bid.flapping)
+        if (bid.peers, bid.sent_to, bool(bid.med)) != (
+            old.peers,
+            old.sent_to,
+            bool(old.med),
+        ) or has_released_node:
             delays["readiness"] = TURN * rank
-        if bid.med not in (self.published.med, *(each.med for each in running.values() if each)):
+        has_new_flapping_node = set(bid.flapping).difference(*(each.flapping for each in known))
+        if has_new_flapping_node or all(each.med != bid.med for each in known):
             delays["med"] = ROUND * rank.bit_length()
         self._waiting_since = {part: self._waiting_since.get(part, now) for part in delays}
         return min((self._waiting_since[part] + delay for part, delay in delays.items()), default=math.inf)

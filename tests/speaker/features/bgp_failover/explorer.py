@@ -7,26 +7,30 @@ router keeps the routes of a speaker that no longer runs, until `expire`.
 
 from __future__ import annotations
 
+import copy
 import functools
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple
 
-from speaker.features.bgp_failover.bidder import FIRST_MED, Bidder, Speaker, State
+from speaker.features.bgp_failover.bidder import HIGHEST_MED, Bidder
+from speaker.features.bgp_failover.participants import PeerNames, Speaker, State
 from speaker.ipc.messages import MedBid
 
 STALE_TIME = 90.0
-PEERS = 7
-Frozen = tuple[tuple[str, Any], ...]
-"""The attributes of a `Bidder`, in a form that can be hashed."""
+PEERS = frozenset({"tor"})
 _describe = functools.cache(repr)
+
+
+_bidders: list[Bidder] = []
+_index_of_state: dict[object, int] = {}
 
 
 class Node(NamedTuple):
     state: State
     """The truth: RUNNING, AWAY or FAILED."""
-    bidder: Frozen | None
-    """None for a speaker of an earlier release."""
-    peers: int
+    bidder: int | None
+    """An index of `_bidders`; None for a speaker of an earlier release."""
+    peers: PeerNames
     """The annotation as this speaker has read it."""
     view: tuple[Speaker, ...]
     bid: MedBid = MedBid()
@@ -36,7 +40,7 @@ class Node(NamedTuple):
 
 class World(NamedTuple):
     nodes: tuple[Node, ...]
-    peers: int
+    peers: PeerNames
     cut_off: frozenset[int] = frozenset()
     """The nodes on one side of a partition of gossip."""
     now: float = 0.0
@@ -95,20 +99,28 @@ class World(NamedTuple):
         return world
 
 
-def _freeze(bidder: Bidder) -> Frozen:
-    items = vars(bidder).items()
-    return tuple((name, frozenset(each.items()) if isinstance(each, dict) else each) for name, each in items)
+def _make_hashable(value: object) -> object:
+    if isinstance(value, dict):
+        return frozenset((key, _make_hashable(each)) for key, each in value.items())
+    return _make_hashable(vars(value)) if hasattr(value, "__dict__") else value
+
+
+def _freeze(bidder: Bidder) -> int:
+    """Store a bidder that no longer changes.  Return its index, which is the same for equal states."""
+    index = _index_of_state.setdefault(_make_hashable(bidder), len(_bidders))
+    if index == len(_bidders):
+        _bidders.append(bidder)
+    return index
 
 
 @functools.lru_cache(maxsize=1 << 17)
 def _update(
-    frozen: Frozen, me: int, peers: int, view: tuple[Speaker, ...], now: float
-) -> tuple[Frozen, MedBid, int | None]:
-    bidder = Bidder(MedBid())
-    vars(bidder).update((name, dict(each) if isinstance(each, frozenset) else each) for name, each in frozen)
-    speakers = {str(number): each for number, each in enumerate(view) if number != me and peers}
+    frozen: int, me: int, peers: PeerNames, view: tuple[Speaker, ...], now: float
+) -> tuple[int, MedBid, int | None]:
+    bidder = copy.deepcopy(_bidders[frozen])
+    speakers = {str(number): each for number, each in enumerate(view) if number != me}
     bidder.update(peers, speakers, STALE_TIME, now)
-    return _freeze(bidder), bidder.bid, bidder.med
+    return _freeze(bidder), bidder.bid, bidder.meds.get("tor")
 
 
 # --------------------------------------------------------------------------------------------------- faults
@@ -120,7 +132,7 @@ def start(world: World, number: int, *, is_old: bool = False) -> World:
     """Start a speaker.  It gets the list of members before it announces."""
     view = tuple(world.find_news(number, other, Speaker(State.UNKNOWN)) for other in range(len(world.nodes)))
     view = (*view[:number], Speaker(State.UNKNOWN), *view[number + 1 :])
-    bidder = None if is_old else _freeze(Bidder(MedBid()))
+    bidder = None if is_old else _freeze(Bidder(str(number), MedBid(), HIGHEST_MED, world.now))
     return world.change(number, state=State.RUNNING, bidder=bidder, bid=MedBid()).decide(
         number, peers=world.peers, view=view
     )
@@ -173,9 +185,9 @@ def toggle(world: World) -> Iterator[tuple[str, World]]:
     yield "the annotation changes", world._replace(peers=PEERS - world.peers)
 
 
-def expire(world: World) -> World:
+def expire(world: World, seconds: float = STALE_TIME) -> World:
     """Let the router drop the routes of dead nodes, and let the speakers' timers run."""
-    world = world._replace(now=world.now + STALE_TIME)
+    world = world._replace(now=world.now + seconds)
     for number in world.select(State.FAILED):
         world = world.change(number, route=None)
     for number in world.select(State.RUNNING):
@@ -186,9 +198,9 @@ def expire(world: World) -> World:
 # --------------------------------------------------------------------------------------------------- search
 
 
-def make_world(size: int, *, peers: int = PEERS, old: int = 0) -> World:
+def make_world(size: int, *, peers: PeerNames = PEERS, old: int = 0) -> World:
     """Return a cluster at rest whose first `old` speakers are of an earlier release."""
-    world = World((Node(State.FAILED, None, 0, (), route=None),) * size, peers)
+    world = World((Node(State.FAILED, None, peers, (), route=None),) * size, peers)
     for number in range(size):
         world = start(world, number, is_old=number < old).settle()
     return world
@@ -200,7 +212,7 @@ def search(first: World, faults: Sequence[Fault]) -> Iterator[tuple[World, str]]
     The faults happen in this order, each at any node and between any two steps.  Fails if the MED falls
     further than the faults explain, as it would in a bidding war.
     """
-    lowest = min(node.bid.med or FIRST_MED for node in first.nodes) - len(faults)
+    lowest = min(node.bid.med or HIGHEST_MED for node in first.nodes) - len(faults)
     stack: list[tuple[World, int, tuple[str, ...]]] = [(first, 0, ())]
     seen = {(first, 0)}
     while stack:

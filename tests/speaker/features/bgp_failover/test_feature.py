@@ -13,22 +13,26 @@ from unittest.mock import AsyncMock
 
 import pytest
 import trio
+from msgspec.structs import replace
 
 from crier.kube import resources
 from crier.kube.model.annotations import GOSSIP_FAILOVER_ANNOTATION
 from speaker.controlplane.bgp.peer_session import PeerSession
-from speaker.features.bgp_failover.bidder import FIRST_MED
+from speaker.features.bgp_failover.bidder import HIGHEST_MED
+from speaker.features.bgp_failover.participants import MIN_STALE_TIME, hash_names
 from speaker.ipc.messages import MedBid, Members, MemberStatus, PublishBid
 from tests.speaker.controlplane.lab import SPACE, open_cluster, running
 from tests.tools.waiting import until
 
 VIP = "10.20.30.1"
+FIRST_MED = 9000
 
 
 @pytest.fixture
 async def cluster(virtual_clock, monkeypatch):
     """A cluster with two BGPPeers, of which `tor` has the annotation.  No session connects."""
     monkeypatch.setattr(PeerSession, "run", AsyncMock())
+    monkeypatch.setattr("speaker.features.bgp_failover.feature.find_first_med", lambda _: FIRST_MED)
     async with open_cluster() as opened:
         for number, name in enumerate(("plain", "tor"), 1):
             spec = {"myASN": 65001, "peerASN": 65000, "peerAddress": f"192.0.2.10{number}"}
@@ -63,10 +67,10 @@ async def join(cluster, speaker):
     """Let the speaker join a cluster whose MED is 5000.  Return the other speaker's bid."""
     await speaker.dataplane.send(Members((), joined=False))
     (first,) = await until(lambda: list_bids(speaker))
-    assert first == MedBid(first.peers, FIRST_MED, is_sent=False)
+    assert first == MedBid(first.peers, HIGHEST_MED, is_sent=False)
     await cluster.rest()  # waits until the speaker has seen all changes
     assert not speaker.program.bgp.routes.by_peer, "no route before the MED is known"
-    theirs = MedBid(first.peers, 5000, is_sent=True)
+    theirs = MedBid(first.peers, 5000, is_sent=True, sent_to=first.peers)
     await report_other_speaker(speaker, theirs)
     await until(lambda: read_meds(speaker), lambda found: found == {"plain": (0, ""), "tor": (5000, "")})
     return theirs
@@ -80,11 +84,21 @@ async def test_the_med_falls_when_a_node_fails(cluster):
         await cluster.rest()
         assert list_bids(speaker)[-1] == theirs
         await report_other_speaker(speaker, theirs, reachable=False)
-        await until(lambda: list_bids(speaker)[-1] == MedBid(theirs.peers, 4999, is_sent=True))
+        await until(lambda: list_bids(speaker)[-1] == replace(theirs, med=4999))
         assert (await read_meds(speaker))["tor"] == (4999, "")
         await annotate(cluster, None)
+        await report_other_speaker(speaker, MedBid())
         await until(lambda: list_bids(speaker)[-1] == MedBid())
         assert (await read_meds(speaker))["tor"] == (0, "")
+
+
+async def test_the_status_says_that_the_node_is_held_down(cluster):
+    async with running(cluster) as speaker:
+        theirs = await join(cluster, speaker)
+        await report_other_speaker(speaker, replace(theirs, flapping=(hash_names(["iris1"]),)))
+        await cluster.rest()
+        sessions = json.loads((await speaker.fetch("/status"))[1])["bgp"]
+        assert [(each["med"], each["held_down"]) for each in sessions] == [(0, False), (5001, True)]
 
 
 async def test_a_speaker_without_med_is_ignored_if_the_peer_does_not_select_its_node(cluster):
@@ -94,14 +108,14 @@ async def test_a_speaker_without_med_is_ignored_if_the_peer_does_not_select_its_
         await until(lambda: read_meds(speaker), lambda found: found.get("tor") == (FIRST_MED, ""))
 
 
-async def test_a_dead_speaker_without_med_delays_the_start_by_the_hold_time(cluster):
+async def test_a_dead_speaker_without_med_delays_the_start_until_its_routes_have_expired(cluster):
     await annotate(cluster, "true", holdTime="9s")
     async with running(cluster) as speaker:
         await report_other_speaker(speaker, MedBid(), reachable=False)
         waiting = (0, "the routes of iris2 may have no MED")
         await until(lambda: read_meds(speaker), lambda found: found.get("tor") == waiting)
-        await trio.sleep(9)
-        assert (await read_meds(speaker))["tor"] == (FIRST_MED, "")
+        await trio.sleep(MIN_STALE_TIME)
+        assert (await read_meds(speaker))["tor"] == (HIGHEST_MED, "")
 
 
 @pytest.mark.parametrize(

@@ -2,7 +2,7 @@
 
 Speakers lower the MED of their routes when a node dies, so that its stale routes lose.  A *bid* is the MED
 that a speaker publishes by gossip.  A `World` has some speakers and a router, which sends traffic to the
-nodes `in_use`; a node's `route` is its MED there.  `make_world(size)` is a cluster at rest; `peers=0` turns
+nodes `in_use`; a node's `route` is its MED there.  `make_world(size)` is a cluster at rest; `NO_PEERS` turns
 the feature off, and an `old` speaker sends no MED.  A missing MED counts as 0, and so wins.  `settle`
 delivers all messages, and `expire` lets the router drop stale routes.  `make test` skips `extended` cases.
 
@@ -18,7 +18,8 @@ from itertools import product
 
 import pytest
 
-from speaker.features.bgp_failover.bidder import State
+from crier.ops.hold_down import MAX_HOLD
+from speaker.features.bgp_failover.participants import NO_PEERS, State
 from tests.speaker.features.bgp_failover.explorer import (
     Fault,
     World,
@@ -37,11 +38,19 @@ from tests.speaker.features.bgp_failover.explorer import (
 )
 from tests.tools.extended import extended
 
+
+def make_world_after_a_failure(size: int) -> World:
+    """Return a cluster whose MED has fallen, but so long ago that a further failure holds no node down."""
+    _, failed = next(die(make_world(size)))
+    _, returned = next(come_back(failed.settle()))
+    return expire(returned.settle(), MAX_HOLD)
+
+
 FAULTS = (die, stop, restart, roll_back, false_alarm, toggle)
 STARTS = {
     "on": make_world,
-    "on after a failure": lambda size: next(come_back(next(die(make_world(size)))[1].settle()))[1].settle(),
-    "off": lambda size: make_world(size, peers=0),
+    "on after a failure": make_world_after_a_failure,
+    "off": lambda size: make_world(size, peers=NO_PEERS),
     "one old speaker": lambda size: make_world(size, old=1),
 }
 
@@ -54,7 +63,10 @@ def final_states(first: World, *faults: Fault) -> list[tuple[World, str]]:
 
 def check_all_running_nodes_get_traffic(first: World, *faults: Fault) -> None:
     for world, story in final_states(first, *faults):
-        assert world.in_use >= world.select(State.RUNNING), story
+        # A node that has failed twice waits for its share.
+        waiting = {number for number, node in enumerate(world.nodes) if node.bid.is_held_down}
+        assert not waiting or len(faults) > 1, story
+        assert world.in_use >= world.select(State.RUNNING) - waiting, story
         later = expire(world)
         assert later.in_use >= later.select(State.RUNNING), story
 
@@ -115,7 +127,7 @@ def test_all_running_nodes_get_traffic_after_a_partition_with_a_fault(fault: Fau
 
 @pytest.mark.parametrize("size", [2, 3])
 def test_failover_starts_when_the_routes_without_med_have_expired(size: int) -> None:
-    for world, story in final_states(make_world(size, peers=0), die, toggle):
+    for world, story in final_states(make_world(size, peers=NO_PEERS), die, toggle):
         running = world.select(State.RUNNING)
         assert not any(world.nodes[number].route for number in running), story  # the stale route would win
         assert all(expire(world).nodes[number].route for number in running), story
