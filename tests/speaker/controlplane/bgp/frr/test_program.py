@@ -81,7 +81,7 @@ async def test_frr_sends_each_new_med(cluster: Cluster, tmp_path: Path) -> None:
             await until(lambda: bird.count() == 1)
             # Delay FRR's own timer, so that only the speaker's commands make it send the routes again.
             node_frr.show("configure\nbgp route-map delay-timer 600")
-            for meds, wanted in (({"tor": 5000}, 5000), ({"tor": 4999}, 4999), ({}, 0)):  # MEDs by peer
+            for meds, wanted in (({"tor": 5000}, 5000), ({"tor": 0}, 0), ({"tor": 4999}, 4999), ({}, 0)):
                 speaker.program.bgp.backend.set_meds(meds)
                 await until(bird.routes, lambda routes, med=wanted: f"BGP.med: {med}\n" in routes)
 
