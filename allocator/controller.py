@@ -112,11 +112,9 @@ class Controller:
         self.api = api
         self.recorder = recorder
         self._namespace = namespace
-        self._epoch = unix_time() - monotonic()
-        """The Unix time at which `monotonic()` was 0."""
         self._wakeup = Wakeup()
         self.updater = ServiceUpdater(
-            api, recorder, self.services.objects, self.allocator.table, self._now, self._wakeup.set
+            api, recorder, self.services.objects, self.allocator.table, unix_time, self._wakeup.set
         )
         self._pass_services: dict[str, Service] = {}
         """The Services as they were when the current or last pass began."""
@@ -143,10 +141,6 @@ class Controller:
     def synced(self) -> bool:
         """True after the first reconciliation.  Before it, the controller has read all objects."""
         return self.reconciliations > 0
-
-    def _now(self) -> float:
-        """Return Unix time that does not jump when the system clock is set."""
-        return self._epoch + monotonic()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Watch the cluster, and reconcile after each change.  Never returns.
@@ -219,7 +213,7 @@ class Controller:
             await self._wakeup.wait(deadline)
 
     async def _restore_reservations(self) -> None:
-        self.allocator.restore_reservations(await self._reservation_lease.read(), self._now())
+        self.allocator.restore_reservations(await self._reservation_lease.read(), unix_time())
 
     async def _list_reservations_to_store(self) -> list[Reservation]:
         """Return the reservations to store in the Lease, because no Service's annotation or status has them.
@@ -257,7 +251,7 @@ class Controller:
                 self._next_conflict_expiry,
                 *self.updater.paused_until.values(),
             )
-            await self._wakeup.wait(trio.current_time() + max(0.0, next_at - self._now()))
+            await self._wakeup.wait(trio.current_time() + max(0.0, next_at - unix_time()))
 
     async def _repeat_warnings(self) -> None:
         while True:
@@ -271,7 +265,7 @@ class Controller:
 
     def _reconcile(self) -> Steps[None]:
         """Run one pass: collect the changes, allocate addresses, report events, and queue the writes."""
-        now = self._now()
+        now = unix_time()
         changes = self._collect_changes(now)
         # Until both kinds are listed, a VIP in use could look unused, so no VIP moves to its pods.
         knows_pods = self._has_listed_slices and self.l2_statuses.synced
@@ -350,7 +344,7 @@ class Controller:
             yield
         blocked = changes.busy | {*self.updater.paused_until, *(write.service for write in plan.writes)}
         yield from placement.plan_moves(services, blocked, now, knows_pods=knows_pods)
-        for write in placement.take_writes(services, blocked, self._background_capacity, self._now()):
+        for write in placement.take_writes(services, blocked, self._background_capacity, unix_time()):
             self.updater.send(write, services[write.service], monotonic(), now)
 
     @property

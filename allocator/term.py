@@ -2,16 +2,18 @@
 
 A *term* begins when the controller becomes a candidate in the leader election.  It ends when the controller
 loses the leadership, or when a *rival* appears: a controller that does not take part in the election, such as
-MetalLB's (`allocator/leader/rivals.py`).  Each term reads all objects from the API again, as a new process
-would.  The probes and the webhooks, which every replica serves, continue between two terms: a rolling update
-ends the rival only when this pod is ready.
+MetalLB's (`allocator/leader/rivals.py`).  It also ends when NTP steps the wall clock, because the
+controller's timers are Unix times, and it has judged the speakers' reports by the wrong time.
+
+Each term reads all objects from the API again, as a new process would.  The probes and the webhooks, which
+every replica serves, continue between two terms: a rolling update ends the rival only when this pod is ready.
 """
 
 from __future__ import annotations
 
 import gc
 import uuid
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 import trio
 
@@ -33,7 +35,7 @@ from crier.kube.client import Api
 from crier.kube.events import Recorder
 from crier.kube.model.service import Service
 from crier.ops import logs
-from crier.ops.clock import uptime
+from crier.ops.clock import uptime, wait_for_clock_step
 from crier.ops.http.server import Response
 from crier.ops.metrics import CONTENT_TYPE
 
@@ -190,15 +192,16 @@ class Terms:
             nursery.cancel_scope.cancel()
 
     async def _run_term(self) -> None:
-        """Run the current term until it loses the leadership, or a rival appears."""
+        """Run the current term until it loses the leadership, a rival appears, or the clock is stepped."""
         async with trio.open_nursery() as nursery:
 
-            async def yield_to_rival() -> None:
-                await self._rivals.wait_for_rival()
+            async def end_term_after(wait: Callable[[], Awaitable[None]]) -> None:
+                await wait()
                 await self.current.stop()
                 nursery.cancel_scope.cancel()
 
-            nursery.start_soon(yield_to_rival)
+            nursery.start_soon(end_term_after, self._rivals.wait_for_rival)
+            nursery.start_soon(end_term_after, wait_for_clock_step)
             await self.current.run()
             nursery.cancel_scope.cancel()
 

@@ -1,4 +1,4 @@
-"""Writes log lines to a pipe, a socket or a file, with or without waiting for the reader."""
+"""Writes log lines to a pipe, a socket or a file, without waiting for the reader."""
 
 from __future__ import annotations
 
@@ -6,38 +6,6 @@ import os
 import select
 import socket
 import stat
-from typing import Protocol
-
-
-class Sink(Protocol):
-    """Writes log lines to a file descriptor."""
-
-    dropped: int
-    """Number of lines that were lost."""
-
-    def write(self, line: bytes) -> None: ...
-
-    def close(self) -> None:
-        """Close the sink. The file descriptor that was passed to it stays open."""
-
-
-class BlockingSink:
-    """Writes every line. If the pipe is full, it waits until the reader has read something."""
-
-    def __init__(self, fd: int) -> None:
-        self._fd = fd
-        self.dropped = 0
-
-    def write(self, line: bytes) -> None:
-        rest = memoryview(line)
-        try:
-            while rest:
-                rest = rest[os.write(self._fd, rest) :]
-        except OSError:  # the pipe has no reader, or another process has made it non-blocking
-            self.dropped += 1
-
-    def close(self) -> None:
-        pass
 
 
 class NonBlockingSink:
@@ -49,6 +17,7 @@ class NonBlockingSink:
 
     def __init__(self, fd: int) -> None:
         self.dropped = 0
+        """Number of lines that were lost."""
         self._fd = fd
         self._own = False
         """True if `_fd` was opened here, and so must be closed."""
@@ -81,6 +50,7 @@ class NonBlockingSink:
             self.dropped += 1
 
     def close(self) -> None:
+        """Close the sink. The file descriptor that was passed to it stays open."""
         if self._own:
             os.close(self._fd)
         if self._socket is not None:

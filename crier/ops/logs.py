@@ -26,7 +26,7 @@ from typing import Final
 
 import msgspec
 
-from crier.ops.log_sinks import BlockingSink, NonBlockingSink, Sink
+from crier.ops.log_sinks import NonBlockingSink
 
 LEVELS: Final[Mapping[str, int]] = {
     "all": 1,
@@ -225,7 +225,7 @@ def _stack(problem: BaseException) -> str:
 
 
 class _Handler(logging.Handler):
-    def __init__(self, sink: Sink) -> None:
+    def __init__(self, sink: NonBlockingSink) -> None:
         super().__init__()
         self._sink = sink
         self._reported = 0
@@ -247,16 +247,15 @@ class _Handler(logging.Handler):
             self._sink.dropped = dropped  # this line was dropped too, and does not count
 
 
-def configure(level: str = "info", *, blocking: bool = True, fd: int | None = None) -> Sink:
+def configure(level: str = "info", *, fd: int | None = None) -> NonBlockingSink:
     """Write all log lines of this program to the file descriptor `fd`, by default stdout.
 
-    If `blocking` is False, the program never waits for the reader of its log. Lines are dropped while the
-    pipe is full. Returns the sink, whose attribute `dropped` counts the dropped lines. Raises KeyError if
-    `level` is not in `LEVELS`.
+    The program never waits for the reader of its log: lines are dropped while the pipe is full. Returns the
+    sink, whose attribute `dropped` counts them. Raises KeyError if `level` is not in `LEVELS`.
     """
     threshold = LEVELS[level]
     target = sys.stdout.fileno() if fd is None else fd
-    sink: Sink = BlockingSink(target) if blocking else NonBlockingSink(target)
+    sink = NonBlockingSink(target)
     root = logging.getLogger()
     for handler in list(root.handlers):
         root.removeHandler(handler)

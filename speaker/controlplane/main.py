@@ -62,7 +62,7 @@ def main() -> None:
     # pod, a root process regains it with each exec.
     capabilities.drop(Capability.PERFMON)
     settings = speaker_settings.parse_or_exit()
-    logs.configure(settings.log_level, blocking=False)
+    logs.configure(settings.log_level)
     # Log the settings without effect.  Parse them again, without the values that are derived from others.
     warn_of_mistakes(speaker_settings.parse_as_given(sys.argv[1:], os.environ), os.environ)
     if settings.dataplane_fd is None:

@@ -165,7 +165,7 @@ def run(
 ) -> None:
     """Run `serve` in a new event loop.  Exceptions end the process."""
     try:
-        logs.configure(settings.log_level, blocking=False)
+        logs.configure(settings.log_level)
         if settings.realtime:
             realtime.use_realtime_priority()
         trio.run(serve, settings, features, start_controlplane, first)

@@ -191,7 +191,7 @@ def main(arguments: Sequence[str]) -> None:
         exit_with_usage_error(
             PROGRAM, SettingsError(f"--interface: there is no interface {settings.interface}")
         )
-    logs.configure(settings.log_level, blocking=False)
+    logs.configure(settings.log_level)
     for why in find_without_effect(settings, vips):
         log.warning("setting_without_effect", why=why)
     keyring = Keyring([key.derive(secret)]) if secret else Keyring()

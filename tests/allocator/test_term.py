@@ -12,6 +12,7 @@ import gc
 import json
 import logging
 import weakref
+from ipaddress import ip_address
 
 import pytest
 import trio
@@ -23,11 +24,13 @@ from allocator.term import Term
 from crier.kube.client import Api
 from crier.kube.errors import Forbidden
 from crier.kube.model.lease import Lease
+from crier.kube.model.node_facts import facts_document
+from crier.kube.model.taken_addresses import Taken
 from crier.kube.resources import ENDPOINT_SLICES, L2_ADVERTISEMENTS, LEASES, NODES, PODS
-from crier.ops.clock import uptime
+from crier.ops.clock import unix_time, uptime
 from tests.allocator.clusters import SYSTEM, Cluster, open_cluster
 from tests.allocator.terms import open_terms
-from tests.tools.virtual import on_virtual_clock, with_seeds
+from tests.tools.virtual import on_virtual_clock, step_wall_clock, with_seeds
 from tests.tools.waiting import until
 
 
@@ -88,6 +91,24 @@ async def test_a_suspended_controller_leads_again_at_once(caplog: pytest.LogCapt
             gc.collect()
             gc.freeze()  # as before, so that later collections are quick
             assert lost() is None, "the first term's copies of the API objects are freed"
+
+
+@pytest.mark.parametrize("step", [86400, -86400])
+@on_virtual_clock
+async def test_a_report_counts_as_soon_as_ntp_has_corrected_the_controllers_clock(step, monkeypatch):
+    monkeypatch.setattr(gc, "unfreeze", lambda: None)
+    async with open_cluster() as cluster:
+        await cluster.add_pool("one", "192.0.2.1-192.0.2.2")
+        printer = {ip_address("192.0.2.1"): Taken("02:00:00:00:00:01", unix_time() + step)}
+        report = facts_document("a", "uid", {}, {}, (), taken=printer)
+        await cluster.api.create(LEASES, report, namespace=SYSTEM)
+        async with open_terms(cluster) as terms:
+            await until(lambda: terms.current.controller.synced)
+            step_wall_clock(step)
+            await trio.sleep(5)
+            assert terms.is_leading()
+            await cluster.add_service_and_wait("web")
+            assert cluster.ips("web") == ["192.0.2.2"]
 
 
 @pytest.mark.parametrize("mode", ["disabled", "onlywebhook"])

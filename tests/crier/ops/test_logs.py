@@ -19,16 +19,16 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from crier.ops import logs
-from crier.ops.log_sinks import BlockingSink, NonBlockingSink, Sink
+from crier.ops.log_sinks import NonBlockingSink
 
 
 @contextmanager
-def captured(level: str = "all", *, blocking: bool = True) -> Iterator[tuple[int, Sink]]:
+def captured(level: str = "all") -> Iterator[tuple[int, NonBlockingSink]]:
     """Send all log lines to a pipe. Yield the pipe's reading end and the sink."""
     root = logging.getLogger()
     handlers, threshold, raising = list(root.handlers), root.level, logging.raiseExceptions
     reading, writing = os.pipe()
-    sink = logs.configure(level, blocking=blocking, fd=writing)
+    sink = logs.configure(level, fd=writing)
     try:
         yield reading, sink
     finally:
@@ -196,7 +196,7 @@ def test_a_huge_line_is_cut_and_keeps_its_event() -> None:
 
 
 def test_lines_dropped_by_a_full_pipe_are_counted() -> None:
-    with captured(blocking=False) as (reading, sink):
+    with captured() as (reading, sink):
         fcntl.fcntl(reading, fcntl.F_SETPIPE_SZ, 4096)
         log = logs.get("x")
         for number in range(100):
@@ -243,10 +243,9 @@ def test_a_full_socket_never_splits_a_line() -> None:
     assert {len(line) for line in received.splitlines()} == {7}
 
 
-@pytest.mark.parametrize("kind", [BlockingSink, NonBlockingSink])
-def test_a_pipe_without_a_reader(kind: type[BlockingSink | NonBlockingSink]) -> None:
+def test_a_pipe_without_a_reader() -> None:
     reading, writing = os.pipe()
-    sink = kind(writing)
+    sink = NonBlockingSink(writing)
     os.close(reading)
     try:
         sink.write(b"line\n")

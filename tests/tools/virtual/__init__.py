@@ -92,6 +92,12 @@ def run(test: Callable[[], Awaitable[Any]], *, seed: int, **_: object) -> Any:
     raise failure
 
 
+def step_wall_clock(seconds: float) -> None:
+    """Let the programs' Unix time jump, as NTP does.  The monotonic clock goes on as before."""
+    before = clock.source.time
+    vars(clock.source)["time"] = lambda: before() + seconds
+
+
 def _unwrap(failure: BaseException) -> BaseException:
     """Take a single exception out of the groups of all nurseries, so that pytest shows it briefly."""
     while isinstance(failure, BaseExceptionGroup) and len(failure.exceptions) == 1:
