@@ -43,7 +43,7 @@ asking the API, so that no client can flood it."""
 REFUSAL_INTERVAL: Final = 5.0
 """Seconds until the client may send one more invalid token."""
 RELOAD_INTERVAL: Final = 60.0
-"""Seconds between two checks if the files of the certificate have changed."""
+"""Seconds between two checks whether the certificate must be loaded again."""
 
 
 async def serve(
@@ -59,8 +59,7 @@ async def serve(
 
     Raises BadTls if a TLS setting is invalid, and OSError if the port cannot be used.
     """
-    # The stamp has the modification times of the certificate's files.  It is None if they cannot be read.
-    stamp = tls.read_modification_times()
+    version = tls.read_version()
     context = tls.context()
     await tls.load(context)
     guard = Reviewer(api).review  # the server calls it before each request, which it can refuse
@@ -70,13 +69,13 @@ async def serve(
         )
         while True:
             await trio.sleep(RELOAD_INTERVAL)
-            if (new_stamp := tls.read_modification_times()) not in (stamp, None):
+            if (new_version := tls.read_version()) not in (version, None):
                 try:
                     await tls.load(context)
                 except BadTls as problem:  # the old certificate stays in use
                     log.warning("certificate_not_loaded", error=problem)
                 else:
-                    stamp = new_stamp
+                    version = new_version
 
 
 async def serve_metrics(routes: Mapping[str, Handler], settings: CommonSettings, name: str, api: Api) -> None:

@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from datetime import UTC, datetime
 from typing import Any
 
+import pytest
 import trio
 
+from allocator.features.webhook import certificate_manager, certificates
+from allocator.features.webhook.certificates_io import Outcome
 from crier.kube.access import Access
 from crier.kube.errors import unavailable
 from crier.kube.model.service import Service
 from crier.kube.transport import Stream, Transport
+from crier.ops.clock import unix_time
 
 
 @dataclass
@@ -59,3 +64,15 @@ class DyingTransport(Transport):
         elif self._requests_left < 0:
             self._applied = False
         return self._requests_left <= 0
+
+
+class CertificateProgram:
+    """Does the work of the webhook's child process in this process, by the virtual clock."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.runs = 0
+        monkeypatch.setattr(certificate_manager, "_run_certificate_program", self._run)
+
+    async def _run(self, names: Sequence[str], data: Mapping[str, bytes]) -> Outcome:
+        self.runs += 1
+        return Outcome(*certificates.renew(data, names, datetime.fromtimestamp(unix_time(), UTC)))

@@ -28,6 +28,7 @@ from crier.kube.resources import (
     Resource,
 )
 from crier.ops import logs
+from crier.ops.clock import unix_time
 
 log = logs.get(__name__)
 
@@ -35,6 +36,8 @@ WEBHOOK_CONFIGURATION: Final = "metallb-webhook-configuration"
 CONVERTED_CRD: Final = "bgppeers.metallb.io"
 CERTIFICATE_TIMEOUT: Final = 60.0
 """Longest time in seconds that the program that creates certificates may run."""
+EXPIRY_CHECK_INTERVAL: Final = 86400.0
+"""Seconds of the wall clock between two checks of an unchanged Secret.  Each starts a process."""
 
 
 class CertificateError(Exception):
@@ -49,6 +52,8 @@ class CertificateManager:
         self._namespace = namespace
         self._secret = secret
         self._names = (f"{service}.{namespace}.svc",)
+        self._known_valid: tuple[Mapping[str, bytes], float] | None = None
+        """The child's last result, and the period of `EXPIRY_CHECK_INTERVAL` in which it holds."""
         self._unregistered: set[str] = set()
         """Names of objects in which the certificate authority could not be registered, because they are
         missing or the controller may not change them.  A warning was logged for each."""
@@ -78,7 +83,11 @@ class CertificateManager:
             log.info("webhook_secret_missing", object=self._secret)
         except DecodeError as problem:
             log.warning("webhook_secret_not_decoded", object=self._secret, error=problem)
+        period = unix_time() // EXPIRY_CHECK_INTERVAL
+        if self._known_valid == (stored, period):
+            return stored
         outcome = await _run_certificate_program(self._names, stored)
+        self._known_valid = outcome.data, period
         if not outcome.changed:
             return outcome.data
         encoded = {name: base64.b64encode(value).decode() for name, value in outcome.data.items()}

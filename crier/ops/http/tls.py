@@ -14,9 +14,13 @@ from typing import Final
 import trio
 
 from crier.ops import logs
+from crier.ops.clock import unix_time
 from crier.ops.system_calls import memory_file
 
 log = logs.get(__name__)
+
+RENEWAL_INTERVAL: Final = 30 * 86400.0
+"""Seconds of the wall clock between two self-signed certificates.  Each is valid for a year."""
 
 _VERSIONS: Final = {
     "": ssl.TLSVersion.TLSv1_3,
@@ -85,15 +89,15 @@ class Tls:
             source = f"--metrics-cert-dir: {self.directory}" if self.directory else "self-signed certificate"
             raise BadTls(f"{source}: {problem}") from None
 
-    def read_modification_times(self) -> object:
-        """Return a value that is different after the certificate's files have changed.
+    def read_version(self) -> object:
+        """Return a value that changes when `load` should run again; None if the files cannot be read.
 
-        That is their modification times, "" for a self-signed certificate, and None if they cannot be read.
+        That is the files' modification times, or the present period of `RENEWAL_INTERVAL`.
         """
+        if not self.directory:
+            return unix_time() // RENEWAL_INTERVAL
         try:
-            return self.directory and [
-                os.stat(os.path.join(self.directory, name)).st_mtime_ns for name in ("tls.crt", "tls.key")
-            ]
+            return [Path(self.directory, name).stat().st_mtime_ns for name in ("tls.crt", "tls.key")]
         except OSError:
             return None
 

@@ -202,6 +202,15 @@ async def test_a_changed_certificate_is_loaded(
     await until(lambda: fetch(port, "good"), lambda answer: answer[1] != before)
 
 
+async def test_a_self_signed_certificate_is_replaced_before_it_expires(nursery, monkeypatch) -> None:
+    monkeypatch.setattr(metrics_server, "RELOAD_INTERVAL", 0.01)
+    port = await nursery.start(partial(metrics_server.serve, ROUTES, 0, Tls(), FakeApi(), host="127.0.0.1"))
+    _, before = await fetch(port, "good")
+    later = datetime.datetime.now(datetime.UTC) + selfsigned.LIFETIME / 2
+    monkeypatch.setattr("crier.ops.http.tls.unix_time", later.timestamp)
+    await until(lambda: fetch(port, "good"), lambda answer: answer[1] != before)
+
+
 async def test_the_plain_port_serves_only_metrics(nursery: trio.Nursery) -> None:
     port = free_port()
     argv = [f"--port={free_port()}", f"--plain-metrics-port={port}", "--pod-name=pod", "--namespace=system"]
