@@ -26,6 +26,7 @@ from crier.kube.errors import AlreadyExists, ApiError, Conflict, Forbidden, NotF
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.wire import decode_meta
 from crier.kube.resources import LEASES
+from crier.kube.retry import read_with_retries
 from crier.ops import logs
 from crier.ops.pacing import Wakeup, backoff_seconds
 
@@ -51,18 +52,11 @@ class FormerAddressesLease:
 
     async def read(self) -> tuple[Reservation, ...]:
         """Return the reservations that the last controller has stored.  Wait until the API responds."""
-        failures = 0
-        while True:
-            try:
-                await self._read()
-                return tuple(decode(self._stored))
-            except (Forbidden, DecodeError) as problem:
-                log.warning("former_addresses_not_read", error=problem)
-                return ()
-            except ApiError as problem:
-                failures += 1
-                log.warning("former_addresses_not_read", error=problem, attempt=failures)
-                await trio.sleep(backoff_seconds(failures))
+        try:
+            await read_with_retries(self._read, "former_addresses_not_read")
+        except (Forbidden, DecodeError) as problem:
+            log.warning("former_addresses_not_read", error=problem)
+        return tuple(decode(self._stored))
 
     async def run(self, changed: Wakeup, find: Callable[[], Awaitable[Iterable[Reservation]]]) -> None:
         """Store the reservations that `find` returns, whenever `changed` is set.  Never returns."""
@@ -75,9 +69,6 @@ class FormerAddressesLease:
             try:
                 await self._write(text)
                 failures = 0
-            except Forbidden as problem:
-                log.warning("former_addresses_not_stored", error=problem)
-                await trio.sleep_forever()  # the RBAC Role of an earlier release does not allow this Lease
             except ApiError as problem:
                 failures += 1
                 log.warning("former_addresses_not_stored", error=problem, attempt=failures)

@@ -14,11 +14,12 @@ import trio
 from allocator.leader.rivals import ControllerPod, Rivals
 from allocator.settings import Settings
 from crier.kube.client import Api
-from crier.kube.errors import ApiError, Forbidden
+from crier.kube.errors import ApiError
 from crier.kube.resources import PODS
+from crier.kube.retry import read_with_retries
 from crier.kube.watch import Mirror, watch
 from crier.ops import logs
-from crier.ops.pacing import Wakeup, backoff_seconds
+from crier.ops.pacing import Wakeup
 
 log = logs.get(__name__)
 
@@ -39,10 +40,13 @@ class RivalWatch:
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Watch until cancelled.  `nursery.start` returns when the rivals are known, or cannot be."""
         async with trio.open_nursery() as nursery:
-            if await self._may_list_pods():
-                for selector, mirror in self._mirrors.items():
-                    selected = partial(watch, namespace=self._namespace, label_selector=selector)
+            may_list_pods = await self._may_list_pods()
+            for selector, mirror in self._mirrors.items():
+                selected = partial(watch, namespace=self._namespace, label_selector=selector)
+                if may_list_pods:
                     await nursery.start(selected, self._api, PODS, mirror, self._update)
+                else:  # the watch keeps trying
+                    nursery.start_soon(selected, self._api, PODS, mirror, self._update)
             task_status.started()
 
     @property
@@ -78,16 +82,10 @@ class RivalWatch:
 
         Hand-written roles may lack this permission, and the controller must still work.
         """
-        failures = 0
-        while True:
-            try:
-                await self._api.fetch(f"{PODS.path(self._namespace)}?limit=1", headers={})
-            except Forbidden as problem:
-                log.warning("other_controllers_not_watched", error=str(problem))
-                return False
-            except ApiError as problem:
-                log.warning("pods_not_listed", error=str(problem))
-                failures += 1
-                await trio.sleep(backoff_seconds(failures))
-            else:
-                return True
+        read = partial(self._api.fetch, f"{PODS.path(self._namespace)}?limit=1", headers={})
+        try:
+            await read_with_retries(read, "pods_not_listed")
+        except ApiError as problem:
+            log.warning("other_controllers_not_watched", error=str(problem))
+            return False
+        return True

@@ -8,21 +8,18 @@ it current, and calls back after changes.
 
 from __future__ import annotations
 
-import itertools
 from collections.abc import Callable
+from functools import partial
 
 import trio
 
 from crier.kube.client import Api
-from crier.kube.errors import ApiError, Forbidden, NotFound
+from crier.kube.errors import Forbidden, NotFound
 from crier.kube.model.dynamic_pools import STATE_LEASE, DynamicState, StateLease
 from crier.kube.model.errors import DecodeError
 from crier.kube.resources import LEASES
+from crier.kube.retry import read_with_retries
 from crier.kube.watch import Mirror, watch
-from crier.ops import logs
-from crier.ops.pacing import backoff_seconds
-
-log = logs.get(__name__)
 
 
 class DynamicStateWatch:
@@ -56,15 +53,11 @@ class DynamicStateWatch:
 
     async def _read_once(self) -> StateLease | None:
         """Read the Lease.  Unlike a watch, this also ends if the program's Role forbids reading it."""
-        for failures in itertools.count(1):
-            try:
-                return StateLease.decode(await self._api.get(LEASES, STATE_LEASE, namespace=self._namespace))
-            except (NotFound, Forbidden, DecodeError):
-                break
-            except ApiError as problem:
-                log.warning("dynamic_pools_not_read", error=problem, attempt=failures)
-                await trio.sleep(backoff_seconds(failures))
-        return None
+        read = partial(self._api.get, LEASES, STATE_LEASE, namespace=self._namespace)
+        try:
+            return StateLease.decode(await read_with_retries(read, "dynamic_pools_not_read"))
+        except (NotFound, Forbidden, DecodeError):
+            return None
 
     def _use(self, lease: StateLease | None) -> None:
         if lease is not None and lease.state is not None:

@@ -19,9 +19,10 @@ import trio
 from msgspec import Struct
 
 from crier.kube.client import Api, PatchType
-from crier.kube.errors import ApiError, NotFound, TooManyRequests, Unavailable
+from crier.kube.errors import AlreadyExists, ApiError, Invalid, NotFound, TooManyRequests, Unavailable
 from crier.kube.model.timestamps import format_time
 from crier.kube.resources import EVENTS
+from crier.kube.retry import MAX_REFUSALS
 from crier.ops.clock import unix_time
 from crier.ops.pacing import RateLimit, Wakeup, backoff_seconds
 
@@ -140,6 +141,8 @@ class Recorder:
         self._aggregator = Aggregator()
         self._queue: deque[Event] = deque()
         self._wakeup = Wakeup()
+        self._refusals = 0
+        """Number of requests that the API has refused since it has last accepted an event."""
 
     def record(
         self,
@@ -190,12 +193,17 @@ class Recorder:
         for done, event in enumerate(events):
             try:
                 self._send(event)
+                self._refusals = 0
             except (Unavailable, TooManyRequests) as problem:
                 return done, problem
             except ApiError as problem:
-                self.dropped += 1
                 # It is normal that the namespace is gone or being deleted, as after `crier verify`.
                 is_gone = isinstance(problem, NotFound) or "is being terminated" in problem.message
+                if not is_gone and not isinstance(problem, AlreadyExists | Invalid):
+                    self._refusals += 1
+                    if self._refusals < MAX_REFUSALS:
+                        return done, problem
+                self.dropped += 1
                 report = log.debug if is_gone else log.warning
                 report("event_refused", extra={"object": event.about.name, "error": str(problem)})
         return len(events), None

@@ -28,6 +28,7 @@ from crier.kube.model.node_facts import facts_document
 from crier.kube.model.taken_addresses import Taken
 from crier.kube.resources import ENDPOINT_SLICES, L2_ADVERTISEMENTS, LEASES, NODES, PODS
 from crier.ops.clock import unix_time, uptime
+from lab.node.kubelet import pod_manifest
 from tests.allocator.clusters import SYSTEM, Cluster, open_cluster
 from tests.allocator.terms import open_terms
 from tests.tools.virtual import on_virtual_clock, step_wall_clock, with_seeds
@@ -152,7 +153,7 @@ async def test_the_controller_pauses_while_metallbs_pod_exists(elect, prefix, mo
 
 
 @on_virtual_clock
-async def test_a_controller_that_may_not_list_pods_warns_and_allocates(monkeypatch, caplog):
+async def test_a_controller_that_may_not_list_pods_allocates_until_it_sees_a_rival(monkeypatch, caplog):
     async def forbid(*_, **__):
         raise Forbidden(403, "Forbidden", "pods is forbidden")
 
@@ -160,8 +161,12 @@ async def test_a_controller_that_may_not_list_pods_warns_and_allocates(monkeypat
     monkeypatch.setattr(Api, "fetch", forbid)  # only the test of this permission uses `fetch`
     async with open_cluster() as cluster:
         await cluster.add_pool("one", "192.0.2.0/30")
-        async with open_terms(cluster):
+        async with open_terms(cluster) as terms:
             await cluster.add_service_and_wait("web")
+            await cluster.api.create(
+                PODS, pod_manifest(SYSTEM, "metallb", "controller", "a"), namespace=SYSTEM
+            )
+            await until(lambda: not terms.is_leading())
     assert "other_controllers_not_watched" in caplog.text
 
 

@@ -323,7 +323,7 @@ class PodFailover:
         """
         total = 0
         written = Written()
-        for _ in range(MAX_ROUNDS):
+        for attempt in range(MAX_ROUNDS):
             to_change = list(filter(should_change, pods))
             if not to_change:
                 return total, {}
@@ -331,8 +331,10 @@ class PodFailover:
             total += written.changed
             # `invalid` has the pods that have changed since they were read.  They may work in the next round.
             may_progress = written.changed or written.invalid
-            if not may_progress and (written.refused or written.problem):
-                break
+            if not may_progress:
+                if written.problem:
+                    break
+                await trio.sleep(backoff_seconds(attempt))  # a starting API server refuses for a moment
             pods = await self._list_pods(node, cached=False)
         if written.problem is not None:
             raise written.problem

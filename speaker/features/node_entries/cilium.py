@@ -18,6 +18,7 @@ from crier.kube.errors import Forbidden, NotFound
 from crier.kube.model.configmap import ConfigMap
 from crier.kube.model.daemonset import DaemonSet
 from crier.kube.model.errors import DecodeError
+from crier.kube.retry import read_with_retries
 
 NAMESPACES: Final = ("kube-system", "cilium", "cilium-system")
 """Where Cilium is usually installed.  In any other namespace, a tenant could pretend to run it."""
@@ -27,12 +28,19 @@ _AFFECTED_IMAGE: Final = re.compile(r":v?(1\.19\.[0-4])(?![0-9])")
 
 
 async def find_dropping_cilium(api: Api) -> str:
-    """Return Cilium's version if it would cut a node off; else "".  Raises ApiError.
+    """Return Cilium's version if it would cut a node off; else "".  Wait until the API responds.
 
     The result is also "" if the RBAC role of an earlier Crier release forbids reading Cilium's objects.
     """
+    try:
+        return await read_with_retries(lambda: _read_version(api), "cilium_not_read")
+    except Forbidden:
+        return ""
+
+
+async def _read_version(api: Api) -> str:
     for namespace in NAMESPACES:
-        with suppress(Forbidden, NotFound, DecodeError):
+        with suppress(NotFound, DecodeError):
             agents = DaemonSet.decode(await api.get(resources.DAEMON_SETS, DAEMON_SET, namespace=namespace))
             if affected := _AFFECTED_IMAGE.search(agents.image):
                 document = await api.get(resources.CONFIG_MAPS, CONFIG_MAP, namespace=namespace)

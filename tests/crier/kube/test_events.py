@@ -22,6 +22,7 @@ from crier.kube import events
 from crier.kube.errors import StatusWire, status_error
 from crier.kube.events import BURST, MAX_MESSAGE, MAX_QUEUED, REFILL, Aggregator, Recorder, Reference
 from crier.kube.resources import EVENTS
+from crier.kube.retry import MAX_REFUSALS
 from lab.api import FaultRule
 from tests.tools.virtual import on_virtual_clock
 from tests.tools.virtual.api import Embedded, open_embedded
@@ -158,12 +159,12 @@ async def test_a_deleted_event_is_created_again() -> None:
 
 @on_virtual_clock
 async def test_an_outage_delays_events_and_a_refused_event_is_dropped() -> None:
-    """The next `times` requests fail.  503 is an outage and is retried, but 500 counts as a refusal."""
+    """The next `times` requests fail.  503 is an outage, but 500 is retried only a few times."""
     async with recording() as (lab, recorder):
         lab.faults.set(FaultRule(verb="create", resource="events", status=503, times=2))
         recorder.record(ABOUT, "Normal", "R", "late")
         await sent(lab, 1)
-        lab.faults.set(FaultRule(verb="create", resource="events", status=500, times=1))
+        lab.faults.set(FaultRule(verb="create", resource="events", status=500, times=MAX_REFUSALS))
         recorder.record(ABOUT, "Normal", "R", "refused")
         recorder.record(ABOUT, "Normal", "R", "after")
         found = await sent(lab, 2)

@@ -9,6 +9,6 @@ from crier.kube.errors import Forbidden
 from speaker.features.node_entries.cilium import find_dropping_cilium
 
 
-async def test_a_speaker_without_the_permission_reports_no_cilium_instead_of_failing():
+async def test_a_speaker_without_the_permission_reports_no_cilium_instead_of_failing(autojump_clock):
     api = MagicMock(get=AsyncMock(side_effect=Forbidden(403, "Forbidden", "daemonsets.apps is forbidden")))
     assert await find_dropping_cilium(api) == ""
