@@ -30,7 +30,7 @@ from typing import Final
 from speaker.dataplane.l2.links import Interfaces
 from speaker.dataplane.l2.subnets import Subnets
 from speaker.dataplane.ownership import machine
-from speaker.dataplane.ownership.conflicts import NewAddresses
+from speaker.dataplane.ownership.conflicts import PROBES
 from speaker.dataplane.ownership.context import Context
 from speaker.dataplane.ownership.effects import Effect, RepeatGratuitous, SendRecord
 from speaker.dataplane.ownership.election import OwnerElection
@@ -42,6 +42,7 @@ from speaker.dataplane.ownership.state import (
     ForeignFrame,
     Idle,
     Input,
+    InUse,
     Owned,
     Probing,
     QueryReceived,
@@ -85,14 +86,16 @@ class Ownership:
         self.me = me
         self._vips: dict[str, VipState] = {}
         self._election = OwnerElection(me, has_gossip=has_gossip)
-        self._new_addresses = NewAddresses(probe_time)
-        self._context = Context(self._election, policy, self._new_addresses.interval)
+        self._context = Context(self._election, policy, probe_time / PROBES)
         self._may_respond_at = NEVER if has_gossip else AT_ONCE
         """When this starting speaker stops waiting for peers or for the BPF program."""
         self._join_timeout = JOIN_TIMEOUT
         self._waits_for_bpf_program = False
         self._has_desired_state = False
         """True after the first complete desired state has arrived."""
+        self._queued_first_vips: set[str] = set()
+        """The VIPs of the first desired state that are still in `_changes`.  They are probably in use
+        already, so they get no ARP probes."""
         self._unknown_vip_records = UnknownVipRecords()
         self._undecided: WorkQueue[Cause] = WorkQueue()
         """The VIPs that wait for a decision, each with the reason."""
@@ -137,9 +140,8 @@ class Ownership:
         for address, entries in changes.items():
             if self.desired_entries(address) != entries:
                 self._changes.put(address, entries)
-            # The VIPs of the first desired state are probably in use already, so they get no ARP probes.
-            if not self._has_desired_state:
-                self._new_addresses.remember(address)
+                if not self._has_desired_state:
+                    self._queued_first_vips.add(address)
         self._has_desired_state = self._has_desired_state or not more
         return self._decide_batch(now)
 
@@ -543,24 +545,31 @@ class Ownership:
         self, address: str, entries: tuple[Vip, ...], now: float, effects: list[Effect]
     ) -> None:
         vip = self._vips.get(address)
+        is_new = vip is None and address not in self._queued_first_vips
+        self._queued_first_vips.discard(address)
         if not entries:
             if vip is not None:
                 self._remove(vip, now, effects)
             return
-        needs_arp_probes = self._new_addresses.remember(address)
         if vip is None:
             vip = self._vips[address] = VipState(address, entries, entries[0])
-            if (record := self._unknown_vip_records.pop(address, now)) is not None and record != NO_RECORD:
-                vip.set_record(record)
+            if (record := self._unknown_vip_records.pop(address, now)) is not None:
+                is_new = False  # it was a VIP a moment ago, here or on a peer
+                if record != NO_RECORD:
+                    vip.set_record(record)
         vip.entries = entries
-        trigger = Trigger.NEW_ADDRESS if needs_arp_probes else Trigger.CHANGE
+        trigger = Trigger.NEW_ADDRESS if is_new and self._context.probe_interval > 0 else Trigger.CHANGE
         self._advance(vip, Cause("the eligible nodes changed", trigger), now, effects)
 
     def _remove(self, vip: VipState, now: float, effects: list[Effect]) -> None:
         """Forget a VIP.  It is not in `_undecided`, because decisions come before changes."""
         self.unreported_vips.add(vip.address)
+        may_be_foreign = isinstance(vip.phase, Probing | InUse)
         machine.remove(self._context, vip, now, effects)
         del self._vips[vip.address]
         if vip.record is not None:
             # If the VIP returns, a record that starts at version 1 would lose against the peers' records.
             self._unknown_vip_records.put(vip.address, vip.record.next_without_owner(), now)
+        elif not may_be_foreign:
+            # Without gossip, or with MetalLB's speaker, a peer responds without a record.
+            self._unknown_vip_records.put(vip.address, NO_RECORD, now)

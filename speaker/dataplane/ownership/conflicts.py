@@ -5,9 +5,9 @@ to 9 seconds, because a switch port may still be blocked by the spanning tree, a
 Here the interfaces have been up for a long time, hosts on a LAN reply within milliseconds, and the user waits
 for the new Service.  So the same three probes are sent within 600 ms (`--probe-time`).
 
-The node probes the address of a Service that is created while its speaker runs.  After a restart or a
-failover, clients are waiting, so it does not.  The exception is an address that the controller has just
-chosen, and for which no speaker has responded yet.
+The node probes an address that becomes a VIP while its speaker runs, unless it was one in the last minute
+(`UnknownVipRecords`).  After a restart or a failover, clients are waiting, so it does not.  The exception is
+an address that the controller has just chosen, and for which no speaker has responded yet.
 
 Switches and hosts believe the last gratuitous ARP that they received.  So the owner defends its VIP with
 gratuitous ARP of its own, at most once every `DEFEND_INTERVAL`.  It never stops responding, because any host
@@ -27,29 +27,11 @@ PROBES: Final = 3
 """Number of probes for an address (PROBE_NUM in RFC 5227)."""
 RETRY_INTERVAL: Final = 10.0
 """Seconds until the next probes for an address that another host has."""
-MAX_KNOWN: Final = 65536
-"""Largest number of addresses that are remembered.  Further addresses are used without probes."""
 
 _GROUP: Final = 64
 """Number of new addresses whose first probes leave together, so that thousands cause no burst."""
 _GROUP_INTERVAL: Final = 0.02
 """Seconds between the first probes of two groups of addresses that appeared at the same time."""
-
-
-class NewAddresses:
-    """Remembers all VIPs that this speaker has seen, because only new addresses need ARP probes."""
-
-    def __init__(self, duration: float) -> None:
-        """Spread the probes of an address over `duration` seconds; 0 disables them."""
-        self.interval = duration / PROBES
-        self._known: set[str] = set()
-
-    def remember(self, address: str) -> bool:
-        """Note the address of a VIP.  Return whether it is new and needs probes."""
-        if address in self._known or len(self._known) >= MAX_KNOWN:
-            return False
-        self._known.add(address)
-        return self.interval > 0
 
 
 def find_first_probe_delay(probing: int) -> float:

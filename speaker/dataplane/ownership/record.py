@@ -88,7 +88,8 @@ class UnknownVipRecords:
     """Keeps the newest record of each VIP that is not in the desired state.
 
     Gossip can be faster than the API.  A VIP can also vanish for a moment, for example with its only
-    endpoint.  Its next record must then be higher than its last one, which peers may still have.
+    endpoint.  Its next record must then be higher than its last one, which peers may still have.  An address
+    without an entry here gets ARP probes when it becomes a VIP, because another host may have taken it.
     """
 
     def __init__(self) -> None:

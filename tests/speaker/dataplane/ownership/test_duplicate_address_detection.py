@@ -177,11 +177,21 @@ def test_a_probe_of_another_host_for_an_owned_vip_is_no_conflict() -> None:
     assert ownership.next_deadline() == float("inf")
 
 
-def test_an_address_seen_before_is_not_probed_for_again() -> None:
-    ownership = probing()
-    until_idle(ownership)
-    apply_state(ownership, DesiredState(3, ()), 6.0)
-    assert actions(apply_state(ownership, desired_state("a", generation=4), 7.0)) == STARTS
+@pytest.mark.parametrize("owner", ["a", "b"])
+@pytest.mark.parametrize(("absence", "expected"), [(1, STARTS), (3600, [SendProbe(VIP, None)])])
+def test_an_address_is_probed_for_again_only_after_a_long_absence(owner, absence, expected) -> None:
+    ownership = speaker_without_vips()
+    apply_state(ownership, desired_state(owner, generation=2), 1.0)
+    until_idle(ownership, 2.0)
+    apply_state(ownership, DesiredState(3, ()), 86400.0)
+    assert actions(apply_state(ownership, desired_state("a", generation=4), 86400.0 + absence)) == expected
+
+
+def test_an_address_left_to_another_host_is_probed_for_even_after_a_short_absence() -> None:
+    ownership = probing(ConflictPolicy.YIELD)
+    ownership.handle_frame(VIP, OTHER_HOST, 1.1)
+    apply_state(ownership, DesiredState(3, ()), 2.0)
+    assert actions(apply_state(ownership, desired_state("a", generation=4), 3.0)) == [SendProbe(VIP, None)]
 
 
 def test_probing_ends_when_the_vip_is_removed_moves_or_the_speaker_leaves() -> None:

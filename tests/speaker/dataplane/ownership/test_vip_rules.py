@@ -27,7 +27,6 @@ from math import inf
 import pytest
 
 from speaker.dataplane.l2.subnets import Subnets, parse_subnets
-from speaker.dataplane.ownership import conflicts
 from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.decision import TURN_TIMEOUT
 from speaker.dataplane.ownership.effects import (
@@ -250,10 +249,8 @@ def test_a_new_address_gets_probes_also_in_a_later_part_of_a_desired_state() -> 
     assert node.set_candidates("abcd") == [SendProbe(VIP, None)]
 
 
-def test_an_address_gets_no_probes_if_they_are_disabled_or_too_many_are_known(monkeypatch) -> None:
+def test_an_address_gets_no_probes_if_they_are_disabled() -> None:
     assert actions(Node("a").set_candidates("abcd", untried=True)) == [STARTS]  # a newly allocated address
-    monkeypatch.setattr(conflicts, "MAX_KNOWN", 0)
-    assert actions(Node("a", probe_time=0.6).set_candidates("abcd")) == [STARTS]
 
 
 def test_without_gossip_an_unknown_sender_that_replies_to_a_probe_is_reported_once() -> None:
