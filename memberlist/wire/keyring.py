@@ -112,6 +112,7 @@ class Keyring:
         # Threads read this dict, so it is never changed, only replaced by a new one.
         self._ciphers: dict[bytes, tuple[_Cipher, ...]] = {}
         """For each key, the ciphers of its forms."""
+        self._last_secondary: bytes | None = None
         given: object = keys
         if isinstance(given, str | bytes):
             raise ConfigError("keyring: a single key instead of a list; write Keyring([key])")
@@ -227,7 +228,8 @@ class Keyring:
         if len(payload) < OVERHEAD[version]:
             raise DecodeError(f"{len(payload)} bytes are too few to decrypt")
         nonce, ciphertext = payload[1 : 1 + NONCE_SIZE], memoryview(payload)[1 + NONCE_SIZE :]
-        for ciphers in self._ciphers.values():
+        is_secondary = False
+        for key, ciphers in self._ciphers.items():
             for form, cipher in enumerate(ciphers):
                 if cipher.is_earlier and version == 0:
                     continue
@@ -235,8 +237,19 @@ class Keyring:
                     text = cipher.aead.decrypt(nonce, ciphertext, aad)
                 except InvalidTag:
                     continue
+                if is_secondary:
+                    self._last_secondary = key
                 return (text if version == 1 else _unpad(text)), form
+            is_secondary = True
         raise DecodeError("no installed keys could decrypt the message")
+
+    def take_secondary_in_use(self) -> bytes | None:
+        """Return the last key other than the primary one that has decrypted a message since the last call.
+
+        Such a key is another member's primary key.  Do not log it.
+        """
+        key, self._last_secondary = self._last_secondary, None
+        return key
 
     def recognises(self, start: bytes) -> bool:
         """Return False if no key of the ring can decrypt the payload that starts with these bytes.

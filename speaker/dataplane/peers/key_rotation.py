@@ -3,6 +3,9 @@
 The kubelets update the Secret's file on their nodes at different times.  So a speaker accepts a new key at
 once, but encrypts with it only after a delay in which all other speakers get it.  It accepts the old key
 until no speaker can use that key any more.
+
+The delay ends as soon as a peer encrypts with the new key.  So a node that was cut off during the rotation
+does not go on with a key that its peers have forgotten.
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ log = logs.get(__name__)
 READ_INTERVAL: Final = 10.0
 """Seconds between two readings of the key file."""
 WAIT_INTERVAL: Final = 0.5
-"""Seconds between two attempts to read the key file before it exists."""
+"""Replaces `READ_INTERVAL` before the key file exists, and while a new key does not encrypt yet."""
 USE_AFTER: Final = 180.0
 """Seconds from the first reading of a key until this node encrypts with it.  Kubelets need up to 90 s.  If
 the Secret changes again within 90 s, a slow node never gets this key.  After twice that time, this node has
@@ -46,21 +49,26 @@ class Rotation:
         self._wanted = keyring.primary
         """The key that is in the file now."""
         self._use_at = float("inf")
-        """When `_wanted` becomes the primary key; infinity if it already is."""
+        """When `_wanted` becomes the primary key at the latest."""
         self._retired: dict[bytes, float] = {}
         """Replaced keys and the time until which they are accepted, the earliest first."""
+
+    @property
+    def is_pending(self) -> bool:
+        """True if the key in the file does not encrypt yet."""
+        return self._wanted != self._keyring.primary
 
     def seen(self, key: bytes, now: float) -> bool:
         """Accept packets with the key that is in the file now.  Return True if the key is new."""
         if key == self._wanted:
             return False
-        if self._wanted != self._keyring.primary:
+        if self.is_pending:
             # The previous key was replaced before this node used it, but other speakers may use it.
             self._retire(self._wanted, now)
         self._wanted = key
         self._retired.pop(key, None)
         self._keyring.add(key)
-        self._use_at = float("inf") if key == self._keyring.primary else now + USE_AFTER
+        self._use_at = now + USE_AFTER
         return True
 
     def tick(self, now: float) -> tuple[bool, int]:
@@ -68,12 +76,12 @@ class Rotation:
 
         Return True if the newest key encrypts from now on, and the number of removed keys.
         """
-        used = now >= self._use_at
+        peer_uses_it = self._keyring.take_secondary_in_use() == self._wanted
+        used = self.is_pending and (peer_uses_it or now >= self._use_at)
         if used:
             before = self._keyring.primary
             assert before is not None
             self._keyring.use(self._wanted)
-            self._use_at = float("inf")
             self._retire(before, now)
         due = [key for key, until in self._retired.items() if now >= until]
         for key in due:
@@ -121,7 +129,7 @@ async def follow_key_file(
     rotation = Rotation(keyring)
     reported = ""
     while True:
-        await trio.sleep(READ_INTERVAL)
+        await trio.sleep(WAIT_INTERVAL if rotation.is_pending else READ_INTERVAL)
         secret, problem_text = _read(file)
         if problem_text and problem_text != reported:
             log.warning("gossip_key_unreadable", file=str(file), why=problem_text, keys="as they were")

@@ -38,6 +38,25 @@ def test_a_new_key_is_accepted_at_once_and_used_later_and_the_old_one_is_removed
     assert keys_of(ring) == [NEW]
 
 
+def send(sender: Keyring, receiver: Keyring) -> None:
+    """Pass a packet on.  Raises DecodeError if the receiver lacks the key."""
+    assert receiver.decrypt(sender.encrypt(b"ping", aad=b"", nonce=bytes(12)), aad=b"") == b"ping"
+
+
+def test_a_node_that_has_missed_the_rotation_uses_the_new_key_as_soon_as_it_hears_it() -> None:
+    ring, also_cut_off, rotated = Keyring([OLD]), Keyring([OLD]), Keyring([NEW])
+    rotation = Rotation(ring)
+    rotation.seen(NEW, 0.0)
+    send(also_cut_off, ring)
+    assert rotation.tick(1.0) == (False, 0)
+    send(rotated, ring)
+    send(also_cut_off, ring)
+    assert rotation.tick(2.0) == (True, 0)
+    send(ring, rotated)
+    send(also_cut_off, ring)
+    assert rotation.tick(3.0) == (False, 0), "the old key does not come back"
+
+
 def test_a_key_that_is_taken_back_in_time_is_never_used() -> None:
     ring = Keyring([OLD])
     rotation = Rotation(ring)
@@ -83,7 +102,8 @@ def test_all_nodes_can_decrypt_each_other_during_a_rotation(pauses, delays):
             rotation.seen(bytes([len(there)]) * 32, now)
             rotation.tick(now)
         for speaker in rings:
-            assert all(keys_of(speaker)[0] in listener for listener in rings), f"at {now} s"
+            for listener in rings:
+                send(speaker, listener)
     assert all(keys_of(ring) == [bytes([len(changes)]) * 32] for ring in rings)
 
 
