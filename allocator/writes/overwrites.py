@@ -108,6 +108,7 @@ class OverwriteDetector:
     def forget(self, name: str) -> None:
         """Forget an object that was deleted."""
         self._shared.discard(name)
+        self._last.pop(name, None)
 
 
 class _ManagerWire(msgspec.Struct, frozen=True):

@@ -7,6 +7,7 @@ of other nodes, which could take it for dead.
 from __future__ import annotations
 
 import gc
+import math
 import time
 from collections.abc import Callable
 from typing import Final
@@ -16,6 +17,11 @@ import trio
 SLOW_COLLECTION: Final = 0.005
 """A run of the garbage collector that takes longer counts as slow, in seconds of processor time. With 30,000
 objects a run takes about this long."""
+FROZEN_CHECK_INTERVAL: Final = 3600.0
+"""Seconds between two counts of the frozen objects."""
+MAX_FROZEN_GROWTH: Final = 1.25
+"""Factor by which the frozen objects may multiply before one collection visits them all.  That takes long,
+and copies the pages that the speaker's processes share, so it must be rare."""
 
 Callback = Callable[[str, dict[str, int]], None]
 
@@ -53,11 +59,25 @@ def disable_collector() -> None:
 async def collect_regularly(interval: float) -> None:
     """Run the garbage collector every `interval` seconds, until cancelled.
 
-    Without this, Python waits until there are many new objects, and then needs long for them.
+    Without this, Python waits until there are many new objects, and then needs long for them.  A cycle
+    that was frozen while it was in use is freed, too, once the frozen objects have multiplied.
     """
+    count_at, frozen_limit = trio.current_time() + FROZEN_CHECK_INTERVAL, math.inf
     while True:
         await trio.sleep(interval)
         # The count is 0 if the automatic collector has moved nothing into the oldest generation since the
         # last full collection.
         if gc.get_count()[2] or not gc.isenabled():
             gc.collect()
+        if trio.current_time() >= count_at:
+            count_at, frozen_limit = trio.current_time() + FROZEN_CHECK_INTERVAL, _limit_frozen(frozen_limit)
+
+
+def _limit_frozen(limit: float) -> float:
+    """Free the garbage among the frozen objects if there are more than `limit`.  Return the next limit."""
+    if (frozen := gc.get_freeze_count()) <= limit:
+        return min(limit, frozen * MAX_FROZEN_GROWTH)
+    gc.unfreeze()
+    gc.collect()
+    gc.freeze()
+    return gc.get_freeze_count() * MAX_FROZEN_GROWTH

@@ -153,6 +153,8 @@ class Reconnector:
                 self._not_before[address] = anyio.current_time() + REFUSAL_DELAY
         finally:
             self._dials[address] -= 1
+            if not self._dials[address]:
+                del self._dials[address]
 
     def _log_failure(self, address: Address, problem: Exception) -> None:
         """Log an error, unless it was logged before for the same address."""

@@ -51,11 +51,11 @@ class PeerForms:
         if decrypts_all_forms:
             self._multi_form_members.add(peer)
         elif peer in self._multi_form_members:
-            self._multi_form_members.discard(peer)
             self.forget(peer)
 
     def forget(self, peer: Address) -> None:
         """Forget the form of this address, because another program may have started there."""
+        self._multi_form_members.discard(peer)
         self._last_form.pop(peer, None)
         self._all_forms_until.pop(peer, None)
 

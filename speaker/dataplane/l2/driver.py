@@ -11,7 +11,7 @@ from __future__ import annotations
 import contextlib
 import socket
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from typing import Final
 
@@ -126,8 +126,13 @@ class Layer2Driver:
 
     # --------------------------------------------------------------------------------------- requests
 
-    def set_vips(self, addresses: Iterable[bytes]) -> None:
+    def set_vips(self, addresses: Collection[bytes]) -> None:
+        """Apply all VIPs of the cluster.  Set `vip_subnets` first."""
         self.layer2.set_vips(addresses)
+        subnets = self.subnets.forget_unused_lost(self.vip_subnets, addresses)
+        if subnets.lost != self.subnets.lost:
+            self.subnets = subnets
+            self._on_links_changed()
 
     def set_filter(self, addresses: AddressFilter) -> None:
         """Let the kernel drop all frames that are not about these addresses, which include all VIPs."""

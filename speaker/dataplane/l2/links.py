@@ -11,7 +11,7 @@ does not hide the failure of an interface on the LAN.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
@@ -108,6 +108,10 @@ class Subnet(NamedTuple):
         common = min(self.prefix, other.prefix)
         own_start, other_start = self.bits >> (self.prefix - common), other.bits >> (other.prefix - common)
         return self.size == other.size and own_start == other_start
+
+    def contains_any(self, addresses: Iterable[bytes]) -> bool:
+        size, bits, host_bits = self.size, self.bits, self.host_bits
+        return any(len(each) == size and int.from_bytes(each) >> host_bits == bits for each in addresses)
 
     def host(self, number: int) -> str:
         """Return the address with this number in the subnet."""

@@ -10,8 +10,8 @@ interfaces in other subnets respond, too.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from functools import cached_property, lru_cache
 from ipaddress import ip_network
 
@@ -51,6 +51,15 @@ class Subnets:
         pairs = {(subnet, name) for subnet, names in self.interfaces.items() for name in names}
         failed = {subnet for subnet, names in self.interfaces.items() if not self._any_works(subnet, names)}
         return frozenset(pairs | {(subnet, "") for subnet in self.lost.keys() | failed})
+
+    def forget_unused_lost(self, vip_subnets: Collection[Subnet], vips: Collection[bytes]) -> Subnets:
+        """Return these subnets without the lost ones that are on no LAN with VIPs, and contain no VIP."""
+        lost = {
+            subnet: names
+            for subnet, names in self.lost.items()
+            if subnet in vip_subnets or subnet.contains_any(vips)
+        }
+        return replace(self, lost=lost)
 
     def _any_works(self, subnet: Subnet, names: Iterable[str]) -> bool:
         usable = self.working if subnet.size == _IPV4 else self.working - self.without_ipv6

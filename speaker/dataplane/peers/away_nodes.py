@@ -311,7 +311,7 @@ class AwayNodes:
         """Drop a dead member that gossip has removed.  Its node may still keep its VIPs."""
         self._unsettled_peers.pop(name, None)
         if (node := self._nodes.get(name)) is not None:
-            node.peer = None
+            node.peer, node.had_second_chance = None, False
             self._drop_if_unused(node)
 
     def handle_silent_speaker(self, name: str, now: float) -> bool:

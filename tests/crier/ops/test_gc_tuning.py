@@ -14,7 +14,7 @@ import pytest
 import trio
 import trio.testing
 
-from crier.ops.gc_tuning import collect_regularly, freeze_after_slow_collections
+from crier.ops.gc_tuning import FROZEN_CHECK_INTERVAL, collect_regularly, freeze_after_slow_collections
 
 
 @pytest.fixture(autouse=True)
@@ -50,6 +50,21 @@ async def test_a_cycle_is_freed_at_the_next_interval(autojump_clock: trio.testin
         nursery.start_soon(collect_regularly, 2.0)
         await trio.sleep(3.0)
         assert cycle() is None
+        nursery.cancel_scope.cancel()
+
+
+async def test_frozen_cycles_are_freed_once_they_are_many(autojump_clock: trio.testing.MockClock) -> None:
+    gc.freeze()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(collect_regularly, FROZEN_CHECK_INTERVAL / 2)
+        await trio.sleep(2 * FROZEN_CHECK_INTERVAL)
+        for count, is_freed in ((1, False), (gc.get_freeze_count() // 2, True)):
+            in_use = [Cycle() for _ in range(count)]
+            gc.freeze()
+            cycle = weakref.ref(in_use[0])
+            del in_use
+            await trio.sleep(2 * FROZEN_CHECK_INTERVAL)
+            assert (cycle() is None) == is_freed
         nursery.cancel_scope.cancel()
 
 

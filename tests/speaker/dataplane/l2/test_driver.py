@@ -32,6 +32,7 @@ from speaker.dataplane.l2.gratuitous import ROUNDS
 from speaker.dataplane.l2.link_watch import LinkFollower, read_messages
 from speaker.dataplane.l2.links import Excluded, Link, LinkTable
 from speaker.dataplane.l2.sockets import AddressFilter, Full
+from speaker.dataplane.l2.subnets import Subnets, parse_subnets
 from speaker.dataplane.ownership.messages import Records, encode
 from speaker.dataplane.ownership.record import Record, group_records
 from speaker.dataplane.settings import DataPlaneSettings
@@ -129,6 +130,18 @@ async def test_a_query_that_waits_gets_its_reply_before_the_vip_goes_to_another_
         )
     assert not plane.ownership.is_responding
     assert [Ether(frame).dst for _, frame in fake_sockets.sent].count(client) == 1
+
+
+async def test_a_lost_subnet_is_forgotten_with_its_last_vip(fake_sockets):
+    with_vip, on_its_lan, unused = parse_subnets(("192.0.2.0/24", "198.51.100.0/24", "2001:db8::/64"))
+    async with trio.open_nursery() as nursery:
+        with driving(nursery, ETH0) as (driver, _):
+            reported = []
+            driver._on_links_changed = lambda: reported.append(set(driver.subnets.lost))
+            driver.subnets = Subnets(lost=dict.fromkeys((with_vip, on_its_lan, unused), ("eth0",)))
+            for driver.vip_subnets, vips in (({on_its_lan}, [V4]), (set(), [V4]), (set(), [V4]), (set(), [])):
+                driver.set_vips(vips)
+    assert reported == [{with_vip, on_its_lan}, {with_vip}, set()]
 
 
 async def test_announcements_wait_while_an_interface_is_full(fake_sockets, autojump_clock):

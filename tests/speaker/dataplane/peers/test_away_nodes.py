@@ -191,6 +191,14 @@ def test_a_node_that_gossip_has_forgotten_keeps_its_vips() -> None:
     assert "b" in nodes.macs_by_away_node
 
 
+def test_a_dead_node_that_gossip_has_forgotten_takes_no_memory() -> None:
+    nodes = away_nodes()
+    nodes.update(peers(reachable=False), frozenset(), 1.0)
+    run_pings(nodes, 1.0, 2.0, is_silent)
+    nodes.forget("b")
+    assert "b" not in nodes._nodes
+
+
 def started(*living: str) -> AwayNodes:
     """Return the nodes as seen by a speaker that has just started, to which c reports `living` as away."""
     nodes = AwayNodes("a", 300.0)
