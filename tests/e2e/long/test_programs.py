@@ -46,6 +46,7 @@ def run(*arguments: str) -> int:
     "command",
     [
         "soak --minutes 10",
+        "growth",
         "network_changes",
         "tenants --minutes 3",
         "faults",
