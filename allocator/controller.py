@@ -33,7 +33,7 @@ from allocator.addresses.status_write import addresses_in_status
 from allocator.addresses.trials import ANNOUNCED_GRACE_PERIOD, BGP_TRIAL_TIMEOUT
 from allocator.config.reader import ConfigReader
 from allocator.feature import NodeSnapshot, PassContext
-from allocator.feature_list import load_pass_features
+from allocator.feature_set import PassFeatures
 from allocator.placement.endpoint_index import SliceSummary
 from allocator.placement.placement import Placement
 from allocator.steps import Steps, run_in_batches
@@ -53,6 +53,7 @@ from crier.kube.model.states import ConfigurationState, ServiceL2Status
 from crier.kube.selected_labels import SelectedLabels
 from crier.kube.watch import Mirror, watch
 from crier.ops.clock import monotonic, unix_time
+from crier.ops.containment import Failures
 from crier.ops.pacing import Wakeup
 from crier.policy.cluster_networks import find_pod_ranges, find_subnet_addresses
 from crier.policy.node_subnets import find_node_subnets
@@ -86,9 +87,21 @@ class _Changes(NamedTuple):
 class Controller:
     """Watches the cluster, and lets the `Allocator` decide about the Services."""
 
-    def __init__(self, api: Api, recorder: Recorder, *, namespace: str, options: ServiceOptions) -> None:
+    def __init__(
+        self,
+        api: Api,
+        recorder: Recorder,
+        *,
+        namespace: str,
+        options: ServiceOptions,
+        failures: Failures | None = None,
+    ) -> None:
+        self.failures = failures = failures or Failures()
         self.allocator = Allocator(
-            lb_class=options.lb_class, namespace=namespace, expects_probe=self._expects_probe
+            lb_class=options.lb_class,
+            namespace=namespace,
+            expects_probe=self._expects_probe,
+            failures=failures,
         )
         self._labels = SelectedLabels()
         self.services = self._labels.mirror(Service.decode_for_controller, keep_changes=True)
@@ -129,11 +142,11 @@ class Controller:
         self._had_peers = False
         """True if the cluster had a BGPPeer in the last pass."""
         self._has_listed_slices = False
-        self._placement = Placement(options)
+        self._placement = Placement(options, failures)
         context = PassContext(
             api, namespace, options.lb_class, self.allocator, self.namespaces.objects, self._wakeup.set
         )
-        self._features = load_pass_features(context)
+        self._features = PassFeatures(context, self.pools.objects, failures)
         """The optional parts of the allocation."""
         self.config = ConfigReader(self.allocator, self._labels, self._features)
 
@@ -152,8 +165,7 @@ class Controller:
                 self._start_watches(nursery, first_lists)
                 first_lists.start_soon(self._wait_for_optional_lists)
                 first_lists.start_soon(self._restore_reservations)
-            for feature in self._features:
-                await feature.start(nursery, self.pools.objects.values())
+            await self._features.start(nursery)
             self.updater.start(nursery)
             nursery.start_soon(
                 self._reservation_lease.run, self._reservations_changed, self._list_reservations_to_store
@@ -247,7 +259,8 @@ class Controller:
             )
             next_at = min(
                 *(each.next_at for each in with_timers),
-                *(feature.next_at for feature in self._features),
+                self._features.next_at,
+                unix_time() + self.failures.retry_interval,
                 self._next_conflict_expiry,
                 *self.updater.paused_until.values(),
             )
@@ -257,8 +270,7 @@ class Controller:
         while True:
             await trio.sleep(EVENT_REPEAT_INTERVAL)
             async with self.table_lock:
-                of_features = (event for feature in self._features for event in feature.list_warnings())
-                for event in (*self.allocator.reported_events.warnings, *of_features):
+                for event in (*self.allocator.reported_events.warnings, *self._features.list_warnings()):
                     self.updater.report(event)
                 self.updater.retry_without_foreign_addresses()
             self._wakeup.set()
@@ -269,17 +281,19 @@ class Controller:
         changes = self._collect_changes(now)
         # Until both kinds are listed, a VIP in use could look unused, so no VIP moves to its pods.
         knows_pods = self._has_listed_slices and self.l2_statuses.synced
-        to_observe = (changes.services | changes.moved) - changes.busy
+        to_observe = (
+            changes.services | changes.moved | self._placement.boundary.take_failed()
+        ) - changes.busy
+        self._features.begin_pass()
         if (yield from self._read_configuration(now)):
             changes.services.update(self._pass_services, self.allocator.table.assignments)
         for key in to_observe:
-            self._placement.observe(key, self._pass_services.get(key), now)
+            with self._placement.boundary.contain(key):
+                self._placement.observe(key, self._pass_services.get(key), now)
             yield
         plan = yield from self._allocate(changes, now)
-        new_events = list(plan.events)
-        for feature in self._features:
-            new_events += feature.finish_pass(self._pass_services, changes.received_at.keys(), now)
-        for event in new_events:
+        of_features = self._features.finish_pass(self._pass_services, changes.received_at.keys(), now)
+        for event in (*plan.events, *of_features):
             self.updater.report(event)
             yield
         yield from self._queue_writes(plan, changes, now, knows_pods=knows_pods)
@@ -381,8 +395,7 @@ class Controller:
         snapshot = NodeSnapshot(
             nodes, states, node_leases, self.node_leases.synced, self.peers.objects.values()
         )
-        for feature in self._features:
-            feature.handle_nodes(snapshot, now)
+        self._features.handle_nodes(snapshot, now)
 
     def _expects_probe(self, service: Service, pool: str) -> bool:
         """Return False if only BGP announces the Service, because speakers probe only in layer 2.

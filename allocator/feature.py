@@ -7,6 +7,7 @@ kinds:
   after each change, and calls the feature's hooks in it.  A new leadership begins with a new instance.
 - A `ReplicaFeature` runs beside the allocation, in every replica, from the start of the process to its end.
 
+After an exception, a new instance replaces the feature (`crier/ops/feature_runner.py`).
 A hook does nothing unless a subclass overrides it.  Times are Unix times.
 """
 

@@ -1,21 +1,16 @@
-"""Lists the controller's optional parts, and imports them by name.  `feature.py` has their hooks.
+"""Lists the controller's optional parts.  `feature.py` has their hooks, and `feature_set.py` runs them.
 
-`main.py` loads the features that run in every replica, and `controller.py` those that take part in its passes
-over the Services.  A feature whose module is missing is skipped with a warning.
+A feature whose module is missing is skipped with a warning.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
-from importlib import import_module
-from typing import Any, Final, NamedTuple
+from collections.abc import Callable
+from typing import Final, NamedTuple
 
-from allocator.feature import PassContext, PassFeature, ReplicaFeature
+from allocator.feature import PassFeature
+from allocator.feature_fallbacks import ClosedNodeEntries, SuspendedDynamicPools
 from allocator.settings import Settings
-from crier.kube.client import Api
-from crier.ops import logs
-
-log = logs.get(__name__)
 
 PACKAGE: Final = "allocator.features"
 
@@ -23,47 +18,57 @@ PACKAGE: Final = "allocator.features"
 class InPass(NamedTuple):
     """Names a subclass of `PassFeature`.  It is always loaded, and idle until an object calls for it."""
 
+    name: str
     location: str
     """`module:Class`, below `PACKAGE`."""
+    safe_state: str
+    """What holds while the feature has failed, as users read it."""
+    fallback: type[PassFeature] = PassFeature
+    """Gets the feature's calls meanwhile."""
 
 
 class InReplica(NamedTuple):
     """Names a subclass of `ReplicaFeature`.  It is imported only if the settings call for it."""
 
+    name: str
     location: str
+    safe_state: str
     is_configured: Callable[[Settings], bool]
+    paths: tuple[str, ...] = ()
+    """The paths of `list_routes`."""
 
 
 FEATURES: Final = (
-    InPass("dynamic_pools.feature:DynamicPools"),
-    InPass("egress_warnings:EgressWarnings"),
-    InPass("node_entries:NodeEntries"),
-    InReplica("page.feature:StatusPageRoutes", lambda settings: settings.status_page),
-    InReplica("webhook.feature:Webhooks", lambda settings: settings.webhook_mode != "disabled"),
+    InPass(
+        "dynamic pools",
+        "dynamic_pools.feature:DynamicPools",
+        safe_state="their Services keep their addresses, and no further Service gets one",
+        fallback=SuspendedDynamicPools,
+    ),
+    InPass("egress warnings", "egress_warnings:EgressWarnings", safe_state="these Events are missing"),
+    InPass(
+        "node addresses",
+        "node_entries:NodeEntries",
+        safe_state="the known ports stay protected, and no further Service gets a node's own address",
+        fallback=ClosedNodeEntries,
+    ),
     InReplica(
+        "the status page",
+        "page.feature:StatusPageRoutes",
+        safe_state="it responds with status 503",
+        is_configured=lambda settings: settings.status_page,
+        paths=("/", "/page.json"),
+    ),
+    InReplica(
+        "the webhooks",
+        "webhook.feature:Webhooks",
+        safe_state="their failurePolicy decides about changes of the configuration",
+        is_configured=lambda settings: settings.webhook_mode != "disabled",
+    ),
+    InReplica(
+        "pod failover",
         "pod_failover.feature:PodFailoverFeature",
-        lambda settings: settings.pod_failover and settings.webhook_mode != "onlywebhook",
+        safe_state="only Kubernetes changes the readiness of pods",
+        is_configured=lambda settings: settings.pod_failover and settings.webhook_mode != "onlywebhook",
     ),
 )
-
-
-def load_pass_features(context: PassContext) -> list[PassFeature]:
-    entries = (entry for entry in FEATURES if isinstance(entry, InPass))
-    return [feature_class(context) for feature_class in _import_classes(entries)]
-
-
-def load_replica_features(api: Api, settings: Settings) -> list[ReplicaFeature]:
-    entries = (entry for entry in FEATURES if isinstance(entry, InReplica) and entry.is_configured(settings))
-    return [feature_class(api, settings) for feature_class in _import_classes(entries)]
-
-
-def _import_classes(entries: Iterable[InPass | InReplica]) -> Iterator[Any]:
-    for entry in entries:
-        module, _, name = entry.location.partition(":")
-        try:
-            yield getattr(import_module(f"{PACKAGE}.{module}"), name)
-        except ModuleNotFoundError as problem:
-            # A missing module outside of the features is a real error.
-            if not f"{problem.name}.".startswith(f"{PACKAGE}."):
-                raise
-            log.warning("feature_not_installed", feature=entry.location)

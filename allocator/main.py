@@ -11,7 +11,8 @@ from typing import Final, NoReturn
 
 import trio
 
-from allocator.feature_list import load_replica_features
+from allocator.events import COMPONENT
+from allocator.feature_set import ReplicaFeatures
 from allocator.secrets.gossip_secret import keep_gossip_secret
 from allocator.settings import PROGRAM, Settings, parse
 from allocator.term import Terms
@@ -19,7 +20,9 @@ from crier import __version__
 from crier.kube import metrics_server
 from crier.kube.access import SHORT_CONNECTION_TIMEOUT, NoCluster
 from crier.kube.client import Api
+from crier.kube.events import Recorder, Reference
 from crier.ops import logs
+from crier.ops.containment import Failures
 from crier.ops.http.server import Guard, Handler, Request, Response, serve
 from crier.ops.lifecycle import watch_stop_signals
 from crier.ops.settings.flags import SettingsError, exit_with_usage_error
@@ -76,15 +79,18 @@ def _exit_with_error(reason: str) -> NoReturn:
 async def run(api: Api, settings: Settings) -> None:
     """Run all tasks until a stop signal.  Nothing needs saving, because all state is in the API."""
     only_webhook = settings.webhook_mode == "onlywebhook"
+    recorder, pod = (
+        Recorder(api, COMPONENT),
+        Reference("v1", "Pod", settings.namespace, settings.pod_name, ""),
+    )
+    failures = Failures(lambda failure: recorder.record(pod, "Warning", "InternalError", str(failure)))
     # The optional parts that run in every replica, such as the webhooks and pod failover.
-    features = load_replica_features(api, settings)
+    features = ReplicaFeatures(api, settings, failures)
     # `Terms` runs the leader election and the allocation, and starts both anew after a lost leadership.
     terms = Terms(api, settings, features=features)
     # These two paths are served on the health port and on the metrics port.
     documents: dict[str, Handler] = {"/metrics": terms.show_metrics, "/status": terms.show_status}
-    routes = documents | PROBES
-    for feature in features:
-        routes |= feature.list_routes(terms)
+    routes = documents | PROBES | features.list_routes()
     log.info("starting", version=__version__, namespace=settings.namespace, lb_class=settings.lb_class)
     async with trio.open_nursery() as nursery:
         stopping = await watch_stop_signals(nursery)
@@ -96,9 +102,9 @@ async def run(api: Api, settings: Settings) -> None:
             guard=guard(api),
             timeout=REQUEST_TIMEOUT,
         )
+        await features.start(nursery, terms)
         await nursery.start(protected)
-        for feature in features:
-            nursery.start_soon(feature.run, terms)
+        nursery.start_soon(recorder.run)
         # The Secret has the key that encrypts the speakers' gossip (memberlist).
         if settings.ml_secret_name and not only_webhook:
             nursery.start_soon(

@@ -16,10 +16,11 @@ import uuid
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 import trio
+from msgspec.structs import replace
 
 from allocator.controller import Controller
 from allocator.events import COMPONENT
-from allocator.feature import ReplicaFeature
+from allocator.feature_set import ReplicaFeatures
 from allocator.leader.driver import LeaderElector
 from allocator.leader.fence import Fence, FencedTransport
 from allocator.leader.rival_watch import RivalWatch
@@ -56,7 +57,7 @@ class Term:
         identity: str,
         *,
         now: Callable[[], float] = uptime,
-        features: Sequence[ReplicaFeature] = (),
+        features: ReplicaFeatures | None = None,
     ) -> None:
         self.elector: LeaderElector | None = None
         if settings.leader_elect and settings.webhook_mode != "onlywebhook":  # that mode never runs a term
@@ -72,10 +73,12 @@ class Term:
             self._recorder,
             namespace=settings.namespace,
             options=ServiceOptions(settings.lb_class, settings.ignore_exclude_lb),
+            failures=features.failures if features else None,
         )
         self._features = features
-        of_features = [family for feature in features for family in feature.list_metrics()]
-        self._metrics = registry(self.controller, self.is_leading, of_features)
+        self._metrics = registry(self.controller, self.is_leading, [self.controller.failures.metric])
+        if features is not None:
+            self._metrics.list_optional = features.list_metrics
         self._allocation = trio.CancelScope()
         """Cancels the allocation, while the election goes on until the Lease is released."""
         self._has_begun = False
@@ -104,9 +107,8 @@ class Term:
             pod_failover_enabled=self._settings.pod_failover,
             waiting_for=tuple(rivals),
         )
-        for feature in self._features:
-            document = feature.add_status(document)
-        return Response.json(document)
+        document = self._features.add_status(document) if self._features else document
+        return Response.json(replace(document, failures=controller.failures.current))
 
     async def run(self) -> None:
         """Wait until this controller is the leader, then allocate addresses until it loses the leadership."""
@@ -167,7 +169,7 @@ class Terms:
         settings: Settings,
         *,
         now: Callable[[], float] = uptime,
-        features: Sequence[ReplicaFeature] = (),
+        features: ReplicaFeatures | None = None,
     ) -> None:
         # All terms have the same identity.  So if no other controller has taken the Lease, the next term can
         # take it at once.

@@ -24,7 +24,7 @@ from crier.ops.http import early_port
 from crier.ops.settings.flags import flag_names
 from speaker.dataplane import child_process
 from speaker.dataplane.child_process import ChildProcess
-from speaker.dataplane.feature import DataPlaneFeature
+from speaker.dataplane.feature import GuardedFeature
 from speaker.feature_list import FEATURES, Situation, import_class
 from speaker.settings import PROBES_HOST, PROGRAM, Settings, parse_or_exit
 
@@ -42,12 +42,12 @@ SHARED_MODULES: Final = (
 """Both planes need these modules, and all that they import."""
 
 
-def _load_features(settings: Settings) -> list[DataPlaneFeature]:
+def _load_features(settings: Settings) -> list[GuardedFeature]:
     """Create the data plane's part of each configured feature."""
-    # `each.dataplane` names a class, or is empty.  `import_class` returns None if it is not installed.
     configured = (each for each in FEATURES if each.dataplane and each.is_configured(Situation(settings)))
-    classes = (import_class(each.dataplane) for each in configured)
-    return [feature_class(settings) for feature_class in classes if feature_class is not None]
+    return [
+        GuardedFeature(entry.name, partial(import_class, entry.dataplane), settings) for entry in configured
+    ]
 
 
 def _run_controlplane() -> None:
@@ -90,7 +90,7 @@ def main() -> None:
     capabilities.drop(Capability.PERFMON)  # only loading a feature's BPF program needs it
     command = settings.controlplane_command or (sys.executable, "-m", "speaker.controlplane", *sys.argv[1:])
     # The control plane inherits these, for example to write the maps of a BPF program.
-    descriptors = [fd for feature in features for fd in feature.list_descriptors()]
+    descriptors = [fd for feature in features for fd in feature.descriptors]
     start_controlplane = partial(child_process.start, command, os.environ, descriptors)
     first_controlplane = _start_first_controlplane(settings, start_controlplane)
     # This process stops using these two, but a restarted control plane gets them again.

@@ -11,9 +11,9 @@ an earlier speaker loads the feature, too, so that it cleans up.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from crier.ops.containment import import_optional
 from speaker.installation import Installation
 from speaker.settings import Settings
 
@@ -42,10 +42,15 @@ class Situation(NamedTuple):
 class FeatureEntry(NamedTuple):
     """Says where a feature's hooks are, and when to load them.  Classes are given as `module:Class`."""
 
+    name: str
     controlplane: str
     """A subclass of `speaker.controlplane.feature.Feature`."""
     is_configured: Callable[[Situation], bool]
     """Once it has returned True, the feature stays loaded, so that it can clean up after itself."""
+    safe_state: str
+    """What holds while the feature has failed, as users read it."""
+    fallback: str = ""
+    """The function in `features/fallbacks.py` that establishes that state, if stopping is not enough."""
     needs: tuple[FeatureEntry, ...] = ()
     """The features to load first.  They are the further arguments of this feature's constructor."""
     dataplane: str = ""
@@ -91,36 +96,87 @@ def _has_bgp_failover(situation: Situation) -> bool:
 
 # Keeps connections alive when a VIP moves, with a BPF program.
 PERSISTENCE: Final = FeatureEntry(
+    "connection persistence",
     "persistence.feature:ConnectionPersistence",
     # Even if it is turned off, it reports that, and serves the connections of its predecessor to their end.
     is_configured=lambda _: True,
+    safe_state="the node forwards nothing to its peers: moves reset connections, and balance and egress stop",
+    fallback="stop_forwarding",
     dataplane="persistence.dataplane:BpfProgramHolder",
 )
 # Lets a VIP move between two working nodes only if that harms no client.
-HANDOVERS: Final = FeatureEntry("handovers.feature:Handovers", lambda _: True, needs=(PERSISTENCE,))
-SYMMETRIC_ROUTING: Final = FeatureEntry("symmetric_routing.feature:SymmetricRouting", _has_gateways)
+HANDOVERS: Final = FeatureEntry(
+    "planned moves",
+    "handovers.feature:Handovers",
+    is_configured=lambda _: True,
+    safe_state="no optional move leaves the node, and no move to it is undone",
+    fallback="withdraw_handovers",
+)
+SYMMETRIC_ROUTING: Final = FeatureEntry(
+    "symmetric routing",
+    "symmetric_routing.feature:SymmetricRouting",
+    is_configured=_has_gateways,
+    safe_state="the node's routing rules stay as they are, and egress stops",
+)
 EGRESS: Final = FeatureEntry(
+    "egress",
     "egress.feature:Egress",
     is_configured=lambda situation: situation.settings.egress,
+    safe_state="new connections of the node's pods do not get their Service's address",
+    fallback="stop_snat",
     needs=(PERSISTENCE, SYMMETRIC_ROUTING),
 )
-EGRESS_CLEANUP: Final = FeatureEntry("egress.cleanup:EgressCleanup", _has_egress_leftovers)
-NODE_ENTRIES: Final = FeatureEntry("node_entries.feature:NodeEntries", _needs_node_entry_report)
+EGRESS_CLEANUP: Final = FeatureEntry(
+    "egress cleanup",
+    "egress.cleanup:EgressCleanup",
+    is_configured=_has_egress_leftovers,
+    safe_state="the node keeps its claim on source ports",
+    fallback="stop_snat",
+)
+NODE_ENTRIES: Final = FeatureEntry(
+    "node addresses",
+    "node_entries.feature:NodeEntries",
+    is_configured=_needs_node_entry_report,
+    safe_state="the known ports stay protected, and no further Service gets the node's own address",
+    fallback="mark_ports_as_outdated",
+)
 # Reports dead nodes, so that their pods leave the Services within seconds.
 POD_FAILOVER: Final = FeatureEntry(
-    "pod_failover.feature:PodFailover", is_configured=lambda situation: situation.settings.pod_failover
+    "pod failover",
+    "pod_failover.feature:PodFailover",
+    is_configured=lambda situation: situation.settings.pod_failover,
+    safe_state="this speaker reports no node as down",
+    fallback="withdraw_down_nodes",
 )
-BGP_FAILOVER: Final = FeatureEntry("bgp_failover.feature:BgpFailover", _has_bgp_failover)
-DYNAMIC_POOLS: Final = FeatureEntry("dynamic_pools.feature:DynamicPools", _has_dynamic_pools)
+BGP_FAILOVER: Final = FeatureEntry(
+    "BGP failover",
+    "bgp_failover.feature:BgpFailover",
+    is_configured=_has_bgp_failover,
+    safe_state="routers use a dead node until their hold time ends",
+    fallback="withdraw_med",
+)
+DYNAMIC_POOLS: Final = FeatureEntry(
+    "dynamic pools",
+    "dynamic_pools.feature:DynamicPools",
+    is_configured=_has_dynamic_pools,
+    safe_state="this speaker announces only those addresses from the LAN that it already knows",
+    fallback="withdraw_lan_report",
+)
 LAN_PREFIX: Final = FeatureEntry(
+    "IPv6 prefix tracking",
     "lan_prefix.feature:LanPrefix",
     # Such a pool has only the last bits of IPv6 addresses, and takes the prefix from the LAN.
     is_configured=lambda situation: any(pool.has_suffixes for pool in situation.pools),
+    safe_state="pools keep their prefix, unless other speakers report a new one",
+    fallback="withdraw_prefixes",
     needs=(DYNAMIC_POOLS,),
 )
 DHCP: Final = FeatureEntry(
+    "DHCP",
     "dhcp.feature:Dhcp",
     is_configured=lambda situation: any(pool.uses_dhcp for pool in situation.pools),
+    safe_state="only other speakers get and renew DHCP leases",
+    fallback="resign_as_dhcp_client",
     needs=(DYNAMIC_POOLS,),
 )
 
@@ -141,11 +197,4 @@ FEATURES: Final = (
 
 def import_class(location: str) -> Any | None:
     """Import a feature's class, given as `module:Class`.  Return None if the feature is not installed."""
-    module, _, name = location.partition(":")
-    try:
-        return getattr(import_module(f"{PACKAGE}.{module}"), name)
-    except ModuleNotFoundError as problem:
-        # A missing module outside of the features is a real error.
-        if not f"{problem.name}.".startswith(f"{PACKAGE}."):
-            raise
-        return None
+    return import_optional(PACKAGE, location)

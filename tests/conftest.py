@@ -33,7 +33,7 @@ pytest.register_assert_rewrite(
     "tests.e2e.migration.steps",
     "tests.speaker.dataplane.on_lan",
 )
-pytest_plugins = ["tests.tools.suite", "tests.tools.extended"]
+pytest_plugins = ["tests.tools.suite", "tests.tools.extended", "tests.tools.contained"]
 collect_ignore = [] if os.environ.get("CRIER_TEST_CLUSTER") else ["e2e/cluster"]
 
 # No test may fail only because the machine is busy, or by chance.

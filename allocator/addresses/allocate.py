@@ -51,13 +51,16 @@ class NewAddresses:
 
     def allocate_all(self, reviews: Iterable[ServiceReview]) -> Steps[None]:
         """Allocate the addresses that stage 1 has found missing, to the oldest Service first."""
-        for review in sorted(reviews, key=lambda review: (review.service.created, review.service.key)):
+
+        def allocate(review: ServiceReview) -> None:
             match review.decision:
                 case Allocate(request) if self._table.assignment_of(request.service) is None:
                     self._allocate(review, request)
                 case Keep(second_family=AddressRequest() as request):  # PreferDualStack
                     self._add_second_family(review, request)
-            yield
+
+        oldest_first = sorted(reviews, key=lambda review: (review.service.created, review.service.key))
+        yield from self._state.for_each(oldest_first, allocate)
 
     def _allocate(self, review: ServiceReview, request: AddressRequest) -> None:
         """Give a Service without addresses new ones, or note in the review why it gets none."""

@@ -55,8 +55,8 @@ class ExistingAddresses:
         The caller has removed these Services from the table.  All other Services keep their addresses.
         """
         state = self._state
-        reviews.sort(key=self._priority)
-        for review in reviews:
+
+        def decide(review: ServiceReview) -> None:
             key = review.service.key
             if this_pass.is_first:  # read what the previous controller has left in the annotations
                 state.former.restore_from_annotation(review.service, this_pass.now)
@@ -68,7 +68,9 @@ class ExistingAddresses:
             state.update_pending_release(review)
             self._table.note_if_address_freed(key, review.old_assignment)
             self._end_obsolete_trial(review)
-            yield
+
+        reviews.sort(key=self._priority)
+        yield from state.for_each(reviews, decide)
 
     def _priority(self, review: ServiceReview) -> tuple[bool, float, int, str, str]:
         """Return a sort key.  In a conflict, the first Service in this order keeps its address.

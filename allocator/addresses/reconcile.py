@@ -42,6 +42,7 @@ from crier.kube.model.addresses import Address, Network, parse_valid_addresses
 from crier.kube.model.pool import Pool
 from crier.kube.model.service import Service
 from crier.kube.model.taken_addresses import Taken
+from crier.ops.containment import Failures
 from crier.policy.common_mistakes import explain_useless_on_node_address
 from crier.policy.node_entries import NodeEntry, keep_lost_entries
 from crier.policy.other_hosts import AddressUser
@@ -74,12 +75,13 @@ class Allocator:
         lb_class: str = "",
         namespace: str = "metallb-system",
         expects_probe: ExpectsProbe = lambda _service, _pool: True,
+        failures: Failures | None = None,
     ) -> None:
         """Start without pools.  `namespace` is where the pools are, for the commands that Events suggest.
 
         `expects_probe` says whether a speaker will probe a Service's address.  If not, it gets no trial.
         """
-        self._state = AllocatorState()
+        self._state = AllocatorState(failures or Failures())
         self.table = self._state.table
         self.trials = self._state.trials
         self.reported_events = ReportedEvents()
@@ -229,6 +231,7 @@ class Allocator:
             now: Unix time.
         """
         this_pass = PassInput(now, self._is_first_pass, self._faulty_pools)
+        changed = {*changed, *self._state.boundary.take_failed()}
         for key in changed:
             self._index_spec_addresses(key, services.get(key))
             yield
@@ -275,21 +278,22 @@ class Allocator:
         for key in keys:
             service = services.get(key)
             if service is None or not self._is_ours(service):
-                self._forget(key, this_pass.now)
+                with self._state.boundary.contain(key):
+                    self._forget(key, this_pass.now)
             else:
                 # Release all assignments before any is made again: Services that change together must not
                 # conflict with each other's old assignments.
-                review = ServiceReview(service, addresses_in_status(service), self.table.release(key))
-                self._read_request(review)
-                reviews.append(review)
+                reviews.append(ServiceReview(service, addresses_in_status(service), self.table.release(key)))
             yield
+        yield from self._state.for_each(reviews, self._read_request)
         yield from self._existing.decide_all(reviews, this_pass)
-        # Start a trial if DHCP has given a Service another address, and replace addresses that failed theirs.
-        for review in reviews:
-            self._new.try_new_lease_address(review)
-            self._new.replace_unusable(review)
-            yield
+        yield from self._state.for_each(reviews, self._review_trial)
         return {review.service.key: review for review in reviews}
+
+    def _review_trial(self, review: ServiceReview) -> None:
+        """Start a trial if DHCP has given a Service another address, and replace one that has failed."""
+        self._new.try_new_lease_address(review)
+        self._new.replace_unusable(review)
 
     def _is_ours(self, service: Service) -> bool:
         """Return False if the Service's loadBalancerClass belongs to another controller.
@@ -326,19 +330,24 @@ class Allocator:
         """Run stage 3: collect the writes and the new Events, and remember the pending Services."""
         writes: list[StatusWrite] = []
         new_events: list[ServiceEvent] = []
-        for review in sorted(reviews, key=lambda review: most_addresses_first(review.service)):
-            key = review.service.key
+
+        def plan(review: ServiceReview) -> None:
+            key, write = review.service.key, None
             # During the grace period after its pool's removal, a Service is not in the table.  A write would
             # therefore clear the status that it shall keep.
             if not isinstance(review.decision, KeepWithoutPool):
-                if write := self._plan_write(review):
-                    writes.append(write)
+                write = self._plan_write(review)
                 if self.table.assignment_of(key) is None:
                     self._state.forget_sequence_number(key)
             self._pending.update(review, has_reservation=self.table.reservation(key) is not None)
             review.events += self._explain_problems(review)
-            new_events += self.reported_events.replace_and_list_new(key, review.events)
-            yield
+            new_events.extend(self.reported_events.replace_and_list_new(key, review.events))
+            if write:
+                writes.append(write)
+
+        yield from self._state.for_each(
+            sorted(reviews, key=lambda each: most_addresses_first(each.service)), plan
+        )
         return AllocationPlan(tuple(writes), tuple(new_events))
 
     def _explain_problems(self, review: ServiceReview) -> Iterator[ServiceEvent]:

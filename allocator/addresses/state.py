@@ -7,21 +7,27 @@ A *pass* handles the Services that have changed.  A `ServiceReview` has its resu
 from __future__ import annotations
 
 import itertools
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from functools import partial
 from math import inf
 
 from allocator.addresses.assignment import Assignment
 from allocator.addresses.former import FormerAddresses
 from allocator.addresses.request import AddressRequest
-from allocator.addresses.review import KeepWithoutPool, ServiceReview
-from allocator.addresses.table import AllocationTable
+from allocator.addresses.review import Keep, KeepWithoutPool, ServiceReview
+from allocator.addresses.table import AllocationTable, AssignmentError
 from allocator.addresses.trials import Trials
+from allocator.steps import Steps
 from crier.kube.model.addresses import Address
+from crier.ops.containment import Failures
 
 
 class AllocatorState:
     """The allocation table, and the bookkeeping that must follow each change of an assignment."""
 
-    def __init__(self) -> None:
+    def __init__(self, failures: Failures) -> None:
+        self.boundary = failures.add_boundary("allocation", "addresses are neither assigned nor released")
         self.table = AllocationTable()
         self.former = FormerAddresses(self.table)
         """Reserves addresses for the Services that lost them."""
@@ -58,6 +64,25 @@ class AllocatorState:
 
     def forget_sequence_number(self, service: str) -> None:
         self._allocations.pop(service, None)
+
+    def for_each(
+        self, reviews: Iterable[ServiceReview], step: Callable[[ServiceReview], None]
+    ) -> Steps[None]:
+        """Run a step of a pass for each Service.  One for which any step raises stays as it was."""
+        for review in reviews:
+            if (key := review.service.key) not in self.boundary.failed:
+                with self.boundary.contain(key, on_failure=partial(self._restore, review)):
+                    step(review)
+            yield
+
+    def _restore(self, review: ServiceReview) -> None:
+        """Give a Service its old assignment again, and keep the addresses in its status from all others."""
+        self.table.release(review.service.key)
+        if review.old_assignment is not None:
+            with suppress(AssignmentError):
+                self.table.assign(review.old_assignment)
+        review.decision = Keep()
+        self.update_pending_release(review)
 
     def update_pending_release(self, review: ServiceReview) -> None:
         """Block the addresses that the Service has lost until they are removed from its status."""

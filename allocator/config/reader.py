@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 
 from allocator.addresses.reconcile import Allocator
-from allocator.feature import PassFeature
+from allocator.feature_set import PassFeatures
 from allocator.steps import Steps
 from crier.kube.model.advertisement import L2Advertisement, L2AdvertisementObject, read_l2_advertisements
 from crier.kube.model.errors import object_name_in_error
@@ -28,7 +28,7 @@ log = logs.get(__name__)
 class ConfigReader:
     """Compares each `Mirror`, the watched copy of one kind of objects, with what it has last seen."""
 
-    def __init__(self, allocator: Allocator, labels: SelectedLabels, features: Sequence[PassFeature]) -> None:
+    def __init__(self, allocator: Allocator, labels: SelectedLabels, features: PassFeatures) -> None:
         """Start without pools.  `features` add the addresses from DHCP or the LAN's IPv6 prefix to them."""
         self.problems: tuple[str, ...] = ()
         """Faults of the newest pools."""
@@ -49,16 +49,15 @@ class ConfigReader:
         """
         errors = tuple(f"{key.partition('/')[2]}: {why}" for key, why in sorted(mirror.errors.items()))
         objects = sorted(mirror.objects.values(), key=lambda pool: pool.name)
-        dynamic_addresses = [feature.pool_inputs for feature in self._features]
-        seen = errors, [pool.allocation_inputs for pool in objects], dynamic_addresses
+        seen = errors, [pool.allocation_inputs for pool in objects], self._features.pool_inputs
         if seen == self._pools_seen or not self._labels.keep_keys(_selected_keys(objects)):
             return False
         self._pools_seen = seen
-        pools, problems = self._valid_pools.read(objects)
-        for feature in self._features:
-            pools = feature.resolve_pools(pools)
+        valid_pools, problems = self._valid_pools.read(objects)
+        pools = self._features.resolve_pools(valid_pools)
+        withheld = {pool.name for pool in valid_pools} - {pool.name for pool in pools}  # after a failure
         self.problems = (*errors, *problems)
-        faulty_pools = set(map(object_name_in_error, self.problems))
+        faulty_pools = withheld.union(map(object_name_in_error, self.problems))
         yield from self._allocator.use_pools_in_steps(pools, faulty_pools, now)
         if self._allocator.has_valid_pools:  # False only if all pools have been faulty since the start
             log.info("config_accepted", pools=[pool.name for pool in pools])

@@ -45,6 +45,7 @@ from crier.kube.model.node_facts import NodeFacts
 from crier.kube.model.pool import Pool
 from crier.kube.model.service import Service
 from crier.kube.model.states import ConfigurationState, ServiceL2Status
+from crier.ops.containment import Failures
 
 
 class Placement:
@@ -54,7 +55,8 @@ class Placement:
     `add_node_to_write` for each write of addresses, and then `plan_moves` and `take_writes`.
     """
 
-    def __init__(self, options: ServiceOptions) -> None:
+    def __init__(self, options: ServiceOptions, failures: Failures | None = None) -> None:
+        self.boundary = (failures or Failures()).add_boundary("placement", "only failovers move addresses")
         self.vips = VipIndex()
         self.endpoints = EndpointIndex()
         self.chooser = NodeChooser(options)
@@ -203,6 +205,11 @@ class Placement:
         """Add the node to a write that changes the addresses of a Service."""
         if not write.addresses:
             return write
+        with self.boundary.contain(service.key):
+            return self._add_node(write, service)
+        return with_node(write, service, service.annotations.get(NODE_ANNOTATION, ""))
+
+    def _add_node(self, write: StatusWrite, service: Service) -> StatusWrite:
         key, annotated = service.key, service.annotations.get(NODE_ANNOTATION, "")
         if write.addresses[0] in service.ingress_ips:  # it keeps its first address, and so its node
             return with_node(write, service, annotated or self.vips.node_of(key))
@@ -246,12 +253,14 @@ class Placement:
         if self._should_place_unplaced:
             self._should_place_unplaced = not self._unplaced.isdisjoint(blocked)
             for key in sorted(self._unplaced - blocked):
-                self._place_late(services[key])
+                with self.boundary.contain(key):
+                    self._place_late(services[key])
                 yield
         if knows_pods:
             keys, self._to_review = self._to_review.union(self._timing.take_expired(now)), set()
             for group in self.vips.groups(keys):
-                self._review_group(group, services, now)
+                with self.boundary.contain(min(group)):
+                    self._review_group(group, services, now)
                 yield
 
     def _follow_displaced(self, now: float) -> Steps[None]:
@@ -348,7 +357,8 @@ class Placement:
         writable = (group_key for group_key in self._due_moves if group_key not in blocked)
         for group_key in tuple(islice(writable, limit - len(writes))):
             if len(writes) < limit:
-                writes += islice(self._start_move(group_key, services, blocked, now), limit - len(writes))
+                with self.boundary.contain(group_key):
+                    writes += islice(self._start_move(group_key, services, blocked, now), limit - len(writes))
         blocked = blocked | {write.service for write in writes} if writes else blocked
         return writes + self._marks.take_writes(services, blocked, limit - len(writes))
 

@@ -31,6 +31,7 @@ from typing import Final, Literal, TypeVar
 import msgspec
 
 from bgp_lite.errors import Explanation
+from crier.ops.containment import Failure
 
 MAX_DOCUMENT: Final = 16 * 1024 * 1024
 """Largest size of a document, in bytes."""
@@ -487,6 +488,8 @@ class SpeakerDocument(msgspec.Struct, frozen=True):
     """In the view `own`: True if the speaker misses too many members for `members` to list them all."""
     optional_moves: bool = True
     """The flag `--optional-moves`."""
+    failures: tuple[Failure, ...] = ()
+    """The parts of the speaker that a bug has stopped."""
 
     def find_unreached(self, nodes: Iterable[str]) -> set[str]:
         """Return those of `nodes` that the speaker does not reach by gossip, as far as the document shows."""
@@ -709,6 +712,8 @@ class ControllerDocument(msgspec.Struct, frozen=True):
     """The reason why the cluster is too small or too old for `--pod-failover`."""
     waiting_for: tuple[str, ...] = ()
     """The pods of controllers outside its leader election, such as MetalLB's.  It pauses while they run."""
+    failures: tuple[Failure, ...] = ()
+    """The parts of the controller that a bug has stopped."""
 
 
 T = TypeVar("T")

@@ -134,11 +134,11 @@ def encode(record: logging.LogRecord) -> bytes:
             line[f"{name}_" if name in line else name] = _field_to_json(name, value)
         problem = fields.get("error")
         if isinstance(problem, BaseException) and record.levelno >= logging.ERROR:
-            line["stack"] = _stack(problem)
+            line["stack"] = format_stack(problem)
     else:  # a message of another library
         line |= {"event": "log", "logger": record.name, "msg": _text(_message(record))}
         if record.exc_info and record.exc_info[1] is not None:
-            line |= {"error": to_json(record.exc_info[1]), "stack": _stack(record.exc_info[1])}
+            line |= {"error": to_json(record.exc_info[1]), "stack": format_stack(record.exc_info[1])}
     encoded = msgspec.json.encode(line)
     if len(encoded) >= MAX_LINE:
         kept = {name: line[name] for name in ("ts", "level", "caller", "event")}
@@ -215,12 +215,12 @@ def _message(record: logging.LogRecord) -> str:
         return str(record.msg)
 
 
-def _stack(problem: BaseException) -> str:
+def format_stack(problem: BaseException) -> str:
     """Return the stack of an exception on one line: file, line number and function, innermost first."""
     frames = traceback.extract_tb(problem.__traceback__)[-8:]
     where = [f"{os.path.basename(frame.filename)}:{frame.lineno} {frame.name}" for frame in reversed(frames)]
     if isinstance(problem, BaseExceptionGroup):
-        where += [f"[{to_json(cause)} at {_stack(cause)}]" for cause in problem.exceptions[:4]]
+        where += [f"[{to_json(cause)} at {format_stack(cause)}]" for cause in problem.exceptions[:4]]
     return _text(" < ".join(where))
 
 

@@ -101,6 +101,8 @@ class Registry:
 
     def __init__(self, *families: Family) -> None:
         self._families: dict[str, Family] = {}
+        self.list_optional: Callable[[], Iterable[Family]] = tuple
+        """Returns further metrics for one scrape: those of the features that work at present."""
         for family in families:
             self.add(family)
 
@@ -112,7 +114,7 @@ class Registry:
     def render(self) -> bytes:
         """Return all metrics in Prometheus's text format."""
         lines: list[str] = []
-        for _, family in sorted(self._families.items()):
+        for family in sorted((*self._families.values(), *self.list_optional()), key=lambda each: each.name):
             samples = sorted(family.samples())[:MAX_SERIES]
             if not samples:
                 continue

@@ -135,7 +135,7 @@ class _EntryRules:
         return NodeEntry(
             address,
             node.name,
-            _list_protected_ports(node, report, find_api_ports(self._leases.values(), address)),
+            list_protected_ports(node, report, find_api_ports(self._leases.values(), address)),
             danger=self._find_danger(address, node, host),
             missing_evidence="" if self._is_prediction else self._find_missing_evidence(address, node),
         )
@@ -208,7 +208,7 @@ def _is_first_address(address: Address, node: Node) -> bool:
     return False
 
 
-def _list_protected_ports(
+def list_protected_ports(
     node: Node, report: SpeakerReport, api_ports: Iterable[int]
 ) -> dict[ServicePort, str]:
     """Return the ports that no Service may have on a node's address, each with its program."""

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import os
 from functools import partial
+from operator import methodcaller
 from typing import Final
 
 import trio
@@ -24,6 +25,7 @@ import trio
 from crier.kube.client import Api
 from crier.kube.events import Recorder
 from crier.ops import heap, logs, process_metrics
+from crier.ops.containment import Failures
 from crier.ops.gc_tuning import collect_regularly
 from crier.ops.pacing import Wakeup
 from speaker.controlplane.bgp import metrics as bgp_metrics
@@ -85,6 +87,7 @@ class ControlPlane:
         """Set when the data plane has reached a peer or has stopped waiting, and so may respond for VIPs."""
         self._partition = PartitionTimer()
         self._recorder = Recorder(api, events.COMPONENT, host=hello.node)
+        self._failures = Failures(lambda failure: self._record_event(events.part_failed(hello.node, failure)))
         self._kube_proxy = KubeProxyWatch(hello.node, self._record_event, link.send)
         self.dataplane = dataplane = DataPlaneState(hello)
         self.watches = watches = Watches(settings)
@@ -103,7 +106,7 @@ class ControlPlane:
         )
         # The node's facts list only addresses and subnets that lie in a pool, so they follow the pools.
         self.planner = planner = Planner(
-            settings, dataplane, watches, bgp, on_new_config=self._publish_node_facts
+            settings, dataplane, watches, bgp, self._failures, on_new_config=self._publish_node_facts
         )
         facts = FactCollector(
             dataplane, watches, lambda: planner.config.in_use, lambda: bgp.sessions_to_renew, api.url
@@ -139,12 +142,14 @@ class ControlPlane:
             self.reporter.announced.services,
             send_test_syns=partial(send_test_syns, dataplane, balance=settings.balance),
             connect_half_open=partial(connect_half_open, api),
+            find_persistent_peers=self._find_persistent_peers,
             send=link.send,
             record_event=self._record_event,
             count_api_error=self.metrics.api_errors.add,
             replan=self._plan_due.set,
         )
-        self.features = FeatureSet(context, self.metrics.registry)
+        self.features = FeatureSet(context, self._failures)
+        self.metrics.registry.list_optional = self.features.list_metrics
         self.documents = Documents(
             context, watches, bgp, planner, self.sender, self.features, self._kube_proxy
         )
@@ -165,6 +170,7 @@ class ControlPlane:
                 "bgp": self.bgp.announced,
             },
             more=(
+                self._failures.metric,
                 *bgp_metrics.families(lambda: self.bgp.sessions, native=is_native),
                 *process_metrics.families(),
                 *process_metrics.families("crier_speaker_dataplane", os.getppid()),
@@ -210,7 +216,9 @@ class ControlPlane:
         """Plan, send and report after each change.  Never returns."""
         self._plan_due.set()
         while True:
-            await self._plan_due.wait(self.planner.next_deadline)
+            await self._plan_due.wait(
+                min(self.planner.next_deadline, trio.current_time() + self._failures.retry_interval)
+            )
             await trio.sleep(PLAN_DELAY)
             # Load features before the plan, which they can affect, and again for `view`, the cluster as the
             # plan has seen it.  Only the view shows whether a pool offers a node's own address.
@@ -218,8 +226,7 @@ class ControlPlane:
             view = await self.planner.update(self.features)
             self.features.load_configured(view)
             self.metrics.plans.add()
-            for feature in self.features:
-                feature.handle_plan(self.planner.plan, view)
+            self.features.notify(methodcaller("handle_plan", self.planner.plan, view))
             self.sender.send_desired_state()
             self.reporter.handle_plan()
 
@@ -247,14 +254,12 @@ class ControlPlane:
         self._plan_due.set()  # a node without a speaker's pod loses its VIPs
         self.sender.send_seeds()
         self._publish_node_facts()  # the facts say whether this speaker reaches most other speakers
-        for feature in self.features:
-            feature.handle_speaker_pods()
+        self.features.notify(lambda feature: feature.handle_speaker_pods())
 
     def _handle_node_leases(self) -> None:
         self._publish_node_facts()
         self.features.load_configured()
-        for feature in self.features:
-            feature.handle_node_leases()
+        self.features.notify(lambda feature: feature.handle_node_leases())
 
     # ----------------------------------------------------------------------------- reports of the data plane
 
@@ -279,18 +284,18 @@ class ControlPlane:
         match message:
             case Members():
                 self._handle_members()
+            case DataPlaneHealth():
+                self._failures.adopt(message.failures)
             case NodeAddresses():
                 self._publish_node_facts()
-                for feature in self.features:
-                    feature.handle_interfaces()
+                self.features.notify(lambda feature: feature.handle_interfaces())
             case VipChanges(generation=None):
                 # No VIP or owner has changed, only counters or the results of ARP requests for VIPs.  Such a
                 # result may confirm that another node has a VIP as its own address.
                 self.reporter.node_lease.wake()
             case VipStatuses() | VipChanges():
                 self.reporter.handle_owners()
-                for feature in self.features:
-                    feature.handle_vip_statuses()
+                self.features.notify(lambda feature: feature.handle_vip_statuses())
 
     def _store_state(self, message: _StateReport) -> None:
         """Store a report, log a changed connectivity, and plan again if the kind of election has changed.
@@ -313,8 +318,7 @@ class ControlPlane:
     def _handle_members(self) -> None:
         self.reporter.handle_owners()
         self._publish_node_facts()
-        for feature in self.features:
-            feature.handle_members()
+        self.features.notify(lambda feature: feature.handle_members())
         is_in_minority = self.dataplane.is_in_minority(self.watches.speaker_nodes())
         # On the TCP connections from before a partition, the API server's changes would arrive only after a
         # long retransmission timeout.

@@ -112,6 +112,8 @@ class Context(NamedTuple):
         [Service, Sequence[LanConnection], float, int], Awaitable[list[LanConnection]]
     ]
     """Does the same through this node's own kernel."""
+    find_persistent_peers: Callable[[], frozenset[str]]
+    """Returns the nodes that would forward a moved VIP's open connections back to this node."""
     send: Callable[[ControlPlaneMessage], None]
     """Sends a message to the data plane."""
     record_event: Callable[[Event], None]
@@ -125,7 +127,8 @@ class Context(NamedTuple):
 class Feature:
     """An optional part of the control plane.  Each hook does nothing unless a subclass overrides it.
 
-    The constructor gets the `Context`, and then the features that its entry in the list needs.
+    The constructor gets the `Context`, and then the features that its entry in the list needs.  After an
+    exception, a new instance replaces it in the same process (`crier/ops/feature_runner.py`).
     """
 
     async def start(self, nursery: trio.Nursery) -> None:
@@ -173,7 +176,7 @@ class Feature:
         return frozenset()
 
     def list_metrics(self) -> Iterable[Family]:
-        """Return the feature's metrics.  Called once."""
+        """Return the feature's metrics.  Called for each scrape."""
         return ()
 
     def add_status(self, document: SpeakerDocument) -> SpeakerDocument:

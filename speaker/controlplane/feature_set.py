@@ -1,4 +1,4 @@
-"""Loads the control plane's optional features when they are configured, and holds the loaded ones.
+"""Loads the control plane's optional features when they are configured, and calls their hooks.
 
 A *feature* is a part of the speaker, such as egress or DHCP, that is imported only if needed.  Its
 `FeatureEntry` says when, and which other features it needs.  A `ClusterView` has the cluster's objects at one
@@ -7,39 +7,86 @@ moment, and the speaker *plans* its VIPs and routes from each new one.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import replace
+from functools import partial
+from operator import methodcaller
 
+import msgspec
 import trio
 
 from crier.election.cluster_state import ClusterView
 from crier.election.reasons import pools_offer_node_addresses
 from crier.inspect.speaker_documents import SpeakerDocument
-from crier.kube.model.pool import ResolvePools
-from crier.ops import logs
-from crier.ops.metrics import Registry
+from crier.kube.model.pool import Pool, ResolvePools
+from crier.ops.containment import Failures
+from crier.ops.feature_runner import FeatureRunner
+from crier.ops.metrics import Family
 from crier.ops.pacing import Wakeup
 from speaker import feature_list
 from speaker.controlplane.feature import Context, Feature, NodeWeights, keep_pools
 from speaker.feature_list import FeatureEntry, Situation
 
-log = logs.get(__name__)
+
+class _Runner(FeatureRunner[Feature]):
+    def __init__(
+        self, entry: FeatureEntry, context: Context, failures: Failures, needs: Sequence[_Runner]
+    ) -> None:
+        super().__init__(entry.name, entry.safe_state, failures, needs)
+        self._entry, self._context = entry, context
+        self._unguarded_resolver = self._resolver = keep_pools
+
+    def _create(self, *needed: Feature) -> Feature | None:
+        feature_class = feature_list.import_class(self._entry.controlplane)
+        return feature_class(self._context, *needed) if feature_class else None
+
+    async def _start(self, feature: Feature, nursery: trio.Nursery) -> None:
+        await feature.start(nursery)
+
+    def _catch_up(self) -> None:
+        for change in ("members", "interfaces", "vip_statuses", "speaker_pods", "node_leases"):
+            self.call(methodcaller(f"handle_{change}"), None)
+        self._context.replan()
+
+    async def _fall_back(self) -> None:
+        self._context.replan()  # the feature may have held routes or pools back
+        if self._entry.fallback and (
+            fall_back := feature_list.import_class(f"fallbacks:{self._entry.fallback}")
+        ):
+            await fall_back(self._context, *(each.feature for each in self._needs))
+
+    def find_pool_resolver(self) -> ResolvePools | None:
+        """Return the feature's resolver, as the same object until it changes.  A failure keeps the last."""
+        resolver: ResolvePools | None = self.call(
+            methodcaller("find_pool_resolver"), self._unguarded_resolver
+        )
+        if resolver is None:
+            return None
+        if resolver is not self._unguarded_resolver:
+            self._unguarded_resolver, self._resolver = resolver, partial(self._resolve, resolver)
+        return self._resolver
+
+    def _resolve(self, resolver: ResolvePools, pools: Iterable[Pool]) -> tuple[Pool, ...]:
+        pools = tuple(pools)
+        with self.contain():
+            return tuple(resolver(pools))
+        return pools
 
 
 class FeatureSet:
-    """The loaded features.  Iterate over it to call a hook on each; its queries combine their results."""
+    """The loaded features.  Its queries combine their results.  No feature's exception passes through it."""
 
-    def __init__(self, context: Context, metrics: Registry) -> None:
-        self._context = context
-        self._metrics = metrics
-        self._loaded: dict[FeatureEntry, Feature] = {}
-        self._missing: set[FeatureEntry] = set()
-        """The features that are configured, but not installed."""
-        self._unstarted: list[Feature] = []
+    def __init__(self, context: Context, failures: Failures) -> None:
+        self._context, self._failures = context, failures
+        self._runners: dict[FeatureEntry, _Runner] = {}
+        self._unstarted: list[_Runner] = []
         self._start_due = Wakeup()
+        self._adjusted_last_view: list[Feature] = []
         self.load_configured()
 
     def __iter__(self) -> Iterator[Feature]:
-        return iter(self._loaded.values())
+        """Yield the features that work."""
+        return filter(None, (runner.feature for runner in self._runners.values()))
 
     def load_configured(self, view: ClusterView | None = None) -> None:
         """Load the features that the settings, the objects in the API or the newest view now call for."""
@@ -54,27 +101,19 @@ class FeatureSet:
             has_node_entries=view is not None and pools_offer_node_addresses(view),
         )
         for entry in feature_list.FEATURES:
-            if entry not in self._loaded and entry.is_configured(situation):
+            if entry not in self._runners and entry.is_configured(situation):
                 self._load(entry)
 
-    def _load(self, entry: FeatureEntry) -> Feature | None:
-        """Create a feature after those that it needs.  Return None if one of them is not installed."""
-        if entry in self._loaded or entry in self._missing:
-            return self._loaded.get(entry)
-        needed = [self._load(each) for each in entry.needs]
-        feature_class = None if None in needed else feature_list.import_class(entry.controlplane)
-        if feature_class is None:
-            self._missing.add(entry)
-            log.warning("feature_not_installed", feature=entry.controlplane)
-            return None
-        feature: Feature = feature_class(self._context, *needed)
-        self._loaded[entry] = feature
-        for family in feature.list_metrics():
-            self._metrics.add(family)
-        self._unstarted.append(feature)
-        self._start_due.set()
-        self._context.replan()  # the feature has seen no plan yet
-        return feature
+    def _load(self, entry: FeatureEntry) -> _Runner:
+        """Create a feature after those that it needs."""
+        if entry not in self._runners:
+            runner = _Runner(entry, self._context, self._failures, [self._load(each) for each in entry.needs])
+            runner.load()
+            self._runners[entry] = runner
+            self._unstarted.append(runner)
+            self._start_due.set()
+            self._context.replan()  # the feature has seen no plan yet
+        return self._runners[entry]
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Run the features' tasks until cancelled, also those of features that are loaded later.
@@ -90,40 +129,61 @@ class FeatureSet:
 
     async def _start_new(self, nursery: trio.Nursery) -> None:
         while self._unstarted:
-            await self._unstarted.pop(0).start(nursery)
+            await nursery.start(self._unstarted.pop(0).run)
+
+    def notify(self, hook: Callable[[Feature], None]) -> None:
+        """Call a hook of each feature."""
+        for runner in self._runners.values():
+            runner.call(hook, None)
 
     def find_pool_resolver(self) -> ResolvePools | None:
         """Return the function with which a feature adds addresses to pools; None while they are unknown.
 
         Without such a feature, it is `keep_pools`, which changes nothing.
         """
-        resolvers = (feature.find_pool_resolver() for feature in self)
+        resolvers = (runner.find_pool_resolver() for runner in self._runners.values())
         return next((resolver for resolver in resolvers if resolver is not keep_pools), keep_pools)
 
     def adjust_view(self, view: ClusterView) -> ClusterView:
-        for feature in self:
-            view = feature.adjust_view(view)
-        return view
+        for runner in self._runners.values():
+            view = runner.call(methodcaller("adjust_view", view), view)
+        before, self._adjusted_last_view = self._adjusted_last_view, list(self)
+        # A feature that comes or goes can change Services that the view does not list as changed.
+        return view if before == self._adjusted_last_view else replace(view, changes=None)
 
     def may_announce_routes(self) -> bool:
-        return all(feature.may_announce_routes() for feature in self)
+        return all(
+            each.call(lambda feature: feature.may_announce_routes(), default=True)
+            for each in self._runners.values()
+        )
 
     def find_persistent_peers(self) -> frozenset[str]:
         """Return the nodes that would forward a moved VIP's open connections back to this node."""
-        return frozenset[str]().union(*(feature.find_persistent_peers() for feature in self))
+        peers = frozenset[str]()
+        for runner in self._runners.values():
+            peers |= runner.call(lambda feature: feature.find_persistent_peers(), peers)
+        return peers
+
+    def list_metrics(self) -> Iterator[Family]:
+        for runner in self._runners.values():
+            yield from runner.read_metrics(lambda feature: feature.list_metrics())
 
     def add_status(self, document: SpeakerDocument) -> SpeakerDocument:
-        for feature in self:
-            document = feature.add_status(document)
-        return document
+        for runner in self._runners.values():
+            document = runner.describe("status", methodcaller("add_status", document), document)
+        return msgspec.structs.replace(document, failures=self._failures.current)
 
     async def count_connections(self) -> dict[str, int] | None:
         """Return the open connections by VIP, from the first feature that knows them."""
-        for feature in list(self):  # another feature may be loaded during the await
-            if (counts := await feature.count_connections()) is not None:
-                return counts
+        for runner in list(self._runners.values()):  # another feature may be loaded during the await
+            with runner.contain_report("connection count"):
+                if runner.feature and (counts := await runner.feature.count_connections()) is not None:
+                    return counts
         return None
 
     def find_weights(self, service: str) -> NodeWeights:
         """Return the nodes over which a feature balances the Service, with their weights; () if none does."""
-        return next(filter(None, (feature.find_weights(service) for feature in self)), ())
+        weights: NodeWeights = ()
+        for runner in self._runners.values():
+            weights = weights or runner.describe("weights", methodcaller("find_weights", service), weights)
+        return weights

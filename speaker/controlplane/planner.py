@@ -16,6 +16,7 @@ from crier.election.cluster_state import ClusterView
 from crier.kube.model.pool import ResolvePools
 from crier.kube.model.service import Service
 from crier.kube.model.states import Condition
+from crier.ops.containment import Failures
 from speaker.controlplane.active_config import ActiveConfig
 from speaker.controlplane.bgp.controller import BgpController
 from speaker.controlplane.cluster.missing_speakers import MissingSpeakers
@@ -39,13 +40,14 @@ class Planner:
         dataplane: DataPlaneState,
         watches: Watches,
         bgp: BgpController,
+        failures: Failures,
         *,
         on_new_config: Callable[[], None],
     ) -> None:
         self._settings, self._dataplane, self._watches, self._bgp = settings, dataplane, watches, bgp
         self._on_new_config = on_new_config
         options = ServiceOptions(settings.lb_class, settings.ignore_exclude_lb, settings.optional_moves)
-        self._l2_planner = L2Planner(settings.node_name, options)
+        self._l2_planner = L2Planner(settings.node_name, options, failures)
         self._missing_speakers = MissingSpeakers(settings.node_name)
         self.config = ActiveConfig()
         self.condition: Condition | None = None

@@ -39,7 +39,7 @@ from speaker.dataplane.effects import (
     SetPacketFilter,
     Snapshot,
 )
-from speaker.dataplane.feature import DataPlaneFeature
+from speaker.dataplane.feature import GuardedFeature
 from speaker.dataplane.l2.carrier import IPV6
 from speaker.dataplane.l2.driver import Layer2Driver
 from speaker.dataplane.l2.link_state import LinkState
@@ -91,7 +91,7 @@ class DataPlane:
         config: Config | None,
         excluded: Excluded,
         *,
-        features: Sequence[DataPlaneFeature] = (),
+        features: Sequence[GuardedFeature] = (),
         on_responding: Callable[[str, bool], None] | None = None,
     ) -> None:
         """`config` None disables gossip.
@@ -126,6 +126,7 @@ class DataPlane:
             self.bfd,
             monitor=core.self_checks.monitor,
             macs=self._macs,
+            boundaries=[feature.boundary for feature in features],
         )
         self._features = features
         self._on_responding = on_responding or (lambda *_: None)

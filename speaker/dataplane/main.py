@@ -22,7 +22,7 @@ from memberlist import Config, Keyring
 from speaker.dataplane import realtime
 from speaker.dataplane.child_process import ChildProcess
 from speaker.dataplane.dataplane import DataPlane
-from speaker.dataplane.feature import DataPlaneFeature
+from speaker.dataplane.feature import GuardedFeature
 from speaker.dataplane.gossip_pings import GossipPings
 from speaker.dataplane.l2.links import Excluded
 from speaker.dataplane.peers import gossip_config, key_rotation
@@ -44,7 +44,7 @@ _LAST_EVENTS: Final = 1000
 
 async def serve(
     settings: Settings,
-    features: Sequence[DataPlaneFeature],
+    features: Sequence[GuardedFeature],
     start_controlplane: Callable[[], ChildProcess],
     first: ChildProcess | None,
 ) -> None:
@@ -159,7 +159,7 @@ def read_excluded(file: Path) -> Excluded:
 
 def run(
     settings: Settings,
-    features: Sequence[DataPlaneFeature],
+    features: Sequence[GuardedFeature],
     start_controlplane: Callable[[], ChildProcess],
     first: ChildProcess | None,
 ) -> None:

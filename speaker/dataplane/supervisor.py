@@ -126,8 +126,8 @@ class Supervisor:
             began = trio.current_time()
             try:
                 why = await self._run_one()
-            except OSError as problem:  # no memory, no descriptors, no such program
-                why = f"not started: {problem}"
+            except* OSError as problems:  # no memory, no descriptors, no such program
+                why = f"not started: {problems.exceptions[0]}"
             lived = trio.current_time() - began
             if lived >= BACKOFF_RESET_AFTER:
                 backoff = BACKOFF_MIN
@@ -244,4 +244,5 @@ async def _end(process: Process, *, terminate: bool) -> None:
 def _status(process: Process) -> str:
     code = process.returncode
     assert code is not None
-    return f"killed by {signal.Signals(-code).name}" if code < 0 else f"status {code}"
+    names = {each.value: each.name for each in signal.Signals}  # most real-time signals have none
+    return f"killed by {names.get(-code, f'signal {-code}')}" if code < 0 else f"status {code}"

@@ -23,6 +23,7 @@ from typing import Annotated, Final, TypeAlias
 import msgspec
 
 from bgp_lite.errors import Explanation
+from crier.ops.containment import Failure
 from speaker.ipc.connectivity import Connectivity
 
 PROTOCOL: Final = 20
@@ -540,6 +541,8 @@ class DataPlaneHealth(_Message, frozen=True):
     gossip: GossipStatus | None = None
     """Health of gossip; None while gossip does not run."""
     failover_time: FailoverTime = FailoverTime()
+    failures: tuple[Failure, ...] = ()
+    """The features that have raised an exception in the data plane."""
 
 
 class DataPlaneEvent(_Message, frozen=True):

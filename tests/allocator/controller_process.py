@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from tests.tools.contained import note_log
 from tests.tools.places import free_port
 from tests.tools.waiting import PATIENCE
 
@@ -28,6 +29,7 @@ class Program:
         """Read log lines until one has this event and these fields, and return it."""
         assert self.process.stdout is not None
         for text in self.process.stdout:
+            note_log(text)
             line: dict[str, Any] = json.loads(text)
             if line["event"] == event and fields.items() <= line.items():
                 return line
@@ -67,7 +69,7 @@ def program(kubeconfig: Path | None, *arguments: str, **environ: str) -> Iterato
         yield Program(process, port)
     finally:
         process.kill()
-        process.communicate()
+        note_log(process.communicate()[0])
 
 
 POOL = {

@@ -15,12 +15,14 @@ import pytest
 import trio
 
 from allocator import feature_list, main
+from allocator.feature_set import ReplicaFeatures
 from allocator.features.pod_failover.driver import PodFailover
 from allocator.settings import parse
 from allocator.term import Terms
 from crier.kube.client import Api
 from crier.kube.resources import L2_ADVERTISEMENTS, NODES
 from crier.kube.transport import Transport
+from crier.ops.containment import Failures
 from tests.allocator.clusters import SYSTEM, open_cluster
 from tests.tools.virtual import on_virtual_clock
 from tests.tools.waiting import until
@@ -38,7 +40,7 @@ ENVIRON = {"METALLB_NAMESPACE": SYSTEM, "METALLB_POD_NAME": "controller-0"}
     ],
 )
 def test_the_flags_decide_which_features_run_in_a_replica(flags, loaded):
-    features = feature_list.load_replica_features(Api.at("http://unused.invalid"), parse(flags, ENVIRON))
+    features = ReplicaFeatures(Api.at("http://unused.invalid"), parse(flags, ENVIRON), Failures())
     assert [type(feature).__name__ for feature in features] == loaded
 
 
@@ -47,7 +49,7 @@ async def test_a_feature_adds_its_metrics_and_its_fields_of_the_status():
         Api.at("http://unused.invalid"),
         parse(["--webhook-mode=disabled", "--pod-failover"], ENVIRON),
     )
-    features = feature_list.load_replica_features(api, settings)
+    features = ReplicaFeatures(api, settings, Failures())
     terms = Terms(api, settings, features=features)
     with patch.object(PodFailover, "describe_down_nodes", return_value={"node-2": "its pods are unready"}):
         status = json.loads((await terms.show_status()).body)

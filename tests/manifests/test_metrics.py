@@ -16,6 +16,7 @@ import pytest
 import yaml
 
 from allocator.status.metrics import registry
+from crier.ops.containment import Failures
 from crier.ops.metrics import Registry
 from speaker.controlplane.bgp import metrics
 from speaker.features.egress.report import list_metrics
@@ -81,7 +82,7 @@ def speaker(native: bool = True, *, keeping: bool = False) -> Metrics:
     )
     unused: Any = None
     rules = (*Report(settings(), dataplane, unused).metrics(), *list_metrics(unused)) if keeping else ()
-    return Metrics("n", dataplane, more=[*metrics.families(list, native=native), *rules])
+    return Metrics("n", dataplane, more=[*metrics.families(list, native=native), *rules, Failures().metric])
 
 
 def controller() -> Registry:
@@ -162,6 +163,10 @@ TIMES: dict[str, dict[str, Any]] = {
     "CrierAddressConflict, once": {
         "series": {'crier_vip_conflicts_total{ip="192.0.2.1",mac="m",pod="a"}': "_x9 1x10"},
         "labels": {"ip": "192.0.2.1", "mac": "m", "severity": "critical"},
+    },
+    "CrierInternalError": {  # one alert for all pods
+        "series": {f'crier_failed_parts{{part="egress",pod="{pod}"}}': "1x20" for pod in "ab"},
+        "labels": {"part": "egress", "severity": "warning"},
     },
     "CrierSpeakerDown": {
         "series": {

@@ -16,7 +16,7 @@ from dataclasses import replace
 from typing import Final
 
 from crier.diagnosis.checks.nodes import advise_checking_kubelet
-from crier.diagnosis.checks.survey import Survey, check
+from crier.diagnosis.checks.survey import Survey, check, describe_failure
 from crier.diagnosis.checks.vip.serving_nodes import kube_proxy_fault
 from crier.diagnosis.finding import Finding, Symptom, make_subjects, merge_findings
 from crier.diagnosis.kube_proxy import kube_proxy_problem
@@ -29,6 +29,7 @@ from crier.inspect.pod_client import metrics_port_of
 from crier.inspect.speaker_documents import PortCheck
 from crier.kube.model.timestamps import format_time
 from crier.ops.remedies import Remedy, format_command, kubectl
+from crier.ops.text import short_list
 
 STARTUP_GRACE_PERIOD: Final = 120.0
 """Seconds for which a pod may be unready after its creation or restart.  So a rolling update is no problem.
@@ -53,6 +54,18 @@ def controller(survey: Survey) -> Iterator[Finding]:
     if not any(document.leading for document in documents):
         fault = _explain_no_leader(survey)
         yield replace(fault, subjects=make_subjects("Program", "controller"), explains=Symptom.NO_ADDRESS)
+
+
+@check("internal errors")
+def internal_errors(survey: Survey) -> Iterator[Finding]:
+    """Report the features, and the Services, that a bug in a controller or a speaker has stopped."""
+    controllers = (("controller", each.document) for each in survey.cluster.controllers if each.document)
+    places: dict[Finding, list[str]] = {}
+    for place, document in (*controllers, *survey.cluster.speaker_reports.items()):
+        for failure in document.failures:
+            places.setdefault(describe_failure(failure), []).append(place)
+    for finding, names in places.items():
+        yield replace(finding, about=short_list(sorted(set(names))))
 
 
 def _explain_no_leader(survey: Survey) -> Finding:

@@ -11,10 +11,11 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from crier.diagnosis.checks.vip.all_vips import judge_vips
-from crier.diagnosis.finding import Finding
+from crier.diagnosis.finding import Finding, make_subjects
 from crier.diagnosis.lines import node_lines, pool_lines
 from crier.diagnosis.observer import build_pool_index
 from crier.inspect.cluster import ClusterState
+from crier.ops.containment import Failure, Failures
 from crier.ops.remedies import Remedy, kubectl, kubectl_edit_command
 
 
@@ -71,13 +72,29 @@ class DeclaredCheck:
 
     def run(self, survey: Survey) -> Iterator[Finding]:
         """Return the check's findings, or one finding that says that it passed or was skipped."""
-        if why := next(filter(None, map(survey.why_missing, self.needs)), ""):
-            findings = [Finding("skipped", why)]
-        else:
-            findings = list(self.find(survey))
+        boundary = Failures().add_boundary(f"the check `{self.name}`", "it may miss a problem")
+        findings: list[Finding] = []
+        with boundary.contain():
+            why = next(filter(None, map(survey.why_missing, self.needs)), "")
+            findings += [Finding("skipped", why)] if why else self.find(survey)
+        if boundary.failure:
+            findings.append(describe_failure(boundary.failure))
         if self.ok_text and not findings:
             findings = [Finding("ok", self.ok_text)]
         return (replace(finding, check=finding.check or self.name) for finding in findings)
+
+
+def describe_failure(failure: Failure) -> Finding:
+    """Return the finding for an exception that a program of Crier has contained."""
+    remedy = Remedy("report the bug with this output and a support bundle", "crier support-bundle")
+    return Finding(
+        "error" if failure.services else "warning",
+        str(failure),
+        remedy,
+        grade="seen",
+        evidence=f"raised at {failure.place}",
+        subjects=make_subjects("Service", *failure.services),
+    )
 
 
 def check(

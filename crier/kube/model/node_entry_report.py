@@ -37,9 +37,9 @@ class SpeakerReport(NamedTuple):
     """The node's default gateways.  Other routes do not count: many network plugins route the pods of each
     node through that node's address."""
     listening_ports: frozenset[ServicePort] | None = None
-    """The ports on which the node's programs listen; None if `omits_ports`, or from an earlier version."""
+    """The ports on which the node's programs listen; None if they are unknown."""
     omits_ports: bool = False
-    """True if the ports are left out: no pool offers this node's address, or there are too many ports."""
+    """True if ports may be missing: no pool offers this node's address, they are too many, or outdated."""
     dropping_cilium: str = ""
     """The version of the node's Cilium, if it drops packets to the ports of a Service's address that the
     Service lacks.  On the node's own address, that would include SSH.  Else ""."""

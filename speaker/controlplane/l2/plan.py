@@ -43,6 +43,7 @@ from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.node import Node
 from crier.kube.model.node_subnets import NodeSubnet
 from crier.kube.model.service import Service
+from crier.ops.containment import Failures
 from crier.policy.other_hosts import AddressUser
 from speaker.controlplane.l2.vip_room import MessageBudget
 from speaker.controlplane.l2.vip_table import VipTable
@@ -170,7 +171,8 @@ def plan(view: ClusterView, node: str, options: ServiceOptions) -> L2Plan:
 class L2Planner:
     """Plans the VIPs for each new `ClusterView`."""
 
-    def __init__(self, node: str, options: ServiceOptions) -> None:
+    def __init__(self, node: str, options: ServiceOptions, failures: Failures | None = None) -> None:
+        self._boundary = (failures or Failures()).add_boundary("layer 2 planning", "the last plan stays")
         self._node = node
         self._options = options
         self._configuration: Configuration | None = None
@@ -196,6 +198,7 @@ class L2Planner:
 
     def plan(self, view: ClusterView) -> L2Plan:
         """Return the plan for this state of the cluster; the same object as before if nothing has changed."""
+        last_planned = self._plan.services  # a new configuration discards the plan
         changed = self._take_changed_services(view)
         updates: dict[str, PlannedService | None] = {}  # None removes a Service
         nodes_before = self._nodes.keys()
@@ -203,6 +206,7 @@ class L2Planner:
         # Plan some unchanged Services again, too: those that were left out may fit now, and others name a
         # node that was added or removed.
         to_replan = self._left_out | self._find_services_naming(nodes_before ^ self._nodes.keys())
+        to_replan |= self._boundary.take_failed()
         for key in changed | to_replan:
             service, previous = view.services.get(key), updates.get(key) or self._plan.services.get(key)
             if service is None:
@@ -213,8 +217,13 @@ class L2Planner:
             placed_on = "" if self._metallb_election else self._annotated_nodes.node_of(key)
             is_current = previous is not None and _is_up_to_date(previous, service, slices, placed_on)
             if not is_current or key in to_replan:
-                planned = self._plan_service(service, slices, placed_on)
-                if previous is not None or planned is not None:
+                planned = previous
+                with self._boundary.contain(key):
+                    planned = self._plan_service(service, slices, placed_on)
+                if planned is None and key in self._boundary.failed and (last := last_planned.get(key)):
+                    with self._boundary.contain(key):
+                        planned = self._plan_service(last.service, last.slices, last.placed_on)
+                if planned is not previous:
                     updates[key] = planned
         if updates or has_new_nodes:
             self._plan = self._make_plan(updates)

@@ -22,6 +22,7 @@ from crier.kube.model.announcement import WHY, Announcement
 from crier.kube.model.other_hosts import OtherHost
 from crier.kube.model.pool import PoolObject
 from crier.kube.model.service import Service
+from crier.ops.containment import Failure
 
 COMPONENT: Final = "metallb-speaker"
 
@@ -92,6 +93,10 @@ def connections_not_kept(node: str, why: str) -> Event:
     about = Reference("v1", "Node", "", node, node)
     message = f"connections end when an address moves to or from this node: {why}"
     return Event(about, "Warning", "ConnectionsNotKept", message)
+
+
+def part_failed(node: str, failure: Failure) -> Event:
+    return Event(Reference("v1", "Node", "", node, node), "Warning", "InternalError", str(failure))
 
 
 def egress_problem(service: Service, node: str, problem: str, annotation: str = "") -> Event:

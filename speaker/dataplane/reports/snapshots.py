@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import itertools
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from ipaddress import ip_address
 from typing import Final
 
@@ -18,6 +18,7 @@ import trio
 
 from crier.net.packets import ip_to_bytes
 from crier.ops import logs
+from crier.ops.containment import Boundary
 from memberlist import Statistics
 from speaker.dataplane.bfd import Sessions
 from speaker.dataplane.l2.driver import Layer2Driver
@@ -179,7 +180,9 @@ class StatusReports:
         *,
         monitor: VipMonitor,
         macs: MacTable,
+        boundaries: Sequence[Boundary] = (),
     ) -> None:
+        self._boundaries = boundaries
         self._own, self._ownership, self._l2, self._gossip, self._bfd = own, ownership, l2, gossip, bfd
         self._node = ownership.me
         self._member_report = MemberReport(ownership.me)
@@ -313,6 +316,7 @@ class StatusReports:
             events_lost=self.outbox.lost_event_count,
             gossip=_gossip_status(self._gossip.statistics()) if self._gossip is not None else None,
             failover_time=self._own.failover_time,
+            failures=tuple(filter(None, (each.failure for each in self._boundaries))),
         )
 
 

@@ -24,6 +24,7 @@ import trio
 from crier.kube.model.dynamic_pools import LeaseResult, WantedLease, decode_report
 from crier.ops import logs
 from crier.ops.clock import unix_time
+from crier.ops.pacing import Wakeup
 from speaker.controlplane.feature import Context, Feature
 from speaker.features.dhcp.client import DhcpClient
 from speaker.features.dhcp.transport import Transport
@@ -38,31 +39,34 @@ class Dhcp(Feature):
 
     def __init__(self, context: Context, dynamic_pools: DynamicPools) -> None:
         self._context, self._dynamic_pools = context, dynamic_pools
-        self._nursery: trio.Nursery | None = None
+        self._update_due = Wakeup()
         self._transports: dict[LanLink, Transport] = {}
         self._links: dict[str, LanLink] = {}
         """The interface of each pool whose client this speaker is."""
         self._results: dict[int, LeaseResult] = {}
         """The reported results, by their lease's revision: a number that the controller never uses twice."""
-        dynamic_pools.add_listener(self._update)
+        dynamic_pools.add_listener(self._update_due)
+        dynamic_pools.report_leases(())
 
     async def start(self, nursery: trio.Nursery) -> None:
-        self._nursery = nursery
-        self._update()
+        nursery.start_soon(self._run, nursery)
+
+    async def _run(self, nursery: trio.Nursery) -> None:
+        while True:
+            self._update(nursery)
+            await self._update_due.wait()
 
     def handle_members(self) -> None:
-        self._update()
+        self._update_due.set()
 
     def handle_interfaces(self) -> None:
-        self._update()
+        self._update_due.set()
 
     def handle_node_leases(self) -> None:
-        self._update()
+        self._update_due.set()
 
-    def _update(self) -> None:
+    def _update(self, nursery: trio.Nursery) -> None:
         """Start and stop clients, and give each the leases that the controller wants."""
-        if self._nursery is None:
-            return
         wanted = self._find_own_leases()
         for link in self._transports.keys() - wanted.keys():
             log.info("dhcp_client_stopped", interface=link.name)
@@ -71,7 +75,7 @@ class Dhcp(Feature):
             if link not in self._transports:
                 log.info("dhcp_client_started", interface=link.name)
                 self._transports[link] = Transport(link, DhcpClient(SystemRandom()), self._report)
-                self._nursery.start_soon(self._transports[link].run)
+                nursery.start_soon(self._transports[link].run)
             transport = self._transports[link]
             transport.client.subnets = self._find_subnets(link)
             transport.client.set_wanted(leases, trio.current_time())

@@ -10,10 +10,11 @@ part of the speaker that decides which VIPs to announce.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from functools import partial
 from ipaddress import IPv6Network
 from typing import NamedTuple
+from weakref import WeakSet
 
 import trio
 
@@ -24,6 +25,7 @@ from crier.kube.model.dynamic_pools import DynamicState, LanReport, LeaseResult,
 from crier.kube.model.names import speaker_object_name
 from crier.kube.model.node_facts import LAN_REPORT_ANNOTATION
 from crier.kube.model.pool import Pool, ResolvePools
+from crier.ops.pacing import Wakeup
 from crier.policy.dynamic_pools import resolve_pools
 from speaker.api_writer import Writer
 from speaker.controlplane.feature import Context, Feature
@@ -54,8 +56,8 @@ class DynamicPools(Feature):
         self._addresses: object = None
         """The published addresses that the planner has got last.  They are only compared for equality."""
         self._prefixes: Mapping[str, tuple[IPv6Network, ...]] = {}
-        self._leases: tuple[LeaseResult, ...] = ()
-        self._listeners: list[Callable[[], None]] = []
+        self._leases: tuple[LeaseResult, ...] | None = ()
+        self._listeners: WeakSet[Wakeup] = WeakSet()
         self.pools: dict[str, PoolOnLan] = {}
         """The dynamic pools for which an L2Advertisement selects an interface of this node, by name."""
         self._resolver: ResolvePools | None = None
@@ -67,16 +69,17 @@ class DynamicPools(Feature):
         """The controller's newest decision."""
         return self._watch.state
 
-    def add_listener(self, listener: Callable[[], None]) -> None:
-        """Call `listener` whenever `pools` or the controller's decision may have changed."""
-        self._listeners.append(listener)
+    def add_listener(self, listener: Wakeup) -> None:
+        """Set `listener`, while it exists, whenever `pools` or the controller's decision may differ."""
+        self._listeners.add(listener)
 
     def report_prefixes(self, prefixes: Mapping[str, tuple[IPv6Network, ...]]) -> None:
         """Report the IPv6 prefixes that are in use on each interface, by the interface's name."""
         self._prefixes = prefixes
         self._report()
 
-    def report_leases(self, leases: tuple[LeaseResult, ...]) -> None:
+    def report_leases(self, leases: tuple[LeaseResult, ...] | None) -> None:
+        """Report the DHCP leases.  None omits the pools with DHCP, so another speaker becomes the client."""
         self._leases = leases
         self._report()
 
@@ -123,7 +126,7 @@ class DynamicPools(Feature):
 
     def _notify(self) -> None:
         for listener in self._listeners:
-            listener()
+            listener.set()
 
     def _report(self) -> None:
         if self._view is None or self._view.configuration is None:
@@ -131,8 +134,9 @@ class DynamicPools(Feature):
         pools = {
             name: PoolReport(link.name, self._prefixes.get(link.name, ()) if pool.suffixes else ())
             for name, (pool, link) in self.pools.items()
+            if self._leases is not None or not pool.uses_dhcp
         }
-        self._writer.publish(encode(LanReport(pools, self._leases)) if pools else "")
+        self._writer.publish(encode(LanReport(pools, self._leases or ())) if pools else "")
 
 
 class _ReportWriter(Writer):

@@ -139,7 +139,7 @@ class Egress(Feature):
         self._kernel_error = ""
         """Why the kernel has refused the last write of the table; "" if it has not."""
         self._renewed_at = -math.inf
-        symmetric_routing.add_path_listener(self._set_return_paths)
+        symmetric_routing.set_path_listener(self._set_return_paths)
 
     # ---------------------------------------------------------------------------------------------- the hooks
 

@@ -16,16 +16,14 @@ from speaker.controlplane.l2.plan import L2Plan
 from speaker.features.handovers.client_watch import ClientWatch
 from speaker.features.handovers.former_owner import FormerOwner
 from speaker.features.handovers.reporter import HandoverReporter
-from speaker.features.persistence.feature import ConnectionPersistence
 
 
 class Handovers(Feature):
     """Tells the controller which VIPs can leave this node without harm, and which have failed on it."""
 
-    def __init__(self, context: Context, persistence: ConnectionPersistence) -> None:
+    def __init__(self, context: Context) -> None:
         self._plan = L2Plan()
-        # Persistent peers are the nodes that would forward a moved VIP's open connections back here.
-        self._reporter = HandoverReporter(context, persistence.find_persistent_peers)
+        self._reporter = HandoverReporter(context)
         self._client_watch = ClientWatch(context)
         self._former_owner = FormerOwner(context)
 

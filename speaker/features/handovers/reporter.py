@@ -13,7 +13,7 @@ VIPs if the speaker stops before they have moved.  The task sleeps while no VIP 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Final, NamedTuple
 
 import trio
@@ -63,13 +63,8 @@ class HandoverReport(NamedTuple):
 class HandoverReporter:
     """Keeps the annotations of this node's ServiceL2Statuses equal to what `SafeHandovers` finds."""
 
-    def __init__(self, context: Context, find_persistent_peers: Callable[[], frozenset[str]]) -> None:
-        """Prepare the task.
-
-        `find_persistent_peers` returns the nodes that would forward a moved VIP's connections to this node.
-        """
+    def __init__(self, context: Context) -> None:
         self._context = context
-        self._find_persistent_peers = find_persistent_peers
         self._handovers = SafeHandovers(
             context.settings.node_name, optional_moves=context.settings.optional_moves
         )
@@ -120,7 +115,7 @@ class HandoverReporter:
     def _review(self) -> Review:
         """Choose each waiting VIP's target, and learn which are `passed`, `failed` or still `to_test`."""
         context = self._context
-        peers = self._find_persistent_peers() if self._handovers.services_to_move else frozenset()
+        peers = context.find_persistent_peers() if self._handovers.services_to_move else frozenset()
         review = self._handovers.review(
             context.announced_in_layer2, context.dataplane.availability, peers, unix_time()
         )
@@ -144,7 +139,7 @@ class HandoverReporter:
 
     async def _make_reports(self, review: Review) -> dict[str, HandoverReport]:
         """Return the report for each Service whose handover is safe, or whose targets fail their tests."""
-        peers = self._find_persistent_peers() if review.passed else frozenset()
+        peers = self._context.find_persistent_peers() if review.passed else frozenset()
         await self._scan_if_due([each for each in review.passed if each.target not in peers])
         reports: dict[str, HandoverReport] = {}
         for handover, reason in review.passed.items():

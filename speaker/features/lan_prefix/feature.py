@@ -39,7 +39,7 @@ class LanPrefix(Feature):
         self._dynamic_pools = dynamic_pools
         self._trackers: dict[LanLink, tuple[kernel.PrefixReader, PrefixTracker]] = {}
         self._pools_changed = Wakeup()
-        dynamic_pools.add_listener(self._pools_changed.set)
+        dynamic_pools.add_listener(self._pools_changed)
 
     async def start(self, nursery: trio.Nursery) -> None:
         nursery.start_soon(self._run)

@@ -40,7 +40,7 @@ class SymmetricRouting(Feature):
         self._settings, self._dataplane, self._cluster = context.settings, context.dataplane, context.cluster
         self._record = context.record_event
         self._installation = Installation.of(context.settings)
-        self._path_listeners: list[Callable[[Sequence[ReturnPath]], None]] = []
+        self._path_listener: Callable[[Sequence[ReturnPath]], None] = lambda _: None
         self._due = Wakeup()
         self._view: ClusterView | None = None
         self._pools: dict[str, PoolObject] = {}
@@ -49,9 +49,9 @@ class SymmetricRouting(Feature):
         """The value of `crier.dev/gateways` on each of these pools."""
         self.statuses: tuple[GatewayStatus, ...] = ()
 
-    def add_path_listener(self, listener: Callable[[Sequence[ReturnPath]], None]) -> None:
+    def set_path_listener(self, listener: Callable[[Sequence[ReturnPath]], None]) -> None:
         """Call `listener` with the return paths in the kernel, after each round of the worker."""
-        self._path_listeners.append(listener)
+        self._path_listener = listener
 
     async def start(self, nursery: trio.Nursery) -> None:
         """Start the worker's task.  `--remove-bpf` uninstalls Crier, so then remove the rules instead."""
@@ -104,8 +104,7 @@ class SymmetricRouting(Feature):
         if view is None or own is None:  # the rules of the previous speaker stay
             return
         before, self.statuses = self.statuses, await worker.update(self._annotations, view, own)
-        for listener in self._path_listeners:
-            listener(worker.paths)
+        self._path_listener(worker.paths)
         for each in self.statuses:
             if each not in before:
                 log.info("gateway_state", pool=each.pool, gateway=each.gateway, state=each.state)

@@ -9,7 +9,7 @@ from crier.kube.model.node import Node
 from crier.kube.resources import NODES
 from crier_cli.drain.node_drain import NodeDrain
 from tests.crier_cli.builders import cluster
-from tests.crier_cli.test_rebalance import open_command
+from tests.crier_cli.moving_speakers import open_command
 
 
 @pytest.mark.parametrize(
@@ -27,6 +27,7 @@ async def test_a_drain_leaves_no_service_worse(accepted, fails_clients, owner, w
     accepted = {"iris1": 3, "iris2": 3, "iris3": 3} | accepted
     async with open_command(accepted, undoes=fails_clients) as (command, speakers):
         await command.api.create(NODES, {"apiVersion": "v1", "kind": "Node", "metadata": {"name": "iris1"}})
+        speakers.is_draining = True
         result = await NodeDrain(command, cluster(placed={"web": "iris1"}), "iris1").run()
         assert (await speakers.read_annotations()).get(NODE_ANNOTATION, "iris1") == owner
         is_drained = bool(Node.decode(await command.api.get(NODES, "iris1")).drained)

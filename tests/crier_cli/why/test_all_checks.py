@@ -28,6 +28,7 @@ from crier.inspect.local_probe import ClientLocation, LocalProbe
 from crier.inspect.speaker_documents import BalancingStatus, EgressStatus, KernelRoute
 from crier.kube.model.service import ServicePort
 from crier.kube.model.timestamps import format_time
+from crier.ops.containment import Failure
 from crier.ops.remedies import Remedy
 from crier_cli.common.command import Exit
 from crier_cli.why import command, service_path
@@ -86,6 +87,9 @@ ERRORS: dict[str, Callable[[], ClusterState]] = {
     "nodes.same_address": lambda: with_same_address(cluster(answering={WEB: NODES})),
     # No pod has a port named "http".
     "ports.without_endpoints": lambda: with_web(cluster(), ports=(ServicePort("TCP", 80, "http"),)),
+    "programs.internal_errors": lambda: change_documents(
+        cluster(), failures=(Failure("planning", services=(KEY,)),)
+    ),
     "programs.speakers": lambda: with_dead_node("iris3", placed={"web": "iris1"}),  # its pod is still ready
 }
 """For each check that can have an error about a Service or its address, a cluster in which it has one."""

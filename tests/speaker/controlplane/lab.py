@@ -27,6 +27,7 @@ from speaker.ipc import messages
 from speaker.ipc.candidates import list_vips
 from speaker.ipc.connection import DataPlaneConnection, DataPlaneGone
 from speaker.ipc.messages import (
+    ConnectionRules,
     ControlPlaneMessage,
     DataPlaneEvent,
     DataPlaneMessage,
@@ -241,7 +242,9 @@ class FakeDataPlane:
                 message = messages.decode(bytes(buffer[messages.HEADER : messages.HEADER + size]))
                 if isinstance(message, DesiredStateChanges):
                     message = self._apply(message)
-                assert isinstance(message, DesiredState | Seeds | KubeProxyState | Successors | PublishBid)
+                assert isinstance(
+                    message, DesiredState | Seeds | KubeProxyState | Successors | PublishBid | ConnectionRules
+                )
                 if isinstance(message, DesiredState):
                     self._received = message
                     message = DesiredState(

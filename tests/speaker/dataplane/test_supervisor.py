@@ -101,6 +101,18 @@ async def test_a_message_can_arrive_byte_by_byte() -> None:
     assert supervised.received == [Seeds(("10.0.0.1",))]
 
 
+async def test_a_lack_of_descriptors_ends_only_the_controlplane(monkeypatch: pytest.MonkeyPatch) -> None:
+    real = supervisor.pidfd_open
+
+    def fail_once(_pid: int) -> int:
+        monkeypatch.setattr(supervisor, "pidfd_open", real)
+        raise OSError("Too many open files")
+
+    monkeypatch.setattr(supervisor, "pidfd_open", fail_once)
+    supervised = Supervised("time.sleep(60)")
+    await run_until(supervised, until(lambda: supervised.controlplane.starts == 2))
+
+
 def has_ended(pid: int) -> bool:
     try:
         return ") Z " in Path(f"/proc/{pid}/stat").read_text()
@@ -128,6 +140,7 @@ async def test_a_message_is_applied_completely_even_if_the_controlplane_ends() -
     [
         "sys.exit(3)",
         "os.kill(os.getpid(), 9)",
+        "os.kill(os.getpid(), 35)",  # a signal without a name
         "sock.close(); time.sleep(60)",
         "sock.shutdown(2); time.sleep(60)",
         "sock.sendall(bytes(4)); time.sleep(60)",  # a frame of length 0

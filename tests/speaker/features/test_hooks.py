@@ -11,24 +11,17 @@ every hook that the feature overrides has run, and that each `handle_...` hook h
 from __future__ import annotations
 
 import inspect
-import json
 import subprocess
 import sys
-from contextlib import asynccontextmanager
-from types import SimpleNamespace
-from unittest.mock import AsyncMock, MagicMock
+from unittest.mock import MagicMock
 
 import pytest
 import trio
 
-from crier.inspect.speaker_documents import GatewayStatus
 from crier.kube import resources
 from crier.kube.model.gateways import GATEWAYS_ANNOTATION
-from crier.kube.model.names import speaker_object_name
 from crier.kube.model.node_facts import EGRESS_PORTS_ANNOTATION
-from crier.kube.model.node_facts import NODE_ENTRY_REPORT_ANNOTATION as ENTRY_REPORT
 from crier.kube.model.node_report import ANNOTATION as REPORT_ANNOTATION
-from crier.kube.model.service import ServicePort
 from crier.ops.pacing import Wakeup
 from speaker import feature_list
 from speaker.controlplane.bgp.controller import BgpController
@@ -49,14 +42,22 @@ from speaker.features.persistence.manager import ProgramManager
 from speaker.features.pod_failover.feature import PodFailover
 from speaker.features.pod_failover.report_writer import NodeReportWriter
 from speaker.features.symmetric_routing import feature as symmetric_routing
-from speaker.ipc.messages import InterfaceAddress, LanLink, NodeAddresses
-from tests.speaker.controlplane.lab import SPACE, open_cluster, running
+from tests.speaker.controlplane.lab import SPACE, running
+from tests.speaker.features import running_features
+from tests.speaker.features.running_features import (
+    GATEWAY,
+    INTERFACES,
+    VIP,
+    after_each_input,
+    prepare_node_entries,
+    read_lease,
+    read_status,
+    until_reported,
+)
 from tests.tools.waiting import until
 
-VIP = "10.20.30.2"
+cluster = running_features.cluster
 HOOKS = [name for name in vars(Feature) if not name.startswith("_")]
-INTERFACES = NodeAddresses((InterfaceAddress("192.0.2.1", "eth0"),), links=(LanLink(2, "eth0", bytes(6)),))
-GATEWAY = GatewayStatus(pool="default", gateway="10.20.30.1/24", state="active")
 
 
 class HookRecorder:
@@ -100,48 +101,10 @@ class HookRecorder:
             assert self.calls[name] >= set(methods), name
 
 
-@pytest.fixture
-async def cluster(virtual_clock, monkeypatch):
-    """A cluster with one Service.  Fakes replace each feature's access to this machine's kernel."""
-    worker = SimpleNamespace(paths=["a return path"], close=lambda: None, update=report_gateway)
-    monkeypatch.setattr(symmetric_routing, "Worker", lambda *_: worker)
-    monkeypatch.setattr(egress, "KernelTable", MagicMock())
-    monkeypatch.setattr(egress, "describe_lan_addresses", lambda _: "")
-    monkeypatch.setattr(leftovers, "remove_tables", MagicMock())
-    monkeypatch.setattr(cleanup.flows, "delete_all", MagicMock())
-    async with open_cluster() as opened:
-        await opened.make_service("web", VIP)
-        yield opened
-
-
-async def report_gateway(annotations, *_):
-    return (GATEWAY,) if annotations else ()
-
-
 async def add_gateway(cluster):
     """Give the pool a router for its replies.  Symmetric routing turns it into a route, a *return path*."""
     patch = {"metadata": {"annotations": {GATEWAYS_ANNOTATION: GATEWAY.gateway}}}
     await cluster.api.patch(resources.IP_ADDRESS_POOLS, "default", patch, namespace=SPACE)
-
-
-@asynccontextmanager
-async def after_each_input(cluster, *flags):
-    """Run a control plane, and give it each kind of input that has a hook."""
-    async with running(cluster, *flags) as speaker:
-        await speaker.wait_for_vips(VIP)
-        await speaker.dataplane.send(INTERFACES)
-        await until(lambda: read_lease(cluster))
-        await cluster.rest()  # until the control plane has seen all changes in the API
-        yield speaker
-
-
-async def read_lease(cluster):
-    lease = await cluster.get_object(resources.LEASES, speaker_object_name("iris1"), SPACE)
-    return lease and lease["metadata"].get("annotations", {})
-
-
-async def read_status(speaker, query=""):
-    return json.loads((await speaker.fetch(f"/status{query}"))[1])
 
 
 async def test_the_hooks_of_connection_persistence_are_called(cluster, monkeypatch):
@@ -253,23 +216,6 @@ async def test_the_hooks_of_pod_failover_are_called(cluster, monkeypatch):
         handle_members=[NodeReportWriter.update],
         handle_speaker_pods=[NodeReportWriter.update],
     )
-
-
-# While a pool has some node's own address, each speaker reports in its Lease which ports are in use.  It says
-# `omits-ports` instead if the address is another node's, or for over 500 ports.  `ipvs` is kube-proxy's mode.
-async def prepare_node_entries(cluster, monkeypatch, ports=(22,)):
-    """Give iris1 and iris2 the addresses 192.0.2.1 and 192.0.2.2, and let iris1 listen on TCP ports."""
-    monkeypatch.setattr(node_entries, "kube_proxy_mode", AsyncMock(return_value="ipvs"))
-    monkeypatch.setattr(
-        node_entries, "read_listening_ports", lambda _: {ServicePort("TCP", n) for n in ports}
-    )
-    for number in (1, 2):
-        address = {"type": "InternalIP", "address": f"192.0.2.{number}"}
-        await cluster.set_status(resources.NODES, f"iris{number}", None, {"addresses": [address]})
-
-
-async def until_reported(cluster, report):
-    await until(lambda: read_lease(cluster), lambda found: found.get(ENTRY_REPORT, "") == report)
 
 
 async def test_a_node_reports_its_ports_only_while_a_pool_has_node_addresses(cluster, monkeypatch):

@@ -143,6 +143,12 @@ spec:
             severity: warning
           annotations:
             summary: 'The control plane of {{ $labels.pod }} restarts again and again; VIPs keep their owners'
+        - alert: CrierInternalError
+          expr: max by (part) (crier_failed_parts) > 0
+          labels:
+            severity: warning
+          annotations:
+            summary: 'A bug in Crier has stopped {{ $labels.part }}; `crier status` says what that means'
         - alert: CrierFlapping
           expr: sum(increase(crier_speaker_events_total{what="took_over"}[10m])) > 3 * count(crier_speaker_plans_total) + 20
           labels:

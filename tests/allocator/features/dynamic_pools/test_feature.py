@@ -16,23 +16,13 @@ from allocator.features.dynamic_pools.dhcp_leases import NO_CLIENT, REPORT_TIMEO
 from crier.kube.model.dynamic_pools import (
     STATE_LEASE,
     DynamicState,
-    LanReport,
-    PoolReport,
     StateLease,
-    encode,
 )
-from crier.kube.model.node_facts import LAN_REPORT_ANNOTATION, facts_document
 from crier.kube.resources import LEASES, NODES
 from tests.allocator.clusters import SYSTEM, Cluster, open_cluster, open_controller
+from tests.allocator.features.dynamic_pools.reports import report_prefix
 from tests.tools.virtual import on_virtual_clock
 from tests.tools.waiting import until
-
-
-async def report_prefix(cluster: Cluster, prefix: str) -> None:
-    """Write the Lease in which the speaker of node-1 reports the prefix on the LAN of the pool `home`."""
-    report = LanReport({"home": PoolReport("eth0", (IPv6Network(prefix),))})
-    lease = facts_document("node-1", "uid", {LAN_REPORT_ANNOTATION: encode(report)}, {}, ())
-    await cluster.api.apply(LEASES, lease, namespace=SYSTEM, field_manager="speaker")
 
 
 @on_virtual_clock

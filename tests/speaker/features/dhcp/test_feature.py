@@ -50,10 +50,11 @@ class Node:
             pools={"home": (self.pool, ETH0)},
             # The node has no interface for the pool of the second lease, so it must ignore that lease.
             state=DynamicState(leases=(WANTED, replace(WANTED, pool="elsewhere", revision=9))),
-            add_listener=lambda listener: setattr(self, "notify", listener),
+            add_listener=lambda listener: setattr(self, "notify", listener.set),
             report_leases=self.reports.append,
         )
         self.feature = Dhcp(context, self.dynamic_pools)
+        assert self.reports.pop() == (), "a new instance offers itself as the client"
 
     def _open_socket(self, *_):
         if self.socket_error:
@@ -180,6 +181,7 @@ async def test_the_client_stops_and_withdraws_its_results_when_a_speaker_with_a_
     node.add_lan_report("a", "home")
     node.set_running_speakers("ab")
     getattr(node.feature, hook)()  # each of these notifications makes it choose the client again
+    await trio.testing.wait_all_tasks_blocked()
     assert node.results == []
     assert await node.receive(600) is None
 

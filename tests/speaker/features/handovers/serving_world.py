@@ -93,11 +93,11 @@ class Speaker:
             announced_in_layer2=self.announced,
             send_test_syns=world.send_syns,
             connect_half_open=lambda _, *test: world.send_syns(*test),
+            find_persistent_peers=partial(frozenset, NODES),
             send=lambda _: None,
         )
-        persistence: Any = SimpleNamespace(find_persistent_peers=partial(frozenset, NODES))
         _this_speaker.set(self)
-        self.feature = Handovers(context, persistence)
+        self.feature = Handovers(context)
 
     def watch(self, interfaces: dict) -> None:
         self.sampled = (self.sampled or []) if interfaces else None
