@@ -24,11 +24,12 @@ from speaker.dataplane.ownership.handover import JOIN_TIMEOUT
 from speaker.features.bgp_failover.bidder import (
     CONVERGENCE_TIME,
     HIGHEST_MED,
+    MAX_PEER_SETS,
     MED_EPOCH,
     Bidder,
     find_first_med,
 )
-from speaker.features.bgp_failover.participants import Speaker, State, hash_names
+from speaker.features.bgp_failover.participants import NO_PEERS, Speaker, State, hash_names
 from speaker.features.bgp_failover.publisher import TURN, Publisher
 from speaker.ipc.messages import MedBid
 
@@ -131,6 +132,109 @@ def test_a_deleted_node_counts_until_its_routes_have_expired() -> None:
     assert (bidder.meds["tor"], bidder.blocking_nodes, bidder.next_deadline) == (HIGHEST_MED, (), math.inf)
 
 
+UNREADY = Speaker(State.RUNNING, MedBid(med=MED))
+WITHOUT_FEATURE = Speaker(State.RUNNING, MedBid())
+ACCUSING = Speaker(State.RUNNING, replace(ON, flapping=(hash_names(["a"]),)))
+
+
+def without_sessions(*states: Speaker) -> list[Speaker]:
+    return [each._replace(has_sessions=False) for each in states]
+
+
+@pytest.mark.parametrize(
+    ("states", "med"),
+    [
+        pytest.param([UNREADY], 0, id="it knows of a stale route"),
+        pytest.param([WITHOUT_FEATURE], None, id="it sends no MED"),
+        pytest.param([Speaker(State.RUNNING)], None, id="it has no metadata"),
+        pytest.param([FAILED], MED - 1, id="it was dead from the start"),
+        pytest.param([RUNNING, Speaker(State.FAILED)], MED - 1, id="gossip has dropped its bid"),
+        pytest.param([RUNNING, Speaker(State.FAILED, replace(ON, med=7))], 6, id="its last bid comes late"),
+        pytest.param(without_sessions(FAILED), MED, id="a node without sessions was dead"),
+        pytest.param(without_sessions(RUNNING, *[AWAY] * 5, FAILED), MED, id="such a node dies"),
+    ],
+)
+def test_the_med_follows_what_is_known_of_another_speaker(states: list[Speaker], med: int | None) -> None:
+    bidder = bidder_after(*({"b": state, "c": RUNNING} for state in states))
+    assert bidder.meds.get("tor") == med
+    assert bidder.bid.med == (med or MED)
+
+
+@pytest.mark.parametrize(
+    ("views", "med"),
+    [
+        pytest.param([{"b": ACCUSING, "c": AWAY}], MED + 1, id="an away node serves"),
+        pytest.param([{"b": ACCUSING, "c": without_sessions(FAILED)[0]}], MED + 1, id="no stale route"),
+        pytest.param([{"b": ACCUSING, "c": FAILED}] * 5, MED, id="only a healthy node bids"),
+        pytest.param([dict.fromkeys("bc", ACCUSING._replace(state=State.FAILED))], MED, id="its next hiccup"),
+        pytest.param([{"b": ACCUSING, "c": UNREADY}], 0, id="in doubt"),
+    ],
+)
+def test_the_med_of_a_node_that_keeps_failing(views: list[dict[str, Speaker]], med: int) -> None:
+    bidder = bidder_after({"b": ACCUSING}, *views)
+    assert (bidder.meds["tor"], bidder.bid.is_held_down) == (med, med > MED)
+
+
+def bidder_after_two_failures() -> Bidder:
+    bidder = bidder_after(*({"b": state, "c": RUNNING} for state in (RUNNING, FAILED) * 2))
+    assert bidder.bid.flapping == (hash_names(["b"]),), "so that b knows it as soon as it returns"
+    return bidder
+
+
+@pytest.mark.parametrize(("peers", "view"), [(NO_PEERS, {"b": RUNNING}), (NAMES, {})])
+def test_failures_are_forgotten_with_the_annotation_or_the_node(
+    peers: frozenset[str], view: dict[str, Speaker]
+) -> None:
+    bidder = bidder_after_two_failures()
+    bidder.update(peers, {**view, "c": RUNNING}, STALE_TIME, 5)
+    assert bidder.bid.flapping == ()
+
+
+def test_a_hold_down_ends_on_time_although_the_speaker_has_stopped() -> None:
+    bidder = bidder_after_two_failures()
+    bidder.update(NAMES, {"b": RUNNING, "c": RUNNING}, STALE_TIME, 5)
+    end = bidder.next_deadline
+    bidder.update(NAMES, {"b": AWAY, "c": RUNNING}, STALE_TIME, end)
+    assert (bidder.bid.flapping, bidder.next_deadline) == ((), end + STALE_TIME)
+
+
+@pytest.mark.parametrize(("other", "meds"), [(UNREADY, {"tor": 0}), (WITHOUT_FEATURE, {})])
+def test_a_death_matters_until_all_speakers_have_dropped_the_med(
+    other: Speaker, meds: dict[str, int]
+) -> None:
+    bidder = bidder_after({"b": RUNNING})
+    for now, state in enumerate((other, other._replace(state=State.FAILED)), 1):
+        bidder.update(NO_PEERS, {"b": state}, STALE_TIME, now)
+    assert (bidder.meds, bool(bidder.bid.med)) == (meds, bool(meds))
+
+
+def test_an_unknown_speaker_keeps_the_med_0_after_the_annotation_is_removed() -> None:
+    bidder = bidder_after({"b": UNKNOWN})
+    bidder.update(NO_PEERS, {"b": UNKNOWN}, STALE_TIME, 1)
+    assert bidder.meds == {"tor": 0}
+
+
+def test_peers_that_only_this_speaker_has_read_get_no_common_med_and_are_forgotten() -> None:
+    bidder = bidder_after({"b": RUNNING})
+    for number in range(2 * MAX_PEER_SETS):
+        bidder.update(NAMES | {str(number)}, {"b": RUNNING}, STALE_TIME, 1)
+        assert (bidder.meds, bidder.bid.is_sent) == ({"tor": MED, str(number): 0}, False)
+    for state in (RUNNING, FAILED):
+        bidder.update(NAMES, {"b": state}, STALE_TIME, 2)
+    assert bidder.meds == {"tor": MED - 1}
+
+
+@pytest.mark.parametrize(
+    ("has_sessions", "others", "med"), [(True, "b", 9), (False, "b", MED), (False, "", 9)]
+)
+def test_a_speaker_without_sessions_leaves_the_first_med_to_others(
+    has_sessions: bool, others: str, med: int
+) -> None:
+    bidder, starting = Bidder("a", MedBid(), 9, 0), Speaker(State.RUNNING, MedBid(PEERS, MED))
+    bidder.update(NAMES, dict.fromkeys(others, starting), STALE_TIME, 0, has_sessions=has_sessions)
+    assert bidder.bid.med == med
+
+
 LARGE = {f"n{number:03}": RUNNING for number in range(1000)}
 PUBLISHED = {"n000": Speaker(State.RUNNING, MedBid(PEERS, MED - 1, is_sent=True))}
 
@@ -168,6 +272,18 @@ def test_in_a_large_cluster_one_speaker_names_a_flapping_node_and_releases_it() 
     second.publish_if_due(bid, LARGE | {"n000": Speaker(State.RUNNING, bid)}, 0)
     assert (second.published, second.due_at) == (ON, math.inf)
     assert first.publish_if_due(ON, LARGE, 60)
+
+
+def test_in_a_large_cluster_the_med_of_a_speaker_without_sessions_is_no_reason_to_keep_silent() -> None:
+    bid = replace(ON, med=MED - 1)
+    ignored = {"n001": Speaker(State.RUNNING, bid, has_sessions=False), "n002": Speaker(State.RUNNING)}
+    assert Publisher("n000", ON).publish_if_due(bid, LARGE | ignored, 0)
+
+
+def test_in_a_large_cluster_a_change_that_is_undone_leaves_no_timer() -> None:
+    publisher = Publisher("n500", ON)
+    assert not any(publisher.publish_if_due(bid, LARGE, 0) for bid in (MedBid(), ON))
+    assert publisher.due_at == math.inf
 
 
 def test_in_a_large_cluster_speakers_take_turns_to_publish_that_they_are_ready() -> None:

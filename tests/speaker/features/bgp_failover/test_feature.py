@@ -70,6 +70,7 @@ async def join(cluster, speaker):
     assert first == MedBid(first.peers, HIGHEST_MED, is_sent=False)
     await cluster.rest()  # waits until the speaker has seen all changes
     assert not speaker.program.bgp.routes.by_peer, "no route before the MED is known"
+    assert await read_meds(speaker) == {}
     theirs = MedBid(first.peers, 5000, is_sent=True, sent_to=first.peers)
     await report_other_speaker(speaker, theirs)
     await until(lambda: read_meds(speaker), lambda found: found == {"plain": (0, ""), "tor": (5000, "")})
@@ -95,6 +96,7 @@ async def test_the_med_falls_when_a_node_fails(cluster):
 async def test_the_status_says_that_the_node_is_held_down(cluster):
     async with running(cluster) as speaker:
         theirs = await join(cluster, speaker)
+        assert not any(each["held_down"] for each in json.loads((await speaker.fetch("/status"))[1])["bgp"])
         await report_other_speaker(speaker, replace(theirs, flapping=(hash_names(["iris1"]),)))
         await cluster.rest()
         sessions = json.loads((await speaker.fetch("/status"))[1])["bgp"]
@@ -111,6 +113,7 @@ async def test_a_speaker_without_med_is_ignored_if_the_peer_does_not_select_its_
 async def test_a_dead_speaker_without_med_delays_the_start_until_its_routes_have_expired(cluster):
     await annotate(cluster, "true", holdTime="9s")
     async with running(cluster) as speaker:
+        await cluster.rest()
         await report_other_speaker(speaker, MedBid(), reachable=False)
         waiting = (0, "the routes of iris2 may have no MED")
         await until(lambda: read_meds(speaker), lambda found: found.get("tor") == waiting)
