@@ -32,8 +32,10 @@ BURST: Final = 25
 """Number of events about one object that may be sent in quick succession. client-go has the same limit."""
 REFILL: Final = 300.0
 """Seconds until one more event about the object may be sent."""
-MAX_REMEMBERED: Final = 4096
-"""Limit for the events and objects that are remembered to count repetitions."""
+MAX_LIMITED: Final = 4096
+"""Limit for the objects whose rate of events is remembered, as in client-go."""
+MAX_REMEMBERED: Final = 1024
+"""Limit for the events that are remembered to count repetitions.  Each takes about 1 KiB."""
 FORGET_AFTER: Final = 600.0
 """Seconds after which a repeated message becomes a new event."""
 MAX_QUEUED: Final = 10_000
@@ -90,7 +92,7 @@ class Aggregator:
     def __init__(self) -> None:
         self._recent: OrderedDict[_RepetitionKey, Event] = OrderedDict()
         """The last event with each key, the least recently used first."""
-        self._limit = RateLimit(BURST, REFILL, MAX_REMEMBERED)  # a token bucket for each object
+        self._limit = RateLimit(BURST, REFILL, MAX_LIMITED)  # a token bucket for each object
         self._serial = 0
 
     def offer(
@@ -106,7 +108,7 @@ class Aggregator:
 
         `now` is the Unix time in seconds.
         """
-        if not self._limit.try_acquire(about, now):
+        if not self._limit.try_acquire(hash(about), now):  # the hash keeps no texts of deleted objects
             return None
         message = message if len(message) <= MAX_MESSAGE else message[: MAX_MESSAGE - 3] + "..."
         same = (about, kind, reason, message)

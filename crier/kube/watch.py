@@ -49,7 +49,7 @@ LIST_TIMEOUT: Final = 30.0
 _SHORT_WATCH: Final = 1.0
 """A watch that ends within this many seconds without an event counts as a failure. The next one then starts
 after a pause, so that this program cannot flood the API."""
-MAX_DELETED: Final = 4096
+MAX_DELETED: Final = 2048
 """Limit for the deleted objects whose version is remembered. It shows that a late event about them is old."""
 
 

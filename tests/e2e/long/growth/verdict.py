@@ -10,7 +10,7 @@ from crier.kube import events, watch
 from crier.kube.model import node_facts
 from memberlist.driver import tcp
 from speaker.dataplane.l2 import carrier
-from speaker.dataplane.ownership import record
+from speaker.dataplane.ownership import partitions, record
 from speaker.dataplane.peers import mac_table
 from speaker.dataplane.reports import loop_latency
 
@@ -23,12 +23,14 @@ MIN_GROWTH: Final = 3
 
 BOUNDS: Final[Mapping[str, int]] = {
     "Aggregator._recent": events.MAX_REMEMBERED,
-    "RateLimit._left": events.MAX_REMEMBERED,
+    "RateLimit._left": events.MAX_LIMITED,
     "Mirror._deleted": watch.MAX_DELETED,
     "Mirror._versions": watch.MAX_DELETED + 10,  # and the objects that exist
     "CarrierMonitor._works_since": carrier.MAX_KNOWN,
     "UnknownVipRecords._records": record.MAX_RECORDS,
     "CarrierMonitor._reaches": carrier.MAX_KNOWN,
+    "NodeHistory._changes": partitions.MAX_NODES,
+    "VipMonitor._histories": 1000,  # deleted VIPs stay until the next round of self-checks
     "MacTable._macs": mac_table.MAX_REMEMBERED,
     "LoopLatency._recent": round(loop_latency.WINDOW / loop_latency.PERIOD) + 2,
     # For ten minutes, the addresses of deleted Services and the former ones of both nodes stay reserved.
