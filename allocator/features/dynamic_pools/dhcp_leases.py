@@ -74,6 +74,9 @@ class DhcpLeases:
         table, awaited = allocator.table, allocator.awaited_leases
         self.problems, self.next_at = {}, inf
         self.limit.expire(now)
+        for key, lease in self.leases.items():
+            if lease.revised_at > now:  # the clock was ahead then, which must not prolong the timeouts
+                self.leases[key] = replace(lease, revised_at=int(now))
         self._results = find_newest_results(reports)
         waiting: dict[LeaseKey, list[str]] = {}
         for service, key in awaited.items():

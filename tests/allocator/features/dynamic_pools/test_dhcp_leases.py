@@ -201,6 +201,17 @@ def test_a_tenant_gets_no_more_than_its_limit_even_by_deleting_services():
     assert "tenant/s0" not in cluster.leases
 
 
+def test_a_released_lease_leaves_the_list_although_the_clock_is_set_back():
+    cluster = DhcpCluster()
+    cluster.now += 86400
+    cluster.add(service("a"))
+    cluster.remove("default/a")
+    for seconds, left in ((-86400, 1), (RELEASE_DURATION + 1, 0)):
+        cluster.now += seconds
+        cluster.run_passes()
+        assert len(cluster.leases) == left
+
+
 def test_a_request_does_not_take_the_new_lease_of_another_service():
     cluster = DhcpCluster()
     cluster.add(service("a-thief", load_balancer_ip="192.0.2.50"), service("web"))
