@@ -8,6 +8,7 @@ line with the stack, an Event, a metric, and an entry in `/status`.  Catch `Exce
 from __future__ import annotations
 
 import math
+import time
 from collections.abc import Callable, Iterable
 from importlib import import_module
 from itertools import islice
@@ -16,7 +17,6 @@ from typing import Any, Final
 import msgspec
 
 from crier.ops import logs
-from crier.ops.clock import monotonic
 from crier.ops.metrics import Reported
 
 log = logs.get(__name__)
@@ -89,7 +89,7 @@ class Failures:
 
     def report(self, failure: Failure) -> None:
         """Log a failure and record its Event, unless that has happened lately for the same bug."""
-        bug, now = (failure.part, failure.place), monotonic()
+        bug, now = (failure.part, failure.place), time.monotonic()
         if now >= self._reported_at.get(bug, -math.inf) + REPORT_INTERVAL:
             self._reported_at[bug] = now
             log.error("exception_contained", **msgspec.structs.asdict(failure))

@@ -59,10 +59,11 @@ def controller(survey: Survey) -> Iterator[Finding]:
 @check("internal errors")
 def internal_errors(survey: Survey) -> Iterator[Finding]:
     """Report the features, and the Services, that a bug in a controller or a speaker has stopped."""
-    controllers = (("controller", each.document) for each in survey.cluster.controllers if each.document)
+    reports = [("controller", each.document.failures) for each in survey.cluster.controllers if each.document]
+    reports += [(node, document.failures) for node, document in survey.cluster.speaker_reports.items()]
     places: dict[Finding, list[str]] = {}
-    for place, document in (*controllers, *survey.cluster.speaker_reports.items()):
-        for failure in document.failures:
+    for place, failures in reports:
+        for failure in failures:
             places.setdefault(describe_failure(failure), []).append(place)
     for finding, names in places.items():
         yield replace(finding, about=short_list(sorted(set(names))))

@@ -18,6 +18,9 @@ from crier.inspect.cluster import ClusterState
 from crier.ops.containment import Failure, Failures
 from crier.ops.remedies import Remedy, kubectl, kubectl_edit_command
 
+_FAILURES = Failures()
+"""Is shared, so that the status page does not log the same bug for each request."""
+
 
 class Survey:
     """The state of a cluster, and what several checks derive from it, computed once."""
@@ -72,7 +75,7 @@ class DeclaredCheck:
 
     def run(self, survey: Survey) -> Iterator[Finding]:
         """Return the check's findings, or one finding that says that it passed or was skipped."""
-        boundary = Failures().add_boundary(f"the check `{self.name}`", "it may miss a problem")
+        boundary = _FAILURES.add_boundary(f"the check `{self.name}`", "it may miss a problem")
         findings: list[Finding] = []
         with boundary.contain():
             why = next(filter(None, map(survey.why_missing, self.needs)), "")
