@@ -13,6 +13,7 @@ from speaker.dataplane.l2 import carrier
 from speaker.dataplane.ownership import partitions, record
 from speaker.dataplane.peers import mac_table
 from speaker.dataplane.reports import loop_latency
+from speaker.metrics import FailoverTimes
 
 MEMORY: Final = "resident KiB"
 HELD_CONNECTIONS: Final = "tasks in Listener._hold_open"
@@ -30,9 +31,17 @@ BOUNDS: Final[Mapping[str, int]] = {
     "UnknownVipRecords._records": record.MAX_RECORDS,
     "CarrierMonitor._reaches": carrier.MAX_KNOWN,
     "NodeHistory._changes": partitions.MAX_NODES,
-    "VipMonitor._histories": 1000,  # deleted VIPs stay until the next round of self-checks
+    "FailoverTimes._unexplained": FailoverTimes.MAX_UNEXPLAINED,
     "MacTable._macs": mac_table.MAX_REMEMBERED,
     "LoopLatency._recent": round(loop_latency.WINDOW / loop_latency.PERIOD) + 2,
+    # These hold recent work, so they rise and fall.  A leak would pass the limit.
+    "Recorder.run.events": events.BATCH,
+    "VipMonitor._histories": 1000,
+    "VipMonitor._still_to_query": 1000,
+    "L2Plan.history": 1000,
+    "Framer._buffer": 65536,
+    "DhcpLeases.leases": 24,
+    "DynamicState.leases": 24,
     # For ten minutes, the addresses of deleted Services and the former ones of both nodes stay reserved.
     "AllocationTable._reservations": MAX_RESERVATIONS,
     "AllocationTable._reservations_by_address": MAX_RESERVATIONS,
