@@ -16,13 +16,13 @@ from contextlib import closing
 from typing import Final
 
 import trio
-from msgspec.structs import replace
 
 from crier.inspect.lan_document import LanConnection
 from crier.inspect.move_tests import Tally, count_syns
 from crier.kube.model.addresses import parse_valid_addresses
 from crier.kube.model.states import ANSWERED_BEFORE_ANNOTATION, UNANSWERED_ANNOTATION
 from crier.net.conntrack import FlowTuple
+from crier.ops.clock import unix_time
 from crier.ops.pacing import Wakeup
 from speaker.controlplane.feature import Context
 from speaker.controlplane.l2.plan import L2Plan, PlannedService, ServiceChange
@@ -32,9 +32,10 @@ from speaker.features.handovers.probation import (
     Attempt,
     ClientKind,
     Probation,
+    RecentOwners,
     read_move_by_controller,
 )
-from speaker.features.handovers.safe_handovers import can_take_over
+from speaker.features.handovers.safe_handovers import can_take_back
 from speaker.ipc.sorted_vips import find_entries
 
 POLL_INTERVAL: Final = 0.1
@@ -53,6 +54,7 @@ class ClientWatch:
         self._context = context
         self._plan = L2Plan()
         self._probations: dict[str, Probation] = {}
+        self._recent_owners = RecentOwners()
         self._sampler = attempts.AttemptSampler()
         self._watched: Mapping[str, list[str]] = {}
         """The VIPs whose packets are sampled, each with its Services."""
@@ -67,10 +69,11 @@ class ClientWatch:
         for change in changes:
             # `move` is None if the Service's node has stayed the same, or if a user has chosen it.
             move, after = read_move_by_controller(change), change.after
+            former = self._recent_owners.note_move(change.key, move, trio.current_time()) if move else ()
             # After a failover, the controller records the new node too.  But the old one is unreachable and
             # cannot take the VIP back, so that move gets no probation.
             if move and move.new_node == node and availability.is_reachable(move.old_node):
-                self._probations[change.key] = Probation(move.old_node, trio.current_time() + PROBATION_TIME)
+                self._probations[change.key] = Probation(former, trio.current_time() + PROBATION_TIME)
             elif after is None or after.placed_on != node:  # the controller has chosen another node
                 self._probations.pop(change.key, None)
         self.wake()
@@ -137,7 +140,15 @@ class ClientWatch:
         """Test the ports with failed attempts through the former owners."""
 
         async def test(key: str, probation: Probation, kind: ClientKind) -> None:
-            probation.note_test(kind, await self._test_port(key, probation.former_owner, kind))
+            best = Tally()
+            for node in probation.former_owners:
+                if best.failures or not best.tries:
+                    best = max(
+                        best,
+                        await self._test_port(key, node, kind),
+                        key=lambda each: each.tries - each.failures,
+                    )
+            probation.note_test(kind, best)
 
         due = [(key, each, kind) for key, each in self._probations.items() for kind in each.kinds_to_test]
         async with trio.open_nursery() as nursery:
@@ -149,7 +160,9 @@ class ClientWatch:
     async def _test_port(self, key: str, former_owner: str, kind: ClientKind) -> Tally:
         """Return how a port does through the former owner; without tries if the VIP cannot return there."""
         context, planned = self._context, self._plan.services.get(key)
-        if planned is None or not planned.vips or not self._can_move_back(planned, former_owner):
+        if planned is None or not can_take_back(
+            self._plan, planned, former_owner, context.dataplane.availability, unix_time()
+        ):
             return Tally()
         if kind.protocol != "TCP":  # no test is needed: a datagram fails only if this node itself drops it
             return Tally(tries=1)
@@ -163,14 +176,6 @@ class ClientWatch:
         else:
             results = await context.send_test_syns(*test)
         return Tally.of(results[0]) if results else Tally()
-
-    def _can_move_back(self, planned: PlannedService, former_owner: str) -> bool:
-        # Ignore `not_on`, the mark of a running `crier drain`.  The command removes it after an undo.
-        tiers = self._plan.find_candidates(replace(planned.vips[0], not_on=())).tiers
-        is_preferred = bool(tiers) and former_owner in tiers[0]
-        return is_preferred and can_take_over(
-            self._plan, planned, former_owner, self._context.dataplane.availability
-        )
 
     async def _report(self) -> None:
         """Make the annotations of this node's ServiceL2Statuses equal to the results of the probations."""

@@ -25,12 +25,14 @@ import trio
 from crier.inspect.move_tests import Verdict, is_testable
 from crier.kube.model.states import ANSWERED_BEFORE_ANNOTATION, ServiceL2Status
 from crier.net.netlink import BadNetlink
+from crier.ops.clock import unix_time
 from crier.ops.pacing import Wakeup
 from speaker.controlplane.feature import Context
 from speaker.controlplane.l2.plan import L2Plan, PlannedService, ServiceChange
 from speaker.features.handovers import statuses
 from speaker.features.handovers.node_tests import ServiceTest, compare
 from speaker.features.handovers.probation import PROBATION_TIME, describe_client, read_move_by_controller
+from speaker.features.handovers.safe_handovers import can_take_back
 from speaker.features.handovers.vip_flows import PROTOCOL_NAMES, is_answered, read_entries
 
 POLL_INTERVAL: Final = 0.2
@@ -108,7 +110,15 @@ class FormerOwner:
             for status in self._context.cluster.l2_statuses.objects.values()
             if status.unanswered and not status.answered_before_by and status.service_key in self._departed
             if status.unanswered != self._departed[status.service_key].checked_report
+            if self._can_take_back(self._plan.services[status.service_key])
         ]
+
+    def _can_take_back(self, planned: PlannedService) -> bool:
+        """Return False if this node must leave the confirmation to another former owner."""
+        node, availability = self._context.settings.node_name, self._context.dataplane.availability
+        return planned.placed_on != node and can_take_back(
+            self._plan, planned, node, availability, unix_time()
+        )
 
     async def _answer(self, reports: Collection[ServiceL2Status]) -> float:
         """Confirm the reports that are right.  Return the seconds that it took to read conntrack."""
@@ -137,7 +147,7 @@ class FormerOwner:
 
     async def _fails_tests(self, status: ServiceL2Status, planned: PlannedService) -> bool:
         """Return whether the new owner repeatedly does worse than this node on the ports in its report."""
-        if not planned.vips or not is_testable(planned.service):
+        if not is_testable(planned.service):
             return False
         ports = [
             port

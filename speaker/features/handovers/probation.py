@@ -20,9 +20,10 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection
 from dataclasses import dataclass, field
+from itertools import takewhile
 from typing import Final, NamedTuple
 
-from crier.inspect.move_tests import Tally
+from crier.inspect.move_tests import MAX_TESTED_NODES, Tally
 from crier.kube.model.states import MAX_LISTED
 from speaker.controlplane.l2.plan import ServiceChange
 
@@ -80,6 +81,23 @@ def read_move_by_controller(change: ServiceChange) -> NodeChange | None:
     return move if move.old_node and move.new_node and move.old_node != move.new_node else None
 
 
+class RecentOwners:
+    """Remembers the former owners of each Service while one of its moves is on probation."""
+
+    def __init__(self) -> None:
+        self._moves: dict[str, tuple[float, tuple[str, ...]]] = {}
+        """The end of the probation and the former owners, by Service.  The earliest end comes first."""
+
+    def note_move(self, service: str, move: NodeChange, now: float) -> tuple[str, ...]:
+        """Record a move, and return the former owners."""
+        for key in list(takewhile(lambda key: self._moves[key][0] <= now, self._moves)):
+            del self._moves[key]
+        _, earlier = self._moves.pop(service, (now, ()))
+        owners = (move.old_node, *(each for each in earlier if each not in move))[:MAX_TESTED_NODES]
+        self._moves[service] = now + PROBATION_TIME, owners
+        return owners
+
+
 @dataclass(slots=True)
 class _Suspicion:
     """The evidence about one kind of clients since one of them has failed."""
@@ -119,7 +137,8 @@ class _Suspicion:
 class Probation:
     """The evidence about one Service since its move."""
 
-    former_owner: str
+    former_owners: tuple[str, ...]
+    """The nodes that have had the VIP lately, the last one first.  It may be faulty, too."""
     until: float
     _suspicions: dict[ClientKind, _Suspicion] = field(default_factory=dict)
 

@@ -21,6 +21,8 @@ from collections.abc import Container, Iterable, Iterator, Mapping
 from math import inf
 from typing import Final, NamedTuple, TypeAlias
 
+from msgspec.structs import replace
+
 from crier.election.moves import GroupMember, Move, MoveReason, find_move, loses_vips_with_speaker
 from crier.election.shared_addresses import SharedAddresses
 from crier.inspect.move_tests import MAX_TESTED_NODES, Verdict
@@ -112,6 +114,17 @@ def can_take_over(plan: L2Plan, planned: PlannedService, node: str, availability
     return availability.can_respond(node, network_id) and bool(
         availability.check_serving(node, network_id).can_serve
     )
+
+
+def can_take_back(
+    plan: L2Plan, planned: PlannedService, node: str, availability: Availability, now: float
+) -> bool:
+    """Return whether an undo could return a Service to a former owner.  `now`: the Unix time."""
+    if not planned.vips or node in planned.service.list_avoided_nodes(now):
+        return False
+    # Ignore `not_on`, the mark of a running `crier drain`.  The command removes it after an undo.
+    tiers = plan.find_candidates(replace(planned.vips[0], not_on=())).tiers
+    return bool(tiers) and node in tiers[0] and can_take_over(plan, planned, node, availability)
 
 
 def _find_preferred_nodes(plan: L2Plan, planned: PlannedService, without: set[str]) -> frozenset[str] | None:

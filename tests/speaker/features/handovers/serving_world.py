@@ -134,7 +134,7 @@ class ServingWorld(World):
         self.ports, self.faults, self.is_local = ports, faults, local
         self.pods = {name: [Pod(NODES[0])] for name in ports}
         self.cordoned: set[str] = set()
-        self.owner = ""
+        self.owner, self.has_failed_over = "", False
         self.speakers: dict[str, Speaker] = {}
         self._service_of_port = {port: name for name in ports for port in ports[name]}
         self._rng, self._planner = random.Random(), L2Planner("", ServiceOptions())
@@ -242,6 +242,7 @@ class ServingWorld(World):
     def _elect(self, candidates: dict[str, Any]) -> set[str]:
         """Choose the owner, and update the ServiceL2Statuses.  Return the Services that it announces."""
         self.owner = next((each[0] for _, each in sorted(candidates.items()) if each), "")
+        self.has_failed_over |= self.owner not in ("", self.node_of("web"))
         announced = {key for key, each in candidates.items() if self.owner in each}
         for name in self.ports:
             if f"default/{name}" not in announced:

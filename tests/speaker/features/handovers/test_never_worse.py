@@ -29,6 +29,8 @@ from tests.tools import virtual
 
 FIRST = int(os.environ.get("CRIER_FIRST_SEED", "0"))
 SEEDS = range(FIRST, FIRST + int(os.environ.get("CRIER_MOVE_SEEDS", "100")))
+THREE_OWNERS = (770098, 770631)
+"""Histories in which a VIP moves on during its probation, and only one former owner can take it back."""
 UNDO_TIME = 15.0
 """Seconds for which clients may be worse off on one node.  It takes longest if only some attempts fail."""
 Pauses = Iterator[float]
@@ -133,7 +135,7 @@ async def record(seed: int, *, optional_moves: bool) -> list[Moment]:
             await world.start_speakers(nursery, optional_moves=optional_moves)
             for _ in (tick for pause in history.play() for tick in range(int(pause / TICK))):
                 success = world.tick()
-                if world.owner not in ("", world.node_of("web")):
+                if world.has_failed_over:
                     break
                 moments.append(observe(world, success))
                 await trio.sleep(TICK)
@@ -182,7 +184,7 @@ def play_on_and_off(seed: int) -> list[list[Moment]]:
     return [virtual.run(partial(record, seed, optional_moves=each), seed=seed) for each in (True, False)]
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", [*THREE_OWNERS, *SEEDS])
 def test_optional_moves_leave_no_client_worse_off(seed: int) -> None:
     on, off = play_on_and_off(seed)
     assert {each.owner for each in off} <= {NODES[0], ""}, "the switch has not stopped a move"

@@ -19,7 +19,7 @@ from crier.kube.model.states import MAX_LISTED
 from crier.net import conntrack
 from speaker.features.handovers import attempts
 from speaker.features.handovers.former_owner import find_served
-from speaker.features.handovers.probation import Attempt, ClientKind, Probation
+from speaker.features.handovers.probation import Attempt, ClientKind, NodeChange, Probation, RecentOwners
 
 VIP, CLIENT = "10.20.30.1", "192.0.2.7"
 ROUTED = ClientKind(VIP, "TCP", 80, is_routed=True)
@@ -32,7 +32,7 @@ REPORT = ("TCP/80/192.0.2.7",)
 
 def run(*rounds: list[Attempt], tests: Sequence[Tally] = (WORKS,)) -> tuple[str, ...]:
     """Return the clients that are reported after these rounds.  `tests` has the former owner's results."""
-    probation = Probation("a", until=120.0)
+    probation = Probation(("a",), until=120.0)
     for found, test in zip(rounds, cycle(tests)):
         probation.note_attempts(found)
         for kind in probation.kinds_to_test:
@@ -84,6 +84,17 @@ def test_an_attempt_fails_only_if_the_node_may_be_the_cause(
     monkeypatch.setattr(conntrack, "find", lambda _: entry)
     monkeypatch.setattr(attempts, "find_next_hop", lambda _: None)
     assert [each.is_answered for each in attempts.look_up_outcomes([flow])] == [has_worked]
+
+
+def test_a_node_counts_as_a_former_owner_until_a_probation_has_ended() -> None:
+    recent = RecentOwners()
+    moves = {0: "ab", 100: "bc", 200: "ca", 320: "ad"}
+    assert ["".join(recent.note_move("web", NodeChange(*move), at)) for at, move in moves.items()] == [
+        "a",
+        "ba",
+        "cb",
+        "a",
+    ]
 
 
 def test_earlier_replies_do_not_end_the_probation() -> None:
