@@ -59,6 +59,8 @@ class SpeakerStatus:
     """The nodes that can serve connections of other nodes; None without `--balance`."""
     keeping: frozenset[str] = frozenset()
     """The nodes with connection persistence."""
+    is_held_down: bool = False
+    """True if the node has failed so often that failover by gossip lets the router avoid it for a while."""
 
     @property
     def reachable(self) -> frozenset[str]:
@@ -80,6 +82,7 @@ def decode_status(document: Mapping[str, Any]) -> SpeakerStatus:
                 str(vip["address"]): SpeakerVip(str(vip["address"]), vip["owner"], bool(vip["answering"]))
                 for vip in document["vips"] or ()
             },
+            is_held_down=any(each.get("held_down") for each in document.get("bgp", ())),
             fails_over=tuple(
                 each["bfd"] == "Up" or bool(each.get("med") and not each["failover_problem"])
                 for each in document.get("bgp", ())
@@ -124,7 +127,8 @@ def find_client_problem(
         if remaining := cordoned.intersection(vip.owners):
             return f"{address} has not left the cordoned {', '.join(sorted(remaining))} yet"
         if snapshot.routed:
-            if missing := live - cordoned - set(vip.owners):
+            held_down = {node for node, status in snapshot.speakers.items() if status and status.is_held_down}
+            if missing := live - cordoned - held_down - set(vip.owners):
                 return f"the router does not send packets for {address} to {', '.join(sorted(missing))}"
             if failed_nodes := set(vip.owners) - live:
                 return f"the router still sends packets for {address} to {', '.join(sorted(failed_nodes))}"

@@ -269,6 +269,13 @@ def test_a_vip_must_leave_a_cordoned_node_if_that_resets_no_connection(
     assert find_problem(snapshot, NODES, cordoned=frozenset({cordoned})) == complaint
 
 
+def test_the_lab_does_not_wait_for_a_node_that_stays_outbid() -> None:
+    speakers = {
+        node: _status(node, owner="", fails_over=(True,), is_held_down=node == "node-2") for node in NODES
+    }
+    assert find_problem(replace(_snapshot(speakers), routed=True), NODES) is None
+
+
 def test_the_lab_is_not_steady_while_a_dead_node_answers() -> None:
     assert find_problem(_second(reach=ALONE), ALONE) == "node-1 still answers for 172.30.0.200"
 
