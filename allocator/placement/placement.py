@@ -87,7 +87,7 @@ class Placement:
 
     @property
     def has_vips_on_cordoned_nodes(self) -> bool:
-        return any(count and self.chooser.is_cordoned(node) for node, count in self.vips.counts.items())
+        return any(map(self.chooser.is_cordoned, self.vips.counts))
 
     def is_announced(self, service: str) -> bool:
         """Return whether a node announces the Service in layer 2."""

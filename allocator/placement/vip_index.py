@@ -55,4 +55,7 @@ class VipIndex:
         """Add `amount` to the count of each address's node, which is that of its first Service."""
         for address in addresses:
             if holders := self._shared.services(address):
-                self.counts[self.node_of(next(iter(holders)))] += amount
+                node = self.node_of(next(iter(holders)))
+                self.counts[node] += amount
+                if not self.counts[node]:  # nodes come and go
+                    del self.counts[node]

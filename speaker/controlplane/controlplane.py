@@ -103,6 +103,7 @@ class ControlPlane:
             # Routes depend on whether other nodes can take over, and on whether kube-proxy knows a new pod.
             other_nodes=OtherNodesWatch(dataplane, self._find_persistent_peers, self._plan_due.set),
             new_pods=NewPods(dataplane.hello.node, self._plan_due.set),
+            failures=self._failures,
         )
         # The node's facts list only addresses and subnets that lie in a pool, so they follow the pools.
         self.planner = planner = Planner(

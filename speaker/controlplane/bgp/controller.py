@@ -33,6 +33,7 @@ from crier.kube.model.node import Node
 from crier.kube.resources import Resource
 from crier.kube.watch import Mirror
 from crier.ops import logs
+from crier.ops.containment import Failures
 from crier.ops.pacing import Wakeup
 from speaker.controlplane.bgp import config
 from speaker.controlplane.bgp.alternatives import Alternatives, OtherNodesWatch
@@ -75,6 +76,7 @@ class BgpController:
         turns_changed: Callable[[], None],
         other_nodes: OtherNodesWatch,
         new_pods: NewPods,
+        failures: Failures,
     ) -> None:
         """Create the backend that the settings select.
 
@@ -97,7 +99,7 @@ class BgpController:
         self._record = record
         self._config = ActiveBgpConfig()
         self._options = ServiceOptions(settings.lb_class, settings.ignore_exclude_lb, settings.optional_moves)
-        self._route_planner = RoutePlanner(self._me, self._options)
+        self._route_planner = RoutePlanner(self._me, self._options, failures)
         self._announced = AnnouncedByBgp()
         self._native: NativeBackend | None = None
         """The backend if the speaker itself runs the BGP sessions.  None if FRR runs BGP and BFD."""

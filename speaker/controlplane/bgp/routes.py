@@ -29,6 +29,7 @@ from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.node import Node
 from crier.kube.model.pool import Pool
 from crier.kube.model.service import Service
+from crier.ops.containment import Boundary, Failures
 from crier.policy.other_hosts import AddressUser
 from speaker.controlplane.bgp.alternatives import Alternatives
 from speaker.controlplane.bgp.config import BgpConfiguration
@@ -59,12 +60,14 @@ class _PlannedService(Struct, frozen=True):
     service: Service
     slices: tuple[EndpointSlice, ...]
     routes: ServiceRoutes
+    decision: RouteDecision | None
 
 
 class RoutePlanner:
     """Plans the routes for each new `ClusterView`, a numbered snapshot of the cluster's objects."""
 
-    def __init__(self, me: str, options: ServiceOptions) -> None:
+    def __init__(self, me: str, options: ServiceOptions, failures: Failures | None = None) -> None:
+        self._boundary = (failures or Failures()).add_boundary("BGP planning", "the last routes stay")
         self._me, self._options = me, options
         self._configuration: Configuration | None = None
         self._node_addresses: Mapping[Address, AddressUser] = {}
@@ -78,7 +81,7 @@ class RoutePlanner:
         self._services: dict[str, _PlannedService] = {}
         self._services_of_prefix: dict[Prefix, tuple[str, ...]] = {}
         """The Services that share each prefix, sorted."""
-        self._depreferenced = _DepreferencedServices(builder.peers, self._options)
+        self._depreferenced = _DepreferencedServices(builder.peers, self._options, self._boundary)
         self._tables = {peer.name: RouteTable() for peer in builder.peers}
         self._last = Routes()
 
@@ -99,18 +102,19 @@ class RoutePlanner:
         is called only while there is such a Service, or one that this node should depreference.
         """
         node = view.nodes.get(self._me, Node(name=self._me))
+        last_planned = self._services  # a reset replaces this mapping
         everything_changed = self._reset_if_inputs_changed(node, view, bgp, substitutes)
         keys = None if everything_changed else view.changed_services(self._planned_view_number)
         self._planned_view_number = view.number
         if keys is None:  # also if the view does not know its changes
             keys = self._services.keys() | view.services.keys()
-        changed_delays = self._update_delayed(with_new_pod, view, find_alternatives)
-        keys = keys | changed_delays
+        to_replan = self._boundary.take_failed() | self._update_delayed(with_new_pod, view, find_alternatives)
+        keys = keys | to_replan
         changed_prefixes: set[Prefix] = set()
         decisions: dict[str, RouteDecision | None] = {}  # None removes a Service
         for key in keys:
-            if key in changed_delays or self._has_changed(key, view):
-                self._plan_service(key, view, decisions, changed_prefixes)
+            if key in to_replan or self._has_changed(key, view):
+                self._plan_service(key, view, last_planned.get(key), decisions, changed_prefixes)
         for key in self._depreferenced.update(node, self._services, keys, view, find_alternatives):
             if key in self._services:
                 changed_prefixes |= self._services[key].routes.prefixes
@@ -155,6 +159,7 @@ class RoutePlanner:
         self,
         key: str,
         view: ClusterView,
+        last: _PlannedService | None,
         decisions: dict[str, RouteDecision | None],
         changed_prefixes: set[Prefix],
     ) -> None:
@@ -163,8 +168,11 @@ class RoutePlanner:
         old_routes = previous.routes if previous else NO_ROUTES
         decision, routes = None, NO_ROUTES
         if service is not None:
-            decision, routes = self._builder.decide(service, view, awaits_kube_proxy=key in self._delayed)
-            self._services[key] = _PlannedService(service, view.slices.get(key, ()), routes)
+            if last is not None:  # these stay after an exception
+                decision, routes = last.decision, last.routes
+            with self._boundary.contain(key):
+                decision, routes = self._builder.decide(service, view, awaits_kube_proxy=key in self._delayed)
+            self._services[key] = _PlannedService(service, view.slices.get(key, ()), routes, decision)
         is_same = previous is not None and (previous.service, old_routes) == (service, routes)
         if is_same and decision == self._last.decisions.get(key):
             return  # only its endpoints have changed, without any effect
@@ -225,8 +233,8 @@ class RoutePlanner:
 class _DepreferencedServices:
     """Tracks the Services for which the routers should prefer other nodes."""
 
-    def __init__(self, peers: Iterable[BgpPeer], options: ServiceOptions) -> None:
-        self._options = options
+    def __init__(self, peers: Iterable[BgpPeer], options: ServiceOptions, boundary: Boundary) -> None:
+        self._options, self._boundary = options, boundary
         self._wanted: set[str] = set()
         """The announced Services whose new connections should avoid this node."""
         self.keys: dict[RouterKey, set[str]] = {peer.router: set() for peer in peers}
@@ -250,26 +258,22 @@ class _DepreferencedServices:
         self._cordoned = cordoned
         self._wanted -= to_review
         for key in to_review:
-            planned = services.get(key)
-            if (
-                planned
-                and planned.routes
-                and should_routers_avoid_node(
-                    node.name, planned.service, planned.slices, cordoned, self._options
-                )
-            ):
-                self._wanted.add(key)
+            if (planned := services.get(key)) and planned.routes:
+                with self._boundary.contain(key):
+                    if should_routers_avoid_node(
+                        node.name, planned.service, planned.slices, cordoned, self._options
+                    ):
+                        self._wanted.add(key)
         if self._wanted and (alternatives := find_alternatives()) != self._alternatives:
             self._alternatives = alternatives
             to_review |= self._wanted
         toggled: set[str] = set()
         for router, keys in self.keys.items():
-            before = keys & to_review
-            after = {
-                key
-                for key in to_review & self._wanted
-                if self._can_others_take_over(services[key], view, router)
-            }
+            before, after = keys & to_review, set()
+            for key in to_review & self._wanted:
+                with self._boundary.contain(key):
+                    if self._can_others_take_over(services[key], view, router):
+                        after.add(key)
             keys.symmetric_difference_update(before ^ after)
             toggled |= before ^ after
         return toggled

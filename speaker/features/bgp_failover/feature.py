@@ -106,6 +106,7 @@ class BgpFailover(Feature):
         context, participants, now = self._context, self._participants, trio.current_time()
         dataplane, nodes = context.dataplane, context.cluster.nodes.objects
         peers = NO_PEERS if self._unsupported else participants.names
+        is_first = self._bidder is None  # the routes may still have the MEDs from after a failure
         if self._bidder is None:
             if not dataplane.knows_members:  # the MED depends on the bids of all other speakers
                 self._publish_first_bid(hash_names(peers), now)
@@ -118,7 +119,7 @@ class BgpFailover(Feature):
         )
         has_sessions = speakers.pop(self._me).has_sessions
         self._bidder.update(peers, speakers, participants.stale_route_time, now, has_sessions=has_sessions)
-        if self._bidder.meds != self._meds:
+        if is_first or self._bidder.meds != self._meds:
             self._meds = self._bidder.meds
             context.bgp.set_meds(self._meds)
             med = max(self._meds.values(), default=None)

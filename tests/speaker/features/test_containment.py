@@ -86,6 +86,17 @@ async def test_a_bug_in_a_feature_costs_only_that_feature(cluster, monkeypatch, 
             assert speaker.find_feature(CLASSES[entry])
 
 
+async def test_bgp_failover_removes_the_med_of_its_fallback(cluster, monkeypatch):
+    load_also(monkeypatch, feature_list.BGP_FAILOVER)
+    monkeypatch.setattr(BgpController, "set_meds", MagicMock())
+    async with after_each_input(cluster) as speaker:
+        with pytest.MonkeyPatch.context() as bug:
+            await fail(speaker, bug, feature_list.BGP_FAILOVER)
+            await trio.sleep(1)
+            BgpController.set_meds.reset_mock()
+        await until(lambda: BgpController.set_meds.called)
+
+
 async def list_events(cluster) -> list[str]:
     pages = cluster.api.list_pages(resources.EVENTS, namespace="default")
     return [

@@ -10,7 +10,6 @@ version 9: while it works on a command, it loses the next ones.
 
 from __future__ import annotations
 
-import functools
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -196,7 +195,6 @@ class Vty:
                 await trio.sleep(READ_INTERVAL)
 
 
-@functools.cache
 def is_one_word(text: str) -> bool:
     """Return whether a text can be one word of a command.  FRR has no quotes for words with spaces."""
     return text.isascii() and text.isprintable() and " " not in text and text != ""

@@ -58,6 +58,7 @@ from tests.speaker.controlplane.builders import (
     view,
     with_labels,
 )
+from tests.tools.contained import raise_bug
 from tests.tools.strict import ConfigError
 
 ONE_ONE, ONE_TWO = 1 << 16 | 1, 1 << 16 | 2  # the communities 1:1 and 1:2
@@ -89,6 +90,16 @@ def test_an_address_that_a_node_has_gets_no_route() -> None:
     routes = planner.plan(replace(cluster_view(), node_addresses={IPv4Address(WEB4): used}), configured)
     assert not paths(routes)
     assert objection(routes) == UsedByNode(IPv4Address(WEB4), used)
+
+
+def test_a_service_whose_plan_meets_a_bug_keeps_its_routes_until_that_is_gone(monkeypatch) -> None:
+    planner = RoutePlanner("a", ServiceOptions())
+    before = paths(planner.plan(cluster_view(), bgp(peer(), ad())))
+    changed = cluster_view(), bgp(peer(), ad(aggregationLength=24))
+    monkeypatch.setattr("speaker.controlplane.bgp.routes.RouteBuilder.decide", raise_bug)
+    assert paths(planner.plan(*changed)) == before
+    monkeypatch.undo()
+    assert "10.20.30.0/24" in paths(planner.plan(*changed)).keys() - before.keys()
 
 
 def substitutes(other: Node, its_peer: BgpPeerObject, its_ad: BgpAdvertisementObject, **rules) -> Substitutes:
