@@ -105,15 +105,13 @@ class NodeDrain:
 
     async def _choose_target(self, group: AddressGroup, shift: Shift) -> str:
         """Return the best node that passes its test; "" if none does."""
-        decision, vip_counts = (
-            self._election.find_decision(shift.service),
-            Counter(self._election.owners.values()),
-        )
+        decision = self._election.find_decision(shift.service)
+        vip_counts = Counter(self._election.owners.values())
         # The simulation's node comes first, because it has also counted the other VIPs of this drain.
         ranked = dict.fromkeys(
             [shift.after, *self._election.rank_drain_targets(decision, self._node, vip_counts)]
         )
-        for target in [each for each in ranked if each not in self._refusals[group]][:MAX_TESTED_NODES]:
+        for target in [each for each in list(ranked)[:MAX_TESTED_NODES] if each not in self._refusals[group]]:
             move = Relocation(group, self._node, target)
             if not (failure := await safeguards.find_test_failure(self._command, self._cluster, move)):
                 return target
@@ -146,7 +144,8 @@ class NodeDrain:
             if target:
                 self._watch.add(Relocation(group, self._node, result.names))
             if target not in ("", result.names):
-                result = result._replace(fault=f"the test was for {target}")
+                self._refusals[group][target] = f"the speakers have not obeyed the choice of {target}"
+                result = result._replace(fault=self._refusals[group][target])
             return self._report_move(group, result)
         fault = result.fault
         if self._force:
