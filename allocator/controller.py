@@ -281,9 +281,8 @@ class Controller:
         changes = self._collect_changes(now)
         # Until both kinds are listed, a VIP in use could look unused, so no VIP moves to its pods.
         knows_pods = self._has_listed_slices and self.l2_statuses.synced
-        to_observe = (
-            changes.services | changes.moved | self._placement.boundary.take_failed()
-        ) - changes.busy
+        to_retry = self._placement.boundary.take_failed()
+        to_observe = (changes.services | changes.moved | to_retry) - changes.busy
         self._features.begin_pass()
         if (yield from self._read_configuration(now)):
             changes.services.update(self._pass_services, self.allocator.table.assignments)

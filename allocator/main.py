@@ -79,10 +79,8 @@ def _exit_with_error(reason: str) -> NoReturn:
 async def run(api: Api, settings: Settings) -> None:
     """Run all tasks until a stop signal.  Nothing needs saving, because all state is in the API."""
     only_webhook = settings.webhook_mode == "onlywebhook"
-    recorder, pod = (
-        Recorder(api, COMPONENT),
-        Reference("v1", "Pod", settings.namespace, settings.pod_name, ""),
-    )
+    recorder = Recorder(api, COMPONENT)
+    pod = Reference("v1", "Pod", settings.namespace, settings.pod_name, "")
     failures = Failures(lambda failure: recorder.record(pod, "Warning", "InternalError", str(failure)))
     # The optional parts that run in every replica, such as the webhooks and pod failover.
     features = ReplicaFeatures(api, settings, failures)

@@ -44,6 +44,10 @@ _TUPLE_LAYOUTS: Final = {4: struct.Struct("!8x4s4x4s8xB7xH6xH"), 6: struct.Struc
 """The fields of a `FlowTuple`, between the headers of their attributes."""
 _RECEIVE_TIMEOUT: Final = 5.0
 
+TCP_TIME_WAIT: Final = 7
+TCP_CLOSE: Final = 8
+"""Two values of `Entry.tcp_state`."""
+
 
 class FlowTuple(NamedTuple):
     """One direction of a flow.  Addresses are packed.  The identifier of a ping is its source port."""

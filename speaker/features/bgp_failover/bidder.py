@@ -152,11 +152,7 @@ class Bidder:
                 if before is not None and not before.is_working and not seen.is_working:
                     continue  # its routes have expired
                 entry = self._describe_lost(seen, before, now + stale_time, now)
-            if State.AWAY in (entry.state, seen.state):  # behind a partition, it would keep its sessions
-                entry = entry._replace(until=now + stale_time, outbid_at=math.inf)
-                if seen.state is not State.AWAY and entry.med and now >= entry.since + UNSEEN_START_TIME:
-                    entry = entry._replace(safe_peers=NO_PEERS)
-            entry = entry._replace(state=_find_next_state(entry.state, seen.state))
+            entry = _apply_state(entry, seen.state, stale_time, now)
             if entry.state is State.FAILED and entry.med and entry.outbid_at == math.inf:
                 entry = entry._replace(outbid_at=now + delay)
                 newly_failed.append(name)
@@ -289,6 +285,16 @@ class Bidder:
 def _outbid(med: int) -> int:
     """Return the next lower MED.  It is never 0, which stands for no MED in a bid."""
     return max(med - 1, 1)
+
+
+def _apply_state(entry: _Lost, seen: State, stale_time: float, now: float) -> _Lost:
+    """Return the entry of a speaker that is still lost, given the state in which gossip sees it now."""
+    if State.AWAY in (entry.state, seen):  # behind a partition, it would keep its sessions
+        entry = entry._replace(until=now + stale_time, outbid_at=math.inf)
+        may_have_restarted_unseen = now >= entry.since + UNSEEN_START_TIME
+        if seen is not State.AWAY and entry.med and may_have_restarted_unseen:
+            entry = entry._replace(safe_peers=NO_PEERS)
+    return entry._replace(state=_find_next_state(entry.state, seen))
 
 
 def _find_next_state(old: State, seen: State) -> State:

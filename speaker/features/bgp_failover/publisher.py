@@ -58,11 +58,8 @@ class Publisher:
         known = [old, *(each.bid for each in running.values() if each.bid and each.has_sessions)]
         delays: dict[Literal["readiness", "med"], float] = {}
         has_released_node = not set(old.flapping) <= set(bid.flapping)
-        if (bid.peers, bid.sent_to, bool(bid.med)) != (
-            old.peers,
-            old.sent_to,
-            bool(old.med),
-        ) or has_released_node:
+        has_new_readiness = (bid.peers, bid.sent_to, bool(bid.med)) != (old.peers, old.sent_to, bool(old.med))
+        if has_new_readiness or has_released_node:
             delays["readiness"] = TURN * rank
         has_new_flapping_node = set(bid.flapping).difference(*(each.flapping for each in known))
         if has_new_flapping_node or all(each.med != bid.med for each in known):

@@ -27,8 +27,6 @@ from speaker.features.handovers.vip_flows import PROTOCOL_NAMES, is_answered
 
 SAMPLE_SIZE: Final = 128
 """Largest number of packets that are read from one socket at a time.  The kernel drops what does not fit."""
-_TCP_CLOSE: Final = 8
-"""In the kernel's `enum tcp_conntrack`.  A reset from the server, in reply to the SYN, deletes the entry."""
 _BUFFER_SIZE: Final = 64 * 1024
 _HEADERS: Final = {4: struct.Struct("!9xB2x4s4sHH"), 6: struct.Struct("!6xBx16s16sHH")}
 """The protocol, both addresses and both ports.  The filter passes no packet with IP options."""
@@ -89,7 +87,9 @@ def _has_worked(entry: conntrack.Entry) -> bool:
     if entry.original.protocol == socket.IPPROTO_UDP:
         return True  # the node has forwarded it, and no test can tell whether the pod would reply
     # Health checkers, and hosts whose address was forged, reset the connection when they get the SYN-ACK.
-    is_reset_by_client = entry.tcp_state == _TCP_CLOSE and bool(entry.status & conntrack.IPS_SEEN_REPLY)
+    # A reset from the server, in reply to the SYN, would have deleted the entry.
+    has_seen_reply = bool(entry.status & conntrack.IPS_SEEN_REPLY)
+    is_reset_by_client = has_seen_reply and entry.tcp_state == conntrack.TCP_CLOSE
     return is_answered(entry) or is_reset_by_client
 
 

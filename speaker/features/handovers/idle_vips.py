@@ -16,8 +16,8 @@ from speaker.features.handovers.vip_flows import read_entries
 
 MAX_CLOSED: Final = 10_000
 """A VIP with more closed connections in conntrack counts as busy.  This limits the memory of a scan."""
-_CLOSED_STATES: Final = (7, 8)
-"""TIME_WAIT and CLOSE in the kernel's `enum tcp_conntrack`.  A half-closed connection still carries data."""
+_CLOSED_STATES: Final = (conntrack.TCP_TIME_WAIT, conntrack.TCP_CLOSE)
+"""A half-closed connection is not among these, because it still carries data."""
 
 
 class IdleVips:
