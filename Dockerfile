@@ -1,8 +1,8 @@
 # Crier's image: controller, speaker and the `crier` command.  docker build --target crier --build-arg SOURCE_DATE_EPOCH=... -t crier:0.2.0 .
 # hack/rootfs.py does all of the work.  The tests run it, too.
-# The target `demo` is the failover demo (docs/demo.md).
+# The target `demo` is the failover demo (docs/start/demo.md).
 
-# The base image only builds: no file of it gets into the result.  docs/building.md says how to pin its digest.
+# The base image only builds: no file of it gets into the result.  docs/internals/building.md says how to pin its digest.
 ARG BASE=debian:bookworm-slim
 ARG BUILDPLATFORM
 # This stage runs on the builder's architecture, and only unpacks the packages of the target's. So it needs no QEMU.
@@ -17,7 +17,7 @@ RUN python3 /src/hack/rootfs.py ${TARGETARCH:+--arch=$TARGETARCH} /rootfs
 
 FROM scratch AS crier
 COPY --from=build /rootfs /
-# The controller needs no more; the speaker's manifest says that it is root, with a single capability.
+# The controller needs no more; the speaker's manifest says that it is root, and lists its capabilities.
 USER 65534:65534
 CMD ["/usr/bin/crier", "--help"]
 

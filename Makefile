@@ -20,8 +20,8 @@ demo:  ## the failover demo on a LAN of network namespaces; ARGS="--nodes 5" pas
 	@hack/setup.sh demo
 	@$(PY) -m crier_cli.main demo $(ARGS)
 
-demo-svg:  ## record the README's animation, docs/demo.svg, from a real run on an idle machine
-	@$(MAKE) --no-print-directory demo ARGS="--record docs/demo.svg $(ARGS)"
+demo-svg:  ## record the README's animation, docs/images/demo.svg, from a real run on an idle machine
+	@$(MAKE) --no-print-directory demo ARGS="--record docs/images/demo.svg $(ARGS)"
 
 test:  ## the tests that need no Go program and no luck, and a short demo; ARGS="-k name" passes options to pytest
 	@hack/setup.sh test

@@ -15,7 +15,7 @@ from crier.kube.model.annotations import NODE_ANNOTATION
 from crier.ops.remedies import Remedy
 from crier.ops.text import escape_and_cut
 
-NO_POOL: Final = "create an IPAddressPool, or correct the one with a mistake (docs/configuration.md)"
+NO_POOL: Final = "create an IPAddressPool, or correct the one with a mistake (docs/guides/address-pools.md)"
 """The remedy if there is no pool that can be used."""
 COMPONENT: Final = "metallb-controller"
 """Source of the controller's Events.  It is MetalLB's name, because people select Events by it."""
@@ -92,7 +92,7 @@ def lease_awaited(service: str, pool: str, problem: str) -> ServiceEvent:
     """Return the Event for a Service that waits for a DHCP lease.  `problem`: "" while all goes well."""
     if not problem:
         return ServiceEvent(service, "Normal", "LeaseRequested", f"requesting a DHCP lease for pool {pool}")
-    remedy = Remedy("check the DHCP server, the switch and the pool's limits (docs/dynamic-pools.md)")
+    remedy = Remedy("check the DHCP server, the switch and the pool's limits (docs/guides/dynamic-pools.md)")
     return allocation_failed(service, f"no DHCP lease in pool {pool}: {problem}", remedy)
 
 

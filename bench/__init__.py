@@ -1,1 +1,1 @@
-"""Measurements.  docs/figures.md has the results."""
+"""Measurements.  docs/reference/benchmarks.md has the results."""

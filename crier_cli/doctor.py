@@ -185,7 +185,7 @@ async def check_permissions(command: Command) -> list[Finding]:
     missing = sorted((permission for permission, granted in allowed.items() if not granted), key=str)
     if errors:
         return [Finding("skipped", f"the API server does not review them: {errors[0]}")]
-    advice = Remedy("bind the roles crier-viewer or crier-operator (docs/cli.md)")
+    advice = Remedy("bind the roles crier-viewer or crier-operator (docs/operate/cli.md)")
     return [
         Finding(
             "warning", f"you may not {permission}, which {permission.needed_by} needs", advice, grade="seen"

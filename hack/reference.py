@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Writes the references in docs/reference.md, docs/json.md and docs/ownership.md.
+"""Writes the references in docs/reference/settings.md, docs/reference/json.md and docs/internals/ownership.md.
 
     hack/reference.py            writes
     hack/reference.py --check    exits with 1 if a file is out of date
@@ -44,9 +44,9 @@ def main() -> int:
     check = parser.parse_args().check
     status = 0
     for name, mark, parts in (
-        ("docs/reference.md", MARK, reference()),
-        ("docs/json.md", json_reference.MARK, json_reference.reference()),
-        ("docs/ownership.md", phases.MARK, phases.reference()),
+        ("docs/reference/settings.md", MARK, reference()),
+        ("docs/reference/json.md", json_reference.MARK, json_reference.reference()),
+        ("docs/internals/ownership.md", phases.MARK, phases.reference()),
     ):
         old = (CHECKOUT / name).read_text(encoding="utf-8")
         if old.count(mark) != 1:

@@ -1,1 +1,1 @@
-"""A whole cluster on one machine, for the demo, the tests and the benchmarks (docs/lab.md)."""
+"""A whole cluster on one machine, for the demo, the tests and the benchmarks (docs/internals/lab.md)."""

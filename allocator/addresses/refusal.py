@@ -36,7 +36,7 @@ class RefusalReason(Enum):
     UNKNOWN_POOL = "name an existing pool in its annotation metallb.io/address-pool"
     NOT_ALLOWED = "request an address of an IPAddressPool, or add this one to a pool"
     NOT_COMPATIBLE = "correct spec.serviceAllocation of the pool"
-    IN_USE = "request another address, or let both Services share it (docs/configuration.md)"
+    IN_USE = "request another address, or let both Services share it (docs/guides/address-pools.md)"
     WRONG_FAMILY = "request addresses of its ipFamilies"
     INVALID = "correct the request in its annotations or in spec.loadBalancerIP"
     WRONG_POOL = "request an address of the pool that the annotation names"

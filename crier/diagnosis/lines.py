@@ -3,7 +3,7 @@
 A speaker is Crier's pod on a node.  The speakers detect each other's failures by gossip (SWIM), and each
 reports the state in which it sees the others.  A VIP is an address of a LoadBalancer Service.
 
-`-o json` prints these dataclasses, and their field docstrings are the text of docs/json.md.  New fields may
+`-o json` prints these dataclasses, and their field docstrings are the text of docs/reference/json.md.  New fields may
 be added, but no field may be removed or get another meaning.
 """
 

@@ -4,7 +4,7 @@
 decides from that whether clients reach it.  This module puts both into a `VipLine`.  In layer 2, a VIP's
 owner is the one of its candidate nodes that gets the packets.
 
-`-o json` prints these dataclasses, and their field docstrings are the text of docs/json.md.
+`-o json` prints these dataclasses, and their field docstrings are the text of docs/reference/json.md.
 """
 
 from __future__ import annotations

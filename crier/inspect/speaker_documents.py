@@ -273,7 +273,7 @@ _GATEWAY_PROBLEMS: Final = {
     ),
     "refused": (
         "the rules for the gateway {0.gateway} cannot be written: {0.error}",
-        "see docs/symmetric-routing.md#marks-tables-and-priorities",
+        "see docs/guides/symmetric-routing.md#marks-tables-and-priorities",
     ),
 }
 """The problem and its fix for each faulty state of a `GatewayStatus`, which `{0}` stands for.  A mark is the

@@ -72,7 +72,7 @@ _COMMON_FIELDS: Final = {
 _WITHOUT_EFFECT: Final = ("spec.disableMP", "spec.passwordSecret.namespace")
 """Fields that the CRDs have and the decoders skip."""
 _NAME: Final = re.compile(r"[a-z0-9]([-.a-z0-9]{0,251}[a-z0-9])?")
-_FIX_FIELD: Final = "correct the field; docs/reference.md lists the valid values"
+_FIX_FIELD: Final = "correct the field; docs/reference/settings.md lists the valid values"
 _FIX_ELSEWHERE: Final = "if it is defined elsewhere, check both files together"
 
 

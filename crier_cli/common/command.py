@@ -46,7 +46,7 @@ T = TypeVar("T")
 
 
 class Exit(IntEnum):
-    """Exit status of `crier`, as in docs/cli-reference.md."""
+    """Exit status of `crier`, as in docs/reference/cli.md."""
 
     OK = 0
     WRONG = 1

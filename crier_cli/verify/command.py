@@ -98,7 +98,7 @@ class Verifier:
             try:
                 await self._run(stage)
             except Forbidden as problem:
-                text = "`crier verify` creates a namespace with Services and pods (docs/cli.md)"
+                text = "`crier verify` creates a namespace with Services and pods (docs/operate/cli.md)"
                 raise CliError(Exit.FORBIDDEN, f"{problem.message}; {text}") from None
             finally:
                 await stage.remove()

@@ -31,7 +31,7 @@ from crier_cli.verify.objects import BACKEND_PORT, Target
 from crier_cli.verify.reports import Report, VipReport
 from crier_cli.why.explanation import Explanation
 
-GUIDE: Final = "docs/operating.md"
+GUIDE: Final = "docs/operate/troubleshooting.md"
 CLUSTER_POLICY: Final = "a policy of the network plugin for the whole cluster"
 NO_REPORT: Final = VipReport(error="no report")
 
@@ -225,7 +225,7 @@ def check_shares(vip: CheckedVip, clients: Sequence[Client], explanation: Explan
             f"{vip}: other hosts get no answer from {short_list(missing)}",
             tcpdump_remedy("see whether its answers leave", missing[0], "src", "host", vip.address),
             grade="possible",
-            causes=(f"a switch drops its replies ({GUIDE}, Balancing does not work)", CLUSTER_POLICY),
+            causes=(f"a switch drops its replies ({GUIDE}#balancing-does-not-work)", CLUSTER_POLICY),
             check=StepName.BALANCING,
         )
     return step_finding(StepName.BALANCING, "ok", f"{vip}: {short_list(sorted(serving))} serve other hosts")

@@ -69,7 +69,7 @@ def choose_targets(cluster: ClusterState, only: Collection[str]) -> tuple[list[T
     pools = [each for each in valid if not only or each.name in only]
     checks = _check_pools(cluster, only)
     if not pools and not checks:
-        remedy = Remedy("create one (docs/installation.md)")
+        remedy = Remedy("create one (docs/install/installation.md)")
         return [], [
             step_finding(StepName.POOLS, "error", "there is no IPAddressPool", remedy, grade="follows")
         ]

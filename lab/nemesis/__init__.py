@@ -10,7 +10,7 @@ of a LoadBalancer Service) moves to another node.  The test is named after Jepse
   hunt.py      runs one seed, and returns everything that was recorded (history.py)
   checker.py   finds the violated guarantees in a history, with health.py and flows.py
   reboots.py   adds the guarantees of a planned reboot, and their exceptions
-  limits.py    the exceptions that docs/persistence-internals.md allows
+  limits.py    the exceptions that docs/internals/persistence.md allows
   report.py    prints a violation
   topology.py  generates LANs, routes and firewalls, for the test of `crier why` in lab/faults
 

@@ -1,5 +1,5 @@
 # The policy of the controller. Speakers use the host's network, to which network policies do not apply. Their port 7946
-# is protected by the gossip key, and port 9120 by TokenReview (docs/security.md).
+# is protected by the gossip key, and port 9120 by TokenReview (docs/reference/security.md).
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

@@ -1,4 +1,4 @@
-# The values have the names of MetalLB's chart. docs/migrating.md lists the values of MetalLB that must change.
+# The values have the names of MetalLB's chart. docs/install/migrating.md lists the values of MetalLB that must change.
 # values.schema.json has the type of each value.
 
 imagePullSecrets: []
@@ -7,19 +7,19 @@ nameOverride: ""
 fullnameOverride: ""
 loadBalancerClass: ""
 
-# The configuration: for each kind, the name of an object and its spec (docs/configuration.md). `labels` and
+# The configuration: for each kind, the name of an object and its spec (docs/guides/address-pools.md). `labels` and
 # `annotations` beside the fields of the spec go into its metadata. null removes an object of an earlier values file.
 #   ipAddressPools: {lan: {addresses: [192.0.2.200-192.0.2.250]}}
-#   ipAddressPools: {lan: {addresses: [0.0.0.0/32, "::200-::250"]}}   # from the router: docs/dynamic-pools.md
+#   ipAddressPools: {lan: {addresses: [0.0.0.0/32, "::200-::250"]}}   # from the router: docs/guides/dynamic-pools.md
 #   l2Advertisements: {lan: {}}
-# A server without a spare address offers its own, and needs no advertisement (docs/node-address.md):
+# A server without a spare address offers its own, and needs no advertisement (docs/guides/node-address.md):
 #   ipAddressPools: {server: {addresses: [192.0.2.11/32]}}
-# Addresses from the router, by DHCP and in the LAN's IPv6 prefix, need an L2Advertisement (docs/dynamic-pools.md):
+# Addresses from the router, by DHCP and in the LAN's IPv6 prefix, need an L2Advertisement (docs/guides/dynamic-pools.md):
 #   ipAddressPools: {home: {addresses: [0.0.0.0/32, "::200-::250"]}}
 ipAddressPools: {}
 l2Advertisements: {}
 bgpAdvertisements: {}
-# With `gossipFailover: true`, a router without BFD drops a dead node at once (docs/failover.md#bgp-without-bfd):
+# With `gossipFailover: true`, a router without BFD drops a dead node at once (docs/guides/failover-time.md#bgp-without-bfd):
 #   bgpPeers: {tor: {myASN: 64500, peerASN: 64501, peerAddress: 192.0.2.1, gossipFailover: true}}
 bgpPeers: {}
 bfdProfiles: {}
@@ -168,7 +168,7 @@ controller:
     periodSeconds: 5
     successThreshold: 1
     timeoutSeconds: 5
-  # more flags (docs/reference.md); they come last, so they override the chart's
+  # more flags (docs/reference/settings.md); they come last, so they override the chart's
   extraArgs: []
   # more environment variables, each with `name` and `value` or `valueFrom`; they override the chart's
   extraEnv: []
@@ -230,7 +230,7 @@ speaker:
     create: true
     name: ""
     annotations: {}
-  # added to the security context that the pod needs (docs/security.md)
+  # added to the security context that the pod needs (docs/reference/security.md)
   securityContext: {}
   resources:
     requests:
@@ -270,7 +270,7 @@ speaker:
   # this chart does not install FRR's daemons; for those use manifests/components/frr instead
   frr:
     enabled: false
-  # more flags (docs/reference.md); they come last, so they override the chart's
+  # more flags (docs/reference/settings.md); they come last, so they override the chart's
   extraArgs: []
   # more environment variables, each with `name` and `value` or `valueFrom`; they override the chart's
   extraEnv: []
@@ -297,7 +297,7 @@ frrk8s:
 
 migration:
   # let an upgrade from MetalLB's chart delete its FRR-K8s although that is in use, which ends all BGP sessions at once and
-  # deletes all FRRConfigurations; docs/migrating.md#frr-k8s describes a way without this outage
+  # deletes all FRRConfigurations; docs/install/migrating.md#frr-k8s describes a way without this outage
   removeFrrK8s: false
 
 networkpolicies:

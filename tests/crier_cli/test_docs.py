@@ -21,8 +21,8 @@ from tests.crier_cli.command import TIMEOUT, crier
 from tests.crier_cli.conftest import Stage
 
 DOCS = Path(__file__).parents[2] / "docs"
-GUIDE = (DOCS / "cli.md").read_text(encoding="utf-8")
-REFERENCE = (DOCS / "cli-reference.md").read_text(encoding="utf-8")
+GUIDE = (DOCS / "operate/cli.md").read_text(encoding="utf-8")
+REFERENCE = (DOCS / "reference/cli.md").read_text(encoding="utf-8")
 COMMANDS = [
     line
     for block in re.findall(r"^```sh\n(.*?)^```", GUIDE + REFERENCE, re.DOTALL | re.MULTILINE)

@@ -211,7 +211,7 @@ def test_a_support_bundle_has_no_secrets(stage: Stage, tmp_path: Path) -> None:
 
 
 def test_the_roles_allow_only_what_they_promise(stage: Stage) -> None:
-    """The roles of access.yaml allow what docs/cli.md promises, and no more."""
+    """The roles of access.yaml allow what docs/operate/cli.md promises, and no more."""
     if not stage.real:
         assert crier(stage.kubeconfig, "doctor", "--timeout", TIMEOUT).returncode == Exit.WRONG
         return  # the embedded API server has no permissions

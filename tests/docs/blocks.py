@@ -29,11 +29,24 @@ from tests.manifests import helm
 
 CHECKOUT = Path(__file__).parents[2]
 DOCUMENTS = (
-    "README.md", "docs/configuration.md", "docs/migrating.md", "docs/operating.md", "docs/maintenance.md",
-    "docs/telemetry.md", "docs/security.md", "docs/api-server-vip.md", "docs/trying.md", "docs/failover.md",
-    "docs/symmetric-routing.md", "docs/connections.md", "docs/egress.md", "docs/pod-failover.md",
-    "docs/upgrading.md", "docs/distributions.md", "docs/installation.md",
-)  # fmt: skip
+    "README.md",
+    "docs/guides/address-pools.md",
+    "docs/install/migrating.md",
+    "docs/operate/troubleshooting.md",
+    "docs/operate/maintenance.md",
+    "docs/reference/telemetry.md",
+    "docs/reference/security.md",
+    "docs/guides/api-server-vip.md",
+    "docs/start/beside-metallb.md",
+    "docs/guides/failover-time.md",
+    "docs/guides/symmetric-routing.md",
+    "docs/concepts/connections.md",
+    "docs/guides/egress.md",
+    "docs/guides/pod-failover.md",
+    "docs/install/upgrading.md",
+    "docs/install/distributions.md",
+    "docs/install/installation.md",
+)
 """The documents in the order in which they are tested.  The last one uninstalls Crier."""
 MODES = ("kube", "cluster", "migration", "here")
 FENCE = re.compile(

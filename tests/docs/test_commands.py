@@ -73,8 +73,8 @@ def test_the_uninstallation_leaves_the_services_their_addresses(
     kube_programs: KubePrograms, shell: Shell
 ) -> None:
     """The controller may still run during the removal, as with `helm uninstall` or `kubectl delete -k`."""
-    installation = find_block("docs/installation.md", "cat > my-crier")
-    removal = find_block("docs/installation.md", "kubectl delete --wait=false")
+    installation = find_block("docs/install/installation.md", "cat > my-crier")
+    removal = find_block("docs/install/installation.md", "kubectl delete --wait=false")
     show = ("get", "service", "web", "--output", "jsonpath={.status.loadBalancer.ingress[0].ip}")
     with start_kube(kube_programs) as kube:
         account = install(kube).controller

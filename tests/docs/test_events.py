@@ -1,4 +1,4 @@
-"""Compares the list of Events in docs/telemetry.md with the code."""
+"""Compares the list of Events in docs/reference/telemetry.md with the code."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def find_events(package: str) -> Iterator[tuple[str, str]]:
 def test_the_list_has_exactly_the_events_of_a_program(
     program: str, package: str, others: set[tuple[str, str]]
 ) -> None:
-    text = (CHECKOUT / "docs" / "telemetry.md").read_text(encoding="utf-8")
+    text = (CHECKOUT / "docs/reference/telemetry.md").read_text(encoding="utf-8")
     listed = re.findall(rf"^\| `([^`]+)` \| (\w+) \| {program} \|", text, re.MULTILINE)
     assert listed
     assert sorted(listed) == sorted({*find_events(package), *others})

@@ -2,41 +2,58 @@
 
 from __future__ import annotations
 
+import functools
 import re
-from pathlib import Path
 
-from tests.docs.blocks import CHECKOUT
+from tests.docs.blocks import CHECKOUT, FENCE
 
 
-def find_anchors(page: Path) -> set[str]:
-    headings = re.findall(r"^#+ (.*)", page.read_text(encoding="utf-8"), re.MULTILINE)
+PAGES = sorted(CHECKOUT.glob("docs/*/*.md"))
+PATH = r"(?<![\w/])docs/[\w/-]+\.(?:md|svg|png)"
+LINK = re.compile(r"\]\(([\w./-]*)(?:#([^)]*))?\)")
+
+
+def read_without_code(page):
+    return FENCE.sub("", page.read_text(encoding="utf-8"))
+
+
+@functools.cache
+def find_anchors(page):
+    headings = re.findall(r"^#+ (.*)", read_without_code(page), re.MULTILINE)
     return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
-def test_links_lead_somewhere() -> None:
-    broken = []
-    for page in (*CHECKOUT.glob("*.md"), *CHECKOUT.glob("*/*.md")):
-        for name, anchor in re.findall(r"\]\(([\w./-]*)(?:#([^)]*))?\)", page.read_text(encoding="utf-8")):
-            target = page.parent / name if name else page
-            if not target.exists() or (anchor and anchor not in find_anchors(target)):
-                broken.append(f"{page.name}: {name}#{anchor}")
+def exists(target, anchor):
+    return target.exists() and (not anchor or anchor in find_anchors(target.resolve()))
+
+
+def list_sources():
+    folders = [file.parent for file in CHECKOUT.glob("*/__init__.py")]
+    for folder in (*folders, CHECKOUT / "hack", CHECKOUT / "manifests"):
+        for file in folder.rglob("*"):
+            if file.suffix in {".py", ".c", ".h", ".sh", ".yaml", ".tpl", ".txt", ".json", ".md"}:
+                yield file
+    yield from (CHECKOUT / "Makefile", CHECKOUT / "Dockerfile")
+
+
+def test_links_lead_somewhere():
+    broken = [
+        f"{page.relative_to(CHECKOUT)}: {name}#{anchor}"
+        for page in (*CHECKOUT.glob("*.md"), *CHECKOUT.glob("*/*.md"), *PAGES)
+        for name, anchor in LINK.findall(read_without_code(page))
+        if not exists(page.parent / name if name else page, anchor)
+    ]
     assert broken == []
 
 
-def test_programs_and_manifests_name_pages_and_sections_that_exist() -> None:
-    packages = [file.parent for file in CHECKOUT.glob("*/__init__.py") if file.parent.name != "tests"]
-    files = [file for package in packages for file in package.rglob("*.py")]
+def test_programs_and_manifests_name_pages_and_sections_that_exist():
     links = set()
-    for file in (*files, *CHECKOUT.glob("manifests/**/*.yaml")):
+    for file in list_sources():
         text = file.read_text(encoding="utf-8")
-        for constant, page in re.findall(r'^(\w+): Final = "(docs/[\w-]+\.md)"', text, re.MULTILINE):
+        if "docs/" not in text:
+            continue
+        for constant, page in re.findall(rf'^(\w+): Final = "({PATH})"', text, re.MULTILINE):
             text = text.replace(f"{{{constant}}}", page)
-        links.update(re.findall(r"(docs/[\w-]+\.md)(?:#([\w-]+))?", text))
-    assert ("docs/migrating.md", "flux") in links  # a known link, to show that the search finds links
-    for page, anchor in links:
-        assert anchor in {"", *find_anchors(CHECKOUT / page)}, page
-
-
-def test_the_readme_lists_every_page() -> None:
-    index = (CHECKOUT / "README.md").read_text(encoding="utf-8").partition("## Documentation")[2]
-    assert set(re.findall(r"docs/([\w-]+\.md)", index)) == {page.name for page in CHECKOUT.glob("docs/*.md")}
+        links.update(re.findall(rf"({PATH})(?:#([\w-]+))?", text))
+    assert ("docs/install/migrating.md", "flux") in links  # shows that the search finds links
+    assert [(page, anchor) for page, anchor in sorted(links) if not exists(CHECKOUT / page, anchor)] == []

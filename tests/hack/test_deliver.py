@@ -19,7 +19,7 @@ pytestmark = pytest.mark.usefixtures("helm_program")
 
 deliver = import_hack("deliver")
 # These deliver the image with IMAGE=registry.example.org/crier, LOAD="ssh -l root" and LOAD="docker exec -i".
-PUSH, SSH, KIND = find_block("docs/installation.md", "make image").splitlines()
+PUSH, SSH, KIND = find_block("docs/install/installation.md", "make image").splitlines()
 IMPORT = "ctr --namespace k8s.io images import - <archive"
 
 

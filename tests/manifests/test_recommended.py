@@ -102,7 +102,7 @@ def test_an_upgrade_adds_the_permission_and_the_documented_step_removes_it(
         shell("kubectl apply -f dist/crier.yaml", kube.kubeconfig)
         wait_until(may_patch_pods)
         # Run the document's code block that mentions this file, which turns pod failover off.
-        shell(find_block("docs/pod-failover.md", "dist/crier-base.yaml"), kube.kubeconfig)
+        shell(find_block("docs/guides/pod-failover.md", "dist/crier-base.yaml"), kube.kubeconfig)
         wait_until(lambda: not may_patch_pods())
         assert controller() == before
 

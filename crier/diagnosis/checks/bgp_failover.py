@@ -126,12 +126,12 @@ def _describe(session: SpeakerBgpSession, peers: _Peers, *, can_be_outbid: bool)
             "hint", text, Remedy("use BFD"), grade="follows", evidence=evidence, check=StepName.BGP_FAILOVER
         )
     if peer.name not in peers.annotated:
-        words = "use BFD, or turn on failover by gossip (docs/failover.md#bgp-without-bfd has its limits)"
+        words = "use BFD, or turn on failover by gossip (docs/guides/failover-time.md#bgp-without-bfd has its limits)"
         remedy = peers.advise_annotating(peer.name, words)
         text += f", without BFD or {GOSSIP_FAILOVER_ANNOTATION}"  # `crier why` prints no remedy for a hint
         return Finding("hint", text, remedy, grade="follows", check=StepName.BGP_FAILOVER)
     why = session.failover_problem or "a speaker is too old for it"
-    remedy = Remedy("docs/failover.md#bgp-without-bfd says when it starts; otherwise use BFD")
+    remedy = Remedy("docs/guides/failover-time.md#bgp-without-bfd says when it starts; otherwise use BFD")
     evidence = f"failover by gossip is not in effect: {why}"
     return Finding("hint", text, remedy, grade="seen", evidence=evidence, check=StepName.BGP_FAILOVER)
 
@@ -154,7 +154,7 @@ def _find_missing_persistence(cluster: ClusterState, nodes: Collection[str]) -> 
         "failover by gossip runs without connection persistence, so a hiccup of any node can reset the "
         "connections of healthy ones"
     )
-    remedy = Remedy("turn on connection persistence (docs/connections.md), or use BFD instead")
+    remedy = Remedy("turn on connection persistence (docs/concepts/connections.md), or use BFD instead")
     hint = Finding("hint", text, remedy, grade="follows", check=StepName.BGP_FAILOVER)
     reports = cluster.speaker_reports
     states = ((node, reports[node].keeping) for node in sorted(nodes))

@@ -52,7 +52,7 @@ _FIXES: Final = {
     "replies_not_forwarded": "set rp_filter to 2 on the nodes, and let their firewall forward the replies",
     "ports_exhausted": "let the pods reuse their connections, or spread them over more Services",
     "not_passed_on": "wait until that speaker is ready; then run all speakers with --egress, and with a "
-    "working BPF program (docs/connections.md)",
+    "working BPF program (docs/concepts/connections.md)",
 }
 """The fix for each kind of problem whose cause is known."""
 _PROPOSED_ANNOTATION: Final = re.compile(re.escape(EGRESS_ANNOTATION) + r"-(to|except)=[0-9a-f.:/,]+")

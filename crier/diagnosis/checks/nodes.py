@@ -119,6 +119,6 @@ def report_pod_failover_off(cluster: ClusterState) -> Iterator[Finding]:
         text = "is off, so new connections would go to a dead node's pods for 40 to 50 s"
         remedy = Remedy(
             "on Kubernetes 1.30 or newer, add the component pod-failover or set the chart's "
-            "podFailover.enabled; docs/pod-failover.md names the permission that it needs"
+            "podFailover.enabled; docs/guides/pod-failover.md names the permission that it needs"
         )
         yield Finding("hint", text, remedy, grade="follows", check="pod-failover")

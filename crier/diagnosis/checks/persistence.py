@@ -32,15 +32,15 @@ _FIXES: Final = {
     "libbpf.so.1 is missing": "use Crier's image, or install libbpf 1 in yours",
     "it needs Linux": "update the node's kernel",
     "(verifier: ": (
-        "report this message as a bug in Crier; docs/persistence-internals.md lists the tested kernels"
+        "report this message as a bug in Crier; docs/internals/persistence.md lists the tested kernels"
     ),
     KERNEL_REFUSAL: (
         "use Linux 5.12 or newer, a seccomp profile that allows bpf(), and with SELinux the type spc_t "
-        "(docs/networks.md)"
+        "(docs/reference/support-matrix.md)"
     ),
-    "the frames that leave": "replace the qdisc `ingress` with `clsact` (docs/persistence-internals.md, tc)",
+    "the frames that leave": "replace the qdisc `ingress` with `clsact` (docs/internals/persistence.md, tc)",
     "gossip is turned off": "turn gossip on: the speakers find each other with it",
-    "table of connections is full": "look for a flood of new connections (docs/connections.md, Limits)",
+    "table of connections is full": "look for a flood of new connections (docs/concepts/connections.md, Limits)",
 }
 """The fix for each problem whose cause the speaker has observed, by some words of the problem's text."""
 
@@ -49,7 +49,7 @@ def advise_on_bpf_problem(problem: str, node: str, section: str, *, is_silent: b
     """Return how sure the cause of a speaker's problem is, and the remedy.
 
     Args:
-        section: the section of docs/operating.md to refer to.
+        section: the section of docs/operate/troubleshooting.md to refer to.
         is_silent: True if other nodes do not return the speaker's test frames.
     """
     for words, fix in _FIXES.items():
@@ -58,7 +58,7 @@ def advise_on_bpf_problem(problem: str, node: str, section: str, *, is_silent: b
     if "another program gets the frames" in problem or "cannot be attached" in problem:
         words = (
             "find the programs at the interface, and let Crier's be the first"
-            f" (docs/persistence-internals.md); on {node}"
+            f" (docs/internals/persistence.md); on {node}"
         )
         return "seen", Remedy(words, _LIST_BPF_PROGRAMS)
     if "does not reach the BPF program" in problem:
@@ -69,12 +69,12 @@ def advise_on_bpf_problem(problem: str, node: str, section: str, *, is_silent: b
         return "seen", Remedy("retry in a few seconds")
     if is_silent or "no test frame returns" in problem:
         words = (
-            "look for IP source guard, or a hypervisor's stateful firewall (Proxmox: docs/networks.md): "
-            f"see whether frames with a TTL below 16 leave and return (docs/operating.md, {section})"
+            "look for IP source guard, or a hypervisor's stateful firewall (Proxmox: docs/reference/support-matrix.md): "
+            f"see whether frames with a TTL below 16 leave and return (docs/operate/troubleshooting.md, {section})"
         )
         # The filter matches the TTL in IPv4 and the hop limit in IPv6.
         return "possible", tcpdump_remedy(words, node, "ip[8] < 16 or ip6[7] < 16")
-    return "seen", Remedy(f"docs/operating.md, section {section}, says what a node needs")
+    return "seen", Remedy(f"docs/operate/troubleshooting.md, section {section}, says what a node needs")
 
 
 @check("keeping")
@@ -115,7 +115,7 @@ def _check_feature(
     """Report the nodes on which a feature is off or has a problem, if at least one node has it on.
 
     `off` is the reason for a node that has it turned off, `fault` the effect on a node, and `ok` what all
-    nodes do if it works.  `section` is the section of docs/operating.md about it.
+    nodes do if it works.  `section` is the section of docs/operate/troubleshooting.md about it.
     """
     if not any(state.enabled for state in states.values()):
         return

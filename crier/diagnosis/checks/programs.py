@@ -49,7 +49,7 @@ def controller(survey: Survey) -> Iterator[Finding]:
     documents = [each.document for each in controllers if each.document]
     pod_failover_errors = {document.pod_failover for document in documents} - {""}
     for text in sorted(pod_failover_errors):
-        remedy = Remedy("docs/pod-failover.md lists its requirements")
+        remedy = Remedy("docs/guides/pod-failover.md lists its requirements")
         yield Finding("error", text, remedy, grade="seen", about="--pod-failover")
     if not any(document.leading for document in documents):
         fault = _explain_no_leader(survey)
@@ -73,7 +73,7 @@ def _explain_no_leader(survey: Survey) -> Finding:
     controllers = survey.cluster.controllers
     if not controllers:
         remedy = Remedy(
-            "apply Crier's manifests again (docs/installation.md); "
+            "apply Crier's manifests again (docs/install/installation.md); "
             "if the Deployment exists, see why it has no pod",
             kubectl(survey.cluster.namespace, "describe", "deployments,replicasets"),
         )

@@ -24,7 +24,7 @@ from crier.kube.model.gateways import GATEWAYS_ANNOTATION, explain_invalid_gatew
 from crier.ops.remedies import Remedy
 from crier.policy.network_policy import is_within
 
-GUIDE: Final = "docs/symmetric-routing.md"
+GUIDE: Final = "docs/guides/symmetric-routing.md"
 _EBPF_PLUGIN_INTERFACES: Final = frozenset({"cilium_host", "bpfin.cali"})
 """Interfaces which show that Cilium or Calico's eBPF data plane runs on a node."""
 _GATEWAYS_BYPASSED: Final = f"{GATEWAYS_ANNOTATION} has no effect if an eBPF plugin replaces kube-proxy"

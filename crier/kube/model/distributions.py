@@ -2,7 +2,7 @@
 
 Crier uses this table to suggest the right commands in its messages, to check a cluster before installation,
 to keep Services off a node's management ports, and to load its image (`make image`).  The facts come from the
-source of each distribution; docs/distributions.md has the steps for users.
+source of each distribution; docs/install/distributions.md has the steps for users.
 
 `hack/deliver.py` imports this module without a virtual environment, so it uses only the standard library.
 """
@@ -13,7 +13,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
-GUIDE: Final = "docs/distributions.md"
+GUIDE: Final = "docs/install/distributions.md"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

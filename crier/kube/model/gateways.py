@@ -1,7 +1,7 @@
 """Parses the annotation `crier.dev/gateways` of an IPAddressPool, which turns symmetric routing on.
 
 It names a router for each of the pool's subnets.  The nodes send replies from the pool's addresses to that
-router instead of their default route (docs/symmetric-routing.md).
+router instead of their default route (docs/guides/symmetric-routing.md).
 """
 
 from __future__ import annotations

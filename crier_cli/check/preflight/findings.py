@@ -28,7 +28,7 @@ from crier_cli.check.preflight.managers import (
 from crier_cli.check.preflight.snapshot import Snapshot
 from crier_cli.check.preflight.workloads import NEWEST, OLDEST, Version, Workload
 
-_FIX_FIELD: Final = "correct the field; docs/reference.md lists the valid values"
+_FIX_FIELD: Final = "correct the field; docs/reference/settings.md lists the valid values"
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,22 +122,24 @@ def _check_speaker(speaker: Workload, snapshot: Snapshot) -> Iterator[ClusterFin
     title, version = speaker.title, speaker.version or NEWEST
     split_brain = "so two nodes may answer for an address during the rolling update"
     if not _has_gossip(speaker):
-        fix = "turn memberlist on first; see docs/migrating.md#before"
+        fix = "turn memberlist on first; see docs/install/migrating.md#before"
         yield ClusterFinding("warning", title, f"the speakers use no gossip, {split_brain}", fix)
     elif version < (0, 14, 0):
         cause = (
             f"if you wrote the gossip Secret yourself, MetalLB 0.13 cannot gossip with Crier, {split_brain}"
         )
-        yield ClusterFinding("warning", title, cause, "see docs/migrating.md#before")
+        yield ClusterFinding("warning", title, cause, "see docs/install/migrating.md#before")
     if version < (0, 16, 0) and read_flag_value(speaker.arguments, "port") == "7472":
         cause = "the metrics move from HTTP on port 7472 to HTTPS with authentication on port 9120"
-        yield ClusterFinding("warning", title, cause, "if you scrape them, see docs/monitoring.md")
+        yield ClusterFinding("warning", title, cause, "if you scrape them, see docs/operate/monitoring.md")
     if speaker.bgp_type == "frr" and snapshot.related.has_bgp_extras:
         cause = "Crier speaks BGP itself, so this configuration of FRR would have no effect"
-        yield ClusterFinding("error", "ConfigMap bgpextras", cause, "add the component frr; see docs/frr.md")
+        yield ClusterFinding(
+            "error", "ConfigMap bgpextras", cause, "add the component frr; see docs/guides/frr.md"
+        )
     elif speaker.bgp_type == "frr" and snapshot.configuration.peers:
         cause = "MetalLB runs in the mode frr, but Crier speaks BGP itself by default"
-        yield ClusterFinding("warning", title, cause, "if you need FRR, see docs/frr.md")
+        yield ClusterFinding("warning", title, cause, "if you need FRR, see docs/guides/frr.md")
 
 
 def _has_gossip(speaker: Workload) -> bool:
@@ -171,7 +173,7 @@ def check_distribution(snapshot: Snapshot) -> Iterator[ClusterFinding]:
 
 def check_managers(snapshot: Snapshot) -> Iterator[ClusterFinding]:
     """Yield the programs that could undo the migration."""
-    see = "see docs/migrating.md#other-managers"
+    see = "see docs/install/migrating.md#other-managers"
     for workload in snapshot.workloads.values():
         title, meta = workload.title, workload.metadata
         # Such as an operator, Rancher or a K3s HelmChart, for which the script has no commands.

@@ -1,6 +1,6 @@
 """Writes the steps of a migration from MetalLB to Crier: a shell script that `crier check --cluster` prints.
 
-The steps are those of docs/migrating.md for the tool that installed MetalLB (kubectl, Helm, Flux or Argo CD),
+The steps are those of docs/install/migrating.md for the tool that installed MetalLB (kubectl, Helm, Flux or Argo CD),
 with the user's own settings carried over.  `migration.differences` has these settings, each with its `fate`,
 such as `RELAXED` for a resource limit that is too tight for Crier.  This module does no I/O.
 
@@ -40,7 +40,7 @@ VALUES: Final = "crier-values.yaml"
 _CHART: Final = "dist/manifests/chart"
 _CHART_FOR_FLUX: Final = "dist/manifests/metallb"
 """Crier's chart under MetalLB's name, because Flux uninstalls a release whose chart changes its name."""
-_GUIDE: Final = "docs/migrating.md"
+_GUIDE: Final = "docs/install/migrating.md"
 
 
 @dataclass(frozen=True, slots=True)

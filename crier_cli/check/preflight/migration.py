@@ -144,7 +144,9 @@ def report_migration(snapshot: Snapshot, migration: Migration) -> Iterator[Clust
 
 
 def _report_frr_k8s(snapshot: Snapshot, migration: Migration) -> Iterator[ClusterFinding]:
-    fix = "use the steps below, which keep FRR-K8s for Crier's speakers; see docs/migrating.md#frr-k8s"
+    fix = (
+        "use the steps below, which keep FRR-K8s for Crier's speakers; see docs/install/migrating.md#frr-k8s"
+    )
     if migration.protected:
         effects = ["end all BGP sessions at once"] if snapshot.configuration.peers else []
         if own := [each.title for each in migration.protected if each.origin == "user"]:
@@ -166,7 +168,7 @@ def _report_frr_k8s(snapshot: Snapshot, migration: Migration) -> Iterator[Cluste
 def _report_user_objects(migration: Migration) -> Iterator[ClusterFinding]:
     if migration.parent_chart:
         cause = "MetalLB is a dependency of it, and Flux uninstalls a release whose chart changes its name"
-        fix = "change only that dependency; see docs/migrating.md#helm"
+        fix = "change only that dependency; see docs/install/migrating.md#helm"
         yield ClusterFinding("error", f"Chart {migration.parent_chart}", cause, fix)
     for each in migration.deleted_user_objects:
         cause = "it was installed with MetalLB, so Crier in MetalLB's place would delete it"

@@ -215,4 +215,4 @@ def _list_not_checked(snapshot: Snapshot, migration: Migration) -> Iterator[str]
     if migration.release:
         yield "your Helm values; the chart checks them before it changes anything"
     if snapshot.peers_crd is None:  # the BGPPeer CRD, whose field managers can block an apply, is unreadable
-        yield "whether the CRDs need the step in docs/migrating.md#prepare"
+        yield "whether the CRDs need the step in docs/install/migrating.md#prepare"

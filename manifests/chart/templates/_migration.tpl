@@ -5,7 +5,7 @@ Tools that render the chart without a cluster get none.
 {{- define "crier.migrationRefusals" }}
 {{- if .Capabilities.APIVersions.Has "metallb.io/v1beta1/AddressPool" }}
 {{- with (lookup "metallb.io/v1beta1" "AddressPool" .Release.Namespace "").items }}
-AddressPool {{ (first .).metadata.name }}: Crier does not read this kind, and the upgrade would delete it; first replace all AddressPools with IPAddressPools and advertisements (docs/migrating.md#from-metallb-013)
+AddressPool {{ (first .).metadata.name }}: Crier does not read this kind, and the upgrade would delete it; first replace all AddressPools with IPAddressPools and advertisements (docs/install/migrating.md#from-metallb-013)
 {{- end }}
 {{- end }}
 {{- range (lookup "apps/v1" "DaemonSet" .Release.Namespace "").items }}
@@ -38,8 +38,8 @@ Protects the FRR-K8s that MetalLB's chart has installed. Helm deletes it on all 
 {{- $speakers := lookup "apps/v1" "DaemonSet" $root.Release.Namespace (printf "%s-speaker" (include "crier.fullname" $root)) }}
 {{- $runsMetallb := and $speakers (not (contains "\"crier-speaker\"" (toJson $speakers.spec))) }}
 {{- if and $losses (not $isKept) (not $root.Values.migration.removeFrrK8s) }}
-migration.removeFrrK8s: this upgrade would delete FRR-K8s on all nodes at once, and so {{ uniq $losses | join " and " }}; keep it as docs/migrating.md#frr-k8s describes, or agree by setting this value to `true`
+migration.removeFrrK8s: this upgrade would delete FRR-K8s on all nodes at once, and so {{ uniq $losses | join " and " }}; keep it as docs/install/migrating.md#frr-k8s describes, or agree by setting this value to `true`
 {{- else if and $peers $isKept $runsMetallb (not $root.Values.frrk8s.external) }}
-frrk8s.external: set `true`; otherwise FRR-K8s keeps the BGP sessions, with routes that no speaker updates (docs/migrating.md#frr-k8s)
+frrk8s.external: set `true`; otherwise FRR-K8s keeps the BGP sessions, with routes that no speaker updates (docs/install/migrating.md#frr-k8s)
 {{- end }}
 {{- end }}

@@ -85,7 +85,7 @@
 {{- end }}
 {{- with .Values.frrk8s }}
 {{- if .enabled }}
-{{- $wrong = append $wrong "frrk8s.enabled: set `false`, because this chart does not install FRR-K8s; to go on using it, see docs/migrating.md#frr-k8s" }}
+{{- $wrong = append $wrong "frrk8s.enabled: set `false`, because this chart does not install FRR-K8s; to go on using it, see docs/install/migrating.md#frr-k8s" }}
 {{- end }}
 {{- range $name := list "namespace" "secretPassthrough" }}
 {{- if and (index $.Values.frrk8s $name) (not $.Values.frrk8s.external) }}

@@ -1,5 +1,5 @@
 # The pods of a Service with the annotation crier.dev/egress send from its address. The speakers may then read all pods.
-# CRIER_EGRESS_POOLS limits this to the addresses of some pools (docs/security.md).
+# CRIER_EGRESS_POOLS limits this to the addresses of some pools (docs/reference/security.md).
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 namespace: metallb-system

@@ -1,4 +1,4 @@
-# The speaker reads the ConfigMap bgpextras, which has further lines for FRR's configuration (docs/frr.md).
+# The speaker reads the ConfigMap bgpextras, which has further lines for FRR's configuration (docs/guides/frr.md).
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:

@@ -52,7 +52,7 @@ and so on.  Turns are needed because speakers may know different orders of the c
 
 
 class Result(Enum):
-    """The result of `decide`.  The values label the diagram in `docs/ownership.md`."""
+    """The result of `decide`.  The values label the diagram in `docs/internals/ownership.md`."""
 
     FOLLOW = "follow"
     """A peer responds."""

@@ -15,7 +15,7 @@ For example, the client 198.51.100.7 has a connection to 192.0.2.200:443, which 
 
 No packet of this passes through Python.  The speaker only fills the program's maps beforehand: with all VIPs,
 and with the peers that have returned a test frame.  With `--balance`, the maps also say which node gets a SYN
-in step 4.  docs/persistence-internals.md has the details and the limits.
+in step 4.  docs/internals/persistence.md has the details and the limits.
 
     feature.py     the hooks for the control plane; `dataplane.py` has those for the data plane
     manager.py     replaces the previous speaker's program; `lifecycle.py` decides when

@@ -1,4 +1,4 @@
-"""Tests when a VIP should leave node a of the nodes a to d, and where it may go (docs/placement.md).
+"""Tests when a VIP should leave node a of the nodes a to d, and where it may go (docs/concepts/placement.md).
 
 A string of letters is a list of nodes.  So `(pods_on("ab"), "a", (CORDON, "bdc"))` reads: with ready pods on
 a and b, and a cordoned, the VIP leaves because of the cordon; b is the best target, then d, then c.  "" means

@@ -279,7 +279,7 @@ def test_each_form_of_a_file_gives_the_same_finding() -> None:
 def test_the_examples_of_the_documents_are_accepted() -> None:
     examples = [
         example
-        for file in (ROOT / "README.md", *ROOT.glob("docs/*.md"))
+        for file in (ROOT / "README.md", *ROOT.glob("docs/**/*.md"))
         for example in re.findall(
             r"^apiVersion: .*?(?=^```|^EOF)", file.read_text("utf-8"), re.MULTILINE | re.DOTALL
         )

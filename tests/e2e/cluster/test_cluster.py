@@ -47,8 +47,8 @@ without_warnings = pytest.mark.usefixtures("no_warnings")
 
 
 def run_installation(shell: Shell, *commands: str) -> None:
-    """Run the blocks of docs/installation.md that start with these commands."""
-    mine = [block for block in BLOCKS if block.document == "docs/installation.md"]
+    """Run the blocks of docs/install/installation.md that start with these commands."""
+    mine = [block for block in BLOCKS if block.document == "docs/install/installation.md"]
     for command in commands:
         (block,) = (block for block in mine if block.body.startswith(command))
         shell(block.body, KUBECONFIG)

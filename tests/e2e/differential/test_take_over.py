@@ -4,7 +4,7 @@ The *preflight*, `crier check --cluster`, prints the commands (steps) of a migra
 both sides announce, and the `changes`: each Service whose addresses differ afterwards, or stay but are
 "unannounced".  Crier's speakers get the settings of these steps.  `generate(seed)` draws nodes, pools,
 Services, and perhaps a BGP peer at `PEER`.  Its `newcomers` are further Services that each controller gets
-one at a time.  A Service may lose an address or an announcement only as docs/compatibility.md says.
+one at a time.  A Service may lose an address or an announcement only as docs/reference/metallb-differences.md says.
 `Observed` has (Service, node) pairs in `layer2`, and (address, BGP peer, node) in `routes`.
 """
 
@@ -45,7 +45,7 @@ from tests.tools.waiting import eventually, until
 
 FIRST_SEED = int(os.environ.get("CRIER_FIRST_SEED", "0"))
 FIXED_SEEDS, NEW_SEEDS = range(20), range(FIRST_SEED + 20, FIRST_SEED + 200)
-COMPATIBILITY = (Path(__file__).parents[3] / "docs/compatibility.md").read_text()
+COMPATIBILITY = (Path(__file__).parents[3] / "docs/reference/metallb-differences.md").read_text()
 RENDER_INSTEAD = """kubectl() {
   case "$1 $2" in "apply -k") command kubectl kustomize "$3";; "apply -f") cat "$3";; esac
 }"""
@@ -55,7 +55,7 @@ pytestmark = pytest.mark.netns
 
 
 class Difference(StrEnum):
-    """The permitted differences from MetalLB, in the words of docs/compatibility.md."""
+    """The permitted differences from MetalLB, in the words of docs/reference/metallb-differences.md."""
 
     NO_NAMESPACE = "`namespaceSelectors` match no namespace"
     EXTERNAL_IPS = "**`spec.externalIPs`** can [request an address]"

@@ -172,7 +172,7 @@ def test_the_bill_of_materials_and_the_guide_name_each_changed_file(image: Path)
     assert changed == {f"/{path}" for path in runpy.run_path(str(CHECKOUT / "hack" / "rootfs.py"))["EMPTIED"]}
     assert ("crier:removed", f"/{SITE}/kubernetes/client/models") in properties
     assert ("crier:removed", "/usr/lib/python3.11/venv") in properties
-    guide = (CHECKOUT / "docs/building.md").read_text(encoding="utf-8")
+    guide = (CHECKOUT / "docs/internals/building.md").read_text(encoding="utf-8")
     assert all(f"`{Path(path).parent.relative_to(f'/{SITE}')}`" in guide for path in changed)
 
 

@@ -198,7 +198,7 @@ def test_speakers_take_over_a_kept_frr_k8s_and_can_leave_it_later(site, tool):
         "speakers delete their FRRConfigurations"
     )
     tool.helm(f"upgrade metallb {CHART} --reset-values")
-    site.run(re.search("`(kubectl delete .*frr-k8s.txt.)`", (CHECKOUT / "docs/frr.md").read_text())[1])
+    site.run(re.search("`(kubectl delete .*frr-k8s.txt.)`", (CHECKOUT / "docs/guides/frr.md").read_text())[1])
     left = site.metadata("uid", CRDS, WEBHOOKS, *WORKLOADS.values(), *ROLES)
     assert [name for name in left if "frr" in name] == []
 
@@ -232,7 +232,7 @@ def test_a_trial_beside_metallb(site, tool):
     """The speakers' host ports must differ.  The last line fails if it calls MetalLB's absent webhook."""
     tool.install_metallb(Metallb())
     site.inject_ca()
-    trial = find_block("docs/trying.md", "helm install")
+    trial = find_block("docs/start/beside-metallb.md", "helm install")
     site.refusal_of(lambda: site.run(trial.replace("crds: {enabled: false}", "")))  # MetalLB owns the CRDs
     site.run(trial)
     pods = [each["spec"]["template"]["spec"] for each in site.list("/apis/apps/v1/daemonsets")]

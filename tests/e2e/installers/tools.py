@@ -20,7 +20,7 @@ from tests.e2e.migration.metallb_source import source
 from tests.manifests.helm import IMAGE
 from tests.manifests.render import COMPONENTS
 
-INSTALLATION, MIGRATING = "docs/installation.md", "docs/migrating.md"
+INSTALLATION, MIGRATING = "docs/install/installation.md", "docs/install/migrating.md"
 PREPARE = find_block(MIGRATING, "f:caBundle")
 DELETE_WEBHOOKS = find_block(MIGRATING, "delete validatingwebhookconfiguration")
 DELETE_NETWORK_POLICIES = find_block(MIGRATING, "delete networkpolicy")

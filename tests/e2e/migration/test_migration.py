@@ -1,4 +1,4 @@
-"""Moves a cluster from MetalLB to Crier and back, node by node, as docs/migrating.md describes.
+"""Moves a cluster from MetalLB to Crier and back, node by node, as docs/install/migrating.md describes.
 
 Meanwhile a client sends probes.  MetalLB's programs are the real ones, built from its Go module.
 `stage.owners()` waits until one node (of the given ones) answers ARP or NDP for each VIP, and returns these

@@ -39,7 +39,7 @@ def parent(values: dict[str, Any], path: str) -> tuple[dict[str, Any], str]:
 
 def test_a_values_file_of_metallbs_chart(theirs: Path, tmp_path: Path) -> None:
     """If given all of MetalLB's values, as in a copy of its file, the chart names exactly the values that
-    docs/migrating.md says must change, and accepts all others.
+    docs/install/migrating.md says must change, and accepts all others.
     """
     values = yaml.safe_load((theirs / "charts" / "metallb" / "values.yaml").read_text(encoding="utf-8"))
     errors = helm.template(values, tmp_path).stderr
@@ -49,7 +49,7 @@ def test_a_values_file_of_metallbs_chart(theirs: Path, tmp_path: Path) -> None:
         holder[name] = value
     assert errors.count("\n  * ") == len(CHANGED)
     assert find(helm.render(values, tmp_path), "DaemonSet", "metallb-speaker")
-    document = (MANIFESTS.parent / "docs" / "migrating.md").read_text(encoding="utf-8")
+    document = (MANIFESTS.parent / "docs/install/migrating.md").read_text(encoding="utf-8")
     assert all(f"`{path}" in document for path in CHANGED)
 
 

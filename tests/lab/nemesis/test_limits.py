@@ -23,7 +23,7 @@ from lab.nemesis.limits import LIMITS
 from lab.nemesis.reboots import REBOOT_LIMITS
 from tests.lab.nemesis.story import A, B, C, Story
 
-DOCUMENT = Path(__file__).parents[3] / "docs/persistence-internals.md"
+DOCUMENT = Path(__file__).parents[3] / "docs/internals/persistence.md"
 ASK = 10  # the TTL with which a node asks another whether it serves a flow
 
 

@@ -1,4 +1,4 @@
-"""Checks the promises of `docs/architecture.md`, "What must always hold?", at each step."""
+"""Checks the promises of `docs/internals/architecture.md`, "What must always hold?", at each step."""
 
 from __future__ import annotations
 

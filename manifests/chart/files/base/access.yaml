@@ -1,4 +1,4 @@
-# Roles for users of the command `crier`. Until you bind them, only cluster administrators can use it (docs/cli.md).
+# Roles for users of the command `crier`. Until you bind them, only cluster administrators can use it (docs/operate/cli.md).
 #
 # `crier` connects to the speakers through the API server's pod proxy, with a short-lived token of the service account
 # crier-viewer. This token can only read the speakers' documents. The user's own token is never sent to them.

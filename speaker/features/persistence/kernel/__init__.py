@@ -1,6 +1,6 @@
 """The BPF program of connection persistence and `--balance`, and the code that handles it in the kernel.
 
-The program forwards each packet for a VIP to the node that has its flow.  docs/persistence-internals.md
+The program forwards each packet for a VIP to the node that has its flow.  docs/internals/persistence.md
 explains the method.
 
     bpf/             the program.  `layout.py` is made from `shared.h`, the structures of its maps

@@ -54,7 +54,7 @@ def limit_rate(per_second: float, at_once: int) -> bytes:
 
 
 def make_settings(node: str, connection_wait: int, *, spreads: bool) -> layout.Settings:
-    """Return the settings of a program in standby.  docs/persistence-internals.md explains the limits.
+    """Return the settings of a program in standby.  docs/internals/persistence.md explains the limits.
 
     In standby, the program only learns flows.  `connection_wait`: the seconds for which connections wait for
     a silent node.  `spreads`: a VIP's new connections are spread over several nodes (`--balance`).

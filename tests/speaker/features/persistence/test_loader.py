@@ -153,7 +153,7 @@ def test_the_memory_for_a_flow_follows_its_structures():
     needed, bucket = 56 + layout.FLOW_KEY.size + layout.FLOW.size, 16  # the header; a hash bucket
     block = min(size for size in (96, 128, 192, 256, 512) if size >= needed)
     assert block + bucket == memory.ENTRY, (
-        "change ENTRY in memory.py, and the figures in docs/persistence-internals.md"
+        "change ENTRY in memory.py, and the figures in docs/internals/persistence.md"
     )
 
 

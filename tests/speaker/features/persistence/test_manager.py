@@ -381,7 +381,7 @@ async def test_the_program_gets_ahead_of_a_new_tc_filter_at_once(node, cluster):
 
 @on_node_a
 async def test_the_commands_of_the_manual_limit_incoming_traffic_beside_the_program(node, cluster):
-    manual = (CHECKOUT / "docs/persistence-internals.md").read_text("utf-8")
+    manual = (CHECKOUT / "docs/internals/persistence.md").read_text("utf-8")
     commands = re.findall(r"^tc .*", manual, re.MULTILINE)
     assert len(commands) == 3
     async with node.speaker("--bpf-hook=tc") as speaker:

@@ -2,8 +2,8 @@
  *
  * It runs at the ingress and the egress of each LAN interface.  Between nodes, it changes only a frame's MAC
  * addresses and TTL.  The TTL is then a *signal* for the receiver (`enum signal` in shared.h).  ASK, a *question* in
- * the code, means: serve this packet if you have its flow, and otherwise return it with NO. docs/persistence-
- * internals.md explains the method.
+ * the code, means: serve this packet if you have its flow, and otherwise return it with NO.
+ * docs/internals/persistence.md explains the method.
  *
  *     a frame for no VIP                               goes on unchanged
  *     a frame for a VIP, but for another MAC address   skips the network plugin, and the kernel ignores or bridges it

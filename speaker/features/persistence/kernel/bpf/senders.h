@@ -1,4 +1,4 @@
-/* For --egress: pods are SNATed to a VIP, and each node has source ports of its own (docs/egress.md).
+/* For --egress: pods are SNATed to a VIP, and each node has source ports of its own (docs/guides/egress.md).
  *
  * So the destination port of a reply says which node must get it.  Such a flow needs no entry and no search.
  */
