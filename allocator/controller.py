@@ -1,10 +1,10 @@
 """The controller's main loop: watches the cluster, and after each change runs a *pass*, which reconciles it.
 
-For example, a user creates the Service `web`.  In the next pass, the `Allocator` gives it the address (VIP)
-192.0.2.10, `Placement` chooses the node that announces it, and the `ServiceUpdater` queues the write.  Until
-the watch delivers the result, `web` is *busy*, and passes skip it.  Its address is on *trial* until the
-speaker, Crier's pod on that node, has sent an ARP probe for it, and no other host has replied.  If `web` is
-deleted, the address stays reserved for it for some minutes.
+For example, a user creates the Service `web`.  In the next pass, the `Allocator` gives it the VIP 192.0.2.10,
+`Placement` chooses the node that announces it, and the `ServiceUpdater` queues the write.  Until the watch
+delivers the result, `web` is *busy*, and passes skip it.  Its address is on *trial* until the speaker has
+sent an ARP probe for it, and no other host has replied.  If `web` is deleted, the address stays reserved for
+it for some minutes.
 
 A long pass runs in batches (`allocator/steps.py`), so other tasks run at each `yield`.  Therefore:
 

@@ -2,8 +2,6 @@
 
 The checks themselves are in `crier.diagnosis`.  This module adds a check of the user's RBAC permissions, and
 prints the results.
-
-Speakers are Crier's pods on the nodes.
 """
 
 from __future__ import annotations

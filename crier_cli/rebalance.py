@@ -4,10 +4,9 @@
 Service's annotation `crier.dev/node`, which the speakers obey.  Before that, the speaker that has the VIP
 sends test SYNs through the new node.
 
-A VIP is an address of a Service, and the speakers are Crier's pods on the nodes.  They list each VIP's
-candidate nodes, best first; the annotation makes a node the first candidate.  The owner is the node that has
-the VIP now.  VIPs that must stay together move as a group.  If clients get no replies after a move, the
-controller undoes it.
+The speakers list each VIP's candidate nodes, best first; the annotation makes a node the first candidate.
+The owner is the node that has the VIP now.  VIPs that must stay together move as a group.  If clients get no
+replies after a move, the controller undoes it.
 """
 
 from __future__ import annotations

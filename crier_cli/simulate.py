@@ -1,8 +1,8 @@
 """`crier simulate cordon|drain|fail NODE`: shows which addresses would move, and where.  Changes nothing.
 
-The speakers (Crier's pods on the nodes) elect for each address of a Service (a VIP) the node that has it in
-layer 2, its *owner*.  The command runs this election twice: for the cluster as it is, and after the action.
-The difference for one Service is a `Shift`, such as from node-1 to node-2.
+The speakers elect for each VIP of a Service the node that has it in layer 2, its *owner*.  The command runs
+this election twice: for the cluster as it is, and after the action.  The difference for one Service is a
+`Shift`, such as from node-1 to node-2.
 
 Then it adds the moves that the controller would make later: to the node with the Service's pods, or off a
 cordoned node.  A cordon causes only such moves.

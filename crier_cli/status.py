@@ -1,4 +1,4 @@
-"""`crier status`: shows all problems with their remedies, then nodes, pools and VIPs (addresses of Services).
+"""`crier status`: shows all problems with their remedies, then nodes, pools and VIPs.
 
 `crier.diagnosis.overview` computes the content.  This module prints it, and shortens the long lists of a
 large cluster unless `--all` is given.  The controller allocates the VIPs, and a speaker runs on each node.

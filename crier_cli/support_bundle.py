@@ -3,9 +3,8 @@
 The archive has the results of `crier status` and `crier doctor`, the relevant API objects, and the logs and
 status documents of Crier's pods.  What cannot be read is listed as a gap, and does not stop the command.
 
-Crier's pods are the controller and the speakers, one on each node.  A speaker's documents are `/status` (its
-own state), `/why` (which nodes may announce each Service) and `/host` (its node's settings); `skew` is the
-offset of its clock.
+A speaker's documents are `/status` (its own state), `/why` (which nodes may announce each Service) and
+`/host` (its node's settings); `skew` is the offset of its clock.
 """
 
 from __future__ import annotations

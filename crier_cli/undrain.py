@@ -1,10 +1,9 @@
-"""`crier undrain NODE`: reverses `crier drain`, so that the node may announce Service addresses (VIPs) again.
+"""`crier undrain NODE`: reverses `crier drain`, so that the node may announce Service VIPs again.
 
 `crier drain` has marked the Node with an annotation that lists the drained VIPs, and with a label.  This
 command removes the label, and then takes the VIPs out of the annotation group by group.  After each group, it
-checks with the speakers (Crier's pods on the nodes) that the move has worked.  Most layer 2 VIPs stay on
-their new nodes.  Only those for which the node is the first choice, for example because of
-`preferredNodeSelectors`, move back.
+checks with the speakers that the move has worked.  Most layer 2 VIPs stay on their new nodes.  Only those for
+which the node is the first choice, for example because of `preferredNodeSelectors`, move back.
 
 A group is a set of VIPs that must move together.  A `DrainMark` is the Node's annotation together with its
 label.  The owner is the node that has a VIP in layer 2; the speakers elect it among the VIP's candidate

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Writes the references in docs/reference/settings.md, docs/reference/json.md and docs/internals/ownership.md.
+"""Writes the generated parts of the manual: settings, JSON documents, and the phases of a VIP.
 
     hack/reference.py            writes
     hack/reference.py --check    exits with 1 if a file is out of date

@@ -1,9 +1,9 @@
 """Runs a whole Kubernetes cluster with Crier on the lab's LAN of network namespaces, for tests and the demo.
 
-The control plane host runs an API server and Crier's controller, which assigns VIPs (the addresses of
-LoadBalancer Services).  Each node runs Crier's speaker, which announces the VIPs; a data path, which is
-kube-proxy or an imitation of it; and a backend, which stands for the pods of all Services.  Controller and
-speakers are the installed programs.  Each program is a process in the network namespace of its host.
+The control plane host runs an API server and Crier's controller, which assigns VIPs.  Each node runs Crier's
+speaker, which announces the VIPs; a data path, which is kube-proxy or an imitation of it; and a backend,
+which stands for the pods of all Services.  Controller and speakers are the installed programs.  Each program
+is a process in the network namespace of its host.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Encodes the ARP requests and neighbor solicitations of the lab's test client, and decodes the replies.
 
-With them, the client measures which node responds for a VIP (address of a LoadBalancer Service).  This module
-shares no code with Crier's own ARP and NDP, because the same bug on both sides would hide an error.
+With them, the client measures which node responds for a VIP.  This module shares no code with Crier's own ARP
+and NDP, because the same bug on both sides would hide an error.
 
 ARP and NDP have no sequence number.  So the client sends each request from another source address, and the
 destination of the reply identifies the request.  The client's kernel does not know these addresses and their

@@ -1,8 +1,7 @@
 """Runs a BGP router on the lab's LAN, for tests and the demo: FRR or BIRD in a network namespace.
 
-The router distributes packets over all nodes that announce a VIP, the address of a LoadBalancer Service
-(ECMP).  It never opens BGP sessions itself, because the tests are for sessions that the speakers, Crier's
-pods on the nodes, open.  Its files are in the directory of the lab's run.
+The router distributes packets over all nodes that announce a VIP (ECMP).  It never opens BGP sessions itself,
+because the tests are for sessions that the speakers open.  Its files are in the directory of the lab's run.
 """
 
 from __future__ import annotations

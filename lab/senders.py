@@ -1,7 +1,7 @@
 """Starts lab pods that use egress: they send from the address of their LoadBalancer Service (SNAT).
 
-The demo, the chaos test and the benchmarks use these pods, called senders.  The speaker, Crier's pod on each
-node, sets up the SNAT and lists the senders in its `/status`.
+The demo, the chaos test and the benchmarks use these pods, called senders.  The speaker sets up the SNAT and
+lists the senders in its `/status`.
 """
 
 from __future__ import annotations

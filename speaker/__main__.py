@@ -3,9 +3,9 @@
 The order saves time and memory.  The health port opens first, so this module imports little.  Then the
 features and the modules that both planes need are loaded.  After the fork, each plane imports its own.
 
-The *data plane* replies to ARP and NDP, and runs gossip and BFD.  The *control plane*, its child process,
-watches the Kubernetes API and runs BGP.  A *feature* is an optional part, such as connection persistence with
-its BPF program.  With `--vip` or `--vips-file`, the speaker runs without Kubernetes instead.
+The data plane replies to ARP and NDP, and runs gossip and BFD.  The control plane, its child process, watches
+the Kubernetes API and runs BGP.  A *feature* is an optional part, such as connection persistence with its BPF
+program.  With `--vip` or `--vips-file`, the speaker runs without Kubernetes instead.
 """
 
 from __future__ import annotations

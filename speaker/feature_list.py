@@ -3,9 +3,8 @@
 The core knows the features only by this list.  A feature that is not configured costs no memory,
 and one whose folder is missing is skipped.
 
-A feature has a part in the *control plane*, the speaker's process that watches Kubernetes, and rarely one in
-the *data plane*, which replies to ARP.  Features publish *reports* in the speaker's Lease.  A leftover from
-an earlier speaker loads the feature, too, so that it cleans up.
+A feature has a part in the control plane, and rarely one in the data plane.  Features publish *reports* in
+the speaker's Lease.  A leftover from an earlier speaker loads the feature, too, so that it cleans up.
 """
 
 from __future__ import annotations

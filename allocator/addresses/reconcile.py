@@ -11,8 +11,8 @@ An address that a Service loses goes to no other Service until the old Service's
 (`confirm_write`).  So two statuses never contain the same address, unless the Services can share it.
 
 A Service is *pending* while it lacks an address.  If it has lost addresses, a *reservation* keeps them for it
-for some minutes (`former.py`).  A new address is on *trial* until a speaker, Crier's pod on a node, has sent
-an ARP probe for it.  A `ServiceReview` collects the results of one pass for one Service.
+for some minutes (`former.py`).  A new address is on *trial* until a speaker has sent an ARP probe for it.  A
+`ServiceReview` collects the results of one pass for one Service.
 """
 
 from __future__ import annotations

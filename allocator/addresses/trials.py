@@ -1,9 +1,9 @@
 """Tracks the *untried* addresses: the controller has chosen them, and no node has announced them yet.
 
-Before a speaker (Crier's pod on a node) announces a new address, it sends an ARP probe (RFC 5227).  If
-another host replies, the Service gets another address.  That happens only during the *trial*, while the
-address is untried, so a forged reply cannot take away an address that clients use.  An annotation of the
-Service tells the speakers and the next controller which addresses are untried.
+Before a speaker announces a new address, it sends an ARP probe (RFC 5227).  If another host replies, the
+Service gets another address.  That happens only during the *trial*, while the address is untried, so a forged
+reply cannot take away an address that clients use.  An annotation of the Service tells the speakers and the
+next controller which addresses are untried.
 
 A trial ends
 

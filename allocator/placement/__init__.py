@@ -1,11 +1,11 @@
-"""Chooses the node that announces each layer 2 VIP (a Service's address), and moves the VIP when necessary.
+"""Chooses the node that announces each layer 2 VIP, and moves the VIP when necessary.
 
 Theory of operation
 -------------------
 
-The controller writes a node into the Service's annotation `crier.dev/node`.  The speakers, Crier's pods on
-the nodes, let that node announce the VIP as long as it can.  If it cannot, they fail over without asking the
-controller.  They report the announcing node in the Service's ServiceL2Status.  So there are two directions:
+The controller writes a node into the Service's annotation `crier.dev/node`.  The speakers let that node
+announce the VIP as long as it can.  If it cannot, they fail over without asking the controller.  They report
+the announcing node in the Service's ServiceL2Status.  So there are two directions:
 
 - The VIP follows the annotation, when the controller or a user writes another node.
 - The annotation follows the VIP, after a failover.  Otherwise the VIP would move back when the old node

@@ -1,12 +1,12 @@
 """Decides when a Service's annotation `crier.dev/node` follows a VIP that is on another node.
 
-A VIP is a Service's address, and the annotation names the node that should announce it.  `placement.py`
-compares that with the node that does.  If they differ, the VIP is *displaced*: a failover or a drain has
-moved it, or the annotated node cannot announce it.  Once the annotation names the new node, the VIP stays
-there, and does not fail back.  The controller waits first, because the VIP may be about to return.
+The annotation names the node that should announce it.  `placement.py` compares that with the node that does.
+If they differ, the VIP is *displaced*: a failover or a drain has moved it, or the annotated node cannot
+announce it.  Once the annotation names the new node, the VIP stays there, and does not fail back.  The
+controller waits first, because the VIP may be about to return.
 
-Terraform and `kubectl replace` remove the annotation, because they do not know it.  The speakers (Crier's
-pods on the nodes) then keep the VIP where it is, so it counts as displaced, and the annotation returns.
+Terraform and `kubectl replace` remove the annotation, because they do not know it.  The speakers then keep
+the VIP where it is, so it counts as displaced, and the annotation returns.
 """
 
 from __future__ import annotations

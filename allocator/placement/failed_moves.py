@@ -1,9 +1,9 @@
 """Decides when a move is undone, and for how long the Service then avoids the node on which it has failed.
 
-For example, the controller moves a Service's address (VIP) from node-1 to node-2, whose firewall drops the
-replies.  Two speakers (Crier's pods on the nodes) must agree on that, in the Service's ServiceL2Status.  That
-of node-2 lists the clients that have had no reply since the move (`unanswered`).  That of node-1 confirms
-that it serves them better (`answered_before_by`).  Then `placement.py` moves the VIP back.
+For example, the controller moves a Service's VIP from node-1 to node-2, whose firewall drops the replies.
+Two speakers must agree on that, in the Service's ServiceL2Status.  That of node-2 lists the clients that have
+had no reply since the move (`unanswered`).  That of node-1 confirms that it serves them better
+(`answered_before_by`).  Then `placement.py` moves the VIP back.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Decides when a layer 2 VIP that should leave its node does so.  `crier/election/moves.py` has the reasons.
 
-A VIP is a Service's address.  `placement.py` calls `find_due_move` after each change of the Service, its pods
-or its speaker's report.  A move must reset no connection, so it needs one of two kinds of evidence:
+`placement.py` calls `find_due_move` after each change of the Service, its pods or its speaker's report.  A
+move must reset no connection, so it needs one of two kinds of evidence:
 
 - The VIP is *unused*: its address is new, and no node has ever announced it.  Such a VIP goes to its pods at
   once, if possible before they are ready.

@@ -1,9 +1,9 @@
 """Chooses the node for a new layer 2 VIP: the node of its pods, or else the node with the fewest VIPs.
 
-`placement.py` asks when a Service gets its address (VIP), and before it moves one.  The choice is among the
-VIP's *candidates*, the nodes that may announce it (`crier/election/candidates.py`), and only among those that
+`placement.py` asks when a Service gets its VIP, and before it moves one.  The choice is among the VIP's
+*candidates*, the nodes that may announce it (`crier/election/candidates.py`), and only among those that
 `preferredNodeSelectors` prefers most.  Endpoints exclude no node here, even with externalTrafficPolicy Local,
-because the first endpoint usually appears after the address.  A speaker is Crier's pod on a node.
+because the first endpoint usually appears after the address.
 """
 
 from __future__ import annotations

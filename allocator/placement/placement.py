@@ -1,8 +1,7 @@
 """Decides which node the annotation `crier.dev/node` of each layer 2 Service names.  Does no I/O.
 
-The speakers, Crier's pods on the nodes, announce a Service's address (VIP) from the annotated node if that
-node can.  They report the *announcing* node in the Service's ServiceL2Status.  The controller changes the
-annotation in four situations:
+The speakers announce a Service's VIP from the annotated node if that node can.  They report the *announcing*
+node in the Service's ServiceL2Status.  The controller changes the annotation in four situations:
 
 - A Service gets an address, or its first L2Advertisement (`node_choice.py`).
 - Another node has announced the VIP for a while, for example after a failover (`displaced.py`).

@@ -1,7 +1,7 @@
 """Indexes on which node the controller has placed each Service, and counts the VIPs of each node.
 
-A VIP is a Service's address.  `placement.py` keeps the index up to date.  It needs the counts to give a new
-VIP to the node with the fewest, and the groups to move Services that share an address together.
+`placement.py` keeps the index up to date.  It needs the counts to give a new VIP to the node with the fewest,
+and the groups to move Services that share an address together.
 """
 
 from __future__ import annotations

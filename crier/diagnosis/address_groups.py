@@ -1,4 +1,4 @@
-"""Groups the VIPs (addresses of LoadBalancer Services) that must be on the same node.
+"""Groups the VIPs that must be on the same node.
 
 One node has all addresses of a Service, and Services can share an address.  So `crier drain`, `undrain` and
 `rebalance` move a whole group at a time.

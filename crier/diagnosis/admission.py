@@ -6,7 +6,7 @@ configuration blocks its source.  The policy CRDs of network plugins are not rea
 Pods are not read either, so a policy's pod selector is compared with the Service's selector.  For a Service
 that selects `app=web`, a policy for `app=web` is *certain* to apply.  One for `app=web,tier=front` is only
 *possible*, because the pods may lack the second label.  As in Kubernetes, policies add up: a source is
-admitted if any policy of the pod admits it.  A VIP is an address of a Service.
+admitted if any policy of the pod admits it.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Finds out which BGP peers have been sent the routes of a Service, for `crier status` and `crier why`.
 
 A ServiceBGPStatus object only says to which peers a node should announce the Service.  Whether the route was
-sent depends on the BGP session, which the node's speaker (Crier's pod there) reports in its `/status`.
+sent depends on the BGP session, which the node's speaker reports in its `/status`.
 """
 
 from __future__ import annotations

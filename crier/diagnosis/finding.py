@@ -5,8 +5,6 @@ fault often gives several findings.  If node-1 is down, one check reports just t
 `explains=NO_ARP_REPLY`.  Another one reports that no host replies for 192.0.2.10, with `symptom=NO_ARP_REPLY`
 and node-1 among its `suspects`.  `diagnose.py` matches these fields, and marks the second finding as an
 effect of the first.
-
-A speaker is Crier's pod on a node, and a VIP an address of a Service.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
 """Reconstructs from Kubernetes Events when a Service moved to another node, and when no node served it.
 
-A speaker (Crier's pod on a node) writes an Event when it starts (`BEGAN`) or stops (`ENDED`) announcing a
-Service.  In layer 2, only one node does that, the Service's *owner*.  So a start on node-1 at 10:00 and one
-on node-2 at 10:05 are a move from node-1 to node-2.  But if node-1 is still the owner now, node-2 was only
-cut off for a while, and has announced the Service as a *second owner*.  `crier status`, `crier why` and the
-status page show the resulting history.
+A speaker writes an Event when it starts (`BEGAN`) or stops (`ENDED`) announcing a Service.  In layer 2, only
+one node does that, the Service's *owner*.  So a start on node-1 at 10:00 and one on node-2 at 10:05 are a
+move from node-1 to node-2.  But if node-1 is still the owner now, node-2 was only cut off for a while, and
+has announced the Service as a *second owner*.  `crier status`, `crier why` and the status page show the
+resulting history.
 """
 
 from __future__ import annotations

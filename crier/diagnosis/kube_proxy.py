@@ -1,7 +1,7 @@
 """Decides whether a node's kube-proxy works, for the speakers and for the checks of `crier`.
 
 Crier only attracts a Service's packets to a node; kube-proxy forwards them to the pods.  So each speaker
-(Crier's pod on a node) polls kube-proxy's health port, and reports the result as a `KubeProxyStatus`.
+polls kube-proxy's health port, and reports the result as a `KubeProxyStatus`.
 """
 
 from __future__ import annotations

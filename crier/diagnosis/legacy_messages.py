@@ -4,9 +4,8 @@ Current pods report the same facts in fields of their JSON documents and Events,
 the field if it is set.  The command `crier` needs both forms during a migration or a rolling update.  If a
 check needs a new fact, add a field; do not parse another text.
 
-A speaker is Crier's or MetalLB's pod on a node.  A `HinderedServices` is its report of why some Services are
-not announced.  A `Fix` is a remedy whose shell command depends on the Service, and an Event's `facts` are its
-annotations.
+A `HinderedServices` is its report of why some Services are not announced.  A `Fix` is a remedy whose shell
+command depends on the Service, and an Event's `facts` are its annotations.
 """
 
 from __future__ import annotations

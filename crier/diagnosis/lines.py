@@ -1,10 +1,10 @@
 """Builds the table rows of nodes, pools, controllers and versions, for `crier status` and the status page.
 
-A speaker is Crier's pod on a node.  The speakers detect each other's failures by gossip (SWIM), and each
-reports the state in which it sees the others.  A VIP is an address of a LoadBalancer Service.
+The speakers detect each other's failures by gossip (SWIM), and each reports the state in which it sees the
+others.
 
-`-o json` prints these dataclasses, and their field docstrings are the text of docs/reference/json.md.  New fields may
-be added, but no field may be removed or get another meaning.
+`-o json` prints these dataclasses, and their field docstrings are the text of docs/reference/json.md.  New
+fields may be added, but no field may be removed or get another meaning.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Defines `Observations`: everything that is known about one VIP (an address of a LoadBalancer Service).
+"""Defines `Observations`: everything that is known about one VIP.
 
-`observer.py` collects the observations, and `checks/vip/` judges them.  Most come from the speakers, Crier's
-pods on the nodes.  One speaker responds to ARP and NDP for the VIP.  The other speakers regularly send an ARP
-request or neighbor solicitation for it (a self-check), and report which hosts replied.
+`observer.py` collects the observations, and `checks/vip/` judges them.  Most come from the speakers.  One
+speaker responds to ARP and NDP for the VIP.  The other speakers regularly send an ARP request or neighbor
+solicitation for it (a self-check), and report which hosts replied.
 
 The owner is the node that gets the VIP's packets in layer 2.  In a speaker's report, `answering` says that
 the speaker responds for the VIP, `answered_by` lists the hosts that replied to its self-check, and `anomaly`

@@ -1,9 +1,8 @@
-"""Collects what is known about each VIP (an address of a LoadBalancer Service) into its `Observations`.
+"""Collects what is known about each VIP into its `Observations`.
 
-`ClusterState` has the reports by speaker, Crier's pod on a node.  To judge 192.0.2.10, one
-needs what all speakers say about that address.  So this module sorts the reports by VIP, converts their times
-to this machine's clock, and drops those that prove nothing.  `checks/vip/` then judges each VIP, for `crier`
-and the status page.
+`ClusterState` has the reports by speaker.  To judge 192.0.2.10, one needs what all speakers say about that
+address.  So this module sorts the reports by VIP, converts their times to this machine's clock, and drops
+those that prove nothing.  `checks/vip/` then judges each VIP, for `crier` and the status page.
 
 In layer 2, a VIP's owner is the node that gets its packets.  The other speakers test it with ARP requests or
 neighbor solicitations (self-checks), and report an `anomaly` if they get a wrong reply or none.

@@ -1,13 +1,12 @@
 """Words why no node may announce a Service (an *obstacle*), and chooses the kind of remedy.
 
 Typical obstacles are a missing advertisement, no ready pod, or node selectors that exclude every node.  Each
-speaker, Crier's pod on a node, finds the reason while it selects a Service's candidate nodes
-(`crier.election`).  It words the reason with this module, and reports it in `/status` as a
-`HinderedServices`, once for all Services that have it.  The command `crier` later adds the shell command for
-the Service in question (`checks/vip/unannounced.py`).
+speaker finds the reason while it selects a Service's candidate nodes (`crier.election`).  It words the reason
+with this module, and reports it in `/status` as a `HinderedServices`, once for all Services that have it.
+The command `crier` later adds the shell command for the Service in question (`checks/vip/unannounced.py`).
 
 In the election's `decision`, the `objection` is the reason that applies to the whole Service, and `excluded`
-has the reason for each single node.  A VIP is an address of a Service.
+has the reason for each single node.
 """
 
 from __future__ import annotations

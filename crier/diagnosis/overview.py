@@ -1,10 +1,10 @@
 """Summarises a cluster for `crier status` and the status page: its problems, nodes, pools and VIPs.
 
 `overview` runs all checks on the state that was read, and keeps the findings that are causes, not effects. A
-VIP is an address of a LoadBalancer Service, and its owner the node that has it in layer 2.
+VIP's owner is the node that has it in layer 2.
 
-`-o json` prints these dataclasses, and their field docstrings are the text of docs/reference/json.md.  New fields may
-be added, but no field may be removed or get another meaning.
+`-o json` prints these dataclasses, and their field docstrings are the text of docs/reference/json.md.  New
+fields may be added, but no field may be removed or get another meaning.
 """
 
 from __future__ import annotations

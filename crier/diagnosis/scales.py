@@ -1,8 +1,7 @@
 """Defines all scales of the diagnosis, and how each follows from the others.
 
 Every check says what it has found as a `Finding`, with two independent values: its `Severity` (how bad) and
-its `Grade` (how sure the cause is).  The other scales sum up one VIP (a Service's address), one port or one
-Service:
+its `Grade` (how sure the cause is).  The other scales sum up one VIP, one port or one Service:
 
   the speakers' reports about a VIP    ->  its Health  ->  the Severity of the finding about it
   the Severity of a finding            ->  its State or StatusSeverity in the output

@@ -1,7 +1,6 @@
 """Plans the moves of `crier rebalance`, after which all nodes have about the same number of layer 2 VIPs.
 
-A VIP is an address of a Service.  Addresses that Services share move together, as one *group*.  The plan has
-two parts:
+Addresses that Services share move together, as one *group*.  The plan has two parts:
 
 1. The moves that are *due* anyway: to the node that has all the group's pods, or off a cordoned node.  The
    controller makes them, too, but waits until they reset no connection.
@@ -10,9 +9,9 @@ two parts:
 
 `crier status` suggests the command if the second part is large.
 
-The speakers, Crier's pods on the nodes, report for each VIP its *owner*, the node that has it now, and its
-*candidates*, the nodes that may have it.  `preferredNodeSelectors` divides the candidates into *tiers* of
-equally preferred nodes.  A VIP moves only within the best tier that has a usable node.
+The speakers report for each VIP its *owner*, the node that has it now, and its *candidates*, the nodes that
+may have it.  `preferredNodeSelectors` divides the candidates into *tiers* of equally preferred nodes.  A VIP
+moves only within the best tier that has a usable node.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """Names the steps that `crier why` and `crier verify` print: the stages from a client to a Service.
 
-A step is one line of the output: a `Finding` whose `check` is one of these names.  Speakers are Crier's pods
-on the nodes, and a VIP is an address of a Service.
+A step is one line of the output: a `Finding` whose `check` is one of these names.
 """
 
 from __future__ import annotations

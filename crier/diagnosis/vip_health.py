@@ -1,8 +1,7 @@
-"""Defines `VipHealth`, which says whether clients reach one VIP (an address of a LoadBalancer Service).
+"""Defines `VipHealth`, which says whether clients reach one VIP.
 
-The modules in `checks/vip/` return one for each VIP, from the reports of the speakers (Crier's pods on the
-nodes).  `crier status` and the status page print it in the table of VIPs, and list its `cause` among the
-problems.
+The modules in `checks/vip/` return one for each VIP, from the reports of the speakers.  `crier status` and
+the status page print it in the table of VIPs, and list its `cause` among the problems.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Builds the table row of each VIP (an address of a LoadBalancer Service), for `crier` and the status page.
+"""Builds the table row of each VIP, for `crier` and the status page.
 
-`observer.py` collects what the speakers (Crier's pods on the nodes) report about a VIP, and `judge_health`
-decides from that whether clients reach it.  This module puts both into a `VipLine`.  In layer 2, a VIP's
-owner is the one of its candidate nodes that gets the packets.
+`observer.py` collects what the speakers report about a VIP, and `judge_health` decides from that whether
+clients reach it.  This module puts both into a `VipLine`.  In layer 2, a VIP's owner is the one of its
+candidate nodes that gets the packets.
 
 `-o json` prints these dataclasses, and their field docstrings are the text of docs/reference/json.md.
 """

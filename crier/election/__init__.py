@@ -1,7 +1,7 @@
-"""Decides which node announces a Service's address (VIP) in layer 2.  Does no I/O.
+"""Decides which node announces a Service's VIP in layer 2.  Does no I/O.
 
-The controller, the speakers (Crier's pods on the nodes) and the command `crier` all use these rules, so they
-agree without talking to each other.  For the Service `web` with 192.0.2.10:
+The controller, the speakers and the command `crier` all use these rules, so they agree without talking to
+each other.  For the Service `web` with 192.0.2.10:
 
     reasons.py          Is it announced at all?  Yes: it is a LoadBalancer, and a pool has the address.
     candidates.py       Which nodes may announce it?  An L2Advertisement selects node-1, node-2 and node-3,

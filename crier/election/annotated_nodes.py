@@ -1,7 +1,6 @@
 """Finds the node on which the controller has placed each Service: its annotation `crier.dev/node`.
 
-The speakers, Crier's pods on the nodes, let that node announce the Service's address (VIP).  Two rules say
-which annotation counts.
+The speakers let that node announce the Service's VIP.  Two rules say which annotation counts.
 
 Services that share an address must be on the same node.  The controller writes the same annotation for all
 of them, but one after the other.  Until then, the annotation of the oldest of them counts for all.  So users

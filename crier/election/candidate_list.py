@@ -1,4 +1,4 @@
-"""A lazy list of the nodes that may announce a VIP (a Service's address), its *candidates*.
+"""A lazy list of the nodes that may announce a VIP, its *candidates*.
 
 With 1,000 nodes and 10,000 VIPs, stored lists would have ten million entries.  So the VIPs share the sets of
 nodes, and the order is computed only when a caller iterates.

@@ -9,8 +9,8 @@ that are down.  `owner.py` elects the owner among the candidates.
 - `node_order` sorts the remaining nodes: first by `preferredNodeSelectors`, then the node on which the
   controller has placed the Service, then by MetalLB's hash.  Without a placement, the order is MetalLB's.
 
-A VIP is a Service's address, and a speaker is Crier's pod on a node.  A *tier* is a group of equally
-preferred candidates.  A `Reason` has MetalLB's name for it, and a text for users.
+A *tier* is a group of equally preferred candidates.  A `Reason` has MetalLB's name for it, and a text for
+users.
 
 A *network ID* is a hash of the interface lists and subnets of a VIP.  A node that has lost eth1 tells its
 peers the IDs of the VIPs on eth1, and remains a candidate for those on eth0.

@@ -1,7 +1,7 @@
 """Holds the cluster's objects as one immutable value, from which all plans are made.
 
-A *plan* is what a speaker (Crier's pod on a node) should announce, in layer 2 or by BGP.  A planner that has
-seen the previous view computes only the Services that have changed since.
+A *plan* is what a speaker should announce, in layer 2 or by BGP.  A planner that has seen the previous view
+computes only the Services that have changed since.
 """
 
 from __future__ import annotations

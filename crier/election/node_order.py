@@ -1,7 +1,7 @@
-"""Sorts the nodes that may announce a VIP (a Service's address).  The first one that works announces it.
+"""Sorts the nodes that may announce a VIP.  The first one that works announces it.
 
-The controller and all speakers, Crier's pods on the nodes, use this order, and so agree on that node.  The
-order begins as MetalLB's, so that a cluster can run the speakers of both during a migration.
+The controller and all speakers use this order, and so agree on that node.  The order begins as MetalLB's, so
+that a cluster can run the speakers of both during a migration.
 """
 
 from __future__ import annotations

@@ -2,9 +2,9 @@
 
 `speaker/dataplane/ownership/decision.py` decides how the VIP moves to that node.
 
-The *owner* is the node that gets the packets for the VIP, a Service's address.  The *candidates* are the
-nodes that may own it, best first, and a *tier* is a group of equally preferred ones.  The VIP's *record* is
-the value in gossip that names its present owner.  `network_id` identifies the VIP's LAN.
+The *owner* is the node that gets the packets for the VIP.  The *candidates* are the nodes that may own it,
+best first, and a *tier* is a group of equally preferred ones.  The VIP's *record* is the value in gossip that
+names its present owner.  `network_id` identifies the VIP's LAN.
 
 A move resets connections, so an owner that works stays, unless a node of a better tier can serve.  With the
 candidates (node-1, node-2, node-3) and the tiers (2, 1):

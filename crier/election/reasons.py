@@ -1,7 +1,7 @@
 """Checks whether a Service may be announced at all, by layer 2 or BGP, and names the reason if not.
 
-The speakers (Crier's pods on the nodes) call `find_pool_or_obstacle` first for each Service.  They log the
-reasons, and the command `crier why` prints them.
+The speakers call `find_pool_or_obstacle` first for each Service.  They log the reasons, and the command
+`crier why` prints them.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Finds the nodes that have an interface in the subnet of a VIP.
 
-Only such a node may announce the VIP (a Service's address) by ARP or NDP, because clients look for it on that
-LAN.  `candidates.py` calls `combine_reports` with the subnets that the nodes have reported, and then
-`find_zones` for each Service.  The reports can differ, so these rules protect VIPs that work:
+Only such a node may announce the VIP by ARP or NDP, because clients look for it on that LAN.  `candidates.py`
+calls `combine_reports` with the subnets that the nodes have reported, and then `find_zones` for each Service.
+The reports can differ, so these rules protect VIPs that work:
 
 - Subnets on the same interface are on one LAN.  If node-1 gets a second address in 198.51.100.0/24 on eth0,
   the other nodes on that LAN may still announce 198.51.100.7.

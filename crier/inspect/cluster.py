@@ -1,8 +1,8 @@
 """Defines the state of a cluster at one moment, as the command `crier` and the status page see it.
 
 The state has objects from the Kubernetes API, and JSON documents from Crier's pods: the controller, which
-allocates the VIPs (addresses of Services), and the speakers, one on each node, which announce them.  The
-speakers watch each other by gossip, in which each is a member.  `reader.py` reads the state.
+allocates the VIPs, and the speakers, one on each node, which announce them.  The speakers watch each other by
+gossip, in which each is a member.  `reader.py` reads the state.
 """
 
 from __future__ import annotations

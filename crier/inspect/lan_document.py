@@ -1,8 +1,7 @@
 """Defines a speaker's response to `/why?service=NAMESPACE/NAME&to=NODE,NODE`, which `crier why` requests.
 
-For this request, the speaker (Crier's pod on a node) acts as a client: it sends TCP SYNs for the Service's
-address over the LAN to the named nodes.  It also reports from conntrack whether its own node has replied to
-real clients.
+For this request, the speaker acts as a client: it sends TCP SYNs for the Service's address over the LAN to
+the named nodes.  It also reports from conntrack whether its own node has replied to real clients.
 
 The named nodes are those that serve the Service.  `crier why` asks a few speakers, so that each of these
 nodes is tested from another node.  A serving node also tests the Service itself, on the ports of

@@ -5,7 +5,7 @@ when a part of the cluster is broken.
 
 To keep the documents of a large cluster small, a few speakers return the view `all`, which covers the whole
 cluster.  The rest return the short view `own`, with only their own part, and `DocumentCompleter` fills in
-what that leaves out.  A speaker is Crier's pod on a node, and a VIP an address of a Service.
+what that leaves out.
 """
 
 from __future__ import annotations

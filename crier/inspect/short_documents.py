@@ -1,8 +1,8 @@
 """Expands the short `/status` and `/why` documents that speakers return in a large cluster.  Does no I/O.
 
-Every speaker (Crier's pod on a node) knows all VIPs (addresses of Services), and for each its *candidates*:
-the nodes that may own it, best first.  If each of 1,000 speakers sent all that, `crier` would read gigabytes.
-So `ClusterReader` requests two short forms, and this module restores what they leave out:
+Every speaker knows all VIPs, and for each its *candidates*: the nodes that may own it, best first.  If each
+of 1,000 speakers sent all that, `crier` would read gigabytes.  So `ClusterReader` requests two short forms,
+and this module restores what they leave out:
 
 - The view `all`, from a few speakers, has every VIP.  But it lists each set of nodes only once, as a
   `CandidateGroup` with `tiers` of equally preferred nodes.  A VIP has a `rule` instead of a list, such as

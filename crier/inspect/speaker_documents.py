@@ -1,9 +1,9 @@
 """Defines the JSON documents that Crier's pods serve: `/status`, `/why`, `/routes` and `/host`.
 
-The controller allocates the VIPs, the addresses of Services.  The speakers, one on each node, announce them,
-and watch each other as members of a gossip cluster.  In layer 2, one of a VIP's candidate nodes is its owner,
-and that node's speaker responds to ARP and NDP.  The other speakers send ARP requests or neighbor
-solicitations for the VIP to see who replies (self-checks).
+The controller allocates the VIPs.  The speakers, one on each node, announce them, and watch each other as
+members of a gossip cluster.  In layer 2, one of a VIP's candidate nodes is its owner, and that node's speaker
+responds to ARP and NDP.  The other speakers send ARP requests or neighbor solicitations for the VIP to see
+who replies (self-checks).
 
 The command `crier` and the status page read the documents, and so do users' scripts: field names never
 change.  Unknown fields are ignored and missing fields have defaults, so that older and newer pods can be

@@ -1,9 +1,9 @@
 """Follows the Lease in which Crier's controller publishes the addresses of dynamic pools.
 
 A dynamic pool gets its addresses from the LAN: by DHCP, or in its IPv6 prefix.  The `DynamicState` in the
-Lease has the present DHCP leases and prefixes.  The controller and the speakers, Crier's pods on the nodes,
-run this watch only if such a pool exists.  A `Mirror` is the local copy of the watched objects; `watch` keeps
-it current, and calls back after changes.
+Lease has the present DHCP leases and prefixes.  The controller and the speakers run this watch only if such a
+pool exists.  A `Mirror` is the local copy of the watched objects; `watch` keeps it current, and calls back
+after changes.
 """
 
 from __future__ import annotations

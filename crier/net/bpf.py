@@ -1,8 +1,8 @@
 """Builds classic BPF filters for packet and netlink sockets, so that the kernel drops unneeded packets.
 
-The main use is to receive only the ARP and NDP frames about VIPs, the addresses of Services.  See
-SO_ATTACH_FILTER in socket(7).  An offset in a program counts bytes from the start of the Ethernet frame, or
-selects the kernel's data about the frame.
+The main use is to receive only the ARP and NDP frames about VIPs.  See SO_ATTACH_FILTER in socket(7).  An
+offset in a program counts bytes from the start of the Ethernet frame, or selects the kernel's data about the
+frame.
 """
 
 from __future__ import annotations

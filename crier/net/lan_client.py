@@ -1,4 +1,4 @@
-"""Connects to a VIP (an address of a Service) like another host on the LAN, although this machine is a node.
+"""Connects to a VIP like another host on the LAN, although this machine is a node.
 
 A node's kernel forwards connections to a VIP itself (kube-proxy), so they never reach the LAN.  `LanClient`
 sends raw frames instead: an ARP request or neighbor solicitation, and a TCP SYN to the MAC address that

@@ -1,7 +1,7 @@
 """Tunes Python's garbage collector, so that it does not stop a program for long, even in a large cluster.
 
-The speaker, Crier's pod on a node, needs this: during a collection it replies neither to ARP nor to the pings
-of other nodes, which could take it for dead.
+The speaker needs this: during a collection it replies neither to ARP nor to the pings of other nodes, which
+could take it for dead.
 """
 
 from __future__ import annotations

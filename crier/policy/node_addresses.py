@@ -3,8 +3,8 @@
 A Service gets such an address only if a pool names exactly that address (`node_entries.py`).
 
 The kubelet reports some of them in Node.status.addresses.  It does not report those of a second interface, or
-an address that kube-vip or keepalived manages.  So each speaker (Crier's pod on a node) publishes the
-addresses of its interfaces that lie in a pool, in an annotation of its Lease.  Such an entry is a claim.
+an address that kube-vip or keepalived manages.  So each speaker publishes the addresses of its interfaces
+that lie in a pool, in an annotation of its Lease.  Such an entry is a claim.
 
 The controller gives no new Service a claimed address (`find_node_addresses`).  But a Service may have it
 already, and one claim alone does not stop its announcement: an attacker with one speaker's service account

@@ -2,8 +2,8 @@
 
 A *node entry* is an entry of an IPAddressPool that is exactly one address, which a kubelet reports for its
 node.  Crier's controller gives that address to Services, but the address stays the node's: its kernel replies
-to ARP and NDP, and its kube-proxy forwards the Services' ports.  No speaker (Crier's pod on a node) announces
-the address, so there is no failover.
+to ARP and NDP, and its kube-proxy forwards the Services' ports.  No speaker announces the address, so there
+is no failover.
 
 kube-proxy takes a Service's ports away from the node's own programs.  So a Service may have no *protected*
 port: one on which a program of the node listens, or through which the node is managed.  Each speaker reports

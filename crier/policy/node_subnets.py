@@ -1,7 +1,7 @@
 """Finds the subnets to which each node is connected, from the annotations of the speakers' Leases.
 
 A Service address in such a subnet is announced in layer 2 only by the nodes in that subnet.  The controller,
-the speakers (Crier's pods on the nodes) and the command `crier` all call this, and so agree on these nodes.
+the speakers and the command `crier` all call this, and so agree on these nodes.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Finds the addresses that are certainly those of other hosts: gateways, BGP peers and API servers.
 
 No Service may get one, because Crier's ARP replies would take the address from that host.  The BGPPeers name
-the peers.  Each speaker (Crier's pod on a node) publishes its gateways and API servers in an annotation of
-its Lease, for example `192.0.2.1=gateway,192.0.2.5=api:6443`.
+the peers.  Each speaker publishes its gateways and API servers in an annotation of its Lease, for example
+`192.0.2.1=gateway,192.0.2.5=api:6443`.
 
 `NodeFacts` is a speaker's decoded Lease.  Its `other_hosts` is that annotation, and `confirmed` has the
 addresses that the speaker has found in use on the LAN.

@@ -1,7 +1,7 @@
 """Decides whether Kubernetes would run a pod of a DaemonSet on a node.
 
 The rules are those of the DaemonSet controller: the node selector, the required node affinity and the taints.
-Crier uses this to find the nodes on which its speaker, the pod of its DaemonSet, should run.
+Crier uses this to find the nodes on which its speaker should run.
 """
 
 from __future__ import annotations

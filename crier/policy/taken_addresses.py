@@ -1,8 +1,8 @@
 """Decides for how long an address counts as *taken* after another host has replied to its ARP probe.
 
-The speakers (Crier's pods on the nodes) probe each new Service address, and publish such replies in their
-Leases.  Any host can forge a reply.  So the controller does not exclude a taken address, but allocates it
-last, and forgets the reply after `TAKEN_TIME`.
+The speakers probe each new Service address, and publish such replies in their Leases.  Any host can forge a
+reply.  So the controller does not exclude a taken address, but allocates it last, and forgets the reply after
+`TAKEN_TIME`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Reads the cluster's state for the subcommands of `crier`, and ends them if something essential is missing.
 
-The state comes from the Kubernetes API and from the speakers, Crier's pods on the nodes.
+The state comes from the Kubernetes API and from the speakers.
 """
 
 from __future__ import annotations

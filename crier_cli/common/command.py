@@ -4,7 +4,7 @@ A subcommand builds its parser with `subcommand_parser`, and passes an async fun
 That function gets a `Command`, with clients for the Kubernetes API and for Crier's pods.
 
 `options.json` is True whenever a document is printed instead of text, also in YAML; `options.yaml` then
-selects YAML.  Crier's pods are the controller and the speakers, one on each node.
+selects YAML.
 """
 
 from __future__ import annotations

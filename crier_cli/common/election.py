@@ -1,8 +1,8 @@
-"""Computes which node gets each Service's addresses (VIPs) in layer 2, with the same code as the speakers.
+"""Computes which node gets each Service's VIPs in layer 2, with the same code as the speakers.
 
-The speakers, Crier's pods on the nodes, each run this election: it lists a Service's candidate nodes in
-order, and picks the first that works as the owner.  `crier why` repeats it to explain the result.  `crier
-simulate` and `drain` run it for a changed cluster, to predict what would move.
+The speakers each run this election: it lists a Service's candidate nodes in order, and picks the first that
+works as the owner.  `crier why` repeats it to explain the result.  `crier simulate` and `drain` run it for a
+changed cluster, to predict what would move.
 
 The result for one Service is a `ServiceDecision`.  For example, it has the candidates node-2, node-1 and
 node-3, and the `tiers` (2, 1): the L2Advertisement prefers the first two.  Crier's controller chooses among

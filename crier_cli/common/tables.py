@@ -1,9 +1,8 @@
-"""Builds the tables of nodes, pools, VIPs (addresses of Services) and controllers that `crier` prints.
+"""Builds the tables of nodes, pools, VIPs and controllers that `crier` prints.
 
 The rows come from `crier.diagnosis`.  `Output.print_table` fits a table to the terminal.
 
-The controller is Crier's program that allocates the VIPs, and the speakers, one pod on each node, announce
-them.  In layer 2, a VIP's owner is the node that has it.
+In layer 2, a VIP's owner is the node that has it.
 """
 
 from __future__ import annotations

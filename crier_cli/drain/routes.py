@@ -2,7 +2,7 @@
 
 A drain has two stages.  First the node re-announces the routes with the community GRACEFUL_SHUTDOWN (RFC
 8326), so that routers prefer other nodes.  At the end it withdraws them.  The checks read the `/routes`
-document of each speaker, Crier's pod on a node.  A group is a set of addresses that move together.
+document of each speaker.  A group is a set of addresses that move together.
 
 A `CheckResult` has the `names` of the nodes or peers that it has found, and a `fault`, which is "" after a
 success.  If FRR runs a node's sessions, its routes are not `visible`, and the fault is `ROUTES_UNKNOWN`,

@@ -1,8 +1,8 @@
-"""The steps with which `crier drain`, `undrain` and `rebalance` move VIPs (Service addresses) between nodes.
+"""The steps with which `crier drain`, `undrain` and `rebalance` move VIPs between nodes.
 
-The command moves nothing itself.  It changes an annotation of the Node or the Service, the speakers (Crier's
-pods on the nodes) react, and the command polls them until exactly one node responds to ARP or NDP for the
-VIP.  That node is the owner.  Only then does the next move begin.
+The command moves nothing itself.  It changes an annotation of the Node or the Service, the speakers react,
+and the command polls them until exactly one node responds to ARP or NDP for the VIP.  That node is the owner.
+Only then does the next move begin.
 
 The Node's annotation `crier.dev/drain` lists the VIPs that it has handed over.  So `crier` can be interrupted
 at any time: the cluster stays in a valid state, and the next run continues.

@@ -2,9 +2,9 @@
 
     python -m crier.cli._verify.client [--lan] INTERVAL ADDRESS...    (an alias of this module)
 
-It connects to each test Service's address (VIP) again and again: through the node's kernel and, with --lan,
-with raw frames as another host on the LAN would.  Each second it writes a `Report` to its log, where `crier
-verify` reads it.
+It connects to each test Service's VIP again and again: through the node's kernel and, with --lan, with raw
+frames as another host on the LAN would.  Each second it writes a `Report` to its log, where `crier verify`
+reads it.
 """
 
 from __future__ import annotations

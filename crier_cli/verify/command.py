@@ -1,8 +1,8 @@
 """`crier verify`: creates Services in a namespace of its own, and checks from every node that they work.
 
 Each pool and address family gets one test Service.  One pod is their backend, and a client pod on each node
-connects to their addresses (VIPs).  The command repeats its checks until all pass or time runs out, and then
-deletes the namespace.  The pods use the image of the speakers, Crier's pods on the nodes.
+connects to their VIPs.  The command repeats its checks until all pass or time runs out, and then deletes the
+namespace.  The pods use the image of the speakers.
 
 A target is one pool and address family to test, and the `Stage` is the temporary namespace with its objects.
 `step_finding` makes one line of the result.  `explain` is the function behind `crier why`.

@@ -1,8 +1,8 @@
 """`crier verify --failover`: restarts a speaker, and measures what the clients of a test Service notice.
 
-The speaker is Crier's pod on the node that has the Service's address (VIP) in layer 2.  During its restart,
-the test's client pods measure the longest time without a connection, and this machine keeps connections open
-to see whether any is reset.
+It restarts the speaker on the node that has the Service's VIP in layer 2.  During that restart, the test's
+client pods measure the longest time without a connection, and this machine keeps connections open to see
+whether any is reset.
 
 The owner is the node that has the VIP.  The `Stage` is the test's namespace with its pods, and `step_finding`
 makes one line of the result.  The grade `possible` says that the cause of a fault is unknown.

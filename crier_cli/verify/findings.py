@@ -2,8 +2,8 @@
 
 Each `check_...` function returns one line of the output.  The inputs are the reports of the test's client
 pods, one on each node, and the explanation that `crier why` would give for a test Service.  A client connects
-to the Service's address (VIP) through its node's kernel, and with raw frames over the LAN.  Speakers are
-Crier's pods on the nodes, and the owner is the node that has a VIP in layer 2.
+to the Service's VIP through its node's kernel, and with raw frames over the LAN.  The owner is the node that
+has a VIP in layer 2.
 
 `step_finding` makes such a line.  A finding's `grade` says how sure its cause is: `seen` (it was observed),
 `follows` (the configuration proves it) or `possible` (only a symptom was observed).  With balancing

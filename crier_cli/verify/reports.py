@@ -1,8 +1,7 @@
 """Defines the reports that the test pods of `crier verify` write to their logs, one JSON object on each line.
 
-A test pod on each node connects to the address (VIP) of each test Service, through the node's kernel and over
-the LAN.  An attempt over the LAN is an ARP request or neighbor solicitation, and then a SYN to the host that
-replied.
+A test pod on each node connects to the VIP of each test Service, through the node's kernel and over the LAN.
+An attempt over the LAN is an ARP request or neighbor solicitation, and then a SYN to the host that replied.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Creates and deletes the namespace of `crier verify` with its Services and pods, and reads the pods' logs.
 
 The test has a Service for each pool and address family (a target), one backend pod, and a client pod on each
-node, which connects to the Services' addresses (VIPs).  `objects.py` builds these objects.  The namespace is
+node, which connects to the Services' VIPs.  `objects.py` builds these objects.  The namespace is
 `privileged`, so that Pod Security admission allows clients with hostNetwork.
 """
 

@@ -5,7 +5,7 @@ This folder runs the tests, and puts the steps in order.  The explanation of eac
 `crier/diagnosis/checks/`.
 
   command.py          puts the parts together; `explanation.py` prints the result
-  speaker_probes.py   lets the speakers (Crier's pods on the nodes) connect to the Service
+  speaker_probes.py   lets the speakers connect to the Service
   local_probes.py     connects from this machine; `client_location.py` says what that proves
   service_path.py     lists the steps that the cluster's state shows, with `owner.py`, `node_roles.py`,
                       `dynamic_pools.py` and `egress.py`

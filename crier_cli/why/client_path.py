@@ -1,4 +1,4 @@
-"""Fills the table of ports of `crier why` with the results of all tests of one address (VIP).  Does no I/O.
+"""Fills the table of ports of `crier why` with the results of all tests of one VIP.  Does no I/O.
 
 Each row is one port, and has an outcome for each of four places:
 
@@ -7,10 +7,10 @@ Each row is one port, and has an outcome for each of four places:
 - other nodes have sent TCP SYNs over the LAN to the serving nodes;
 - this machine, on which `crier` runs, has resolved the VIP by ARP or NDP, and connected to it.
 
-Speakers, Crier's pods on the nodes, have run the first three tests.  Say node-1 serves the VIP, and accepts
-all SYNs of node-2 for port 80, but this machine is behind a router, and gets no connection.  The row then has
-`ok` for other nodes, and `inconclusive` for this machine.  On the nodes' LAN, that would be `fail`, or
-`partial` if some connections worked.  The results also become *steps*, the lines of the output.
+Speakers have run the first three tests.  Say node-1 serves the VIP, and accepts all SYNs of node-2 for port
+80, but this machine is behind a router, and gets no connection.  The row then has `ok` for other nodes, and
+`inconclusive` for this machine.  On the nodes' LAN, that would be `fail`, or `partial` if some connections
+worked.  The results also become *steps*, the lines of the output.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """`crier why SERVICE`: tests a Service, and says why it works or not, and what to do.
 
-The command reads the cluster, lets the speakers (Crier's pods on the nodes) test the Service's addresses
-(VIPs), and then tests them from this machine.  `explain` turns the results into a verdict, and a list of
-steps on the path from a client to the pods, such as "node-1 answers on eth0" and "node-1 serves port 80".
+The command reads the cluster, lets the speakers test the Service's VIPs, and then tests them from this
+machine.  `explain` turns the results into a verdict, and a list of steps on the path from a client to the
+pods, such as "node-1 answers on eth0" and "node-1 serves port 80".
 """
 
 from __future__ import annotations

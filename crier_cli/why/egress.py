@@ -1,8 +1,8 @@
 """Adds egress to the output of `crier why`: which pods connect out from the Service's address.  Does no I/O.
 
-With the annotation `crier.dev/egress`, the speaker (Crier's pod on each node) SNATs the Service's pods to the
-Service's address.  The nodes divide its source ports among them.  Each speaker reports its pods, its ports,
-and from which servers conntrack has seen replies.  A sender is a node with such pods.
+With the annotation `crier.dev/egress`, the speaker SNATs the Service's pods to the Service's address.  The
+nodes divide its source ports among them.  Each speaker reports its pods, its ports, and from which servers
+conntrack has seen replies.  A sender is a node with such pods.
 
 A step is one line of the output of `crier why`.  Those with the name `egress` describe what works, or explain
 a node's problem.  The grade `seen` marks an observed fact.

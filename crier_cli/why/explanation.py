@@ -1,7 +1,7 @@
 """Defines the result of `crier why`, and prints it: a verdict, and the steps from a client to the pods.
 
-A VIP is an address of the Service, and its owner the node that has it in layer 2.  Speakers are Crier's pods
-on the nodes.  With egress, the Service's pods connect out from its VIP (SNAT).
+A VIP's owner is the node that has it in layer 2.  With egress, the Service's pods connect out from its VIP
+(SNAT).
 """
 
 from __future__ import annotations

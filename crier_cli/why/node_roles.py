@@ -1,9 +1,8 @@
 """Builds the table of nodes that `crier why -o wide` prints: what each node does for one Service.  No I/O.
 
-In layer 2, the speakers (Crier's pods on the nodes) elect one of the Service's candidate nodes as its owner,
-which responds to ARP and NDP.  `crier` repeats that election, and its result for the Service is the
-`decision`: the `candidates`, best first, and why each other node is `excluded`.  With BGP, each node sends
-routes to its peers.
+In layer 2, the speakers elect one of the Service's candidate nodes as its owner, which responds to ARP and
+NDP.  `crier` repeats that election, and its result for the Service is the `decision`: the `candidates`, best
+first, and why each other node is `excluded`.  With BGP, each node sends routes to its peers.
 """
 
 from __future__ import annotations

@@ -3,8 +3,8 @@
 A typical line is "node-1: the controller placed the addresses there; the node is cordoned, and the addresses
 move to node-2 as soon as that resets nothing", that is, no TCP connection.  Its first half says how the owner
 was chosen.  Normally Crier's controller or a user writes a node into the Service's annotation
-`crier.dev/node`.  The speakers (Crier's pods on the nodes) obey that if the node is one of the Service's best
-candidates, and works.  In MetalLB's mode, a hash chooses instead.  The second half is about a planned move.
+`crier.dev/node`.  The speakers obey that if the node is one of the Service's best candidates, and works.  In
+MetalLB's mode, a hash chooses instead.  The second half is about a planned move.
 
 `election` repeats the speakers' election, and `decision` is its result for this Service.  `decision.tiers`,
 the sizes of the groups of equally preferred candidates, is empty if the hash chooses.

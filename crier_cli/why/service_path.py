@@ -1,13 +1,13 @@
 """Lists the steps of `crier why` that the cluster's state shows, from the Service to its ports.  No I/O.
 
-A step is one line of the output.  For a healthy Service, they read: it is a LoadBalancer; it has the address
-(VIP) 192.0.2.10 from pool lan; two pods are ready; three nodes are candidates to announce it; node-1 is the
-owner, which gets the packets; node-1 replies to ARP; node-1 serves port 80.  This module words only what is
-no fault.  A failed step is a finding from `crier/diagnosis/checks/`, printed under the step's name.  The
+A step is one line of the output.  For a healthy Service, they read: it is a LoadBalancer; it has the VIP
+192.0.2.10 from pool lan; two pods are ready; three nodes are candidates to announce it; node-1 is the owner,
+which gets the packets; node-1 replies to ARP; node-1 serves port 80.  This module words only what is no
+fault.  A failed step is a finding from `crier/diagnosis/checks/`, printed under the step's name.  The
 findings of the cluster-wide checks follow, as far as they concern this Service or its nodes.
 
-The speakers, Crier's pods on the nodes, elect the owner.  `elect` repeats that election, to show why a node
-is no candidate.  The speakers have also tried the Service's ports, and `speaker.why` has the results.
+The speakers elect the owner.  `elect` repeats that election, to show why a node is no candidate.  The
+speakers have also tried the Service's ports, and `speaker.why` has the results.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Lets the speakers (Crier's pods on the nodes) test a Service for `crier why`.
+"""Lets the speakers test a Service for `crier why`.
 
-Say node-1 is the owner of the Service's address (VIP), and so gets its packets.  In `check_service`, the
-other nodes that may own the VIP (its candidates) send new ARP or NDP requests for it, and node-1 connects to
-the VIP's ports and to the pods.  In `connect_as_client`, other nodes send TCP SYNs to node-1 over the LAN.
+Say node-1 is the owner of the Service's VIP, and so gets its packets.  In `check_service`, the other nodes
+that may own the VIP (its candidates) send new ARP or NDP requests for it, and node-1 connects to the VIP's
+ports and to the pods.  In `connect_as_client`, other nodes send TCP SYNs to node-1 over the LAN.
 
 A speaker runs the tests when its page `/why` is requested with `service=`, and for the SYNs also with `to=`.
 A VIP's `health` is `unknown` if no other node has recently got an ARP or NDP reply for it.  Only speakers

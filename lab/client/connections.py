@@ -1,4 +1,4 @@
-"""Keeps TCP connections open to each VIP (address of a LoadBalancer Service), and counts those that break.
+"""Keeps TCP connections open to each VIP, and counts those that break.
 
     python -m lab.client.connections --target 172.30.0.200=80
 

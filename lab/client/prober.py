@@ -1,4 +1,4 @@
-"""Controls the lab's test client, which measures outages of VIPs (addresses of LoadBalancer Services).
+"""Controls the lab's test client, which measures outages of VIPs.
 
 Tests, benchmarks and the demo create a `Prober`.  It starts two programs in the client's network namespace,
 and reads their results: `queries.py` sends UDP probes, HTTP requests and ARP requests (NDP for IPv6), and

@@ -1,4 +1,4 @@
-"""Probes each VIP (address of a LoadBalancer Service) from the lab's test client, and records the outages.
+"""Probes each VIP from the lab's test client, and records the outages.
 
     python -m lab.client.queries --target '{"address": "172.30.0.200", "udp": 8000, "tcp": 80}' \\
         --mac MAC=node-1

@@ -1,8 +1,7 @@
 """The command line of `crier demo`, which fails nodes of a cluster in network namespaces on this machine.
 
 It checks the flags and the privileges, and then starts the demo (`run.py`).  Without `--scenario`, the demo
-plays a fixed sequence of faults, the story.  Speakers are Crier's pods on the nodes, and a VIP is the address
-of a LoadBalancer Service.
+plays a fixed sequence of faults, the story.
 """
 
 from __future__ import annotations

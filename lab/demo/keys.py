@@ -1,6 +1,6 @@
 """The keyboard control of `crier demo --interactive`: the user selects a node, and injects faults with keys.
 
-A speaker is Crier's pod on a node.  A `Side` is the demo's cluster with its test client.
+A `Side` is the demo's cluster with its test client.
 """
 
 from __future__ import annotations

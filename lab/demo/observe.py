@@ -1,8 +1,8 @@
 """Takes snapshots of a lab cluster, and decides whether it is steady: fully recovered from the last fault.
 
 The demo, the tests and the benchmarks wait for that before and after each fault.  A snapshot has the
-`/status` of each speaker (Crier's pod on a node), and what the test client sees of each VIP (address of a
-LoadBalancer Service).  A VIP's owner is the node whose MAC address is in the ARP or NDP replies.
+`/status` of each speaker, and what the test client sees of each VIP.  A VIP's owner is the node whose MAC
+address is in the ARP or NDP replies.
 """
 
 from __future__ import annotations

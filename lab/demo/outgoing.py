@@ -1,7 +1,7 @@
 """The traffic of the demo's `egress` scenario: pods on all nodes connect to a server outside the cluster.
 
 The server tells each connection which source address it sees.  That must be the address of the pods'
-LoadBalancer Service (SNAT), also after a fault.  The speaker, Crier's pod on each node, sets that up.
+LoadBalancer Service (SNAT), also after a fault.  The speaker sets that up.
 """
 
 from __future__ import annotations

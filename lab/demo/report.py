@@ -1,7 +1,7 @@
 """Holds the results of `crier demo`, and writes them as `report.json` (see docs/start/demo.md).
 
 A scenario has up to two events: a fault, and its repair.  For each event, the test client measures each VIP
-(address of a LoadBalancer Service) with UDP probes, HTTP requests, ARP requests and long-lived connections.
+with UDP probes, HTTP requests, ARP requests and long-lived connections.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
 """Runs the scenarios of `crier demo`: injects a fault on a node, and measures the effect on a client.
 
-The fault hits the node with the most VIPs (addresses of LoadBalancer Services), or its speaker (Crier's pod
-on the node).  Before each fault or repair, the scenario waits until the lab is steady, which means fully
-recovered (see `observe.py`).  Afterwards, the lab has `STEADY_TIMEOUT` to become steady again.  The result is
-what the client has lost in between.
+The fault hits the node with the most VIPs, or its speaker.  Before each fault or repair, the scenario waits
+until the lab is steady, which means fully recovered (see `observe.py`).  Afterwards, the lab has
+`STEADY_TIMEOUT` to become steady again.  The result is what the client has lost in between.
 """
 
 from __future__ import annotations

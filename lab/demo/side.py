@@ -1,7 +1,6 @@
 """Runs one side of `crier demo`: a lab cluster on a LAN of its own, its test client and its report.
 
-Normally there is one side.  With `--compare` there are two: Crier and MetalLB.  A VIP is the address of a
-LoadBalancer Service.
+Normally there is one side.  With `--compare` there are two: Crier and MetalLB.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Draws `timeline.svg` for the report of `crier demo`: which node served each VIP over time.
 
-A VIP is the address of a LoadBalancer Service.  Below the overview, each event (a fault or its repair) is
-shown enlarged.  The picture is readable on light and dark pages.  Sizes are in pixels.
+Below the overview, each event (a fault or its repair) is shown enlarged.  The picture is readable on light
+and dark pages.  Sizes are in pixels.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Captures the frames of a failover for `crier demo`, and picks the few that explain it.
 
-These are the failed node's last reply, the pings and the gossip with which the speakers (Crier's pods on the
-nodes) detect the failure, the gratuitous ARP of the node that takes over, and its first reply.
+These are the failed node's last reply, the pings and the gossip with which the speakers detect the failure,
+the gratuitous ARP of the node that takes over, and its first reply.
 
 The kernel buffers the frames until the cluster has recovered, so the capture takes no CPU from the failover.
 scapy decodes them.  It is imported late, because that takes a second.

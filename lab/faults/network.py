@@ -2,7 +2,7 @@
 
 `tests/e2e/long/faults.py` injects each `Fault` into a lab cluster, matches the output of `crier` against the
 regular expressions `cause` and `remedy`, and repairs the fault.  A step gets the running lab as `stage`. A
-VIP is the address of a LoadBalancer Service, and its owner is the node that gets its packets.
+VIP's owner is the node that gets its packets.
 """
 
 from __future__ import annotations

@@ -4,8 +4,7 @@
 regular expressions `cause` and `remedy`, and repairs the fault.  The functions here are steps for that, and
 get the running lab as `stage`.
 
-A speaker is Crier's pod on each node; the speakers gossip with each other.  The controller assigns the VIPs,
-the addresses of LoadBalancer Services.  The process `datapath-NODE` imitates a node's kube-proxy.
+The controller assigns the VIPs.  The process `datapath-NODE` imitates a node's kube-proxy.
 """
 
 from __future__ import annotations

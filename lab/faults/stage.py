@@ -1,7 +1,7 @@
 """Gives the steps of a fault (see `fault.py`) access to the running lab cluster.
 
-Through a `Stage`, a step changes API objects, runs commands on hosts, restarts a speaker (Crier's pod on a
-node), or tests a Service as a client.  API objects are named `kind/name`, with a kind from `KINDS`.
+Through a `Stage`, a step changes API objects, runs commands on hosts, restarts a speaker, or tests a Service
+as a client.  API objects are named `kind/name`, with a kind from `KINDS`.
 """
 
 from __future__ import annotations

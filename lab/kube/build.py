@@ -29,7 +29,7 @@ from lab.host.gobuild import run_go
 VERSION: Final = "1.34.4"
 """Version of Kubernetes to build."""
 NEWEST_VERSION: Final = "1.37.2"
-"""The newest version of Kubernetes that is tested.  The README and docs/reference/support-matrix.md name it, too."""
+"""The newest version of Kubernetes that is tested.  docs/reference/support-matrix.md names it, too."""
 GO_VERSIONS: Final = {VERSION: "1.24.0", NEWEST_VERSION: "1.26.0"}
 """The oldest version of Go that can build each (the line `go` in its go.mod)."""
 BUILT: Final = ("kube-apiserver", "kube-proxy", "kubectl")

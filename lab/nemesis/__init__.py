@@ -1,7 +1,7 @@
 """A chaos test of connection persistence: injects random faults into a lab cluster, and checks the traffic.
 
-Connection persistence is Crier's BPF program that keeps TCP and UDP flows working when their VIP (the address
-of a LoadBalancer Service) moves to another node.  The test is named after Jepsen's nemesis.
+Connection persistence is Crier's BPF program that keeps TCP and UDP flows working when their VIP moves to
+another node.  The test is named after Jepsen's nemesis.
 
   network.py   generates a network from a seed      events.py    generates the faults from the same seed
   cluster.py   runs a cluster with that network     actions.py   injects the faults

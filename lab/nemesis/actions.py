@@ -1,7 +1,7 @@
 """Injects the faults of the chaos test (the nemesis) into a running lab cluster.
 
 `events.py` has planned each fault as an event.  This module carries the events out, and adds their real start
-and end times to the history that the checker reads.  A speaker is Crier's pod on a node.
+and end times to the history that the checker reads.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Checks the recorded history of a chaos test against the guarantees of connection persistence.  No I/O.
 
-A VIP is the address of a LoadBalancer Service.  The owner of a packet is the node to which the client or its
-router has sent it.  The owner passes the packet on to the node that serves the flow: the one with its
-conntrack entry.  A node is silent while it does not reply to the client's heartbeats.  The guarantees:
+The owner of a packet is the node to which the client or its router has sent it.  The owner passes the packet
+on to the node that serves the flow: the one with its conntrack entry.  A node is silent while it does not
+reply to the client's heartbeats.  The guarantees:
 
 1. A connection breaks only if a node that it needs was dead, or silent for longer than the speakers'
    --connection-wait.

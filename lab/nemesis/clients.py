@@ -2,8 +2,8 @@
 
     python -m lab.nemesis.clients --namespace NAME --seed 1 --mtu 1500 --vip ADDRESS --node node-1=ADDRESS
 
-The program keeps TCP and UDP flows open to each VIP (address of a LoadBalancer Service), and opens new ones.
-It also sends heartbeats to each node's own address, which show when a node was unreachable.
+The program keeps TCP and UDP flows open to each VIP, and opens new ones.  It also sends heartbeats to each
+node's own address, which show when a node was unreachable.
 
 It runs in the client's network namespace until its standard input ends.  Each line of its output is a JSON
 list: the name of a class in `history.py`, and its fields.  Each flow sends at a fixed rate, or slower.

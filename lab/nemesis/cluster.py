@@ -1,7 +1,7 @@
 """The lab cluster on which the chaos test (the nemesis) runs, with the settings that `network.py` has chosen.
 
-It adds two things to the ordinary lab cluster: a node can run the last release of the speaker (Crier's pod on
-a node), and the test can read whether each VIP (address of a LoadBalancer Service) is served.
+It adds two things to the ordinary lab cluster: a node can run the last release of the speaker, and the test
+can read whether each VIP is served.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Groups the records of a chaos test (the nemesis) by TCP or UDP flow, for `checker.py`.
 
-A request is a client's packet to a VIP (address of a LoadBalancer Service).  The node that gets it may pass
-it on to the node that has the flow's conntrack entry, the serving node.  Each such frame between nodes is a
-hop.  Crier's BPF program puts a signal for the next node into a hop's TTL (docs/internals/persistence.md).
+A request is a client's packet to a VIP.  The node that gets it may pass it on to the node that has the flow's
+conntrack entry, the serving node.  Each such frame between nodes is a hop.  Crier's BPF program puts a signal
+for the next node into a hop's TTL (docs/internals/persistence.md).
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Describes the harm to traffic that `checker.py` finds in the records of a chaos test (the nemesis).
 
-A VIP is the address of a LoadBalancer Service.  Its owner is the node that gets the client's packets, and a
-flow's serving node is the one with its conntrack entry.
+A VIP's owner is the node that gets the client's packets, and a flow's serving node is the one with its
+conntrack entry.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Computes from the records of a chaos test (the nemesis) when each node was healthy, for `checker.py`.
 
 A node is silent while it does not reply to the client's heartbeats.  It is unhealthy while it is silent or
-has an injected fault.  A speaker is Crier's pod on a node; it loads the BPF program that keeps connections
-working, and tests its network path to each other node.
+has an injected fault.  The speaker loads the BPF program that keeps connections working, and tests its
+network path to each other node.
 """
 
 from __future__ import annotations

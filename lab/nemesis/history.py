@@ -1,8 +1,7 @@
 """The records of one run of the chaos test (the nemesis).  `hunt.py` collects them, `checker.py` reads them.
 
 All times are measured, in seconds of CLOCK_MONOTONIC.  Each flow has a port of its own at the client, so
-`port` identifies the flow.  A VIP is the address of a LoadBalancer Service, and a speaker is Crier's pod on a
-node.
+`port` identifies the flow.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Runs the chaos test (the nemesis) for one seed, and returns its records for `checker.py`.
 
 It starts a lab cluster and the traffic, and injects the planned faults round by round.  After each round, it
-waits until each VIP (address of a LoadBalancer Service) is served again.
+waits until each VIP is served again.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@
 
 A request is a client's packet.  The node that gets it first is the owner.  If the owner does not know the
 flow, its BPF program searches: it passes the packet from node to node until it reaches the serving node,
-which has the flow's conntrack entry.  A speaker is Crier's pod on a node, which loads that program.
+which has the flow's conntrack entry.  The speaker loads that program.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """Chooses the cluster on which the chaos test (the nemesis) runs: its size, network and settings.
 
-The choice is random, and derived from a seed.  A speaker is Crier's pod on a node, and a VIP is the address
-of a LoadBalancer Service.
+The choice is random, and derived from a seed.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Captures the frames of the test flows for the chaos test (the nemesis), like tcpdump on the lab's switch.
 
 Frames are captured where they enter the switch, so before an injected fault drops them.  A test flow is TCP
-or UDP between a VIP (address of a LoadBalancer Service) and one of the client's `PORTS`.
+or UDP between a VIP and one of the client's `PORTS`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Generates random network topologies, on which `lab/faults/search.py` tests the verdicts of `crier why`.
 
 A topology has the LANs, routes and firewalls around a cluster of one or two nodes, and the shape of the
-Service under test.  A VIP is the address of a LoadBalancer Service.  With egress, pods send from the VIP.
+Service under test.  With egress, pods send from the VIP.
 """
 
 from __future__ import annotations

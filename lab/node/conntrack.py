@@ -1,6 +1,6 @@
 """Deletes the conntrack entries of UDP flows to backends that a Service no longer has, as kube-proxy does.
 
-The lab's imitation of kube-proxy (`datapath.py`) uses it.  A VIP is the address of a LoadBalancer Service.
+The lab's imitation of kube-proxy (`datapath.py`) uses it.
 """
 
 from __future__ import annotations

@@ -2,12 +2,12 @@
 
     python -m lab.node.datapath --node node-1 --server http://172.30.0.2:6443   (in the node's namespace)
 
-Destination NAT sends a packet for a port of a VIP (the address of a LoadBalancer Service) to a ready
-endpoint.  With externalTrafficPolicy `Cluster`, it can be any endpoint.  An endpoint on another node sees
-this node as the source, so that its reply comes back through this node.  With `Local`, only endpoints on this
-node are used, and the source stays.  `trafficDistribution: PreferSameNode` prefers endpoints on this node.
-A terminating endpoint that still serves is the last resort.
-Packets for a VIP without an endpoint are dropped.  Each change is one nftables transaction.
+Destination NAT sends a packet for a port of a VIP to a ready endpoint.  With externalTrafficPolicy `Cluster`,
+it can be any endpoint.  An endpoint on another node sees this node as the source, so that its reply comes
+back through this node.  With `Local`, only endpoints on this node are used, and the source stays.
+`trafficDistribution: PreferSameNode` prefers endpoints on this node.  A terminating endpoint that still
+serves is the last resort.  Packets for a VIP without an endpoint are dropped.  Each change is one nftables
+transaction.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """Simulates the files that a node loses at a reboot: /run/crier, and the BPF file system (bpffs).
 
-Crier's pod on the node, the speaker, keeps state there across its own restarts.  All nodes of the lab share
-this machine's file system, so each gets a directory that stands for its `/`.  A node's bpffs is mounted in a
-mount namespace of its own, which a sleeping process of the node holds.  So the bpffs outlives the speaker,
-ends with the node or the lab, and never appears among this machine's mounts.
+The speaker keeps state there across its own restarts.  All nodes of the lab share this machine's file system,
+so each gets a directory that stands for its `/`.  A node's bpffs is mounted in a mount namespace of its own,
+which a sleeping process of the node holds.  So the bpffs outlives the speaker, ends with the node or the lab,
+and never appears among this machine's mounts.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
 """Simulates kubelets and Kubernetes' own controllers for the lab, whose cluster has only an API server.
 
 It creates the objects that they would create: Nodes, Pods and EndpointSlices.  It also writes the file of the
-Secret with the gossip key, which is mounted into the speakers (Crier's pods on the nodes).  One Pod on each
-node stands for the pods of all Services (`lab.node.backend`).  `lab.node.endpoints` updates the
-EndpointSlices.
+Secret with the gossip key, which is mounted into the speakers.  One Pod on each node stands for the pods of
+all Services (`lab.node.backend`).  `lab.node.endpoints` updates the EndpointSlices.
 """
 
 from __future__ import annotations

@@ -5,9 +5,8 @@ control plane only through `Context`.  Beside this module, a feature may import 
 (`l2/plan.py`) and the texts of Events (`status/events.py`).  `setup.cfg` enforces that.
 `speaker/feature_list.py` says when each feature is loaded.
 
-The *control plane* is the speaker's process that watches Kubernetes; the *data plane* replies to ARP and runs
-gossip.  A *plan* (`L2Plan`) lists all VIPs with the nodes that may own them, and is made from a
-`ClusterView`, the cluster's objects at one moment.
+A *plan* (`L2Plan`) lists all VIPs with the nodes that may own them, and is made from a `ClusterView`, the
+cluster's objects at one moment.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """Serves the kubelet's liveness and readiness probes of the speaker, `/healthz` and `/readyz`.
 
 A rollout waits for readiness.  So a new speaker stays unready while it cannot announce what the old one did.
-The *data plane* is the speaker's other process, which runs ARP and gossip, and the *plan* lists the VIPs with
-the nodes that may own them.
+The *plan* lists the VIPs with the nodes that may own them.
 """
 
 from __future__ import annotations

@@ -4,9 +4,8 @@ It records Kubernetes Events, and runs the writers of the ServiceL2Status, Servi
 ConfigurationState objects and of this node's Lease.
 
 The Lease has the *node facts*: this node's addresses and subnets, and other hosts' addresses.  The *plan*
-lists all VIPs with the nodes that may *own* (announce) them.  The *data plane* is the speaker's other
-process, which replies to ARP, and reports owners and events.  In the events that are reported here,
-`subject` is a VIP, and `why` a text for users.
+lists all VIPs with the nodes that may *own* (announce) them.  The data plane reports owners and events.  In
+the events that are reported here, `subject` is a VIP, and `why` a text for users.
 """
 
 from __future__ import annotations

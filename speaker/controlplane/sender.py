@@ -1,9 +1,8 @@
 """The control plane's sending step: gives the data plane the desired state, and the gossip seeds.
 
-The data plane is the speaker's process that replies to ARP and runs gossip and BFD.  Its *desired state* is
-always complete: all VIPs with the nodes that may own them, and the BFD peers.  Each has a higher serial
-number, its *generation*, also across a restart of the control plane.  The *seeds* are the other speakers'
-addresses.
+The *desired state* is always complete: all VIPs with the nodes that may own them, and the BFD peers.  Each
+has a higher serial number, its *generation*, also across a restart of the control plane.  The *seeds* are the
+other speakers' addresses.
 """
 
 from __future__ import annotations

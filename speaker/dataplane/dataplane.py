@@ -1,8 +1,7 @@
 """The driver of `DataPlaneCore`: connects it with the sockets, the control plane and the clock.
 
-The data plane is the speaker's process that replies to ARP and NDP, and runs gossip and BFD.  Its core makes
-all decisions, and yields *effects*: instructions for I/O.  The control plane is the process that watches
-Kubernetes, and sends the *desired state*: the VIPs, and the nodes that may own each.
+The core makes all decisions, and yields *effects*: instructions for I/O.  The control plane sends the
+*desired state*: the VIPs, and the nodes that may own each.
 """
 
 from __future__ import annotations

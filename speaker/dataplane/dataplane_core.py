@@ -1,4 +1,4 @@
-"""Makes all decisions of the data plane, the speaker's process that replies to ARP and NDP.  Does no I/O.
+"""Makes all decisions of the data plane.  Does no I/O.
 
 It connects `Peers` (which nodes work), `Ownership` (which speaker responds for a VIP) and `SelfChecks` (who
 really replies).  `dataplane.py` drives it with sockets and the clock, and the tests with a virtual LAN.
@@ -6,7 +6,7 @@ really replies).  `dataplane.py` drives it with sockets and the clock, and the t
 A method that returns `Effects` is a generator of instructions for I/O.  The driver performs each before it
 takes the next, so the gratuitous ARP of a failover leaves before the core does its bookkeeping.  At a
 `CHECKPOINT` it lets other tasks run, and at a `Snapshot` it reports that part of the state to the control
-plane, the speaker's other process.  After each input, the driver must read `next_deadline` again.
+plane.  After each input, the driver must read `next_deadline` again.
 
 When a node dies, `handle_gossip_event` only notes that, and makes `tick` due.  There, `_apply_member_changes`
 lets `Ownership` decide about the first batch of VIPs.  `_emit` yields `StartResponding` and

@@ -4,7 +4,7 @@ The core does no I/O.  An effect is its instruction to do some, which `dataplane
 
 Methods named below belong to the core.  A *self-check* is an ARP request for a VIP.  An *ARP ping* is a
 unicast request for another node's own address, which shows whether its kernel runs.  A *snapshot* is the
-complete present state of one kind, for the speaker's other process, the control plane.
+complete present state of one kind, for the control plane.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The hooks by which an optional feature attaches to the data plane, the speaker's first process.
+"""The hooks by which an optional feature attaches to the data plane.
 
 Most features need none of them, because they run in the control plane (`speaker/controlplane/feature.py`).
 """

@@ -1,4 +1,4 @@
-"""Gives the data plane, the speaker's process that replies to ARP and to gossip, a real-time priority.
+"""Gives the data plane a real-time priority.
 
 Otherwise, busy pods could delay its replies so long that its peers take the node for dead.  Without the
 capability SYS_NICE, it runs as an ordinary process.

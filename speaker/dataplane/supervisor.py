@@ -8,8 +8,7 @@ A control plane is starting until it sends its first message.  On a slow machine
 a control plane that is starting hangs only if it also gets no processor time.  The kubelet's probes end a
 start that never ends.
 
-This code runs in the data plane, the speaker's process that replies to ARP and NDP.  The control plane is its
-child, and watches the Kubernetes API.
+This code runs in the data plane.  The control plane is its child, and watches the Kubernetes API.
 """
 
 from __future__ import annotations

@@ -7,8 +7,8 @@ Its main use is the address of the Kubernetes API server.  Start with `main.py`.
   highest rank.  So it never preempts the owner, even if its service crashes again and again (`election.py`).
 - If all checks fail, the machine whose check failed last keeps the VIP.  A failing machine gossips a rank
   behind all healthy machines, so this needs no further messages.
-- A machine that reaches no majority responds for no VIP.  The data plane, the process that gossips and
-  replies to ARP, enforces this itself, because it must decide at the moment when it loses its peers.
+- A machine that reaches no majority responds for no VIP.  The data plane enforces this itself, because it
+  must decide at the moment when it loses its peers.
 - A speaker that stops loses its VIPs, unlike in a cluster, because nothing runs the check any more.
 - The kernel must accept packets for the VIP, which kube-proxy arranges for Services.  The owner puts the
   address on `lo` with a lifetime of 3 s, and extends it every second.  So the kernel itself removes it after

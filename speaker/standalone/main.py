@@ -3,8 +3,8 @@
 It runs the same data plane as the DaemonSet's speaker, in one process with `Standalone`, which gives the data
 plane its desired state.
 
-The *data plane* replies to ARP and NDP, runs gossip and does the failover.  Its *desired state* is the list
-of VIPs, each with the machines that may own it.
+The data plane replies to ARP and NDP, runs gossip and does the failover.  Its *desired state* is the list of
+VIPs, each with the machines that may own it.
 """
 
 from __future__ import annotations

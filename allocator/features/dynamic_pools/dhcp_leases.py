@@ -1,7 +1,7 @@
 """Decides which DHCP leases a speaker must hold, and accepts the addresses that it reports.  Does no I/O.
 
 The controller calls `update` after each pass over the Services, and publishes the list.  For each pool with
-the entry `0.0.0.0/32`, one speaker (Crier's pod on a node) is the DHCP client.  The life of a lease:
+the entry `0.0.0.0/32`, one speaker is the DHCP client.  The life of a lease:
 
 1. The Service `web` waits for an address of the pool.  The list gets a lease with a made-up MAC address.  Its
    `client` names `web`, or a group of Services that share an address.

@@ -1,8 +1,8 @@
 """Takes the pods of a failed node out of all Services, long before Kubernetes does it.
 
-The speakers, Crier's pods on the nodes, report nodes that are down.  `decide` requires reports from a
-majority of all speakers that should run.  Then the pods of the node get the condition Ready=False, and
-Kubernetes' EndpointSlice controller and kube-proxy do the rest.
+The speakers report nodes that are down.  `decide` requires reports from a majority of all speakers that
+should run.  Then the pods of the node get the condition Ready=False, and Kubernetes' EndpointSlice controller
+and kube-proxy do the rest.
 
 This runs in every controller and not only in the leader, because the leader may run on the failed node.  The
 others wait a moment, and find nothing left to do.  Nothing needs to be stored: the reason of the condition

@@ -1,8 +1,8 @@
 """Decides for which failed nodes the controller makes the pods unready.  Does no I/O.
 
-Kubernetes does this itself, but only 40 to 50 seconds after a node has failed.  The speakers, Crier's pods on
-the nodes, notice it in less than a second, and each writes a *report* into its Lease.  `driver.py` calls
-`decide` after each change of the reports.
+Kubernetes does this itself, but only 40 to 50 seconds after a node has failed.  The speakers notice it in
+less than a second, and each writes a *report* into its Lease.  `driver.py` calls `decide` after each change
+of the reports.
 
 A wrong decision would take working pods out of all Services.  So it needs reports from a majority of all
 speakers: three of five.  With 1,000 nodes, that would be 501 writes to the API.  So in a large cluster, only

@@ -3,7 +3,7 @@
   TOPIC.py     functions with `@check`, which `diagnose.py` runs for `crier status`, `doctor` and `why`, and
                for the status page; `kernel.forwarding` is a short one
   survey.py    defines `@check`, and the input of these functions
-  vip/         why one address of a Service does not work, by the reports of Crier's pods on the nodes
+  vip/         why one address of a Service does not work, by the reports of the speakers
   client/      why a test connection of `crier why` has failed
   service.py   the faults that only `crier why` looks for
 

@@ -1,7 +1,7 @@
-"""Checks for `crier doctor` that each LoadBalancer Service has an address (VIP) of its own that works.
+"""Checks for `crier doctor` that each LoadBalancer Service has a VIP of its own that works.
 
-The controller allocates the VIPs.  The speakers, Crier's pods on the nodes, announce them, and report which
-hosts reply to ARP or NDP for them.  From that, `vip/` has derived each VIP's health, with at most one cause.
+The controller allocates the VIPs.  The speakers announce them, and report which hosts reply to ARP or NDP for
+them.  From that, `vip/` has derived each VIP's health, with at most one cause.
 
 A finding's grade says whether its cause was `seen`, `follows` from the configuration, or is only `possible`.
 For example, a Service without an address and without a reason has only the `symptom` NO_ADDRESS.  If another

@@ -1,7 +1,7 @@
 """Checks the BGP and BFD sessions between the nodes and their routers, for `crier doctor`.
 
-Each speaker (Crier's pod on a node) reports its sessions, and explains the last error of each.  It writes
-`{local}` for its node's address, so the same fault on ten nodes has the same text, and becomes one finding.
+Each speaker reports its sessions, and explains the last error of each.  It writes `{local}` for its node's
+address, so the same fault on ten nodes has the same text, and becomes one finding.
 
 If the speaker knows the cause, such as a wrong AS number, the finding has the grade `seen` and a remedy.
 Otherwise its grade is `possible`, and it suggests a packet capture.  With the `symptom` NODE_SILENT, it is

@@ -1,8 +1,8 @@
 """Says for how long routers would send traffic to a dead node, and how to shorten that.
 
 A router drops a dead node's routes after BGP's hold time, or sooner with BFD.  With *failover by gossip*,
-which an annotation of the BGPPeer turns on, the speakers (Crier's pods on the nodes) notice the death
-themselves.  The surviving ones then lower the MED of their routes, so that the router prefers them.
+which an annotation of the BGPPeer turns on, the speakers notice the death themselves.  The surviving ones
+then lower the MED of their routes, so that the router prefers them.
 
 Only `crier doctor` and `crier why` call this: `crier status` should not remind users each time of an option
 that they have left off.  A finding's grade is `seen` if it was observed, and `follows` if the configuration

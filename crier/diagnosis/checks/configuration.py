@@ -3,7 +3,7 @@
 `crier doctor` runs each function with `@check`, unless the objects that it `needs` could not be read.  Most
 findings have the grade `follows`, because the configuration proves them; others are `seen` or just
 `possible`.  A finding that `explains` a symptom is shown as its cause: a NetworkPolicy, for example, as the
-reason why a test connection to the Service's address (VIP) fails.
+reason why a test connection to the Service's VIP fails.
 """
 
 from __future__ import annotations

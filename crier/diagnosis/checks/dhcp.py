@@ -2,8 +2,8 @@
 
 A pool with the entry `0.0.0.0/32` gets its addresses from the LAN's DHCP server.  The controller lists the
 leases that it wants, each with a `revision` that identifies it, and with the server's `grant` once there is
-one.  One speaker (Crier's pod on a node) renews them, and publishes each result in its Kubernetes Lease;
-`cluster.leases` has these objects.  The check `services` reports a Service that has got no DHCP lease at all.
+one.  One speaker renews them, and publishes each result in its Kubernetes Lease; `cluster.leases` has these
+objects.  The check `services` reports a Service that has got no DHCP lease at all.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Checks egress: with the annotation `crier.dev/egress`, pods connect out from their Service's address (VIP).
+"""Checks egress: with the annotation `crier.dev/egress`, pods connect out from their Service's VIP.
 
-Say a pod on node-2 connects to a server, and node-1 announces the VIP.  The speaker (Crier's pod) on node-2
-SNATs the packets to the VIP.  The replies arrive at node-1, which passes them on to node-2.  Each speaker
-reports from conntrack which networks are `replying`, and which servers have left a flow `unreplied`.
+Say a pod on node-2 connects to a server, and node-1 announces the VIP.  The speaker on node-2 SNATs the
+packets to the VIP.  The replies arrive at node-1, which passes them on to node-2.  Each speaker reports from
+conntrack which networks are `replying`, and which servers have left a flow `unreplied`.
 
 These checks of `crier doctor` find what no single speaker can see, such as a server that replies to the pods
 of node-1, but not to those of node-2.  A finding's `grade` says whether its cause was `seen`, `follows` from

@@ -1,7 +1,7 @@
 """Turns the egress problems that speakers report into findings, each with a severity and a remedy.
 
-With egress, the speaker (Crier's pod on a node) SNATs a Service's pods to the Service's address, its VIP.
-The replies arrive at the node that announces the VIP, which passes them on to the pod's node.
+With egress, the speaker SNATs a Service's pods to the Service's address, its VIP.  The replies arrive at the
+node that announces the VIP, which passes them on to the pod's node.
 
 If a speaker reports `no_rules`, it has observed the cause, so the finding has the grade `seen` and a fix.
 `no_replies` is only a symptom, so its grade is `possible`, and its remedy a packet capture.

@@ -1,8 +1,8 @@
 """Checks that a failover takes no longer than `--failover-time` says.
 
-The speakers, Crier's pods on the nodes, detect failures by pings: a few speakers (the watchers) ping each
-node, and another node takes over its addresses if the replies stop.  Each function with `@check` is one check
-of `crier doctor`, and yields a `Finding` with its severity, text, remedy and nodes.
+The speakers detect failures by pings: a few speakers (the watchers) ping each node, and another node takes
+over its addresses if the replies stop.  Each function with `@check` is one check of `crier doctor`, and
+yields a `Finding` with its severity, text, remedy and nodes.
 
 In a speaker's report, the `dataplane` part describes the
 process that sends the pings, and `keeping` is the state of connection persistence, which keeps connections

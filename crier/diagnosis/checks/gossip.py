@@ -1,8 +1,8 @@
 """Checks that all speakers reach each other by gossip, and finds the cause if they do not.
 
-Speakers are Crier's pods on the nodes.  They detect each other's failures by gossip (SWIM, over one TCP and
-UDP port, encrypted with a shared key).  For `crier doctor`, each speaker tests the gossip ports of other
-speakers, and whether their nodes reply on any other port (`node_answers`).
+Speakers detect each other's failures by gossip (SWIM, over one TCP and UDP port, encrypted with a shared
+key).  For `crier doctor`, each speaker tests the gossip ports of other speakers, and whether their nodes
+reply on any other port (`node_answers`).
 
 Say a firewall on node-2 closes port 7946.  The check `members` finds that its speaker misses the others.
 That is only the `symptom` SPLIT_BRAIN, so its grade is `possible`.  The check `ports` finds that node-2 has

@@ -2,8 +2,7 @@
 
 Each function with `@check` is one check of `crier doctor`, and yields a finding for each fault.  `@check`
 takes the check's printed name, the text to print if it finds nothing (`ok`), and the inputs without which it
-is skipped (`needs`).  Each speaker (Crier's pod on a node) reports its node's settings;
-`cluster.host_reports` has them by node.  A VIP is an address of a Service.
+is skipped (`needs`).  Each speaker reports its node's settings; `cluster.host_reports` has them by node.
 
 A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
 it) or `possible` (only a symptom was observed).  `explains` names the symptoms, found by other checks, that

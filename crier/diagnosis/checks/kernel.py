@@ -1,14 +1,14 @@
 """Checks the nodes' kernels: real-time priority, IP forwarding, and the limits that a large cluster needs.
 
-Each speaker (Crier's pod on a node) reports the values, which `cluster.host_reports` has by node.  The
-speakers detect each other's failures by gossip over UDP, and sometimes send a message to all nodes at once.
-Each function with `@check` is one check of `crier doctor`, and yields a finding for each fault.  `ok` is its
-text for success, and `needs=["hosts"]` skips it if no speaker has reported.  `merge_findings` joins the equal
-findings of several nodes.
+Each speaker reports the values, which `cluster.host_reports` has by node.  The speakers detect each other's
+failures by gossip over UDP, and sometimes send a message to all nodes at once.  Each function with `@check`
+is one check of `crier doctor`, and yields a finding for each fault.  `ok` is its text for success, and
+`needs=["hosts"]` skips it if no speaker has reported.  `merge_findings` joins the equal findings of several
+nodes.
 
 A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
 it) or `possible` (only a symptom was observed).  `explains` names the symptoms that the fault causes, and
-`scope` the only VIPs (addresses of Services) that it affects.
+`scope` the only VIPs that it affects.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Checks the nodes' network links for packet loss and duplicate MAC addresses.
 
-For `crier doctor`, each speaker (Crier's pod on a node) sends UDP pings to other speakers.  It reports how
-many got lost, and which MAC address its kernel has for each of these nodes; `survey.gossip_tests` has the
-results, by the testing and the tested node.  Each is a `PortCheck`, whose `name` is the tested node.
+For `crier doctor`, each speaker sends UDP pings to other speakers.  It reports how many got lost, and which
+MAC address its kernel has for each of these nodes; `survey.gossip_tests` has the results, by the testing and
+the tested node.  Each is a `PortCheck`, whose `name` is the tested node.
 
 Each function with `@check` is one check, and yields a finding for each fault.  `ok` is its text for success,
 and `needs=["hosts"]` skips it if no speaker has reported.  A finding's `grade` is `seen` if its cause was

@@ -1,7 +1,7 @@
 """Checks the Node objects for `crier doctor`, and reports the nodes that are drained or count as dead.
 
-With the option `--pod-failover`, the speakers (Crier's pods on the nodes) report a dead node, and the
-controller takes that node's pods out of the Services.
+With the option `--pod-failover`, the speakers report a dead node, and the controller takes that node's pods
+out of the Services.
 
 A finding's grade says whether its cause was `seen`, `follows` from the configuration, or is only `possible`.
 

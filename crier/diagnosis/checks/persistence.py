@@ -4,9 +4,9 @@ Both features use a BPF program that passes packets between nodes.  Persistence 
 Service's address moves, and balancing (`--balance`) spreads new connections over all nodes.  Each function
 with `@check` is one check of `crier doctor`.  Speakers call persistence `keeping`.
 
-Each speaker (Crier's pod on a node) reports in `cluster.speaker_reports` whether a feature is on, and its
-problem.  The problem is only a text, so this module recognizes it by some of its words.  One kind of problem
-is that the speaker's test frames, which have a low TTL, do not come back from other nodes.
+Each speaker reports in `cluster.speaker_reports` whether a feature is on, and its problem.  The problem is
+only a text, so this module recognizes it by some of its words.  One kind of problem is that the speaker's
+test frames, which have a low TTL, do not come back from other nodes.
 
 A finding's grade is `seen` if the cause was observed, and `possible` if the remedy only helps to find it.  If
 peers do not return test frames, they are the finding's `suspects`, with the symptom `NODE_SILENT`.  It then

@@ -1,10 +1,10 @@
-"""Reports nodes to which a VIP (a Service's address) does not move, because the Service would fail there.
+"""Reports nodes to which a VIP does not move, because the Service would fail there.
 
 Say the controller wants to move a working VIP from node-1 to node-2, where its pods are.  Two safeguards can
 stop that:
 
-- Before the move, the speaker (Crier's pod) on node-1 sends test SYNs through node-2.  If they fail, it lists
-  node-2 in `failed_targets` of the Service's ServiceL2Status.
+- Before the move, the speaker on node-1 sends test SYNs through node-2.  If they fail, it lists node-2 in
+  `failed_targets` of the Service's ServiceL2Status.
 - After the move, if clients get no replies, the controller moves the VIP back.  It lists node-2 in an
   annotation of the Service, and avoids that node for a while.
 

@@ -1,4 +1,4 @@
-"""Checks that each port of each address of a Service (a VIP) leads to an endpoint.
+"""Checks that each port of each VIP of a Service leads to an endpoint.
 
 kube-proxy finds the endpoints of a port by its name and protocol, in the EndpointSlices of the address's IP
 family.  Kubernetes leaves a port out of a slice if the pods have no port with the name in `targetPort`.  The

@@ -1,8 +1,8 @@
 """Checks for `crier doctor` that Crier's pods and the nodes' kube-proxies run.
 
-The controller allocates the addresses of Services (VIPs).  The speakers, one pod on each node, announce them,
-and watch each other by gossip.  `crier` has asked each pod for its status `document`, which is None if it has
-not responded.  A node is *away* if its speaker is down, as in a rolling update, but it still replies to ARP.
+The controller allocates the VIPs.  The speakers, one pod on each node, announce them, and watch each other by
+gossip.  `crier` has asked each pod for its status `document`, which is None if it has not responded.  A node
+is *away* if its speaker is down, as in a rolling update, but it still replies to ARP.
 
 Say node-2 loses power.  The check `speakers` reports that it replies on no port.  That is only a `symptom`,
 so the finding has the grade `possible` instead of `seen`, and lists the usual causes.  It `explains` what

@@ -1,12 +1,12 @@
-"""Checks that a node's replies leave by the interface where requests for a VIP (a Service's address) arrive.
+"""Checks that a node's replies leave by the interface where requests for a VIP arrive.
 
 Say node-1 gets the requests for 198.51.100.10 on eth1, but has its default route on eth0.  A stateful
 firewall then sees only one direction, and may drop the replies.  With `crier.dev/gateways: 198.51.100.1/24`
 on the pool, the node sends them to that router instead, and reports the gateway as `active`.
 
-Routes and gateways come from the reports of the speakers, Crier's pods on the nodes.  The findings are about
-nodes, but their `scope` limits them to one pool's VIPs, so that `crier why` omits them for other Services.
-Their grade says whether the cause was `seen`, or `follows` from the configuration.
+Routes and gateways come from the reports of the speakers.  The findings are about nodes, but their `scope`
+limits them to one pool's VIPs, so that `crier why` omits them for other Services.  Their grade says whether
+the cause was `seen`, or `follows` from the configuration.
 """
 
 from __future__ import annotations

@@ -1,12 +1,12 @@
-"""Checks that the VIPs (addresses of Services) fit the subnets and routes of the nodes.
+"""Checks that the VIPs fit the subnets and routes of the nodes.
 
 For example, a pool has 198.51.100.0/28, but the nodes are in 192.0.2.0/24 and have no default route.  A node
 then replies to ARP for 198.51.100.1, but cannot send a packet back to a client in that subnet.
 
 Each function with `@check` is one check of `crier doctor`, and yields a finding for each fault.  `ok` is its
 text for success, and `needs=["hosts"]` skips it if no speaker has reported.  `cluster.host_reports` has each
-node's main routing table, which its speaker (Crier's pod there) reports.  In layer 2, a VIP's candidates are
-the nodes that may announce it, and its owner is the one that does.
+node's main routing table, which its speaker reports.  In layer 2, a VIP's candidates are the nodes that may
+announce it, and its owner is the one that does.
 
 A finding's `grade` says how sure its cause is: `follows` (the configuration proves it) or `possible` (it is a
 guess).  `explains` names the symptoms, found by other checks, that the fault causes.

@@ -4,10 +4,10 @@ Some are faults only because the user asks about this Service: a ClusterIP Servi
 expects Crier to serve it.  Others need the election of the Service's node, which only `crier why` repeats.
 So `crier doctor` does not run these functions; `crier why` prints each result as one step.
 
-The speakers, Crier's pods on the nodes, elect one of the Service's candidate nodes as its owner, which gets
-the packets.  `step_finding` takes the printed name, the severity, the text and the remedy.  A finding's
-`grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves it) or
-`possible` (only a symptom was observed).
+The speakers elect one of the Service's candidate nodes as its owner, which gets the packets.  `step_finding`
+takes the printed name, the severity, the text and the remedy.  A finding's `grade` says how sure its cause
+is: `seen` (it was observed), `follows` (the configuration proves it) or `possible` (only a symptom was
+observed).
 """
 
 from __future__ import annotations

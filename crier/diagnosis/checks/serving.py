@@ -1,8 +1,8 @@
 """Reports nodes that cannot serve some Service addresses, and pools that contain the address of another host.
 
-Each speaker (Crier's pod on a node) tests whether its node sends and receives ARP or NDP on each network.  A
-node that fails the test gets addresses there only as a last resort.  Each function with `@check` is one check
-of `crier doctor`, and yields a finding for each fault.  It is skipped without the input that it `needs`.
+Each speaker tests whether its node sends and receives ARP or NDP on each network.  A node that fails the test
+gets addresses there only as a last resort.  Each function with `@check` is one check of `crier doctor`, and
+yields a finding for each fault.  It is skipped without the input that it `needs`.
 
 In a speaker's report, `cannot_serve` lists the failed tests.  A finding's `grade` says how sure its cause is:
 `seen` (it was observed), `follows` (the configuration proves it) or `possible` (only a symptom was observed).

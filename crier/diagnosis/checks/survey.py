@@ -1,8 +1,8 @@
 """Defines the input of all checks (`Survey`), and the decorator `check` that declares one.
 
 A check is a function that takes a `Survey` and yields a `Finding` for each fault.  `diagnose.py` builds one
-survey, and runs all checks on it.  The input comes from the Kubernetes API and from the speakers, Crier's
-pods on the nodes, which watch each other by gossip.  A VIP is an address of a Service.
+survey, and runs all checks on it.  The input comes from the Kubernetes API and from the speakers, which watch
+each other by gossip.
 """
 
 from __future__ import annotations

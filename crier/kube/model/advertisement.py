@@ -1,7 +1,7 @@
 """Decodes and validates L2Advertisements, and the selectors that BGPAdvertisements have, too.
 
-An L2Advertisement selects the pools whose addresses (VIPs) are announced by ARP and NDP, and the nodes and
-interfaces that may do so.  One of these nodes becomes the owner of each VIP.
+An L2Advertisement selects the pools whose VIPs are announced by ARP and NDP, and the nodes and interfaces
+that may do so.  One of these nodes becomes the owner of each VIP.
 
 The `...Wire` structs mirror the API's JSON, with only the fields that are needed.  A parser appends each
 error to `problems`, and goes on.

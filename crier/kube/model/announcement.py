@@ -1,8 +1,7 @@
 """Defines the Events which say that a node has begun to announce a Service, or that none does any more.
 
-A speaker (Crier's pod on a node) writes the Event's message for people, and the same facts into its
-annotations. The command `crier` reads the annotations.  MetalLB's speakers write only the message, in the
-same form.
+A speaker writes the Event's message for people, and the same facts into its annotations. The command `crier`
+reads the annotations.  MetalLB's speakers write only the message, in the same form.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ A BGPAdvertisement selects the pools that BGP announces, the nodes and peers for
 attributes.
 
 The `...Wire` structs mirror the API's JSON, with only the fields that are needed.  A parser appends each
-error to `problems`, and goes on.  The speakers are Crier's pods on the nodes, which send the routes.
+error to `problems`, and goes on.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """Decodes and validates BGPPeers.  Each names a router, and the settings of the BGP sessions with it.
 
-The sessions are those of the speakers, Crier's pods on the nodes.  Error texts follow MetalLB's where it has
-one.
+The sessions are those of the speakers.  Error texts follow MetalLB's where it has one.
 
 The `...Wire` structs mirror the API's JSON, with only the fields that are needed.  An error in the spec
 (`problems`) makes the BGPPeer invalid.  A missing BFDProfile or Secret does not: it is noted in `waiting`,

@@ -4,7 +4,7 @@ A dynamic pool is an IPAddressPool whose addresses come from the LAN: its entry 
 suffixes in the LAN's IPv6 prefix, and `0.0.0.0/32` for leases of the LAN's DHCP server.  Two JSON documents
 in annotations of Kubernetes Leases describe the addresses:
 
-- Each speaker (Crier's pod on a node) writes a `LanReport` into its own Lease: what it sees on the LAN.
+- Each speaker writes a `LanReport` into its own Lease: what it sees on the LAN.
 - The controller decides, and writes the `DynamicState` into the Lease `crier-dynamic-pools`.
 
 `crier/policy/dynamic_pools.py` turns a dynamic pool and this state into a pool with ordinary addresses.

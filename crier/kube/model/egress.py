@@ -1,7 +1,7 @@
 """Reads and validates the annotations `crier.dev/egress`, `egress-to` and `egress-except` of a Service.
 
-With egress, the Service's pods connect out from the Service's address: the speaker (Crier's pod on each node)
-SNATs their packets.  The speakers, the controller and the command `crier` all read the request here.
+With egress, the Service's pods connect out from the Service's address: the speaker SNATs their packets.  The
+speakers, the controller and the command `crier` all read the request here.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Decodes EndpointSlices: the endpoints of a Service, with their nodes and states.
 
 `EndpointSlice` has all that the command `crier` needs.  `EndpointNodes` is a much smaller form for the
-speakers, Crier's pods on the nodes, which only need to know on which nodes a Service has pods.
+speakers, which only need to know on which nodes a Service has pods.
 
 The `...Wire` structs mirror the API's JSON, with only the fields that are needed.
 """

@@ -1,7 +1,6 @@
 """Decodes the pods of one node for egress, which SNATs a Service's pods to the Service's address.
 
-With `--egress`, each speaker (Crier's pod on a node) watches all pods of its own node, and keeps only these
-fields.
+With `--egress`, each speaker watches all pods of its own node, and keeps only these fields.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Fits a node's name, which has up to 253 characters, into label values and the names of other objects.
 
-Each speaker (Crier's pod on a node) names and labels its status objects after its node.  A name that fits
-stays as it is.  A longer one is cut and ends with a hash, and an annotation has the whole name.  The
-ValidatingAdmissionPolicy that limits each speaker to its own objects knows these rules.
+Each speaker names and labels its status objects after its node.  A name that fits stays as it is.  A longer
+one is cut and ends with a hash, and an annotation has the whole name.  The ValidatingAdmissionPolicy that
+limits each speaker to its own objects knows these rules.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Decodes a Node: its labels, addresses and conditions, and the marks that keep VIPs off it.
 
-A VIP is an address of a LoadBalancer Service.  `crier drain` lists the VIPs that a node must hand over in an
-annotation, and then sets the label that excludes the node.  A speaker is Crier's pod on a node.
+`crier drain` lists the VIPs that a node must hand over in an annotation, and then sets the label that
+excludes the node.
 
 A node *owns* a VIP if it announces the VIP by ARP or NDP.  The `...Wire` structs mirror the API's JSON, with
 only the fields that are needed.

@@ -1,7 +1,7 @@
 """Encodes and decodes the addresses of a node's interfaces: `192.0.2.7=eth0,2001:db8::7=eth0`.
 
-Each speaker (Crier's pod on a node) publishes those that lie in a pool, in an annotation of its Lease, so
-that no Service gets them (`crier/policy/node_addresses.py`).
+Each speaker publishes those that lie in a pool, in an annotation of its Lease, so that no Service gets them
+(`crier/policy/node_addresses.py`).
 """
 
 from __future__ import annotations

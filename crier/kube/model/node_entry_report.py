@@ -1,9 +1,9 @@
 """Encodes and decodes a speaker's report on its node's listening ports, gateways and kube-proxy.
 
 A pool may offer a node's own address to Services (a *node entry*).  Whether that is safe depends on facts
-that the API lacks, such as the ports on which the node's programs listen.  So the speaker (Crier's pod on the
-node) writes them into an annotation of its Lease: `gossip=7946,ipvs,gateways=192.0.2.1,tcp=22 6443,udp=53`.
-`crier/policy/node_entries.py` decides with them.
+that the API lacks, such as the ports on which the node's programs listen.  So the speaker writes them into an
+annotation of its Lease: `gossip=7946,ipvs,gateways=192.0.2.1,tcp=22
+6443,udp=53`.  `crier/policy/node_entries.py` decides with them.
 """
 
 from __future__ import annotations

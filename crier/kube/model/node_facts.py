@@ -1,4 +1,4 @@
-"""Encodes and decodes the node Lease, in which a speaker (Crier's pod on a node) describes its node.
+"""Encodes and decodes the node Lease, in which a speaker describes its node.
 
 The facts are annotations, and the controller and the other speakers read them.  For example, no Service gets
 an address that `crier.dev/node-addresses: 192.0.2.7=eth0` lists.  The Lease belongs to the Node, not to the

@@ -1,8 +1,8 @@
 """Encodes and decodes a speaker's report of dead nodes, which is an annotation of the speaker's Lease.
 
-With `--pod-failover`, the speakers (Crier's pods on the nodes) report each node that has stopped replying.
-If enough reports agree, the controller takes that node's pods out of the Services.  This module also has the
-parts that `node_facts.py` shares, because both use the same Lease.
+With `--pod-failover`, the speakers report each node that has stopped replying.  If enough reports agree, the
+controller takes that node's pods out of the Services.  This module also has the parts that `node_facts.py`
+shares, because both use the same Lease.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Encodes and decodes the subnets to which each node is connected.
 
 A Service address in such a subnet is announced in layer 2 only by the nodes in that subnet.  Each speaker
-(Crier's pod on a node) publishes the subnets of its interfaces to the pools' LANs, in an annotation of its
-Lease.  An empty text means that there is none.  MetalLB's speakers publish nothing.
+publishes the subnets of its interfaces to the pools' LANs, in an annotation of its Lease.  An empty text
+means that there is none.  MetalLB's speakers publish nothing.
 """
 
 from __future__ import annotations

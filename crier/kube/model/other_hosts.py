@@ -1,7 +1,7 @@
 """Encodes and decodes a node's gateways and API servers: `192.0.2.1=gateway,192.0.2.5=api:6443`.
 
-Each speaker (Crier's pod on a node) publishes them in an annotation of its Lease, so that no Service gets the
-address of such a host (`crier/policy/other_hosts.py`).
+Each speaker publishes them in an annotation of its Lease, so that no Service gets the address of such a host
+(`crier/policy/other_hosts.py`).
 """
 
 from __future__ import annotations

@@ -1,14 +1,13 @@
 """Decodes the objects with Crier's state: ConfigurationState, ServiceL2Status and ServiceBGPStatus.
 
-They are MetalLB's custom resources.  The controller and each speaker (Crier's pod on a node) say in a
-ConfigurationState whether the configuration is valid.  A speaker writes the other two for each Service that
-its node announces.
+They are MetalLB's custom resources.  The controller and each speaker say in a ConfigurationState whether the
+configuration is valid.  A speaker writes the other two for each Service that its node announces.
 
 Older speakers also publish facts about their node in their ConfigurationState, such as its addresses and
 subnets.  So `PublishedFacts` is here, although current speakers use a Lease for that (`node_facts.py`).
 
-A VIP is an address of a Service.  The `...Wire` structs mirror the API's JSON, with only the needed fields;
-`Skipped` stands for the unused spec.
+The `...Wire` structs mirror the API's JSON, with only the needed fields; `Skipped` stands for the unused
+spec.
 """
 
 from __future__ import annotations

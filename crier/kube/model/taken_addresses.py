@@ -1,7 +1,7 @@
 """Encodes and decodes a pool's taken addresses: those for which another host has replied to an ARP probe.
 
-A speaker (Crier's pod on a node) probes each new Service address (RFC 5227), and publishes a conflict in an
-annotation of its Lease: `192.0.2.60=02:00:00:00:00:3c@2025-01-01T12:00:00Z`, with commas between the entries.
+A speaker probes each new Service address (RFC 5227), and publishes a conflict in an annotation of its Lease:
+`192.0.2.60=02:00:00:00:00:3c@2025-01-01T12:00:00Z`, with commas between the entries.
 
 The host that replies may be a node of the cluster that runs no speaker.  A second annotation names such nodes
 by their MAC addresses: `02:00:00:00:00:14=gpu-1`.

@@ -1,8 +1,8 @@
 """Writes the steps of a migration from MetalLB to Crier: a shell script that `crier check --cluster` prints.
 
-The steps are those of docs/install/migrating.md for the tool that installed MetalLB (kubectl, Helm, Flux or Argo CD),
-with the user's own settings carried over.  `migration.differences` has these settings, each with its `fate`,
-such as `RELAXED` for a resource limit that is too tight for Crier.  This module does no I/O.
+The steps are those of docs/install/migrating.md for the tool that installed MetalLB (kubectl, Helm, Flux or
+Argo CD), with the user's own settings carried over.  `migration.differences` has these settings, each with
+its `fate`, such as `RELAXED` for a resource limit that is too tight for Crier.  This module does no I/O.
 
 A workload is MetalLB's controller Deployment or speaker DaemonSet, the two components.  `migration.release`
 is the name of the Helm release, or "" if MetalLB came from manifests.  `make image` writes Crier's manifests

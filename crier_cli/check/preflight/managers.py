@@ -22,7 +22,7 @@ _MANAGED_BY: Final = "app.kubernetes.io/managed-by"
 _FLUX_NAME: Final = "kustomize.toolkit.fluxcd.io/name"
 _ARGO_ID: Final = "argocd.argoproj.io/tracking-id"
 _KNOWN: Final = re.compile(r"(helm|kubectl|kustomize|argocd).*|before-first-apply", re.IGNORECASE)
-"""Matches the field managers, and the values of `managed-by`, for which docs/install/migrating.md has steps."""
+"""Matches the field managers, and the values of `managed-by`, for which the migration guide has steps."""
 _RECONCILERS: Final = {
     "objectset.rio.cattle.io/hash": "Rancher (Fleet or K3s)",
     "addonmanager.kubernetes.io/mode": "the addon manager",

@@ -5,10 +5,10 @@ announcing nodes, and compares them with the present.  The migration is printed 
 that also carries the user's settings over.  The "plain commands" of the migration guide do not, so both are
 predicted: `with_script` and `with_guide`.
 
-A speaker is MetalLB's or Crier's pod on a node, which announces the addresses.  `migration.differences` has
-the user's own settings of the controller and of the speakers.  A setup (`MetallbSetup`, `SpeakerSetup`) says
-on which nodes the speakers run, and with which flags.  `MetallbSpeakers` and `CrierSpeakers` compute from it
-which nodes announce a Service.  `migration.release` is the name of the Helm release; "" for manifests.
+`migration.differences` has the user's own settings of the controller and of the speakers.  A setup
+(`MetallbSetup`, `SpeakerSetup`) says on which nodes the speakers run, and with which flags.
+`MetallbSpeakers` and `CrierSpeakers` compute from it which nodes announce a Service.  `migration.release` is
+the name of the Helm release; "" for manifests.
 """
 
 from __future__ import annotations

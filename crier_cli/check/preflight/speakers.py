@@ -1,9 +1,9 @@
 """Predicts which nodes announce each Service after a migration from MetalLB to Crier.  Does no I/O.
 
-For `crier check --cluster`, this module finds the nodes that get a speaker (Crier's pod on a node), and runs
-the speakers' own planners for layer 2 and BGP.  Nothing announces a Service without pods, which would hide a
-wrong configuration.  So such a Service is assumed to have pods on all nodes, and layer 2 is planned twice:
-with the real endpoints, and with the assumed ones.
+For `crier check --cluster`, this module finds the nodes that get a speaker, and runs the speakers' own
+planners for layer 2 and BGP.  Nothing announces a Service without pods, which would hide a wrong
+configuration.  So such a Service is assumed to have pods on all nodes, and layer 2 is planned twice: with the
+real endpoints, and with the assumed ones.
 
 A planner computes a *decision* for each Service.  In layer 2, it lists the *candidates*, the nodes that may
 respond to ARP and NDP, best first.  For BGP, it lists the peers.  Its `objection` is the reason if there are

@@ -1,6 +1,6 @@
 """Loads and attaches the BPF programs of the lab's imitation of Cilium, and fills their map of Services.
 
-A frontend is one port of a VIP, the address of a LoadBalancer Service, together with its backends.
+A frontend is one port of a VIP, together with its backends.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """The settings of the lab's imitation of an eBPF network plugin such as Cilium, and the flags for them.
 
-Tests and benchmarks use the plugin to check that the BPF program of the speaker, Crier's pod on a node, works
-next to another one.
+Tests and benchmarks use the plugin to check that the BPF program of the speaker works next to another one.
 """
 
 from __future__ import annotations

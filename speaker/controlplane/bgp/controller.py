@@ -10,8 +10,7 @@ of the cluster.  A backend, native or FRR, runs the sessions.  Two rules depend 
 
 A cordoned node asks the routers to prefer the *alternatives*, the other nodes that announce its routes.
 
-The *data plane* is the speaker's other process.  It runs BFD, and knows by gossip which nodes are reachable
-and can serve.
+The data plane runs BFD, and knows by gossip which nodes are reachable and can serve.
 """
 
 from __future__ import annotations

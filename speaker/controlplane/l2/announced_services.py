@@ -1,8 +1,8 @@
 """Tracks which Services this node announces by ARP and NDP, and reports each change once.
 
 The `L2Plan` says that node-1 or node-2 may announce `web`, or has an `objection`: the reason why no node may.
-The data plane, the speaker's other process, elects one of them and reports the result.  If it is this node,
-`update` returns `Assigned`, and after the VIP has moved away, `Withdrawn`.  Does no I/O.
+The data plane elects one of them and reports the result.  If it is this node, `update` returns `Assigned`,
+and after the VIP has moved away, `Withdrawn`.  Does no I/O.
 """
 
 from __future__ import annotations

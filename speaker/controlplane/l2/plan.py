@@ -1,9 +1,9 @@
 """Plans all VIPs of the cluster: which nodes may respond for each, and on which interfaces.
 
-The result goes to the *data plane*, the speaker's process that replies to ARP and elects each VIP's owner
-among its *candidates*.  For example, an L2Advertisement selects node-1 to node-4: that is a *selection*.  The
-VIP 192.0.2.200 lies in a subnet that only node-1 and node-2 have, its *zone*.  So these two are its
-candidates, and form a *group* that all VIPs with the same L2Advertisements and zones share.
+The result goes to the data plane, which elects each VIP's owner among its *candidates*.  For example, an
+L2Advertisement selects node-1 to node-4: that is a *selection*.  The VIP 192.0.2.200 lies in a subnet that
+only node-1 and node-2 have, its *zone*.  So these two are its candidates, and form a *group* that all VIPs
+with the same L2Advertisements and zones share.
 
 A cluster may have 10,000 Services.  So `L2Planner` reads only those again that have changed, and a change of
 a node mostly changes only the groups, not the VIPs.  With *MetalLB's election*, as during a migration, only a

@@ -1,8 +1,8 @@
 """Ensures that the VIPs of all Services fit into one message to the data plane.
 
-The control plane sends all VIPs to the data plane, the process that replies to ARP, in one message of at most
-`MAX_FRAME` bytes.  Usually they take a small part of it.  If one namespace has so many VIPs that they do not
-fit, the layer 2 planner leaves out only Services of this namespace.
+The control plane sends all VIPs to the data plane in one message of at most `MAX_FRAME` bytes.  Usually they
+take a small part of it.  If one namespace has so many VIPs that they do not fit, the layer 2 planner leaves
+out only Services of this namespace.
 """
 
 from __future__ import annotations

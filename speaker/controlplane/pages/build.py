@@ -1,9 +1,8 @@
 """Builds the speaker's JSON documents `/status`, `/why` and `/routes`, for `crier` and the status page.
 
 Each request gets a `Snapshot` of two sources.  The *plan* has each VIP's *candidates*, the nodes that may own
-it, in *tiers* of equal preference, or the *objection* why a Service has none.  The *data plane*, the
-speaker's other process, reports the owners, the gossip members, and who has replied to its ARP requests for
-VIPs.
+it, in *tiers* of equal preference, or the *objection* why a Service has none.  The data plane reports the
+owners, the gossip members, and who has replied to its ARP requests for VIPs.
 
 With 1,000 nodes, the lists of candidates can be 100 MB.  So a document is encoded in pieces, and `crier`
 requests shorter *views*:

@@ -6,8 +6,7 @@
 /host     the node's kernel settings and interfaces, and tests of the other speakers' ports
 
 A *view* is a shorter form of a document, chosen by the query parameter `view`.  The *plan* has each Service's
-VIPs and the nodes that may own them.  The *data plane*, the speaker's other process, sends the ARP requests
-of the tests.
+VIPs and the nodes that may own them.  The data plane sends the ARP requests of the tests.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Asks the data plane to ping the gossip ports of other speakers, as a test for `crier doctor`.
 
 This class runs in the control plane, which does not load the gossip library.  So it sends each request to the
-data plane, the speaker's other process, and waits for the result.
+data plane and waits for the result.
 """
 
 from __future__ import annotations

@@ -3,8 +3,7 @@
 This happens only on a user's request, because the connections appear in the logs of the Service's pods.
 `connect_half_open`, the reference for the test before a move, completes no handshake.
 
-The ARP requests are sent by the *data plane*, the speaker's other process.  It reports the time of each VIP's
-last test as `answered_at`.
+The ARP requests are sent by the data plane.  It reports the time of each VIP's last test as `answered_at`.
 """
 
 from __future__ import annotations

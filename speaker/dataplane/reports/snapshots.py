@@ -1,8 +1,8 @@
 """Creates the data plane's reports to the control plane: events, and snapshots of members, VIPs and health.
 
-The data plane and the control plane are the two processes of a speaker.  A *snapshot* is the complete present
-state of one kind.  The *query results* come from the self-checks, which send ARP requests for VIPs and see
-who replies.  A *generation* is the serial number of the list of VIPs that the control plane has sent.
+A *snapshot* is the complete present state of one kind.  The *query results* come from the self-checks, which
+send ARP requests for VIPs and see who replies.  A *generation* is the serial number of the list of VIPs that
+the control plane has sent.
 """
 
 from __future__ import annotations

@@ -1,10 +1,7 @@
 """Attaches BGP failover by gossip (`crier.dev/gossip-failover` on a BGPPeer) to the control plane.
 
-When a node dies, the other speakers announce their routes with a lower MED, so routers stop using the dead
-node's routes before the hold time ends.  `Bidder` decides on the MED, from the *bids* of the speakers that
-have sessions with these BGPPeers (`Participants`).  A bid is gossip metadata: a speaker's MED, and `peers`, a
-hash of the BGPPeers to which it is ready to send it (0: not ready).  `Publisher` delays this speaker's own
-bid in a large cluster.
+`Bidder` decides on the MED, from the *bids* (gossip metadata) of the speakers that have sessions with these
+BGPPeers (`Participants`).  `Publisher` delays this speaker's own bid in a large cluster.
 
 A new MED goes straight to the BGP backend, because planning the routes again would be slow.
 """

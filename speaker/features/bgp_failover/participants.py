@@ -1,7 +1,6 @@
 """Finds the BGPPeers with `crier.dev/gossip-failover`, and the speakers that have sessions with them.
 
-When one of these speakers' nodes dies, the others announce their routes again with a lower MED, so that the
-dead node's routes lose.  The failure of any other node is no reason for that.  Does no I/O.
+Only the failure of one of these speakers' nodes is a reason to lower the MED.  Does no I/O.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """Decides when this speaker's *bid* goes into its gossip metadata.  Does no I/O.
 
-When a node dies, the other speakers lower their MED, so that routers stop using its routes.  All must send
-the same MED, or routers would not share the traffic among them.  A bid has the speaker's MED (`med`), and its
-readiness: to which BGPPeers it can send a MED (`peers`), and to which it does (`sent_to`).
+A bid has the speaker's MED (`med`), and its readiness: to which BGPPeers it can send a MED (`peers`), and to
+which it does (`sent_to`).
 
 Each change of the metadata is a message to every speaker.  All speakers change their bids at the same moment,
 so 1,000 of them would send a million messages.  From `LARGE` (50) speakers on, they therefore wait in the

@@ -180,7 +180,10 @@ class LastingProblems:
         return new
 
     def _update_disproved(self, state: NodeState) -> None:
-        """Disprove the most specific doubt about each network with which a TCP handshake has completed."""
+        """Stop warning that a network may lack a return path, once a TCP handshake with it has completed.
+
+        If several warnings cover that network, the handshake ends only the one with the longest prefix.
+        """
         doubts = {each for of_service in state.doubts.values() for each in of_service}
         self.disproved_doubts &= doubts
         for vip, verdict in state.verdicts.items():

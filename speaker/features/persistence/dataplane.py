@@ -1,4 +1,4 @@
-"""The part of connection persistence that runs in the data plane, the speaker's first process.
+"""The part of connection persistence that runs in the data plane.
 
 Connection persistence forwards the packets of open connections to their old node after a VIP has moved.  This
 part loads its BPF program at the start, while the process still has the capabilities for that.  It keeps the

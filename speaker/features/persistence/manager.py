@@ -7,7 +7,7 @@ program starts in standby, adopts the open flows from conntrack, tests the paths
 stops by itself some minutes after the last speaker.
 
 A *path* is a peer's MAC address that has returned a test frame.  A *hook* is an interface with the program.
-The *data plane* runs ARP, NDP and gossip, and is the parent of this process, the *control plane*.
+The data plane runs ARP, NDP and gossip, and is the parent of this process, the control plane.
 """
 
 from __future__ import annotations

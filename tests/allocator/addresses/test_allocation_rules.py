@@ -6,9 +6,6 @@ until nothing changes, and `wait` also lets seconds pass.  `reconcile` only plan
 these addresses in its status, which `cluster.ips(name)` reads.  `annotate` requests a `pool` or `ips`, and
 `set_faulty_pools` marks pools as invalid until the next `set_pools`.
 
-A Service gets the lowest free or sharable address of the first pool by name.  Sharing needs the same key and
-different ports.  An invalid request takes no address away, but gets no new one.
-
 If a pool is removed, its Services keep their addresses for `POOL_REMOVAL_GRACE_PERIOD`.  A lost address stays
 *reserved* for `RESERVATION_DURATION` (600 s): exclusively if its pool was removed (stored in `ANNOTATION`),
 and otherwise only while other addresses are free (stored in a Lease).  Another Service gets it only after it

@@ -1,8 +1,6 @@
 """Tests when a node that replies to the ARP probes for new addresses is taken to reply for any address.
 
-Before a new VIP is used, a speaker sends an ARP probe for it.  A node in kube-proxy's IPVS mode without
-strictARP replies to every probe, so trying further addresses would only use up the pool.  `taken` maps each
-probed address to the host that has replied.  The result is a node's name, or "".
+`taken` maps each probed address to the host that has replied.  The result is a node's name, or "".
 """
 
 from ipaddress import ip_address

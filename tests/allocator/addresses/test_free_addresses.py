@@ -1,12 +1,10 @@
 """Tests that a Service which requests no particular address gets one that no other host has.
 
-A new address is *untried*, and listed in an annotation, until a node has announced it.  During this *trial* a
-speaker sends an ARP probe.  If a host replies, the address is *taken*, and the Service gets another one.  No
-speaker runs here: the tests write its Lease and ServiceL2Status.  `open_cluster` starts an in-process API
+No speaker runs here: the tests write its Lease and ServiceL2Status.  `open_cluster` starts an in-process API
 server, and `open_controller` a controller.  `cluster.rest()` waits until the controller is idle.
 `cluster.ips(name)` reads a Service's status, and `events_with(reason)` lists (object, message, count).
-`facts_document(node, uid, annotations, ...)` builds a speaker's Lease; the empty arguments do not matter.
-A Service gets the first free address of a pool.  `add_layer2_pool` advertises all pools in layer 2, while
+`facts_document(node, uid, annotations, ...)` builds a speaker's Lease; the empty arguments do not matter.  A
+Service gets the first free address of a pool.  `add_layer2_pool` advertises all pools in layer 2, while
 `cluster.add_pool` creates no L2Advertisement.
 """
 

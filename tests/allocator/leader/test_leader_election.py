@@ -1,12 +1,7 @@
 """Tests the controllers' leader election: there are never two leaders that may write.
 
-A `LeaseCandidate` does no I/O.  `tick(now)` returns the request to send, `ReadLease` or `WriteLease`, and the
-`handle_...` methods take its result and the time.  `lease(holder, resource_version)` is what the API has
-stored.  The `Fence` blocks the writes of a controller that does not lead.  Times are seconds.  The leader
-renews the Lease every `RENEW_INTERVAL` (2), and stops `RENEW_DEADLINE` (10) after it sent its last successful
-renewal.  Others read the Lease every `RETRY_PERIOD` (0.5), and take it when it has been unchanged for
-`LEASE_DURATION` (15), even if the Lease names a shorter `duration`.  `next_deadline()` says when to `tick`.
-A request fails after `REQUEST_TIMEOUT`.  `transitions` counts the changes of the holder.
+`tick(now)` returns the request to send, `ReadLease` or `WriteLease`, and the `handle_...` methods take its
+result and the time.  `lease(holder, resource_version)` is what the API has stored.  Times are seconds.
 """
 
 from __future__ import annotations

@@ -1,10 +1,8 @@
 """Tests the annotation `crier.dev/node`, with which the controller places Services on nodes.
 
-A speaker orders the *candidates* for a VIP, and the first one that works announces it.  `placed_on` sets the
-annotation.  `tiers` has the sizes of the groups of equally preferred candidates; it is empty with MetalLB's
-election, in which only a hash decides.  `AnnotatedNodes.update(changed_keys, services)` returns the Services
-whose node has changed, and `node_of` a Service's node.  Of Services that share an address, the oldest with an
-annotation decides, then the name.
+`placed_on` sets the annotation.  `tiers` has the sizes of the groups of equally preferred candidates; it is
+empty with MetalLB's election, in which only a hash decides.  `AnnotatedNodes.update(changed_keys, services)`
+returns the Services whose node has changed, and `node_of` a Service's node.
 """
 
 from __future__ import annotations

@@ -1,11 +1,7 @@
 """Tests that only the nodes with an interface in a VIP's subnet are candidates to announce it.
 
 The nodes are a to d.  Each reports its subnets as `SUBNET=INTERFACE`, where `-` means that it has lost the
-subnet; "" is no subnet.  Subnets on one interface are one LAN, whose nodes count for all of them.  A VIP with
-`in_subnet` is announced only on the interfaces in its subnet.  Its `network_id` identifies these interfaces,
-and is 0 if they are not restricted.  Its `subnets` are those of its LAN.  A *zone* is the set of subnets that
-contain an address.  A subnet that only one node reports may be a VPN's.  That node gets new VIPs, but they
-lack `in_subnet` and `subnets`; a VIP that is `placed_on` a node which never had the subnet ignores it.
+subnet; "" is no subnet.
 """
 
 from __future__ import annotations

@@ -4,8 +4,8 @@ The *preflight*, `crier check --cluster`, prints the commands (steps) of a migra
 both sides announce, and the `changes`: each Service whose addresses differ afterwards, or stay but are
 "unannounced".  Crier's speakers get the settings of these steps.  `generate(seed)` draws nodes, pools,
 Services, and perhaps a BGP peer at `PEER`.  Its `newcomers` are further Services that each controller gets
-one at a time.  A Service may lose an address or an announcement only as docs/reference/metallb-differences.md says.
-`Observed` has (Service, node) pairs in `layer2`, and (address, BGP peer, node) in `routes`.
+one at a time.  A Service may lose an address or an announcement only as docs/reference/metallb-differences.md
+says.  `Observed` has (Service, node) pairs in `layer2`, and (address, BGP peer, node) in `routes`.
 """
 
 import copy

@@ -3,10 +3,10 @@
 `site` is a real API server and a user's shell.  `site.serve` runs the controller and returns a new Service's
 address; the pool begins at 192.0.2.200.  `site.conversion` is the conversion strategy of the BGPPeer CRD.
 `inject_ca` writes its caBundle, as a controller with webhooks does.  Server-side apply can remove that only
-after `PREPARE`, a script from docs/install/migrating.md like `KEEP_FRR_K8S`.  `refusal_of` returns the output of an
-action that must fail and change nothing.  `check_workloads` compares the workloads with newly installed ones.
-`undisturbed` asserts that its block deletes no CRD, configuration, Service or Secret of the user, and that
-the rollout (`kubelets.roll_out`) stops at most one speaker at a time.  `tool.apply(option, directory)`
+after `PREPARE`, a script from docs/install/migrating.md like `KEEP_FRR_K8S`.  `refusal_of` returns the output
+of an action that must fail and change nothing.  `check_workloads` compares the workloads with newly installed
+ones.  `undisturbed` asserts that its block deletes no CRD, configuration, Service or Secret of the user, and
+that the rollout (`kubelets.roll_out`) stops at most one speaker at a time.  `tool.apply(option, directory)`
 installs or upgrades Crier with one optional feature.  `Metallb(version, mode)` defaults to frr-k8s.
 `tool.manifests()` is what the tool has applied last.  `kubelets` are simulated, so no pod really runs.
 """

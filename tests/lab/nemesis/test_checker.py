@@ -1,12 +1,11 @@
 """Tests the checker of the chaos test (the nemesis), with histories that break a guarantee or nearly do.
 
-The guarantees: a connection ends only if a node that it needs was dead, or silent for over 5 s; a flow on
-healthy nodes loses nothing; at rest, each VIP has one owner that serves it.  A `Story` invents one flow on
-the nodes A, B and C (node-1 to node-3); times are seconds.  `exchange(at, node)` is a request that this node,
-the *server*, passes to a pod.  `send`, `lose` and `reset` take the time, the VIP's owner, and hops as
-(sender, receiver, TTL).  `act(kind, node, begin, end)` adds an event, `silence` removes a node's heartbeats,
-and `fail` does both, by default for a network cut.  A flow needs its server and its pod's node, and a packet
-also its owner.  `judge` returns the broken guarantees (`HarmKind`), and `found` is its expected result.
+A `Story` invents one flow on the nodes A, B and C (node-1 to node-3); times are seconds.
+`exchange(at, node)` is a request that this node, the *server*, passes to a pod.  `send`, `lose` and `reset`
+take the time, the VIP's owner, and hops as (sender, receiver, TTL).  `act(kind, node, begin, end)` adds an
+event, `silence` removes a node's heartbeats, and `fail` does both, by default for a network cut.  A flow
+needs its server and its pod's node, and a packet also its owner.  `judge` returns the broken guarantees
+(`HarmKind`), and `found` is its expected result.
 """
 
 from __future__ import annotations

@@ -1,10 +1,6 @@
 """Tests that the setting `failover_time` determines all timeouts of the fast failure detector.
 
-The failover time is the longest time from the failure of a host until all members report it.  A few members,
-the *watchers*, ping each member every `watch_interval`, and vote against it if it stays silent.
-`Timing.derive(failover_time, watch_interval, round_trip)` computes the timeouts: `host` for ICMP pings,
-`silent_host` until the vote if the host is silent too, and `silent_process` if only the process is.  The
-other tests simulate members n0, n1, ... that also ping each other's hosts.  `crash` turns a host off, `kill`
+The simulations have members n0, n1, ... that also ping each other's hosts.  `crash` turns a host off, `kill`
 ends only the member's process, `freeze` stops the process for some seconds, and `pause` the whole host.
 `first_reports(simulation, Event)` has the time of the first such event for each pair (reporter, subject).
 `wait_until_unreachable` returns the seconds after which each member reports that.

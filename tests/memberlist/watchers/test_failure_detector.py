@@ -1,12 +1,5 @@
 """Tests the fast failure detector of the single member n0, without I/O.  test_simulation.py has clusters.
 
-Three *watchers* ping each member every 80 ms.  After 160 ms without an ack, a watcher *votes* against it by a
-`Suspect(incarnation, suspect, voter)`.  The votes of half its watchers, usually two, make it unreachable.  A
-silence that has ended is remembered as a *pause*, and lengthens the member's timeout to `PAUSE_MARGIN` (1.5)
-times the pause.  If the member's host is silent, too (`HostReport`), the vote comes after 56 ms
-(`with_host`).  Such a sign is *evidence*.  To save a wake-up, a ping may be early or late by the fraction
-`COALESCING` of its interval.
-
 `start_detector(N)` returns n0, which knows n1 to nN at 10.0.1.1 and so on.  `core.tick` and `run_timers` let
 virtual time pass.  `find_sent(Type, effects)` lists the receiver and the content of the sent messages of a
 type.  `WatchedMember` is a watcher's state for one member: `AwaitingAck`, `IndirectCheck` (others ping it,

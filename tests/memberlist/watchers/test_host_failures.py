@@ -1,8 +1,5 @@
 """Tests the fast failure detector in simulated clusters whose members also ping each other's hosts (ICMP).
 
-Up to three *watchers* ping each member, and hold an idle TCP connection to it.  Once at least half of them
-*vote* against it, all members report `Unreachable`.  A silent host or a closed connection hastens the votes.
-
 `crash` turns a host off, `kill` ends only the member's process, `freeze` stops the process for some seconds,
 and `pause` the whole host.  `first_reports(simulation, Event)` has the time of the first such event for each
 pair (reporter, subject).  `wait_until_unreachable` returns the seconds after which each member reports that.

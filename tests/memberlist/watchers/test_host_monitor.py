@@ -1,10 +1,7 @@
 """Tests `HostMonitor`, which decides when to ping hosts (ICMP), and reports them as responsive or silent.
 
-By default, a host is pinged every 40 ms (`INTERVAL`), a lost ping is repeated after 8 ms, and the host is
-silent after 22 ms without a reply.  `FAST` pings every 7 ms, and a host is silent after 4 ms.  Firewalls
-often rate-limit pings.  So a host counts as responsive only after a *probation* without a silence, which
-takes 0.5 s at first, and doubles with each silence.  `tick(now)` is due at `due_at`, and returns the hosts to
-ping and the reports.  A report's `since` is the time of the first unanswered ping.
+`FAST` pings every 7 ms, and a host is silent after 4 ms.  `tick(now)` is due at `due_at`, and returns the
+hosts to ping and the reports.  A report's `since` is the time of the first unanswered ping.
 """
 
 import itertools

@@ -1,4 +1,4 @@
-"""Tests the control plane's end of the socket to the data plane, the speaker's other process.
+"""Tests the control plane's end of the socket to the data plane.
 
 A frame is a length of 4 bytes and MessagePack.  `send` only queues a message, at the end, and drops a queued
 one of the same type; `send_waiting` writes the queue.  `Seeds` serves as a small message.

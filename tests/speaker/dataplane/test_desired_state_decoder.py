@@ -1,9 +1,8 @@
 """Decoding and validation of the desired state.
 
-The desired state is the control plane's list of VIPs, for node a here.  An *entry* is a `Vip`: (address,
-Services, candidates), where the candidates are the nodes that may own it.  `tiers` has the sizes of the
-groups of equally good candidates, and `network_id` identifies the VIP's LAN.  `decode` is a generator that
-pauses after each batch.
+An *entry* is a `Vip`: (address, Services, candidates), where the candidates are the nodes that may own it.
+`tiers` has the sizes of the groups of equally good candidates, and `network_id` identifies the VIP's LAN.
+`decode` is a generator that pauses after each batch.
 
 The compact form is `GroupedVips`: (all nodes, groups, VIPs).  A `NodeGroup` is (tiers as sets of nodes,
 interfaces, network ID).  A `GroupedVip` is (address, Services, index of its group, address whose hash orders

@@ -1,9 +1,6 @@
 """Tests which machine owns a VIP without Kubernetes, as health checks fail and the network splits.
 
-While its health check is `passing`, a machine gossips a *rank* for the VIP, by `vip_id`.  The lowest rank
-owns it, or at a tie the first name; a machine that begins to pass takes the highest.  If all checks fail, the
-last to fail keeps the VIP.  A machine that once reached a majority (`had_majority`) and no longer does lacks
-a *quorum*, and drops its rank.  `Election.update` takes the VIPs whose check passes, and the other machines.
+`Election.update` takes the VIPs whose check passes, and the other machines.
 """
 
 from __future__ import annotations

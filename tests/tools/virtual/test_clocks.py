@@ -1,8 +1,4 @@
-"""Tests the promises of the virtual clock and of the steady clock.
-
-The virtual clock jumps to the next timer, and a seed decides the order of events.  The steady clock is the
-real one without the pauses of the machine.
-"""
+"""Tests the promises of the virtual clock and of the steady clock."""
 
 from __future__ import annotations
 

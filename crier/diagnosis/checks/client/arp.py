@@ -1,4 +1,4 @@
-"""Explains what the user's machine ("this machine") sees when `crier why` resolves a Service's address (VIP).
+"""Explains what the user's machine ("this machine") sees when `crier why` resolves a Service's VIP.
 
 On the VIP's LAN, `crier why` sends ARP requests or neighbor solicitations.  Exactly one node should reply:
 the VIP's owner.  The faults are no reply, several replies, a reply from a foreign host, and a neighbor table
@@ -7,8 +7,8 @@ the name in `check`: `LAN`, or `HERE` for a test that proves nothing.  `step_fin
 
 `location.doubt` is the reason why a failure from this machine proves nothing, such as a router in between; it
 is "" on the nodes' LAN.  Most findings have the grade `possible`: the test shows only a `symptom`, for which
-`crier why` then looks for a cause among the cluster's checks.  Speakers are Crier's pods on the nodes, and
-`cluster.host_reports` has the interfaces that they report.
+`crier why` then looks for a cause among the cluster's checks.  `cluster.host_reports` has the interfaces that
+the speakers report.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""Explains why a test connection of `crier why` to a Service's address (VIP) has failed.
+"""Explains why a test connection of `crier why` to a Service's VIP has failed.
 
-Two kinds of senders take a client's path.  Speakers (Crier's pods on the nodes) send TCP SYNs over the LAN to
-the nodes that serve the VIP.  And the user's machine ("this machine") connects to the VIP.  A failure is a
-fault only if a real client would fail, too.  For example, if port 80 refuses node-2, but
-loadBalancerSourceRanges admits only 198.51.100.0/24, the step is `skipped`.
+Two kinds of senders take a client's path.  Speakers send TCP SYNs over the LAN to the nodes that serve the
+VIP.  And the user's machine ("this machine") connects to the VIP.  A failure is a fault only if a real client
+would fail, too.  For example, if port 80 refuses node-2, but loadBalancerSourceRanges admits only
+198.51.100.0/24, the step is `skipped`.
 
 Likewise, a laptop behind a router may just have no route to the VIP.  Its `location.doubt` says so, and its
 failure is printed under the name `here`.  On the nodes' LAN, the same failure is an error, named `client`.

@@ -1,4 +1,4 @@
-"""Explains why one VIP (an address of a Service) does not work.  The check `answers` reports the results.
+"""Explains why one VIP does not work.  The check `answers` reports the results.
 
 `health.judge_health` follows a client's packet, and stops at the first fault:
 
@@ -9,5 +9,5 @@
   node_entries.py    the same question for a node's own address, which no speaker announces
   serving_nodes.py   the packets reach a node, but the node does not forward them to a pod
 
-`all_vips.py` does that for each VIP.  Speakers are Crier's pods on the nodes.
+`all_vips.py` does that for each VIP.
 """

@@ -1,8 +1,8 @@
-"""Judges every VIP (an address of a LoadBalancer Service) of a cluster, for `crier` and the status page.
+"""Judges every VIP of a cluster, for `crier` and the status page.
 
-`observe_vips` collects what the speakers, Crier's pods on the nodes, report about each VIP.  This module adds
-what only the Kubernetes objects explain, and lets `judge_health` decide whether clients reach the VIP.  The
-result is the VIP's health with its cause, and its row in the table of VIPs.
+`observe_vips` collects what the speakers report about each VIP.  This module adds what only the Kubernetes
+objects explain, and lets `judge_health` decide whether clients reach the VIP.  The result is the VIP's health
+with its cause, and its row in the table of VIPs.
 """
 
 from __future__ import annotations

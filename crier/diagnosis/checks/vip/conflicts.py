@@ -1,7 +1,7 @@
-"""Explains address conflicts: a node or another host on the LAN also uses a VIP (an address of a Service).
+"""Explains address conflicts: a node or another host on the LAN also uses a VIP.
 
-The speakers, Crier's pods on the nodes, report the MAC address of a host that sends ARP or NDP messages for a
-VIP.  This module finds out which kind of host that is, and words the remedy.
+The speakers report the MAC address of a host that sends ARP or NDP messages for a VIP.  This module finds out
+which kind of host that is, and words the remedy.
 
 `health.py` calls `find_conflict` for each VIP, with what the speakers have `observed` about it.  Its result,
 a `VipHealth`, is a state such as `conflict`, with the `Finding` that explains it and an optional short note.

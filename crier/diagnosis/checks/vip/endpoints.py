@@ -1,8 +1,8 @@
 """Explains why a Service has no ready pod, for `crier status`, `why` and `doctor`.
 
-Speakers (Crier's pods on the nodes) stop announcing such a Service, but know only that no endpoint is ready.
-The EndpointSlices and the Nodes show more: a selector that matches no pod, a node that is down, or a kubelet
-that evicts pods because its disk is full.
+Speakers stop announcing such a Service, but know only that no endpoint is ready.  The EndpointSlices and the
+Nodes show more: a selector that matches no pod, a node that is down, or a kubelet that evicts pods because
+its disk is full.
 
 A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
 it) or `possible` (only a symptom was observed).

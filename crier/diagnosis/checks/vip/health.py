@@ -1,14 +1,14 @@
-"""Judges from the speakers' reports whether clients reach a VIP (a LoadBalancer Service's address).
+"""Judges from the speakers' reports whether clients reach a VIP.
 
 `judge_health` alone decides that, for `crier` and the status page.  Only recent observations count, not what
 should happen.  This module judges whether packets reach a node; `serving_nodes.py` judges whether that node
 forwards them.
 
-Speakers are Crier's pods on the nodes.  Say 192.0.2.10 is on node-1, its *owner*.  The speaker there replies
-to ARP or NDP, so node-1 is also the *responder*.  (While that speaker restarts, another node responds in its
-place, with node-1's MAC address.)  The speakers on node-2 and node-3 regularly send an ARP request for the
-VIP, a *self-check*.  In their reports, `answered_by` lists who has replied, and `anomaly` is set after a
-wrong reply or none.  The health is:
+Say 192.0.2.10 is on node-1, its *owner*.  The speaker there replies to ARP or NDP, so node-1 is also the
+*responder*.  (While that speaker restarts, another node responds in its place, with node-1's MAC address.)
+The speakers on node-2 and node-3 regularly send an ARP request for the VIP, a *self-check*.  In their
+reports, `answered_by` lists who has replied, and `anomaly` is set after a wrong reply or none.  The health
+is:
 
 - `ok` if they have lately got the reply of node-1, and `unknown` without a recent self-check;
 - `unanswered` if neither gets a reply, and `anomaly` if only one does, or if a second host replies;

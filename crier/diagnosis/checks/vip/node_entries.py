@@ -1,9 +1,9 @@
 """Judges whether clients reach a Service whose address is a node's own, for `crier` and the status page.
 
 A user without spare addresses can put a node's address into a pool: the entry 192.0.2.1/32, if node-1 has
-192.0.2.1.  That is a *node entry*.  The node's kernel replies to ARP and NDP, and no speaker (Crier's pod on
-a node) announces the address.  So the only evidence is that the node runs, and that it has a ready pod to
-forward to.  `health.py` then judges the node's kube-proxy, as for any other address.
+192.0.2.1.  That is a *node entry*.  The node's kernel replies to ARP and NDP, and no speaker announces the
+address.  So the only evidence is that the node runs, and that it has a ready pod to forward to.  `health.py`
+then judges the node's kube-proxy, as for any other address.
 
 The health is `conflict` if the address is unsafe to use, `unanswered` if the node is down, `unserved` if it
 has no pod to forward to, and `unknown` without evidence.  A finding's `grade` says how sure its cause is:

@@ -1,8 +1,8 @@
 """Finds the configuration objects that Crier refuses as invalid, for `crier status`, `doctor` and `why`.
 
-To a speaker (Crier's pod on a node), a refused object looks like a missing one.  The speaker's advice is a
-`Fix`.  If the only L2Advertisement has a mistake in a node selector, the speaker advises to create one
-(`Fix.ADVERTISE`).  `find_refused_cause` replaces that with the advice to correct the existing one.
+To a speaker, a refused object looks like a missing one.  The speaker's advice is a `Fix`.  If the only
+L2Advertisement has a mistake in a node selector, the speaker advises to create one (`Fix.ADVERTISE`).
+`find_refused_cause` replaces that with the advice to correct the existing one.
 
 A `Mistake` is an error text with the kind and name of its object; both are "" if no single object is wrong.
 The grade `follows` says that the configuration proves a finding.

@@ -1,10 +1,9 @@
 """Judges the second half of a client's path: whether the nodes that get a VIP's packets forward them to pods.
 
-`health.judge_health` calls this module after it has found that packets for the VIP (an address of a Service)
-reach a node.  Crier only attracts the packets; the node's kube-proxy forwards them.  So the evidence is the
-state of kube-proxy's health port and, for `crier why`, the test connections that the node's speaker (Crier's
-pod there) has opened to the VIP and directly to the pods.  The check `kube-proxy` uses `kube_proxy_fault`,
-too.
+`health.judge_health` calls this module after it has found that packets for the VIP reach a node.  Crier only
+attracts the packets; the node's kube-proxy forwards them.  So the evidence is the state of kube-proxy's
+health port and, for `crier why`, the test connections that the node's speaker has opened to the VIP and
+directly to the pods.  The check `kube-proxy` uses `kube_proxy_fault`, too.
 
 The health `unserved` means that the VIP reaches a node which does not forward it.  `unhealthy` combines a
 health with the `Finding` that explains it.  A finding with the grade `possible` reports only a `symptom`,

@@ -1,10 +1,9 @@
 """Turns the speakers' reason why no node may announce a Service (an *obstacle*) into a finding.
 
-For example, a speaker (Crier's pod on a node) reports that no L2Advertisement selects the pool of
-default/web.  Its report, a `HinderedServices`, has that text, all Services with the same obstacle, and the
-kind of remedy (a `Fix`).  This module adds the command that creates an L2Advertisement for this pool.  It
-also looks for a cause that speakers cannot see, such as an L2Advertisement that exists, but is invalid or in
-the wrong namespace.
+For example, a speaker reports that no L2Advertisement selects the pool of default/web.  Its report, a
+`HinderedServices`, has that text, all Services with the same obstacle, and the kind of remedy (a `Fix`).
+This module adds the command that creates an L2Advertisement for this pool.  It also looks for a cause that
+speakers cannot see, such as an L2Advertisement that exists, but is invalid or in the wrong namespace.
 
 `crier status`, `why` and `doctor` show the result.  Its grade is `follows` if the configuration proves the
 cause, and `possible` if it is a guess.

@@ -1,9 +1,8 @@
 """Loads the BPF program of connection persistence, and passes its file descriptors to each control plane.
 
 The kernel's verifier needs the capability PERFMON, which also lets a process read the kernel's memory.  So
-the speaker's first process, the data plane, loads the program before it does anything else, and then drops
-that capability for itself and its children.  It keeps the descriptors open, so the maps outlive a restart of
-its child, the control plane.
+the data plane loads the program before it does anything else, and then drops that capability for itself and
+its children.  It keeps the descriptors open, so the maps outlive a restart of its child, the control plane.
 """
 
 from __future__ import annotations

@@ -1,9 +1,6 @@
 """Tests pools whose addresses come from DHCP; such a pool has the entry 0.0.0.0/32.
 
-The controller lists a lease for each Service.  A speaker, played by the tests, reports what the DHCP server
-grants.  A Service gets a new address at once, but the address is *untried*, and not announced, until its
-*trial* ends: if a host replies to the ARP probe meanwhile, the controller declines the address.  At most
-`MAX_CONFLICTS` (10) addresses are declined freely within `CONFLICT_LIFETIME` (a day).
+A speaker, played by the tests, reports what the DHCP server grants.
 
 `service(name, family)` is a LoadBalancer on TCP port 80, in the namespace "default" unless the name has one.
 `dhcp.next_at` is the time of the next timer.

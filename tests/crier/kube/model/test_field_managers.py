@@ -1,8 +1,4 @@
-"""Tests whether `crier.dev/node` is a user's choice of a node (`is_pinned_by_user`), or Crier's.
-
-The managedFields name its writer.  A restore from a backup loses that, so Crier also writes a copy, `CHOSEN`.
-Another client has only copied Crier's choice if it has written both annotations with the same node.
-"""
+"""Tests whether `crier.dev/node` is a user's choice of a node (`is_pinned_by_user`), or Crier's."""
 
 from __future__ import annotations
 

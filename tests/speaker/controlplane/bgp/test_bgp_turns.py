@@ -1,11 +1,5 @@
 """Tests the order in which nodes renew their BGP sessions, with simulated nodes and time.
 
-A change such as a new hold time needs a new session.  So that the router keeps its routes, each node *holds*
-the old settings, publishes `pending` in an annotation of its Lease, and waits 1 s (`START_DELAY`).  Then all
-*renew* the session one at a time, in the order of their names, and publish `changing` meanwhile.  If a
-session is not up after 15 s, its node publishes `failed`, and the rest keep the old settings.  A node that
-does nothing for `TURN_TIMEOUT` (20 s) is passed over.  A session that is down changes at once.
-
 `choose_peer_settings` returns the settings to use now, `states` the annotation's entries, and `why_held` the
 reasons to wait.  The default hold time is 90 s.  With `together`, a node's sessions must all change at once.
 A node waits up to `ANNOTATION_TIMEOUT` until the API shows its own entries (`confirmed`).

@@ -1,9 +1,5 @@
 """Tests which Services a node announces by ARP, and the changes that `AnnouncedServices.update` returns.
 
-The *plan* says which nodes may own each VIP.  The data plane elects the owners, and sends a report, which
-counts only for the plan of the same generation.  The result `is_current` once such a report has come and the
-speaker has joined gossip.
-
 `Announced` is (addresses, interfaces or () for all).  `Assigned` begins an announcement, and `Withdrawn`
 (Service, addresses, MetalLB's reason, text) ends it, with `no_successor` if no other node may announce the
 Service either.  The speaker writes each ServiceL2Status (*status*) from `interfaces`, and from

@@ -1,11 +1,7 @@
 """Tests which ServiceL2Status and ServiceBGPStatus objects a speaker creates, updates and deletes.
 
-`next_action` returns the next write of the speaker `POD` on `NODE`, or None.  `details` are the interfaces
-(empty: all) or peers to list, and None if this node does not announce the Service.  An object is made in two
-writes: first with the labels (`node_label`, `service_key`), then the status (`node`, `status_service_key`).
-`CreateBackoff` doubles the pause between two objects of a Service, from `FIRST_CREATE_PAUSE` (0.5 s) up to
-its argument, and starts again after `BACKOFF_RESET_AFTER` without one.  A negative `ready_at` means at once.
-`forget_all_except(announced Services, now)` resets the other Services, unless their first pause still lasts.
+The speaker is `POD` on `NODE`.  `details` are the interfaces or peers to list, and None if this node does not
+announce the Service.
 """
 
 from __future__ import annotations

@@ -2,9 +2,6 @@
 
 `start` schedules rounds after 0, 0.05, 0.2, 1.1, 2.2, 3.3 and 4.4 s.  With up to four `rounds`, they are
 `INTERVAL`, 1.1 s, apart.  A late round delays the next one only if less than half of their gap would remain.
-
-If the VIP has rounds left, `start` keeps the larger number of rounds.  It brings the next round forward to
-now, but to no less than 0.05 s after the last one.
 """
 
 from __future__ import annotations

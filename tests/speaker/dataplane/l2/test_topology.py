@@ -2,9 +2,7 @@
 
 `link_seen` builds the netlink message for an interface, by default eth0 with the index 2 and a carrier.
 `link_table` returns a `LinkTable` that has handled such messages.  `master` is the index of a bridge, and
-`lower` that of a veth's peer or a VLAN's parent.  An interface *reaches* a `LAN`, a `TUNNEL` that a user has
-built, or only `PODS`.  A veth with a subnet leads to a LAN, because the node is a container then.  But if its
-peer is on this node, it leads where the peer's bridge does.  A tunnel without a subnet is a plugin's overlay.
+`lower` that of a veth's peer or a VLAN's parent.
 """
 
 from __future__ import annotations

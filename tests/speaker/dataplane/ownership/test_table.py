@@ -1,8 +1,7 @@
 """Tests each row of the state table by which a speaker decides whether it responds to ARP for a VIP.
 
-A row maps a phase and a decision to actions and the next phase; `ROWS` is the index of `TABLE`.  Each row
-names the failure that it `prevents`, and so does its test.  The VIP's *record* is a versioned value in
-gossip.  It names the owner, which gets the packets, and the responder to ARP: see `recorded`, and
+Each row names the failure that it `prevents`, and so does its test.  The VIP's *record* is a versioned value
+in gossip.  It names the owner, which gets the packets, and the responder to ARP: see `recorded`, and
 `receive_record(owner, responder, sender)`, which delivers a newer one.  `record_receivers`: who is sent it.
 
 A `Node` is one of the speakers a to d, which all run at first; strings have a letter for each.  Its methods

@@ -37,7 +37,7 @@ def play(site: Site, seed: int) -> Iterator[str]:
 
 
 def _list_events(site: Site, rng: random.Random) -> Iterator[partial[None]]:
-    """Yield the events that can happen now, except in the cases that docs/guides/failover-time.md lists as unknowable."""
+    """Yield the events that can happen now, except in the cases that the manual lists as unknowable."""
 
     def draw_some(names: str) -> str:
         return "".join(sorted(rng.sample(names, rng.choice((1, rng.randint(1, len(names)))))))

@@ -1,11 +1,8 @@
 """Runs the DHCP client, which holds leases for VIPs, against scripted servers on a simulated clock.
 
 A `WantedLease` is the controller's order: (pool, client, Service, made-up MAC address, host name, revision).
-Its `Grant` is (address, server, seconds).  A lease that begins with a grant renews it at once, and counts the
-seconds from then.  It renews by a REQUEST without a server; after a NAK or silence, by one that names the
-server, and only then by a DISCOVER.  Without a reply, each is sent twice, 4 s (`REPLY_TIMEOUT`) apart.  A
-lease's `problem` is None during its first attempt, and "" after a success.  It `holds` its address unless
-that was refused or released.
+Its `Grant` is (address, server, seconds).  A lease's `problem` is None during its first attempt, and "" after
+a success.  It `holds` its address unless that was refused or released.
 """
 
 from __future__ import annotations

@@ -1,10 +1,8 @@
 """Shows that nodes get source ports of their own, however late their watches are.
 
-All nodes SNAT to one VIP, so each claims blocks of 256 source ports in its Lease (built by `leases`).  The
-VIP's owner forwards each reply by its port.  A node that is alone holds `CATCH_ALL`, which stands for all
-unclaimed blocks.  A claim has bitmasks of the `held` and the `requested` blocks, and a serial: the newer one
-wins a block.  `flows` are a node's ports in use.  New flows get `assignable` ports; only on a node that is
-alone do they keep the pod's port, if that is in the `preserved` ranges.
+A claim has bitmasks of the `held` and the `requested` blocks, and a serial: the newer one wins a block.
+`flows` are a node's ports in use.  New flows get `assignable` ports; only on a node that is alone do they
+keep the pod's port, if that is in the `preserved` ranges.
 
 With several nodes, half of the 252 blocks from port 1024 on are split evenly, and the rest goes to busy
 nodes.  An idle node's share beyond 8 blocks is its *reserve*: assignable, but only bursts reach it.  A node

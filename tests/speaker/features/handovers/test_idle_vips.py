@@ -1,9 +1,4 @@
-"""Tests which VIPs count as idle, so that they can move without connection persistence.
-
-A VIP is idle if conntrack has no open TCP connection or UDP flow for it, and no new one since the previous
-scan.  So the first scan finds none idle, and neither does the first that sees a closed connection.
-`has_seen_dnat` shows that connections to VIPs pass conntrack at all; a network plugin may bypass it.
-"""
+"""Tests which VIPs count as idle, so that they can move without connection persistence."""
 
 from __future__ import annotations
 

@@ -164,7 +164,7 @@ def find_longest(nodes: Iterable[str]) -> float:
 def list_harmful_owners(on: list[Moment], off: list[Moment]) -> Iterator[str]:
     """Yield for each tick the owner if a client fails there that would otherwise be served; else "".
 
-    The exception is that of docs/concepts/placement.md: a fault hits only clients that the former node did not know.
+    The manual names the exception: a fault hits only clients that the former node did not know.
     """
     last, known_to_former = on[0], on[0].known_clients
     for moment, without in zip(on, off, strict=False):

@@ -1,8 +1,6 @@
 """Tests when the new owner of a VIP reports clients without replies, and when the former owner confirms.
 
-After a move, the VIP is on *probation*: its new owner samples whether the attempts of clients get replies.
-Clients are of one *kind* if they use the same VIP and port, and are all on the LAN or all routed.  If
-attempts fail, the new owner *tests* the former one with a SYN.  A report reads PROTOCOL/PORT/CLIENT.
+A report reads PROTOCOL/PORT/CLIENT.
 """
 
 from __future__ import annotations

@@ -1,11 +1,8 @@
 """Tests to which node a speaker offers a VIP that should leave it, and how it tests that node first.
 
-A VIP should leave if the node is cordoned, if all its ready pods are on one other node, or if it has the
-policy Local and ready pods only elsewhere.  A `Handover` is (Services, VIPs, target).  The best target is
-among the `persistent_peers`, which forward open connections back; then it has a ready pod, the fewest VIPs,
-and the first name.  A `Review` is (`passed`,
-`to_test`, `failed`, `successors`); `successors` get the VIPs if the speaker stops now, tested or not.
-Strings have a letter for each node or pod.  A *pinned* Service has a node that a user has chosen.
+A `Handover` is (Services, VIPs, target).  A `Review` is (`passed`, `to_test`, `failed`, `successors`);
+`successors` get the VIPs if the speaker stops now, tested or not.  Strings have a letter for each node or
+pod.
 """
 
 from __future__ import annotations

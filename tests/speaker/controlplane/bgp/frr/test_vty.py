@@ -1,9 +1,4 @@
-"""Tests the vty protocol, also with daemons that violate it.
-
-FRR's daemons take a command as text and a zero byte.  A reply is text, three zero bytes and a status, of
-which 0 means success.  `Vty.open` already sends a command.  The second half decodes the JSON of `show`
-commands.
-"""
+"""Tests the vty protocol, also with daemons that violate it."""
 
 from __future__ import annotations
 
