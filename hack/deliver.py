@@ -59,9 +59,7 @@ def main(argv: list[str]) -> int:
             sys.exit(f"image: {name} runs {each.distribution.name}, which has no shell: use a registry")
     architectures = {options.arch} if options.arch else {each.architecture for each in nodes.values()}
     if len(architectures) != 1 or not architectures <= set(MACHINES):
-        sys.exit(
-            f"image: the nodes are {sorted(architectures)}; docs/internals/building.md says how to build for them"
-        )
+        sys.exit(f"image: the nodes are {sorted(architectures)}; see docs/internals/building.md")
     options.directory.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="crier-image-") as scratch:
         made = release.prepare(Path(scratch), options.directory, options.image or LOCAL_NAME)

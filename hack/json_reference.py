@@ -75,9 +75,7 @@ def table(form: type, parts: list[type]) -> Iterator[str]:
     yield "\n| field | type | meaning |\n|---|---|---|\n"
     for field in fields(form):
         if field.name not in docstrings:
-            sys.exit(
-                f"{form.__module__}: {form.__name__}.{field.name} needs a docstring for docs/reference/json.md"
-            )
+            sys.exit(f"{form.__module__}: {form.__name__}.{field.name} needs a docstring for the manual")
         meaning = re.sub(r"\bNone\b", "null", " ".join(docstrings[field.name].split()))
         yield f"| `{field.name}` | {describe(hints[field.name], parts)} | {meaning} |\n"
 

@@ -70,10 +70,9 @@ class Reporter:
             L2_STATUS,
             watches.l2_statuses,
             # None holds the writer back until the data plane has applied the newest plan.
-            lambda: announced.interfaces if announced.is_current else None,
-            on_error,
-            # The Services for which this speaker does proxy ARP, because their node's speaker is down.
-            lambda: announced.stand_in_nodes,
+            announced=lambda: announced.interfaces if announced.is_current else None,
+            on_error=on_error,
+            stand_in_nodes=lambda: announced.stand_in_nodes,
         )
         self.bgp_statuses = ServiceStatusWriter(
             api, settings, BGP_STATUS, watches.bgp_statuses, bgp.peers_by_announced_service, on_error
@@ -82,12 +81,10 @@ class Reporter:
             api,
             settings,
             watches.config_states,
-            lambda: planner.condition,  # whether the configuration is valid
-            # MetalLB's error text, if only BGP objects have errors.  `config.condition` omits their errors.
-            lambda: metallb_error_summary(planner.config.condition, bgp.metallb_error_text),
-            # The node facts as annotations, for older versions of Crier, or if the Lease cannot be used.
-            lambda: facts.as_legacy_annotations(is_needed=self.node_lease.needs_annotations),
-            on_error,
+            condition=lambda: planner.condition,
+            summary=lambda: metallb_error_summary(own=planner.config.condition, bgp=bgp.metallb_error_text),
+            annotations=lambda: facts.as_legacy_annotations(is_needed=self.node_lease.needs_annotations),
+            on_error=on_error,
         )
         self.node_lease = NodeLeaseWriter(
             api, settings, dataplane, watches, facts, on_change=self.config_state.wake, on_error=on_error

@@ -7,7 +7,6 @@ import re
 
 from tests.docs.blocks import CHECKOUT, FENCE
 
-
 PAGES = sorted(CHECKOUT.glob("docs/*/*.md"))
 PATH = r"(?<![\w/])docs/[\w/-]+\.(?:md|svg|png)"
 LINK = re.compile(r"\]\(([\w./-]*)(?:#([^)]*))?\)")

@@ -126,7 +126,7 @@ def _describe(session: SpeakerBgpSession, peers: _Peers, *, can_be_outbid: bool)
             "hint", text, Remedy("use BFD"), grade="follows", evidence=evidence, check=StepName.BGP_FAILOVER
         )
     if peer.name not in peers.annotated:
-        words = "use BFD, or turn on failover by gossip (docs/guides/failover-time.md#bgp-without-bfd has its limits)"
+        words = "use BFD, or turn on failover by gossip (docs/guides/failover-time.md#bgp-without-bfd)"
         remedy = peers.advise_annotating(peer.name, words)
         text += f", without BFD or {GOSSIP_FAILOVER_ANNOTATION}"  # `crier why` prints no remedy for a hint
         return Finding("hint", text, remedy, grade="follows", check=StepName.BGP_FAILOVER)

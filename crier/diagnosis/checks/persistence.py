@@ -40,7 +40,7 @@ _FIXES: Final = {
     ),
     "the frames that leave": "replace the qdisc `ingress` with `clsact` (docs/internals/persistence.md, tc)",
     "gossip is turned off": "turn gossip on: the speakers find each other with it",
-    "table of connections is full": "look for a flood of new connections (docs/concepts/connections.md, Limits)",
+    "table of connections is full": "look for a flood of new connections (docs/concepts/connections.md)",
 }
 """The fix for each problem whose cause the speaker has observed, by some words of the problem's text."""
 
@@ -69,8 +69,10 @@ def advise_on_bpf_problem(problem: str, node: str, section: str, *, is_silent: b
         return "seen", Remedy("retry in a few seconds")
     if is_silent or "no test frame returns" in problem:
         words = (
-            "look for IP source guard, or a hypervisor's stateful firewall (Proxmox: docs/reference/support-matrix.md): "
-            f"see whether frames with a TTL below 16 leave and return (docs/operate/troubleshooting.md, {section})"
+            "look for IP source guard, or a hypervisor's stateful firewall "
+            "(Proxmox: docs/reference/support-matrix.md): "
+            "see whether frames with a TTL below 16 leave and return "
+            f"(docs/operate/troubleshooting.md, {section})"
         )
         # The filter matches the TTL in IPv4 and the hop limit in IPv6.
         return "possible", tcpdump_remedy(words, node, "ip[8] < 16 or ip6[7] < 16")

@@ -334,8 +334,8 @@ class Ownership:
         After the loss of a peer, a number that does not grow suggests that this node itself is cut off.
         """
         election = self._election
-        # `provisional` gives recent takeovers back if no frames arrive.  `lan_activity` decides which of two
-        # lone owners keeps a VIP after a partition.
+        # If no frames arrive, `provisional` gives recent takeovers back.  `lan_activity` remembers whether
+        # any arrived: if two nodes have lost only each other, the former owner then keeps its VIPs.
         if now >= election.provisional.due_at:
             election.provisional.handle_frame_count(frames, now, has_majority=election.had_majority(now))
         if now >= election.lan_activity.due_at:

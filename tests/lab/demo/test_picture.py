@@ -31,12 +31,25 @@ from lab.demo.wire import Frame, describe, pick
 from memberlist.wire.packet import Wire
 
 VIP = "fd00:c71e:7::200"
-# A 62 ms outage, 1 of 9 probes and of 9 requests lost, the last after 358 ms, 33 of 100 connections reset,
-# an ARP gap of 61 ms, 0 ms with two owners, gratuitous ARP at 60 ms, from node-1 to node-10, and recovered.
 RESULT = VipResult(
-    "default/web", VIP, 62, 9, 1, 9, 1, 358, 100, 33, 61, 0, 60, ("node-1",), ("node-10",), True
+    "default/web",
+    VIP,
+    outage_ms=62,
+    probes_sent=9,
+    probes_lost=1,
+    requests_sent=9,
+    requests_lost=1,
+    requests_failed_ms=358,
+    connections_open=100,
+    connections_reset=33,
+    arp_gap_ms=61,
+    two_owners_ms=0,
+    gratuitous_ms=60,
+    before=("node-1",),
+    after=("node-10",),
+    recovered=True,
 )
-PHASE = EventResult("node-1 loses power", 10, 2, (RESULT,), 0, 0)  # at 10 s, for 2 s; the lab was 0 ms late
+PHASE = EventResult("node-1 loses power", at=10, took=2, vips=(RESULT,), client_late_ms=0, backend_late_ms=0)
 CLAIM = Frame(1.06, "node-10", "all", "gratuitous", "gratuitous ARP: 172.30.0.200 is at 02:c7:1e:07:00:0c")
 
 

@@ -1,8 +1,6 @@
 """Tests the decoder for the frames that the chaos test captures at the switch, with scapy as the reference.
 
-The VIPs are 192.0.2.1 and 2001:db8::1.  A `Frame` has: time, client's port, sender, receiver, whether it goes
-to the VIP, TTL, size, flags (D: data; no A), sequence number, acknowledgement, and the start of a D-SACK
-(a SACK block below the acknowledgement).  For UDP, the sequence number is the number in the payload.
+The VIPs are 192.0.2.1 and 2001:db8::1.
 """
 
 from __future__ import annotations
@@ -28,21 +26,30 @@ ETHERNET = Ether(src=MACS["client"], dst=MACS["node-1"])
 @pytest.mark.parametrize(
     ("rest", "fields"),
     [
-        (TCP(sport=2000, flags="S", seq=5, options=[("MSS", 1460)]), ("S", 5, 0)),
-        (TCP(sport=2000, flags="PA", seq=6, ack=7) / b"x", ("D", 6, 7)),
+        (TCP(sport=2000, flags="S", seq=5, options=[("MSS", 1460)]), {"flags": "S", "number": 5}),
+        (TCP(sport=2000, flags="PA", seq=6, ack=7) / b"x", {"flags": "D", "number": 6, "acknowledged": 7}),
         (
             TCP(sport=2000, flags="A", seq=6, ack=900, options=[*TIMESTAMP, ("SAck", (700, 900))]),
-            ("", 6, 900, 700),
+            {"number": 6, "acknowledged": 900, "duplicate": 700},  # a D-SACK: below the acknowledgement
         ),
         (
             TCP(sport=2000, flags="A", seq=6, ack=500, options=[*TIMESTAMP, ("SAck", (700, 900))]),
-            ("", 6, 500, 0),
+            {"number": 6, "acknowledged": 500},
         ),
-        (UDP(sport=2000) / b"00000042", ("", 42, 0)),
+        (UDP(sport=2000) / b"00000042", {"number": 42}),
     ],
 )
 def test_a_request_is_decoded(ip, rest, fields):
-    expected = Frame(1.0, 2000, "client", "node-1", True, 10, len(ip / rest), *fields)
+    expected = Frame(
+        at=1.0,
+        port=2000,
+        sender="client",
+        receiver="node-1",
+        to_vip=True,
+        ttl=10,
+        size=len(ip / rest),
+        **fields,
+    )
     assert DECODER.decode(bytes(ETHERNET / ip / rest), 1.0) == expected
 
 

@@ -139,10 +139,11 @@ def test_a_service_that_is_deleted_while_the_pools_change_leaves_nothing_behind(
     assert (routes.decisions, speaker.reads) == ({}, 1)  # only the first plan has read the other nodes
 
 
-def test_other_nodes_do_not_concern_a_cordoned_node_without_routes():
-    speaker = Speaker(its_ad=ad(nodeSelectors=on_node("b")))
-    speaker.plan(make_view())
-    assert speaker.reads == 0
+def test_a_cordoned_node_without_routes_keeps_its_plan_when_other_nodes_fail():
+    speaker, view = Speaker(its_ad=ad(nodeSelectors=on_node("b"))), make_view()
+    planned = speaker.plan(view)
+    assert not any(planned.by_peer.values())
+    assert speaker.plan(view, working="", serving="") is planned
 
 
 def test_other_nodes_do_not_concern_a_node_that_stays():

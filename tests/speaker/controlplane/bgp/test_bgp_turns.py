@@ -231,13 +231,18 @@ def test_a_deleted_peer_holds_up_no_other_node(seconds, state):
     assert turns.states == {}
 
 
-def test_a_node_never_passes_over_itself():
-    turns = Turns("b", settle=3 * TURN_TIMEOUT)  # its turn lasts until `tor` has been up this long
-    only_tor = (RENEWED[0], SPINE)
-    for peers, now in (((TOR, SPINE), 0), (only_tor, 0), (only_tor, 1), (RENEWED, 2), (RENEWED, 3)):
-        choose(turns, peers, now)
-    choose(turns, RENEWED, 2 * TURN_TIMEOUT)  # `tor` is changing since 1 s, and `spine` pending since 2 s
-    assert turns.why_held == {"spine": "another session of this node is renewed first"}
+def test_a_node_whose_own_turn_outlasts_the_timeout_still_renews_its_next_session():
+    cluster = Cluster(count=1)
+    (node,) = cluster.nodes
+    node.turns = Turns(node.name, settle=2 * TURN_TIMEOUT)
+    cluster.run(1)
+    cluster.wanted.append((cluster.now, (RENEWED[0], SPINE)))
+    cluster.run(5)
+    cluster.wanted.append((cluster.now, RENEWED))
+    cluster.run(1.5 * TURN_TIMEOUT)
+    assert node.peers == (RENEWED[0], SPINE)
+    cluster.run(TURN_TIMEOUT)
+    assert node.peers == RENEWED
 
 
 def test_a_new_session_must_stay_up_for_the_settle_time():

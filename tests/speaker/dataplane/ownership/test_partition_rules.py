@@ -15,7 +15,7 @@ from __future__ import annotations
 import pytest
 
 from speaker.dataplane.ownership import partitions
-from speaker.dataplane.ownership.effects import RepeatGratuitous
+from speaker.dataplane.ownership.effects import QuerySuccessor, RepeatGratuitous
 from speaker.dataplane.ownership.partitions import NodeHistory
 from speaker.dataplane.ownership.provisional import ProvisionalTakeovers
 from speaker.dataplane.ownership.timers import NEVER
@@ -76,22 +76,28 @@ def test_away_nodes_count_for_a_side_only_while_they_reply_on_the_vips_lan(inter
     assert actions(node.receive_record("c", "c", sender="c")) == [result]
 
 
-def test_a_majority_on_another_lan_does_not_make_a_takeover_final() -> None:
+@pytest.mark.parametrize(("lan", "is_handed_back"), [("eth0", False), ("eth1", True)])
+def test_only_a_majority_on_the_vips_lan_makes_a_takeover_final(lan, is_handed_back) -> None:
     node = settled_speaker("b")
-    node.set_candidates("abcd", interfaces=("eth1",))
-    node.set_reachable("b", away="cd")  # b takes over; c and d reply on eth0, but the VIP's LAN is eth1
+    node.set_candidates("abcd", interfaces=(lan,))
+    node.set_reachable("b", away="cd")  # b takes over; c and d reply on eth0
     read_frames(node, 1, 2)
-    assert node.ownership.frame_count_due_at < NEVER
+    effects = node.set_reachable("abcd") + node.wait(1)
+    assert (QuerySuccessor(VIP, "a") in effects) is is_handed_back
 
 
-def test_a_speaker_says_that_it_was_alone_from_its_takeover_until_after_its_peers_return() -> None:
-    node = settled_speaker("b")
-    node.set_reachable("b")
-    first = node.record
-    node.set_reachable("abcd")
-    node.set_candidates("cbad")
-    node.set_candidates("bacd")  # the handover is cancelled, which writes a newer record
-    assert (first.was_alone, node.record.was_alone, node.record > first) == (True, True, True)
+@pytest.mark.parametrize(("seconds_back", "result"), [(0, INSISTS), (60, STOPS)])
+def test_the_record_of_a_speaker_that_was_alone_loses_until_it_has_been_back_for_a_while(
+    seconds_back, result
+):
+    lone = settled_speaker("b")
+    lone.set_reachable("b")
+    lone.set_reachable("abcd")
+    lone.wait(seconds_back)
+    lone.set_candidates("cbad")
+    lone.set_candidates("bacd")  # the handover is cancelled, which writes a newer record
+    owner = settled_speaker("a")  # it has never missed b
+    assert actions(owner.ownership.handle_records([(VIP, lone.record)], owner.now, "b")) == [result]
 
 
 def test_only_the_loss_of_a_peer_makes_a_lone_speaker_watch_the_frames_again() -> None:
