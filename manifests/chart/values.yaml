@@ -19,7 +19,7 @@ loadBalancerClass: ""
 ipAddressPools: {}
 l2Advertisements: {}
 bgpAdvertisements: {}
-# With `gossipFailover: true`, a router without BFD drops a dead node at once (docs/guides/failover-time.md#bgp-without-bfd):
+# With `gossipFailover: true`, a router without BFD drops a dead node at once (docs/guides/bgp.md#fail-over-without-bfd):
 #   bgpPeers: {tor: {myASN: 64500, peerASN: 64501, peerAddress: 192.0.2.1, gossipFailover: true}}
 bgpPeers: {}
 bfdProfiles: {}

@@ -28,26 +28,19 @@ from lab.host.gobuild import clean_environment
 from tests.manifests import helm
 
 CHECKOUT = Path(__file__).parents[2]
+PAGES = sorted(CHECKOUT.glob("docs/*/*.md"))
+INSTALLATION = "docs/install/installation.md"
 DOCUMENTS = (
     "README.md",
-    "docs/guides/address-pools.md",
-    "docs/install/migrating.md",
-    "docs/operate/troubleshooting.md",
-    "docs/operate/maintenance.md",
-    "docs/reference/telemetry.md",
-    "docs/reference/security.md",
-    "docs/guides/api-server-vip.md",
-    "docs/start/beside-metallb.md",
-    "docs/guides/failover-time.md",
-    "docs/guides/symmetric-routing.md",
-    "docs/concepts/connections.md",
-    "docs/guides/egress.md",
-    "docs/guides/pod-failover.md",
-    "docs/install/upgrading.md",
-    "docs/install/distributions.md",
-    "docs/install/installation.md",
+    *(
+        name
+        for page in PAGES
+        if (name := str(page.relative_to(CHECKOUT))) != INSTALLATION and page.name != "cli.md"
+    ),
+    INSTALLATION,
 )
-"""The documents in the order in which they are tested.  The last one uninstalls Crier."""
+"""The documents in the order in which they are tested.  The first one installs Crier, and the last one
+uninstalls it.  `tests/crier_cli/test_docs.py` runs the pages about `crier`."""
 MODES = ("kube", "cluster", "migration", "here")
 FENCE = re.compile(
     r"(?:^<!-- (?P<mark>[^\n]*) -->\n)?^```(?P<language>\w*)\n(?P<body>.*?)^```$", re.MULTILINE | re.DOTALL

@@ -28,7 +28,7 @@ def test_every_block_of_commands_has_a_mark(document: str) -> None:
     text = (CHECKOUT / document).read_text(encoding="utf-8")
     assert text.count("```") == 2 * len(mine), "a fence is not closed, or not seen"
     for block in mine:
-        assert block.language in ("sh", "yaml", "text"), block
+        assert block.language in ("sh", "yaml", "text", "mermaid"), block
         if block.language == "sh":
             assert block.mode in MODES or re.fullmatch(r"not run: \w.{5,}", block.mark), (
                 f"{block} has no mark"

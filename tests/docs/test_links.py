@@ -5,9 +5,8 @@ from __future__ import annotations
 import functools
 import re
 
-from tests.docs.blocks import CHECKOUT, FENCE
+from tests.docs.blocks import CHECKOUT, FENCE, PAGES
 
-PAGES = sorted(CHECKOUT.glob("docs/*/*.md"))
 PATH = r"(?<![\w/])docs/[\w/-]+\.(?:md|svg|png)"
 LINK = re.compile(r"\]\(([\w./-]*)(?:#([^)]*))?\)")
 
@@ -56,3 +55,9 @@ def test_programs_and_manifests_name_pages_and_sections_that_exist():
         links.update(re.findall(rf"({PATH})(?:#([\w-]+))?", text))
     assert ("docs/install/migrating.md", "flux") in links  # shows that the search finds links
     assert [(page, anchor) for page, anchor in sorted(links) if not exists(CHECKOUT / page, anchor)] == []
+
+
+def test_the_index_lists_every_page():
+    index = CHECKOUT / "docs/README.md"
+    listed = {index.parent / name for name, _ in LINK.findall(read_without_code(index))}
+    assert [page for page in CHECKOUT.glob("docs/**/*.md") if page not in {index, *listed}] == []

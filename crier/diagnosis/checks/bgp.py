@@ -56,7 +56,7 @@ def _find_held_down(survey: Survey) -> Iterator[Finding]:
         "keeps failing, so it stays outbid: routers prefer the other nodes until it has worked for a minute, "
         "and twice as long after each relapse, up to an hour"
     )
-    remedy = Remedy("check its link, power and load (docs/guides/failover-time.md#a-node-that-keeps-failing)")
+    remedy = Remedy("check its link, power and load (docs/reference/limits.md#a-node-that-keeps-failing)")
     nodes = sorted({node for node, session, _ in _find_sessions(survey) if session.held_down})
     return merge_findings("Node", ((node, Finding("warning", text, remedy, grade="seen")) for node in nodes))
 

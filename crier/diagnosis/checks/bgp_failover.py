@@ -126,12 +126,12 @@ def _describe(session: SpeakerBgpSession, peers: _Peers, *, can_be_outbid: bool)
             "hint", text, Remedy("use BFD"), grade="follows", evidence=evidence, check=StepName.BGP_FAILOVER
         )
     if peer.name not in peers.annotated:
-        words = "use BFD, or turn on failover by gossip (docs/guides/failover-time.md#bgp-without-bfd)"
+        words = "use BFD, or turn on failover by gossip (docs/guides/bgp.md#fail-over-without-bfd)"
         remedy = peers.advise_annotating(peer.name, words)
         text += f", without BFD or {GOSSIP_FAILOVER_ANNOTATION}"  # `crier why` prints no remedy for a hint
         return Finding("hint", text, remedy, grade="follows", check=StepName.BGP_FAILOVER)
     why = session.failover_problem or "a speaker is too old for it"
-    remedy = Remedy("docs/guides/failover-time.md#bgp-without-bfd says when it starts; otherwise use BFD")
+    remedy = Remedy("docs/guides/bgp.md#fail-over-without-bfd says when it starts; otherwise use BFD")
     evidence = f"failover by gossip is not in effect: {why}"
     return Finding("hint", text, remedy, grade="seen", evidence=evidence, check=StepName.BGP_FAILOVER)
 

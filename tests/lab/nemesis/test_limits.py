@@ -23,12 +23,13 @@ from lab.nemesis.limits import LIMITS
 from lab.nemesis.reboots import REBOOT_LIMITS
 from tests.lab.nemesis.story import A, B, C, Story
 
-DOCUMENT = Path(__file__).parents[3] / "docs/internals/persistence.md"
+DOCUMENT = Path(__file__).parents[3] / "docs/reference/limits.md"
 ASK = 10  # the TTL with which a node asks another whether it serves a flow
 
 
 @pytest.mark.parametrize(
-    ("title", "limits"), [("Exceptions", LIMITS), ("Exceptions for a reboot", REBOOT_LIMITS)]
+    ("title", "limits"),
+    [("When can a healthy connection suffer?", LIMITS), ("Drain and reboot", REBOOT_LIMITS)],
 )
 def test_the_manual_names_each_exception_and_no_other(title, limits):
     section = DOCUMENT.read_text(encoding="utf-8").partition(f"\n## {title}\n")[2].partition("\n## ")[0]

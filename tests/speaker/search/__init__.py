@@ -1,4 +1,4 @@
-"""Searches all cases of a few speakers and one VIP.  `docs/internals/ownership.md` says what that covers.
+"""Searches all cases of a few speakers and one VIP.  `tests/README.md` says what that covers.
 
 `process` runs the product's `Ownership`.  `cluster` lists what can happen next, `promises` judges a state,
 and `explorer` visits all states.
