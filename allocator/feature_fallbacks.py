@@ -25,7 +25,7 @@ class ClosedNodeEntries(PassFeature):
         for node in snapshot.nodes.values():
             for address in filter(allocator.table.pools.lists_as_single_address, list_node_addresses(node)):
                 usual = NodeEntry(
-                    address, node.name, list_protected_ports(node, SpeakerReport(), api_ports=())
+                    address, node.name, list_protected_ports(node, address, SpeakerReport(), api_ports=())
                 )
                 entry = allocator.table.avoided.node_entries.get(address, usual)
                 entries[address] = replace(

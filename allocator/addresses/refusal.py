@@ -24,7 +24,10 @@ from crier.ops.remedies import Remedy, edit_service, kubectl_edit_command
 
 ANOTHER_ADDRESS: Final = "request another address"
 ANOTHER_PORT: Final = "give one of the Services another port, or request another address"
-ANOTHER_PORT_THAN_NODE: Final = "give the Service another port, or an address that is not a node's"
+ANOTHER_PORT_THAN_NODE: Final = (
+    "give the Service another port, or an address that is not a node's; "
+    "a listener's port is free again 20 s after it is closed, that of SSH or etcd after 5 min"
+)
 ONE_POOL: Final = "both addresses must be in one pool: request others, or move one into the other's pool"
 BUGGY_ADDRESS: Final = "request another address, or set avoidBuggyIPs of its pool to false"
 
@@ -146,7 +149,7 @@ def _check_node_entries(
     for entry in filter(None, map(table.avoided.node_entries.get, addresses)):
         # The obstacle is a port that the node needs, or a danger such as an address that moves between nodes.
         # `request.ports` would be empty for a Service that shares no address, so use `listed_ports`.
-        if obstacle := entry.explain_refusal(request.listed_ports, is_new=is_new):
+        if obstacle := entry.explain_refusal(request.listed_ports, is_new=is_new, service=request.service):
             # If a Service without ports would be allowed, the ports are the only obstacle.
             is_about_ports = not entry.explain_refusal((), is_new=is_new)
             hint = ANOTHER_PORT_THAN_NODE if is_about_ports else ANOTHER_ADDRESS

@@ -1,16 +1,18 @@
 """Reads the kernel's routes, neighbors and TCP sockets, for the diagnosis of a node or of the user's machine.
 
-All functions raise OSError.  They may take a second, so call them in a thread.  Neighbors and sockets need
-pyroute2, whose import is slow (`kernel_messages.py`), so only these functions import it.
+All functions raise OSError.  They may take a second, so call them in a thread.  Some need pyroute2,
+whose import is slow (`kernel_messages.py`), so only these functions import it.
 """
 
 from __future__ import annotations
 
 import socket
+import struct
 from collections.abc import Callable
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 from typing import Final, NamedTuple
 
+from bgp_lite.host.netlink import attributes
 from crier.net.netlink import ROUTING, SOCK_DIAG, read_table
 from crier.net.rtnetlink import (
     GETROUTE,
@@ -32,6 +34,13 @@ _SYN_RECEIVED: Final = 1 << 3
 """The bit of the state TCP_SYN_RECV."""
 _SOCKETS_OF_FAMILY: Final = 20
 """The request SOCK_DIAG_BY_FAMILY."""
+_WAITING: Final = 1 << 10 | 1 << 7
+"""The bits of TCP_LISTEN, and of TCP_CLOSE, the state of a UDP socket that is not connected."""
+_SOCKET_REQUEST: Final = struct.Struct("=BB2xI48x")
+"""Family, protocol and states in `inet_diag_req_v2` (linux/inet_diag.h)."""
+_SOCKET_INODE: Final = struct.Struct("=68xI")
+"""The last field of `inet_diag_msg`.  The attributes follow."""
+_INET_DIAG_SKV6ONLY: Final = 11
 
 
 class Route(NamedTuple):
@@ -91,6 +100,16 @@ def list_half_open(port: int) -> set[IPv4Address | IPv6Address]:
         for each in dump(SOCK_DIAG, _SOCKETS_OF_FAMILY, wanted, Socket, bool, MAX_ENTRIES):
             hosts.add(_unmap(ip_address(each["peer"][:4] if family == socket.AF_INET else each["peer"])))
     return hosts
+
+
+def list_ipv6_only_sockets(protocol: int) -> set[int]:
+    """Return the inodes of the listening sockets that have IPV6_V6ONLY, which /proc does not show."""
+    wanted = _SOCKET_REQUEST.pack(socket.AF_INET6, protocol, _WAITING)
+    return {
+        _SOCKET_INODE.unpack_from(message.body)[0]
+        for message in read_table(SOCK_DIAG, _SOCKETS_OF_FAMILY, wanted, bool, MAX_ENTRIES)
+        if (_INET_DIAG_SKV6ONLY, b"\x01") in attributes(message.body, _SOCKET_INODE.size)
+    }
 
 
 def _unmap(address: IPv4Address | IPv6Address) -> IPv4Address | IPv6Address:

@@ -45,17 +45,17 @@ def find_node_addresses(
 ) -> dict[Address, NodeAddress]:
     """Return the node and the interface of each address that a kubelet reports or a speaker claims.
 
-    If both name an address, the speaker's claim counts, because it names the interface.
+    If both name an address, the kubelet's node counts, and only that node's claim adds the interface.
 
     `claims` has what each speaker has published about its node.
     """
-    owners: dict[Address, NodeAddress] = {}
+    owners = _find_kubelet_addresses(nodes)
     for claim in sorted(claims, key=lambda claim: claim.node):
         if claim.node:
             for address, interface in parse_annotation(claim.node_addresses).items():
-                owners.setdefault(address, NodeAddress(claim.node, interface))
-    for address, owner in _find_kubelet_addresses(nodes).items():
-        owners[address] = replace(owners.get(address, owner), is_from_kubelet=True)
+                owner = owners.get(address, NodeAddress(claim.node))
+                if owner.node == claim.node and not owner.interface:
+                    owners[address] = replace(owner, interface=interface)
     return owners
 
 
@@ -68,13 +68,13 @@ def find_confirmed_addresses(
     LAN.
     """
     claims = tuple(claims)
-    confirmed = _find_kubelet_addresses(nodes)
-    for address, owner in find_node_addresses((), claims).items():
+    confirmed = {}
+    for address, owner in find_node_addresses(nodes, claims).items():
         # A witness is a speaker that has found the address in use on the LAN.  It must be on another node
         # than the claim.
         witnesses = (lease.node for lease in claims if address in lease.confirmed)
-        if address in confirmed or any(witness != owner.node for witness in witnesses):
-            confirmed[address] = replace(owner, is_from_kubelet=address in confirmed)
+        if owner.is_from_kubelet or any(witness != owner.node for witness in witnesses):
+            confirmed[address] = owner
     return confirmed
 
 

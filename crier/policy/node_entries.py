@@ -39,6 +39,9 @@ WELL_KNOWN_TCP_PORTS: Final = {
     10250: "the kubelet",
 }
 """The TCP ports that are protected on a node whose listening ports are unknown, each with its program."""
+LISTENER: Final = "a program that listens there"
+"""The name of any other program.  Only such a program is ever taken for a Service's own pod: a pod that fails
+to open port 22 must not lock the administrator out."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,21 +57,27 @@ class NodeEntry:
     missing_evidence: str = ""
     """Why no further Service gets the address, in the same form.  A Service that has the address keeps it,
     for example while MetalLB's speaker still runs on the node."""
+    pod_ports: Collection[tuple[str, ServicePort]] | None = field(default=(), hash=False)
+    """The ports of the node's pods with hostNetwork, each with a Service that leads to it.  None until the
+    EndpointSlices are read: then no Service loses the address to a listener, which may be its own pod."""
 
-    def explain_refusal(self, ports: Collection[ServicePort], *, is_new: bool) -> str:
+    def explain_refusal(self, ports: Collection[ServicePort], *, is_new: bool, service: str = "") -> str:
         """Return why a Service with these ports may not get the address (`is_new`) or keep it; else ""."""
-        reason = self.danger or self._find_port_conflict(ports) or (self.missing_evidence if is_new else "")
+        conflict = self._find_port_conflict(service, ports, is_new=is_new)
+        reason = self.danger or conflict or (self.missing_evidence if is_new else "")
         return self.describe(reason) if reason else ""
 
     def describe(self, reason: str) -> str:
         """Return the whole sentence for `danger`, `missing_evidence` or a conflict of ports."""
         return f'"{self.address}" is an address of node {self.node}, {reason}'
 
-    def _find_port_conflict(self, ports: Collection[ServicePort]) -> str:
+    def _find_port_conflict(self, service: str, ports: Collection[ServicePort], *, is_new: bool) -> str:
         if len(ports) > MAX_SHARED_PORTS:  # the controller has not read the further ports
             return f"where a Service can have at most {MAX_SHARED_PORTS} ports"
-        for port in ports:
-            if program := self.protected_ports.get(ServicePort(port.protocol, port.port)):
+        for port in (ServicePort(each.protocol, each.port) for each in ports):
+            program = self.protected_ports.get(port)
+            may_be_own_pod = not is_new if self.pod_ports is None else (service, port) in self.pod_ports
+            if program and not (program == LISTENER and may_be_own_pod):
                 return f"which needs port {port} for {program}"
         return ""
 
@@ -135,7 +144,7 @@ class _EntryRules:
         return NodeEntry(
             address,
             node.name,
-            list_protected_ports(node, report, find_api_ports(self._leases.values(), address)),
+            list_protected_ports(node, address, report, find_api_ports(self._leases.values(), address)),
             danger=self._find_danger(address, node, host),
             missing_evidence="" if self._is_prediction else self._find_missing_evidence(address, node),
         )
@@ -209,15 +218,15 @@ def _is_first_address(address: Address, node: Node) -> bool:
 
 
 def list_protected_ports(
-    node: Node, report: SpeakerReport, api_ports: Iterable[int]
+    node: Node, address: Address, report: SpeakerReport, api_ports: Iterable[int]
 ) -> dict[ServicePort, str]:
     """Return the ports that no Service may have on a node's address, each with its program."""
-    listening = report.listening_ports
-    protected = dict.fromkeys(listening or (), "a program that listens there")
+    listening = report.list_ports_at(address)
+    protected = dict.fromkeys(listening, LISTENER)
     tcp_ports = {
         port: program
         for port, program in WELL_KNOWN_TCP_PORTS.items()
-        if listening is None or ServicePort("TCP", port) in listening
+        if report.listening_ports is None or ServicePort("TCP", port) in listening
     }
     # The next ports stay protected while their programs are down, because the node cannot do without them.
     tcp_ports |= dict.fromkeys(node.distribution.management_ports, node.distribution.name)

@@ -23,6 +23,9 @@ MAX_REPORT_LENGTH: Final = 4000
 
 PROTOCOLS: Final = ("TCP", "UDP")
 _PORT: Final = re.compile(r"[0-9]{1,5}")
+_FREE_AT: Final = "free@"
+_FREE_PORT: Final = re.compile(r"\b([0-9]{1,5})/(TCP|UDP)")
+"""The protocol is last, so a report that is cut at its length limit frees no wrong port."""
 _VERSION: Final = re.compile(r"[0-9.]{1,16}")
 
 
@@ -43,6 +46,12 @@ class SpeakerReport(NamedTuple):
     dropping_cilium: str = ""
     """The version of the node's Cilium, if it drops packets to the ports of a Service's address that the
     Service lacks.  On the node's own address, that would include SSH.  Else ""."""
+    free_ports: frozenset[tuple[Address, ServicePort]] = frozenset()
+    """Each of the `listening_ports` with each address of the node at which nothing listens on it."""
+
+    def list_ports_at(self, address: Address) -> set[ServicePort]:
+        """Return the ports on which programs listen at one address of the node."""
+        return {port for port in self.listening_ports or () if (address, port) not in self.free_ports}
 
     def __str__(self) -> str:
         words = [f"gossip={self.gossip_port}"]
@@ -58,7 +67,10 @@ class SpeakerReport(NamedTuple):
             for protocol in PROTOCOLS:
                 numbers = sorted(each.port for each in self.listening_ports if each.protocol == protocol)
                 words.append(f"{protocol.lower()}={' '.join(map(str, numbers))}")
-        return ",".join(words)
+        for address in sorted({address for address, _ in self.free_ports}, key=str):
+            free = sorted(port for at, port in self.free_ports if at == address)
+            words.append(f"{_FREE_AT}{address}={' '.join(f'{each.port}/{each.protocol}' for each in free)}")
+        return ",".join(words)[:MAX_REPORT_LENGTH]
 
     @classmethod
     def parse(cls, text: str) -> SpeakerReport | None:
@@ -73,6 +85,13 @@ class SpeakerReport(NamedTuple):
             for protocol in PROTOCOLS
             for number in filter(_PORT.fullmatch, values.get(protocol.lower(), "").split())
         )
+        free = frozenset(
+            (address, ServicePort(protocol, int(number)))
+            for key, value in values.items()
+            if key.startswith(_FREE_AT)
+            for address in parse_valid_addresses([key.removeprefix(_FREE_AT)])
+            for number, protocol in _FREE_PORT.findall(value)
+        )
         cilium = values.get("dropping-cilium", "")
         return cls(
             gossip_port=int(port),
@@ -81,4 +100,5 @@ class SpeakerReport(NamedTuple):
             listening_ports=listening if "tcp" in values else None,
             omits_ports="omits-ports" in values,
             dropping_cilium=cilium if _VERSION.fullmatch(cilium) else "",
+            free_ports=free,
         )

@@ -10,6 +10,7 @@ the node off.
 from __future__ import annotations
 
 import socket
+from itertools import product
 from math import inf
 from typing import Final
 
@@ -23,7 +24,6 @@ from crier.kube.model.node_entry_report import MAX_LISTENING_PORTS, SpeakerRepor
 from crier.kube.model.node_facts import LABEL, LABEL_VALUE, NODE_ENTRY_REPORT_ANNOTATION
 from crier.kube.model.node_report import lease_document
 from crier.kube.model.pool import PoolIndex
-from crier.kube.model.service import ServicePort
 from crier.net.kube_proxy import kube_proxy_mode
 from crier.ops import logs
 from crier.policy.node_entries import list_node_addresses
@@ -91,6 +91,7 @@ class ReportWriter(Writer):
         """This node's addresses while a pool offers one.  Only then does it look for ports and Cilium."""
         self._has_class = bool(context.settings.lb_class)
         self._ports: ListeningPorts | None = None
+        self._scanned_addresses: list[Address] = []
         self._dropping_cilium, self._cilium_read_at = "", -inf
         self.report = ""
         """The value that the annotation must have, as of the last check."""
@@ -105,23 +106,28 @@ class ReportWriter(Writer):
         gateways = tuple(parse_valid_addresses(addresses.default_gateways if addresses else ()))
         report = SpeakerReport(self._gossip_port, await has_ipvs(), gateways, omits_ports=True)
         if not self.own_addresses:
+            self._ports = None
             return report
-        ports, cilium = await self._scan_ports(), await self._read_cilium()
-        return report._replace(listening_ports=ports, omits_ports=ports is None, dropping_cilium=cilium)
+        return (await self._add_ports(report))._replace(dropping_cilium=await self._read_cilium())
 
-    async def _scan_ports(self) -> frozenset[ServicePort] | None:
-        """Return the ports that the node's programs use; None if they are unknown or too many."""
+    async def _add_ports(self, report: SpeakerReport) -> SpeakerReport:
+        """Add the ports that the node's programs use, unless they are unknown or too many."""
+        addresses = self.own_addresses
         try:
-            scan = await trio.to_thread.run_sync(read_listening_ports, self.own_addresses)
+            scan = await trio.to_thread.run_sync(read_listening_ports, addresses)
         except OSError as problem:
             log.warning("listening_ports_not_read", error=problem)
-            return None
-        # `ListeningPorts` keeps a closed port for some minutes, so that its program can restart.
-        if self._ports is None:
+            return report
+        if self._ports is None or addresses != self._scanned_addresses:
             earlier = SpeakerReport.parse(self.read_published() or "") or SpeakerReport()
-            self._ports = ListeningPorts(trio.current_time(), earlier.listening_ports or ())
-        ports = self._ports.update(scan, trio.current_time())
-        return ports if len(ports) <= MAX_LISTENING_PORTS else None
+            reported = [(each, port) for each in addresses for port in earlier.list_ports_at(each)]
+            self._ports, self._scanned_addresses = ListeningPorts(trio.current_time(), reported), addresses
+        listeners = self._ports.update(scan, trio.current_time())
+        ports = frozenset(port for _, port in listeners)
+        if len(ports) > MAX_LISTENING_PORTS:
+            return report
+        free = frozenset(product(addresses, ports)) - listeners
+        return report._replace(listening_ports=ports, free_ports=free, omits_ports=False)
 
     async def _read_cilium(self) -> str:
         """Return Cilium's version if it would drop the other traffic to the node's address; else ""."""

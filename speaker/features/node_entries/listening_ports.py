@@ -6,19 +6,27 @@ The ports come from /proc (proc_net(5)), because a node may lack the kernel's ne
 
 from __future__ import annotations
 
+import socket
 import struct
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 from ipaddress import IPv6Address, ip_address
 from itertools import islice
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeAlias
 
 from crier.kube.model.addresses import Address
 from crier.kube.model.service import ServicePort
+from crier.net.kernel_tables import list_ipv6_only_sockets
+from crier.policy.node_entries import WELL_KNOWN_TCP_PORTS
 
-HOLD_TIME: Final = 300.0
-"""Seconds for which a closed port still counts, so that a program keeps it while it restarts."""
+Listener: TypeAlias = tuple[Address, ServicePort]
+"""An address of the node, and a port that is open at it."""
+
+HOLD_TIME: Final = 15.0
+"""Seconds for which a port counts after a scan has found it.  So one scan during a restart may miss it."""
+VITAL_HOLD_TIME: Final = 300.0
+"""The same for the ports of SSH, etcd and the like, which no Service may take during a slow restart."""
 MAX_SOCKETS: Final = 100_000
 """Limit for the rows that are read of each table."""
 _TABLES: Final = Path("/proc/thread-self/net")
@@ -26,31 +34,37 @@ _WAITING_STATES: Final = {"TCP": "0A", "UDP": "07"}
 """TCP_LISTEN, and TCP_CLOSE, which a UDP socket has while it is not connected (net/tcp_states.h)."""
 
 
-def read_listening_ports(addresses: Collection[Address]) -> set[ServicePort]:
-    """Return the ports of the sockets that wait at one of these addresses, or at all addresses.
+def read_listening_ports(addresses: Collection[Address]) -> set[Listener]:
+    """Return the open ports at each of these addresses.
 
     It may take a second, so call it in a thread.  Raises OSError.
     """
-    ports = set()
-    for protocol in _WAITING_STATES:
+    listeners: set[Listener] = set()
+    for protocol, number in (("TCP", socket.IPPROTO_TCP), ("UDP", socket.IPPROTO_UDP)):
         sockets = list(_read_table(protocol, protocol.lower()))
         with suppress(FileNotFoundError):  # a kernel without IPv6
             sockets += _read_table(protocol, f"{protocol.lower()}6")
-        ports |= {
-            ServicePort(protocol, port)
-            for bound, port in sockets
-            if bound.is_unspecified or bound in addresses
-        }
-    return ports
+        ipv6_only: set[int] = set()
+        with suppress(OSError):  # without the netlink module, each socket at `::` counts for IPv4, too
+            ipv6_only = list_ipv6_only_sockets(number)
+        for bound, port, inode in sockets:
+            versions = (4, 6) if bound.version == 6 and inode not in ipv6_only else (bound.version,)
+            listeners.update(
+                (address, ServicePort(protocol, port))
+                for address in addresses
+                if address == bound or (bound.is_unspecified and address.version in versions)
+            )
+    return listeners
 
 
-def _read_table(protocol: str, name: str) -> Iterator[tuple[Address, int]]:
+def _read_table(protocol: str, name: str) -> Iterator[tuple[Address, int, int]]:
+    """Yield the address, port and inode of each waiting socket."""
     with (_TABLES / name).open(encoding="ascii") as table:
         for row in islice(table, 1, 1 + MAX_SOCKETS):
-            _, local, _, state, _ = row.split(maxsplit=4)
+            _, local, _, state, *_, inode = row.split()[:10]
             if state == _WAITING_STATES[protocol]:
                 address, _, port = local.partition(":")
-                yield _parse_address(address), int(port, 16)
+                yield _parse_address(address), int(port, 16), int(inode)
             elif protocol == "TCP":
                 return  # the kernel lists the listening sockets before all connections
 
@@ -65,19 +79,31 @@ def _parse_address(text: str) -> Address:
 class ListeningPorts:
     """Decides from a series of scans which ports count as in use.  Does no I/O."""
 
-    def __init__(self, now: float, reported: Collection[ServicePort] = ()) -> None:
+    def __init__(self, now: float, reported: Collection[Listener] = ()) -> None:
         """Start with the ports that the previous speaker has `reported`.
 
         After a reboot, their programs may start later than this speaker.
         """
         self._seen_at = dict.fromkeys(reported, now)
-        self._previous_scan: Collection[ServicePort] | None = None
+        self._previous_scan: Collection[Listener] | None = None
 
-    def update(self, scan: Collection[ServicePort], now: float) -> frozenset[ServicePort]:
+    def update(self, scan: Collection[Listener], now: float) -> frozenset[Listener]:
         """Add the result of a scan, and return the ports that are in use."""
         previous = scan if self._previous_scan is None else self._previous_scan
         self._previous_scan = scan
-        # A UDP client, such as a resolver, looks like a server for a moment.  So UDP needs two scans.
-        self._seen_at |= {port: now for port in scan if port.protocol == "TCP" or port in previous}
-        self._seen_at = {port: at for port, at in self._seen_at.items() if now - at < HOLD_TIME}
+        # A new port needs two scans.  A UDP client, such as a resolver, looks like a server for a moment.
+        # And a pod with hostNetwork listens before its EndpointSlice shows whose port that is.
+        self._seen_at |= {
+            each: now for each in scan if each in previous or each in self._seen_at or _is_vital(each)
+        }
+        self._seen_at = {
+            each: at
+            for each, at in self._seen_at.items()
+            if now - at < (VITAL_HOLD_TIME if _is_vital(each) else HOLD_TIME)
+        }
         return frozenset(self._seen_at)
+
+
+def _is_vital(listener: Listener) -> bool:
+    _, port = listener
+    return port.protocol == "TCP" and port.port in WELL_KNOWN_TCP_PORTS

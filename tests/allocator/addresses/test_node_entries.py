@@ -11,7 +11,9 @@ from __future__ import annotations
 from contextlib import asynccontextmanager
 
 import pytest
+import trio
 
+from allocator.features.node_entries import REPORT_DELAY
 from crier.kube import resources
 from crier.kube.model.annotations import UNTRIED_ANNOTATION
 from crier.kube.model.node_facts import NODE_ENTRY_REPORT_ANNOTATION, facts_document
@@ -133,3 +135,62 @@ async def test_the_address_of_a_deleted_node_does_not_become_a_free_one():
         await until_refused(cluster, "web", "the node no longer reports it")
         await add_node(cluster, "a", OWN)
         await until(lambda: cluster.ips("web") == [OWN])
+
+
+LISTENING = "gossip=7946,tcp=22 80,udp=53"
+
+
+async def add_unready_pod(cluster, pod_ports, *, service="web", address=OWN):
+    body = {
+        "apiVersion": "discovery.k8s.io/v1",
+        "kind": "EndpointSlice",
+        "metadata": {"name": "pods", "labels": {"kubernetes.io/service-name": service}},
+        "addressType": "IPv4",
+        "ports": pod_ports,
+        "endpoints": [{"addresses": [address], "nodeName": "a", "conditions": {"ready": False}}],
+    }
+    await cluster.api.create(resources.ENDPOINT_SLICES, body, namespace="default")
+
+
+@on_virtual_clock
+async def test_a_listener_is_no_conflict_while_it_is_the_pod_of_the_service():
+    both = [*ports(80), *ports(53, protocol="UDP")]
+    async with open_single_node_cluster(text=LISTENING) as cluster:
+        await cluster.add_service("web", ports=both)
+        await until_refused(cluster, "web", "a program that listens there")
+        await add_unready_pod(cluster, both)
+        await until(lambda: cluster.ips("web") == [OWN])
+        await cluster.api.delete(resources.ENDPOINT_SLICES, "pods", namespace="default")
+        await trio.sleep(REPORT_DELAY - 1)
+        assert cluster.ips("web") == [OWN], "the speaker may not have noticed the pod's end"
+        await until(lambda: not cluster.ips("web"))
+
+
+@on_virtual_clock
+async def test_a_new_controller_does_not_take_the_own_pod_for_a_conflict():
+    async with open_cluster() as cluster:
+        await add_node(cluster, "a", OWN)
+        await write_speaker_lease(cluster, LISTENING)
+        await add_unready_pod(cluster, ports(80))
+        async with open_controller(cluster):
+            await cluster.add_pool("server", f"{OWN}/32")
+            await cluster.rest()
+            await cluster.add_service_and_wait("web")
+        async with open_controller(cluster):
+            await cluster.rest()
+            assert cluster.ips("web") == [OWN]
+            assert not cluster.events_with("AllocationFailed")
+
+
+@pytest.mark.parametrize(
+    ("port", "target", "pod"),
+    [(80, 8080, {}), (80, 80, {"service": "other"}), (80, 80, {"address": "10.1.0.1"}), (22, 22, {})],
+    ids=["another targetPort", "another Service", "no hostNetwork", "SSH"],
+)
+@on_virtual_clock
+async def test_other_endpoints_do_not_excuse_a_listener(port, target, pod):
+    async with open_single_node_cluster(text=LISTENING) as cluster:
+        await add_unready_pod(cluster, ports(target), **pod)
+        await cluster.rest()
+        await cluster.add_service("web", ports=ports(port))
+        await until_refused(cluster, "web", f"needs port TCP/{port}")

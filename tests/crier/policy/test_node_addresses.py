@@ -11,8 +11,9 @@ from ipaddress import ip_address
 import msgspec
 
 from crier.kube.model.node import Node
+from crier.kube.model.node_facts import NodeFacts
 from crier.kube.model.states import NODE_ADDRESSES_ANNOTATION, NODE_NAME_LABEL, ConfigurationState
-from crier.policy.node_addresses import NodeAddress, find_node_addresses
+from crier.policy.node_addresses import NodeAddress, find_confirmed_addresses, find_node_addresses
 
 
 def state(node: str, annotation: str) -> ConfigurationState:
@@ -38,3 +39,11 @@ def test_both_sources_count_and_the_annotation_names_the_interface() -> None:
         ip_address("192.0.2.8"): NodeAddress("b"),
     }
     assert str(NodeAddress("a", "eth0")) == "node a (interface eth0)"
+
+
+def test_a_claim_does_not_take_the_address_of_another_kubelet() -> None:
+    nodes = [Node(name="b", internal_ips=("192.0.2.8",))]
+    claims = [NodeFacts(node=name, node_addresses=f"192.0.2.8=eth-{name}") for name in "ab"]
+    for find in (find_node_addresses, find_confirmed_addresses):
+        assert [*find(nodes, claims[:1]).values()] == [NodeAddress("b")]
+        assert [*find(nodes, claims).values()] == [NodeAddress("b", "eth-b")]

@@ -123,3 +123,14 @@ def test_the_next_hop_of_its_own_pods_is_offered_and_its_api_port_stays_protecte
 def test_an_external_address_on_an_interface_is_offered():
     lease = replace(LEASE, node_addresses=f"{OWN}=eth1")
     assert not obstacle(nodes=[Node(name="a", external_ips=(OWN,))], leases=[lease])
+
+
+def test_a_listener_blocks_only_the_addresses_at_which_it_listens():
+    entries = find(f"{OWN}/32", f"{OWN6}/128", leases=reporting(f"tcp=53,udp=53,free@{OWN6}=53/UDP"))
+    blocked = {
+        (str(address), protocol)
+        for address, entry in entries.items()
+        for protocol in ("TCP", "UDP")
+        if entry.explain_refusal([ServicePort(protocol, 53)], is_new=True)
+    }
+    assert blocked == {(OWN, "TCP"), (OWN, "UDP"), (OWN6, "TCP")}

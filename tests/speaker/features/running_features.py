@@ -72,7 +72,7 @@ async def prepare_node_entries(cluster, monkeypatch, ports=(22,)):
     """Give iris1 and iris2 the addresses 192.0.2.1 and 192.0.2.2, and let iris1 listen on TCP ports."""
     monkeypatch.setattr(node_entries, "kube_proxy_mode", AsyncMock(return_value="ipvs"))
     monkeypatch.setattr(
-        node_entries, "read_listening_ports", lambda _: {ServicePort("TCP", n) for n in ports}
+        node_entries, "read_listening_ports", lambda own: {(own[0], ServicePort("TCP", n)) for n in ports}
     )
     for number in (1, 2):
         address = {"type": "InternalIP", "address": f"192.0.2.{number}"}

@@ -230,6 +230,17 @@ async def test_a_node_reports_its_ports_only_while_a_pool_has_node_addresses(clu
             await until_reported(cluster, report)
 
 
+async def test_a_node_reports_at_which_address_a_port_is_free(cluster, monkeypatch):
+    await prepare_node_entries(cluster, monkeypatch)
+    addresses = [{"type": "InternalIP", "address": each} for each in ("192.0.2.1", "2001:db8::1")]
+    await cluster.api.patch(
+        resources.NODES, "iris1", {"status": {"addresses": addresses}}, subresource="status"
+    )
+    async with after_each_input(cluster):
+        await cluster.make_pool("server", "192.0.2.1/32")
+        await until_reported(cluster, "gossip=7946,ipvs,tcp=22,udp=,free@2001:db8::1=22/TCP")
+
+
 async def test_too_many_listening_ports_are_not_reported_in_part(cluster, monkeypatch):
     await prepare_node_entries(cluster, monkeypatch, range(1, 1000))
     async with after_each_input(cluster):

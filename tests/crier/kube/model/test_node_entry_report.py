@@ -34,3 +34,11 @@ def test_the_largest_annotation_is_read_whole_and_begins_as_in_earlier_versions(
 def test_invalid_words_of_the_annotation_are_ignored():
     report = SpeakerReport.parse("gossip=1,dropping-cilium=$(x),tcp=22 -1 ² x 1234567,udp")
     assert report == SpeakerReport(1, listening_ports=frozenset({ServicePort("TCP", 22)}))
+
+
+def test_a_cut_report_frees_no_other_port():
+    port = ServicePort("TCP", 2222)
+    free = frozenset({(ip_address(OWN6), port)})
+    text = str(SpeakerReport(listening_ports=frozenset({port}), free_ports=free))
+    assert SpeakerReport.parse(text).free_ports == free
+    assert not any(SpeakerReport.parse(text[:-cut]).free_ports for cut in range(1, 20))
