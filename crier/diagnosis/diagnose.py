@@ -122,7 +122,7 @@ def _find_causes(
 ) -> dict[Subject, int]:
     """Return for each suspect and subject of `effect` the index of the best cause there."""
     causes = {}
-    for subject in (*effect.suspects, *effect.subjects):
+    for subject in filter(None, (effect.common_suspect, *effect.suspects, *effect.subjects)):
         for index in causes_by_subject.get(subject, ()):
             if _can_cause(findings[index], effect):
                 causes[subject] = index
@@ -132,18 +132,21 @@ def _find_causes(
 
 def _can_cause(cause: Finding, effect: Finding) -> bool:
     """Return whether `cause` explains the symptom of `effect`, unless each explains the other."""
-    return bool(cause.explains & effect.symptom) and not cause.symptom & effect.explains
+    return cause.can_explain(effect) and not cause.symptom & effect.explains
 
 
 def _is_explained(effect: Finding, causes: Mapping[Subject, int]) -> bool:
     """Return whether causes were found for all the effect's subjects of one kind, or for all its suspects.
 
-    A cause for only one of its addresses is not enough: it would hide the fault of the remaining addresses.
+    A cause for only one address or suspect is not enough: it would hide the fault of the remaining ones.
     """
-    unexplained = {subject.kind for subject in effect.subjects if subject not in causes}
-    fully_explained_kinds = {subject.kind for subject in causes} - unexplained
-    explains_all_suspects = bool(effect.suspects) and causes.keys() >= {*effect.suspects}
-    return bool(fully_explained_kinds) or explains_all_suspects
+    of_suspects = {causes.get(suspect) for suspect in effect.suspects}
+    if effect.common_suspect in causes or (of_suspects and None not in of_suspects):
+        return True
+    # The fault of one suspect also names the Services that it affects.  That says nothing about the others.
+    explained = {each for each, cause in causes.items() if each.kind == "Node" or cause not in of_suspects}
+    unexplained_kinds = {subject.kind for subject in effect.subjects if subject not in explained}
+    return any(subject.kind not in unexplained_kinds for subject in effect.subjects)
 
 
 def _add_effect(cause: Finding, effect: Finding) -> Finding:

@@ -60,8 +60,10 @@ class Symptom(Flag):
     """The node with a VIP cannot connect to the Service's pods."""
     CLIENTS_FAIL = auto()
     """Clients fail although the nodes' own tests succeed."""
+    REFUSED = auto()
+    """A connection to a VIP or to a pod is refused.  No fault that only loses packets explains that."""
     VIP_UNREACHABLE = NO_ARP_REPLY | PORT_FAILS | PODS_FAIL | CLIENTS_FAIL
-    NODES_MIXED_UP = SPLIT_BRAIN | NODE_SILENT | SECOND_RESPONDER | VIP_UNREACHABLE
+    NODES_MIXED_UP = SPLIT_BRAIN | NODE_SILENT | SECOND_RESPONDER | VIP_UNREACHABLE | REFUSED
     """All that can happen if two nodes have the same IP or MAC address."""
 
 
@@ -95,11 +97,17 @@ class Finding:
     symptom: Symptom = Symptom.NONE
     """What was observed, if another finding may know the cause."""
     suspects: tuple[Subject, ...] = ()
-    """Where the cause of the symptom can be, besides the subjects."""
+    """Where the cause of the symptom can be, besides the subjects.  Each of them needs a cause."""
+    common_suspect: Subject | None = None
+    """The node between which and each of the `suspects` the symptom appears.  A cause there is enough."""
     explains: Symptom = Symptom.NONE
     """The symptoms that this fault causes at its subjects."""
     scope: frozenset[str] | None = None
-    """The only VIPs that a fault of nodes affects, such as those of one pool; None for all VIPs."""
+    """The only VIPs that it concerns, such as those of one pool; None for all VIPs."""
+    ports: frozenset[int] | None = None
+    """The only ports of a Service that it concerns; None for all ports."""
+    assumes_kube_proxy: bool = False
+    """True if it follows only from kube-proxy's rules, so that working connections disprove it."""
     is_effect: bool = False
     """True if another finding has the cause."""
     remedies: Mapping[Subject, Remedy] = field(default_factory=dict, compare=False)
@@ -137,6 +145,12 @@ class Finding:
     def state(self) -> State:
         """The severity as printed: `fail`, `warn` (also for a hint), `ok` (also a note) or `skipped`."""
         return STATE_OF_SEVERITY[self.severity]
+
+    def can_explain(self, effect: Finding) -> bool:
+        """Return whether this fault causes the symptom of `effect`, at all its VIPs and ports."""
+        covers_vips = self.scope is None or self.scope.issuperset(effect.scope or ())
+        covers_ports = self.ports is None or self.ports.issuperset(effect.ports or ())
+        return bool(self.explains & effect.symptom) and covers_vips and covers_ports
 
     def with_remedy_for(self, subjects: Container[Subject]) -> Finding:
         """Return a merged finding with the remedy for the first of its subjects that is in `subjects`."""

@@ -16,9 +16,10 @@ from typing import Final
 
 from bgp_lite.errors import Explanation
 from crier.diagnosis.obstacles import Fix
+from crier.inspect.bpf_problems import ProblemCode
 from crier.inspect.cluster import ClusterState
 from crier.inspect.objects import Event
-from crier.inspect.speaker_documents import HinderedServices, Mistake
+from crier.inspect.speaker_documents import BalancingStatus, HinderedServices, KeepingStatus, Mistake
 from crier.kube.model.announcement import LENGTHS, NODE, PROTOCOL, WHY, Announcement
 from crier.kube.model.errors import object_name_in_error
 from crier.kube.model.node import EXCLUDE_LABEL
@@ -51,6 +52,15 @@ def read_labeled_node(group: HinderedServices) -> str:
     """Return the node whose exclude label the speaker advises to remove; "" for any other advice."""
     in_command = _REMOVE_LABEL.search(group.remedy)
     return group.labeled_node or (in_command[1] if in_command else "")
+
+
+def read_problem_code(status: KeepingStatus | BalancingStatus) -> str:
+    """Return a problem's code.  For older speakers, tell only what decides its severity and grade."""
+    if status.code:
+        return status.code
+    if status.silent:
+        return ProblemCode.SILENT_PEERS
+    return ProblemCode.KERNEL_REFUSES if "refuses the BPF program" in status.problem else ProblemCode.OTHER
 
 
 def read_session_error(error: str, addresses: Iterable[str] = ()) -> Explanation:

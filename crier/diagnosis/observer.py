@@ -67,7 +67,7 @@ class _Observer:
         """For each Service and node, the BGP peers to which the node should announce the Service."""
         # Says from the state of the BGP sessions whether these routes were really sent.
         self._receivers = RouteReceivers(cluster.speakers)
-        self._connections = {each.node: each.why.connections for each in cluster.speakers if each.why}
+        self._connections = {each.node: _read_connections(each.why) for each in cluster.speakers if each.why}
         self._tested_addresses = {each.address for tried in self._connections.values() for each in tried}
         """The addresses to which a speaker has opened a test connection for `crier why`."""
 
@@ -129,6 +129,16 @@ class _Observer:
         owners = {report.owner for report in reports.values()}
         hosts = self._cluster.host_reports
         return {node for node in hosts.keys() & owners if _reaches_speaker_in_subnet(hosts[node], address)}
+
+
+def _read_connections(why: WhyDocument) -> list[Connection]:
+    """Return a speaker's test connections.  An older one has tested the pods only on its first port."""
+    return [
+        msgspec.structs.replace(each, service_port=each.service_port or why.connections[0].port)
+        if each.is_to_pod
+        else each
+        for each in why.connections
+    ]
 
 
 def find_skip_reason(

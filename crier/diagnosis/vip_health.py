@@ -6,9 +6,10 @@ the status page print it in the table of VIPs, and list its `cause` among the pr
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
-from crier.diagnosis.finding import Finding, Symptom, make_subjects
+from crier.diagnosis.finding import Finding, Subject, Symptom, make_subjects
 from crier.diagnosis.scales import SEVERITY_OF_HEALTH, Health
 from crier.ops.remedies import Remedy
 
@@ -29,6 +30,8 @@ class VipHealth:
     """The observation which shows that the VIP works, with its age."""
     is_barred_from_announcing: bool = False
     """True if the cause is that the speakers may not announce the VIP, for example without a ready pod."""
+    further_causes: tuple[Finding, ...] = ()
+    """The causes for the ports that fail in another way than those of `cause`."""
 
 
 def unhealthy(health: Health, cause: Finding, note: str = "") -> VipHealth:
@@ -42,9 +45,16 @@ def unhealthy(health: Health, cause: Finding, note: str = "") -> VipHealth:
 def symptom_finding(text: str, next_step: Remedy, symptom: Symptom = Symptom.NONE, *suspects: str) -> Finding:
     """Return the finding for a symptom whose cause was not observed.
 
-    `next_step` helps to find the cause.  If another finding explains `symptom` on one of the `suspects`,
+    `next_step` helps to find the cause.  If another finding explains `symptom` on all the `suspects`,
     which are nodes, this finding is shown as its effect.
     """
     return Finding(
         "error", text, next_step, grade="possible", symptom=symptom, suspects=make_subjects("Node", *suspects)
     )
+
+
+def symptom_between(
+    node: str, peers: Iterable[str], text: str, next_step: Remedy, symptom: Symptom
+) -> Finding:
+    """Return a `symptom_finding` that is explained by a fault of `node`, or by faults of all its `peers`."""
+    return replace(symptom_finding(text, next_step, symptom, *peers), common_suspect=Subject("Node", node))

@@ -28,9 +28,7 @@ RECENT_REPLY: Final = 60
 
 
 def select_ports(ports: Iterable[ServicePort]) -> list[ServicePort]:
-    """Return the ports on which a node tests a Service that it serves, TCP first.  The node also connects
-    directly to the pods, but only for the first of these ports.
-    """
+    """Return the ports on which a node tests a Service that it serves, TCP first."""
     testable = (port for port in ports if port.protocol in ("TCP", "UDP"))
     return sorted(testable, key=lambda port: port.protocol)[:MAX_PORTS]
 
@@ -60,7 +58,7 @@ class ClientFlows(msgspec.Struct, frozen=True):
     is_routed: bool = False
     """True for the clients behind a router, False for those in a subnet of the node."""
     replied: int = 0
-    """The number of flows with a reply; for TCP, with a complete handshake."""
+    """The number of flows with a reply; for TCP and SCTP, with a complete handshake."""
     unreplied: int = 0
     """The number of UDP flows without a reply."""
     age: int = 0

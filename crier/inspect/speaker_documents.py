@@ -243,6 +243,8 @@ class BalancingStatus(msgspec.Struct, frozen=True):
     """The reason why the node takes no part; "" if it does."""
     silent: tuple[str, ...] = ()
     """The nodes that do not return its test frames, if that is the problem."""
+    code: str = ""
+    """The kind of the problem, such as `old_kernel`; "" without one, and from older speakers."""
 
 
 class KeepingStatus(msgspec.Struct, frozen=True):
@@ -255,6 +257,8 @@ class KeepingStatus(msgspec.Struct, frozen=True):
     """With `?connections=now`, if it works: for each VIP, the open connections that the node serves."""
     silent: tuple[str, ...] = ()
     """The nodes that do not return its test frames, if that is the problem."""
+    code: str = ""
+    """The kind of the problem, such as `old_kernel`; "" without one, and from older speakers."""
 
 
 _GATEWAY_PROBLEMS: Final = {
@@ -562,6 +566,8 @@ class Connection(msgspec.Struct, frozen=True):
     """Why it failed; "" if the port accepted it."""
     protocol: str = "TCP"
     """`TCP` or `UDP`.  Over UDP, only an error shows that something is wrong: a server need not reply."""
+    service_port: int = 0
+    """For a pod, the Service's port that leads to it.  0 from older speakers, which test only the first."""
 
     @property
     def is_to_pod(self) -> bool:

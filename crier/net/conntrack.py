@@ -38,8 +38,8 @@ _ATTRIBUTE_LENGTH: Final = struct.Struct("=H")
 _ATTRIBUTE_HEADER: Final = 4
 _SOURCE_OFFSET: Final = 3 * _ATTRIBUTE_HEADER
 """From the start of a tuple's attribute to its source address, which is nested three deep."""
-_TCP_STATE_OFFSET: Final = 2 * _ATTRIBUTE_HEADER
-"""From the start of CTA_PROTOINFO's value to the TCP state, which is nested two deep."""
+_STATE_OFFSET: Final = 2 * _ATTRIBUTE_HEADER
+"""From the start of CTA_PROTOINFO's value to the TCP or SCTP state, which is nested two deep."""
 _TUPLE_LAYOUTS: Final = {4: struct.Struct("!8x4s4x4s8xB7xH6xH"), 6: struct.Struct("!8x16s4x16s8xB7xH6xH")}
 """The fields of a `FlowTuple`, between the headers of their attributes."""
 _RECEIVE_TIMEOUT: Final = 5.0
@@ -91,6 +91,8 @@ class Entry(NamedTuple):
     """The original tuple as the kernel has encoded it, for `EntryKey`."""
     zone: bytes
     """The encoded conntrack zone; b"" for the default zone."""
+    sctp_state: int = 0
+    """A value of the kernel's `enum sctp_conntrack`; 0 for other protocols."""
 
 
 class EntryKey(NamedTuple):
@@ -109,16 +111,17 @@ def decode(body: bytes, version: int) -> Entry | None:
     if min(len(original), len(reply)) < layout.size:
         return None
     first = FlowTuple._make(layout.unpack_from(original))
-    tcp_info = attributes.get(_CTA_PROTOINFO) if first.protocol == socket.IPPROTO_TCP else None
+    info = attributes.get(_CTA_PROTOINFO)
     return Entry(
         first,
         FlowTuple._make(layout.unpack_from(reply)),
         int.from_bytes(attributes.get(_CTA_ID, b"")),
         int.from_bytes(attributes.get(_CTA_STATUS, b"")),
         int.from_bytes(attributes.get(_CTA_TIMEOUT, b"")),
-        tcp_info[_TCP_STATE_OFFSET] if tcp_info else 0,
+        info[_STATE_OFFSET] if info and first.protocol == socket.IPPROTO_TCP else 0,
         original,
         attributes.get(_CTA_ZONE, b""),
+        info[_STATE_OFFSET] if info and first.protocol == socket.IPPROTO_SCTP else 0,
     )
 
 

@@ -16,10 +16,12 @@ class Remedy(NamedTuple):
     """A short sentence.  If the command must run on a node, it ends with `on node-1`."""
     command: str = ""
     """A command that does what the words say.  Build it with `format_command`, which quotes its arguments."""
+    node: str = ""
+    """The node on which the command must run, or words such as `a node`; "" for the user's machine."""
 
     def __str__(self) -> str:
         """Return the remedy as JSON documents have it."""
-        return ": ".join(filter(None, self))
+        return ": ".join(filter(None, (self.words, self.command)))
 
     @classmethod
     def from_json_fields(cls, remedy: str, command: str) -> Remedy:
@@ -52,9 +54,21 @@ def describe_slices_command(namespace: str, service: str) -> str:
     return kubectl(namespace, "describe", "endpointslices", "-l", f"kubernetes.io/service-name={service}")
 
 
+def target_port_remedy(key: str) -> Remedy:
+    """Return the next step for a Service whose pods may not listen.  `key`: `namespace/name`."""
+    namespace, _, name = key.rpartition("/")
+    command = kubectl(namespace, "describe", "service", name)
+    return Remedy("compare its targetPort with the port of its pods", command)
+
+
+def node_remedy(words: str, node: str, *command: str) -> Remedy:
+    """Return a remedy with a command for a node.  The diagnosis adapts it to the node's distribution."""
+    return Remedy(f"{words}; on {node}", format_command(*command), node)
+
+
 def tcpdump_remedy(words: str, node: str, *condition: str) -> Remedy:
     """Return a remedy that runs tcpdump on a node.  `condition` has the words of its filter."""
-    return Remedy(f"{words}; on {node}", format_command("tcpdump", "-eni", "any", *condition))
+    return node_remedy(words, node, "tcpdump", "-eni", "any", *condition)
 
 
 def tcpdump_arp_remedy(words: str, node: str, address: str) -> Remedy:

@@ -125,7 +125,7 @@ class Output:
 
     def print_remedy(self, remedy: Remedy, *, indent: int = 0) -> None:
         """Write a remedy.  Its command is alone on a line that is never broken, so people can paste it."""
-        words, command = remedy
+        words, command = remedy.words, remedy.command
         if words:
             line = Text.assemble(("-> ", "bold"), _text(f"{words}:" if command else words))
             self._render(Padding(line, (0, 0, 0, indent)))

@@ -17,7 +17,9 @@ from typing import Final
 import trio
 
 from crier.diagnosis.finding import Finding, step_finding
+from crier.diagnosis.node_commands import adapt_commands
 from crier.diagnosis.step_names import StepName
+from crier.inspect.cluster import ClusterState
 from crier.inspect.reader import ReadOptions
 from crier.kube.errors import Forbidden
 from crier.ops.lifecycle import stop_on_signal
@@ -96,15 +98,16 @@ class Verifier:
         stage = Stage(self.command.api, self.command.say)
         with self.scope:
             try:
-                await self._run(stage)
+                cluster = await read_cluster(self.command, ReadOptions())
+                await self._run(stage, cluster)
+                self.checks = [adapt_commands(each, cluster) for each in self.checks]
             except Forbidden as problem:
                 text = "`crier verify` creates a namespace with Services and pods (docs/operate/cli.md)"
                 raise CliError(Exit.FORBIDDEN, f"{problem.message}; {text}") from None
             finally:
                 await stage.remove()
 
-    async def _run(self, stage: Stage) -> None:
-        cluster = await read_cluster(self.command, ReadOptions())
+    async def _run(self, stage: Stage, cluster: ClusterState) -> None:
         self.checks += findings.check_speakers(cluster)
         targets, checks = objects.choose_targets(cluster, self.command.options.pool)
         self.checks += checks

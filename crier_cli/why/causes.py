@@ -13,16 +13,27 @@ concerns, and its `suspects` further places where the cause can be.  The grade `
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from crier.diagnosis.finding import Finding, Symptom
 from crier.diagnosis.step_names import StepName
+from crier_cli.why.port_table import PortRow, find_working_ports
 
 
 def is_fault(step: Finding) -> bool:
     """Return True for an error about the Service, and for a test of which some connections have failed."""
     return step.severity == "error" or (step.check, step.severity) == (StepName.CLIENT, "warning")
+
+
+def drop_outweighed(findings: Iterable[Finding], rows: Sequence[PortRow]) -> list[Finding]:
+    """Remove what only follows from kube-proxy's rules, if the ports that it concerns work."""
+    working, all_ports = find_working_ports(rows), {row.port for row in rows}
+    return [
+        each
+        for each in findings
+        if not (each.assumes_kube_proxy and working and working >= (each.ports or all_ports))
+    ]
 
 
 def rank(finding: Finding) -> tuple[bool, ...]:
@@ -56,7 +67,7 @@ def _can_explain(finding: Finding, step: Finding) -> bool:
     """
     is_involved = not {*finding.subjects}.isdisjoint((*step.subjects, *step.suspects))
     is_elsewhere = step.check == StepName.CLIENT and _is_only_about_nodes(finding) and not is_involved
-    return step.is_problem and bool(finding.explains & step.symptom) and not is_elsewhere
+    return step.is_problem and finding.can_explain(step) and not is_elsewhere
 
 
 def _is_only_about_nodes(finding: Finding) -> bool:

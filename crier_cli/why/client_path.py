@@ -35,6 +35,7 @@ from crier.diagnosis.vips import VipLine
 from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import ClientFlows, LanConnection
 from crier.inspect.local_probe import LocalProbe
+from crier.inspect.speaker_documents import Connection
 from crier.kube.model.service import Service
 from crier.ops.remedies import Remedy
 from crier.ops.text import format_age, format_ranges, short_list
@@ -47,13 +48,16 @@ ResultsBySender: TypeAlias = Mapping[str, LanConnection]
 
 
 def drop_disproved(
-    cluster: ClusterState, tests: TestsBySender, local: Iterable[LocalProbe]
+    cluster: ClusterState, service: Service, tests: TestsBySender, local: Sequence[LocalProbe]
 ) -> tuple[ClusterState, list[Finding]]:
     """Remove the failures of a node's own connections to a VIP, if other hosts reach the port there.
 
     For example, node-1 cannot connect to 192.0.2.10:80, but accepts all SYNs of node-2 for it.  A node's own
     connection passes other rules than a packet from the LAN, so clients are not affected.  Return the cluster
     without such failures, and a `skipped` step for each.
+
+    Unless kube-proxy forwards to the Service's pods, the same goes for a port none of whose endpoints
+    replies to the node.  They may be placeholders, or admit only a proxy.
     """
     accepting = _find_accepting(tests, local)
     speakers, steps = list(cluster.speakers), []
@@ -61,7 +65,10 @@ def drop_disproved(
         if speaker.why is None:
             continue
         kept, disproved = [], defaultdict[str, list[int]](list)
-        for own_test in speaker.why.connections:
+        own_tests: Sequence[Connection] = speaker.why.connections
+        if not (cluster.has_kube_proxy and service.selector):
+            own_tests = _drop_unused_endpoints(own_tests, _find_flawless_ports(speaker.node, tests, local))
+        for own_test in own_tests:
             accepts_other_hosts = (speaker.node, own_test.address, own_test.port) in accepting
             if own_test.error and own_test.protocol == "TCP" and accepts_other_hosts:
                 disproved[own_test.address].append(own_test.port)
@@ -72,6 +79,20 @@ def drop_disproved(
             steps.append(step_finding(StepName.PORT, "skipped", f"{address}: {text}"))
         speakers[index] = replace(speaker, why=msgspec.structs.replace(speaker.why, connections=tuple(kept)))
     return replace(cluster, speakers=tuple(speakers)), steps
+
+
+def _find_flawless_ports(node: str, tests: TestsBySender, local: Iterable[LocalProbe]) -> set[int]:
+    """Return the TCP ports that have accepted every connection of this machine, and of peers to `node`."""
+    results = [each for each in chain(*tests.values()) if each.node == node]
+    results += [each for probe in local for each in probe.connections]
+    failing = {each.port for each in results if each.accepted < each.sent}
+    return {each.port for each in results if each.accepted} - failing
+
+
+def _drop_unused_endpoints(own_tests: Sequence[Connection], flawless_ports: set[int]) -> list[Connection]:
+    to_pods = [each for each in own_tests if each.is_to_pod and each.protocol == "TCP"]
+    served_otherwise = flawless_ports - {each.service_port for each in to_pods if not each.error}
+    return [each for each in own_tests if each not in to_pods or each.service_port not in served_otherwise]
 
 
 def _find_accepting(tests: TestsBySender, local: Iterable[LocalProbe]) -> set[tuple[str, str, int]]:
@@ -215,7 +236,8 @@ class ClientPath:
             _, ports = groups.setdefault(replace(failure, remedy=Remedy()), (failure, []))
             ports.append(port)
         for first, ports in groups.values():
-            yield replace(first, about=f"{self._vip.address} port {format_ranges(ports)}")
+            about = f"{self._vip.address} port {format_ranges(ports)}"
+            yield replace(first, about=about, scope=frozenset({self._vip.address}), ports=frozenset(ports))
 
     def _describe_working(self, working_ports: Mapping[tuple[str, int], ResultsBySender]) -> Finding:
         """Return the step for the ports that accept the SYNs of other nodes.  The keys are node and port."""
@@ -251,7 +273,11 @@ def _describe_replies(replies: Sequence[ClientFlows]) -> Iterator[Finding]:
 
 
 def _read_outcome(failure: Finding) -> Outcome:
-    """Return the outcome of a port that has this step.  Only a `CLIENT` step reports a fault of the port."""
+    """Return the outcome of a port, from the step that explains its failed connections.
+
+    The step has the name `CLIENT` if the test has stood for a real client.  It is named `HERE` or `LAN` if
+    this machine may just be blocked or lack a route, which says nothing about the port.
+    """
     return OUTCOME_OF_SEVERITY[failure.severity] if failure.check == StepName.CLIENT else "inconclusive"
 
 

@@ -11,6 +11,7 @@ import os
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
+from crier.diagnosis.node_commands import adapt_commands
 from crier.diagnosis.vips import NODE_PROTOCOL
 from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import ClientFlows
@@ -21,7 +22,7 @@ from crier.ops.text import short_list
 from crier_cli.common import tables
 from crier_cli.common.cluster import read_cluster
 from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
-from crier_cli.why.causes import find_cause
+from crier_cli.why.causes import drop_outweighed, find_cause
 from crier_cli.why.client_path import ClientPath, PortResults, TestsBySender, drop_disproved
 from crier_cli.why.conclusion import Results, conclude
 from crier_cli.why.egress import describe_senders, find_senders
@@ -116,15 +117,17 @@ def explain(
         clients: the flows of real clients in each node's conntrack.
     """
     # If other hosts reach a port, a node's failure to connect to it itself becomes a `skipped` step.
-    cluster, disproved = drop_disproved(cluster, tests or {}, local)
+    cluster, disproved = drop_disproved(cluster, service, tests or {}, local)
     # `path` has the steps that the cluster's state shows, and the `findings` of `crier doctor` that concern
     # the Service.  `find_cause` picks the finding that explains a failed step.
     path = ServicePath(cluster, service)
     client_steps, rows, replies = _judge_client_tests(path, service, tests or {}, local, clients or {})
-    steps = [*path.steps(), *disproved, *client_steps]
+    path.findings = drop_outweighed(path.findings, rows)
+    steps = [*drop_outweighed(path.steps(), rows), *disproved, *client_steps]
     senders = find_senders(cluster, service)  # the nodes that SNAT its pods to the VIP (egress)
     if {vip.protocols for vip in path.vips} != {(NODE_PROTOCOL,)}:  # a node's own address has no egress
         steps += describe_senders(cluster, service, senders, path.findings)
+    steps = [adapt_commands(step, cluster) for step in steps]
     conclusion = conclude(Results(path, steps, local, replies, rows))
     events = [each for each in cluster.events if (each.about_kind, each.about) == ("Service", service.key)]
     return Explanation(

@@ -26,7 +26,6 @@ from crier.diagnosis.scales import Grade, Verdict, decide_verdict
 from crier.diagnosis.step_names import StepName
 from crier.inspect.lan_document import MAX_PORTS, ClientFlows
 from crier.inspect.local_probe import LocalProbe
-from crier.kube.model.service import Service
 from crier.ops.remedies import DOCTOR_COMMAND, Remedy, format_command, kubectl
 from crier.ops.text import format_ranges, short_list
 from crier_cli.why.causes import find_cause, is_fault, rank
@@ -180,8 +179,8 @@ def _list_missing_proofs(results: Results) -> Iterator[_MissingProof]:
             for address in addresses:
                 yield _MissingProof(_explain_not_sent(results, address, names), is_always_named=False)
         else:
-            service, either = results.path.service, " or ".join(addresses)
-            yield _MissingProof(_explain_untestable(service, reason, either, protocol, names))
+            either = " or ".join(addresses)
+            yield _MissingProof(_explain_untestable(results.path, reason, either, protocol, names))
 
 
 def _advise_client_test(results: Results, address: str) -> Remedy:
@@ -210,13 +209,17 @@ def _explain_not_sent(results: Results, address: str, ports: str) -> Finding:
 
 
 def _explain_untestable(
-    service: Service, reason: Unproven, address: str, protocol: str, ports: str
+    path: ServicePath, reason: Unproven, address: str, protocol: str, ports: str
 ) -> Finding:
     """Return the finding about ports that only real clients can prove."""
+    service = path.service
+    proof = "a reply to a host outside the cluster confirms it, if conntrack has just seen that"
+    if not path.cluster.has_kube_proxy:
+        proof += " (eBPF plugins bypass conntrack)"
     again = format_command("crier", "why", service.key)
     if reason is Unproven.OVER_LIMIT:
         text = f"port {ports} of {address} was not tested, because the test ends after {MAX_PORTS} ports"
-        remedy = Remedy("connect to them; if the nodes' conntrack sees that, this confirms them", again)
+        remedy = Remedy(f"connect to each; {proof}", again)
     elif reason is Unproven.UNREPLIED:
         text = f"clients of {address} have got no reply on {protocol} port {ports}"
         words = "if the application should reply, compare the targetPort with the port of its pods"
@@ -224,7 +227,7 @@ def _explain_untestable(
     else:
         text = f"no recent reply to a client of {address} was seen on {protocol} port {ports}"
         words = "only the application's own client can test that"
-        remedy = Remedy(f"{words}; if the nodes' conntrack sees its replies, this confirms them", again)
+        remedy = Remedy(f"{words}; {proof}", again)
     return Finding("skipped", text, remedy)
 
 

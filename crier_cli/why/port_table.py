@@ -90,6 +90,17 @@ def proves_all_ports(rows: Sequence[PortRow]) -> bool:
     return bool(rows) and all(row.is_proven and not row.has_failed for row in rows)
 
 
+def find_working_ports(rows: Sequence[PortRow]) -> set[int]:
+    """Return the ports that reply to other hosts at each address, and on which no test has failed."""
+    doubtful = set()
+    for row in rows:
+        # The replies to real clients may predate a fault, so they count only where no test is possible.
+        outcomes = (row.this_machine, row.other_nodes) if row.protocol == "TCP" else (row.clients,)
+        if row.has_failed or "ok" not in outcomes:
+            doubtful.add(row.port)
+    return {row.port for row in rows} - doubtful
+
+
 def passes_any_connection(rows: Sequence[PortRow]) -> bool:
     """Return whether anything gets through.  If the places disagree, the one nearest to a client counts."""
     if any(row.this_machine in SUCCESSES or row.serves_clients for row in rows):

@@ -46,7 +46,6 @@ from crier.diagnosis.vips import VipLine
 from crier.election.own_addresses import find_status_addresses_in_pools
 from crier.election.reasons import ServedByNode
 from crier.inspect.cluster import ClusterState, Speaker
-from crier.inspect.lan_document import select_ports
 from crier.inspect.speaker_documents import Connection
 from crier.kube.model.annotations import LOAD_BALANCER_IPS
 from crier.kube.model.service import Service
@@ -110,7 +109,9 @@ class ServicePath:
     def reaches_some_pods(self) -> bool:
         """True if the nodes that get the packets connect to some of the pods, but not to all."""
         reports = [each.why for each in self.cluster.speakers if each.why and each.node in self.serving]
-        errors = [test.error for report in reports for test in report.connections if test.is_to_pod]
+        tests = [test for report in reports for test in report.connections if test.is_to_pod]
+        # A datagram without an error shows little, so UDP counts only for a Service without TCP.
+        errors = [test.error for test in tests if test.protocol == "TCP"] or [test.error for test in tests]
         return any(errors) and not all(errors)
 
     def find_asymmetry(self, tested_from: Collection[str]) -> Asymmetry | None:
@@ -325,11 +326,11 @@ class ServicePath:
         """Say whether the nodes that get the packets serve them."""
         for vip, vip_health in self.vips_with_health:
             if vip.health == "unserved" and vip_health.cause:
-                about, ports = vip.address, select_ports(self.service.ports)
-                # The pods were tested only on the first port, so name that one.
-                if vip_health.cause.symptom & Symptom.PODS_FAIL and len(ports) > 1:
-                    about += f" port {ports[0].port}"
-                yield replace(vip_health.cause, check=StepName.PORT, about=about)
+                for cause in (vip_health.cause, *vip_health.further_causes):
+                    about = vip.address
+                    if cause.ports and len(self.service.ports) > 1:
+                        about += f" port {format_ranges(cause.ports)}"
+                    yield replace(cause, check=StepName.PORT, about=about, scope=frozenset({vip.address}))
                 continue
             for speaker in self.cluster.speakers:
                 yield from self._describe_connections(vip, speaker)

@@ -148,7 +148,7 @@ class Stage:
 
         Raises LabError if there is no command, or if it fails.
         """
-        words, command = read_remedy(self.remedy)
+        words, command, _ = read_remedy(self.remedy)
         if not command:
             raise LabError(f"the remedy has no command: {self.remedy}")
         if nodes := _NODE.findall(words.rpartition("; ")[2].rpartition("on ")[2]):

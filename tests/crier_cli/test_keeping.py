@@ -28,7 +28,9 @@ from crier_cli.why.command import explain
 from tests.crier_cli.builders import NODES, change_documents, cluster, doctor_checks
 
 WORKS = KeepingStatus(enabled=True)
-BROKEN = KeepingStatus(enabled=True, problem="the speaker lacks the capability NET_ADMIN")
+BROKEN = KeepingStatus(
+    enabled=True, problem="the speaker lacks the capability NET_ADMIN", code="no_capability"
+)
 OFF = KeepingStatus()  # worth a hint only if another node has it on
 
 

@@ -18,17 +18,19 @@ CHANGING: Final = re.compile(
 READING: Final = re.compile(
     r"crier (doctor|events|why)|kubectl (-n \S+ )?(describe|get|logs) |tcpdump |tracepath |nstat |cat /proc/"
     r"|curl -m 5 http://localhost:|ip (-s link$|(address|route) (show|get) )|bpftool net show$"
+    r"|talosctl -n \S+ read "
 )
+DEBUG_POD: Final = re.compile(r"^kubectl -n kube-system debug .* && |'$")
 
 
 def find_order(finding: Finding) -> str:
     """Return the part of a guess that tells the user to change something; "" if there is none."""
-    words, command = finding.remedy
+    words, command, _ = finding.remedy
     if finding.shown_grade != "possible":
         return ""
     if words and (not LOOKING.match(words) or CHANGING.search(words)):
         return words
-    return command if command and not READING.match(command) else ""
+    return command if command and not READING.match(DEBUG_POD.sub("", command)) else ""
 
 
 @pytest.fixture(autouse=True)

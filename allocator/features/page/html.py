@@ -138,7 +138,7 @@ def _problems(title: str, problems: Sequence[Problem]) -> str:
     entries = []
     for index, problem in enumerate(problems[:MAX_PROBLEMS]):
         parts = [f"<p><strong>{escape_html(problem.about)}</strong> {escape_html(problem.text)}</p>"]
-        words, command = problem.fix
+        words, command = problem.fix.words, problem.fix.command
         if words:
             parts.append(f'<p class="remedy">{escape_html(words)}{":" if command else ""}</p>')
         if command:

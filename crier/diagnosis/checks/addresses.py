@@ -45,10 +45,12 @@ def answers(survey: Survey) -> Iterator[Finding]:
 
 def _group_vips_by_cause(survey: Survey) -> Iterator[Finding]:
     """Yield one finding for each cause for which addresses do not work, or may not work."""
-    groups: dict[tuple[str, ...], list[tuple[VipLine, Finding]]] = {}
+    groups: dict[object, list[tuple[VipLine, Finding]]] = {}
     for vip, vip_health in survey.vips_with_health:
         if cause := vip_health.cause:
-            groups.setdefault((cause.severity, cause.about, cause.text), []).append((vip, cause))
+            groups.setdefault((cause.severity, cause.about, cause.text, cause.common_suspect), []).append(
+                (vip, cause)
+            )
     return map(_merge_vips, groups.values())
 
 

@@ -43,7 +43,7 @@ from crier.policy.common_mistakes import (
 )
 from crier.policy.node_addresses import find_node_addresses
 
-_POLICY_SYMPTOMS: Final = Symptom.PORT_FAILS | Symptom.PODS_FAIL
+_POLICY_SYMPTOMS: Final = Symptom.PORT_FAILS | Symptom.PODS_FAIL | Symptom.REFUSED
 """The failures of the nodes' own test connections that a NetworkPolicy can cause."""
 _SNAT_EXPLANATION: Final = "SNATs clients to the node's address, or with an overlay to one of the pod range"
 
@@ -225,7 +225,8 @@ def network_policies(survey: Survey) -> Iterator[Finding]:
     admissions = Admissions(survey.cluster)
     groups: dict[Finding, list[str]] = {}
     for key, service in sorted(survey.cluster.services.items()):
-        if service.is_load_balancer and (finding := _judge_policies(survey, admissions, key)):
+        is_served = service.is_load_balancer and survey.cluster.serves_class_of(service)
+        if is_served and (finding := _judge_policies(survey, admissions, key)):
             groups.setdefault(finding, []).append(key)
     for finding, keys in groups.items():
         yield replace(

@@ -23,7 +23,7 @@ from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.finding import Finding, Symptom, make_subjects, merge_findings, step_finding
 from crier.diagnosis.scales import Grade
 from crier.inspect.speaker_documents import PortCheck
-from crier.ops.remedies import DOCTOR_COMMAND, Remedy, format_command, kubectl, tcpdump_remedy
+from crier.ops.remedies import DOCTOR_COMMAND, Remedy, kubectl, node_remedy, tcpdump_remedy
 from crier.ops.text import short_list
 
 Pair: TypeAlias = tuple[str, str]
@@ -305,12 +305,10 @@ def _explain_mtu(survey: Survey, senders: list[str], receivers: list[str], port:
         for each in host.interfaces:
             # tunnels and the interfaces of pods have a smaller MTU on purpose
             if each.up and 0 < each.mtu < size and leads_to_speakers(host, each.name):
-                command = format_command("ip", "link", "set", each.name, "mtu", str(size))
-                remedy = Remedy(f"{each.name} has an MTU of {each.mtu}; on {node}", command)
+                command = "ip", "link", "set", each.name, "mtu", str(size)
+                remedy = node_remedy(f"{each.name} has an MTU of {each.mtu}", node, *command)
                 return _fault("mtu", text, remedy, nodes, "seen")
-    next_step = Remedy(
-        f"find the hop with the smaller MTU; on {senders[0]}", format_command("tracepath", "-n", port.address)
-    )
+    next_step = node_remedy("find the hop with the smaller MTU", senders[0], "tracepath", "-n", port.address)
     causes = ("a smaller MTU of a switch, router or tunnel between them",)
     return replace(_fault("mtu", text, next_step, nodes, "possible"), causes=causes)
 

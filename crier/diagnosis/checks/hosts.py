@@ -22,7 +22,7 @@ from crier.diagnosis.finding import Finding, Symptom, make_subjects, merge_findi
 from crier.diagnosis.scales import Severity
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import HostDocument
-from crier.ops.remedies import Remedy, format_command, kubectl
+from crier.ops.remedies import Remedy, format_command, kubectl, node_remedy
 from crier.ops.settings import go_regexp
 from crier.ops.text import short_list
 
@@ -132,9 +132,8 @@ def rp_filter(survey: Survey) -> Iterator[Finding]:
         yield Finding(
             "warning",
             f"rp_filter would drop {_DROPPED_PACKETS}: {short_list(without_counter.values())}",
-            Remedy(
-                f"see whether it does; on {short_list(without_counter)}",
-                format_command("nstat", "-asz", RP_FILTER_COUNTER),
+            node_remedy(
+                "see whether it does", short_list(without_counter), "nstat", "-asz", RP_FILTER_COUNTER
             ),
             make_subjects("Node", *without_counter),
             grade="possible",
@@ -153,14 +152,11 @@ def _explain_drops(cluster: ClusterState, dropping: Mapping[str, str]) -> Findin
     }
     may_be_old_drops = dropping.keys() <= with_gateway
     verb = "has dropped" if may_be_old_drops else "drops"
-    words = (
-        "if this is client traffic, use loose mode (an interface without an address needs "
-        f"rp_filter=0); on {short_list(dropping)}"
-    )
+    words = "if this is client traffic, use loose mode (an interface without an address needs rp_filter=0)"
     return Finding(
         "hint" if may_be_old_drops else "warning",
         f"the kernel {verb} {_DROPPED_PACKETS}: {short_list(dropping.values())}",
-        Remedy(words, format_command("sysctl", "net.ipv4.conf.all.rp_filter=2")),
+        node_remedy(words, short_list(dropping), "sysctl", "net.ipv4.conf.all.rp_filter=2"),
         make_subjects("Node", *dropping),
         grade="seen",
         evidence=f"{sum(cluster.host_reports[node].rp_filter_drops or 0 for node in dropping)} so far",
@@ -186,7 +182,7 @@ def clocks(survey: Survey) -> Iterator[Finding]:
     """Report nodes whose clocks differ from this machine's."""
     skews = {each.node: each.skew for each in survey.cluster.speakers if each.skew is not None}
     wrong = {node: skew for node, skew in skews.items() if abs(skew) > MAX_CLOCK_SKEW}
-    set_ntp = format_command("timedatectl", "set-ntp", "true")
+    set_ntp = "timedatectl", "set-ntp", "true"
     all_differ = len(wrong) == len(skews) > 1
     if all_differ and max(wrong.values()) - min(wrong.values()) <= MAX_CLOCK_SKEW:
         text = f"the nodes' clocks agree, but differ from this machine's by {min(wrong.values()):+.1f} s"
@@ -194,7 +190,7 @@ def clocks(survey: Survey) -> Iterator[Finding]:
         return
     for node, skew in wrong.items():
         text = f"the clock of {node} differs from this machine's by {skew:+.1f} s"
-        remedy = Remedy(f"install chrony or systemd-timesyncd on both; on {node}", set_ntp)
+        remedy = node_remedy("install chrony or systemd-timesyncd on both", node, *set_ntp)
         severity: Severity = "error" if abs(skew) > FATAL_CLOCK_SKEW else "warning"
         yield Finding(severity, text, remedy, make_subjects("Node", node), grade="seen")
 

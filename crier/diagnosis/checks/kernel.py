@@ -20,7 +20,7 @@ from typing import Final
 from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.finding import Finding, Symptom, merge_findings
 from crier.inspect.speaker_documents import HostDocument
-from crier.ops.remedies import Remedy, format_command
+from crier.ops.remedies import Remedy, node_remedy
 
 SPARE_NEIGHBOR_ENTRIES: Final = 256
 """Entries that the neighbor table needs besides those of the nodes.  All pods of a node share its limits."""
@@ -31,8 +31,8 @@ RECEIVE_BUFFER: Final = 2 * 1024 * 1024
 
 
 def _advise_sysctl(settings: dict[str, int]) -> Remedy:
-    command = format_command("sysctl", *(f"{name}={value}" for name, value in settings.items()))
-    return Remedy("add this to sysctl.conf, and run it, on each of these nodes", command)
+    assignments = (f"{name}={value}" for name, value in settings.items())
+    return node_remedy("set this, also for the next boot", "each of these nodes", "sysctl", *assignments)
 
 
 @check("realtime", ok="no speaker was refused real-time priority", needs=["hosts"])

@@ -18,7 +18,7 @@ from typing import Final, TypeAlias
 from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.finding import Finding, Symptom, make_subjects
 from crier.inspect.speaker_documents import HostDocument, PortCheck
-from crier.ops.remedies import Remedy, format_command
+from crier.ops.remedies import Remedy, node_remedy
 from crier.ops.text import short_list
 from crier.policy.network_policy import is_within
 
@@ -82,11 +82,11 @@ def _find_lossy_nodes(
 
 def _report_loss(between: str, tests: list[PortCheck], nodes: list[str]) -> Finding:
     lost, total = sum(each.lost_pings for each in tests), sum(each.pings for each in tests)
-    words = f"check cable, switch port and interface for errors and drops; on {short_list(nodes)}"
+    words = "check cable, switch port and interface for errors and drops"
     return Finding(
         "warning",
         f"{lost / total:.0%} of the packets between {between} get lost",
-        Remedy(words, format_command("ip", "-s", "link")),
+        node_remedy(words, short_list(nodes), "ip", "-s", "link"),
         make_subjects("Node", *nodes),
         grade="possible",
         evidence=f"{lost} of {total} pings got no reply",

@@ -4,13 +4,11 @@ Both features use a BPF program that passes packets between nodes.  Persistence 
 Service's address moves, and balancing (`--balance`) spreads new connections over all nodes.  Each function
 with `@check` is one check of `crier doctor`.  Speakers call persistence `keeping`.
 
-Each speaker reports in `cluster.speaker_reports` whether a feature is on, and its problem.  The problem is
-only a text, so this module recognizes it by some of its words.  One kind of problem is that the speaker's
-test frames, which have a low TTL, do not come back from other nodes.
+Each speaker reports whether a feature is on, and its problem: a text, and a code that selects the remedy.
 
-A finding's grade is `seen` if the cause was observed, and `possible` if the remedy only helps to find it.  If
-peers do not return test frames, they are the finding's `suspects`, with the symptom `NODE_SILENT`.  It then
-counts as a mere effect if another check finds out why these peers do not reply.
+Speakers send each other test frames with a low TTL.  Say those of node-1 do not come back from node-2, and
+another check finds that node-2 is down.  `crier status` then prints only that node-2 is down, because the
+finding about node-1 names node-2 in its `suspects`.
 """
 
 from __future__ import annotations
@@ -20,54 +18,50 @@ from typing import Final
 
 from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.finding import Finding, Symptom, make_subjects, merge_findings
+from crier.diagnosis.legacy_messages import read_problem_code
 from crier.diagnosis.scales import Grade, Severity
+from crier.inspect.bpf_problems import ProblemCode
 from crier.inspect.speaker_documents import BalancingStatus, KeepingStatus
-from crier.ops.remedies import Remedy, format_command, tcpdump_remedy
+from crier.ops.remedies import Remedy, node_remedy, tcpdump_remedy
 
-_LIST_BPF_PROGRAMS: Final = format_command("bpftool", "net", "show")
-KERNEL_REFUSAL: Final = "refuses the BPF program"
-"""These words are in each problem that comes from the node's kernel."""
-_FIXES: Final = {
-    "lacks the capabilit": "add BPF, NET_ADMIN and PERFMON to the capabilities of the speakers' DaemonSet",
-    "libbpf.so.1 is missing": "use Crier's image, or install libbpf 1 in yours",
-    "it needs Linux": "update the node's kernel",
-    "(verifier: ": (
+_LIST_BPF_PROGRAMS: Final = "bpftool", "net", "show"
+_KERNEL_REFUSALS: Final = ProblemCode.OLD_KERNEL, ProblemCode.VERIFIER_REFUSES, ProblemCode.KERNEL_REFUSES
+_FIXES: Final[Mapping[str, str]] = {
+    ProblemCode.NO_CAPABILITY: (
+        "add BPF, NET_ADMIN and PERFMON to the capabilities of the speakers' DaemonSet"
+    ),
+    ProblemCode.NO_LIBBPF: "use Crier's image, or install libbpf 1 in yours",
+    ProblemCode.OLD_KERNEL: "update the node's kernel",
+    ProblemCode.VERIFIER_REFUSES: (
         "report this message as a bug in Crier; docs/internals/persistence.md lists the tested kernels"
     ),
-    KERNEL_REFUSAL: (
+    ProblemCode.KERNEL_REFUSES: (
         "use Linux 5.12 or newer, a seccomp profile that allows bpf(), and with SELinux the type spc_t "
         "(docs/reference/support-matrix.md)"
     ),
-    "the frames that leave": "replace the qdisc `ingress` with `clsact` (docs/internals/persistence.md, tc)",
-    "gossip is turned off": "turn gossip on: the speakers find each other with it",
-    "table of connections is full": "look for a flood of new connections (docs/concepts/connections.md)",
+    ProblemCode.NO_EGRESS_HOOK: (
+        "replace the qdisc `ingress` with `clsact` (docs/internals/persistence.md, tc)"
+    ),
+    ProblemCode.NO_GOSSIP: "turn gossip on: the speakers find each other with it",
+    ProblemCode.TABLE_FULL: "look for a flood of new connections (docs/concepts/connections.md)",
+    ProblemCode.NOT_TESTED: "retry in a few seconds",
 }
-"""The fix for each problem whose cause the speaker has observed, by some words of the problem's text."""
+"""The fix for each problem whose cause the speaker has observed."""
 
 
-def advise_on_bpf_problem(problem: str, node: str, section: str, *, is_silent: bool) -> tuple[Grade, Remedy]:
-    """Return how sure the cause of a speaker's problem is, and the remedy.
-
-    Args:
-        section: the section of docs/operate/troubleshooting.md to refer to.
-        is_silent: True if other nodes do not return the speaker's test frames.
-    """
-    for words, fix in _FIXES.items():
-        if words in problem:
-            return "seen", Remedy(fix)
-    if "another program gets the frames" in problem or "cannot be attached" in problem:
+def advise_on_bpf_problem(code: str, node: str, section: str) -> tuple[Grade, Remedy]:
+    """Return how sure the cause of a speaker's problem is, and the remedy."""
+    if code in _FIXES:
+        return "seen", Remedy(_FIXES[code])
+    if code in (ProblemCode.BEHIND_OTHER_PROGRAM, ProblemCode.NOT_ATTACHED):
         words = (
-            "find the programs at the interface, and let Crier's be the first"
-            f" (docs/internals/persistence.md); on {node}"
+            "find the programs at the interface, and let Crier's be the first (docs/internals/persistence.md)"
         )
-        return "seen", Remedy(words, _LIST_BPF_PROGRAMS)
-    if "does not reach the BPF program" in problem:
-        return "possible", Remedy(
-            f"look for a program that takes the frame first; on {node}", _LIST_BPF_PROGRAMS
-        )
-    if "not been tested yet" in problem:
-        return "seen", Remedy("retry in a few seconds")
-    if is_silent or "no test frame returns" in problem:
+        return "seen", node_remedy(words, node, *_LIST_BPF_PROGRAMS)
+    if code == ProblemCode.NOT_REACHED:
+        words = "look for a program that takes the frame first"
+        return "possible", node_remedy(words, node, *_LIST_BPF_PROGRAMS)
+    if code == ProblemCode.SILENT_PEERS:
         words = (
             "look for IP source guard, or a hypervisor's stateful firewall "
             "(Proxmox: docs/reference/support-matrix.md): "
@@ -125,11 +119,11 @@ def _check_feature(
     for node, state in states.items():
         why = state.problem if state.enabled else off
         if why:
-            # `silent` lists the peers that do not return this node's test frames.
-            grade, remedy = advise_on_bpf_problem(why, node, section, is_silent=bool(state.silent))
+            code = read_problem_code(state)
+            grade, remedy = advise_on_bpf_problem(code, node, section)
             # A user does not expect that the kernel refuses the BPF program, so that is always a warning.
             finding = Finding(
-                "warning" if KERNEL_REFUSAL in why else severity,
+                "warning" if code in _KERNEL_REFUSALS else severity,
                 f"{fault}: {why}",
                 remedy,
                 grade=grade,

@@ -4,6 +4,9 @@ kube-proxy finds the endpoints of a port by its name and protocol, in the Endpoi
 family.  Kubernetes leaves a port out of a slice if the pods have no port with the name in `targetPort`.  The
 API's objects prove such a fault, so it explains failed connections before any guess about the network does.
 
+A Service without a selector may be served in another way: the endpoint of Cilium's Gateway is only a
+placeholder.  There, the finding is no error until a connection fails.
+
 This is the check `ports` of `crier doctor`; it is skipped without the API objects in `needs`.  Its findings
 have the grade `follows` (the configuration proves them), and `explains` names the symptoms that they cause.
 """
@@ -11,6 +14,7 @@ have the grade `follows` (the configuration proves them), and `explains` names t
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
 from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.finding import Finding, Symptom, merge_findings
@@ -30,12 +34,28 @@ def without_endpoints(survey: Survey) -> Iterator[Finding]:
         return
     slices = group_by_service(cluster.slices)
     found = (
-        (key, finding)
+        (key, _weigh(finding, cluster.services[key], has_kube_proxy=cluster.has_kube_proxy))
         for vip in survey.vips
         for key in vip.services
         if (finding := _check_vip(cluster.services[key], vip, slices.get(key, ())))
     )
     yield from merge_findings("Service", found)
+
+
+def _weigh(error: Finding, service: Service, *, has_kube_proxy: bool) -> Finding:
+    """Return the error, or a weaker finding if the Service's endpoints may be placeholders."""
+    if service.selector:
+        return error
+    if has_kube_proxy:
+        return replace(error, severity="warning")
+    command = describe_slices_command(service.namespace, service.name)
+    return replace(
+        error,
+        severity="note",
+        grade="possible",
+        evidence="that is normal if the network plugin serves it itself, as Cilium does a Gateway",
+        remedy=Remedy("compare its EndpointSlices with its ports, if clients fail", command),
+    )
 
 
 def _check_vip(service: Service, vip: VipLine, slices: Sequence[EndpointSlice]) -> Finding | None:
@@ -78,7 +98,10 @@ def _find_endpoint_nodes(part: EndpointSlice, vip: str) -> set[str]:
 def _explain_missing_family(service: Service, vip: str) -> Finding:
     family = "IPv6" if ":" in vip else "IPv4"
     remedy = Remedy(f"give its pods {family} addresses, or correct its ipFamilies", edit_service(service.key))
-    return _make_error(f"none of its endpoints has an {family} address, as {vip} needs", remedy)
+    error = _make_error(
+        f"none of its endpoints has an {family} address, as {vip} needs", remedy, service.ports
+    )
+    return replace(error, scope=frozenset({vip}))
 
 
 def _is_in_family(endpoint: Endpoint, address: str) -> bool:
@@ -99,12 +122,20 @@ def _explain_missing(service: Service, ports: Sequence[ServicePort], where: str)
     if targets and service.selector:
         words = "correct its targetPort, or give the pods' containerPort this name and protocol"
         text += f": no ready pod{where} has a port with the name of its targetPort, {targets}"
-        return _make_error(text, Remedy(words, edit_service(service.key)))
+        return _make_error(text, Remedy(words, edit_service(service.key)), ports)
     names = short_list(f'"{escape_and_cut(port.name, 63)}" ({port.protocol})' for port in ports)
     command = describe_slices_command(service.namespace, service.name)
     remedy = Remedy("give the ports of its EndpointSlices the names and protocols of the Service's", command)
-    return _make_error(f"{text}: its EndpointSlices lack the port {names}", remedy)
+    return _make_error(f"{text}: its EndpointSlices lack the port {names}", remedy, ports)
 
 
-def _make_error(text: str, remedy: Remedy) -> Finding:
-    return Finding("error", text, remedy, grade="follows", explains=Symptom.PORT_FAILS | Symptom.CLIENTS_FAIL)
+def _make_error(text: str, remedy: Remedy, ports: Sequence[ServicePort]) -> Finding:
+    return Finding(
+        "error",
+        text,
+        remedy,
+        grade="follows",
+        explains=Symptom.PORT_FAILS | Symptom.CLIENTS_FAIL | Symptom.REFUSED,
+        ports=frozenset(port.port for port in ports),
+        assumes_kube_proxy=True,
+    )

@@ -28,7 +28,7 @@ from crier.inspect.objects import ProgramPod
 from crier.inspect.pod_client import metrics_port_of
 from crier.inspect.speaker_documents import PortCheck
 from crier.kube.model.timestamps import format_time
-from crier.ops.remedies import Remedy, format_command, kubectl
+from crier.ops.remedies import Remedy, kubectl, node_remedy
 from crier.ops.text import short_list
 
 STARTUP_GRACE_PERIOD: Final = 120.0
@@ -252,8 +252,8 @@ def lateness(survey: Survey) -> Iterator[Finding]:
     """Report speakers whose event loop has stalled since their start."""
     late = {node: each.dataplane.loop_late_max for node, each in survey.cluster.speaker_reports.items()}
     text = f"the speaker was once delayed by up to {max(late.values(), default=0) * 1000:.0f} ms"
-    next_step = Remedy(
-        "see how long programs wait for a CPU; on each of them", format_command("cat", "/proc/pressure/cpu")
+    next_step = node_remedy(
+        "see how long programs wait for a CPU", "each of them", "cat", "/proc/pressure/cpu"
     )
     causes = "too little CPU time (a limit, or no CAP_SYS_NICE on a busy node)", "a pause of the machine"
     hint = Finding("hint", text, next_step, grade="possible", causes=causes)

@@ -27,7 +27,7 @@ from crier.diagnosis.obstacles import USE_NODE_SUBNET, Fix
 from crier.diagnosis.vips import VipLine
 from crier.inspect.speaker_documents import HostDocument, KernelRoute
 from crier.kube.model.addresses import Network
-from crier.ops.remedies import Remedy, edit_service, format_command
+from crier.ops.remedies import Remedy, edit_service, node_remedy
 from crier.ops.subnet_edge import explain_reserved_address
 from crier.ops.text import short_list
 from crier.policy.network_policy import is_within
@@ -153,10 +153,7 @@ def _explain_no_route(nodes: Sequence[str], addresses: Sequence[str]) -> Finding
     return Finding(
         "warning",
         f"{text}, unless it is in another routing table",
-        Remedy(
-            f"look for a route to your clients; on {nodes[0]}",
-            format_command("ip", "route", "show", "table", "all"),
-        ),
+        node_remedy("look for a route to your clients", nodes[0], "ip", "route", "show", "table", "all"),
         make_subjects("Address", *addresses),
         grade="possible",
         causes=("the pool is in no subnet of the nodes",),

@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.finding import Finding, Symptom, merge_findings
 from crier.inspect.speaker_documents import CannotServe
-from crier.ops.remedies import Remedy, format_command, kubectl_edit_command
+from crier.ops.remedies import Remedy, kubectl_edit_command, tcpdump_remedy
 from crier.ops.text import short_list
 from crier.policy.node_addresses import find_node_addresses
 from crier.policy.other_hosts import find_other_hosts
@@ -58,10 +58,7 @@ def _explain(fault: CannotServe, namespace: str) -> Finding | None:
             return Finding(
                 "warning",
                 f"other nodes got no replies from it on {interfaces}, {last_resort}",
-                Remedy(
-                    "see whether their ARP or NDP requests arrive",
-                    format_command("tcpdump", "-ni", "any", "arp or icmp6"),
-                ),
+                tcpdump_remedy("see whether their ARP or NDP requests arrive", "that node", "arp or icmp6"),
                 grade="possible",
                 evidence="this holds until its speaker restarts",
                 causes=(

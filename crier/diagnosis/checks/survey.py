@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from crier.diagnosis.checks.vip.all_vips import judge_vips
 from crier.diagnosis.finding import Finding, make_subjects
 from crier.diagnosis.lines import node_lines, pool_lines
+from crier.diagnosis.node_commands import adapt_commands
 from crier.diagnosis.observer import build_pool_index
 from crier.inspect.cluster import ClusterState
 from crier.ops.containment import Failure, Failures
@@ -84,7 +85,8 @@ class DeclaredCheck:
             findings.append(describe_failure(boundary.failure))
         if self.ok_text and not findings:
             findings = [Finding("ok", self.ok_text)]
-        return (replace(finding, check=finding.check or self.name) for finding in findings)
+        named = (replace(finding, check=finding.check or self.name) for finding in findings)
+        return (adapt_commands(finding, survey.cluster) for finding in named)
 
 
 def describe_failure(failure: Failure) -> Finding:

@@ -29,6 +29,8 @@ class Distribution:
     """The administrator's kubeconfig on a control-plane node; "" if there is no such file."""
     ctr: str = "ctr"
     """The command that reaches the kubelet's containerd; "" if the nodes run no commands."""
+    prune_images: str = "crictl rmi --prune"
+    """The command that deletes unused images on a node; "" if the distribution brings none."""
     restart_kube_proxy: tuple[str, ...] = ()
     """The command that restarts kube-proxy on a node.  Empty if it runs in the DaemonSet `kube-proxy`."""
     set_strict_arp: str = ""
@@ -40,6 +42,10 @@ class Distribution:
     metallb_addon: str = ""
     """What its own way of installing MetalLB can destroy after a migration; "" if it has none."""
 
+    @property
+    def has_shell(self) -> bool:
+        return bool(self.ctr)
+
 
 KUBEADM: Final = Distribution(name="kubeadm", kubeconfig="/etc/kubernetes/admin.conf")
 """Also stands for every distribution that is not recognized."""
@@ -50,6 +56,7 @@ DISTRIBUTIONS: Final = (
         version_mark="+k3s",
         kubeconfig="/etc/rancher/k3s/k3s.yaml",
         ctr="k3s ctr",
+        prune_images="k3s crictl rmi --prune",
         restart_kube_proxy=("systemctl", "try-restart", "k3s*.service"),  # it is part of K3s's process
         set_strict_arp="add ipvs-strict-arp=true to kube-proxy-arg in config.yaml of K3s, and restart K3s",
         management_ports=(6443,),
@@ -59,6 +66,9 @@ DISTRIBUTIONS: Final = (
         version_mark="+rke2",
         kubeconfig="/etc/rancher/rke2/rke2.yaml",
         ctr="/var/lib/rancher/rke2/bin/ctr --address /run/k3s/containerd/containerd.sock",
+        prune_images=(
+            "/var/lib/rancher/rke2/bin/crictl -r unix:///run/k3s/containerd/containerd.sock rmi --prune"
+        ),
         restart_kube_proxy=("pkill", "-KILL", "-x", "kube-proxy"),  # deleting a static pod restarts nothing
         set_strict_arp="add ipvs-strict-arp=true to kube-proxy-arg in config.yaml of RKE2, and restart RKE2",
         management_ports=(9345,),
@@ -68,6 +78,7 @@ DISTRIBUTIONS: Final = (
         version_mark="Talos (",
         key_prefix="talos.dev/",
         ctr="",
+        prune_images="",
         set_strict_arp="set strictARP for kube-proxy in the machine configuration; run talosctl upgrade-k8s",
         owned_labels_annotation="talos.dev/owned-labels",
         management_ports=(50000, 50001),
@@ -77,6 +88,7 @@ DISTRIBUTIONS: Final = (
         key_prefix="microk8s.io/",
         kubeconfig="/var/snap/microk8s/current/credentials/client.config",
         ctr="microk8s ctr",
+        prune_images="",
         restart_kube_proxy=("snap", "restart", "microk8s.daemon-kubelite"),  # it is part of that process
         set_strict_arp="add --ipvs-strict-arp to /var/snap/microk8s/current/args/kube-proxy, and restart",
         management_ports=(16443, 19001, 25000),
@@ -87,6 +99,7 @@ DISTRIBUTIONS: Final = (
         version_mark="+k0s",
         kubeconfig="/var/lib/k0s/pki/admin.conf",
         ctr="k0s ctr",
+        prune_images="",
         set_strict_arp="set spec.network.kubeProxy.ipvs.strictARP: true in k0s.yaml, and restart k0s",
         management_ports=(8132, 9443),
         metallb_addon="removing a Helm extension for MetalLB uninstalls its release, which is then Crier",

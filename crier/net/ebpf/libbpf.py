@@ -51,6 +51,10 @@ _FUNCTIONS: Final = {
 """The result and the arguments of each function."""
 
 
+class VerifierError(OSError):
+    """The kernel's verifier has refused a program.  The text ends with its last lines."""
+
+
 class NoLibrary(OSError):
     """libbpf is not installed."""
 
@@ -147,7 +151,9 @@ def _list_parts(
 def _check(result: int, log: str = "") -> None:
     if result < 0:
         lines = _pick_last_lines(log)
-        raise OSError(-result, os.strerror(-result) + (f" (verifier: {' | '.join(lines)})" if lines else ""))
+        if lines:
+            raise VerifierError(-result, f"{os.strerror(-result)} (verifier: {' | '.join(lines)})")
+        raise OSError(-result, os.strerror(-result))
 
 
 def _pick_last_lines(log: str) -> list[str]:

@@ -32,6 +32,7 @@ SCAN_TIME: Final = 0.5
 
 _TCP_TIMEOUTS: Final = {3: "tcp_timeout_established", 7: "tcp_timeout_time_wait", 8: "tcp_timeout_close"}
 """The sysctl for each TCP state in which connections stay for a while, by conntrack's number of the state."""
+_SCTP_TIMEOUTS: Final = {1: "sctp_timeout_closed", 4: "sctp_timeout_established"}
 _UDP_TIMEOUTS: Final = {False: "udp_timeout", True: "udp_timeout_stream"}
 """The sysctl for flows without and with IPS_ASSURED."""
 _SYSCTLS: Final = Path("/proc/sys/net/netfilter")
@@ -106,8 +107,12 @@ def count_flows(
 
 def _scan(vip: Address) -> Iterator[Flow]:
     """Yield the recent flows to an address.  Other entries are skipped without decoding them."""
-    names = *_TCP_TIMEOUTS.values(), *_UDP_TIMEOUTS.values()
-    timeouts = {name: int((_SYSCTLS / f"nf_conntrack_{name}").read_bytes()) for name in names}
+    timeouts = {}
+    for name in (*_TCP_TIMEOUTS.values(), *_UDP_TIMEOUTS.values(), *_SCTP_TIMEOUTS.values()):
+        with suppress(FileNotFoundError):  # a kernel that does not track SCTP
+            timeouts[name] = int((_SYSCTLS / f"nf_conntrack_{name}").read_bytes())
+    if not timeouts:  # a dump would load conntrack's module
+        return
     deadline, packed = time.monotonic() + SCAN_TIME, vip.packed
     for body in conntrack.dump(vip.version):
         if time.monotonic() > deadline:
@@ -119,15 +124,17 @@ def _scan(vip: Address) -> Iterator[Flow]:
 
 
 def _make_flow(entry: conntrack.Entry, vip: Address, timeouts: Mapping[str, int]) -> Flow | None:
-    """Return None for an old flow, for another protocol, and for a TCP connection without a handshake."""
+    """Return None for an old flow, for another protocol, and for TCP or SCTP without a handshake."""
     original, is_assured = entry.original, bool(entry.status & IPS_ASSURED)
     if original.protocol == socket.IPPROTO_UDP:
         protocol, sysctl = "UDP", _UDP_TIMEOUTS[is_assured]
     elif original.protocol == socket.IPPROTO_TCP and is_assured:
         protocol, sysctl = "TCP", _TCP_TIMEOUTS.get(entry.tcp_state, "")
+    elif original.protocol == socket.IPPROTO_SCTP and is_assured:
+        protocol, sysctl = "SCTP", _SCTP_TIMEOUTS.get(entry.sctp_state, "")
     else:
         return None
-    # For any other TCP state, -1 makes the age negative, so the flow is skipped.
+    # For any other state, -1 makes the age negative, so the flow is skipped.
     age = timeouts.get(sysctl, -1) - entry.timeout
     if not 0 <= age <= RECENT_REPLY:
         return None

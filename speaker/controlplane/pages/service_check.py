@@ -12,7 +12,7 @@ import errno
 import socket
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from ipaddress import ip_address
-from itertools import cycle, islice
+from itertools import chain, cycle, islice, zip_longest
 from operator import attrgetter
 from typing import Final
 
@@ -47,6 +47,8 @@ address on the LAN, and gives up after 3 s."""
 _RECEIVE_ERRORS: Final = {4: (socket.IPPROTO_IP, 11), 6: (socket.IPPROTO_IPV6, 25)}
 """IP_RECVERR and IPV6_RECVERR, which also report that no host replied; Python has no names for them."""
 MAX_PODS: Final = 12
+MAX_POD_TESTS: Final = 32
+"""Largest number of connections to pods, for all ports and IP families together."""
 
 
 def find_vips_to_query(statuses: Iterable[VipStatus], now: float) -> list[str]:
@@ -151,22 +153,33 @@ def _list_pods_behind(
     return ready or [(pod.address, pod.port) for endpoint, pod in pods if endpoint.serving]
 
 
-def find_targets(service: Service, slices: Iterable[EndpointSlice], node: str) -> list[Connection]:
+def find_targets(service: Service, slices: Sequence[EndpointSlice], node: str) -> list[Connection]:
     """Return the ports of the Service and its pods to which kube-proxy on `node` can send connections.
 
-    There is at most one pod of each node.
+    The first port gets up to `MAX_PODS` pods.  The others share the rest, one pod for each in turn.
     """
-    # The first few TCP and UDP ports, TCP first.  The pods are tested only on the first.
     ports = select_ports(service.ports)
-    if not ports:
+    rows = [(vip, port) for vip in filter(None, service.ingress_ips) for port in ports]
+    if not rows:
         return []
+    only_on = node if service.has_local_policy else ""
+    of_first, *of_others = (_choose_pods(vip, port, slices, only_on) for vip, port in rows[:MAX_POD_TESTS])
+    pods = [*of_first, *filter(None, chain(*zip_longest(*of_others)))]
+    addresses = [Connection(vip, port.port, protocol=port.protocol) for vip, port in rows]
+    return [*addresses, *pods[:MAX_POD_TESTS]]
+
+
+def _choose_pods(
+    vip: str, port: ServicePort, slices: Iterable[EndpointSlice], only_on: str
+) -> list[Connection]:
+    """Return one ready pod of each node, or only of the node `only_on`."""
     pods: dict[str, Connection] = {}
-    for endpoint, pod in _find_pods(service.ingress_ips, slices, ports[0]):
-        if endpoint.ready and (pod.node == node or not service.has_local_policy):
+    for endpoint, pod in _find_pods([vip], slices, port):
+        if endpoint.ready and only_on in ("", pod.node):
             pods.setdefault(pod.node, pod)
-    vips = filter(None, service.ingress_ips)
-    addresses = [Connection(vip, port.port, protocol=port.protocol) for vip in vips for port in ports]
-    return [*addresses, *list(pods.values())[:MAX_PODS]]
+        if len(pods) == MAX_PODS:
+            break
+    return list(pods.values())
 
 
 def _find_pods(
@@ -183,7 +196,10 @@ def _find_pods(
         for endpoint in endpoint_slice.endpoints if number else ():
             if any(each.version in versions for each in parse_valid_addresses(endpoint.addresses[:1])):
                 node = endpoint.node_name or "an unknown node"
-                yield endpoint, Connection(endpoint.addresses[0], number, node, protocol=port.protocol)
+                pod = Connection(
+                    endpoint.addresses[0], number, node, protocol=port.protocol, service_port=port.port
+                )
+                yield endpoint, pod
 
 
 async def try_connect(address: str, port: int) -> str | None:

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
+from crier.inspect.bpf_problems import BpfProblem, ProblemCode
 from speaker.features.persistence.kernel.attachments import Position
 from speaker.ipc.messages import LanLink
 
@@ -40,17 +41,21 @@ class HookResults(Struct, frozen=True):
         """True if the program cannot be attached to any interface."""
         return bool(self.results) and all(isinstance(each.position, OSError) for each in self.results)
 
-    def find_problem(self) -> str | None:
+    def find_problem(self) -> BpfProblem | None:
         """Return why frames of some interface miss the program; None if no frames do."""
         # one port of a bridge is enough, because others may be down
         reached = {each.link for each in self.results if each.is_reached}
         for link, position, _ in self.results:
             if isinstance(position, OSError):
-                return f"the BPF program cannot be attached to {link.name}: {position.strerror}"
+                text = f"the BPF program cannot be attached to {link.name}: {position.strerror}"
+                return BpfProblem(ProblemCode.NOT_ATTACHED, text)
             if position is Position.BEHIND:
-                return f"another program gets the frames of {link.name} before Crier's"
+                text = f"another program gets the frames of {link.name} before Crier's"
+                return BpfProblem(ProblemCode.BEHIND_OTHER_PROGRAM, text)
             if link not in reached:
-                return f"a test frame does not reach the BPF program on {link.name}"
+                text = f"a test frame does not reach the BPF program on {link.name}"
+                return BpfProblem(ProblemCode.NOT_REACHED, text)
             if position is Position.WITHOUT_EGRESS:
-                return f"the BPF program does not see the frames that leave {link.name}"
+                text = f"the BPF program does not see the frames that leave {link.name}"
+                return BpfProblem(ProblemCode.NO_EGRESS_HOOK, text)
         return None

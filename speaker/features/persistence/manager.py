@@ -20,6 +20,7 @@ from typing import Final
 
 import trio
 
+from crier.inspect.bpf_problems import BpfProblem, ProblemCode
 from crier.net.ebpf.hooks import has_tcx
 from crier.ops import logs
 from crier.ops.pacing import Wakeup
@@ -95,7 +96,7 @@ class ProgramManager:
         self.program: PersistenceProgram | None = None
         self.tables: FlowTables | None = None
         self._hooks: HookWatch | None = None
-        self.error: str | None = None
+        self.error: BpfProblem | None = None
         """The reason why there is no program, or why its maps cannot be written."""
         self._has_interface = False
         self._open_program()
@@ -103,23 +104,25 @@ class ProgramManager:
     def _open_program(self) -> None:
         try:
             self.program = PersistenceProgram(loader.read_inherited_descriptors(os.environ))
-        except loader.NotLoaded as problem:
-            self._fail(str(problem))
+        except loader.NotLoaded as error:
+            self._fail(error.problem)
             return
         except OSError as problem:
-            self._fail(f"the maps of the BPF program cannot be opened: {problem}")
+            self._fail(
+                BpfProblem(ProblemCode.OTHER, f"the maps of the BPF program cannot be opened: {problem}")
+            )
             return
         # If only the control plane has restarted, the program is the same, and must not return to standby.
         earlier = self.program.read_settings()
         self._lifecycle.resume(Mode(earlier.mode), takes_new=bool(earlier.takes_new))
         self.program.forget_all_tests()  # the test frames of the last control plane
 
-    def _fail(self, why: str) -> None:
+    def _fail(self, why: BpfProblem) -> None:
         """Record why the program does not work.  Report it once, if persistence and gossip are turned on."""
         if self._settings.keep_connections and self._dataplane.hello.membership and why != self.error:
-            log.warning("connections_not_kept", why=why)
-            if why != loader.NOT_TRIED:  # no Event if no data plane has started this process
-                self._record(events.connections_not_kept(self._dataplane.hello.node, why))
+            log.warning("connections_not_kept", why=why.text)
+            if why.text != loader.NOT_TRIED:  # no Event if no data plane has started this process
+                self._record(events.connections_not_kept(self._dataplane.hello.node, why.text))
         self.error = why
 
     # ------------------------------------------------------------------------------------------------ inputs
@@ -159,7 +162,8 @@ class ProgramManager:
         if problem is None:
             self.error = None
         else:
-            self._fail(f"Linux {os.uname().release} refuses the BPF program: {problem.strerror}")
+            text = f"Linux {os.uname().release} refuses the BPF program: {problem.strerror}"
+            self._fail(BpfProblem(ProblemCode.KERNEL_REFUSES, text))
         self._changed.set()
 
     # ----------------------------------------------------------------------------------------------- results

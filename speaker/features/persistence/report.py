@@ -13,6 +13,7 @@ import functools
 from collections.abc import Iterator
 from typing import Final
 
+from crier.inspect.bpf_problems import BpfProblem, ProblemCode
 from crier.inspect.speaker_documents import BalancingStatus, KeepingStatus
 from crier.ops.metrics import Family, Reported, unlabeled_metric
 from crier.ops.text import short_list
@@ -32,6 +33,7 @@ MAP_OF_FLOW_SET: Final = {
     "fragments": "fragments",  # fragmented packets that go to another node
 }
 """For each value of the metrics' label `set`, which is a kind of flow, the BPF map that stores such flows."""
+_NO_PROBLEM: Final = BpfProblem(code="", text="")
 
 
 class Report:
@@ -45,51 +47,51 @@ class Report:
     def describe_persistence(self, connections: dict[str, int] | None = None) -> KeepingStatus:
         if not self._settings.keep_connections:
             return KeepingStatus(connections=connections)
-        if why := self._explain_not_working():
-            return KeepingStatus(enabled=True, problem=why, connections=connections)
-        problem, unreached_nodes = self._find_partial_failure()
-        return KeepingStatus(enabled=True, problem=problem, connections=connections, silent=unreached_nodes)
+        code, text, silent = self._explain_not_working() or self._find_partial_failure() or _NO_PROBLEM
+        return KeepingStatus(enabled=True, problem=text, connections=connections, silent=silent, code=code)
 
     def describe_balancing(self) -> BalancingStatus:
         if not self._settings.balance:
             return BalancingStatus()
-        if why := self._explain_not_working():
-            return BalancingStatus(enabled=True, problem=why)
-        problem, nodes_without_share = self._find_missing_shares()
-        return BalancingStatus(enabled=True, problem=problem, silent=nodes_without_share)
+        code, text, silent = self._explain_not_working() or self._find_missing_shares() or _NO_PROBLEM
+        return BalancingStatus(enabled=True, problem=text, silent=silent, code=code)
 
-    def _explain_not_working(self) -> str:
-        """Return why the program does not work; "" if it does."""
+    def _explain_not_working(self) -> BpfProblem | None:
+        """Return why the program does not work; None if it does."""
         manager = self._manager
         if not self._dataplane.hello.membership:
-            return "gossip is turned off, so the speaker knows no other node"
+            return BpfProblem(
+                ProblemCode.NO_GOSSIP, "gossip is turned off, so the speaker knows no other node"
+            )
         # `hook_results` says whether the frames of each interface reach the program.
         if problem := manager.error or manager.hook_results.find_problem():
             return problem
         if not self._dataplane.links:
-            return "no interface leads to a LAN"
-        return "" if manager.is_program_working else "the BPF program has not been tested yet"
+            return BpfProblem(ProblemCode.OTHER, "no interface leads to a LAN")
+        if not manager.is_program_working:
+            return BpfProblem(ProblemCode.NOT_TESTED, "the BPF program has not been tested yet")
+        return None
 
-    def _find_partial_failure(self) -> tuple[str, tuple[str, ...]]:
-        """Return why the program misses some connections, and the nodes to which it has no path."""
+    def _find_partial_failure(self) -> BpfProblem | None:
+        """Return why the program misses some connections."""
         manager = self._manager
         if manager.is_ready and (unreached := tuple(manager.paths.find_unreached_nodes())):
-            return (
-                f"no test frame returns from {short_list(unreached)}: another LAN, or a switch drops it",
-                unreached,
-            )
+            text = f"no test frame returns from {short_list(unreached)}: another LAN, or a switch drops it"
+            return BpfProblem(ProblemCode.SILENT_PEERS, text, unreached)
         if manager.program is not None and manager.program.was_flow_table_full():
-            return "the kernel's table of connections is full", ()
-        return "", ()
+            return BpfProblem(ProblemCode.TABLE_FULL, "the kernel's table of connections is full")
+        return None
 
-    def _find_missing_shares(self) -> tuple[str, tuple[str, ...]]:
-        """Return why some nodes get no new flows, and their names."""
-        if self._dataplane.can_serve() is False:  # None means unknown; `value` is the reason in words
-            return self._dataplane.availability.check_serving(self._dataplane.hello.node).value, ()
+    def _find_missing_shares(self) -> BpfProblem | None:
+        """Return why some nodes get no new flows."""
+        if self._dataplane.can_serve() is False:  # None means unknown
+            reason = self._dataplane.availability.check_serving(self._dataplane.hello.node)
+            return BpfProblem(ProblemCode.OTHER, reason.value)
         if refusing := tuple(self._manager.paths.find_nodes_refusing_syns()):
-            return f"a connection that it passes on to {short_list(refusing)} gets no answer", refusing
+            text = f"a connection that it passes on to {short_list(refusing)} gets no answer"
+            return BpfProblem(ProblemCode.SILENT_PEERS, text, refusing)
         # A node without a path gets no share either.
-        return self._find_partial_failure() if self._manager.paths.find_unreached_nodes() else ("", ())
+        return self._find_partial_failure() if self._manager.paths.find_unreached_nodes() else None
 
     def metrics(self) -> Iterator[Family]:
         yield unlabeled_metric(

@@ -12,13 +12,13 @@ from dataclasses import replace
 
 import pytest
 
-from crier.diagnosis.checks.persistence import advise_on_bpf_problem
 from crier.diagnosis.legacy_messages import read_remedy
 from crier.diagnosis.overview import overview
 from crier.inspect.cluster import ClusterState, Controller
 from crier.inspect.speaker_documents import ControllerDocument, Mistake
 from crier.kube.model.bgppeer import BgpPeerObject
 from crier.kube.model.states import ConfigurationState
+from crier.ops.remedies import Remedy
 from tests.crier_cli.builders import change_documents, cluster, doctor_checks, pod
 from tests.speaker.controlplane.builders import ad_object, pool_object
 
@@ -100,18 +100,4 @@ def test_why_services_wait_for_an_address() -> None:
 )  # fmt: skip
 def test_the_command_is_the_end_of_an_older_remedy(remedy: str, words: str, command: str) -> None:
     """An older speaker sends a remedy as one text, which `read_remedy` splits into words and command."""
-    assert read_remedy(remedy) == (words, command)
-
-
-@pytest.mark.parametrize(
-    ("problem", "cause"),
-    [
-        ("Linux 5.14.0 refuses the BPF program: Permission denied", "SELinux"),
-        ("no test frame returns from node-2", "Proxmox"),
-    ],
-)
-def test_a_remedy_names_the_platforms_that_cause_the_fault(problem, cause):
-    """A BPF program keeps connections across a move.  Speakers check it with test frames to each other."""
-    # "keeping" is the section of the manual to which the remedy refers.
-    _, remedy = advise_on_bpf_problem(problem, "node-1", "keeping", is_silent=False)
-    assert cause in str(remedy)
+    assert read_remedy(remedy) == Remedy(words, command)

@@ -8,21 +8,29 @@ another one explains.  `EXCLUDE_LABEL` is Kubernetes' label that excludes a node
 """
 
 import json
+import re
 import shlex
 from dataclasses import replace
+from pathlib import Path
 
 import msgspec
 import pytest
 
+from crier import diagnosis
 from crier.diagnosis.checks.vip.unannounced import explain_obstacle
+from crier.diagnosis.finding import Finding
+from crier.diagnosis.node_commands import adapt_commands
 from crier.diagnosis.obstacles import explain_no_candidate
 from crier.election.candidates import L2Objection, NodeExclusion, ServiceDecision
 from crier.inspect.cluster import Controller, Speaker
+from crier.inspect.lan_document import LanConnection
 from crier.inspect.objects import ProgramPod
 from crier.inspect.speaker_documents import KubeProxyStatus, SpeakerInterface
 from crier.kube.model.distributions import DISTRIBUTIONS
 from crier.kube.model.node import EXCLUDE_LABEL
-from tests.crier.diagnosis.builders import with_host
+from crier.ops.remedies import node_remedy
+from crier_cli.why.command import explain
+from tests.crier.diagnosis.builders import WEB, with_host, with_packet_loss
 from tests.crier.diagnosis.findings import problems
 from tests.crier_cli.builders import AT, change_documents, cluster
 
@@ -101,3 +109,40 @@ def test_strict_arp_is_set_where_kube_proxy_is_configured(name, words):
     )
     (finding,) = problems(state, "kube-proxy")  # of that check; by default, no node has strict ARP
     assert words in str(finding.remedy)
+
+
+@pytest.mark.parametrize(
+    ("command", "on_talos"),
+    [
+        ("cat /proc/pressure/cpu", "talosctl -n 192.0.2.7 read /proc/pressure/cpu"),
+        ("sysctl a.b=1", """patch machineconfig -p '{"machine": {"sysctls": {"a.b": "1"}}}'"""),
+        ("timedatectl set-ntp true", "talosctl -n 192.0.2.7 time"),
+        ("ip link", "--image=alpine -- sh -c 'apk add -q iproute2 && ip link'"),
+    ],
+)
+def test_a_command_is_replaced_only_for_a_node_without_a_shell(command, on_talos):
+    finding = Finding("error", "a fault", node_remedy("do it", "iris2", *command.split()), grade="seen")
+    assert adapt_commands(finding, cluster_of("K3s")) == finding
+    adapted = adapt_commands(finding, cluster_of("Talos", internal_ips=("192.0.2.7",)))
+    assert adapted.remedy.command.endswith(on_talos)
+
+
+def test_checks_and_test_connections_give_commands_that_talos_has():
+    state, debug = cluster_of("Talos"), "kubectl -n kube-system debug node/iris2 "
+    (loss,) = problems(with_packet_loss(state, "iris2"))
+    assert loss.remedy.command.startswith(debug)
+    lost = {"iris1": [LanConnection("iris2", WEB, 80, sent=3)]}
+    assert explain(state, state.services["default/web"], lost).command.startswith(debug)
+
+
+def test_no_check_builds_a_command_for_a_node_without_naming_the_node():
+    """`node_remedy` does that.  The programs here run on the user's machine."""
+    source = "".join(path.read_text() for path in Path(diagnosis.__file__).parent.rglob("*.py"))
+    assert set(re.findall(r'format_command\(\s*"(\w+)"', source)) <= {"crier", "kubectl", "echo", "cat"}
+
+
+@pytest.mark.parametrize(("name", "command"), [("K3s", "k3s crictl rmi --prune"), ("Talos", ""), ("k0s", "")])
+def test_images_are_pruned_only_with_a_program_that_the_node_has(name, command):
+    assert {each.remedy.command for each in problems(cluster_of(name, pressures=("DiskPressure",)))} == {
+        command
+    }

@@ -241,25 +241,27 @@ def test_only_a_notification_of_the_router_makes_a_bgp_fault_certain() -> None:
 
 
 @pytest.mark.parametrize(
-    ("problem", "grade", "advice"),
+    ("code", "grade", "advice"),
     [
-        ("the speaker lacks the capability BPF", "seen", "add BPF, NET_ADMIN and PERFMON"),
-        ("libbpf.so.1 is missing", "seen", "install libbpf"),
-        ("Linux 5.4.0 refuses the BPF program: Invalid argument", "seen", "Linux 5.12"),
-        ("Linux 5.10.0 refuses the BPF program: it needs Linux 5.12 or newer", "seen", "update the node's"),
-        ("Linux 8.0.0 refuses the BPF program: Bad address (verifier: bug)", "seen", "bug in Crier"),
-        ("the BPF program cannot be attached to eth0: File exists", "seen", "bpftool net show"),
-        ("another program gets the frames of eth0 before Crier's", "seen", "bpftool net show"),
-        ("a test frame does not reach the BPF program on eth0", "possible", "bpftool net show"),
-        ("gossip is turned off, so it knows no other node", "seen", "turn gossip on"),
-        ("no test frame returns from iris2: another LAN, or a switch drops it", "possible", "tcpdump"),
-        ("the kernel's table of connections is full", "seen", "flood"),
-        ("what an older speaker says", "seen", "Connections are not kept"),
+        ("no_capability", "seen", "add BPF, NET_ADMIN and PERFMON"),
+        ("no_libbpf", "seen", "install libbpf"),
+        ("kernel_refuses", "seen", "SELinux"),
+        ("old_kernel", "seen", "update the node's"),
+        ("verifier_refuses", "seen", "bug in Crier"),
+        ("not_attached", "seen", "bpftool net show"),
+        ("behind_other_program", "seen", "bpftool net show"),
+        ("not_reached", "possible", "bpftool net show"),
+        ("no_egress_hook", "seen", "clsact"),
+        ("no_gossip", "seen", "turn gossip on"),
+        ("not_tested", "seen", "retry"),
+        ("silent_peers", "possible", "Proxmox"),
+        ("table_full", "seen", "flood"),
+        ("", "seen", "Connections are not kept"),
+        ("of_a_later_version", "seen", "Connections are not kept"),
     ],
 )
-def test_each_fault_of_connection_persistence_has_its_remedy(problem: str, grade: str, advice: str) -> None:
-    """Speakers keep connections across a move with a BPF program, which they check with test frames."""
-    keeping = KeepingStatus(enabled=True, problem=problem)
+def test_each_fault_of_connection_persistence_has_its_remedy(code: str, grade: str, advice: str) -> None:
+    keeping = KeepingStatus(enabled=True, problem="any words", code=code)
     (hint,) = overview(change_documents(cluster(), keeping=keeping)).problems
     assert hint.grade == grade
     assert advice in hint.remedy

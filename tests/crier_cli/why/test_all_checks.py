@@ -85,8 +85,10 @@ ERRORS: dict[str, Callable[[], ClusterState]] = {
         cluster({"web": ("10.20.30.0",)}), "iris1", routes=(KernelRoute("10.20.30.0/24", "eth0"),)
     ),
     "nodes.same_address": lambda: with_same_address(cluster(answering={WEB: NODES})),
-    # No pod has a port named "http".
-    "ports.without_endpoints": lambda: with_web(cluster(), ports=(ServicePort("TCP", 80, "http"),)),
+    # No pod has a port named "tls".
+    "ports.without_endpoints": lambda: with_web(
+        cluster(), selector={"app": "web"}, ports=(ServicePort("TCP", 80), ServicePort("TCP", 443, "tls"))
+    ),
     "programs.internal_errors": lambda: change_documents(
         cluster(), failures=(Failure("planning", services=(KEY,)),)
     ),
@@ -163,7 +165,7 @@ def test_the_error_of_a_check_is_the_first_line(name: str, monkeypatch: pytest.M
     explanation, status = run_why(state, monkeypatch)
     assert error.text in explanation.conclusion
     assert (explanation.remedy, status) == (str(error.remedy), Exit.WRONG)
-    assert not explanation.conclusion.startswith("It works")
+    assert not explanation.conclusion.startswith(("It works from", "It works:"))
 
 
 @pytest.mark.variants

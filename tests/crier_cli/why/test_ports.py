@@ -31,7 +31,7 @@ from crier_cli.common.command import Exit
 from crier_cli.why.command import explain
 from crier_cli.why.explanation import Explanation, render_all
 from crier_cli.why.port_table import PortRow, combine, has_differences, proves_all_ports
-from tests.crier.diagnosis.builders import WEB, with_same_address, with_service_ports
+from tests.crier.diagnosis.builders import WEB, with_host, with_same_address, with_service_ports
 from tests.crier_cli.builders import NODES, cluster, with_why
 from tests.crier_cli.why.rendering import printed_lines
 
@@ -201,7 +201,7 @@ def test_a_target_port_that_no_pod_has_comes_before_any_guess() -> None:
 
 @pytest.mark.parametrize("port", [EndpointPort("other", "TCP", 8080), EndpointPort("port-80", "UDP", 8080)])
 def test_an_endpoint_slice_with_another_port_name_or_protocol_is_named(port: EndpointPort) -> None:
-    state = serving([80])
+    state = with_host(serving([80]), "iris1", kube_proxy="nftables")
     result = why(replace(state, slices=(replace(state.slices[0], ports=(port,)),)), {80: 0}, nodes=0)
     assert result.conclusion.endswith('its EndpointSlices lack the port "port-80" (TCP)')
 
@@ -219,7 +219,9 @@ def test_with_the_policy_local_the_pods_of_the_serving_node_need_the_port(policy
     (whole,) = state.slices
     # The pod on iris1 is in a slice of its own, which lacks the port.
     old = replace(whole, name="old", endpoints=whole.endpoints[:1], ports=())
-    result = why(replace(state, slices=(old, replace(whole, endpoints=whole.endpoints[1:]))), {80: 3})
+    result = why(
+        replace(state, slices=(old, replace(whole, endpoints=whole.endpoints[1:]))), {80: 0}, nodes=0
+    )
     assert ("port 80 has no endpoint on iris1" in result.conclusion) == (policy == "Local")
 
 

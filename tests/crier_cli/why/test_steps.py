@@ -149,7 +149,7 @@ STEPS = {
     "unknown persistence": (with_pods(UNCHECKED, state=IRIS2_SILENT), "node", ["*ce on iris1, that*"]),
     "only tests of the address": (with_tests(Connection(WEB, 80), *NOT_TO_WEB), "port", ["*serves port 80"]),
     "a failure on another node": (with_tests(FAILED, node="iris2"), "port", []),
-    "one of two ports is closed": (with_tests(FAILED, state=TWO_PORTS), "port", [f"fail {WEB}: *port 80*"]),
+    "one of two ports is closed": (with_tests(FAILED, state=TWO_PORTS), "port", [f"fail {WEB} port 80: *"]),
     "the tests time out": (UNTESTED, "port", ["* iris1 has not tested its ports: timeout*"]),
 }
 

@@ -67,7 +67,7 @@ class Row:
         named = self.named
         cells = [self.fault.description]
         if named is not None:
-            words, command = read_remedy(named.remedy)
+            words, command, _ = read_remedy(named.remedy)
             remedy = ": ".join(filter(None, (words, f"`{command}`" * bool(command))))
             cells += [named.text, remedy, f"{self.seconds:.0f} s, `{named.tool}`"]
         else:

@@ -21,6 +21,7 @@ from typing import Final
 from crier.diagnosis.admission import Admission
 from crier.diagnosis.checks.client.arp import THIS_MACHINE
 from crier.diagnosis.checks.return_path import find_attached_interfaces
+from crier.diagnosis.checks.vip.serving_nodes import NO_LISTENER
 from crier.diagnosis.finding import Finding, Symptom, make_subjects, step_finding
 from crier.diagnosis.observer import find_internal_ips
 from crier.diagnosis.step_names import StepName
@@ -28,7 +29,7 @@ from crier.diagnosis.vips import VipLine
 from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import LanConnection
 from crier.inspect.local_probe import ClientLocation, LocalProbe
-from crier.ops.remedies import Remedy, format_command, tcpdump_remedy
+from crier.ops.remedies import node_remedy, target_port_remedy, tcpdump_remedy
 from crier.ops.text import short_list
 from crier.policy.network_policy import is_within
 
@@ -70,8 +71,9 @@ class FailureExplainer:
         failure = _describe_failure(conclusive.values())
         text = f"{node} {failure} that come over the LAN from {short_list(sorted(conclusive))}"
         fault = self._make_port_failure(port, [node], conclusive.values(), text)
+        refusal = self._explain_refusal(fault, conclusive.values())
         if fault.severity == "warning":  # some SYNs pass, so no filter blocks the nodes
-            return replace(
+            return refusal or replace(
                 fault,
                 suspects=make_subjects("Node", *conclusive),
                 symptom=fault.symptom | Symptom.CLIENTS_FAIL,
@@ -83,7 +85,7 @@ class FailureExplainer:
         barrier = "a firewall or policy that admits clients, but no nodes"
         if local and port in local.closed_ports:
             barrier = "a firewall or policy"  # this machine is blocked, too
-        return replace(fault, causes=("the node does not forward them", barrier, ANTI_SPOOFING))
+        return refusal or replace(fault, causes=("the node does not forward them", barrier, ANTI_SPOOFING))
 
     def explain_from_this_machine(
         self, result: LanConnection, local: LocalProbe, *, serves_clients: bool, serves_nodes: bool
@@ -99,20 +101,42 @@ class FailureExplainer:
         text = f"it {_describe_failure([result])} from {THIS_MACHINE}"
         fault = self._make_port_failure(result.port, sorted(self._vip.serving_nodes), [result], text)
         fault = replace(fault, symptom=Symptom.CLIENTS_FAIL | fault.symptom)
+        refusal = self._explain_refusal(fault, [result])
         if result.accepted:  # some connections pass, so neither a policy nor a missing route is the cause
-            return _add_kernel_evidence(fault, result, local)
+            return refusal or _add_kernel_evidence(fault, result, local)
         if policy := self._admission.find_blocking_policy([location.source], result.address):
             return _make_inconclusive_failure(f"{policy} may block it")
         # A connection to any other port of the address shows that this machine has a route there.
         doubt = "" if any(each.accepted for each in local.connections) else location.doubt
-        if doubt and (nodes := self._find_without_route(location.source)):
+        if doubt and not refusal and (nodes := self._find_without_route(location.source)):
             return _explain_no_route_back(fault, nodes, location.source)
         # The SYNs of nodes pass no router.  So only real clients show that a client can have a route.
         if doubt and not serves_clients:
             return _make_inconclusive_failure(f"{_compare_with('nodes')}; {doubt}" if serves_nodes else doubt)
         if serves_clients or serves_nodes:
             fault = _blame_way_to_lan(fault, location, serves_clients=serves_clients)
+            if refusal:  # the pods listen
+                causes = f"a firewall that rejects {THIS_MACHINE}", "another host with this address"
+                fault = replace(fault, symptom=Symptom.REFUSED, causes=causes)
+        elif refusal:
+            fault = refusal
         return _add_kernel_evidence(fault, result, local)
+
+    def _explain_refusal(self, fault: Finding, results: Collection[LanConnection]) -> Finding | None:
+        """Return the fault as a refusal; None if packets were lost.
+
+        If no connection works, one refusal is enough, because hosts limit the rate of their ICMP errors.
+        """
+        accepted, refused = sum(each.accepted for each in results), sum(each.refused for each in results)
+        if not refused or (accepted and accepted + refused < sum(each.sent for each in results)):
+            return None
+        causes = (
+            ("some pods do not listen at the targetPort",)
+            if accepted
+            else (NO_LISTENER, "a firewall rejects them")
+        )
+        remedy = target_port_remedy(self._admission.service.key)
+        return replace(fault, symptom=Symptom.REFUSED, causes=causes, remedy=remedy)
 
     def _explain_stall(self, result: LanConnection, location: ClientLocation) -> Finding:
         """Return the finding for connections that get no reply after their handshake."""
@@ -180,7 +204,7 @@ def _add_kernel_evidence(fault: Finding, result: LanConnection, local: LocalProb
     if result.port not in local.ports_failing_in_kernel:
         return fault
     words = "see to which MAC address, and from which address, its packets go"
-    next_step = tcpdump_remedy(words, THIS_MACHINE, "host", result.address)
+    next_step = tcpdump_remedy(words, THIS_MACHINE, "host", result.address)._replace(node="")
     evidence = fault.evidence, "it answers frames that bypass the kernel of this machine"
     return replace(fault, remedy=next_step, evidence="; ".join(filter(None, evidence)), causes=LOCAL_CAUSES)
 
@@ -195,7 +219,7 @@ def _explain_no_route_back(fault: Finding, nodes: Sequence[str], client: str) ->
         fault,
         severity="warning",
         evidence=f"the main routing table of {short_list(nodes)} has no route back to {client}",
-        remedy=Remedy(f"ask the kernel for one; on {nodes[0]}", format_command("ip", "route", "get", client)),
+        remedy=node_remedy("ask the kernel for one", nodes[0], "ip", "route", "get", client),
         check=StepName.LAN,
         explains=Symptom.CLIENTS_FAIL,
     )

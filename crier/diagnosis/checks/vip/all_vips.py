@@ -14,6 +14,7 @@ from crier.diagnosis.checks.vip.health import judge_health
 from crier.diagnosis.checks.vip.node_entries import judge_node_entry
 from crier.diagnosis.checks.vip.refused import find_refused_objects
 from crier.diagnosis.checks.vip.unannounced import explain_obstacle, read_obstacles
+from crier.diagnosis.node_commands import adapt_commands
 from crier.diagnosis.observer import observe_vips
 from crier.diagnosis.vip_health import VipHealth
 from crier.diagnosis.vips import VipLine, make_vip_line
@@ -44,6 +45,8 @@ def judge_vips(cluster: ClusterState) -> Iterator[tuple[VipLine, VipHealth]]:
         if entry := observed.node_entry:  # the VIP is a node's own address, which no speaker announces
             observed = replace(observed, node_entry_health=judge_node_entry(cluster, entry, services, slices))
         vip_health = judge_health(observed)
+        if vip_health.cause:
+            vip_health = replace(vip_health, cause=adapt_commands(vip_health.cause, cluster))
         layer2_nodes = {node for key in services for node in announcing.get(key, ())}
         yield make_vip_line(observed, sorted(layer2_nodes), vip_health), vip_health
 

@@ -16,7 +16,7 @@ from typing import Final
 from crier.diagnosis.finding import Finding, Symptom
 from crier.diagnosis.observations import Observations
 from crier.diagnosis.vip_health import VipHealth, unhealthy
-from crier.ops.remedies import Remedy, format_command, kubectl_edit_command
+from crier.ops.remedies import Remedy, kubectl_edit_command, node_remedy
 from crier.policy.node_addresses import NodeAddress
 
 DUPLICATES_CHECK: Final = "duplicates"
@@ -94,5 +94,7 @@ def advise_freeing_address(address: str, node_address: NodeAddress, namespace: s
     # is no command to remove the address.
     if node_address.is_from_kubelet or not node_address.interface:
         return Remedy("remove it from the pool", kubectl_edit_command("ipaddresspools", namespace))
-    words = f"remove it from the pool or, if {node_address.node} does not need it, on {node_address.node}"
-    return Remedy(words, format_command("ip", "address", "del", address, "dev", node_address.interface))
+    words = f"remove it from the pool or, if {node_address.node} does not need it, from there"
+    return node_remedy(
+        words, node_address.node, "ip", "address", "del", address, "dev", node_address.interface
+    )

@@ -69,7 +69,7 @@ def _explain_no_pod(service: Service, selector: str, nodes: Iterable[Node]) -> F
 
 def report_node_pressures(node: Node) -> Iterator[Finding]:
     """Yield a finding for each resource (disk, memory, PIDs) for lack of which a node evicts pods."""
-    name, prune = node.name, format_command("crictl", "rmi", "--prune")
+    name, prune = node.name, node.distribution.prune_images
     for kind in node.pressures:
         what, remedy = {
             "DiskPressure": ("disk space", Remedy(f"delete old logs and unused images; on {name}", prune)),

@@ -30,13 +30,14 @@ from crier.diagnosis.checks.vip.conflicts import explain_other_host, find_confli
 from crier.diagnosis.checks.vip.serving_nodes import judge_serving_nodes
 from crier.diagnosis.finding import Finding, Symptom, make_subjects
 from crier.diagnosis.observations import Observations
-from crier.diagnosis.vip_health import VipHealth, symptom_finding, unhealthy
+from crier.diagnosis.vip_health import VipHealth, symptom_between, symptom_finding, unhealthy
 from crier.inspect.speaker_documents import HostDocument, SpeakerVip
 from crier.ops.remedies import (
     DOCTOR_COMMAND,
     Remedy,
     format_command,
     kubectl_edit_command,
+    node_remedy,
     tcpdump_arp_remedy,
 )
 from crier.ops.text import format_age, short_list
@@ -58,7 +59,13 @@ def _judge_path(observed: Observations) -> VipHealth:
         next_step = Remedy("test the gossip between them", DOCTOR_COMMAND)
         return unhealthy(
             "several",
-            symptom_finding(f"{short_list(responders)} answer", next_step, Symptom.SPLIT_BRAIN, *responders),
+            symptom_between(
+                responders[0],
+                responders[1:],
+                f"{short_list(responders)} answer",
+                next_step,
+                Symptom.SPLIT_BRAIN,
+            ),
         )
     if responders:
         return _judge_owner(observed, responders[0])
@@ -77,12 +84,12 @@ def _judge_owner(observed: Observations, responder: str) -> VipHealth:
     if away_owner or owners == {responder}:
         return _judge_replies(observed, responder, away_owner or responder)
     owner_names = " or ".join(sorted(owners)) or "unknown"
-    cause = symptom_finding(
+    cause = symptom_between(
+        responder,
+        owners,
         "it should take over and has not",
         observed.advice_to_read_events,
         Symptom.SPLIT_BRAIN,
-        responder,
-        *owners,
     )
     return unhealthy(
         "moving", replace(cause, about=owner_names), f"{responder} answers, but the owner is {owner_names}"
@@ -190,7 +197,7 @@ def _explain_anomaly(
     next_step = tcpdump_arp_remedy(
         f"see whether the requests of {short_list(testers)} arrive", owner, observed.address
     )
-    cause = symptom_finding(note, next_step, Symptom.NO_ARP_REPLY, owner, *testers)
+    cause = symptom_between(owner, testers, note, next_step, Symptom.NO_ARP_REPLY)
     causes = f"a switch port or VLAN between {owner} and {short_list(testers)}", "a filter there"
     return unhealthy("anomaly", replace(cause, causes=causes))
 
@@ -201,9 +208,8 @@ def _explain_second_responder(observed: Observations, owner: str, host: str) -> 
         return explain_other_host(
             host, observed.address, observed.routers, observed.nodes_without_speaker, observed.namespace
         )
-    next_step = Remedy(
-        f"see whether an interface has it; on {host}",
-        format_command("ip", "address", "show", "to", observed.address),
+    next_step = node_remedy(
+        "see whether an interface has it", host, "ip", "address", "show", "to", observed.address
     )
     cause = symptom_finding(
         f"it also answers for addresses of {owner}",

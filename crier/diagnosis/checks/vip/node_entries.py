@@ -77,7 +77,8 @@ def _find_missing_pod(
         return explain_no_ready_pod(service, slices, cluster.nodes)
     # None means that every node can forward, as with externalTrafficPolicy Cluster.
     nodes_with_pods = find_nodes_allowed_by_endpoints(service, slices)
-    if nodes_with_pods is None or node in nodes_with_pods:
+    may_be_placeholders = not (service.selector or nodes_with_pods or cluster.has_kube_proxy)
+    if nodes_with_pods is None or node in nodes_with_pods or may_be_placeholders:
         return None
     return Finding(
         "error",
@@ -85,4 +86,5 @@ def _find_missing_pod(
         Remedy(f"run a pod on {node}, or set externalTrafficPolicy to Cluster", edit_service(service.key)),
         make_subjects("Service", service.key),
         grade="follows",
+        assumes_kube_proxy=True,
     )

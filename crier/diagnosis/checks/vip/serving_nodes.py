@@ -8,28 +8,35 @@ directly to the pods.  The check `kube-proxy` uses `kube_proxy_fault`, too.
 The health `unserved` means that the VIP reaches a node which does not forward it.  `unhealthy` combines a
 health with the `Finding` that explains it.  A finding with the grade `possible` reports only a `symptom`,
 with its usual `causes` and a command that tells them apart.  It is later linked to a finding that `explains`
-this symptom on one of its `suspects`.
+this symptom on its `suspects`.
 """
 
 from __future__ import annotations
 
 import errno
 import os
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
 from crier.diagnosis.finding import Finding, Symptom, make_subjects
 from crier.diagnosis.kube_proxy import kube_proxy_problem
 from crier.diagnosis.observations import Observations
-from crier.diagnosis.vip_health import VipHealth, symptom_finding, unhealthy
+from crier.diagnosis.vip_health import VipHealth, symptom_between, unhealthy
 from crier.inspect.speaker_documents import Connection
 from crier.kube.model.distributions import Distribution
-from crier.ops.remedies import Remedy, format_command, kubectl, tcpdump_remedy
+from crier.ops.remedies import (
+    Remedy,
+    kubectl,
+    node_remedy,
+    target_port_remedy,
+    tcpdump_remedy,
+)
 from crier.ops.text import format_ranges, short_list
 
 HEALTH_URL: Final = "http://localhost:10256/healthz"
 CONNECTION_REFUSED: Final = os.strerror(errno.ECONNREFUSED)
+NO_LISTENER: Final = "no pod listens at the targetPort"
 
 
 def judge_serving_nodes(observed: Observations, vip_health: VipHealth) -> VipHealth:
@@ -47,21 +54,41 @@ def _find_node_fault(observed: Observations, node: str) -> VipHealth | None:
     """Return the health if a node's test connections fail, or its kube-proxy does not work; else None."""
     problem = kube_proxy_problem(observed.kube_proxies.get(node), observed.now)
     tests = observed.connections.get(node, ())
-    pods = [test for test in tests if test.is_to_pod]
+    is_ipv6 = ":" in observed.address
+    pods = [test for test in tests if test.is_to_pod and (":" in test.address) == is_ipv6]
     to_vip = [test for test in tests if not test.is_to_pod and test.address == observed.address]
     failed = [test for test in to_vip if test.error]
     if failed and problem:
         effect = f"does not serve {_name_ports(failed)}"
         return unhealthy("unserved", _blame_proxy(observed, node, problem, effect))
-    if any(pod.error for pod in pods):
-        return unhealthy("unserved", _explain_pods(observed, node, pods))
-    if failed:
-        return unhealthy("unserved", _explain_port(observed, node, failed, pods))
+    if causes := list(_explain_ports(observed, node, to_vip, pods)):
+        return replace(unhealthy("unserved", causes[0]), further_causes=tuple(causes[1:]))
     # Without a test connection, the health is unknown: the rules of a stopped kube-proxy may still work.
     if problem and not to_vip:
         effect = f"{problem}; `crier why {observed.service}` tests its ports"
         return unhealthy("unknown", _blame_proxy(observed, node, problem, effect))
     return None
+
+
+def _explain_ports(
+    observed: Observations, node: str, to_vip: Sequence[Connection], pods: Sequence[Connection]
+) -> Iterator[Finding]:
+    """Yield a finding for each group of ports that fail alike: first at their pods, then only at the VIP."""
+    pods_by_port: dict[tuple[str, int], list[Connection]] = {}
+    for pod in pods:
+        pods_by_port.setdefault((pod.protocol, pod.service_port), []).append(pod)
+    failing = {key: tests for key, tests in pods_by_port.items() if any(test.error for test in tests)}
+    by_text: dict[str, tuple[Finding, set[int]]] = {}
+    for (_, port), tests in failing.items():
+        finding = _explain_pods(observed, node, tests)
+        by_text.setdefault(finding.details, (finding, set()))[1].add(port)
+    yield from (replace(finding, ports=frozenset(ports)) for finding, ports in by_text.values())
+    by_error: dict[tuple[str, bool], list[Connection]] = {}
+    for test in to_vip:
+        if test.error and (key := (test.protocol, test.port)) not in failing:
+            by_error.setdefault((test.error, key in pods_by_port), []).append(test)
+    for tests in by_error.values():
+        yield _explain_port(observed, node, tests, pods_by_port.get((tests[0].protocol, tests[0].port), ()))
 
 
 def _name_ports(connections: Sequence[Connection]) -> str:
@@ -80,23 +107,31 @@ def _blame_proxy(observed: Observations, node: str, problem: str, effect: str) -
 def _explain_port(
     observed: Observations, node: str, failed: Sequence[Connection], pods: Sequence[Connection]
 ) -> Finding:
-    """Return the finding for a node that cannot connect to the VIP, without a known cause."""
-    port = str(failed[0].port)
-    condition = "host", observed.address, "or", "port", str(pods[0].port) if pods else port
+    """Return the finding for ports of the VIP that fail without a known cause.
+
+    `pods` are the successful connections to the pods of the first port; none if they were not tested.
+    """
+    is_refused = failed[0].error == CONNECTION_REFUSED
+    condition = "host", observed.address, "or", "port", str((pods or failed)[0].port)
+    next_step = tcpdump_remedy("see whether the node forwards the packets to a pod", node, *condition)
+    causes = [
+        f"the node's {_name_proxy(has_kube_proxy=observed.has_kube_proxy)} has no rule for it",
+        "a firewall",
+    ]
+    if is_refused:
+        next_step = target_port_remedy(observed.service)
+        causes.insert(0, "another pod does not listen at the targetPort" if pods else NO_LISTENER)
     return Finding(
         "error",
         f"the address reaches {node}, but {_name_ports(failed)} does not answer there: {failed[0].error}",
-        tcpdump_remedy("see whether the node forwards the packets to a pod", node, *condition),
+        next_step,
         grade="possible",
         tested_from=(node,),
-        ruled_out=(f"port {pods[0].port} of the pods",) if pods else (),
-        causes=(
-            "kube-proxy has no rule for it",
-            "a firewall",
-            "no pod listens at the targetPort of this port",
-        ),
-        symptom=Symptom.PORT_FAILS,
+        ruled_out=(f"port {pods[0].port} of the pods",) if pods and not is_refused else (),
+        causes=tuple(causes),
+        symptom=Symptom.REFUSED if is_refused else Symptom.PORT_FAILS,
         suspects=make_subjects("Node", node),
+        ports=frozenset(each.port for each in failed),
     )
 
 
@@ -109,18 +144,19 @@ def _explain_pods(observed: Observations, node: str, pods: Sequence[Connection])
     next_step = tcpdump_remedy(
         "see whether the packets arrive", failed_pods[0].node, "host", failed_pods[0].address
     )
-    # The network is not the cause if a TCP reset has come back, or if the pod is on the same node.
-    network_works = any(pod.node == node or pod.error == CONNECTION_REFUSED for pod in failed_pods)
-    if len(failed_pods) < len(pods):
+    symptom = Symptom.PODS_FAIL
+    if all(pod.error == CONNECTION_REFUSED for pod in failed_pods):
+        symptom, next_step = Symptom.REFUSED, target_port_remedy(observed.service)
+        family = "IPv6" if ":" in observed.address else "IPv4"
+        causes = "a wrong targetPort", f"the pods do not listen on it at their {family} address"
+    elif len(failed_pods) < len(pods):
         causes = network, "the pods there"
-    elif network_works:
-        namespace, _, name = observed.service.rpartition("/")
-        words = "compare its targetPort with the port of its pods"
-        next_step = Remedy(words, kubectl(namespace, "describe", "service", name))
+    elif any(pod.node == node or pod.error == CONNECTION_REFUSED for pod in failed_pods):  # not the network
+        next_step = target_port_remedy(observed.service)
         causes = "a wrong targetPort", "a network policy"
     else:
         causes = network, "a wrong targetPort"
-    cause = symptom_finding(text, next_step, Symptom.PODS_FAIL, node, *(pod.node for pod in failed_pods))
+    cause = symptom_between(node, (pod.node for pod in failed_pods), text, next_step, symptom)
     return replace(cause, causes=causes)
 
 
@@ -136,19 +172,18 @@ def kube_proxy_fault(node: str, problem: str, distribution: Distribution, *, has
     the port, so the finding is only a warning, and does not advise a restart.
     """
     text = f"its {_name_proxy(has_kube_proxy=has_kube_proxy)} {problem}"
+    explains = Symptom.PORT_FAILS | Symptom.REFUSED
     if not has_kube_proxy:
-        next_step = Remedy(f"ask it for its state; on {node}", format_command("curl", "-m", "5", HEALTH_URL))
+        next_step = node_remedy("ask it for its state", node, "curl", "-m", "5", HEALTH_URL)
         causes = "it has exited or hangs", "its health port 10256 is turned off"
-        return Finding(
-            "warning", text, next_step, grade="possible", causes=causes, explains=Symptom.PORT_FAILS
-        )
+        return Finding("warning", text, next_step, grade="possible", causes=causes, explains=explains)
     text += ", so new and changed Services do not work there"
     remedy = _advise_restart(node, distribution)
-    return Finding("error", text, remedy, grade="seen", explains=Symptom.PORT_FAILS)
+    return Finding("error", text, remedy, grade="seen", explains=explains)
 
 
 def _advise_restart(node: str, distribution: Distribution) -> Remedy:
     if distribution.restart_kube_proxy:
-        return Remedy(f"restart it; on {node}", format_command(*distribution.restart_kube_proxy))
+        return node_remedy("restart it", node, *distribution.restart_kube_proxy)
     selectors = "-l", "k8s-app=kube-proxy", "--field-selector", f"spec.nodeName={node}"
     return Remedy("restart it", kubectl("kube-system", "delete", "pod", *selectors))

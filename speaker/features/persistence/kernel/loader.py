@@ -16,6 +16,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from crier.inspect.bpf_problems import BpfProblem, ProblemCode
 from crier.net.ebpf import libbpf
 from crier.net.ebpf.calls import Map
 from crier.ops import capabilities
@@ -28,6 +29,8 @@ from speaker.settings import Settings
 OBJECT: Final = Path(__file__).parent / "bpf" / "persistence.bpf.o"
 VARIABLE: Final = "CRIER_BPF_PROGRAM"
 """Environment variable with a `Descriptors` as JSON, or with the reason why there is no program."""
+CODE_VARIABLE: Final = "CRIER_BPF_PROBLEM"
+"""Environment variable with the `ProblemCode` of that reason."""
 _FOR_BALANCE: Final = ("clients", "shares", "sharing")
 _FOR_EGRESS: Final = ("senders", "untranslated")
 """The maps that only `--balance` uses, and those that only `--egress` uses."""
@@ -56,6 +59,10 @@ class Descriptors(NamedTuple):
 class NotLoaded(Exception):
     """There is no program.  The text says what the node or the pod lacks."""
 
+    def __init__(self, text: str, code: str = ProblemCode.OTHER) -> None:
+        super().__init__(text)
+        self.problem = BpfProblem(code, text)
+
 
 def load(pin_dir: Path, sizes: Sizes, *, balances: bool = True, has_egress: bool = True) -> Descriptors:
     """Load the program.  Reuse the previous speaker's flow tables if they are pinned.  Raises NotLoaded."""
@@ -77,7 +84,7 @@ def load(pin_dir: Path, sizes: Sizes, *, balances: bool = True, has_egress: bool
             first.close()
             raise
     except OSError as problem:
-        raise NotLoaded(_explain(problem)) from None
+        raise _explain(problem) from None
     finally:
         _close(earlier)
     _close(second.maps)
@@ -106,21 +113,28 @@ def _find_earlier_maps(pin_dir: Path) -> dict[str, int]:
     return {}
 
 
-def _explain(problem: OSError) -> str:
+def _explain(problem: OSError) -> NotLoaded:
     """Return the reason for a failed load, in words for the user."""
     if isinstance(problem, libbpf.NoLibrary):
-        return str(problem.strerror)
+        return NotLoaded(str(problem.strerror), ProblemCode.NO_LIBBPF)
     missing = capabilities.find_missing(Capability.BPF, Capability.NET_ADMIN, Capability.PERFMON)
     # Without PERFMON, the verifier is stricter and fails with various errors.  So blame a missing capability
     # for any error, unless the kernel has no bpf() at all (ENOSYS).
     if missing and problem.errno != errno.ENOSYS:
-        return f"the speaker lacks the capability {', '.join(each.name for each in missing)}"
+        names = ", ".join(each.name for each in missing)
+        return NotLoaded(f"the speaker lacks the capability {names}", ProblemCode.NO_CAPABILITY)
     release = os.uname().release
     why = str(problem.strerror)
+    code = (
+        ProblemCode.VERIFIER_REFUSES
+        if isinstance(problem, libbpf.VerifierError)
+        else ProblemCode.KERNEL_REFUSES
+    )
     oldest = OLDEST_ON_ARM if os.uname().machine == "aarch64" else OLDEST_LINUX
     if tuple(map(int, re.findall(r"\d+", release)[:2])) < oldest:
         why = f"it needs Linux {'.'.join(map(str, oldest))} or newer; {why}"
-    return f"Linux {release} refuses the BPF program: {why}"
+        code = ProblemCode.OLD_KERNEL
+    return NotLoaded(f"Linux {release} refuses the BPF program: {why}", code)
 
 
 def load_for_children(settings: Settings) -> None:
@@ -133,8 +147,9 @@ def load_for_children(settings: Settings) -> None:
         try:
             sizes = memory.choose_sizes(memory.read_limit())
             loaded = load(installation.pin_dir, sizes, balances=settings.balance, has_egress=settings.egress)
-        except NotLoaded as problem:
-            os.environ[VARIABLE] = json.dumps(str(problem))
+        except NotLoaded as error:
+            os.environ[VARIABLE] = json.dumps(error.problem.text)
+            os.environ[CODE_VARIABLE] = error.problem.code
         else:
             os.environ[VARIABLE] = json.dumps(loaded)
 
@@ -143,7 +158,7 @@ def read_inherited_descriptors(environ: Mapping[str, str]) -> Descriptors:
     """Return the result of `load_for_children`.  Raises NotLoaded."""
     result = json.loads(environ.get(VARIABLE, json.dumps(NOT_TRIED)))
     if isinstance(result, str):
-        raise NotLoaded(result)
+        raise NotLoaded(result, environ.get(CODE_VARIABLE, ProblemCode.OTHER))
     return Descriptors(*result)
 
 

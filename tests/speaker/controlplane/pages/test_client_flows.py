@@ -9,6 +9,7 @@ from contextlib import ExitStack
 from ipaddress import ip_address
 
 import pytest
+from scapy.layers import sctp
 
 from lab.host import netns
 from speaker.controlplane.pages.client_flows import MAX_FLOWS, Flow, sample_ports
@@ -19,7 +20,7 @@ VIPS = ("10.77.0.200", "fd77::200")
 READ = f"""
 import msgspec
 from speaker.controlplane.pages.client_flows import read_client_flows
-ports = {{("TCP", 80), ("TCP", 81), ("UDP", 53), ("UDP", 514)}}
+ports = {{("TCP", 80), ("TCP", 81), ("UDP", 53), ("UDP", 514), ("SCTP", 3868)}}
 print(msgspec.json.encode(read_client_flows({VIPS}, ports, ["10.77.0.3", "fd77::3"], [])).decode())
 """
 # conntrack works only in a namespace with a rule that uses it.
@@ -59,6 +60,38 @@ def test_only_replies_to_hosts_outside_the_cluster_count() -> None:
     assert counts == {
         (vip, port): count for vip in VIPS for port, count in ((80, (1, 0)), (53, (1, 0)), (514, (0, 1)))
     }
+
+
+@pytest.mark.netns
+def test_an_sctp_association_counts_after_its_handshake() -> None:
+    """Raw sockets play both ends.  The ABORT and ERROR chunks of a kernel with SCTP are dropped."""
+    no_aborts = "table ip q { chain c { type filter hook output priority -300; @th,96,8 { 6, 9 } drop; }; }"
+    sizes = {"a_rwnd": 1500, "n_out_streams": 1, "n_in_streams": 1, "init_tsn": 1}
+    with lan(("node", "client")) as (node, client), ExitStack() as sockets:
+        node.ip("address", "add", f"{VIPS[0]}/24", "dev", "eth0")
+        node.run("nft", TRACK)
+        for host in (node, client):
+            host.run("nft", no_aborts)
+        kind = socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_SCTP
+        server, caller = (
+            sockets.enter_context(netns.open_socket(each.namespace, *kind)) for each in (node, client)
+        )
+        server.bind((VIPS[0], 0))
+        server.settimeout(60)
+
+        def exchange(tag: int, request: object, reply: object) -> list[tuple[str, int]]:
+            caller.sendto(bytes(sctp.SCTP(sport=5000, dport=3868, tag=tag) / request), (VIPS[0], 0))
+            _, sender = server.recvfrom(200)
+            server.sendto(bytes(sctp.SCTP(sport=3868, dport=5000, tag=7) / reply), sender)
+            found = json.loads(node.run(sys.executable, "-c", READ))
+            return [(each["protocol"], each["replied"]) for each in found]
+
+        assert not exchange(
+            0, sctp.SCTPChunkInit(init_tag=7, **sizes), sctp.SCTPChunkInitAck(init_tag=8, **sizes)
+        )
+        assert exchange(8, sctp.SCTPChunkCookieEcho(cookie=b"1234"), sctp.SCTPChunkCookieAck()) == [
+            ("SCTP", 1)
+        ]
 
 
 def test_a_busy_port_hides_no_other() -> None:

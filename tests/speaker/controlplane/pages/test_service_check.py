@@ -27,6 +27,7 @@ from speaker.controlplane import kube_proxy
 from speaker.controlplane.kube_proxy import KubeProxyWatch, Reply
 from speaker.controlplane.pages.service_check import (
     LAN_TIMEOUT,
+    MAX_POD_TESTS,
     MAX_VIPS,
     connect_half_open,
     find_targets,
@@ -147,13 +148,20 @@ def test_a_node_tries_what_its_kube_proxy_would_use() -> None:
     )  # fmt: skip
     six = replace(pods, endpoints=(Endpoint(("fd00::1",), "n4"),))  # ignored: the VIP is IPv4
     address, dns = Connection("192.0.2.200", 80), Connection("192.0.2.200", 53, protocol="UDP")
-    near, far = Connection("10.1.1.1", 8080, "n1"), Connection("10.1.2.1", 8080, "n2")
-    # Each TCP or UDP port of the VIP, and one ready pod on each node, on one port: TCP if there is one.
-    assert find_targets(web, [pods, six], "n1") == [address, dns, near, far]
+    near, far, near_dns, far_dns = (
+        Connection(f"10.1.{node}.1", target, f"n{node}", protocol=port.protocol, service_port=port.port)
+        for port, target in zip(ports, (8080, 5353), strict=True)
+        for node in (1, 2)
+    )
+    # Each TCP or UDP port of the VIP, and for each of them one ready pod on each node.
+    assert find_targets(web, [pods, six], "n1") == [address, dns, near, far, near_dns, far_dns]
     local = replace(web, external_traffic_policy="Local")
-    assert find_targets(local, [pods, six], "n1") == [address, dns, near]
-    pod = Connection("10.1.1.1", 5353, "n1", protocol="UDP")
-    assert find_targets(replace(local, ports=ports[1:]), [pods], "n1") == [dns, pod]
+    assert find_targets(local, [pods, six], "n1") == [address, dns, near, near_dns]
+    dual = replace(web, ingress_ips=("192.0.2.200", "2001:db8::200"))
+    assert Connection("fd00::1", 8080, "n4", service_port=80) in find_targets(dual, [pods, six], "n1")
+    many = replace(web, ports=tuple(ServicePort("TCP", port, "http") for port in range(1, 30)))
+    to_pods = [each.service_port for each in find_targets(many, [pods], "n1") if each.is_to_pod]
+    assert (len(to_pods), set(to_pods)) == (MAX_POD_TESTS, set(range(1, 30)))
     assert find_targets(replace(web, ports=(ServicePort("SCTP", 5, "s"),)), [pods], "n1") == []
 
 

@@ -50,6 +50,7 @@ def report_fork():
 def report(settings, features, start, first):
     print(json.dumps({
         "result": json.loads(os.environ[loader.VARIABLE]),
+        "code": os.environ.get(loader.CODE_VARIABLE),
         "own": capabilities(open("/proc/self/status").read()),
         "fork": capabilities(first.socket.recv(9999).decode()),
         "child": capabilities(subprocess.check_output(["cat", "/proc/self/status"], text=True)),
@@ -92,7 +93,11 @@ def test_perfmon_is_dropped_after_the_load_and_only_the_control_plane_uses_the_o
 @pytest.mark.root
 @pytest.mark.variants
 def test_a_missing_capability_is_named(tmp_path, capabilities, missing):
-    assert prepare(tmp_path, *capabilities)["result"] == f"the speaker lacks the capability {missing}"
+    found = prepare(tmp_path, *capabilities)
+    environment = {loader.VARIABLE: json.dumps(found["result"]), loader.CODE_VARIABLE: found["code"]}
+    with pytest.raises(loader.NotLoaded, match=f"^the speaker lacks the capability {missing}$") as error:
+        loader.read_inherited_descriptors(environment)
+    assert error.value.problem.code == "no_capability"
 
 
 @pytest.mark.root
