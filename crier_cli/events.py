@@ -10,8 +10,8 @@ from typing import Final
 from crier.inspect.objects import Event
 from crier.inspect.reader import ReadOptions
 from crier_cli.common import tables
-from crier_cli.common.cluster import read_cluster
-from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
+from crier_cli.common.cluster import read_cluster, require_kinds
+from crier_cli.common.command import Command, Exit, run_subcommand, subcommand_parser
 from crier_cli.common.output import Table
 
 OPTIONS: Final = ReadOptions(kinds=frozenset({"events"}), speakers=False)
@@ -39,10 +39,7 @@ def main(argv: list[str]) -> int:
 
 async def show(command: Command) -> Exit:
     cluster = await read_cluster(command, OPTIONS)
-    if reason := cluster.read_errors.get("events"):
-        raise CliError(
-            Exit.FORBIDDEN if cluster.lacks_permission else Exit.WRONG, f"cannot read Events: {reason}"
-        )
+    require_kinds(cluster, "events")
     # The argument is called `service`, but can name any object.
     about: str | None = command.options.service
     events = [event for event in cluster.events if _is_about(event, about, command.service_namespace)]

@@ -18,7 +18,7 @@ from crier.inspect.cluster import ClusterState
 from crier.inspect.reader import ReadOptions
 from crier.policy.taken_addresses import merge_unexpired_taken, taken_expires_at
 from crier_cli.common import tables
-from crier_cli.common.cluster import read_cluster
+from crier_cli.common.cluster import read_cluster, require_kinds
 from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
 from crier_cli.common.output import Table
 
@@ -155,7 +155,6 @@ def _find_pool(cluster: ClusterState, name: str) -> PoolLine:
     for pool in pool_lines(cluster):
         if pool.name == name:
             return pool
-    if reason := cluster.read_errors.get("ipaddresspools"):
-        raise CliError(Exit.FORBIDDEN if cluster.lacks_permission else Exit.WRONG, reason)
+    require_kinds(cluster, "ipaddresspools")
     existing = ", ".join(sorted(cluster.pools)) or "none"
     raise CliError(Exit.NOT_FOUND, f"there is no IPAddressPool {name}; existing pools: {existing}")

@@ -20,8 +20,8 @@ from crier.election.candidates import ServiceDecision, find_nodes_allowed_by_end
 from crier.election.moves import find_ready_nodes, should_routers_avoid_node
 from crier.inspect.cluster import ClusterState
 from crier_cli.common import tables
-from crier_cli.common.cluster import FOR_ELECTION, read_cluster, require_node
-from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
+from crier_cli.common.cluster import FOR_ELECTION, read_cluster, require_kinds, require_node
+from crier_cli.common.command import Command, Exit, run_subcommand, subcommand_parser
 from crier_cli.common.election import (
     Election,
     elect,
@@ -98,9 +98,7 @@ async def show(command: Command) -> Exit:
     cluster = await read_cluster(command, FOR_ELECTION)
     node: str = command.options.node
     require_node(cluster, node)
-    for plural in REQUIRED:
-        if plural in cluster.read_errors:
-            raise CliError(Exit.FORBIDDEN, f"cannot read {plural}: {cluster.read_errors[plural]}")
+    require_kinds(cluster, *REQUIRED)
     simulation = simulate(cluster, command.options.action, node)
     command.print_result("Simulation", simulation, render)
     return Exit.WRONG if simulation.lost else Exit.OK

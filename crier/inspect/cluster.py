@@ -117,8 +117,8 @@ class ClusterState:
     """The objects that could not be decoded, each with the reason."""
     surroundings: Surroundings = field(default_factory=Surroundings)
     """Objects of other programs, such as NetworkPolicies."""
-    lacks_permission: bool = False
-    """True if at least one of the `read_errors` is a missing permission."""
+    forbidden_kinds: frozenset[str] = frozenset()
+    """The keys of those `read_errors` that are a missing permission."""
 
     @cached_property
     def speaker_reports(self) -> Mapping[str, SpeakerDocument]:

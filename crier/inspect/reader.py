@@ -127,7 +127,7 @@ class ClusterReader:
         self._read_errors: dict[str, str] = {}
         self._unknown_kinds: list[str] = []
         self._invalid_objects: dict[ObjectName, str] = {}
-        self._lacks_permission = False
+        self._forbidden_kinds: set[str] = set()
         self._speakers: dict[str, Speaker] = {}
         self._completer = DocumentCompleter()
         self._controllers: list[Controller] = []
@@ -168,9 +168,13 @@ class ClusterReader:
         except (NotFound, DecodeError):
             pass
         except ApiError as problem:
-            self._lacks_permission |= isinstance(problem, Forbidden)
-            self._read_errors[resources.LEASES.plural] = problem.message
+            self._note_error(resources.LEASES, problem)
         return DynamicState()
+
+    def _note_error(self, kind: Resource, problem: ApiError) -> None:
+        self._read_errors[kind.plural] = problem.message
+        if isinstance(problem, Forbidden):
+            self._forbidden_kinds.add(kind.plural)
 
     def _make_state(self, options: ReadOptions, surroundings: Surroundings) -> ClusterState:
         """Put together all that was read."""
@@ -205,7 +209,7 @@ class ClusterReader:
             unread={**dict.fromkeys(left_out, NOT_NEEDED), **surroundings.unread},
             surroundings=surroundings,
             invalid_objects=dict(sorted(self._invalid_objects.items())),
-            lacks_permission=self._lacks_permission,
+            forbidden_kinds=frozenset(self._forbidden_kinds),
         ).with_services({service.key: service for service in objects.get("services", ())})
 
     async def _list_events(self, source: Source, options: ReadOptions) -> None:
@@ -247,8 +251,7 @@ class ClusterReader:
             errors[kind.plural] = f"the cluster has no {kind.plural}: Crier's CRDs are not installed"
         except ApiError as problem:
             if not (source.optional and isinstance(problem, Forbidden)):
-                self._lacks_permission |= isinstance(problem, Forbidden)
-                errors[kind.plural] = problem.message
+                self._note_error(kind, problem)
         self._objects[kind.plural] = (*self._objects.get(kind.plural, ()), *objects)
 
     def _decode_valid(self, source: Source, items: list[bytes]) -> Iterator[Any]:

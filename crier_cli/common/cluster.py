@@ -48,9 +48,17 @@ async def read_cluster_best_effort(command: Command, options: ReadOptions) -> Cl
 async def read_cluster(command: Command, options: ReadOptions) -> ClusterState:
     """Read the state of the cluster.  Raises CliError if the user may read neither Services nor pools."""
     cluster = await read_cluster_best_effort(command, options)
-    if cluster.lacks_permission and not cluster.services and not cluster.pools:
-        raise CliError(Exit.FORBIDDEN, f"no permission: {next(iter(cluster.read_errors.values()))}")
+    if not cluster.services and not cluster.pools:
+        require_kinds(cluster, *sorted(cluster.forbidden_kinds & {"services", "ipaddresspools"}))
     return cluster
+
+
+def require_kinds(cluster: ClusterState, *plurals: str) -> None:
+    """Check that these kinds of objects were read.  Raises CliError, with the exit status for the cause."""
+    for plural in plurals:
+        if plural in cluster.read_errors:
+            status = Exit.FORBIDDEN if plural in cluster.forbidden_kinds else Exit.WRONG
+            raise CliError(status, f"cannot read {plural}: {cluster.read_errors[plural]}")
 
 
 def has_missing_data(cluster: ClusterState) -> bool:
@@ -61,9 +69,7 @@ def has_missing_data(cluster: ClusterState) -> bool:
 
 def require_node(cluster: ClusterState, node: str) -> None:
     """Check that the node exists.  Raises CliError if it does not, or if the nodes cannot be read."""
-    if "nodes" in cluster.read_errors:
-        status = Exit.FORBIDDEN if cluster.lacks_permission else Exit.WRONG
-        raise CliError(status, f"cannot read nodes: {cluster.read_errors['nodes']}")
+    require_kinds(cluster, "nodes")
     if node not in cluster.nodes:
         names = ", ".join(sorted(cluster.nodes)) or "none"
         raise CliError(Exit.NOT_FOUND, f"there is no node {node}; existing nodes: {names}")

@@ -20,7 +20,7 @@ from crier.inspect.reader import ReadOptions
 from crier.kube.model.service import Service
 from crier.ops.text import short_list
 from crier_cli.common import tables
-from crier_cli.common.cluster import read_cluster
+from crier_cli.common.cluster import read_cluster, require_kinds
 from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
 from crier_cli.why.causes import drop_outweighed, find_cause
 from crier_cli.why.client_path import ClientPath, PortResults, TestsBySender, drop_disproved
@@ -76,8 +76,7 @@ async def _test_service(command: Command) -> Explanation:
     # and `/host` its node's interfaces and routes.
     with_speaker_pages = ReadOptions(why=True, why_only=command.options.service, host=True)
     cluster = await read_cluster(command, with_speaker_pages)
-    if reason := cluster.read_errors.get("services"):
-        raise CliError(Exit.FORBIDDEN, f"cannot read Services: {reason}")
+    require_kinds(cluster, "services")
     service = find_service(cluster, command.options.service)
     # First the serving nodes connect to the Service themselves.  Then other nodes send SYNs to them over the
     # LAN, and report the flows of real clients in their conntrack.

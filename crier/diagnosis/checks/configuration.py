@@ -62,9 +62,8 @@ def objects(survey: Survey) -> Iterator[Finding]:
     cluster = survey.cluster
     for plural, why in cluster.read_errors.items():
         if plural not in cluster.unknown_kinds:
-            remedy = (
-                Remedy("check your permissions", DOCTOR_COMMAND) if cluster.lacks_permission else Remedy()
-            )
+            is_forbidden = plural in cluster.forbidden_kinds
+            remedy = Remedy("check your permissions", DOCTOR_COMMAND) if is_forbidden else Remedy()
             yield Finding("warning", f"could not be read: {why}", remedy, grade="seen", about=plural)
     for each, why in cluster.invalid_objects.items():
         remedy = Remedy(
