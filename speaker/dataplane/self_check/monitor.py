@@ -37,7 +37,7 @@ cluster, so it has many queries."""
 SHORT_ROUND_INTERVAL: Final = 0.7
 """Replaces `ROUND_INTERVAL` while replies are awaited, or a VIP must be queried soon."""
 REPLY_TIMEOUT: Final = 0.5
-"""Seconds that hosts have to reply.  It is shorter than the shortest pause between two rounds."""
+"""Seconds that hosts have to reply.  No round begins before they have passed."""
 MAX_RATE: Final = 5.0
 """Largest number of regular queries per second.  They are broadcasts, which every host of the LAN has to
 process."""
@@ -155,6 +155,17 @@ class VipMonitor:
         """Return the seconds until the next round.  They are random, so that not all nodes query at once."""
         seconds = SHORT_ROUND_INTERVAL if self._open_queries or self._recheck_at else self._round_interval
         return seconds * self._rng.uniform(0.8, 1.2)
+
+    @property
+    def replies_due_at(self) -> float | None:
+        """The time from which all open queries can be evaluated; None if there is none."""
+        return max((each.until for each in self._open_queries.values()), default=None)
+
+    @property
+    def has_unconfirmed_fault(self) -> bool:
+        """True if a VIP waits for the query that would confirm its fault."""
+        histories = filter(None, map(self._histories.get, self._recheck_at))
+        return any(each.latest is not CheckResult.OK and each.count < CONFIRMATIONS for each in histories)
 
     def choose_vips_to_query(
         self,

@@ -59,7 +59,7 @@ class SelfChecks:
         these get no reply either, the switch isolates the nodes, and the VIP is not at fault.
         """
         self._requested: dict[str, float] = {}
-        """The VIPs of `check_on_request` without a result, and the time of each request."""
+        """The VIPs for which a user or a peer awaits a result, and the time of each request."""
         self._claimed: frozenset[str] = frozenset()
         """The addresses of the last call of `check_vips_that_nodes_list_as_own`."""
         self._owners: dict[str, str | None] = {}
@@ -107,6 +107,8 @@ class SelfChecks:
 
     def schedule_round(self, now: float) -> None:
         self.next_round_at = now + self.monitor.time_to_next_round()
+        if self._requested and (due_at := self.monitor.replies_due_at) is not None:
+            self.next_round_at = due_at  # somebody waits for the result
 
     # ------------------------------------------------------------------------- reasons to check a VIP soon
 
@@ -115,7 +117,7 @@ class SelfChecks:
         if not self._is_enabled:
             return []
         effects = self.own_node.handle_peer_got_no_reply(address, speaker, now)
-        self.check_on_request([address], now)
+        self._request(address, now)
         return effects
 
     def check_vip_of_away_node(self, owner: str, now: float) -> None:
@@ -156,11 +158,18 @@ class SelfChecks:
                 self.monitor.check_soon(address, now + RECHECK_AFTER)
 
     def check_on_request(self, addresses: Iterable[str], now: float) -> None:
-        """Check soon which hosts respond for these VIPs, because a user or a peer wants to know."""
+        """Check which hosts respond for these VIPs, without the random pause, because a user waits."""
         for address in itertools.islice(addresses, MAX_QUERIES):
-            if self._is_enabled and self._ownership.vip_state(address) is not None:
-                self._requested[address] = now
-                self._check_soon(address, now)
+            self._request(address, now)
+        # Without the pause, two queries could fall into one handover, and confirm it as a fault.
+        if self._requested and not self.monitor.has_unconfirmed_fault:
+            self.next_round_at = self.monitor.replies_due_at or now
+
+    def _request(self, address: str, now: float) -> None:
+        """Query a VIP soon, and report the result as soon as there is one."""
+        if self._is_enabled and self._ownership.vip_state(address) is not None:
+            self._requested[address] = now
+            self._check_soon(address, now)
 
     # ------------------------------------------------------------------------------------------ queries
 
