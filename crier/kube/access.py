@@ -1,7 +1,6 @@
 """Finds the address of the Kubernetes API in a pod, and the credentials of the pod's service account.
 
-`kubeconfig.py` does the same with a kubeconfig file or a proxy. It needs the official Kubernetes client,
-whose import takes 0.2 s and 18 MiB. So pods use it only if they need a proxy.
+`kubeconfig.py` does the same with a kubeconfig file, and `official_client.py` behind a proxy.
 """
 
 from __future__ import annotations
@@ -164,6 +163,6 @@ def is_header_value(text: str) -> bool:
     return all(" " <= character <= "\xff" and character != "\x7f" for character in text)
 
 
-def is_proxied(environ: Mapping[str, str]) -> bool:
-    """Return True if an environment variable sets a proxy for HTTPS connections."""
-    return any(environ.get(name) for name in ("https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY"))
+def is_proxied(environ: Mapping[str, str], scheme: str = "https") -> bool:
+    """Return True if an environment variable sets a proxy for URLs of this scheme."""
+    return any(environ.get(name) or environ.get(name.upper()) for name in (f"{scheme}_proxy", "all_proxy"))

@@ -1,142 +1,115 @@
 """Finds the address of the Kubernetes API and the credentials for it in a kubeconfig file.
 
-It uses the official Kubernetes client, which supports certificates, proxies and exec plugins. Its import
-takes 0.2 s and 18 MiB. So import this module only if it is needed.
+This module handles certificates and tokens. A context with anything else, such as an exec plugin or a proxy,
+goes to `official_client.py`, whose import takes as long as all the rest of `crier status`.
 """
 
 from __future__ import annotations
 
+import atexit
+import base64
 import ipaddress
 import os
-import threading
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+import tempfile
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 from urllib.parse import quote, urlsplit
 
 import urllib3
-import yaml
-from kubernetes.client.configuration import Configuration
-from kubernetes.client.rest import RESTClientObject
-from kubernetes.config.config_exception import ConfigException
-from kubernetes.config.incluster_config import load_incluster_config
-from kubernetes.config.kube_config import KubeConfigLoader
 
-from crier.kube.access import POOL_SIZE, NoCluster, NoCredentials, TokenFile, socket_options
-from crier.kube.kubeconfig_files import Files, find_files
+from crier.kube.access import POOL_SIZE, Access, NoCluster, TokenFile, is_proxied, socket_options
+from crier.kube.kubeconfig_files import Entry, Files, find_files
 
-_KubeConfigLoader: Any = KubeConfigLoader  # the library has no types
+_OTHER_LOGINS: Final = ("exec", "auth-provider", "username")
+"""The fields of a user that need the official client."""
 
 
-class ClientAccess:
-    """Access to the API with a configuration of the official Kubernetes client."""
+class _StaticAccess:
+    """Direct access to the API, with the certificates and the token that a kubeconfig contains."""
 
-    def __init__(
-        self,
-        configuration: Configuration,
-        headers: urllib3.HTTPHeaderDict | None = None,
-        token: TokenFile | None = None,
-    ) -> None:
-        """Wrap a configuration.  `headers` are added to each request; `token` is the kubeconfig's
-        `tokenFile`.
-        """
-        configuration.retries = False  # only the caller knows if a request may be repeated
-        configuration.connection_pool_maxsize = POOL_SIZE
-        self.host: str = configuration.host.rstrip("/")
-        self._configuration = configuration
-        self._headers = headers or urllib3.HTTPHeaderDict()
-        self._token = token
-        self._refreshing = threading.Lock()
+    def __init__(self, cluster: Entry, user: Entry) -> None:
+        self.host = str(cluster.fields["server"]).rstrip("/")
+        self._token = str(user.fields.get("token") or "").strip()
+        self._tls: dict[str, Any] = {}
+        if urlsplit(self.host).scheme == "https":
+            is_insecure = cluster.fields.get("insecure-skip-tls-verify") is True
+            self._tls = {
+                "cert_reqs": "CERT_NONE" if is_insecure else "CERT_REQUIRED",
+                "server_hostname": cluster.fields.get("tls-server-name") or None,
+                "ca_certs": _provide_pem_file(cluster, "certificate-authority"),
+                "cert_file": _provide_pem_file(user, "client-certificate"),
+                "key_file": _provide_pem_file(user, "client-key"),
+            }
 
     def open_pool(self, dead_timeout: float) -> urllib3.PoolManager:
-        """Return a pool whose connections end after `dead_timeout` seconds without a packet from the API."""
-        self._configuration.socket_options = socket_options(dead_timeout)
-        return RESTClientObject(self._configuration).pool_manager
+        options = socket_options(dead_timeout)
+        return urllib3.PoolManager(retries=False, maxsize=POOL_SIZE, socket_options=options, **self._tls)
 
     def credentials(self) -> Mapping[str, str]:
-        headers = self._headers.copy()
+        return {"authorization": f"Bearer {self._token}"} if self._token else {}
+
+
+class _UserAccess:
+    """Adds a user's impersonation and `tokenFile` to another access."""
+
+    def __init__(self, inner: Access, user: Entry) -> None:
+        self.host = inner.host
+        self._inner = inner
+        self._headers = _impersonate(user.fields)
+        self._token = TokenFile(file) if (file := user.find_file("tokenFile")) else None
+
+    def open_pool(self, dead_timeout: float) -> urllib3.PoolManager:
+        return self._inner.open_pool(dead_timeout)
+
+    def credentials(self) -> Mapping[str, str]:
         if self._token is not None:
-            headers["authorization"] = f"Bearer {self._token.read()}"
-            return headers
-        # If the token is old, the client reads its file again or runs the exec plugin. Only one thread may do
-        # this.
-        with self._refreshing:
-            try:
-                auth: Mapping[str, Any] = self._configuration.auth_settings()
-            except (ConfigException, OSError) as problem:
-                raise NoCredentials(str(problem)) from None
-        for setting in auth.values():
-            scheme, _, secret = (setting["value"] or "").partition(" ")
-            if secret.strip():  # exec plugins and editors put a newline behind a token
-                headers[setting["key"]] = f"{scheme} {secret.strip()}"
-        return headers
+            return self._headers | {"authorization": f"Bearer {self._token.read()}"}
+        return self._headers | self._inner.credentials()
 
 
-def from_kubeconfig(path: str | Path | None = None, context: str | None = None) -> ClientAccess:
+def from_kubeconfig(path: str | Path | None = None, context: str | None = None) -> Access:
     """Read a kubeconfig file. Raises NoCluster if it is missing or invalid.
 
     Args:
         path: one file, or several separated by ":". If None, those that kubectl reads.
         context: name of the context in the file. If None, its current context.
     """
-    configuration = _new_configuration()
-    with _as_no_cluster():
-        # `Files` merges the files as kubectl does: `merged` has the entries of each list by their names.
-        files = Files(find_files(path))
-        if not context and not files.merged["current-context"]:
-            raise NoCluster("no current-context is set; `kubectl config use-context` sets one")
-        loader = _KubeConfigLoader(
-            config_dict=files.config,
-            active_context=context,
-            config_base_path=None,
-            config_persister=files.save_changes,
-        )
-        loader.load_and_set(configuration)
-        chosen = loader.current_context["context"]
-        cluster, _ = _find(files, "clusters", "cluster", chosen)
-        user, directory = _find(files, "users", "user", chosen)
-        if not cluster.get("proxy-url") and _is_loopback(configuration.host):
-            configuration.proxy = None  # kubectl never uses the proxy of the environment for such an address
-        # The official client would read this file only once, so `TokenFile` reads it instead.
-        token = user.get("tokenFile")
-        return ClientAccess(
-            configuration, _impersonate(user), TokenFile(directory / token) if token else None
-        )
-
-
-def from_service_account() -> ClientAccess:
-    """Read the pod's service account with the official client. Raises NoCluster if there is none."""
-    configuration = _new_configuration()
-    with _as_no_cluster():
-        load_incluster_config(client_configuration=configuration)  # type: ignore[no-untyped-call]
-    return ClientAccess(configuration)
-
-
-def _new_configuration() -> Configuration:
-    configuration = Configuration()
-    configuration.api_key.clear()
-    return configuration
-
-
-@contextmanager
-def _as_no_cluster() -> Iterator[None]:
-    """Turn each error of a missing or invalid configuration into NoCluster."""
     try:
-        yield
-    except (ConfigException, yaml.YAMLError, OSError, ValueError, KeyError, TypeError) as problem:
+        files = Files(find_files(path))
+        return _open_context(files, context or files.current_context)
+    except (OSError, ValueError, KeyError, TypeError) as problem:
         raise NoCluster(str(problem)) from problem
 
 
-def _find(files: Files, kind: str, field: str, context: Mapping[str, Any]) -> tuple[Mapping[str, Any], Path]:
-    """Return the cluster or the user of a context, and the directory of its file.
+def _open_context(files: Files, context: str) -> Access:
+    cluster, user = files.find_cluster_and_user(context)
+    server = str(cluster.fields["server"])
+    # kubectl never uses the proxy of the environment for a loopback address.
+    has_proxy = bool(cluster.fields.get("proxy-url")) or (
+        is_proxied(os.environ, urlsplit(server).scheme) and not _is_loopback(server)
+    )
+    if not has_proxy and not any(map(user.fields.get, _OTHER_LOGINS)):
+        return _UserAccess(_StaticAccess(cluster, user), user)
+    from crier.kube.official_client import from_context
 
-    `kind` is the kubeconfig's list, such as "users", and `field` the key in its entries and in the context.
+    return _UserAccess(from_context(files, context, may_use_proxy=has_proxy), user)
+
+
+def _provide_pem_file(entry: Entry, field: str) -> str | None:
+    """Return the path of a certificate or key; None if the entry has none. Raises NoCluster and ValueError.
+
+    `ssl` loads a key only from a file, so embedded data get one that only this user can read, until the exit.
     """
-    entry = files.merged[kind].get(context.get(field))
-    if entry is None:
-        return {}, Path()
-    return entry.value.get(field) or {}, Path(os.path.abspath(entry.path)).parent
+    if data := entry.fields.get(f"{field}-data"):
+        with tempfile.NamedTemporaryFile(delete=False) as copy:
+            atexit.register(Path(copy.name).unlink, missing_ok=True)
+            copy.write(base64.b64decode(data))
+        return copy.name
+    file = entry.find_file(field)
+    if file and not file.is_file():
+        raise NoCluster(f"{field}: no such file: {file}")
+    return str(file) if file else None
 
 
 def _impersonate(user: Mapping[str, Any]) -> urllib3.HTTPHeaderDict:

@@ -1,8 +1,4 @@
-"""Reads kubeconfig files as kubectl does: YAML or JSON, in UTF-8 or UTF-16.
-
-`kubeconfig.py` passes the result to the official Kubernetes client.  That client's `ConfigNode` wraps a part
-of the configuration together with the path of its file, against which relative paths are resolved.
-"""
+"""Reads kubeconfig files as kubectl does: YAML or JSON, in UTF-8 or UTF-16."""
 
 from __future__ import annotations
 
@@ -12,17 +8,29 @@ import os
 import shlex
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import yaml
-from kubernetes.config.kube_config import ConfigNode
 
 from crier.kube.access import NoCluster, decode_text
 from crier.kube.model.distributions import DISTRIBUTIONS
 
 DEFAULT: Final = "~/.kube/config"
-_ConfigNode: Any = ConfigNode  # the library has no types
-_LISTS: Final = ("clusters", "contexts", "users")
+_KINDS: Final = ("cluster", "context", "user")
+"""The kinds of entries.  The list `users` has entries with the keys `name` and `user`, and so on."""
+
+
+class Entry(NamedTuple):
+    """A cluster, context or user of a kubeconfig."""
+
+    fields: dict[str, Any]
+    path: str
+    """The kubeconfig file that has the entry."""
+
+    def find_file(self, field: str) -> Path | None:
+        """Return the file that a field names, relative to the kubeconfig; None if it names none."""
+        name = self.fields.get(field)
+        return Path(os.path.abspath(self.path)).parent / name if name else None
 
 
 def find_files(given: str | Path | None = None) -> list[str]:
@@ -65,25 +73,29 @@ class Files:
 
     def __init__(self, paths: Iterable[str]) -> None:
         """Raises NoCluster if a file is invalid."""
-        self.merged: dict[str, Any] = {"current-context": "", **{name: {} for name in _LISTS}}
-        """The name of the context, and the entries of each list by their names."""
+        self.current_context = ""
+        self.entries: dict[str, dict[str, Entry]] = {kind: {} for kind in _KINDS}
+        """The entries of each kind by their names."""
         self._contents = {path: _read(path) for path in paths}
         for path, content in self._contents.items():
-            self.merged["current-context"] = self.merged["current-context"] or content.get("current-context")
-            for name in _LISTS:
-                for entry in content.get(name) or ():
-                    self.merged[name].setdefault(entry["name"], _ConfigNode(f"{path}/{name}", entry, path))
+            self.current_context = self.current_context or content.get("current-context", "")
+            for kind, entries in self.entries.items():
+                for entry in content.get(f"{kind}s") or ():
+                    entries.setdefault(entry["name"], Entry(entry.get(kind) or {}, path))
         self._saved = copy.deepcopy(self._contents)
         """The contents as they are on disk.  The official client changes `_contents` in place."""
 
-    @property
-    def config(self) -> Any:
-        """The merged configuration in the form that the official client reads, without `tokenFile`."""
-        lists = {name: list(self.merged[name].values()) for name in _LISTS}
-        lists["users"] = [
-            _ConfigNode(user.name, _without_file(user.value), user.path) for user in lists["users"]
-        ]
-        return _ConfigNode("kubeconfig", {**self.merged, **lists})
+    def find_cluster_and_user(self, context: str) -> tuple[Entry, Entry]:
+        """Return the cluster and the user of a context.  The user may be empty.  Raises NoCluster."""
+        if not context:
+            raise NoCluster("no current-context is set; `kubectl config use-context` sets one")
+        if context not in self.entries["context"]:
+            raise NoCluster(f"there is no context {context}; `kubectl config get-contexts` lists them")
+        names, missing = self.entries["context"][context].fields, Entry({}, "")
+        cluster = self.entries["cluster"].get(names.get("cluster", ""), missing)
+        if not cluster.fields.get("server"):
+            raise NoCluster(f"the context {context} has no cluster with a server")
+        return cluster, self.entries["user"].get(names.get("user", ""), missing)
 
     def save_changes(self) -> None:
         """Write new credentials into their files. The official client calls this after it has renewed
@@ -92,12 +104,6 @@ class Files:
             if content != self._saved[path]:
                 Path(path).write_text(yaml.safe_dump(content, default_flow_style=False), encoding="utf-8")
         self._saved = copy.deepcopy(self._contents)
-
-
-def _without_file(entry: dict[str, Any]) -> dict[str, Any]:
-    """Return a user without `tokenFile`.  The official client would read it only once, so Crier reads it."""
-    user = entry.get("user") or {}
-    return {**entry, "user": {name: value for name, value in user.items() if name != "tokenFile"}}
 
 
 def _read(path: str) -> dict[str, Any]:
@@ -110,11 +116,15 @@ def _read(path: str) -> dict[str, Any]:
         raise NoCluster(f"{path}:{f' line {mark.line + 1}:' if mark else ''} not valid YAML") from None
     if not isinstance(content, dict):
         raise NoCluster(f"{path}: not a kubeconfig")
-    for name in _LISTS:
-        entries = content.get(name) or []
-        if not isinstance(entries, list) or any("name" not in entry for entry in entries):
-            raise NoCluster(f"{path}: {name}: must be a list of entries with a name")
+    for kind in _KINDS:
+        entries = content.get(f"{kind}s") or []
+        if not isinstance(entries, list) or not all(_is_entry(each, kind) for each in entries):
+            raise NoCluster(f"{path}: {kind}s: must be a list of entries with a name and a {kind}")
     return content
+
+
+def _is_entry(entry: object, kind: str) -> bool:
+    return isinstance(entry, dict) and "name" in entry and isinstance(entry.get(kind), dict | None)
 
 
 def read_document(data: bytes) -> Any:

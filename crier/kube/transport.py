@@ -54,11 +54,15 @@ def find_access(file: str = "") -> Access:
     else:
         tried = "the pod's service account" if in_cluster else "kubeconfig"
     try:
-        if in_cluster and not is_proxied(os.environ):  # with HTTPS_PROXY, use the official client
-            return PodAccess()
-        from crier.kube import kubeconfig  # imports the official Kubernetes client, which is slow
+        if not in_cluster:
+            from crier.kube.kubeconfig import from_kubeconfig  # pods save the memory of PyYAML
 
-        return kubeconfig.from_service_account() if in_cluster else kubeconfig.from_kubeconfig(given)
+            return from_kubeconfig(given)
+        if is_proxied(os.environ):
+            from crier.kube.official_client import from_service_account
+
+            return from_service_account()
+        return PodAccess()
     except NoCluster as problem:
         raise NoCluster(f"no Kubernetes API from {tried}: {problem}") from problem
 

@@ -25,6 +25,7 @@ import trio
 from crier.inspect.pod_client import PodClient, Via
 from crier.kube.client import Api
 from crier.kube.errors import ApiError, Forbidden, NotFound, Unavailable
+from crier.kube.kubeconfig import from_kubeconfig
 from crier.kube.transport import NoCluster, Transport
 from crier_cli.common.names import find_crier_namespace
 from crier_cli.common.output import CannotWrite, Output, Styled, Table, has_reader
@@ -301,8 +302,6 @@ def connect(options: argparse.Namespace) -> Api:
     """Connect to the cluster that the flags or the environment select.  Raises NoCluster."""
     if not (options.kubeconfig or options.context):
         return Api.connect(timeout=options.timeout)
-    from crier.kube.kubeconfig import from_kubeconfig  # slow to import
-
     try:
         access = from_kubeconfig(options.kubeconfig or os.environ.get("KUBECONFIG") or None, options.context)
     except NoCluster as problem:

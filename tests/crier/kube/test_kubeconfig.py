@@ -198,9 +198,9 @@ def test_renewed_credentials_are_saved(home: Path) -> None:
     """An identity provider may accept each refresh token only once."""
     provider = {"name": "oidc", "config": {"refresh-token": "old"}}
     (home / "config").write_text(yaml.safe_dump(kubeconfig(**{"auth-provider": provider})))
-    files = Files([str(home / "config")])  # `config` is what the official Kubernetes client gets
-    user = files.config["users"].get_with_name("a")["user"]
-    user["auth-provider"]["config"].value["refresh-token"] = "new"  # as that client does after a renewal
+    files = Files([str(home / "config")])
+    user = files.entries["user"]["a"].fields
+    user["auth-provider"]["config"]["refresh-token"] = "new"  # as the official client does after a renewal
     files.save_changes()
     saved = yaml.safe_load((home / "config").read_text())
     assert saved["users"][0]["user"]["auth-provider"]["config"] == {"refresh-token": "new"}
