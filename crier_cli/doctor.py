@@ -30,6 +30,7 @@ from crier_cli.common import tables
 from crier_cli.common.cluster import has_missing_data, read_cluster_best_effort
 from crier_cli.common.command import Command, Exit, run_subcommand, subcommand_parser
 from crier_cli.common.output import Table
+from crier_cli.common.progress import DIAGNOSIS, waiting_for
 
 EPILOG: Final = """\
 Each check is ok, warn, fail or skipped.  The exit status is 1 if a check fails.
@@ -121,8 +122,7 @@ async def show(command: Command) -> Exit:
     """Read the cluster, run all checks, print the results, and return the exit status."""
     # `host` also fetches the nodes' settings.  `recheck_lan` lets speakers send new ARP or NDP requests for
     # the Services' addresses.
-    cluster = await read_cluster_best_effort(command, ReadOptions(host=True, recheck_lan=True))
-    report = await examine(command, cluster)
+    cluster, report = await examine(command, ReadOptions(host=True, recheck_lan=True))
     command.print_result("Doctor", report, print_checks)
     if report.counts["fail"]:
         return Exit.WRONG
@@ -149,13 +149,21 @@ def print_checks(command: Command, report: Report) -> None:
     command.say(", ".join(f"{count} {state}" for state, count in report.counts.items() if count))
 
 
-async def examine(command: Command, cluster: ClusterState) -> Report:
-    """Run all checks.  `cluster` must have been read with `host=True`."""
-    permissions = (replace(each, check="permissions") for each in await check_permissions(command))
-    # Hints about options for a faster failover that are off.  `crier status` does not show them.
-    advice = (*report_pod_failover_off(cluster), *describe_bgp_failover(cluster))
-    checks = tuple(map(Check.from_finding, (*permissions, *diagnose(cluster), *advice)))
-    return Report(checks, count_states(checks))
+async def examine(command: Command, options: ReadOptions) -> tuple[ClusterState, Report]:
+    """Read the cluster, and run all checks.  `options` must have `host=True`."""
+    permissions: list[Finding] = []
+
+    async def review() -> None:
+        permissions.extend(replace(each, check="permissions") for each in await check_permissions(command))
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(review)
+        cluster = await read_cluster_best_effort(command, options)
+    with waiting_for(DIAGNOSIS):
+        # Hints about options for a faster failover that are off.  `crier status` does not show them.
+        advice = (*report_pod_failover_off(cluster), *describe_bgp_failover(cluster))
+        checks = tuple(map(Check.from_finding, (*permissions, *diagnose(cluster), *advice)))
+    return cluster, Report(checks, count_states(checks))
 
 
 def count_states(checks: Iterable[Check]) -> dict[str, int]:

@@ -13,7 +13,7 @@ import sys
 from itertools import pairwise
 from typing import Any
 
-from crier import __version__
+import crier
 from crier.ops.settings.flags import undo_typographic_dashes
 from crier_cli.common.command import FLAGS_WITH_VALUE, Exit
 from crier_cli.common.output import CannotWrite, Output, replace_closed_streams
@@ -72,7 +72,7 @@ def _run(arguments: list[str]) -> int:
         module_of("completion").complete_line()
     subcommand, rest = split_subcommand(undo_typographic_dashes(arguments))
     if arguments[:1] == ["--version"]:
-        Output(sys.stdout).say(__version__)
+        Output(sys.stdout).say(crier.__version__)
         return Exit.OK
     if not subcommand and {"-h", "--help"} & set(rest):
         _usage(Output(sys.stdout))

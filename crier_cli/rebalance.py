@@ -29,6 +29,7 @@ from crier_cli.common.cluster import (
 from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
 from crier_cli.common.election import has_metallb_election
 from crier_cli.common.output import Table
+from crier_cli.common.progress import waiting_for
 from crier_cli.drain import safeguards, steps
 from crier_cli.drain.steps import CheckResult, Moved, Stuck
 
@@ -101,7 +102,8 @@ async def _plan(command: Command) -> tuple[ClusterState, tuple[Relocation, ...]]
         if trio.current_time() > deadline:
             text = f"other nodes still keep the VIPs of {', '.join(sorted(waiting))} after a failure"
             raise CliError(Exit.WRONG, f"{text}; try again")
-        await trio.sleep(steps.POLL_INTERVAL)
+        with waiting_for("the VIPs to settle after a failure"):
+            await trio.sleep(steps.POLL_INTERVAL)
 
 
 def _find_unsettled_targets(cluster: ClusterState, moves: tuple[Relocation, ...]) -> set[str]:

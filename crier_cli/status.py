@@ -16,6 +16,7 @@ from crier_cli.common import tables
 from crier_cli.common.cluster import has_missing_data, read_cluster
 from crier_cli.common.command import Command, Exit, run_subcommand, subcommand_parser
 from crier_cli.common.output import Styled
+from crier_cli.common.progress import DIAGNOSIS, waiting_for
 
 MAX_PROBLEMS: Final = 6
 MAX_NODES: Final = 10
@@ -35,7 +36,8 @@ async def show(command: Command) -> Exit:
     # `host` also fetches the nodes' settings.  `recheck_lan` lets speakers send new ARP or NDP requests for
     # the VIPs.
     cluster = await read_cluster(command, ReadOptions(host=True, recheck_lan=True))
-    summary = overview(cluster)
+    with waiting_for(DIAGNOSIS):
+        summary = overview(cluster)
     command.print_result("Status", summary, partial(render, everything=command.options.all))
     if not summary.healthy:
         return Exit.WRONG

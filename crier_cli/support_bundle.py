@@ -31,7 +31,6 @@ from crier.kube.model.timestamps import format_time
 from crier.kube.resources import Resource
 from crier.ops.logs import SECRET_TEXT
 from crier.ops.text import escape_and_cut
-from crier_cli.common.cluster import read_cluster_best_effort
 from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
 from crier_cli.doctor import examine
 
@@ -113,9 +112,9 @@ class Bundle:
     async def collect(self) -> None:
         """Read everything, and fill `files` and `gaps`."""
         command = self._command
-        cluster = await read_cluster_best_effort(command, ReadOptions(why=True, host=True))
+        cluster, report = await examine(command, ReadOptions(why=True, host=True))
         self.files["status.json"] = _encode(overview(cluster))
-        self.files["doctor.json"] = _encode(await examine(command, cluster))
+        self.files["doctor.json"] = _encode(report)
         self.files["events.json"] = _encode(cluster.events)
         for speaker in cluster.speakers:
             if speaker.document is None:

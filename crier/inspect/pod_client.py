@@ -227,7 +227,7 @@ def metrics_port_of(pod: ProgramPod) -> int:
 
 def _make_unverified_context() -> ssl.SSLContext:
     """Return a TLS context that accepts every certificate, because the pods' certificates are self-signed."""
-    context = ssl.create_default_context()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     return context

@@ -262,8 +262,9 @@ class ClusterReader:
                 self._invalid_objects[ObjectName.read(source.resource, item)] = str(problem)
 
     async def _read_pods(self, options: ReadOptions) -> None:
-        for labels in POD_SELECTORS:
-            await self._list(Source(resources.PODS, ProgramPod.decode, labels=labels))
+        async with trio.open_nursery() as nursery:
+            for labels in POD_SELECTORS:
+                nursery.start_soon(self._list, Source(resources.PODS, ProgramPod.decode, labels=labels))
         pods = {pod.name: pod for pod in self._objects["pods"] if pod.phase not in ("Succeeded", "Failed")}
         async with trio.open_nursery() as nursery:
             for pod in pods.values():
@@ -304,19 +305,33 @@ class ClusterReader:
 
     async def _read_speaker(self, pod: ProgramPod, options: ReadOptions, view: str) -> None:
         """Fetch one speaker's documents, or note why that has failed.  A deleted pod is left out."""
-        try:
-            document = await self._fetch_status(pod, options, view)
-            why = await self._fetch_why(pod, options, view, document)
-        except Unreachable as problem:
-            if (newest := await self._reread_pod(pod)) is not None:
-                # A pod that has changed since it was listed is being replaced, as in a rolling update.
-                newest = replace(newest, terminating=newest.terminating or newest != pod)
-                self._speakers[pod.name] = Speaker(newest, error=str(problem))
-            return
-        speaker = Speaker(pod, document, why=why)
-        if options.host:
-            speaker = await self._add_host_document(speaker, document)
-        self._speakers[pod.name] = speaker
+        of_host = Speaker(pod)
+
+        async def read_host() -> None:
+            nonlocal of_host
+            if options.host:
+                of_host = await self._fetch_host(pod)
+
+        async with trio.open_nursery() as nursery:
+            if view == "all":  # only these few speakers get a second connection
+                nursery.start_soon(read_host)
+            try:
+                document = await self._fetch_status(pod, options, view)
+                why = await self._fetch_why(pod, options, view, document)
+            except Unreachable as problem:
+                await self._note_silent_speaker(pod, str(problem))
+                nursery.cancel_scope.cancel()
+                return
+        if view != "all":
+            await read_host()
+        host = of_host.host and await self._retest_ports(pod, of_host.host, document)
+        self._speakers[pod.name] = replace(of_host, document=document, why=why, host=host)
+
+    async def _note_silent_speaker(self, pod: ProgramPod, error: str) -> None:
+        if (newest := await self._reread_pod(pod)) is not None:
+            # A pod that has changed since it was listed is being replaced, as in a rolling update.
+            newest = replace(newest, terminating=newest.terminating or newest != pod)
+            self._speakers[pod.name] = Speaker(newest, error=error)
 
     async def _fetch_status(self, pod: ProgramPod, options: ReadOptions, view: str) -> SpeakerDocument:
         # The query after `#` is sent in a header, which older speakers ignore.
@@ -337,16 +352,16 @@ class ClusterReader:
         query = urlencode({"view": view, "only": options.why_only})
         return self._completer.complete_why(await self._pods.fetch(pod, f"/why#{query}", WhyDocument))
 
-    async def _add_host_document(self, speaker: Speaker, status: SpeakerDocument) -> Speaker:
+    async def _fetch_host(self, pod: ProgramPod) -> Speaker:
+        """Return a speaker with only its `/host`, or with the reason why that is missing."""
         sent_at = time.time()
         try:  # may take seconds, because the speaker connects to the gossip ports of other speakers
-            host = await self._pods.fetch(speaker.pod, "/host", HostDocument)
+            host = await self._pods.fetch(pod, "/host", HostDocument)
         except Unreachable as problem:
-            newest = await self._reread_pod(speaker.pod)  # an update may just have ended it
+            newest = await self._reread_pod(pod)  # an update may just have ended it
             should_answer = newest is not None and newest.ready and not newest.terminating
-            return replace(speaker, host_error=str(problem)) if should_answer else speaker
-        skew = clock_skew(sent_at, host.time, time.time())
-        return replace(speaker, host=await self._retest_ports(speaker.pod, host, status), skew=skew)
+            return Speaker(pod, host_error=str(problem) if should_answer else "")
+        return Speaker(pod, host=host, skew=clock_skew(sent_at, host.time, time.time()))
 
     async def _mark_replaced_pods(self) -> None:
         """Mark as terminating the speakers that a rolling update has ended during this reading.

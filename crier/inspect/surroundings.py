@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 import msgspec
+import trio
 
 from crier.kube import resources
 from crier.kube.client import Api
@@ -38,6 +39,12 @@ WEBHOOK_KINDS: Final = (
 )
 WEBHOOKS: Final = "webhook configurations"
 """The key in `Surroundings.unread` for both kinds."""
+_INPUTS: Final = {
+    **dict.fromkeys(CONFIGURATION, "other namespaces"),
+    resources.NETWORK_POLICIES: "networkpolicies",
+    **dict.fromkeys(WEBHOOK_KINDS, WEBHOOKS),
+}
+"""The kinds that are listed, each with its key in `Surroundings.unread`."""
 NOT_NEEDED: Final = "`crier doctor` reads them"
 """The reason that is shown for an input which a subcommand has not read."""
 
@@ -79,44 +86,44 @@ class Surroundings:
     """The admission webhooks that cover MetalLB's custom resources."""
 
 
-NOT_READ: Final = Surroundings(
-    unread=dict.fromkeys(("other namespaces", "networkpolicies", WEBHOOKS), NOT_NEEDED)
-)
+NOT_READ: Final = Surroundings(unread=dict.fromkeys(_INPUTS.values(), NOT_NEEDED))
 """The value for a subcommand that does not call `read_surroundings`.  The checks of these inputs are skipped.
 """
 
 
 async def read_surroundings(api: Api, namespace: str) -> Surroundings:
     """Read these objects, as far as the user may.  Raises Unavailable if the API server does not respond."""
-    unread: dict[str, str] = {}
+    listed: dict[resources.Resource, list[bytes]] = {}
 
-    async def list_all(resource: resources.Resource, name: str) -> list[bytes]:
+    async def list_all(resource: resources.Resource) -> None:
         try:
-            return [bytes(item) async for page in api.list_pages(resource) for item in page.items]
-        except Forbidden:
-            scope = " of all namespaces" if resource.namespaced else ""
-            unread[name] = f"you may not list {resource.plural}{scope}"
+            listed[resource] = [bytes(item) async for page in api.list_pages(resource) for item in page.items]
         except NotFound:
-            pass  # the check `crds` reports it
-        return []
+            listed[resource] = []  # the check `crds` reports it
+        except Forbidden:
+            pass
 
-    names = [
-        ObjectName.read(kind, item)
-        for kind in CONFIGURATION
-        for item in await list_all(kind, "other namespaces")
-    ]
+    async with trio.open_nursery() as nursery:
+        for kind in _INPUTS:
+            nursery.start_soon(list_all, kind)
+        text = await _read_config_map(api, "kube-system", "kube-proxy", "config.conf")  # only kubeadm has it
+        # MetalLB 0.12 was configured by the key "config" of the ConfigMap "config".
+        is_old = is_legacy_metallb_config(await _read_config_map(api, namespace, "config", "config"))
+    unread = {
+        name: f"you may not list {kind.plural}{' of all namespaces' if kind.namespaced else ''}"
+        for kind, name in _INPUTS.items()
+        if kind not in listed
+    }
+    names = [ObjectName.read(kind, item) for kind in CONFIGURATION for item in listed.get(kind, ())]
     policies = []
-    for item in await list_all(resources.NETWORK_POLICIES, "networkpolicies"):
+    for item in listed.get(resources.NETWORK_POLICIES, ()):
         with suppress(DecodeError):  # Crier does not validate policies
             policies.append(NetworkPolicy.decode(item))
     webhooks = []
     for kind in WEBHOOK_KINDS:
-        for item in await list_all(kind, WEBHOOKS):
+        for item in listed.get(kind, ()):
             with suppress(DecodeError):
                 webhooks += decode_webhooks(kind.kind, item)
-    text = await _read_config_map(api, "kube-system", "kube-proxy", "config.conf")  # only kubeadm has it
-    # MetalLB 0.12 was configured by the key "config" of the ConfigMap "config".
-    is_old = is_legacy_metallb_config(await _read_config_map(api, namespace, "config", "config"))
     mode = re.search(r"^\s*mode:\s*\"?([a-z]+)", text, re.MULTILINE)
     strict_arp = re.search(r"^\s*strictARP:\s*true", text, re.MULTILINE) is not None
     misplaced = tuple(name for name in names if name.namespace != namespace)

@@ -28,6 +28,9 @@ MAX_ENTRIES: Final = 4000
 the Internet."""
 _FAMILIES: Final = (socket.AF_INET, socket.AF_INET6)
 # linux/neighbor.h, net/tcp_states.h
+_GETNEIGH, _NDA_DST, _NDA_LLADDR = 30, 1, 2
+_NEIGHBOR: Final = struct.Struct("=B7xH2x")
+"""The family and the state in `struct ndmsg`."""
 _HAS_MAC: Final = 0x02 | 0x04 | 0x08 | 0x10 | 0x80
 """The states of a neighbor with a MAC address: all but INCOMPLETE, FAILED and NOARP."""
 _SYN_RECEIVED: Final = 1 << 3
@@ -73,17 +76,15 @@ def dump_routes(family: int, table: int, kind: int, most: int) -> list[RouteEntr
 
 def list_neighbours() -> dict[str, str]:
     """Return the MAC addresses that the kernel knows of hosts on this machine's networks, by IP address."""
-    from pyroute2.netlink.rtnl import RTM_GETNEIGH
-    from pyroute2.netlink.rtnl.ndmsg import ndmsg
-
-    from crier.net.kernel_messages import dump, encode
-
     macs = {}
     for family in _FAMILIES:
-        wanted = encode(ndmsg, family=family)
-        for neighbour in dump(ROUTING, RTM_GETNEIGH, wanted, ndmsg, _has_family(family), MAX_ENTRIES):
-            if neighbour["state"] & _HAS_MAC:
-                macs[neighbour.get("dst")] = neighbour.get("lladdr") or ""
+        for message in read_table(
+            ROUTING, _GETNEIGH, _NEIGHBOR.pack(family, 0), _has_family(family), MAX_ENTRIES
+        ):
+            _, state = _NEIGHBOR.unpack_from(message.body)
+            if state & _HAS_MAC:
+                values = dict(attributes(message.body, _NEIGHBOR.size))
+                macs[str(ip_address(values[_NDA_DST]))] = values.get(_NDA_LLADDR, b"").hex(":")
     return macs
 
 

@@ -29,11 +29,10 @@ from crier.kube.kubeconfig import from_kubeconfig
 from crier.kube.transport import NoCluster, Transport
 from crier_cli.common.names import find_crier_namespace
 from crier_cli.common.output import CannotWrite, Output, Styled, Table, has_reader
+from crier_cli.common.progress import LINE, waiting_for
 from crier_cli.common.subcommands import SUMMARIES
 
 DEFAULT_NAMESPACE: Final = "metallb-system"
-SLOW_AFTER: Final = 2.0
-"""Seconds after which `crier`, on a terminal, names the pods that have not responded yet."""
 WATCH_INTERVAL: Final = 5.0
 """Seconds between the end of one round of --watch and the start of the next."""
 FLAGS_WITH_VALUE: Final = frozenset(
@@ -235,17 +234,24 @@ def run_subcommand(options: argparse.Namespace, prog: str, work: Callable[[Comma
 
 
 async def _run(options: argparse.Namespace, work: Callable[[Command], Awaitable[Exit]]) -> int:
-    api = connect(options)
+    async with trio.open_nursery() as nursery:
+        if sys.stderr.isatty():
+            nursery.start_soon(LINE.run, sys.stderr)
+        status = await _connect_and_work(options, work)
+        nursery.cancel_scope.cancel()
+    return status
+
+
+async def _connect_and_work(options: argparse.Namespace, work: Callable[[Command], Awaitable[Exit]]) -> int:
+    with waiting_for("the credentials of your kubeconfig"):  # an exec plugin can take seconds
+        api = await trio.to_thread.run_sync(connect, options, abandon_on_cancel=True)
     out = Output(sys.stderr if options.json else sys.stdout, color=not options.no_color)
     try:
         scope = await _apply_namespace(api, options)
         with closing(PodClient(api, options.namespace, Via(options.via), options.timeout)) as pods:
             command = Command(options, api, pods, out, scope)
-            async with trio.open_nursery() as nursery:
-                if sys.stderr.isatty():
-                    nursery.start_soon(report_slow_pods, pods, Output(sys.stderr))
-                status = await (repeat(command, work) if options.watch else work(command))
-                nursery.cancel_scope.cancel()
+            LINE.pods = pods
+            status = await (repeat(command, work) if options.watch else work(command))
     except* Unavailable as group:
         raise CliError(Exit.NO_CLUSTER, _explain_outage(api.transport.host, str(_first(group)))) from None
     finally:
@@ -283,19 +289,9 @@ async def repeat(command: Command, work: Callable[[Command], Awaitable[Exit]]) -
             await work(command)
         except* Unavailable as group:
             command.say(_explain_outage(command.api.transport.host, str(_first(group))))
-        await trio.sleep(WATCH_INTERVAL)
+        with waiting_for(""):
+            await trio.sleep(WATCH_INTERVAL)
     return Exit.OK
-
-
-async def report_slow_pods(pods: PodClient, out: Output) -> None:
-    """Print the name of each pod that has not responded after `SLOW_AFTER` seconds.  Runs until cancelled."""
-    reported: set[str] = set()
-    while True:
-        await trio.sleep(SLOW_AFTER / 4)
-        slow = pods.pending_since(trio.current_time() - SLOW_AFTER) - reported
-        if slow:
-            out.say(f"waiting for {', '.join(sorted(slow))}, at most {pods.timeout:g} s")
-            reported |= slow
 
 
 def connect(options: argparse.Namespace) -> Api:

@@ -1,6 +1,6 @@
 """Writes lines, tables and documents to standard output or standard error.
 
-Only this module of `crier_cli` writes to a terminal.  Most of what it prints comes from the cluster, so
+Only this module and `progress.py` write to a terminal.  Most of what they print comes from the cluster, so
 every text passes `escape_and_cut`, and rich never reads a text as markup.
 """
 
@@ -25,6 +25,7 @@ from rich.text import Text
 
 from crier.ops.remedies import Remedy
 from crier.ops.text import escape_and_cut
+from crier_cli.common import progress
 
 PLAIN_WIDTH: Final = 132
 """Width of tables, in characters, if the output is not a terminal."""
@@ -176,6 +177,7 @@ class Output:
 
         Raises CannotWrite, but not for standard error.
         """
+        progress.LINE.erase()
         if self._is_new_page:
             self._is_new_page = False
             text = f"{CLEAR_SCREEN if self._stream.isatty() else ''}--- {time.strftime('%H:%M:%S')}\n{text}"

@@ -23,6 +23,7 @@ from crier.kube.resources import SERVICES
 from crier.ops.text import short_list
 from crier_cli.common.cluster import fetch_from_speakers
 from crier_cli.common.command import Command
+from crier_cli.common.progress import waiting_for
 from crier_cli.drain.steps import POLL_INTERVAL
 
 TEST_ATTEMPTS: Final = 2
@@ -108,5 +109,6 @@ class UndoWatch:
         while trio.current_time() < max(self._moved_at.values(), default=-math.inf) + duration:
             if move := await self.take_just_undone():
                 return move
-            await trio.sleep(POLL_INTERVAL)
+            with waiting_for("the speakers to see whether clients get replies after the move"):
+                await trio.sleep(POLL_INTERVAL)
         return await self._take_undone(since=-math.inf)

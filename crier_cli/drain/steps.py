@@ -31,6 +31,7 @@ from crier.kube.resources import NODES, SERVICES
 from crier_cli.common import address_query
 from crier_cli.common.cluster import fetch_from_speakers
 from crier_cli.common.command import CliError, Command, Exit, Parser, parse_seconds
+from crier_cli.common.progress import waiting_for
 
 OUR_LABEL_VALUE: Final = "crier-drain"
 """The value that `crier drain` gives the label `EXCLUDE_LABEL`.  Another value was set by someone else."""
@@ -188,7 +189,8 @@ async def wait_for_check(check: Callable[[], Awaitable[CheckResult]], timeout: f
         seconds = trio.current_time() - began
         if not result.failed or missed >= MAX_FAILED_REQUESTS or seconds >= timeout:
             return result._replace(seconds=seconds)
-        await trio.sleep(POLL_INTERVAL)
+        with waiting_for(f"the move: {result.fault}"):
+            await trio.sleep(POLL_INTERVAL)
 
 
 async def check_owner(
@@ -284,7 +286,8 @@ async def count_connections(command: Command, speaker: Speaker, timeout: float) 
             if count != last_printed:
                 command.say(f"waiting for open connections on {speaker.node}: {count}")
                 last_printed = count
-        await trio.sleep(min(COUNT_INTERVAL, max(0.0, deadline - trio.current_time())))
+        with waiting_for(f"the end of the connections on {speaker.node}"):
+            await trio.sleep(min(COUNT_INTERVAL, max(0.0, deadline - trio.current_time())))
 
 
 async def _check_on_lan(command: Command, group: AddressGroup) -> str:

@@ -25,6 +25,7 @@ from crier.kube.errors import Forbidden
 from crier.ops.lifecycle import stop_on_signal
 from crier_cli.common.cluster import read_cluster
 from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
+from crier_cli.common.progress import waiting_for
 from crier_cli.doctor import Check, Report, count_states, print_checks
 from crier_cli.drain.routes import read_announcements
 from crier_cli.verify import failover, findings, objects
@@ -105,7 +106,8 @@ class Verifier:
                 text = "`crier verify` creates a namespace with Services and pods (docs/operate/cli.md)"
                 raise CliError(Exit.FORBIDDEN, f"{problem.message}; {text}") from None
             finally:
-                await stage.remove()
+                with waiting_for("the removal of the test's namespace"):
+                    await stage.remove()
 
     async def _run(self, stage: Stage, cluster: ClusterState) -> None:
         self.checks += findings.check_speakers(cluster)
@@ -120,12 +122,14 @@ class Verifier:
         # The API refuses a Service of an address family that the cluster lacks.
         targets, refused = await stage.create_services(targets, cluster.speaker_flag("lb-class"))
         self.checks += [step_finding(StepName.ADDRESS, "skipped", text) for text in refused]
-        vips = await stage.wait_for_addresses(targets, ADDRESS_TIMEOUT)
+        with waiting_for("the addresses of the test's Services"):
+            vips = await stage.wait_for_addresses(targets, ADDRESS_TIMEOUT)
         assigned = [vip for vip in vips if vip.address]
         if assigned:
             nodes = dict(list(images.items())[: objects.MAX_CLIENTS])
             await stage.start_pods(nodes, tuple(vip.address for vip in assigned))
-        self.checks += await self._check_until_ok(stage, vips)
+        with waiting_for("the test's pods to start and connect"):
+            self.checks += await self._check_until_ok(stage, vips)
         if self.command.options.failover:
             self.checks.append(await self._check_failover(stage, vips))
 

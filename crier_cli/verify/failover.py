@@ -23,6 +23,7 @@ from crier.kube.resources import PODS
 from crier.ops.remedies import Remedy, format_command, kubectl
 from crier_cli.common.cluster import read_cluster_best_effort
 from crier_cli.common.command import Command
+from crier_cli.common.progress import waiting_for
 from crier_cli.drain.steps import read_owners
 from crier_cli.verify.backend import GREETING
 from crier_cli.verify.client import PORT
@@ -54,7 +55,8 @@ async def restart_owner(command: Command, stage: Stage, vips: tuple[CheckedVip, 
         owner = owners.only_owner(AddressGroup((vip.address,), ()))
         speaker = next((speaker for speaker in speakers if speaker.node == owner), None)
         if speaker is not None:
-            return await _restart(command, stage, vip, speaker)
+            with waiting_for(f"the new speaker on {speaker.node}"):
+                return await _restart(command, stage, vip, speaker)
     return step_finding(StepName.FAILOVER, "skipped", "no node answers for an address in layer 2")
 
 

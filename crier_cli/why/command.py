@@ -1,6 +1,6 @@
 """`crier why SERVICE`: tests a Service, and says why it works or not, and what to do.
 
-The command reads the cluster, lets the speakers test the Service's VIPs, and then tests them from this
+The command reads the cluster, lets the speakers test the Service's VIPs, and also tests them from this
 machine.  `explain` turns the results into a verdict, and a list of steps on the path from a client to the
 pods, such as "node-1 answers on eth0" and "node-1 serves port 80".
 """
@@ -10,6 +10,8 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
+
+import trio
 
 from crier.diagnosis.node_commands import adapt_commands
 from crier.diagnosis.vips import NODE_PROTOCOL
@@ -22,6 +24,7 @@ from crier.ops.text import short_list
 from crier_cli.common import tables
 from crier_cli.common.cluster import read_cluster, require_kinds
 from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
+from crier_cli.common.progress import DIAGNOSIS, waiting_for
 from crier_cli.why.causes import drop_outweighed, find_cause
 from crier_cli.why.client_path import ClientPath, PortResults, TestsBySender, drop_disproved
 from crier_cli.why.conclusion import Results, conclude
@@ -35,7 +38,7 @@ from crier_cli.why.explanation import (
 from crier_cli.why.local_probes import probe_from_this_machine
 from crier_cli.why.port_table import PortRow
 from crier_cli.why.service_path import ServicePath
-from crier_cli.why.speaker_probes import check_service, connect_as_client
+from crier_cli.why.speaker_probes import check_service, connect_as_client, list_serving_nodes
 
 MAX_EVENTS: Final = 5
 NO_CLIENT_TEST: Final = "CRIER_NO_CLIENT_TEST"
@@ -78,13 +81,29 @@ async def _test_service(command: Command) -> Explanation:
     cluster = await read_cluster(command, with_speaker_pages)
     require_kinds(cluster, "services")
     service = find_service(cluster, command.options.service)
-    # First the serving nodes connect to the Service themselves.  Then other nodes send SYNs to them over the
-    # LAN, and report the flows of real clients in their conntrack.
-    cluster = await check_service(command, cluster, service)
-    lan_reports = await connect_as_client(command, cluster, service)
+    tested, connecting = cluster, trio.Lock()
+    local: Sequence[LocalProbe] = ()
+
+    async def test_on_serving_nodes() -> None:
+        nonlocal tested
+        tested = await check_service(command, cluster, service)
+
+    async def test_from_here() -> None:
+        nonlocal local
+        local = await probe_from_this_machine(command, cluster, service, connecting)
+
+    # This machine connects only after the speakers have read the flows of real clients from their conntrack.
+    # Otherwise it would count as one.
+    async with trio.open_nursery() as nursery, connecting:
+        nursery.start_soon(test_on_serving_nodes)
+        nursery.start_soon(test_from_here)
+        lan_reports = await connect_as_client(command, cluster, service)
+    if list_serving_nodes(tested, service) != list_serving_nodes(cluster, service):  # a VIP has just moved
+        lan_reports = await connect_as_client(command, tested, service)
     tests = {node: each.over_lan for node, each in lan_reports.items()}
     clients = {node: each.clients for node, each in lan_reports.items()}
-    return explain(cluster, service, tests, await probe_from_this_machine(command, cluster, service), clients)
+    with waiting_for(DIAGNOSIS):
+        return explain(tested, service, tests, local, clients)
 
 
 def find_service(cluster: ClusterState, name: str) -> Service:

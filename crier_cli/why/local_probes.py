@@ -19,6 +19,7 @@ from dataclasses import replace
 from typing import Final, TypeVar
 from urllib.parse import urlsplit
 
+import trio
 from msgspec.structs import replace as replace_fields
 
 from crier.diagnosis.observer import is_off_subnet, parse_address_or_none
@@ -29,6 +30,7 @@ from crier.kube.model.service import Service
 from crier.net import tcp_check
 from crier_cli.common.address_query import may_send_frames, require_raw_socket_on, resolve
 from crier_cli.common.command import Command
+from crier_cli.common.progress import waiting_for
 from crier_cli.why.client_location import Machine, find_location
 from speaker.controlplane.pages import lan_check, path_check
 from speaker.controlplane.pages.kernel_routes import read_routes
@@ -45,9 +47,12 @@ T = TypeVar("T")
 
 
 async def probe_from_this_machine(
-    command: Command, cluster: ClusterState, service: Service
+    command: Command, cluster: ClusterState, service: Service, connecting: trio.Lock | None = None
 ) -> tuple[LocalProbe, ...]:
-    """Test each address of a Service.  Raises CliError if `--lan INTERFACE` cannot send raw frames."""
+    """Test each address of a Service.  Raises CliError if `--lan INTERFACE` cannot send raw frames.
+
+    All addresses are resolved at once.  Their connections take turns with the lock `connecting`.
+    """
     interface = command.options.lan
     require_raw_socket_on(interface)
     is_in_pod = "KUBERNETES_SERVICE_HOST" in os.environ
@@ -61,22 +66,36 @@ async def probe_from_this_machine(
         read_routes(), set(neighbors.values()), urlsplit(command.api.transport.host).hostname or ""
     )
     ports = [port.port for port in service.ports if port.protocol == "TCP"][:MAX_PORTS]
-    tests = []
-    for address in filter(parse_address_or_none, service.ingress_ips):
+    addresses = list(filter(parse_address_or_none, service.ingress_ips))
+    tests: dict[str, LocalProbe] = {}
+    turn = connecting or trio.Lock()
+
+    async def probe(address: str) -> None:
         source = _find_source(address)
         location = (
             ClientLocation(source, interface)
             if interface
             else find_location(cluster, machine, address, source)
         )
-        test = replace(await _test(cluster, location, address, ports), known_mac=neighbors.get(address, ""))
         # With --lan, the kernel may send from another interface than the one that the user wants to test, so
         # normally only raw frames count.  The exception is an address outside the nodes' subnets: raw frames
         # reach it, but a real client sends no ARP or NDP request for it.  Only a test through the kernel
         # shows that.
         skips_kernel_test = interface and not is_off_subnet(cluster, address)
-        tests.append(test if skips_kernel_test else await try_closing(await confirm_with_kernel(test)))
-    return tuple(tests)
+        with waiting_for(f"replies from {address} to this machine"):
+            test = await _resolve(
+                cluster, LocalProbe(address, location, known_mac=neighbors.get(address, ""))
+            )
+            async with turn:
+                test = await _try_ports(test, ports)
+                tests[address] = (
+                    test if skips_kernel_test else await try_closing(await confirm_with_kernel(test))
+                )
+
+    async with trio.open_nursery() as nursery:
+        for address in addresses:
+            nursery.start_soon(probe, address)
+    return tuple(tests[address] for address in addresses)
 
 
 def _find_source(address: str) -> str:
@@ -87,24 +106,31 @@ def _find_source(address: str) -> str:
     return ""
 
 
-async def _test(
-    cluster: ClusterState, location: ClientLocation, address: str, ports: list[int]
-) -> LocalProbe:
-    """Test the ports of one address: with raw frames if possible, and otherwise through the kernel."""
-    if location.obstacle:
-        return LocalProbe(address, location)
-    targets = [LanConnection("", address, port) for port in ports]
+async def _resolve(cluster: ClusterState, test: LocalProbe) -> LocalProbe:
+    """Add the hosts that reply to ARP or NDP, if this machine can send raw frames on the address's LAN."""
+    location = test.location
     if not location.interface or not may_send_frames(location.interface):
-        return LocalProbe(address, location, connections=await _connect_all(targets))
-    resolution = _name_nodes(cluster, await resolve(location.interface, address))
+        return test
+    answer = _name_nodes(cluster, await resolve(location.interface, test.address))
     # A node has replied, which proves that this machine is on the nodes' LAN.
-    if any(resolution.nodes):
+    if any(answer.nodes):
         location = replace(location, doubt="")
+    return replace(test, location=location, answer=answer)
+
+
+async def _try_ports(test: LocalProbe, ports: list[int]) -> LocalProbe:
+    """Test the ports of one address: with raw frames if possible, and otherwise through the kernel."""
+    address, location = test.address, test.location
+    if location.obstacle:
+        return test
+    targets = [LanConnection("", address, port) for port in ports]
+    if test.answer is None:
+        return replace(test, connections=await _connect_all(targets))
     # Send each SYN to the MAC address that the Service's address itself resolves to.
     hops = dict.fromkeys(targets, address)
     syns = SYNS_PER_PORT if len(ports) <= FULLY_TESTED_PORTS else SYNS
     connections = await lan_check.connect(location.interface, address, hops, syns=syns) if hops else []
-    return LocalProbe(address, location, resolution, tuple(connections))
+    return replace(test, connections=tuple(connections))
 
 
 async def confirm_with_kernel(test: LocalProbe) -> LocalProbe:

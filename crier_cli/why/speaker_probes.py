@@ -70,11 +70,7 @@ async def connect_as_client(
 
     The reports also have the flows of real clients in each of these speakers' conntrack.
     """
-    vips = _find_vips(cluster, service)
-    owners = {vip.owner for vip in vips}
-    serving = sorted(
-        {node for vip in vips for node in vip.serving_nodes}, key=lambda node: (node not in owners, node)
-    )
+    vips, serving = _find_vips(cluster, service), list_serving_nodes(cluster, service)
     # Nodes that serve the Service come first, because they are certainly on its LAN.
     senders = {
         each.node: each for each in (*choose_speakers(cluster, vips), *cluster.speakers) if each.document
@@ -84,6 +80,15 @@ async def connect_as_client(
         command, islice(senders.values(), SENDERS if serving else 0), path, LanDocument
     )
     return reports
+
+
+def list_serving_nodes(cluster: ClusterState, service: Service) -> list[str]:
+    """Return the nodes that serve a Service, the owners of its VIPs first."""
+    vips = _find_vips(cluster, service)
+    owners = {vip.owner for vip in vips}
+    return sorted(
+        {node for vip in vips for node in vip.serving_nodes}, key=lambda node: (node not in owners, node)
+    )
 
 
 def _find_vips(cluster: ClusterState, service: Service) -> list[VipLine]:

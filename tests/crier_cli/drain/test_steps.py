@@ -48,7 +48,7 @@ async def test_a_check_on_the_lan_that_cannot_be_made_is_a_warning(monkeypatch) 
         return SpeakerDocument("iris2", vips=(SpeakerVip(WEB, owner="iris2", answering=True),))
 
     async def resolve_all(*_: object) -> list[address_query.Answer]:
-        return [address_query.Answer(WEB, (), "scapy is not installed")]
+        return [address_query.Answer(WEB, (), "Network is down")]
 
     monkeypatch.setattr(address_query, "resolve_all", resolve_all)
     warnings: list[str] = []
@@ -56,4 +56,4 @@ async def test_a_check_on_the_lan_that_cannot_be_made_is_a_warning(monkeypatch) 
     command: Any = SimpleNamespace(pods=SimpleNamespace(fetch=fetch), options=options, say=warnings.append)
     group = AddressGroup((WEB,), ("default/web",))
     result = await steps.check_owner(command, [Speaker(pod("iris2"))], group, not_on="iris1")
-    assert (result.fault, warnings) == ("", [f"warning: --lan: {WEB} is not checked: scapy is not installed"])
+    assert (result.fault, warnings) == ("", [f"warning: --lan: {WEB} is not checked: Network is down"])
