@@ -12,7 +12,6 @@ that Crier does not have, except those that `DIFFERENCES` explains.  Then the ex
 from __future__ import annotations
 
 import argparse
-import json
 import re
 import sys
 import tempfile
@@ -24,6 +23,7 @@ import yaml
 
 from allocator.settings import Settings as ControllerSettings
 from crier.ops.settings.flags import declared
+from crier_cli.check.preflight.helm_values import find_unknown_keys
 from lab.comparison.metallb import MODULE, VERSION
 from lab.errors import LabError, NotPossible
 from lab.host import gobuild
@@ -153,19 +153,9 @@ def _properties(theirs: Mapping[str, Any], ours: Mapping[str, Any], path: str) -
 
 
 def _values(source: Path) -> Iterator[str]:
-    """Yield the values of MetalLB's chart that Crier's chart refuses."""
+    """Yield the values of MetalLB's chart that Crier's chart does not know."""
     values = yaml.safe_load((source / "charts" / "metallb" / "values.yaml").read_text(encoding="utf-8"))
-    schema = json.loads((MANIFESTS / "chart" / "values.schema.json").read_text(encoding="utf-8"))
-
-    def refused(values: Mapping[str, Any], accepted: Mapping[str, Any], path: str) -> Iterator[str]:
-        for name, value in values.items():
-            if name not in accepted.get("properties", {}):
-                if accepted.get("additionalProperties") is False:
-                    yield f"value {path}{name}"
-            elif isinstance(value, dict):
-                yield from refused(value, accepted["properties"][name], f"{path}{name}.")
-
-    yield from refused(values, schema, "")
+    yield from (f"value {path}" for path in find_unknown_keys(values))
 
 
 if __name__ == "__main__":

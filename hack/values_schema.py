@@ -4,9 +4,9 @@
     hack/values_schema.py            writes
     hack/values_schema.py --check    exits with 1 if one of them is out of date
 
-The schema has the type of each value and refuses unknown names.  The templates read files/defaults.json,
-because Helm removes the default of a value that is null.  templates/crds.yaml says why charts/crds has a copy
-of some CRDs.
+The schema has the type of each value.  Like MetalLB's, it accepts unknown names, of which the templates and
+the preflight warn with known-values.json.  The templates read files/defaults.json, because Helm removes the
+default of a value that is null.  templates/crds.yaml says why charts/crds has a copy of some CRDs.
 """
 
 from __future__ import annotations
@@ -54,7 +54,6 @@ OF_KUBERNETES: Final = {
 """The schemas of values whose limits come from a field of a manifest, not from a flag."""
 THRESHOLD: Final = {
     "type": "object",
-    "additionalProperties": False,
     "required": ["percent"],
     "properties": {
         "percent": {"type": "integer", "minimum": 0, "maximum": 100},
@@ -90,7 +89,7 @@ UNUSED: Final = (
     "prometheus.speakerMetricsTLSSecret", "psp", "speaker.bgpDebounceTimeout", "speaker.frr.dockerStartPath",
     "speaker.frr.image", "speaker.frr.metricsPort", "speaker.frr.resources", "speaker.frr.secureMetricsPort",
     "speaker.frr.securityContext", "speaker.frr.tiniPath", "speaker.frrMetrics", "speaker.initContainers",
-    "speaker.reloader",
+    "speaker.reloader", "controller.command", "speaker.command",
 )  # fmt: skip
 """Values of MetalLB's charts that this chart does not need.  Most of them have no effect in MetalLB either,
 while FRR and the webhooks are off.  templates/refusals.yaml refuses the others."""
@@ -113,7 +112,10 @@ def main() -> int:
         section["properties"][name] = {}
     described = {"$schema": "http://json-schema.org/draft-07/schema#", **described}
     wrong = 0
+    known = compact(classify_values(values)) + "\n"
     files = {
+        "files/known-values.json": known,
+        "../../crier_cli/check/preflight/known-values.json": known,
         "values.schema.json": compact(described) + "\n",
         "files/defaults.json": compact(dict(sections(values))) + "\n",
         "files/durations.json": compact(chart_flags.describe_durations(flags)) + "\n",
@@ -121,7 +123,7 @@ def main() -> int:
         f"{CRD_COPIES}/2-others.yaml": "".join(copy_crds(sorted({*CONFIGURATION} - {"bgpPeers"}))),
     }
     for name, text in files.items():
-        path = CHART / name
+        path = (CHART / name).resolve()
         if path.exists() and path.read_text(encoding="utf-8") == text:
             continue
         if not check:
@@ -139,6 +141,14 @@ def find_flags(values: dict[str, Any]) -> dict[str, Flag]:
     if unchecked := ", ".join(chart_flags.find_unchecked(templates, flags)):
         sys.exit(f"chart: no value is named after {unchecked}; add it to OTHER_NAMES in hack/chart_flags.py")
     return flags
+
+
+def classify_values(values: dict[str, Any]) -> dict[str, str]:
+    """Return for each known path whether it is a `section` of further keys, a `value`, or `ignored`."""
+    kinds = dict.fromkeys((*IGNORED, *UNUSED, "crds.global"), "ignored")
+    for path, section in sections(values):
+        kinds |= {path: "section"} | {f"{path}.{name}".lstrip("."): "value" for name in section}
+    return {path: kinds[path] for path in sorted(kinds) if path}
 
 
 def read_crd(value: str) -> bytes:
@@ -213,7 +223,6 @@ def schema(value: Any, flags: Mapping[str, Flag], name: str = "", path: str = ""
         case dict():
             return {
                 "type": "object",
-                "additionalProperties": False,
                 "properties": {
                     key: schema(each, flags, key, f"{path}.{key}" if path else key)
                     for key, each in value.items()

@@ -468,18 +468,14 @@ def test_values_of_metallb_0_16_2(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("values", "complaint"),
     [
-        ({"bogus": 1}, "additional properties 'bogus' not allowed"),
-        ({"speaker": {"memberlist": {"port": 1}}}, "additional properties 'port' not allowed"),
         ({"speaker": {"logLevel": "loud"}}, "at '/speaker/logLevel': value must be one of"),
         (
             {"speaker": {"frr": {"enabled": True}}},
             "speaker.frr.enabled: set `false`, because",
         ),
         ({"frrk8s": {"enabled": True}}, "frrk8s.enabled: set `false`, because"),
-        ({"frrk8s": {"namespace": "x"}}, "frrk8s.namespace: has an effect only with frrk8s.external"),
         ({"configInline": {"address-pools": []}}, "configInline: create IPAddressPools"),
         ({"prometheus": {"speakerMetricsTLSSecret": "x"}}, "set tls.speakerMetricsTLSSecret instead"),
-        ({"frrk8s": {"secretPassthrough": True}}, "frrk8s.secretPassthrough: has an effect only with"),
         ({"controller": {"webhookMode": "enabled"}}, "controller.webhookMode: this chart has no webhooks"),
         ({"controller": {"webhookMode": "on"}}, "at '/controller/webhookMode': value must be one of"),
         ({"controller": {"strategy": {"type": "Rolling"}}}, "at '/controller/strategy/type'"),
@@ -493,7 +489,11 @@ def test_values_of_metallb_0_16_2(tmp_path: Path) -> None:
             {"controller": {"replicas": 2, "strategy": {"type": "Recreate"}}},
             "controller.replicas: several controllers need controller.strategy",
         ),
-        ({"prometheus": {"serviceAccount": "x"}}, "prometheus.namespace: set the namespace"),
+        ({"speaker": {"command": "/speaker"}}, "speaker.command: remove"),
+        (
+            {"prometheus": {"serviceAccount": "x", "podMonitor": {"enabled": True}}},
+            "prometheus.namespace: set the namespace",
+        ),
         (
             {"prometheus": {"podMonitor": {"enabled": True}}},
             "prometheus.serviceAccount: set the service account",
@@ -532,7 +532,6 @@ def test_values_of_metallb_0_16_2(tmp_path: Path) -> None:
         ),
         ({"speaker": {"egress": {"enabled": True, "pools": [""]}}}, "at '/speaker/egress/pools/0'"),
         ({"speaker": {"egress": {"enabled": True, "pools": "a"}}}, "at '/speaker/egress/pools'"),
-        ({"prometheus": {"prometheusRule": {"staleConfig": {"on": 1}}}}, "additional properties 'on' not"),
         ({"speaker": {"readinessProbe": {"port": 1}}}, "speaker.readinessProbe.port: must be the same"),
     ],
 )
@@ -752,7 +751,6 @@ def test_workloads_are_found_for_the_lab() -> None:
 def test_the_schema_has_exactly_the_top_level_values() -> None:
     values = yaml.safe_load((helm.CHART / "values.yaml").read_text(encoding="utf-8"))
     schema = json.loads((helm.CHART / "values.schema.json").read_text(encoding="utf-8"))
-    assert schema["additionalProperties"] is False
     of_metallb = {"configInline", "frr-k8s", "psp"}  # values of MetalLB's chart that Crier does not need
     # Helm adds `global` and `enabled` for a subchart.  "USER-SUPPLIED VALUES" heads `helm get values`.
     assert schema["properties"].keys() == {*values, "global", "enabled", "USER-SUPPLIED VALUES", *of_metallb}

@@ -7,6 +7,7 @@ It only reads, and only the first three modules do I/O.
 snapshot.py        reads the cluster; `workloads.py` decodes MetalLB's Deployment and DaemonSet
 related_objects.py reads the objects of other programs that the migration affects
 inventory.py       lists the objects that belong to the same Helm release, Kustomization or Application
+helm_values.py     finds the keys of the Helm values that Crier's chart does not know
 managers.py        finds out who manages the installation
 webhooks.py        finds the webhook configurations that lose their server
 deletions.py       finds the objects that the migration deletes

@@ -19,6 +19,7 @@ from crier.kube.model.pool import PoolIndex, read_pools
 from crier.kube.model.service import Service
 from crier.kube.model.states import CONFIGURATION_ERROR
 from crier.policy.common_mistakes import OLD_CONFIG_MAP, OLD_CONFIG_MAP_FIX, explain_useless_annotations
+from crier_cli.check.preflight.helm_values import find_nearest_key
 from crier_cli.check.preflight.managers import (
     find_tool,
     find_unsupported_manager,
@@ -195,3 +196,12 @@ def check_managers(snapshot: Snapshot) -> Iterator[ClusterFinding]:
         cause = f"controller and speakers have different installers ({', '.join(sorted(tools))})"
         fix = "the steps are those for the controller; migrate the speakers with their own installer"
         yield ClusterFinding("error", f"Namespace {snapshot.namespace}", cause, fix)
+
+
+def check_helm_values(snapshot: Snapshot) -> Iterator[ClusterFinding]:
+    """Yield a warning for each key of the Helm values that Crier's chart would ignore."""
+    for path in snapshot.related.unknown_values or ():
+        fix = f"did you mean {nearest}?" if (nearest := find_nearest_key(path)) else "remove it"
+        yield ClusterFinding(
+            "warning", f"Helm value {path}", "unknown key, which has no effect in Crier's chart", fix
+        )

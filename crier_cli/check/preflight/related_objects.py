@@ -19,11 +19,13 @@ import msgspec
 
 from crier.kube import resources
 from crier.kube.client import Api
-from crier.kube.errors import Forbidden, NotFound
+from crier.kube.errors import ApiError, Forbidden, NotFound
 from crier.kube.model import wire
 from crier.kube.model.configmap import ConfigMap
 from crier.kube.model.errors import DecodeError
 from crier.kube.resources import Resource
+from crier_cli.check.preflight.helm_values import decode_unknown_keys
+from crier_cli.check.preflight.managers import HELM_RELEASE
 from crier_cli.check.preflight.workloads import Metadata
 
 T = TypeVar("T")
@@ -102,6 +104,8 @@ class RelatedObjects:
     """The names of the HelmCharts of K3s and RKE2."""
     flux_chart: str = ""
     """The name of the chart that MetalLB's HelmRelease has installed."""
+    unknown_values: tuple[str, ...] | None = None
+    """The keys in the Helm release's values that Crier's chart does not know; None if they were not read."""
     unread: tuple[str, ...] = ()
     """The kinds that could not be read."""
 
@@ -131,6 +135,7 @@ async def read_related_objects(api: Api, namespace: str, workload: Metadata) -> 
         resource_policies=policies,
         helm_charts=tuple(each.metadata.name for each in await reader.list(_HELM_CHARTS, None)),
         flux_chart=flux_chart,
+        unknown_values=await _read_unknown_values(api, workload),
         unread=tuple(reader.unread),
     )
 
@@ -140,6 +145,22 @@ async def _read_flux_chart(reader: _Reader, workload: Metadata) -> str:
     namespace = workload.labels.get("helm.toolkit.fluxcd.io/namespace")
     release = await reader.get(_HELM_RELEASES, name, namespace, _decode) if name else None
     return release.status.history[0].chart_name if release and release.status.history else ""
+
+
+async def _read_unknown_values(api: Api, workload: Metadata) -> tuple[str, ...] | None:
+    """Read the Secret of the workload's Helm release, as `helm get values` does."""
+    if not (release := workload.annotations.get(HELM_RELEASE)):
+        return None
+    labels = f"owner=helm,status=deployed,name={release}"
+    # By default, Flux stores the release beside its HelmRelease.
+    for namespace in filter(
+        None, (workload.namespace, workload.labels.get("helm.toolkit.fluxcd.io/namespace"))
+    ):
+        with suppress(ApiError, DecodeError):
+            pages = api.list_pages(resources.SECRETS, namespace=namespace, label_selector=labels)
+            if secrets := [bytes(item) async for page in pages for item in page.items]:
+                return decode_unknown_keys(secrets[-1], workload.labels.get("helm.sh/chart", ""))
+    return None
 
 
 def _decode(data: bytes) -> _Object:

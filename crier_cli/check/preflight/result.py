@@ -96,6 +96,7 @@ def compute_preflight(snapshot: Snapshot, lb_class: str | None) -> Preflight:
         *check_webhooks(snapshot),
         *checks.check_workloads(snapshot, has_chart=bool(migration.release)),
         *checks.check_resource_policies(snapshot),
+        *checks.check_helm_values(snapshot),
         *report_migration(snapshot, migration),
         *(comparison.report_need_for_steps(with_guide, changes) if with_guide != with_script else ()),
         *_report_unknown_version(snapshot, metallb),
@@ -213,6 +214,7 @@ def _report_unknown_version(snapshot: Snapshot, metallb: MetallbSetup) -> Iterat
 def _list_not_checked(snapshot: Snapshot, migration: Migration) -> Iterator[str]:
     yield from _ONLY_SPEAKERS_KNOW
     if migration.release:
-        yield "your Helm values; the chart checks them before it changes anything"
+        exception = "" if snapshot.related.unknown_values is None else ", except for unknown keys"
+        yield f"your Helm values{exception}; the chart checks them before it changes anything"
     if snapshot.peers_crd is None:  # the BGPPeer CRD, whose field managers can block an apply, is unreadable
         yield "whether the CRDs need the step in docs/install/migrating.md#prepare"

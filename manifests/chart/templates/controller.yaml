@@ -5,6 +5,8 @@
 {{- $scope := dict "root" $ "component" "controller" }}
 apiVersion: apps/v1
 kind: Deployment
+{{- /* Helm prints no notes for a subchart, nor with `helm template`. */}}
+{{- include "crier.ignoredValues" $ }}
 metadata:
   name: {{ include "crier.fullname" . }}-controller
   namespace: {{ $.Release.Namespace | quote }}

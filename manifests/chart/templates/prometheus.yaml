@@ -1,6 +1,6 @@
 {{- include "crier.defaults" . }}
 {{- $values := .Values.prometheus }}
-{{- if and $values.rbacPrometheus $values.serviceAccount }}
+{{- if and $values.rbacPrometheus $values.serviceAccount $values.namespace }}
 {{- $grants := list (dict "kind" "ClusterRole" "name" (printf "%s:metrics" (include "crier.fullname" .)) "rules" (list (dict "nonResourceURLs" (list "/metrics") "verbs" (list "get")))) }}
 {{- if or $values.podMonitor.enabled $values.serviceMonitor.enabled }}
 {{- $found := list (dict "apiGroups" (list "") "resources" (list "pods" "services" "endpoints") "verbs" (list "get" "list" "watch")) }}

@@ -12,6 +12,9 @@
 {{- if regexMatch "^v0\\.1[0-9]\\.[0-9]+$" (toString .image.tag) }}
 {{- $wrong = append $wrong (printf "%s.image.tag: %s is a version of MetalLB; remove the value, or set the tag of your image of Crier" $component .image.tag) }}
 {{- end }}
+{{- if .command }}
+{{- $wrong = append $wrong (printf "%s.command: remove the value, because Crier's image has other programs than MetalLB's" $component) }}
+{{- end }}
 {{- if ne .livenessProbe.port .readinessProbe.port }}
 {{- $wrong = append $wrong (printf "%s.readinessProbe.port: must be the same as %s.livenessProbe.port, because the program answers all probes on one port" $component $component) }}
 {{- end }}
@@ -87,11 +90,6 @@
 {{- if .enabled }}
 {{- $wrong = append $wrong "frrk8s.enabled: set `false`, because this chart does not install FRR-K8s; to go on using it, see docs/install/migrating.md#frr-k8s" }}
 {{- end }}
-{{- range $name := list "namespace" "secretPassthrough" }}
-{{- if and (index $.Values.frrk8s $name) (not $.Values.frrk8s.external) }}
-{{- $wrong = append $wrong (printf "frrk8s.%s: has an effect only with frrk8s.external" $name) }}
-{{- end }}
-{{- end }}
 {{- end }}
 {{- with .Values.prometheus }}
 {{- if and .podMonitor.enabled .serviceMonitor.enabled }}
@@ -100,7 +98,7 @@
 {{- if and .rbacPrometheus (or .podMonitor.enabled .serviceMonitor.enabled) (not .serviceAccount) }}
 {{- $wrong = append $wrong "prometheus.serviceAccount: set the service account of Prometheus, which needs a permission to read the metrics; or set prometheus.rbacPrometheus=false if it already has the permission" }}
 {{- end }}
-{{- if and .rbacPrometheus .serviceAccount (not .namespace) }}
+{{- if and .rbacPrometheus (or .podMonitor.enabled .serviceMonitor.enabled) .serviceAccount (not .namespace) }}
 {{- $wrong = append $wrong "prometheus.namespace: set the namespace of the service account in prometheus.serviceAccount" }}
 {{- end }}
 {{- end }}

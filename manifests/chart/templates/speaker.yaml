@@ -60,7 +60,7 @@ spec:
             {{- with $values.gratuitousARPInterval }}
             - --gratuitous-interval={{ int64 . }}
             {{- end }}
-            {{- if .Values.frrk8s.secretPassthrough }}
+            {{- if and .Values.frrk8s.external .Values.frrk8s.secretPassthrough }}
             - --frrk8s-secret-passthrough
             {{- end }}
             {{- if $values.metallbElection }}
@@ -250,7 +250,7 @@ spec:
 {{- end }}
 - name: METALLB_BGP_TYPE
   value: {{ ternary "frr-k8s" "native" .Values.frrk8s.external }}
-{{- with .Values.frrk8s.namespace }}
+{{- with and .Values.frrk8s.external .Values.frrk8s.namespace }}
 - name: FRRK8S_NAMESPACE
   value: {{ . }}
 {{- end }}

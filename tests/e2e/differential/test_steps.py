@@ -107,7 +107,7 @@ def test_a_release_keeps_its_frr_k8s_and_settings_and_loses_its_tight_limits(use
     if helm == 4:
         user.shell.use(downloaded("helm-4", "helm"))
     speaker = {"resources": LIMITS, "tolerations": [TOLERATION], "extraContainers": [SIDECAR]}
-    user.install_chart(source(metallb.VERSION) / "charts/metallb", {"speaker": speaker})
+    user.install_chart(source(metallb.VERSION) / "charts/metallb", {"speaker": speaker, "rbacs": True})
     user.create(BGP)
     user.run(f"kubectl set env --namespace {SYSTEM} daemonset/metallb-speaker -c speaker TZ=UTC")
     user.run(f"kubectl set resources --namespace {SYSTEM} deployment/metallb-controller --limits=memory=64Mi")
@@ -116,7 +116,12 @@ def test_a_release_keeps_its_frr_k8s_and_settings_and_loses_its_tight_limits(use
     # A plain upgrade would apply the memory limit in the Helm values to Crier, and delete FRR-K8s.  The
     # controller's limit is not in the values, so it is only a warning.
     assert list_errors(preflight) == ["DaemonSet metallb-speaker", "FRR-K8s"]
+    stray = [
+        (each["object"], each["fix"]) for each in preflight["findings"] if "Helm value" in each["object"]
+    ]
+    assert stray == [("Helm value rbacs", "did you mean rbac?")]
     user.migrate(preflight)
+    assert "WARNING: rbacs: unknown key" in user.run(f"helm get notes metallb --namespace {SYSTEM}")
 
     assert user.get("frrconfiguration/receive-routes", "daemonset/metallb-frr-k8s")
     pod = user.read_pod("daemonset/metallb-speaker")
