@@ -80,8 +80,10 @@ class ProgressLine:
         return self._waits[-1] if self._waits else "the Kubernetes API"
 
     def _write(self, text: str) -> None:
+        assert self._terminal is not None
         with suppress(OSError):  # a closed terminal must not stop a drain halfway
-            print(text, end="", file=self._terminal, flush=True)
+            self._terminal.write(text)
+            self._terminal.flush()
 
 
 LINE: Final = ProgressLine()

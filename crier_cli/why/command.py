@@ -38,7 +38,7 @@ from crier_cli.why.explanation import (
 from crier_cli.why.local_probes import probe_from_this_machine
 from crier_cli.why.port_table import PortRow
 from crier_cli.why.service_path import ServicePath
-from crier_cli.why.speaker_probes import check_service, connect_as_client, list_serving_nodes
+from crier_cli.why.speaker_probes import check_service, connect_as_client, find_vips, list_serving_nodes
 
 MAX_EVENTS: Final = 5
 NO_CLIENT_TEST: Final = "CRIER_NO_CLIENT_TEST"
@@ -81,12 +81,13 @@ async def _test_service(command: Command) -> Explanation:
     cluster = await read_cluster(command, with_speaker_pages)
     require_kinds(cluster, "services")
     service = find_service(cluster, command.options.service)
+    vips = find_vips(cluster, service)
     tested, connecting = cluster, trio.Lock()
     local: Sequence[LocalProbe] = ()
 
     async def test_on_serving_nodes() -> None:
         nonlocal tested
-        tested = await check_service(command, cluster, service)
+        tested = await check_service(command, cluster, service, vips)
 
     async def test_from_here() -> None:
         nonlocal local
@@ -97,9 +98,10 @@ async def _test_service(command: Command) -> Explanation:
     async with trio.open_nursery() as nursery, connecting:
         nursery.start_soon(test_on_serving_nodes)
         nursery.start_soon(test_from_here)
-        lan_reports = await connect_as_client(command, cluster, service)
-    if list_serving_nodes(tested, service) != list_serving_nodes(cluster, service):  # a VIP has just moved
-        lan_reports = await connect_as_client(command, tested, service)
+        lan_reports = await connect_as_client(command, cluster, service, vips)
+    latest_vips = find_vips(tested, service)
+    if list_serving_nodes(latest_vips) != list_serving_nodes(vips):  # a VIP has just moved
+        lan_reports = await connect_as_client(command, tested, service, latest_vips)
     tests = {node: each.over_lan for node, each in lan_reports.items()}
     clients = {node: each.clients for node, each in lan_reports.items()}
     with waiting_for(DIAGNOSIS):

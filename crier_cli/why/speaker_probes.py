@@ -39,11 +39,13 @@ sender can be told from a faulty target.
 """
 
 
-async def check_service(command: Command, cluster: ClusterState, service: Service) -> ClusterState:
+async def check_service(
+    command: Command, cluster: ClusterState, service: Service, vips: list[VipLine]
+) -> ClusterState:
     """Let speakers test a Service, and return the state of the cluster with their results."""
     if not any(service.ingress_ips):
         return cluster
-    vips, path = _find_vips(cluster, service), f"/why?{urlencode({'service': service.key})}"
+    path = f"/why?{urlencode({'service': service.key})}"
     for _ in range(ATTEMPTS):
         results, errors = await fetch_from_speakers(
             command, choose_speakers(cluster, vips), path, WhyDocument
@@ -56,7 +58,7 @@ async def check_service(command: Command, cluster: ClusterState, service: Servic
                 for each in cluster.speakers
             ),
         )
-        vips = _find_vips(cluster, service)
+        vips = find_vips(cluster, service)
         # Repeat only while a VIP's health is unknown although its owner's speaker has responded.
         if all(vip.health != "unknown" or vip.owner not in results for vip in vips):
             break
@@ -64,13 +66,13 @@ async def check_service(command: Command, cluster: ClusterState, service: Servic
 
 
 async def connect_as_client(
-    command: Command, cluster: ClusterState, service: Service
+    command: Command, cluster: ClusterState, service: Service, vips: list[VipLine]
 ) -> dict[str, LanDocument]:
     """Let a few speakers connect to the other nodes that serve a Service.  Return their reports by node.
 
     The reports also have the flows of real clients in each of these speakers' conntrack.
     """
-    vips, serving = _find_vips(cluster, service), list_serving_nodes(cluster, service)
+    serving = list_serving_nodes(vips)
     # Nodes that serve the Service come first, because they are certainly on its LAN.
     senders = {
         each.node: each for each in (*choose_speakers(cluster, vips), *cluster.speakers) if each.document
@@ -82,16 +84,15 @@ async def connect_as_client(
     return reports
 
 
-def list_serving_nodes(cluster: ClusterState, service: Service) -> list[str]:
-    """Return the nodes that serve a Service, the owners of its VIPs first."""
-    vips = _find_vips(cluster, service)
+def list_serving_nodes(vips: list[VipLine]) -> list[str]:
+    """Return the nodes that serve these VIPs, the owners first."""
     owners = {vip.owner for vip in vips}
     return sorted(
         {node for vip in vips for node in vip.serving_nodes}, key=lambda node: (node not in owners, node)
     )
 
 
-def _find_vips(cluster: ClusterState, service: Service) -> list[VipLine]:
+def find_vips(cluster: ClusterState, service: Service) -> list[VipLine]:
     return [vip for vip in vip_lines(cluster) if service.key in vip.services]
 
 

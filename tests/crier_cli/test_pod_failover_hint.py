@@ -9,11 +9,13 @@ from __future__ import annotations
 
 from dataclasses import replace
 from typing import Any, cast
+from unittest.mock import AsyncMock
 
 import pytest
 
 from crier.diagnosis.overview import overview
 from crier.inspect.cluster import ClusterState
+from crier.inspect.reader import ReadOptions
 from crier.inspect.speaker_documents import ControllerDocument
 from crier_cli import doctor
 from tests.crier_cli.builders import cluster
@@ -48,7 +50,8 @@ async def test_only_doctor_says_it_and_only_once(
         return ()
 
     monkeypatch.setattr(doctor, "check_permissions", all_permitted)
-    report = await doctor.examine(cast("Any", None), state)
+    monkeypatch.setattr(doctor, "read_cluster_best_effort", AsyncMock(return_value=state))
+    _, report = await doctor.examine(cast("Any", None), ReadOptions(host=True))
     found = [check for check in report.checks if check.name == "pod-failover"]
     assert [(check.state, check.text.partition(",")[0]) for check in found] == said
     assert [problem for problem in overview(state).problems if problem.check == "pod-failover"] == []

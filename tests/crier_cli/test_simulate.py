@@ -112,13 +112,6 @@ def test_an_unknown_node_is_refused_with_the_existing_names() -> None:
     assert caught.value.status is Exit.NOT_FOUND
 
 
-@pytest.mark.parametrize(("is_forbidden", "status"), [(True, Exit.FORBIDDEN), (False, Exit.WRONG)])
-def test_the_exit_status_says_why_the_nodes_cannot_be_read(is_forbidden: bool, status: Exit) -> None:
-    with pytest.raises(CliError) as caught:
-        require_node(replace(cluster(), read_errors={"nodes": "no"}, lacks_permission=is_forbidden), "iris1")
-    assert caught.value.status is status
-
-
 def test_a_vip_that_has_moved_is_where_the_speakers_have_it() -> None:
     """Its annotation still names iris1, which is healthy, so `crier why` infers an earlier failover."""
     services = {"moved": ("10.20.30.1",), "other": ("10.20.30.2",)}

@@ -1,30 +1,32 @@
-"""Tests pods that answer late: the message on the terminal, and the timeouts.
-
-`report_slow_pods` names a pod that has not answered after `SLOW_AFTER` (2 s).  `fetch_from_speakers` returns
-the documents and the errors, by node; `SHORT_TIMEOUT` is 1 s.  `pod(node)` is a speaker's pod.
-"""
+"""Tests slow pods and other waits: the progress line, the timeouts, and which waits overlap."""
 
 from __future__ import annotations
 
 import io
+import json
 from collections.abc import Mapping
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
 from trio.testing import MockClock
 
 from crier.inspect.cluster import Speaker
-from crier.inspect.pod_client import PodClient, Unreachable
+from crier.inspect.pod_client import PodClient
+from crier.inspect.reader import ClusterReader, ReadOptions
 from crier.inspect.speaker_documents import SpeakerDocument
 from crier.kube.client import Api
+from crier.kube.errors import NotFound
+from crier.kube.pages import decode_page
 from crier_cli.common.cluster import SHORT_TIMEOUT, fetch_from_speakers
-from crier_cli.common.command import SLOW_AFTER, Command, report_slow_pods
+from crier_cli.common.command import Command
 from crier_cli.common.output import Output
-from tests.crier_cli.builders import pod
-
-MESSAGE = "waiting for speaker-iris1, at most 9 s\n"
+from crier_cli.common.progress import LINE, waiting_for
+from crier_cli.why import command as why
+from crier_cli.why import local_probes
+from tests.crier_cli.builders import cluster, pod
 
 
 class SlowApi:
@@ -40,23 +42,88 @@ class SlowApi:
         await trio.sleep(self._seconds)
         return b'{"node": "iris1"}'
 
+    async def get(self, *_: Any, **__: Any) -> bytes:
+        raise NotFound(404, "NotFound", "")
 
-@pytest.mark.parametrize(
-    ("seconds", "message"), [(60.0, MESSAGE), (2 * SLOW_AFTER, MESSAGE), (SLOW_AFTER / 2, "")]
-)
-async def test_a_slow_pod_is_reported_once(seconds: float, message: str, autojump_clock: MockClock) -> None:
-    client, terminal = PodClient(cast("Api", SlowApi(seconds)), "metallb-system", timeout=9.0), io.StringIO()
+    async def list_pages(self, resource, **_):
+        await trio.sleep(self._seconds)
+        speaker = {"name": "a", "namespace": "x", "labels": {"app": "metallb", "component": "speaker"}}
+        items = [{"metadata": speaker}] if resource.plural == "pods" else []
+        yield decode_page(json.dumps({"metadata": {}, "items": items}).encode())
+
+
+def read_screen(terminal: io.StringIO) -> list[str]:
+    """Return the visible lines.  Text after a carriage return overwrites its line."""
+    lines = []
+    for line in terminal.getvalue().split("\n"):
+        visible = ""
+        for part in line.split("\r"):
+            visible = part + visible[len(part) :]
+        lines.append(visible.rstrip())
+    return lines
+
+
+async def test_the_last_line_names_each_wait_and_leaves_no_trace(
+    autojump_clock: MockClock, monkeypatch
+) -> None:
+    monkeypatch.setenv("COLUMNS", "50")
+    client, terminal = PodClient(cast("Api", SlowApi(3.0)), "metallb-system", timeout=9.0), io.StringIO()
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(report_slow_pods, client, Output(terminal))
-        for _ in range(2):
-            if seconds > client.timeout:
-                with pytest.raises(Unreachable, match="no answer within 9 s"):
-                    await client.fetch(pod("iris1"), "/status", SpeakerDocument)
-            else:
-                assert (await client.fetch(pod("iris1"), "/status", SpeakerDocument)).node == "iris1"
+        LINE.pods = client
+        nursery.start_soon(LINE.run, terminal)
+        await trio.sleep(0.4)
+        assert terminal.getvalue() == ""
+        await trio.sleep(0.6)
+        assert read_screen(terminal) == ["waiting for the Kubernetes API"]
+        with waiting_for("the move"):
+            assert read_screen(terminal) == ["waiting for the move"]
+            await client.fetch(pod("iris1"), "/status", SpeakerDocument)
+            assert read_screen(terminal) == ["waiting for speaker-iris1, at most 9 s"]
+        Output(terminal).say("moved")
+        with waiting_for("\x1b[2J\n" * 50):
+            _, hostile = read_screen(terminal)
+            assert (len(hostile), hostile.isprintable()) == (49, True)
         nursery.cancel_scope.cancel()
-    assert terminal.getvalue() == message
-    assert client.pending_since(trio.current_time()) == set()  # no request is left
+    assert read_screen(terminal) == ["moved", ""]
+
+
+async def test_a_reading_takes_two_round_trips(autojump_clock: MockClock) -> None:
+    """The first lists all objects, and the second fetches the pods' documents."""
+    api = cast("Api", SlowApi(1.0))
+    began = trio.current_time()
+    (speaker,) = (await ClusterReader(api, "x", PodClient(api, "x")).read(ReadOptions(host=True))).speakers
+    assert (speaker.document.node, speaker.host.node) == ("iris1", "iris1")
+    assert trio.current_time() - began == pytest.approx(2.0)
+
+
+@pytest.mark.parametrize("later_owner", ["iris1", "iris2"])
+async def test_the_probes_of_why_overlap(later_owner: str, autojump_clock: MockClock, monkeypatch) -> None:
+    began, started_at, tested_owners = trio.current_time(), {}, []
+
+    def play(module, name, seconds, result):
+        async def step(*arguments):
+            started_at.setdefault(name, round(trio.current_time() - began))
+            await trio.sleep(seconds)
+            return result(*arguments)
+
+        monkeypatch.setattr(module, name, step)
+
+    def note_owner(command, state, service, vips):
+        tested_owners.append(vips[0].owner)
+        return {}
+
+    monkeypatch.setattr(why, "read_cluster", AsyncMock(return_value=cluster(placed={"web": "iris1"})))
+    monkeypatch.setattr(local_probes, "_find_source", lambda _: "")  # so that nothing is sent
+    monkeypatch.delenv("KUBERNETES_SERVICE_HOST", raising=False)
+    play(why, "check_service", 5, lambda *_: cluster(placed={"web": later_owner}))
+    play(why, "connect_as_client", 2, note_owner)
+    play(local_probes, "_resolve", 1, lambda _, probe: probe)
+    play(local_probes, "_try_ports", 1, lambda probe, _: probe)
+    options = SimpleNamespace(service="web", lan=None, no_client_test=False)
+    await why._test_service(SimpleNamespace(options=options, api=Api.at("http://127.0.0.1:1")))
+    # This machine connects only after the speakers have counted the real clients.
+    assert started_at == {"check_service": 0, "connect_as_client": 0, "_resolve": 0, "_try_ports": 2}
+    assert tested_owners == sorted({"iris1", later_owner})
 
 
 @pytest.mark.parametrize(("earlier_error", "timeout"), [("no answer", SHORT_TIMEOUT), ("", 9.0)])

@@ -7,10 +7,14 @@ directory, which `PodAccess` reads.  `authority_and_key` creates another self-si
 
 from __future__ import annotations
 
+import base64
 import json
 import os
 import ssl
+import subprocess
+import sys
 import threading
+from contextlib import closing, nullcontext
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
@@ -254,3 +258,60 @@ def test_without_a_kubeconfig_that_of_a_distribution_is_named(
     with pytest.raises(NoCluster, match=r"^no such file: ~/\.kube/config; ") as raised:
         kubeconfig_files.find_files()
     assert str(raised.value).endswith(advice.format(file=file))
+
+
+@pytest.mark.parametrize("login", [{}, {"username": "a", "password": "b"}], ids=["own", "official client"])
+@pytest.mark.parametrize(
+    ("cluster", "error"),
+    [
+        ({"certificate-authority": "both.pem"}, ""),
+        ({"insecure-skip-tls-verify": True}, ""),
+        ({"certificate-authority": "both.pem", "tls-server-name": "other.example"}, "mismatch"),
+        ({}, "self.signed"),
+    ],
+)
+@pytest.mark.filterwarnings("ignore::urllib3.exceptions.InsecureRequestWarning")
+def test_both_sides_verify_certificates(cluster: dict, error: str, login: dict, home: Path) -> None:
+    certificate, key = authority_and_key()
+    (pem := home / ".kube/both.pem").write_bytes(certificate + key)
+    server = serve(certificate=pem)
+    server.server.socket.context.verify_mode = ssl.CERT_REQUIRED
+    server.server.socket.context.load_verify_locations(pem)
+    user = {"client-certificate": "both.pem", "client-key-data": base64.b64encode(key).decode()}
+    config = kubeconfig(**user, **login)
+    with server as (url, _):
+        config["clusters"][0]["cluster"] = {"server": url.replace("http", "https"), **cluster}
+        (home / ".kube/config").write_text(yaml.safe_dump(config))
+        outcome = pytest.raises(Unavailable, match=error) if error else nullcontext()
+        with outcome, closing(Transport(find_access())) as transport:
+            assert transport.request("GET", "/", timeout=PATIENCE) == b"{}"
+
+
+def test_an_exec_plugin_and_a_proxy(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("no_proxy", "")
+    version = {"apiVersion": "client.authentication.k8s.io/v1"}
+    output = json.dumps({**version, "kind": "ExecCredential", "status": {"token": SECRET}})
+    config = kubeconfig(exec={**version, "command": "echo", "args": [output]})
+    with serve() as (url, requests):
+        config["clusters"][0]["cluster"] = {"server": "http://127.0.0.2:1", "proxy-url": url}
+        (home / "config").write_text(yaml.safe_dump(config))
+        Transport(find_access("config")).request("GET", "/", timeout=PATIENCE)
+    assert {("Host", "127.0.0.2:1"), ("authorization", f"Bearer {SECRET}")} <= set(requests[0])
+
+
+def test_a_command_imports_no_slow_library_and_leaves_no_key_behind(home: Path) -> None:
+    config = kubeconfig(**{"client-key-data": "a2V5"})
+    config["clusters"][0]["cluster"]["server"] = "https://127.0.0.1:1"
+    (home / ".kube/config").write_text(yaml.safe_dump(config))
+    (scratch := home / "tmp").mkdir()
+    program = """if True:
+        import sys
+        from crier_cli.why import command, local_probes
+        from crier.kube.client import Api
+        Api.connect(), local_probes.read_routes()
+        print(*sys.modules)"""
+    modules = subprocess.check_output(
+        [sys.executable, "-c", program], env=os.environ | {"TMPDIR": str(scratch)}
+    )
+    assert not {b"kubernetes", b"pyroute2", b"scapy"} & set(modules.split())
+    assert list(scratch.iterdir()) == []

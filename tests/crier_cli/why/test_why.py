@@ -313,7 +313,8 @@ async def test_the_speakers_that_respond_test_the_service_and_the_owner_is_first
     result = WhyDocument("iris3", connections=(Connection("10.20.30.1", 80),))
     fetch = AsyncMock(return_value=({"iris1": result, "iris3": result}, {"iris2": "timeout"}))
     monkeypatch.setattr(speaker_probes, "fetch_from_speakers", fetch)
-    tested = await speaker_probes.check_service(None, state, state.services["default/web"])
+    web = state.services["default/web"]
+    tested = await speaker_probes.check_service(None, state, web, speaker_probes.find_vips(state, web))
     _, iris2, iris3 = tested.speakers
     assert [[each.node for each in call.args[1]] for call in fetch.await_args_list] == [["iris3", "iris2"]]
     assert (iris2.test_error, iris3.why) == ("timeout", result)

@@ -14,6 +14,7 @@ SMALLEST = {
     "api_server_vip": "--scenario power-off",
     "balance": "--seconds 1",
     "bgp": "--runs 1 --crashes 1",
+    "command": "--runs 1",
     "connection_cost": "--runs 1 --seconds 1 --flood 1000",
     "connection_events": "--runs 1",
     "controller": "--services 20 --more 5",

@@ -18,6 +18,7 @@ import pytest
 from memberlist import State
 from speaker.dataplane.effects import MarkNodesLost, ResolveNode, Snapshot
 from speaker.dataplane.ownership.all_vips import BPF_READY_TIMEOUT
+from speaker.dataplane.self_check.monitor import REPLY_TIMEOUT
 from speaker.ipc.availability import Serving
 from tests.speaker.speaker_simulation import SpeakerSimulation
 
@@ -180,3 +181,21 @@ def test_a_user_who_asks_gets_a_new_result_unless_self_checks_are_off(interval: 
     has_result = (speaker.core.self_checks.monitor.evaluated_at(lan.vip) or 0) > began
     # `VIP_CHANGES` reports the result to the control plane.
     assert has_result == (Snapshot.VIP_CHANGES in lan.effects) == bool(interval)
+
+
+@pytest.mark.parametrize("is_silent", [False, True])
+def test_a_user_waits_only_for_the_replies_unless_they_would_confirm_a_fault(is_silent: bool) -> None:
+    lan = Cluster(self_check_interval=3600.0)
+    lan.run(20.0)
+    speaker = lan.speakers[lan.second]
+    if is_silent:
+        lan.set_fault(lan.owner, Serving.UNHEARD)
+
+    def is_prompt() -> bool:
+        checks, began = speaker.core.self_checks, lan.now
+        checks.check_on_request([lan.vip], began)
+        lan._arm(speaker)
+        lan.run(REPLY_TIMEOUT + 0.05)
+        return checks.monitor.evaluated_at(lan.vip) >= began + REPLY_TIMEOUT
+
+    assert [is_prompt(), is_prompt()] == [True, not is_silent]
