@@ -7,17 +7,22 @@ installation does not have.
 
 from __future__ import annotations
 
+import atexit
+import gc
 import importlib
 import os
 import sys
 from itertools import pairwise
-from typing import Any
+from typing import Any, Final
 
 import crier
 from crier.ops.settings.flags import undo_typographic_dashes
 from crier_cli.common.command import FLAGS_WITH_VALUE, Exit
 from crier_cli.common.output import CannotWrite, Output, replace_closed_streams
 from crier_cli.common.subcommands import GROUPS, SUMMARIES
+
+GC_THRESHOLD: Final = 100_000
+"""New objects between two garbage collections.  Nearly all objects of a subcommand live until its end."""
 
 
 def verbs() -> list[str]:
@@ -27,6 +32,9 @@ def verbs() -> list[str]:
 
 def main(argv: list[str] | None = None) -> int:
     """Run the command line, by default that of this process, and return the exit status."""
+    if argv is None:
+        gc.set_threshold(GC_THRESHOLD)
+        atexit.register(gc.freeze)  # spares the collections at Python's exit
     replace_closed_streams()
     try:
         status = _run(sys.argv[1:] if argv is None else argv)

@@ -33,7 +33,8 @@ from crier.inspect.speaker_documents import (
     SpeakerInterface,
 )
 from crier.kube.client import Api
-from crier.ops.http.server import OPTIONAL_QUERY, Request, Response, Server
+from crier.ops.http.headers import OPTIONAL_QUERY
+from crier.ops.http.server import Request, Response, Server
 from crier.ops.http.tls import Tls
 from crier_cli.common.election import elect
 from lab.host.process import read_cpu_seconds

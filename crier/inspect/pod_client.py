@@ -27,9 +27,8 @@ from crier.inspect.speaker_documents import MAX_DOCUMENT, BadResponse
 from crier.kube.access import is_header_value
 from crier.kube.client import Api
 from crier.kube.errors import ApiError, Forbidden, NotFound
-from crier.kube.metrics_server import PROXIED_TOKEN
 from crier.kube.resources import PODS, SERVICE_ACCOUNTS
-from crier.ops.http.server import OPTIONAL_QUERY
+from crier.ops.http.headers import OPTIONAL_QUERY, PROXIED_TOKEN
 
 VIEWER: Final = "crier-viewer"
 """Name of the service account; see manifests/chart/files/base/access.yaml."""

@@ -20,6 +20,7 @@ from crier.kube.client import Api
 from crier.kube.errors import ApiError
 from crier.ops import logs
 from crier.ops.http import server as http
+from crier.ops.http.headers import PROXIED_TOKEN
 from crier.ops.http.server import Handler, Request, Response
 from crier.ops.http.tls import BadTls, Tls
 from crier.ops.pacing import RateLimit, backoff_seconds
@@ -32,9 +33,6 @@ MAX_REMEMBERED: Final = 256
 MAX_CLIENTS: Final = 1024
 """Limit for the clients whose refused tokens are counted."""
 CHALLENGE: Final = (("www-authenticate", "Bearer"),)
-PROXIED_TOKEN: Final = "x-crier-authorization"  # noqa: S105 - the name of a header
-"""Header for the token in requests that go through the API server's proxy. The proxy removes the usual header
-`Authorization`."""
 DECISION_LIFETIME: Final = 60.0
 """Seconds for which the decision is cached whether a token may read a path."""
 MAX_REFUSALS: Final = 20

@@ -28,6 +28,7 @@ import trio
 
 from crier.ops import logs
 from crier.ops.http import early_port
+from crier.ops.http.headers import OPTIONAL_QUERY
 from crier.ops.pacing import RateLimit, backoff_seconds
 
 MAX_HEAD: Final = 16 * 1024
@@ -60,8 +61,6 @@ QUERY_COST: Final = 0.002
 """Seconds of CPU time that count for each query, in addition to those for its body."""
 BATCH_TIME: Final = 0.005
 """Seconds of CPU time after which a long response lets other tasks run."""
-OPTIONAL_QUERY: Final = "x-crier-query"
-"""A header with further query parameters.  Older releases ignore it, but would misread them in the URL."""
 _CHUNK: Final = 16 * 1024
 """Bytes that are read from a socket at a time."""
 _MAX_UNSTREAMED: Final = 256 * 1024

@@ -1,0 +1,9 @@
+"""Names Crier's own HTTP headers, for clients that do not import the server."""
+
+from typing import Final
+
+OPTIONAL_QUERY: Final = "x-crier-query"
+"""A header with further query parameters.  Older releases ignore it, but would misread them in the URL."""
+PROXIED_TOKEN: Final = "x-crier-authorization"  # noqa: S105 - the name of a header
+"""Header for the token in requests that go through the API server's proxy. The proxy removes the usual header
+`Authorization`."""
