@@ -28,13 +28,14 @@ from lab import kube
 from lab.cluster import Cluster, ClusterSettings, Programs, check_machine
 from lab.errors import LabError
 from lab.host import netns, run_directory
-from lab.services import CATALOGUE
+from lab.services import LabService, ServicePort
 from speaker.controlplane.pages.service_check import RECENT
 
 CHECKOUT: Final = Path(__file__).resolve().parents[1]
 PACKAGES: Final = ("allocator", "bgp_lite", "crier", "crier_cli", "memberlist", "speaker")
 ROWS: Final = {"status": "status", "status, repeated": "status", "why": "why web", "doctor": "doctor"}
 """The arguments of each row.  A repeated `status` and `doctor` find recent ARP results in the speakers."""
+WEB: Final = LabService("web", ("IPv4",), (ServicePort("http", "TCP", 80, 8080),), "Cluster", "")
 PATIENCE: Final = 60.0
 
 
@@ -47,7 +48,7 @@ class Version:
         programs = Programs(
             (*self._python, "allocator", "--webhook-mode=disabled"), (*self._python, "speaker")
         )
-        settings = ClusterSettings(3, (CATALOGUE["web"],), programs=programs, kube=kube.programs(print))
+        settings = ClusterSettings(3, (WEB,), programs=programs, kube=kube.programs(print))
         self._cluster = Cluster(run, settings)
         self.seconds: dict[str, list[float]] = {row: [] for row in ROWS}
 
@@ -56,7 +57,7 @@ class Version:
         await self._cluster.start(lambda _: None)
         await self._cluster.addresses()
         deadline = time.monotonic() + PATIENCE
-        while (done := self._run("why web")).returncode or "It works from this machine" not in done.stdout:
+        while (done := self._run("why web")).returncode or "port 80 answers this machine" not in done.stdout:
             if time.monotonic() > deadline:
                 raise LabError(f"the Service does not work: {done.stdout}{done.stderr}")
             await trio.sleep(1)
