@@ -8,6 +8,7 @@ pyroute2.
 
 from __future__ import annotations
 
+import errno
 import os
 import socket
 import struct
@@ -24,11 +25,14 @@ missing."""
 MAX_DATAGRAM: Final = 65536
 _MAX_DUMPS: Final = 16
 """Largest number of requests for the same objects, while these change all the time."""
+_NO_OBJECTS: Final = (errno.ENOENT, errno.ENODEV, errno.EAFNOSUPPORT)
+"""Errors that end the dump of a table, an interface or an address family that does not exist."""
 
 # native byte order, which is the kernel's: length, type, flags, sequence, port
 _HEADER: Final = struct.Struct("=IHHII")
 _ATTRIBUTE: Final = struct.Struct("=HH")
 _ERRNO: Final = struct.Struct("=i")
+_MAX_ERRNO: Final = 4095
 
 
 class BadNetlink(Exception):
@@ -105,7 +109,22 @@ def read_error(message: Message) -> OSError:
     if len(message.body) < _ERRNO.size:
         raise BadNetlink(f"an error message of {len(message.body)} bytes")
     number = -_ERRNO.unpack_from(message.body)[0]
+    if abs(number) > _MAX_ERRNO:
+        raise BadNetlink(f"the error number {number}")
     return OSError(number, os.strerror(number))
+
+
+def find_dump_error(message: Message) -> OSError | None:
+    """Return the error with which this message ends a dump, or None.
+
+    If a dump fails after it has begun, the kernel sends no `ERROR`, but puts the error number into `DONE`.
+    """
+    if message.kind == ERROR:
+        return read_error(message)
+    if message.kind != DONE or len(message.body) < _ERRNO.size:
+        return None
+    error = read_error(message)
+    return None if error.errno in (0, *_NO_OBJECTS) else error
 
 
 def _read_dump(
@@ -119,10 +138,10 @@ def _read_dump(
             if message.sequence != sequence:
                 continue
             is_complete = is_complete and not message.flags & INTERRUPTED
+            if error := find_dump_error(message):
+                raise error
             if message.kind == DONE:
                 return kept, is_complete
-            if message.kind == ERROR:
-                raise read_error(message)
             if keep(message):
                 kept.append(message)
             if len(kept) == most:

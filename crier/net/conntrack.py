@@ -164,10 +164,10 @@ def dump(version: int, selection: bytes = b"") -> Iterator[bytes]:
         kernel.send(netlink.encode(_IPCTNL_MSG_CT_GET, netlink.DUMP, _header(version) + selection))
         while True:
             for message in netlink.messages(kernel.recv(1 << 18)):
+                if error := netlink.find_dump_error(message):
+                    raise error
                 if message.kind == netlink.DONE:
                     return
-                if message.kind == netlink.ERROR:
-                    raise netlink.read_error(message)
                 yield message.body
 
 

@@ -18,6 +18,7 @@ from bgp_lite.host.netlink import (
     dump,
     encode,
     encode_attribute,
+    find_dump_error,
     messages,
     read_error,
 )
@@ -38,6 +39,7 @@ __all__ = [
     "dump",
     "encode",
     "encode_attribute",
+    "find_dump_error",
     "messages",
     "open_filtering_socket",
     "open_socket",

@@ -25,6 +25,7 @@ from bgp_lite.host.netlink import (
     attributes,
     encode,
     encode_attribute,
+    find_dump_error,
     messages,
 )
 
@@ -218,12 +219,15 @@ def decode(datagram: bytes) -> list[NetlinkMessage]:
 
 
 def _decode(datagram: bytes) -> Iterator[NetlinkMessage | None]:
-    for kind, flags, sequence, body in messages(datagram):
+    for message in messages(datagram):
+        kind, flags, sequence, body = message
         if flags & INTERRUPTED and kind != DONE:
             yield DumpInterrupted(sequence)
         if kind in (DONE, ERROR):
             # an error ends a dump as well; its body starts with a negative errno, or 0 for an acknowledgement
-            yield DumpDone(sequence, kind == DONE and not flags & INTERRUPTED)
+            yield DumpDone(
+                sequence, kind == DONE and not flags & INTERRUPTED and not find_dump_error(message)
+            )
         elif kind in (_NEWLINK, _DELLINK):
             yield _link(kind, body)
         elif kind == _NEWADDR:

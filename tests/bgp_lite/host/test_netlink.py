@@ -6,7 +6,9 @@ type, and `confirm` waits for the acknowledgement, an ERROR message whose 4-byte
 
 from __future__ import annotations
 
+import errno
 import socket
+import struct
 
 import pytest
 
@@ -20,6 +22,17 @@ def test_a_dump_keeps_only_the_chosen_messages() -> None:
         kernel.send(netlink.encode(netlink.DONE, 0, b""))
         found = netlink.dump(ours, 20, b"", lambda message: message.body == b"that")
     assert [message.body for message in found] == [b"that"]
+
+
+def test_a_dump_that_the_kernel_aborts_is_an_error_but_that_of_a_missing_table_is_empty() -> None:
+    ours, kernel = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
+    with ours, kernel:
+        kernel.send(netlink.encode(20, 0, b"half"))
+        kernel.send(netlink.encode(netlink.DONE, 0, struct.pack("=i", -errno.EMSGSIZE)))
+        with pytest.raises(OSError, match="too long"):
+            netlink.dump(ours, 20, b"")
+        kernel.send(netlink.encode(netlink.DONE, 0, struct.pack("=i", -errno.ENOENT)))
+        assert netlink.dump(ours, 20, b"") == []
 
 
 @pytest.mark.parametrize("size", [0, 3])

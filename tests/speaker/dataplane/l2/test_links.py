@@ -7,8 +7,10 @@
 
 from __future__ import annotations
 
+import errno
 import random
 import socket
+import struct
 import subprocess
 import sys
 from collections.abc import Iterable
@@ -273,6 +275,8 @@ def test_an_interrupted_dump_is_requested_again() -> None:
     follower = LinkFollower(LinkTable(Excluded([])))
     assert follower.ask() == netlink.encode_link_dump(1)
     assert netlink.decode(done(1)) == [DumpDone(1, intact=True)]
+    aborted = done(1)[:-4] + struct.pack("=i", -errno.EMSGSIZE)
+    assert netlink.decode(aborted) == [DumpDone(1, intact=False)]
     assert follower.handle(done(99)) is None, "the reply to another request"
     assert follower.handle(done(1)) == netlink.encode_address_dump(2)
     assert not follower.synced
