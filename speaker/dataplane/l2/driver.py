@@ -13,6 +13,7 @@ import socket
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Mapping
 from collections.abc import Set as AbstractSet
+from contextlib import suppress
 from typing import Final
 
 import trio
@@ -116,6 +117,8 @@ class Layer2Driver:
         self._table = LinkTable(excluded)
         self._sockets: dict[int, PacketSockets] = {}
         self._filter = AddressFilter()
+        self._lacking_groups: set[int] = set()
+        """The indexes of the open interfaces on which a multicast group could not be joined."""
         self._failed: set[int] = set()
         """Indexes of the interfaces whose sockets could not be opened."""
         self._unsent: deque[Transmission] = deque()
@@ -361,14 +364,19 @@ class Layer2Driver:
             await sleep_as_long_as_worked(began)
 
     async def _reopen_failed(self) -> None:
-        """Try again to open the interfaces that could not be opened."""
+        """Try again to open the interfaces that could not be opened, and to join their multicast groups."""
         while True:
-            if not self._failed:
+            if not self._failed and not self._lacking_groups:
                 await self._wake_reopen.wait()
             await trio.sleep(_REOPEN_PAUSE)
             for link in self.layer2.links:
                 if link.index in self._failed:
                     self._open(link)
+                elif link.index in self._lacking_groups:
+                    with suppress(OSError):  # logged at the first attempt
+                        for group in self.layer2.groups(link.index):
+                            self._sockets[link.index].join(group)
+                        self._lacking_groups.remove(link.index)
 
     async def _listen(
         self, sockets: PacketSockets, sock: socket.socket, respond: Callable[[bytes, ReplyTables], Response]
@@ -474,13 +482,15 @@ class Layer2Driver:
         return True
 
     def _close(self, index: int) -> None:
+        self._lacking_groups.discard(index)
         sockets = self._sockets.pop(index, None)
         if sockets is not None:
             sockets.close()
 
-    @staticmethod
-    def _join(sockets: PacketSockets, group: bytes) -> None:
+    def _join(self, sockets: PacketSockets, group: bytes) -> None:
         try:
             sockets.join(group)
         except OSError as problem:
             log.warning("group_not_joined", interface=sockets.link.name, group=group.hex(), error=problem)
+            self._lacking_groups.add(sockets.link.index)
+            self._wake_reopen.set()

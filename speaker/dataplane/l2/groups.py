@@ -37,11 +37,13 @@ class MulticastGroups:
         """Join a group if it is not joined yet.
 
         Raises OSError if a membership fails.  That of the packet socket stays if only the other one fails.
+        A further call tries the missing ones again.
         """
-        if group in self._joined:
+        if group not in self._joined:
+            self._packet_membership(_ADD_MEMBERSHIP, group)
+            self._joined[group] = None
+        if self._joined[group] is not None:
             return
-        self._joined[group] = None
-        self._packet_membership(_ADD_MEMBERSHIP, group)
         sock = self._socket_with_room()
         sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, self._request(group))
         self._joined[group] = sock

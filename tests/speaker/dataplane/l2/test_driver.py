@@ -73,6 +73,8 @@ class FakeSockets:
         return is_near
 
     def join(self, group: bytes) -> None:
+        if "join" in self.errors:
+            raise self.errors["join"]
         self.groups.add(group)
 
     def leave(self, group: bytes) -> None:
@@ -130,6 +132,19 @@ async def test_a_query_that_waits_gets_its_reply_before_the_vip_goes_to_another_
         )
     assert not plane.ownership.is_responding
     assert [Ether(frame).dst for _, frame in fake_sockets.sent].count(client) == 1
+
+
+async def test_a_failed_multicast_join_is_repeated(fake_sockets, autojump_clock):
+    async with trio.open_nursery() as nursery:
+        with driving(nursery, ETH0) as (driver, _):
+            nursery.start_soon(driver._reopen_failed)
+            fake_sockets.errors["join"] = OSError(errno.ENOMEM, "no memory")
+            driver.start_responding(V6, None, None)
+            await trio.sleep(5)
+            assert not driver._sockets[ETH0.index].groups
+            fake_sockets.errors.clear()
+            await trio.sleep(5)
+            assert driver._sockets[ETH0.index].groups
 
 
 async def test_a_lost_subnet_is_forgotten_with_its_last_vip(fake_sockets):
@@ -227,7 +242,7 @@ def test_after_lost_netlink_events_the_rest_is_read_before_a_new_dump() -> None:
 
 # Prints the number of joined groups after each step.  The fourth number counts sockets, with 200 groups each.
 JOIN_MANY = """
-import socket
+import contextlib, resource, socket
 from crier.net import ndp
 from speaker.dataplane.l2.groups import MulticastGroups
 packet = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0)
@@ -237,6 +252,11 @@ wanted = [ndp.solicited_node(bytes(13) + number.to_bytes(3, "big")) for number i
 def joined():
     lines = open("/proc/net/igmp6").read().split()
     return sum(group.hex() in lines for group in wanted)
+limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+resource.setrlimit(resource.RLIMIT_NOFILE, (0, limits[1]))  # the first join fails, and must be repeatable
+with contextlib.suppress(OSError):
+    groups.join(wanted[0])
+resource.setrlimit(resource.RLIMIT_NOFILE, limits)
 for group in wanted * 2:
     groups.join(group)
 print(joined(), end=" ")
