@@ -49,7 +49,11 @@ async def test_the_cluster_heals(programs: Programs, go: str, kind: str, ipv6: b
         peers = await gather(cluster, [go, "python", go, "python"])
         victim = peers[1]
         others = [peer for peer in peers if peer is not victim]
+        go_peer = peers[0]
+        before_forgery = go_peer.mark()
         forge(kind, victim, others)
+        # Only a member that has believed the forgery sees the victim leave: as dead, or in its recovery.
+        await go_peer.expect("leave", about=victim.name, since=before_forgery, within=ALIVE_SECONDS)
         for number in range(2):
             meta = f"own {number}".encode().hex()
             await victim.call("meta", meta=meta)
