@@ -61,20 +61,11 @@ async def open_member(
 async def _run_member(config: Config, delegate: Delegate | None, rng: random.Random) -> AsyncIterator[Member]:
     if not isinstance(config, Config):
         raise UsageError(f"config: {config!r} is not a Config; Config.lan() returns one")
-    udp, listening = _bind(config.bind)
+    udp, listening = bind_sockets(config.bind)
     failure: BaseException | None = None
     with udp, listening, contextlib.closing(poller(udp)) as udp_poller:
         address, port = advertised(config.bind, config.advertise, udp.getsockname()[1])
-        wire = Wire(
-            keyring=config.keyring,
-            label=config.label,
-            compress=config.compress,
-            verify_incoming=config.verify_incoming,
-            verify_outgoing=config.verify_outgoing,
-            skip_label=config.skip_inbound_label_check,
-            # Only protocol version 1 uses the older format of encryption.
-            encryption_version=0 if config.protocol_version == 1 else 1,
-        )
+        wire = make_wire(config)
         now = clock()()  # `clock` returns the time function of the event loop
         core = Core(config, address=address, port=port, now=now, rng=rng, delegate=delegate)
         # The incarnation is the version number of this member's state.  With the Unix time, it exceeds that
@@ -107,7 +98,21 @@ async def _run_member(config: Config, delegate: Delegate | None, rng: random.Ran
         raise failure
 
 
-def _bind(bind: Address) -> tuple[socket.socket, socket.socket]:
+def make_wire(config: Config) -> Wire:
+    """Return the codec for the packets and streams of a member with this configuration."""
+    return Wire(
+        keyring=config.keyring,
+        label=config.label,
+        compress=config.compress,
+        verify_incoming=config.verify_incoming,
+        verify_outgoing=config.verify_outgoing,
+        skip_label=config.skip_inbound_label_check,
+        # Only protocol version 1 uses the older format of encryption.
+        encryption_version=0 if config.protocol_version == 1 else 1,
+    )
+
+
+def bind_sockets(bind: Address) -> tuple[socket.socket, socket.socket]:
     """Return a UDP and a TCP socket with the same port.  Port 0 chooses a port that is free for both."""
     family = socket.AF_INET6 if ":" in bind[0] else socket.AF_INET
     for attempt in range(BIND_TRIES):

@@ -258,6 +258,7 @@ class ControlPlane:
         self.features.notify(lambda feature: feature.handle_speaker_pods())
 
     def _handle_node_leases(self) -> None:
+        self.sender.send_seeds()  # the Leases have the speakers' gossip ports
         self._publish_node_facts()
         self.features.load_configured()
         self.features.notify(lambda feature: feature.handle_node_leases())

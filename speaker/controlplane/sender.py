@@ -39,7 +39,7 @@ class StateSender:
         self._optional_moves = optional_moves
         self._dataplane, self._watches, self._planner, self._bgp = dataplane, watches, planner, bgp
         self._facts, self._send, self._on_sent = facts, send, on_sent
-        self._seeds: tuple[str, ...] = ()
+        self._seeds = Seeds(())
         self.generation = dataplane.hello.generation
         self.desired_state: DesiredState | None = None
         """The last one sent.  While it is None, the data plane uses that of an earlier control plane."""
@@ -95,4 +95,4 @@ class StateSender:
         seeds = self._watches.gossip_seeds()
         if seeds != self._seeds:
             self._seeds = seeds
-            self._send(Seeds(seeds))
+            self._send(seeds)

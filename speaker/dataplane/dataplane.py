@@ -158,8 +158,8 @@ class DataPlane:
             case DesiredStateChanges():
                 state = await _decode(partial(self._decoder.decode_changes, message, self.core.desired))
                 await self._apply_desired_state(state)
-            case Seeds(addresses) if self.gossip is not None:
-                self.gossip.set_seeds(addresses)
+            case Seeds(addresses, protocols_to_test) if self.gossip is not None:
+                self.gossip.set_seeds(addresses, protocols_to_test)
             # A user wants to see who replies for these VIPs.  A *self-check* is an ARP request for one.
             case AskLan(addresses):
                 self.core.self_checks.check_on_request(addresses, trio.current_time())

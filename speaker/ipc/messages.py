@@ -219,6 +219,8 @@ class Seeds(_Message, frozen=True):
     """Addresses of the other speakers, with which gossip connects: `ip` or `ip:port`."""
 
     addresses: tuple[str, ...]
+    protocols_to_test: tuple[str, ...] = ()
+    """If the gossip port is new: those of "TCP" and "UDP" with which peers must reach it before the join."""
 
 
 class ConnectionRules(_Message, frozen=True):

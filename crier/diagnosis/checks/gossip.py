@@ -42,7 +42,10 @@ JOIN_GRACE_PERIOD: Final = 30.0
 @check("gossip", ok="the speakers that answer reach each other", needs=["speakers"])
 def members(survey: Survey) -> Iterator[Finding]:
     """Report what the speakers say themselves: why their gossip does not run, and which peers they miss."""
-    remedy = Remedy("the speaker's log has the details; --ml-bindaddr and --ml-bindport set its address")
+    remedy = Remedy(
+        "if you have just changed its port or address (METALLB_ML_BIND_PORT, METALLB_ML_BIND_ADDR), "
+        "you can roll that back; the speaker's log has the details"
+    )
     without_gossip, running = [], set()
     for node, document in survey.cluster.speaker_reports.items():
         why, uptime = document.dataplane.gossip_problem, document.dataplane.uptime

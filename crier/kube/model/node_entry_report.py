@@ -12,9 +12,9 @@ import re
 from typing import Final, NamedTuple
 
 from crier.kube.model.addresses import Address, parse_valid_addresses
+from crier.kube.model.gossip_port import DEFAULT_GOSSIP_PORT
 from crier.kube.model.service import ServicePort
 
-DEFAULT_GOSSIP_PORT: Final = 7946
 MAX_GATEWAYS: Final = 8
 MAX_LISTENING_PORTS: Final = 500
 """Limit for the ports in a speaker's annotation."""

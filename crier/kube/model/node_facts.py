@@ -19,6 +19,7 @@ from dataclasses import dataclass, field, fields, replace
 from typing import Any, Final
 
 from crier.kube.model.addresses import Address, parse_address, parse_valid_addresses
+from crier.kube.model.gossip_port import GOSSIP_PORT_ANNOTATION, PublishedPort
 from crier.kube.model.node_report import lease_document, read_lease, read_node
 from crier.kube.model.states import (
     NODE_SUBNETS_ANNOTATION,
@@ -88,6 +89,8 @@ class NodeFacts(PublishedFacts, Namespaced):
     """Value of `LAN_ADDRESSES_ANNOTATION`."""
     lan_report: str = ""
     """Value of `LAN_REPORT_ANNOTATION`."""
+    gossip_port: PublishedPort | None = None
+    """None if the speaker is an older one, or runs without gossip."""
     from_annotations: bool = False
     """True if the facts come from an older speaker's ConfigurationState, not from a Lease.  They are lost
     during an update then, because Kubernetes deletes that object together with the Pod.
@@ -113,6 +116,7 @@ class NodeFacts(PublishedFacts, Namespaced):
             egress_ports=annotations.get(EGRESS_PORTS_ANNOTATION),
             lan_addresses=annotations.get(LAN_ADDRESSES_ANNOTATION, ""),
             lan_report=annotations.get(LAN_REPORT_ANNOTATION, ""),
+            gossip_port=PublishedPort.parse(annotations.get(GOSSIP_PORT_ANNOTATION, "")),
         )
 
 
@@ -144,13 +148,14 @@ def facts_document(
     *,
     taken: Mapping[Address, Taken] | None = None,
     node_macs: Mapping[str, str] | None = None,
+    gossip_port: PublishedPort | None = None,
 ) -> dict[str, Any]:
     """Return the Lease with the facts about a node, for server-side apply.
 
     Args:
         uid: the UID of the Node, with which Kubernetes deletes the Lease.
         facts: the values of annotations by their names; None for one that is not in use.
-        former, confirmed, other_hosts, taken, node_macs: the fields of `NodeFacts` with these names.
+        former, confirmed, other_hosts, taken, node_macs, gossip_port: these fields of `NodeFacts`.
     """
     newest = sorted(former, key=lambda address: (-former[address], str(address)))[:MAX_ADDRESSES]
     lists = {
@@ -159,6 +164,7 @@ def facts_document(
         OTHER_HOSTS_ANNOTATION: other_hosts,
         TAKEN_ANNOTATION: format_taken(taken or {}),
         NODE_MACS_ANNOTATION: format_node_macs(node_macs or {}),
+        GOSSIP_PORT_ANNOTATION: str(gossip_port or ""),
     }
     # Set unused annotations to "", because an apply does not remove one that another field manager has added.
     annotations = {name: value or "" for name, value in facts.items()}

@@ -11,6 +11,7 @@ from typing import Final
 
 import msgspec
 
+from crier.kube.model.gossip_port import Container, find_configured_port
 from crier.kube.model.scheduling import Affinity, Scheduling, Toleration
 from crier.kube.model.wire import NO_LABELS, MetaWire, Namespaced, ObjectDecoder
 
@@ -20,6 +21,7 @@ class _SpecWire(msgspec.Struct, frozen=True, gc=False, rename="camel"):
     node_selector: dict[str, str] | None = None
     affinity: Affinity | None = None
     tolerations: tuple[Toleration, ...] | None = None
+    containers: tuple[Container, ...] | None = None
 
 
 class _StatusWire(msgspec.Struct, frozen=True, gc=False):
@@ -46,6 +48,8 @@ class Pod(Namespaced):
     """Time of its creation, as text (RFC 3339)."""
     terminating: bool = False
     scheduling: Scheduling = field(default_factory=Scheduling)
+    gossip_port: int = 0
+    """A speaker's gossip port; 0 if the Pod does not show it."""
 
     @property
     def has_ended(self) -> bool:
@@ -69,4 +73,5 @@ class Pod(Namespaced):
             scheduling=Scheduling(
                 spec.node_selector or {}, spec.affinity or Affinity(), spec.tolerations or ()
             ),
+            gossip_port=find_configured_port(spec.containers or ()),
         )

@@ -14,7 +14,6 @@ import functools
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import replace
-from ipaddress import ip_address
 from typing import Any, Final
 
 import trio
@@ -53,12 +52,17 @@ from crier.policy.other_hosts import (
 )
 from speaker.controlplane.cluster.bgp_passwords import PasswordSecrets
 from speaker.controlplane.cluster.endpoint_table import EndpointTable
+from speaker.controlplane.cluster.gossip_peers import GossipPeer, list_peers, make_seeds
 from speaker.controlplane.cluster.overwritten_statuses import OverwrittenStatuses
+from speaker.ipc.messages import Seeds
 from speaker.settings import BgpType, Settings
 
 EXTRAS: Final = "bgpextras"
 """Name of MetalLB's ConfigMap with additional lines for FRR, in the speaker's namespace."""
 EXTRAS_KEY: Final = "extras"
+PEERS_TIMEOUT: Final = 5.0
+"""Longest time in seconds for which the first plan waits for the speakers' Pods and Leases."""
+_PEERS_INTERVAL: Final = 0.02
 _API_SERVICE: Final = "kubernetes.io/service-name=kubernetes"
 _ENDED: Final = frozenset({"Succeeded", "Failed"})
 
@@ -200,7 +204,17 @@ class Watches:
                 for kind, mirror, namespace in self._list_kinds_for_plan():
                     task = functools.partial(watch_cluster, kind, mirror, listeners.plan, namespace=namespace)
                     first_lists.start_soon(nursery.start, task)
+            if settings.membership:
+                await self._wait_for_gossip_peers()
             task_status.started()
+
+    async def _wait_for_gossip_peers(self) -> None:
+        """Wait for the objects that show whether the gossip port is new: the first plan starts gossip."""
+        with trio.move_on_after(PEERS_TIMEOUT):
+            while True:
+                if all(mirror.synced or mirror.problem for mirror in (self.pods, self.node_leases)):
+                    return
+                await trio.sleep(_PEERS_INTERVAL)
 
     def _config_states_changed(self) -> None:
         self._update_node_facts()
@@ -218,7 +232,15 @@ class Watches:
         """Request a new plan if a speaker has published something else about its node."""
         facts = frozenset(
             # Blank the fields on which no plan depends, so that their changes cause none.
-            replace(each, in_minority=False, bgp_sessions="", former={}, egress_ports=None, lan_report="")
+            replace(
+                each,
+                in_minority=False,
+                bgp_sessions="",
+                former={},
+                egress_ports=None,
+                lan_report="",
+                gossip_port=None,
+            )
             for each in self.list_node_facts()
         )
         if facts != self._node_facts:
@@ -320,10 +342,13 @@ class Watches:
         """The lines of the ConfigMap `bgpextras` for FRR's configuration."""
         return "\n".join(extras.data.get(EXTRAS_KEY, "") for extras in self.extras.objects.values())
 
-    def gossip_seeds(self) -> tuple[str, ...]:
+    def list_gossip_peers(self) -> list[GossipPeer]:
+        """Return the other speakers, each with its address and gossip port."""
+        return list(list_peers(self._settings, self.pods.objects.values(), self.node_leases.objects.values()))
+
+    def gossip_seeds(self) -> Seeds:
         """Return the addresses of the other speakers, through which gossip joins the cluster."""
-        own = str(self._settings.ml_bind_addr)
-        return tuple(sorted(ip for _, ip in self._list_speaker_pods() if ip != own))
+        return make_seeds(self._settings, self.list_gossip_peers(), self.own_lease)
 
     def speaker_nodes(self) -> frozenset[str]:
         """Return the nodes that have a speaker, also if it has not started yet.
@@ -337,16 +362,3 @@ class Watches:
         """Return the nodes whose speakers run, but publish nothing in a Lease."""
         with_lease = {lease.node for lease in self.node_leases.objects.values()}
         return frozenset(state.node for state in self.config_states.objects.values()) - with_lease - {""}
-
-    def speaker_addresses(self) -> dict[str, str]:
-        """Return the address of each other node's speaker."""
-        return dict(self._list_speaker_pods())
-
-    def _list_speaker_pods(self) -> Iterator[tuple[str, str]]:
-        """Yield the node and the address of each other speaker's Pod."""
-        for pod in self.pods.objects.values():
-            if pod.ip and pod.name != self._settings.pod_name and pod.phase not in _ENDED:
-                try:
-                    yield pod.node_name, str(ip_address(pod.ip))
-                except ValueError:
-                    continue

@@ -3,6 +3,7 @@
 The Lease has (`crier/kube/model/node_facts.py`):
 
 - the *facts*: the node's addresses and subnets, and whether its speaker reaches a majority of the speakers;
+- the speaker's gossip port;
 - *other hosts*: the node's gateways, and the API servers;
 - *former* addresses, which the node had in the last ten minutes;
 - *taken* addresses, for which another host has replied to an ARP probe;
@@ -27,6 +28,7 @@ from crier.kube.client import Api
 from crier.kube.errors import Forbidden, NotFound
 from crier.kube.model.addresses import Address, parse_address
 from crier.kube.model.errors import DecodeError
+from crier.kube.model.gossip_port import PublishedPort
 from crier.kube.model.lease import CONTROLLER_LEASE, Lease
 from crier.kube.model.names import speaker_object_name
 from crier.kube.model.node_addresses import parse_annotation
@@ -40,6 +42,7 @@ from crier.policy.node_addresses import find_node_addresses
 from crier.policy.other_hosts import find_other_hosts
 from crier.policy.taken_addresses import merge_unexpired_taken
 from speaker.api_writer import WATCH_TIMEOUT, Writer
+from speaker.controlplane.cluster.gossip_peers import find_former_port
 from speaker.controlplane.cluster.watches import Watches
 from speaker.controlplane.node_facts.collect import FactCollector
 from speaker.controlplane.node_facts.node_macs import NodeMacs
@@ -132,7 +135,15 @@ def _is_used_by_host(vip: VipStatus) -> bool:
 
 
 def _list_written_fields(lease: NodeFacts) -> tuple[object, ...]:
-    return lease.facts, lease.former, lease.confirmed, lease.other_hosts, lease.taken, lease.node_macs
+    return (
+        lease.facts,
+        lease.former,
+        lease.confirmed,
+        lease.other_hosts,
+        lease.taken,
+        lease.node_macs,
+        lease.gossip_port,
+    )
 
 
 class NodeLeaseWriter(Writer):
@@ -154,7 +165,7 @@ class NodeLeaseWriter(Writer):
         """Create the writer.  `on_change` is called when `needs_annotations` has changed."""
         super().__init__(api, settings, on_error)
         self._leases, self._nodes = watches.node_leases, watches.nodes
-        self._dataplane, self._facts = dataplane, facts
+        self._settings, self._dataplane, self._facts = settings, dataplane, facts
         self._on_change = on_change
         self._is_forbidden = False
         """True if the API refuses to write the Lease, as with the RBAC roles of MetalLB or an older Crier."""
@@ -187,6 +198,15 @@ class NodeLeaseWriter(Writer):
             if address not in published
         }
         return keep_newest(published | self._new_taken)
+
+    def _describe_gossip_port(self, existing: NodeFacts | None) -> PublishedPort | None:
+        """Return the port to publish.  The former one stays until gossip runs, so a restart tests again."""
+        settings, members = self._settings, self._dataplane.members
+        if not settings.membership:
+            return None
+        gossip_runs = members is not None and not members.problem
+        former = 0 if gossip_runs else find_former_port(settings, existing)
+        return PublishedPort(settings.ml_bind_port, settings.pod_name, former)
 
     @property
     def needs_annotations(self) -> bool:
@@ -239,12 +259,21 @@ class NodeLeaseWriter(Writer):
         confirmed |= find_confirmed_gateways(self._node, leases.values(), self._dataplane.vip_statuses)
         other_hosts = self._facts.describe_other_hosts()
         taken, macs = self._collect_taken(existing, now), self.node_macs.nodes
-        wanted = (dict(facts), former, confirmed, other_hosts, taken, macs)
+        port = self._describe_gossip_port(existing)
+        wanted = (dict(facts), former, confirmed, other_hosts, taken, macs, port)
         # After a refusal, write even without a change: only a successful write ends `_is_forbidden`.
         if existing is None or _list_written_fields(existing) != wanted or self._is_forbidden:
             log.info("node_record_changed", addresses=facts[NODE_ADDRESSES_ANNOTATION], former=len(former))
             lease = facts_document(
-                self._node, node.uid, facts, former, confirmed, other_hosts, taken=taken, node_macs=macs
+                self._node,
+                node.uid,
+                facts,
+                former,
+                confirmed,
+                other_hosts,
+                taken=taken,
+                node_macs=macs,
+                gossip_port=port,
             )
             await self._api.apply(
                 resources.LEASES, lease, namespace=self._namespace, field_manager=FIELD_MANAGER

@@ -128,7 +128,7 @@ class Documents:
         return Response.long_json(self._take_snapshot().why(head, self._bgp.routes, query))
 
     async def _host(self) -> Response:
-        speakers = self._watches.speaker_addresses()
+        speakers = self._watches.list_gossip_peers()
         members = self._dataplane.member_statuses
         return Response.json(await host.document(self._settings, members, speakers, ping=self.pings.ping))
 

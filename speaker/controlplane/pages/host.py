@@ -23,6 +23,7 @@ from crier.net.kube_proxy import kube_proxy_mode
 from crier.net.tcp_check import explain, find_connect_error
 from crier.ops.clock import unix_time
 from crier.ops.settings.flags import SettingsError
+from speaker.controlplane.cluster.gossip_peers import GossipPeer
 from speaker.controlplane.pages import path_check
 from speaker.controlplane.pages.kernel_routes import read_routes
 from speaker.excluded_interfaces import read_patterns_in_child
@@ -61,13 +62,13 @@ Ping: TypeAlias = Callable[[PingMember], Awaitable[MemberPinged]]
 async def document(
     settings: Settings,
     members: Iterable[MemberStatus],
-    speakers: Mapping[str, str] | None = None,
+    speakers: Iterable[GossipPeer] = (),
     *,
     ping: Ping,
 ) -> HostDocument:
     """Return the `/host` document, in less than five seconds.
 
-    `speakers`: the address of each node's speaker, as Kubernetes knows it.  Gossip forgets a dead member.
+    `speakers`: the other speakers, as Kubernetes knows them.  Gossip forgets a dead member.
     """
     links, link_settings, drops = interfaces(), sysctls(), count_rp_filter_drops()
     excluded: list[str] = []
@@ -99,7 +100,7 @@ async def document(
             nursery.start_soon(add_excluded)
             nursery.start_soon(add_routes)
             nursery.start_soon(read_kube_proxy_mode)
-            for member in _choose_speakers(settings, members, speakers or {}):
+            for member in _choose_speakers(settings, members, speakers):
                 nursery.start_soon(check, member)
     with trio.move_on_after(NEIGHBOR_READ_TIMEOUT):  # the checks have filled the table
         await neighbours.read()
@@ -121,7 +122,7 @@ async def document(
 
 
 def _choose_speakers(
-    settings: Settings, members: Iterable[MemberStatus], speakers: Mapping[str, str]
+    settings: Settings, members: Iterable[MemberStatus], speakers: Iterable[GossipPeer]
 ) -> list[MemberStatus]:
     """Return the other speakers to check, with their addresses.
 
@@ -129,9 +130,11 @@ def _choose_speakers(
     """
     # The port is 0 for a member that gossip has forgotten.
     others = {member.name: member for member in members if member.port}
-    for name, address in speakers.items():
-        if settings.membership and name not in others:  # `membership`: gossip is enabled
-            others[name] = MemberStatus(name, address, settings.ml_bind_port, "dead", reachable=False)
+    for peer in speakers:
+        member = others.get(peer.node)
+        # Gossip still has the old port of a speaker that has not joined on its new one.
+        if member is None or (not member.reachable and member.port != peer.port):
+            others[peer.node] = MemberStatus(peer.node, peer.address, peer.port, "dead", reachable=False)
     others.pop(settings.node_name, None)
     # The names in a circle, beginning after this node's.  So both ends of the list are its neighbors.
     ring = sorted(others.values(), key=lambda each: (each.name < settings.node_name, each.name))

@@ -31,6 +31,8 @@ from memberlist import (
     open_member,
 )
 from speaker.dataplane.peers.metadata import Ability, find_abilities
+from speaker.dataplane.peers.new_port import NewPortTest
+from speaker.ipc.messages import Seeds
 
 log = logs.get(__name__)
 
@@ -152,7 +154,7 @@ class Gossip:
         self._opened, self._joined, self._on_event = opened, joined, on_event
         self._may_open = trio.Event()
         self._member: Member | None = None
-        self._seeds: tuple[str, ...] = ()
+        self._seeds = Seeds(())
         self._members_changed = Wakeup()
         self._delegate = _GossipDelegate(hooks)
         self._metadata_changed = Wakeup()
@@ -163,9 +165,9 @@ class Gossip:
         """Let `run` join the cluster.  Further calls have no effect."""
         self._may_open.set()
 
-    def set_seeds(self, addresses: tuple[str, ...]) -> None:
-        """Stay connected with the speakers at these addresses (`ip` or `ip:port`)."""
-        self._seeds = addresses
+    def set_seeds(self, addresses: tuple[str, ...], protocols_to_test: tuple[str, ...] = ()) -> None:
+        """Stay connected with the speakers at these addresses (`ip` or `ip:port`); see `Seeds`."""
+        self._seeds = Seeds(addresses, protocols_to_test)
         if self._member is not None:
             self._keep_joined(self._member)
 
@@ -238,18 +240,23 @@ class Gossip:
         began = trio.current_time()
         while True:
             try:
+                if self._seeds.protocols_to_test:
+                    await NewPortTest(self._config, lambda: self._seeds, self._report_problem).wait()
                 await self._be_member()
             except ConfigError as problem:  # also if the address or the port cannot be bound
-                if self.problem != str(problem):
-                    log.error("gossip_not_open", error=problem, retry_every=REOPEN_INTERVAL)
-                    self.problem = str(problem)
-                    self._failed()
+                self._report_problem(str(problem))
                 cause = problem.__context__
                 is_missing = isinstance(cause, OSError) and cause.errno == errno.EADDRNOTAVAIL
                 if is_missing and trio.current_time() >= began + ADDRESS_TIMEOUT:
                     self.lost_address = f"this node does not have the address {self._config.bind[0]}"
                     self._address_lost.set()
                 await trio.sleep(REOPEN_INTERVAL)
+
+    def _report_problem(self, problem: str) -> None:
+        if self.problem != problem:
+            log.error("gossip_not_open", error=problem, retry_every=REOPEN_INTERVAL)
+            self.problem = problem
+            self._failed()
 
     async def _be_member(self) -> None:
         self._metadata_changed = Wakeup()  # forget earlier changes: `open_member` reads the metadata itself
@@ -270,7 +277,7 @@ class Gossip:
 
     def _keep_joined(self, member: Member) -> None:
         try:
-            member.keep_joined(self._seeds)
+            member.keep_joined(self._seeds.addresses)
         except JoinError as problem:
             log.error("seeds_refused", error=problem)
 

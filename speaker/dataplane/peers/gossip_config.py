@@ -63,6 +63,8 @@ def make_config(settings: Settings) -> Config:
         # `watch` enables the fast failure detector, and `ping_hosts` its pings of the members' hosts.
         "watch": settings.ml_watch,
         "ping_hosts": settings.ml_watch,
+        # Also without `watch`, a dead speaker may return on another port at once.  0 would mean never.
+        "dead_node_reclaim_time": 0.001,
     }
     if settings.ml_bind_addr.is_unspecified:  # other members cannot send to 0.0.0.0; `host` is the node's IP
         from_flags["advertise"] = (settings.host, settings.ml_bind_port)

@@ -23,7 +23,9 @@ import trio
 
 from crier.kube import resources
 from crier.kube.model.annotations import NODE_ANNOTATION
+from crier.kube.model.gossip_port import PublishedPort
 from crier.kube.model.node import EXCLUDE_LABEL
+from crier.kube.model.node_facts import facts_document
 from crier.kube.model.states import MINORITY_ANNOTATION
 from lab.api.faults import FaultRule
 from speaker.controlplane import health as probes
@@ -212,6 +214,18 @@ async def test_many_changes_at_once_cause_few_plans(cluster: Cluster) -> None:
         assert [each.generation for each in speaker.dataplane.desired_states] == sorted(
             {each.generation for each in speaker.dataplane.desired_states}
         )
+
+
+async def test_a_speaker_publishes_its_gossip_port_and_follows_that_of_a_peer(cluster: Cluster) -> None:
+    async with running(cluster) as speaker:
+        await speaker.dataplane.send(NodeAddresses(()))  # before that, a speaker publishes nothing
+        watches = speaker.program.watches
+        await until(lambda: watches.own_lease and watches.own_lease.gossip_port.port == 7946)
+        (peer,) = (pod for pod in watches.pods.objects.values() if pod.ip == "192.0.2.2")
+        uid = watches.nodes.objects[peer.node_name].uid
+        lease = facts_document(peer.node_name, uid, {}, {}, (), gossip_port=PublishedPort(7950, peer.name))
+        await cluster.api.apply(resources.LEASES, lease, namespace=SPACE, field_manager="peer")
+        await until(lambda: speaker.dataplane.seeds == ("192.0.2.2:7950",))
 
 
 async def test_speakers_are_found_by_their_pods(cluster: Cluster) -> None:

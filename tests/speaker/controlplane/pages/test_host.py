@@ -23,6 +23,7 @@ from memberlist import Config, Keyring, metallb_key, open_member
 from memberlist.wire import codec
 from memberlist.wire.messages import Ack, Ping
 from memberlist.wire.packet import Wire
+from speaker.controlplane.cluster.gossip_peers import GossipPeer
 from speaker.controlplane.pages import host, path_check
 from speaker.controlplane.pages.host import check_tcp
 from speaker.controlplane.pages.ping_requests import PingRequests
@@ -140,12 +141,15 @@ async def test_a_speaker_with_another_key_is_recognised(tmp_path: Path) -> None:
     assert not await has_other_key(MemberStatus("x", "127.0.0.1", free_port(), "alive", reachable=True), ours)
 
 
-async def test_a_speaker_that_gossip_has_forgotten_is_checked(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("members", [(), (MemberStatus("iris2", "127.0.0.1", 1, "dead", reachable=False),)])
+async def test_a_speaker_that_gossip_has_lost_is_checked_on_its_own_port(monkeypatch, members) -> None:
     monkeypatch.setattr(host, "CHECKS_TIMEOUT", PATIENCE)
-    ours = settings("iris1", "--ml-bindaddr=127.0.0.1", "--ml-labels=a=b", f"--ml-bindport={free_port()}")
-    # `--ml-bindaddr` and any `--ml-labels` turn gossip on.  It has no members, but Kubernetes knows iris2.
-    found = await host.document(ours, (), {"iris1": "127.0.0.1", "iris2": "127.0.0.1"}, ping=ping)
+    ours = settings("iris1", "--ml-bindaddr=127.0.0.1", "--ml-labels=a=b")
+    # `--ml-bindaddr` and any `--ml-labels` turn gossip on.
+    peer = GossipPeer("iris2", "127.0.0.1", free_port(), publishes_port=True)
+    found = await host.document(ours, members, [peer], ping=ping)
     (port,) = found.gossip
+    assert port.port == peer.port
     assert (port.name, port.node_answers) == ("iris2", True)  # the port is closed, and the kernel says so
     assert "refused" in port.tcp
 

@@ -12,6 +12,7 @@ import trio
 from memberlist import Config, Event, open_member
 from speaker.dataplane.peers.gossip import ADDRESS_TIMEOUT, Gossip
 from tests.tools.places import free_port
+from tests.tools.virtual.steady import on_steady_clock
 from tests.tools.waiting import PATIENCE, until
 
 
@@ -123,3 +124,30 @@ async def test_gossip_gives_up_only_an_address_that_was_replaced(steps, is_lost,
         gossip.set_node_addresses(addresses)
     expected = "eth0 has the address 192.0.2.2 instead of 192.0.2.1" if is_lost else ""
     assert await find_lost_address(gossip) == expected
+
+
+@on_steady_clock
+async def test_gossip_starts_on_a_new_port_only_when_a_peer_has_reached_it() -> None:
+    gossip = make("127.0.0.1", port := free_port())
+    async with (
+        open_member(Config.local(name="peer", bind=("127.0.0.1", 0))) as peer,
+        trio.open_nursery() as nursery,
+    ):
+        gossip.set_seeds((f"127.0.0.1:{peer.address[1]}",), protocols_to_test=("TCP", "UDP"))
+        gossip.allow_joining()
+        nursery.start_soon(gossip.run)
+        await until(lambda: f"its new TCP port {port}" in gossip.problem)
+        assert peer.node("node-1") is None
+        peer.keep_joined([f"127.0.0.1:{port}"])
+        await until(lambda: peer.node("node-1") and not gossip.problem)
+        nursery.cancel_scope.cancel()
+
+
+async def test_gossip_starts_on_an_untested_port_if_no_peer_runs(autojump_clock: object) -> None:
+    gossip = make("127.0.0.1", free_port())
+    gossip.set_seeds((f"127.0.0.1:{free_port()}",), protocols_to_test=("TCP", "UDP"))
+    gossip.allow_joining()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(gossip.run)
+        await until(lambda: not gossip.problem)
+        nursery.cancel_scope.cancel()

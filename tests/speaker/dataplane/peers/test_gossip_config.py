@@ -7,12 +7,15 @@ overrides the LAN profile, and disables `--ml-wan-config`.  `keyring` is None wi
 from __future__ import annotations
 
 import json
+import random
 from pathlib import Path
 
 import pytest
 
 from crier.ops.settings.flags import SettingsError
 from memberlist import Keyring
+from memberlist.swim.table import MemberTable
+from memberlist.wire.messages import Alive, Dead
 from speaker.dataplane.peers import gossip_config
 from speaker.settings import Settings, parse
 
@@ -61,6 +64,18 @@ def test_the_default_is_metallbs_lan_profile_with_the_fast_failure_detector(tmp_
     assert (config.probe_interval, config.suspicion_mult, config.keyring) == (1.0, 4, None)
     assert gossip_config.make_config(settings(tmp_path, "--ml-wan-config")).probe_interval == 5.0
     assert gossip_config.make_config(settings(tmp_path, CRIER_ML_WATCH="false")).watch is False
+
+
+def test_a_dead_speaker_returns_on_another_port_also_without_the_fast_failure_detector(
+    tmp_path: Path,
+) -> None:
+    config = gossip_config.make_config(settings(tmp_path, CRIER_ML_WATCH="false"))
+    table, address = MemberTable(config, port=7946, rng=random.Random(1)), bytes([10, 0, 0, 2])
+    table.start(bytes([10, 0, 0, 1]), None, now=0)
+    table.alive(Alive(1, "b", address, 7946), now=0)
+    table.dead(Dead(1, "b", "a"), now=1)
+    table.alive(Alive(2, "b", address, 7950), now=2)
+    assert table.members["b"].port == 7950
 
 
 def test_an_unspecified_bind_address_is_advertised_as_the_nodes(tmp_path: Path) -> None:
