@@ -155,7 +155,14 @@ def _properties(theirs: Mapping[str, Any], ours: Mapping[str, Any], path: str) -
 def _values(source: Path) -> Iterator[str]:
     """Yield the values of MetalLB's chart that Crier's chart does not know."""
     values = yaml.safe_load((source / "charts" / "metallb" / "values.yaml").read_text(encoding="utf-8"))
-    yield from (f"value {path}" for path in find_unknown_keys(values))
+    yield from (f"value {path}" for path in find_unknown_keys(_replace_nulls(values)))
+
+
+def _replace_nulls(value: object) -> object:
+    """Return the values with "" for null, because a new value of MetalLB counts even without a default."""
+    if isinstance(value, dict):
+        return {key: _replace_nulls(each) for key, each in value.items()}
+    return "" if value is None else value
 
 
 if __name__ == "__main__":

@@ -44,7 +44,7 @@ def test_new_things_are_found(surface: dict[str, Any], tmp_path: Path) -> None:
     for name, text in {
         "config/crd/bases/metallb.io_communities.yaml": yaml.safe_dump(theirs),
         "config/crd/bases/metallb.io_moods.yaml": "",
-        "charts/metallb/values.yaml": "speaker: {logLevel: info, loud: true}",
+        "charts/metallb/values.yaml": "speaker: {logLevel: info, loud: null}",
         "controller/main.go": "",
         "speaker/main.go": go,
         "speaker/main_test.go": 'os.Getenv("ONLY_IN_TESTS")',
