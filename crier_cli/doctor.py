@@ -175,10 +175,11 @@ async def check_permissions(command: Command) -> list[Finding]:
     """Check that the user has all `PERMISSIONS`, with one SelfSubjectAccessReview for each."""
     allowed: dict[Permission, bool] = {}
     errors: list[str] = []
+    in_batch = replace(command, api=command.api.for_batch())
 
     async def review(permission: Permission) -> None:
         try:
-            allowed[permission] = await _is_allowed(command, permission)
+            allowed[permission] = await _is_allowed(in_batch, permission)
         except ApiError as problem:
             # Without an HTTP status, the API server has not responded at all, which ends the command.
             if not problem.status:

@@ -15,6 +15,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, replace
+from functools import cached_property
 from typing import Any, Final, TypeVar
 from urllib.parse import urlencode
 
@@ -132,6 +133,10 @@ class ClusterReader:
         self._completer = DocumentCompleter()
         self._controllers: list[Controller] = []
 
+    @cached_property
+    def _batch(self) -> Api:
+        return self._api.for_batch()
+
     async def read(self, options: ReadOptions = ReadOptions()) -> ClusterState:
         """Read the cluster.
 
@@ -149,7 +154,7 @@ class ClusterReader:
                     nursery.start_soon(self._list, source)
             if options.speakers:
                 nursery.start_soon(self._read_pods, options)
-            surroundings = await read_surroundings(self._api, self._namespace) if options.host else NOT_READ
+            surroundings = await read_surroundings(self._batch, self._namespace) if options.host else NOT_READ
         return replace(
             self._make_state(options, surroundings), dynamic_pools=await self._read_dynamic_pools()
         )
@@ -224,7 +229,9 @@ class ClusterReader:
         """Read the objects of one kind, but stop after `max_size` bytes or `timeout` seconds."""
         kind, size, errors = source.resource, 0, self._read_errors
         objects: list[Any] = []
-        pages = self._api.list_pages(
+        # The speakers' tests take longest, and wait for the list of pods.  Events may have a timeout.
+        api = self._api if kind in (resources.PODS, resources.EVENTS) else self._batch
+        pages = api.list_pages(
             kind,
             namespace=self._namespace if source.in_own_namespace else None,
             label_selector=source.labels,

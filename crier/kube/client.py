@@ -8,6 +8,7 @@ cancel scopes, so that `restart_watches` can end them.
 
 from __future__ import annotations
 
+import copy
 import functools
 from collections.abc import AsyncGenerator, Callable, Iterator, Mapping
 from contextlib import contextmanager
@@ -28,6 +29,7 @@ T = TypeVar("T")
 REQUEST_TIMEOUT: Final = 10.0
 MAX_CONCURRENT: Final = 16
 """Limit for requests at the same time. Each one needs a thread."""
+MAX_CONCURRENT_IN_BATCH: Final = 3
 
 
 class PatchType(Enum):
@@ -91,6 +93,15 @@ class Api:
         `dead_timeout` is the time without a packet from the server, in seconds.
         """
         return Api(self.transport.with_dead_timeout(dead_timeout), timeout=self._timeout)
+
+    def for_batch(self) -> Api:
+        """Return a client for many requests at once, which take turns on a few connections.
+
+        Otherwise each would begin with a TLS handshake, and delay the more urgent requests of this client.
+        """
+        batch = copy.copy(self)
+        batch._limiter = trio.CapacityLimiter(MAX_CONCURRENT_IN_BATCH)
+        return batch
 
     @contextmanager
     def restartable(self) -> Iterator[None]:

@@ -42,6 +42,9 @@ class SlowApi:
         await trio.sleep(self._seconds)
         return b'{"node": "iris1"}'
 
+    def for_batch(self) -> SlowApi:
+        return self
+
     async def get(self, *_: Any, **__: Any) -> bytes:
         raise NotFound(404, "NotFound", "")
 
@@ -87,7 +90,7 @@ async def test_the_last_line_names_each_wait_and_leaves_no_trace(
     assert read_screen(terminal) == ["moved", ""]
 
 
-async def test_a_reading_takes_two_round_trips(autojump_clock: MockClock) -> None:
+async def test_a_reading_has_only_two_steps_in_sequence(autojump_clock: MockClock) -> None:
     """The first lists all objects, and the second fetches the pods' documents."""
     api = cast("Api", SlowApi(1.0))
     began = trio.current_time()

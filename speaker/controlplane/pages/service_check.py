@@ -39,7 +39,7 @@ MAX_VIPS: Final = 25
 """Largest number of VIPs that each speaker tests by ARP for one `crier status`."""
 LAN_TIMEOUT: Final = 2.0
 """Longest time in seconds to wait for the data plane's ARP requests."""
-POLL_INTERVAL: Final = 0.05
+POLL_INTERVAL: Final = 0.02
 CONNECT_TIMEOUT: Final = 1.5
 DATAGRAM_TIMEOUT: Final = 3.5
 """Seconds to wait for an error after a datagram.  If kube-proxy does not forward it, the kernel looks for the

@@ -23,11 +23,12 @@ from typing import Any
 import msgspec
 import pytest
 import trio
+import trio.testing
 from hypothesis import given
 from hypothesis import strategies as st
 
 from crier.kube import access, transport
-from crier.kube.client import Api, PatchType
+from crier.kube.client import MAX_CONCURRENT, Api, PatchType
 from crier.kube.errors import (
     AlreadyExists,
     ApiError,
@@ -395,3 +396,15 @@ def test_a_pod_does_not_import_the_official_client() -> None:
     program = "import sys, allocator.main, speaker.controlplane.main; sys.exit('kubernetes' in sys.modules)"
     done = subprocess.run([sys.executable, "-c", program], timeout=120, check=False)
     assert done.returncode == 0
+
+
+async def test_a_batch_does_not_delay_other_requests() -> None:
+    api, released = Api.at("http://127.0.0.1:1"), threading.Event()
+    batch = api.for_batch()
+    was_released: list[bool] = []
+    async with trio.open_nursery() as nursery:
+        for _ in range(MAX_CONCURRENT):
+            nursery.start_soon(batch.in_thread, lambda: was_released.append(released.wait(PATIENCE)))
+        await trio.testing.wait_all_tasks_blocked()
+        await api.in_thread(released.set)
+    assert was_released == [True] * MAX_CONCURRENT
