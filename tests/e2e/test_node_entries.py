@@ -11,6 +11,7 @@ from __future__ import annotations
 import signal
 import socket
 import sys
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -31,6 +32,8 @@ pytestmark = pytest.mark.system
 RELEASE_WITHOUT_THE_FEATURE = "a0bf7c2"  # a commit from before pools could list a node's address
 NODE_PORT = 8087
 """A port on which each node itself listens (no Kubernetes NodePort): that of the lab's backend process."""
+FOREIGN_PORT = 9099
+"""The port of a program on node-1 that is not the Service's own backend."""
 
 
 def crier(stage: Stage, words: str) -> str:
@@ -71,9 +74,11 @@ async def replace_controller(stage: Stage) -> None:
 
 async def test_a_service_on_the_addresses_of_a_node(tmp_path: Path) -> None:
     cluster = Cluster(run_directory.create(), ClusterSettings(2, parse_services("dual"), gossip_port=7000))
+    sockets = ExitStack()
     try:
         await cluster.start(lambda _: None)
         stage, node = Stage(cluster), cluster.lan.nodes["node-1"]
+        sockets.enter_context(netns.inside(node.netns, lambda: socket.create_server(("", FOREIGN_PORT))))
         addresses, service = [str(node.ipv4), str(node.ipv6)], stage.path("service/dual")
         spec = {"addresses": [f"{node.ipv4}/32", f"{node.ipv6}/128"], "autoAssign": False}
         stage.create("pool", {"metadata": {"name": "server"}, "spec": spec})
@@ -90,7 +95,7 @@ async def test_a_service_on_the_addresses_of_a_node(tmp_path: Path) -> None:
         ports = stage.object("service/dual")["spec"]["ports"]
         ssh = {"name": "ssh", "port": 22}  # allowed, because the lab's nodes run no SSH server
         # Gossip has the first port, and a program of the node the second.
-        for taken in ({"protocol": "UDP", "port": 7000}, {"port": NODE_PORT}):
+        for taken in ({"protocol": "UDP", "port": 7000}, {"port": FOREIGN_PORT}):
             stage.api.merge(service, {"spec": {"ports": [*ports, {"name": "taken", **taken}]}})
             await until(lambda: not stage.addresses("dual"))
             stage.api.merge(service, {"spec": {"ports": [*ports, ssh]}})
@@ -104,6 +109,7 @@ async def test_a_service_on_the_addresses_of_a_node(tmp_path: Path) -> None:
         await stage.replace_speaker("node-1")
         await check_served_by_node(stage, addresses)
     finally:
+        sockets.close()
         remove_cluster(cluster)
 
 
