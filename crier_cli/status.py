@@ -1,7 +1,7 @@
 """`crier status`: shows all problems with their remedies, then nodes, pools and VIPs.
 
 `crier.diagnosis.overview` computes the content.  This module prints it, and shortens the long lists of a
-large cluster unless `--all` is given.  The controller allocates the VIPs, and a speaker runs on each node.
+large cluster unless `--all` is given.
 """
 
 from __future__ import annotations

@@ -120,16 +120,12 @@ async def die_and_recover(fatal_request: int, *, applied: bool) -> str:
         return transport.last
 
 
-@pytest.mark.parametrize(
-    ("applied", "step"),
-    [(True, 3), (True, 1), (False, 1)],
-    ids=["every third", "never answered", "never sent"],
-)
+@pytest.mark.parametrize("applied", [True, False], ids=["never answered", "never sent"])
 @pytest.mark.variants
 @with_seeds(1)  # each of the many runs has other delays
-async def test_the_next_controller_continues_after_a_kill_at_any_request(applied: bool, step: int) -> None:
+async def test_the_next_controller_continues_after_a_kill_at_any_request(applied: bool) -> None:
     died_at: set[str] = set()
-    for fatal_request in itertools.count(1, step):
+    for fatal_request in itertools.count(1):
         last = await die_and_recover(fatal_request, applied=applied)
         if not last:
             break
@@ -141,4 +137,4 @@ async def test_the_next_controller_continues_after_a_kill_at_any_request(applied
     assert writes, f"the test did not get far enough to prove anything: {sorted(died_at)}"
     assert events
     assert watches
-    assert len(died_at) >= 10 // step  # a run has at least 10 different requests, and each step-th is hit
+    assert len(died_at) >= 10
