@@ -115,15 +115,7 @@ async def read_surroundings(api: Api, namespace: str) -> Surroundings:
         if kind not in listed
     }
     names = [ObjectName.read(kind, item) for kind in CONFIGURATION for item in listed.get(kind, ())]
-    policies = []
-    for item in listed.get(resources.NETWORK_POLICIES, ()):
-        with suppress(DecodeError):  # Crier does not validate policies
-            policies.append(NetworkPolicy.decode(item))
-    webhooks = []
-    for kind in WEBHOOK_KINDS:
-        for item in listed.get(kind, ()):
-            with suppress(DecodeError):
-                webhooks += decode_webhooks(kind.kind, item)
+    policies, webhooks = _decode_policies(listed), _decode_all_webhooks(listed)
     mode = re.search(r"^\s*mode:\s*\"?([a-z]+)", text, re.MULTILINE)
     strict_arp = re.search(r"^\s*strictARP:\s*true", text, re.MULTILINE) is not None
     misplaced = tuple(name for name in names if name.namespace != namespace)
@@ -136,6 +128,23 @@ async def read_surroundings(api: Api, namespace: str) -> Surroundings:
         unread=unread,
         webhooks=tuple(webhooks),
     )
+
+
+def _decode_policies(listed: Mapping[resources.Resource, list[bytes]]) -> list[NetworkPolicy]:
+    policies = []
+    for item in listed.get(resources.NETWORK_POLICIES, ()):
+        with suppress(DecodeError):  # Crier does not validate policies
+            policies.append(NetworkPolicy.decode(item))
+    return policies
+
+
+def _decode_all_webhooks(listed: Mapping[resources.Resource, list[bytes]]) -> list[Webhook]:
+    webhooks = []
+    for kind in WEBHOOK_KINDS:
+        for item in listed.get(kind, ()):
+            with suppress(DecodeError):
+                webhooks += decode_webhooks(kind.kind, item)
+    return webhooks
 
 
 async def _read_config_map(api: Api, namespace: str, name: str, key: str) -> str:

@@ -64,7 +64,6 @@ PEERS_TIMEOUT: Final = 5.0
 """Longest time in seconds for which the first plan waits for the speakers' Pods and Leases."""
 _PEERS_INTERVAL: Final = 0.02
 _API_SERVICE: Final = "kubernetes.io/service-name=kubernetes"
-_ENDED: Final = frozenset({"Succeeded", "Failed"})
 
 
 class Listeners(Struct, frozen=True):
@@ -355,7 +354,7 @@ class Watches:
 
         Pods are watched only with gossip, and a new Pod has no ConfigurationState yet.  So use both.
         """
-        pods = {pod.node_name for pod in self.pods.objects.values() if pod.phase not in _ENDED}
+        pods = {pod.node_name for pod in self.pods.objects.values() if not pod.has_ended}
         return frozenset(pods.union(state.node for state in self.config_states.objects.values()) - {""})
 
     def speakers_without_lease(self) -> frozenset[str]:
