@@ -44,13 +44,19 @@ def socket_options(dead_timeout: float) -> list[tuple[int, int, int]]:
 
     `dead_timeout` is the time without a packet from the server, in seconds, and at least 2.  An idle
     connection sends its first keepalive probe after half of this time.
+    Options that this operating system lacks are left out.
     """
-    return [
-        (socket.IPPROTO_TCP, socket.TCP_NODELAY, 1),
-        (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
-        (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, int(dead_timeout / 2)),
-        (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, max(int(dead_timeout / 4), 1)),
-        (socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, int(dead_timeout * 1000)),  # replaces TCP_KEEPCNT
+    tcp_options = {
+        "TCP_NODELAY": 1,
+        "TCP_KEEPIDLE": int(dead_timeout / 2),
+        "TCP_KEEPALIVE": int(dead_timeout / 2),  # macOS's name for TCP_KEEPIDLE
+        "TCP_KEEPINTVL": max(int(dead_timeout / 4), 1),
+        "TCP_USER_TIMEOUT": int(dead_timeout * 1000),  # replaces TCP_KEEPCNT
+    }
+    return [(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)] + [
+        (socket.IPPROTO_TCP, getattr(socket, name), value)
+        for name, value in tcp_options.items()
+        if hasattr(socket, name)
     ]
 
 
