@@ -22,6 +22,7 @@ SMALLEST = {
     "egress": "--runs 1 --seconds 1 --services 5 --pods 20 --events 2",
     "symmetric": "--runs 1 --seconds 1",
     "failover": "--runs 1 --rows power-off",
+    "frames": "--nodes 3 --seconds 1",
     "frr": "--prefixes 100 --runs 1",
     "memberlist_peers": "--trials 1 --members 4 --seconds 1",
     "migration": "--runs 1",
