@@ -172,7 +172,8 @@ install_python_packages() {
     echo "setup: Python packages into $VENV"
     [ -x $VENV/bin/pip ] || "$PYTHON" -m venv $VENV || die "cannot make a virtual environment in $VENV"
     # Debian 12's pip would need a minute longer to read PyPI's lists of files.
-    install_with_pip pip
+    # A newer pip stays, because an older one may not run on its Python.
+    install_with_pip 'pip>=25.1'
     install_with_pip --config-settings editable_mode=compat --editable ".[$extras]"
     # pip would compile everything, on one core. Most of that is generated code of `kubernetes`, which Crier never imports.
     $VENV/bin/python -m compileall -qq -j0 -x '/(kubernetes/(aio|client/(api|models))|mypyc?|pip|scapy/contrib)/' $VENV/lib ||
