@@ -26,6 +26,7 @@ from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from pathlib import Path
 from typing import Final
@@ -156,24 +157,60 @@ def make_host(run: Run, name: str, number: int, *, routes: bool = False, fabric:
     )
 
 
+def _render_drops(silent: AbstractSet[str], lossy: Mapping[str, float], *directions: str) -> str:
+    shares = {port: round(share * 10000) for port, share in lossy.items()} | dict.fromkeys(silent, 10000)
+    rules = [
+        f'{direction} "{port}" ' + ("drop" if share >= 10000 else f"numgen random mod 10000 < {share} drop")
+        for port, share in sorted(shares.items())
+        for direction in directions
+        if share > 0
+    ]
+    return "".join(f"    {rule}\n" for rule in rules)
+
+
 def render_faults(silent: AbstractSet[str], lossy: Mapping[str, float]) -> str:
     """Return nftables rules that drop all frames of `silent` ports, and a share of those of `lossy` ports.
 
     The rules apply to every frame that the bridge forwards, at its incoming and its outgoing port.
     """
-    shares = {port: round(share * 10000) for port, share in lossy.items()} | dict.fromkeys(silent, 10000)
-    rules = [
-        f'{direction} "{port}" ' + ("drop" if share >= 10000 else f"numgen random mod 10000 < {share} drop")
-        for port, share in sorted(shares.items())
-        for direction in ("iifname", "oifname")
-        if share > 0
-    ]
-    body = "".join(f"    {rule}\n" for rule in rules)
+    body = _render_drops(silent, lossy, "iifname", "oifname")
     return (
         "table bridge faults\ndelete table bridge faults\n"
         "table bridge faults {\n  chain forward {\n    type filter hook forward priority 0; policy accept;\n"
         f"{body}  }}\n}}\n"
     )
+
+
+def _render_port_filters(
+    ports: Iterable[str], silent: AbstractSet[str], lossy: Mapping[str, float], frame_limit: int | None
+) -> str:
+    """Return the faults and the limit of frames per second as rules of the family `netdev` (Linux 5.16)."""
+    devices = ", ".join(ports)
+    ceiling = f"limit rate over {frame_limit}/second burst 20000 packets drop" if frame_limit else ""
+    return f"""add table netdev ports; delete table netdev ports
+table netdev ports {{
+  chain incoming {{ type filter hook ingress devices = {{ {devices} }} priority 0
+    {_render_drops(silent, lossy, "iifname")} }}
+  chain outgoing {{ type filter hook egress devices = {{ {devices} }} priority 0
+    {ceiling}
+    {_render_drops(silent, lossy, "oifname")} }}
+}}
+"""
+
+
+def _find_refusal(ruleset: str) -> str:
+    """Return why this machine refuses nftables rules; "" if it accepts them."""
+    try:
+        netns.run("unshare", "--net", "nft", "-f", "-", stdin=ruleset)
+    except LabError as problem:
+        return str(problem)
+    return ""
+
+
+@cache
+def _can_filter_bridges() -> bool:
+    """Return whether the kernel has nftables' family `bridge`.  That of WSL2 lacks it."""
+    return not _find_refusal(render_faults({"silent"}, {"lossy": 0.5}))
 
 
 def check_machine(*rulesets: str) -> None:
@@ -188,11 +225,11 @@ def check_machine(*rulesets: str) -> None:
         raise NotPermitted("this machine allows you neither network namespaces nor a user namespace")
     if not Path("/proc/sys/net/ipv6").is_dir():
         raise NotPossible("IPv6 is switched off in this kernel (ipv6.disable=1)")
-    for ruleset in (render_faults({"silent"}, {"lossy": 0.5}), *rulesets):
-        try:
-            netns.run("unshare", "--net", "nft", "-f", "-", stdin=ruleset)
-        except LabError as problem:
-            raise NotPossible(f"nftables does not support a rule that the lab needs: {problem}") from None
+    if not _can_filter_bridges():
+        rulesets += (_render_port_filters(["lo"], {"silent"}, {"lossy": 0.5}, frame_limit=1),)
+    for ruleset in rulesets:
+        if problem := _find_refusal(ruleset):
+            raise NotPossible(f"nftables does not support a rule that the lab needs: {problem}")
 
 
 def _fabric_port(host: Host) -> str:
@@ -227,6 +264,7 @@ class Lan:
         self._silent: set[str] = set()
         self._lossy: dict[str, float] = {}
         self._off: set[str] = set()
+        self._frame_limit: int | None = None
 
     def up(self) -> None:
         netns.add(self.switch)
@@ -254,11 +292,15 @@ class Lan:
             raise LabError(f"there is a host {name!r} or {host.ipv4} on this LAN already")
         self._more.append(host)
         self._plug_in(host)
+        self._filter_ports()
         return host
 
     def limit_frames(self, per_second: int = 50_000) -> None:
         """Limit the switch's frame rate, so that a forwarding loop cannot take the whole machine."""
-        netns.nft(self.switch, _CEILING.format(per_second=per_second))
+        self._frame_limit = per_second
+        if _can_filter_bridges():
+            netns.nft(self.switch, _CEILING.format(per_second=per_second))
+        self._filter_ports()
 
     def mtu_of(self, name: str) -> int:
         return self._wiring.mtu_of(name)
@@ -354,7 +396,15 @@ class Lan:
         netns.ip(self.switch, f"link set lan type bridge ageing_time {0 if floods else _AGEING_TIME}")
 
     def _apply_faults(self) -> None:
-        netns.nft(self.switch, render_faults(self._silent, self._lossy))
+        if _can_filter_bridges():
+            netns.nft(self.switch, render_faults(self._silent, self._lossy))
+        self._filter_ports()
+
+    def _filter_ports(self) -> None:
+        """Apply the faults and the frame limit at the present ports, if the bridge cannot do that."""
+        if not _can_filter_bridges():
+            ports = [port for host in self._hosts() if self.is_on(host.name) for port in _ports(host)]
+            netns.nft(self.switch, _render_port_filters(ports, self._silent, self._lossy, self._frame_limit))
 
     def freeze(self, name: str) -> int:
         """Stop all processes of a host with SIGSTOP.  Return their number."""
@@ -417,6 +467,7 @@ class Lan:
         host = self.host(name)
         self._plug_in(host)
         self._off.discard(name)
+        self._filter_ports()
 
     def is_on(self, name: str) -> bool:
         return name not in self._off

@@ -8,6 +8,7 @@ which names its namespaces and its directory.  `inside` runs a command on a host
 
 from __future__ import annotations
 
+import shutil
 import signal
 import subprocess
 from pathlib import Path
@@ -16,6 +17,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+import lab.lan
 from lab.errors import LabError
 from lab.host import netns
 from lab.host.run_directory import Run
@@ -132,6 +134,31 @@ def test_a_lossy_port_loses_some_and_not_all(tmp_path: Path) -> None:
         assert not pings(lan.client, node.ipv4)
         with pytest.raises(LabError, match=r"share: 1\.5 is not between 0 and 1"):
             lan.lose("node-1", 1.5)
+
+
+@pytest.mark.netns
+def test_faults_and_the_frame_limit_need_no_bridge_family(tmp_path, monkeypatch) -> None:
+    """An `nft` that misspells the family stands in for the kernel of WSL2."""
+    nft = tmp_path / "nft"
+    nft.write_text(f'#!/bin/sh\nsed "s/table bridge/table missing/" | {shutil.which("nft")} "$@"\n')
+    nft.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
+    monkeypatch.setattr(lab.lan, "_can_filter_bridges", lab.lan._can_filter_bridges.__wrapped__)
+    lab.lan.check_machine()
+    with open_lan(tmp_path, 2, fabric=True) as (lan, _, _):
+        node, other = lan.nodes.values()
+        lan.limit_frames(1234)
+        lan.power_off(node.name)
+        lan.cut(node.name, silent=True)
+        lan.power_on(node.name)  # with a new port
+        assert reaches(other, node.internal4)
+        for sender, receiver in ((lan.client, node), (node, lan.client)):
+            assert not pings(sender, receiver.ipv4)
+            assert sender.mac not in inside(receiver, "ip", "-4", "neigh").stdout
+        lan.heal(node.name)
+        assert reaches(lan.client, node.ipv6)
+        rules = netns.run("nsenter", f"--net={netns.path(lan.switch)}", "nft", "list", "ruleset", stdin="")
+        assert "limit rate over 1234/second" in rules
 
 
 @pytest.mark.netns
