@@ -12,7 +12,10 @@ from crier_cli.common.output import Output
 
 
 def main(argv: list[str]) -> int:
-    """Run the demo.  Return 2 if the package `lab` is not installed, as in the production image."""
+    """Run the demo.  Return 2 without Linux, or without the package `lab`, as in the production image."""
+    if sys.platform != "linux":
+        Output(sys.stderr).say("crier demo: it needs Linux; `make demo` in a checkout runs it in a container")
+        return Exit.USAGE
     try:
         from lab.demo.command_line import main as run_demo
         from lab.demo.command_line import parser

@@ -47,9 +47,9 @@ def main(argv: list[str]) -> int:
     )
     parser.add_argument("kind", choices=("api-server", "systemd"))
     parser.add_argument("--image", help="image of the static pod; api-server needs it")
-    parser.add_argument(
-        "--program", default=str(Path(sys.executable).with_name("crier-speaker")), help="program of the unit"
-    )
+    # A path on another system means nothing to the machines.
+    program = Path(sys.executable).with_name("crier-speaker") if sys.platform == "linux" else "crier-speaker"
+    parser.add_argument("--program", default=str(program), help="program of the unit")
     stop_if_tab_completing(parser)
     options, flags = parser.parse_known_args(undo_typographic_dashes(argv))
     is_pod = options.kind == "api-server"
@@ -110,7 +110,7 @@ def _check_paths(settings: Settings, program: str) -> None:
     paths = {"key-file": settings.key_file, "vips-file": settings.vips_file, "state-dir": settings.state_dir}
     paths["program"] = Path(program) if "/" in program else None  # systemd looks for a bare name itself
     for flag, path in paths.items():
-        if path is not None and not path.is_absolute():
+        if path is not None and not path.as_posix().startswith("/"):
             raise SettingsError(f"--{flag}: {path} is relative; give the absolute path on the machines")
 
 
@@ -129,7 +129,7 @@ def _check_pod(vips: Sequence[VipSettings], image: str | None) -> None:
 def static_pod(image: str, flags: Sequence[str], settings: Settings) -> dict[str, Any]:
     """Return the manifest of a static pod, for the kubelet's directory `/etc/kubernetes/manifests`."""
     files = {"key": settings.key_file, "vips": settings.vips_file, "state": settings.state_dir}
-    paths = {name: str(path) for name, path in files.items() if path is not None}
+    paths = {name: path.as_posix() for name, path in files.items() if path is not None}
     labels = {"app.kubernetes.io/name": "crier", "app.kubernetes.io/component": "vip"}
     return {
         "apiVersion": "v1",
@@ -191,7 +191,8 @@ def systemd_unit(program: str, flags: Sequence[str], settings: Settings, vips: s
     """
     command = " ".join(_quote(word) for word in (program, *flags))
     capabilities = "CAP_NET_ADMIN CAP_NET_RAW CAP_SYS_NICE"
-    if any(Path(file).resolve().is_relative_to("/home") for file in (program, sys.executable)):
+    files = (Path(program), Path(program).resolve(), Path(sys.executable).resolve())
+    if any(file.is_relative_to("/home") for file in files):
         capabilities += " CAP_DAC_READ_SEARCH"  # other users' home directories are closed to root without it
     return f"""\
 [Unit]
@@ -205,7 +206,7 @@ ExecStart={command}
 Restart=always
 RestartSec=1
 StateDirectory=crier
-ReadWritePaths=-{_quote(str(settings.state_dir))}
+ReadWritePaths=-{_quote(settings.state_dir.as_posix())}
 CapabilityBoundingSet={capabilities}
 NoNewPrivileges=yes
 ProtectHome=read-only

@@ -30,8 +30,26 @@ jobs:
           fetch-depth: 0 # the updates start from earlier releases
           persist-credentials: false
       - run: git config --global --add safe.directory "$PWD"
-      - uses: mamba-org/setup-micromamba@v2 # for Helm, kustomize and kube-apiserver
+      - uses: mamba-org/setup-micromamba@v2 # for Helm, kustomize, kube-apiserver and other Pythons
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       - run: ${{ matrix.command }}
+  command:
+    name: the command on ${{ matrix.system }}
+    strategy:
+      fail-fast: false
+      matrix:
+        system: [macos-latest, windows-latest]
+    runs-on: ${{ matrix.system }}
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.14"
+      - run: python -m pip install --constraint constraints.txt .
+      - run: crier --version
+      - run: python tests/crier_cli/smoke.py

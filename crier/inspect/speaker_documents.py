@@ -22,8 +22,6 @@ SNAT of a Service's pods to its VIP.  An "older" pod runs an earlier release of 
 
 from __future__ import annotations
 
-import errno
-import os
 import zlib
 from collections.abc import Iterable, Sequence
 from typing import Final, Literal, TypeVar
@@ -35,6 +33,8 @@ from crier.ops.containment import Failure
 
 MAX_DOCUMENT: Final = 16 * 1024 * 1024
 """Largest size of a document, in bytes."""
+CONNECTION_REFUSED: Final = "Connection refused"
+"""A speaker's text for ECONNREFUSED.  The reader's own system may have another one."""
 
 
 class BadResponse(ValueError):
@@ -635,7 +635,7 @@ class PortCheck(msgspec.Struct, frozen=True):
 
     @property
     def is_refused(self) -> bool:
-        return self.tcp == os.strerror(errno.ECONNREFUSED)
+        return self.tcp == CONNECTION_REFUSED
 
 
 class KernelRoute(msgspec.Struct, frozen=True):

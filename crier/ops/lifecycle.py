@@ -8,7 +8,13 @@ from typing import Final
 
 import trio
 
-STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT)
+
+def find_signals(*names: str) -> tuple[signal.Signals, ...]:
+    """Return those of the signals that this system has.  Windows lacks most."""
+    return tuple(getattr(signal, name) for name in names if hasattr(signal, name))
+
+
+STOP_SIGNALS: Final = find_signals("SIGTERM", "SIGINT", "SIGQUIT")
 
 
 async def stop_on_signal(

@@ -28,6 +28,8 @@ def require_raw_socket_on(interface: str | None) -> None:
     Raises CliError.
     """
     if interface:
+        if not hasattr(socket, "AF_PACKET"):
+            raise CliError(Exit.USAGE, "--lan needs Linux")
         try:
             hardware_address(interface)
         except PermissionError:

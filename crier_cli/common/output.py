@@ -6,6 +6,7 @@ every text passes `escape_and_cut`, and rich never reads a text as markup.
 
 from __future__ import annotations
 
+import errno
 import io
 import json
 import os
@@ -15,10 +16,11 @@ from bisect import bisect_right
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, TextIO
+from weakref import WeakSet
 
 import yaml
 from rich.cells import cell_len
-from rich.console import Console, RenderableType
+from rich.console import Console, RenderableType, detect_legacy_windows
 from rich.padding import Padding
 from rich.table import Table as RichTable
 from rich.text import Text
@@ -38,6 +40,7 @@ STATE_WIDTH: Final = 8
 MAX_TEXT: Final = 16384
 """Longest cell or line, in characters."""
 CLEAR_SCREEN: Final = "\x1b[H\x1b[2J"
+_streams_without_reader: Final[WeakSet[TextIO]] = WeakSet()
 
 
 class CannotWrite(Exception):
@@ -93,13 +96,15 @@ class Output:
 
     def __init__(self, stream: TextIO, *, color: bool = True) -> None:
         if isinstance(stream, io.TextIOWrapper):
-            stream.reconfigure(errors="backslashreplace")  # for terminals without UTF-8
+            # Some terminals lack UTF-8.  Scripts and units from Windows need the line endings of Linux.
+            stream.reconfigure(errors="backslashreplace", newline="\n")
         self._stream = stream
         self._is_new_page = False
         """True after `clear_before_next_write`, until the next `write` has cleared the screen."""
         is_terminal = stream.isatty()
         self._console = Console(
             file=stream if is_terminal else io.StringIO(),  # rich writes to it, although it only renders
+            color_system=None if detect_legacy_windows() else "auto",  # it would print the escape sequences
             no_color=not color,
             highlight=False,
             width=None if is_terminal else PLAIN_WIDTH,
@@ -180,14 +185,15 @@ class Output:
         progress.LINE.erase()
         if self._is_new_page:
             self._is_new_page = False
-            text = f"{CLEAR_SCREEN if self._stream.isatty() else ''}--- {time.strftime('%H:%M:%S')}\n{text}"
+            can_clear = self._stream.isatty() and not detect_legacy_windows()
+            text = f"{CLEAR_SCREEN if can_clear else ''}--- {time.strftime('%H:%M:%S')}\n{text}"
         try:
             self._stream.write(text)
             self._stream.flush()
-        except BrokenPipeError:
-            _discard(self._stream)
         except OSError as error:
             _discard(self._stream)
+            if isinstance(error, BrokenPipeError) or (sys.platform, error.errno) == ("win32", errno.EINVAL):
+                return  # the reader has closed the pipe
             if self._stream is sys.stderr:
                 return  # there is no other place for the error
             raise CannotWrite(f"cannot write the output: {error.strerror}") from None
@@ -202,11 +208,8 @@ class Output:
 
 
 def has_reader(stream: TextIO) -> bool:
-    """Return False if the stream leads to /dev/null, as it does after its reader has closed the pipe."""
-    try:
-        return not os.path.samestat(os.fstat(stream.fileno()), os.stat(os.devnull))
-    except io.UnsupportedOperation:  # not a file
-        return True
+    """Return False if the stream was closed from the start, or if a write to it has failed."""
+    return stream not in _streams_without_reader
 
 
 def replace_closed_streams() -> None:
@@ -214,6 +217,7 @@ def replace_closed_streams() -> None:
     for name in ("stdout", "stderr"):
         if getattr(sys, name) is None:
             setattr(sys, name, open(os.devnull, "w", encoding="utf-8"))  # noqa: SIM115
+            _streams_without_reader.add(getattr(sys, name))
 
 
 def _text(part: str | Styled) -> Text:
@@ -243,6 +247,7 @@ def _render_table(table: Table, widths: list[int]) -> RichTable:
 
 def _discard(stream: TextIO) -> None:
     """Send what `stream` still buffers, and everything after it, to /dev/null."""
+    _streams_without_reader.add(stream)
     null = os.open(os.devnull, os.O_WRONLY)
     os.dup2(null, stream.fileno())
     os.close(null)

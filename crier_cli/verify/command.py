@@ -10,7 +10,6 @@ A target is one pool and address family to test, and the `Stage` is the temporar
 
 from __future__ import annotations
 
-import signal
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -22,7 +21,7 @@ from crier.diagnosis.step_names import StepName
 from crier.inspect.cluster import ClusterState
 from crier.inspect.reader import ReadOptions
 from crier.kube.errors import Forbidden
-from crier.ops.lifecycle import stop_on_signal
+from crier.ops.lifecycle import find_signals, stop_on_signal
 from crier_cli.common.cluster import read_cluster
 from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
 from crier_cli.common.progress import waiting_for
@@ -42,7 +41,7 @@ ADDRESS_TIMEOUT: Final = 5.0
 CHECK_TIMEOUT: Final = 20.0
 """Seconds from the start of the pods until all checks must have succeeded."""
 CHECK_INTERVAL: Final = 0.5
-SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+SIGNALS: Final = find_signals("SIGINT", "SIGTERM", "SIGHUP")
 
 
 @dataclass(frozen=True, slots=True)

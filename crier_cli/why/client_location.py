@@ -52,7 +52,7 @@ def find_location(cluster: ClusterState, machine: Machine, address: str, source:
         return ClientLocation(obstacle="it is a node, whose connections do not cross the LAN")
     if not _may_reach(machine, address, nodes):
         return ClientLocation(
-            obstacle="it reaches the cluster through a local port, and has no route to the nodes"
+            obstacle="it reaches the cluster through a local port, and has no known route to the nodes"
         )
     route = machine.find_route(address)
     if route is None or route.gateway or route.network.endswith("/0"):

@@ -26,6 +26,7 @@ from crier.diagnosis.scales import Grade, Verdict, decide_verdict
 from crier.diagnosis.step_names import StepName
 from crier.inspect.lan_document import MAX_PORTS, ClientFlows
 from crier.inspect.local_probe import LocalProbe
+from crier.net import tcp_check
 from crier.ops.remedies import DOCTOR_COMMAND, Remedy, format_command, kubectl
 from crier.ops.text import format_ranges, short_list
 from crier_cli.why.causes import find_cause, is_fault, rank
@@ -301,6 +302,8 @@ def _describe_asymmetry(results: Results) -> str:
 def _list_untested(results: Results, asymmetry: str) -> Iterator[str]:
     """Yield the parts of a client's path that no test has covered."""
     yield "requests (the test only opens connections)"
+    if results.local and not tcp_check.CAN_TEST_CLOSING:
+        yield "this machine's routes, ARP and NDP, and packets after the handshake (these tests need Linux)"
     if any((each.check, each.severity) == (StepName.EGRESS, "skipped") for each in results.steps):
         yield StepName.EGRESS
     if ranges := short_list(results.path.service.source_ranges):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import array
 import contextlib
-import fcntl
 import ipaddress
 import re
 import socket
@@ -112,9 +111,15 @@ def host_addresses(version: int) -> Iterator[str]:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         for name, text in _ipv6_addresses() if version == 6 else _ipv4_addresses(probe):
             request = struct.pack("16sH22x", name, 0)
-            (flags,) = struct.unpack_from("H", fcntl.ioctl(probe, SIOCGIFFLAGS, request), 16)
+            (flags,) = struct.unpack_from("H", _ioctl(probe, SIOCGIFFLAGS, request), 16)
             if flags & (IFF_UP | IFF_LOOPBACK) == IFF_UP:
                 yield text
+
+
+def _ioctl(probe: socket.socket, operation: int, request: bytes) -> bytes:
+    import fcntl  # Windows lacks it, but can import this library to decode packets
+
+    return fcntl.ioctl(probe, operation, request)
 
 
 def _ipv4_addresses(probe: socket.socket) -> Iterator[tuple[bytes, str]]:
@@ -122,7 +127,7 @@ def _ipv4_addresses(probe: socket.socket) -> Iterator[tuple[bytes, str]]:
     # Room for 256 `struct ifreq` of 40 bytes: the name in the first 16, and the IPv4 address at 20.
     buffer = array.array("B", bytes(40 * 256))
     request = struct.pack("iL", len(buffer), buffer.buffer_info()[0])
-    (used,) = struct.unpack_from("i", fcntl.ioctl(probe, SIOCGIFCONF, request))
+    (used,) = struct.unpack_from("i", _ioctl(probe, SIOCGIFCONF, request))
     for start in range(0, used, 40):
         record = buffer[start : start + 40].tobytes()
         # An alias such as `eth0:1` belongs to `eth0`.

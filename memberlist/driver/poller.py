@@ -10,6 +10,7 @@ import ctypes
 import os
 import select
 import socket
+import sys
 import time
 from typing import Final, TypeAlias
 
@@ -132,9 +133,9 @@ class _Setting(ctypes.Structure):
     nanoseconds: int
 
 
-_libc: Final = ctypes.CDLL(None, use_errno=True)
+_libc: Final = ctypes.CDLL(None, use_errno=True) if sys.platform != "win32" else None
 # `_Setting` assumes that `time_t` is a `long`, which is certain only on 64-bit systems.
 _create = getattr(_libc, "timerfd_create", None) if ctypes.sizeof(ctypes.c_long) == 8 else None
-if _create is not None:
+if _libc is not None and _create is not None:
     _set = _libc.timerfd_settime
     _set.argtypes = (ctypes.c_int, ctypes.c_int, ctypes.POINTER(_Setting), ctypes.c_void_p)

@@ -27,6 +27,7 @@ import trio
 from crier_cli.main import main
 from tests.allocator.features.page.browser import BROWSER
 from tests.e2e.probed_cluster import Lab, lost_nothing, open_lab, until_moved
+from tests.tools.other_systems import SYSTEMS, python_on
 from tests.tools.waiting import eventually
 
 pytestmark = pytest.mark.system
@@ -126,6 +127,11 @@ async def _check_own_test(inside: list[str], kubeconfig: str, owners: dict[str, 
     """Run `crier why` on the lab's client without a flag, with and without the right to send frames."""
     # Only while CRIER_NO_CLIENT_TEST is empty does `crier why` connect from its own machine.
     environment = {"KUBECONFIG": kubeconfig, "CRIER_NO_CLIENT_TEST": ""}
+    for system in SYSTEMS:
+        command = [*inside[:-1], *python_on(system, "from crier_cli.main import main; main()")]
+        found = json.loads((await run(*command, "why", "web", "--json", **environment)).stdout)
+        assert found["conclusion"] == WORKS
+        assert any("need Linux" in each for each in found["untested"])
     for service in ("web", "web6"):
         found = json.loads((await run(*inside, "why", service, "--json", **environment)).stdout)
         (answer,) = found["answers"]

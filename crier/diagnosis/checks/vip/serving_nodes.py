@@ -13,8 +13,6 @@ this symptom on its `suspects`.
 
 from __future__ import annotations
 
-import errno
-import os
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
@@ -23,7 +21,7 @@ from crier.diagnosis.finding import Finding, Symptom, make_subjects
 from crier.diagnosis.kube_proxy import kube_proxy_problem
 from crier.diagnosis.observations import Observations
 from crier.diagnosis.vip_health import VipHealth, symptom_between, unhealthy
-from crier.inspect.speaker_documents import Connection
+from crier.inspect.speaker_documents import CONNECTION_REFUSED, Connection
 from crier.kube.model.distributions import Distribution
 from crier.ops.remedies import (
     Remedy,
@@ -35,7 +33,6 @@ from crier.ops.remedies import (
 from crier.ops.text import format_ranges, short_list
 
 HEALTH_URL: Final = "http://localhost:10256/healthz"
-CONNECTION_REFUSED: Final = os.strerror(errno.ECONNREFUSED)
 NO_LISTENER: Final = "no pod listens at the targetPort"
 
 
