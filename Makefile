@@ -17,8 +17,7 @@ setup:  ## install everything the other targets need (Debian packages, .venv)
 	@hack/setup.sh
 
 demo:  ## the failover demo on a LAN of network namespaces; ARGS="--nodes 5" passes options
-	@hack/setup.sh demo
-	@$(PY) -m crier_cli.main demo $(ARGS)
+	@bash hack/demo.sh $(ARGS)
 
 demo-svg:  ## record the README's animation, docs/images/demo.svg, from a real run on an idle machine
 	@$(MAKE) --no-print-directory demo ARGS="--record docs/images/demo.svg $(ARGS)"
@@ -52,7 +51,7 @@ test-kernels:  ## the BPF program on all of Debian's kernels, also for arm64; pa
 	@hack/setup.sh long
 	@$(PY) -m pytest -q -n0 -rP -m "system or not system" tests/e2e/kernels $(ARGS)
 
-test-long:  ## new seeds with coverage, a sample of mutants, all old releases and kernels, the newest Kubernetes, random faults for minutes, the programs of bench/
+test-long:  ## new seeds with coverage, a sample of mutants, all old releases, kernels and Pythons, the newest Kubernetes, random faults for minutes, the programs of bench/
 	@hack/setup.sh long
 	@export CRIER_FIRST_SEED=$${CRIER_FIRST_SEED:-$$(date +%s)}; echo "CRIER_FIRST_SEED=$$CRIER_FIRST_SEED"; \
 	CRIER_VIRTUAL_SEEDS=10 $(PY) hack/coverage.py -q -n 2 -m "not system and not alone" --hypothesis-profile=random $(ARGS); \
@@ -80,7 +79,7 @@ generate:  ## compile the BPF programs; write the chart's schema and the referen
 	@$(PY) hack/reference.py
 
 image:  ## the image, and manifests in dist/; IMAGE=... pushes it there, LOAD="ssh -l root" loads it into each node
-	@hack/setup.sh image
+	@bash hack/setup.sh image
 	@python3 hack/deliver.py $(if $(IMAGE),--image "$(IMAGE)") $(if $(LOAD),--load "$(LOAD)") $(if $(ARCH),--arch "$(ARCH)") dist
 
 release:  ## everything for a release page, in dist/; IMAGE=... says where the image will be, URL=... the repository

@@ -2,7 +2,8 @@
 """Builds the image of the current commit, and brings it to the nodes of kubectl's cluster: `make image`.
 
 Only then it writes the manifests and the chart, so they never name an image that the nodes cannot get.
-It needs Docker, or Debian 12 with python3-pip and python3-setuptools.
+It needs Docker, Podman, or Debian 12 with python3-pip and python3-setuptools.  It runs on the system's
+Python, so it and the modules that it imports keep to Python 3.8.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ BUNDLED_CTRS: Final = tuple(each.ctr for each in DISTRIBUTIONS if each.ctr not i
 """The `ctr` of each distribution with a containerd of its own.  Plain `ctr` may reach Docker's there."""
 IMPORT: Final = ("--namespace", "k8s.io", "images", "import", "-")
 USAGE: Final = """say how the nodes get the image:
-    make image IMAGE=registry.example.org/crier    pushes it with Docker
+    make image IMAGE=registry.example.org/crier    pushes it with Docker or Podman
     make image LOAD="docker exec -i"               loads it into the nodes of kind or k3d
     make image LOAD="ssh -l root"                  loads it into nodes with containerd"""
 
@@ -53,6 +54,7 @@ def main(argv: list[str]) -> int:
         sys.exit(f"image: {USAGE}")
     if options.image and ("/" not in options.image or ":" in options.image.rpartition("/")[2]):
         sys.exit(f"image: {options.image}: give a name with a registry and without a tag")
+    engine = "" if options.load and is_debian_12() else find_engine()
     nodes = read_nodes() if options.load or not options.arch else {}
     for name, each in nodes.items():
         if options.load and not each.distribution.ctr:
@@ -63,18 +65,29 @@ def main(argv: list[str]) -> int:
     options.directory.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="crier-image-") as scratch:
         made = release.prepare(Path(scratch), options.directory, options.image or LOCAL_NAME)
-        archive = build(made, architectures.pop(), Path(scratch))
+        archive = build(made, architectures.pop(), Path(scratch), engine)
         if options.load:
             for node in nodes:
                 on_node = [*shlex.split(options.load), node]
                 load(archive, [*on_node, *find_ctr(on_node), *IMPORT])
         else:
-            load(archive, ["docker", "load"])
-            run("docker", "push", made.reference)
+            load(archive, [engine, "load"])
+            run(engine, "push", made.reference)
         write_manifests(made)
     print(textwrap.indent(release.PERMISSION, "image: "), end="")
     print(f"image: the nodes can run {made.reference}. Next: kubectl apply -f {options.directory}/crier.yaml")
     return 0
+
+
+def find_engine() -> str:
+    """Return the command of a container engine that works.  Exit if there is none."""
+    problem = "install Docker or Podman"
+    for engine in filter(shutil.which, ("docker", "podman")):
+        done = subprocess.run([engine, "info"], stdin=subprocess.DEVNULL, capture_output=True, check=False)
+        if done.returncode == 0:
+            return engine
+        problem = f"`{engine} info` fails: {' '.join(done.stderr.decode(errors='replace').split())}"
+    sys.exit(f"image: {problem}")
 
 
 def read_nodes() -> dict[str, Node]:
@@ -88,18 +101,19 @@ def read_nodes() -> dict[str, Node]:
     return nodes
 
 
-def build(made: Release, arch: str, scratch: Path) -> Path:
+def build(made: Release, arch: str, scratch: Path, engine: str) -> Path:
     """Write the archive of the image, and return its path."""
     print(f"image: building {made.reference} for {arch}", file=sys.stderr)
     if is_debian_12():
         release.image(made, arch, scratch / "cache", scratch / arch)
     else:
         run(
-            "docker", "build", f"--platform=linux/{arch}", f"--build-arg=TARGETARCH={arch}",
+            engine, "build", f"--platform=linux/{arch}", f"--build-arg=TARGETARCH={arch}",
             f"--build-arg=SOURCE_DATE_EPOCH={made.moment}",
             "--target=crier", f"--tag={made.reference}", str(made.source),
         )  # fmt: skip
-        run("docker", "save", f"--output={made.archive(arch)}", made.reference)
+        made.archive(arch).unlink(missing_ok=True)  # Podman does not overwrite an archive
+        run(engine, "save", f"--output={made.archive(arch)}", made.reference)
     return made.archive(arch)
 
 

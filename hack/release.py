@@ -120,7 +120,7 @@ def prepare(scratch: Path, out: Path, image: str, url: str = URL) -> Release:
     source = scratch / "source"
     export(source)
     version = runpy.run_path(str(source / "crier" / "version.py"))
-    moment = int(version["find_commit"]().partition(" ")[0])
+    moment = int(version["find_commit"]().partition(" ")[0] or 0)
     os.environ["SOURCE_DATE_EPOCH"] = str(moment)
     release = Release(source, out.absolute(), version["version"](), image, url, moment)
     name_release(release)
@@ -140,10 +140,24 @@ def build(release: Release, cache: Path, scratch: Path) -> None:
 
 
 def export(directory: Path) -> None:
-    """Write the files of the current commit to a directory."""
-    directory.mkdir()
-    archive = subprocess.run(["git", "-C", CHECKOUT, "archive", "HEAD"], stdout=subprocess.PIPE, check=True)
-    subprocess.run(["tar", "-x", "-C", directory], input=archive.stdout, check=True)
+    """Write the files of the current commit, or those of an unpacked source archive, to a directory."""
+    if (CHECKOUT / ".git").exists():
+        directory.mkdir()
+        with tempfile.NamedTemporaryFile(suffix=".tar") as archive:
+            run("git", "-C", str(CHECKOUT), "archive", f"--output={archive.name}", "HEAD")
+            run("tar", "-xf", archive.name, "-C", str(directory))
+    else:
+        ignored = [line.rstrip("/") for line in (CHECKOUT / ".gitignore").read_text("utf-8").splitlines()]
+        shutil.copytree(CHECKOUT, directory, symlinks=True, ignore=shutil.ignore_patterns(*ignored))
+        restore_symlinks(directory)
+
+
+def restore_symlinks(directory: Path) -> None:
+    """Restore the symbolic links that a ZIP program has unpacked as files with the path of their target."""
+    for file in list(filter(Path.is_file, directory.rglob("*"))):
+        if target := re.fullmatch(rb"\.\./[\w./]+", file.read_bytes()):
+            file.unlink()
+            file.symlink_to(target[0].decode())
 
 
 def name_release(release: Release) -> None:
@@ -301,7 +315,7 @@ def krew_manifest(release: Release, plugins: Mapping[str, bytes]) -> str:
 
 def run(*command: str, environment: Mapping[str, str] | None = None) -> str:
     variables = {**os.environ, **(environment or {})}
-    done = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=False, env=variables)
+    done = subprocess.run(command, stdout=subprocess.PIPE, encoding="utf-8", check=False, env=variables)
     if done.returncode:
         sys.exit(f"release: {' '.join(command[:4])} ... failed with status {done.returncode}")
     return done.stdout

@@ -17,6 +17,7 @@ import os
 import platform
 import runpy
 import shutil
+import stat
 import subprocess
 import sys
 import tempfile
@@ -224,8 +225,9 @@ def copy_own_packages(site: Path, scratch: Path) -> None:
     scratch.mkdir()
     for name in ("setup.cfg", "pyproject.toml", "README.md", "LICENSE"):
         shutil.copy(CHECKOUT / name, scratch)
-    for name in OURS:
-        shutil.copytree(CHECKOUT / name, site / name, ignore=shutil.ignore_patterns("__pycache__"))
+    caches = shutil.ignore_patterns("__pycache__")
+    for name in OURS:  # without modes, because some file systems show every file as executable
+        shutil.copytree(CHECKOUT / name, site / name, ignore=caches, copy_function=shutil.copyfile)
     write_commit(site / "crier" / "version.py")
     for name in OURS:
         shutil.copytree(site / name, scratch / name)
@@ -314,7 +316,10 @@ def compile_optimized(root: Path, part: Path) -> None:
 
 
 def finish(root: Path) -> None:
-    """Create the mount points, and give all files the same time, so that builds are reproducible."""
+    """Create the mount points, and give all files a mode and a time that do not depend on the builder."""
+    for path in (root, *root.rglob("*")):
+        if not path.is_symlink():
+            path.chmod(0o755 if path.stat().st_mode & stat.S_IXUSR else 0o644)
     for name, mode in MOUNT_POINTS.items():
         (root / name).mkdir(exist_ok=True, parents=True)
         (root / name).chmod(mode)

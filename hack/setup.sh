@@ -24,7 +24,7 @@ PROGRAMS='
     clang-14                        14      clang-14         generate,system            --version
     llvm-strip-14                   14      llvm-14          generate,system            --version
     /usr/include/bpf/bpf_helpers.h  -       libbpf-dev       generate,system
-    docker                          20.10   -                image                      --version
+    python3                         3.8     -                image                      --version
     kubectl                         1.21    -                image,release              version --client
     qemu-aarch64-static             7.2     qemu-user-static release                    --version
     mmdebstrap                      1.3     mmdebstrap       bare                       --version
@@ -54,9 +54,10 @@ PROGRAMS='
     qemu-system-aarch64             7.2     qemu-system-arm  long                       --version
 '
 OLDEST_PYTHON=3.11
+OLDEST_PIP=25.1.1
 VENV=.venv
 CACHE=${XDG_CACHE_HOME:-$HOME/.cache}/crier
-PYTHON=${PYTHON:-$(command -v python$OLDEST_PYTHON || echo python3)}
+PYTHON=${PYTHON:-$(command -v $VENV/bin/python || command -v python$OLDEST_PYTHON || echo python3)}
 target=${1:-system}
 # The Makefile and the tests search these directories, too.
 PATH=$PWD/$VENV/bin:$PATH:/usr/sbin:/sbin:/usr/local/go/bin
@@ -164,16 +165,19 @@ install_with_pip() {
 install_python_packages() {
     # The stamp changes with everything that decides what is installed, and with the path of the checkout, which an
     # editable install remembers.
-    local stamp installed
+    local stamp installed pip_version
     stamp=$({ pwd; cat setup.cfg pyproject.toml constraints.txt; "$PYTHON" --version; } | sha256sum | cut -d' ' -f1)
     installed=$(cat $VENV/.stamp 2>/dev/null || true)
     if [[ $installed = "$stamp lab,dev" || $installed = "$stamp $extras" ]]; then return; fi
     [ ! -e $VENV ] || [ -w $VENV ] || die "$VENV belongs to another user. Take it over: sudo chown -R $(id -u) ."
     echo "setup: Python packages into $VENV"
-    [ -x $VENV/bin/pip ] || "$PYTHON" -m venv $VENV || die "cannot make a virtual environment in $VENV"
+    if [ ! -x $VENV/bin/pip ] || [ "$($VENV/bin/python --version 2>&1)" != "$("$PYTHON" --version)" ]; then
+        "$PYTHON" -m venv --clear $VENV || die "cannot make a virtual environment in $VENV"
+    fi
     # Debian 12's pip would need a minute longer to read PyPI's lists of files.
     # A newer pip stays, because an older one may not run on its Python.
-    install_with_pip 'pip>=25.1'
+    pip_version=$($VENV/bin/python -m pip --version | cut -d' ' -f2)
+    ! is_older "$pip_version" $OLDEST_PIP || install_with_pip pip==$OLDEST_PIP
     install_with_pip --config-settings editable_mode=compat --editable ".[$extras]"
     # pip would compile everything, on one core. Most of that is generated code of `kubernetes`, which Crier never imports.
     $VENV/bin/python -m compileall -qq -j0 -x '/(kubernetes/(aio|client/(api|models))|mypyc?|pip|scapy/contrib)/' $VENV/lib ||
@@ -212,6 +216,8 @@ download_programs_of_system_tests() {
         warn "no download of kube-apiserver and Helm with micromamba; the tests compile them once"
     download helm-4 helm kubernetes-helm=4.2 kustomize=5.8 ||
         warn "no download of Helm 4 and kustomize with micromamba, so their tests will fail"
+    download python-3.8 python3 python=3.8 ||
+        warn "no download of Python 3.8 with micromamba, so a test of make image will fail"
     [ "$target" != long ] || download kubernetes-1.29 kube-apiserver kubernetes-server=1.29 ||
         warn "no download of Kubernetes 1.29 with micromamba, so its tests will fail"
 }
@@ -225,6 +231,7 @@ test | generate | system | long) extras=lab,dev ;;
 *) die "$target: demo, test, generate, image, release, system, long or bare expected" ;;
 esac
 
+[[ $target = image || $(uname -s) = Linux ]] || die "this needs Linux; only make demo (in a container) and make image run here"
 [ -z "$extras" ] || check_python
 missing=$(find_missing_packages | sort -u)
 # shellcheck disable=SC2086

@@ -30,7 +30,7 @@ def calls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     # Each stand-in logs its call, and fails if the file `down` exists.  A script for `sh` on a node runs
     # here, with the temporary directory as /var/lib.  kubectl lists the nodes a and b.
     record = f'echo "${{0##*/}} $* <$([ "$1" = push ] || cat)" >>{tmp_path}/calls; [ ! -e {tmp_path}/down ]'
-    record = f'case "$*" in *" sh") sed "s|/var/lib/|{tmp_path}/|" | sh; exit;; esac; {record}'
+    record = f'case "$*" in info) exit;; *" sh") sed "s|/var/lib/|{tmp_path}/|" | sh; exit;; esac; {record}'
     kubectl = (
         f'[ "$1" = get ] || exec {shutil.which("kubectl")} "$@"; echo \'{json.dumps({"items": nodes})}\''
     )
@@ -38,7 +38,7 @@ def calls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
         (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
         (tmp_path / name).chmod(0o755)
 
-    def build(made: Any, arch: str, _: Path) -> Any:
+    def build(made: Any, arch: str, *_: Any) -> Any:
         assert arch == "arm64"
         made.archive(arch).write_text("archive")  # the image's tar file; the log shows it as "<archive"
         return made.archive(arch)

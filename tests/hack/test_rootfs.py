@@ -40,3 +40,14 @@ def test_no_link_to_the_removed_settings_of_python_stays(tmp_path: Path) -> None
     link.symlink_to("../../../etc/python3.11/sitecustomize.py")
     runpy.run_path(str(HACK / "rootfs.py"))["prune"](tmp_path)
     assert not link.is_symlink()
+
+
+@pytest.mark.parametrize("umask", [0o000, 0o027, 0o077])
+def test_the_modes_do_not_depend_on_the_umask(umask: int, tmp_path: Path) -> None:
+    (tmp_path / "usr").mkdir()
+    for name, mode in {"usr/module.py": 0o666, "usr/program": 0o777, "usr": 0o2777, ".": 0o777}.items():
+        (tmp_path / name).touch()
+        (tmp_path / name).chmod(mode & ~umask)
+    runpy.run_path(str(HACK / "rootfs.py"))["finish"](tmp_path)
+    expected = {"usr/module.py": 0o644, "usr/program": 0o755, "usr": 0o755, ".": 0o755, "tmp": 0o1777}
+    assert {name: (tmp_path / name).stat().st_mode & 0o7777 for name in expected} == expected

@@ -4,7 +4,7 @@ Crier uses this table to suggest the right commands in its messages, to check a 
 to keep Services off a node's management ports, and to load its image (`make image`).  The facts come from the
 source of each distribution; docs/install/distributions.md has the steps for users.
 
-`hack/deliver.py` imports this module without a virtual environment, so it uses only the standard library.
+`hack/deliver.py` imports this module with the system's Python, so it uses only the standard library of 3.8.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Final
 GUIDE: Final = "docs/install/distributions.md"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True)
 class Distribution:
     """One row of the table.  The defaults are those of plain Kubernetes."""
 
