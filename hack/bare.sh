@@ -25,10 +25,7 @@ echo "bare: Debian $suite with $packages"
 unshare --mount mmdebstrap --mode=root --variant=minbase --include="$packages" --dpkgopt=force-unsafe-io \
     "$suite" "$root" "$(hack/debian-mirror.sh)" >"$scratch/log" 2>&1 </dev/null ||
     { tail -n 10 "$scratch/log" >&2; die "mmdebstrap failed"; }
-git -c safe.directory="$PWD/.git" clone --quiet --no-hardlinks -c advice.detachedHead=false . "$root/crier"
-# Uncommitted changes count, too. Ignored files, such as .venv, stay behind.
-git diff --binary HEAD | git -C "$root/crier" apply --allow-empty
-git ls-files -z --others --exclude-standard | xargs -0 --no-run-if-empty cp --parents --target-directory "$root/crier"
+hack/copy-checkout.sh "$root/crier"
 
 # The system reaches Debian and PyPI as this machine does: with its name servers, proxies and certificate authorities.
 for file in /etc/hosts /etc/resolv.conf /etc/pip.conf /etc/ssl/certs/ca-certificates.crt; do

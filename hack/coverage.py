@@ -7,6 +7,7 @@ bytecode, which costs about a tenth more processor time.  coverage.py multiplies
 
 from __future__ import annotations
 
+import importlib.util
 import json
 import signal
 import subprocess
@@ -20,6 +21,8 @@ PACKAGES: Final = ("allocator", "bgp_lite", "crier", "crier_cli", "memberlist", 
 
 
 def main(arguments: list[str]) -> int:
+    if importlib.util.find_spec("slipcover") is None:
+        sys.exit("coverage: slipcover does not support this Python; set PYTHON to an older one")
     with tempfile.TemporaryDirectory(prefix="crier-coverage-") as scratch:
         file = Path(scratch, "coverage.json")
         command = [sys.executable, "-m", "slipcover", "--source", ",".join(PACKAGES), "--json"]

@@ -8,6 +8,7 @@ import json
 import os
 import shutil
 import subprocess
+import sys
 from collections.abc import Generator, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -62,6 +63,8 @@ TOGETHER: Final = {
     "tests/e2e/image/": "image",
 }
 """Files that share a lab or a server, by the start of their paths.  One worker runs each group."""
+STRICT_PYTHON: Final = (3, 11)
+"""The image's Python.  A newer one may deprecate what the pinned libraries use, which must fail no test."""
 GC_THRESHOLD: Final = 50_000
 """Allocations between two garbage collections.  The simulations allocate much, and make few cycles."""
 
@@ -75,6 +78,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     config.args = config.option.only or config.args
     gc.set_threshold(GC_THRESHOLD)
+    if sys.version_info[:2] > STRICT_PYTHON:
+        for category in ("DeprecationWarning", "PendingDeprecationWarning", "FutureWarning"):
+            config.addinivalue_line("filterwarnings", f"default::{category}")
     config.pluginmanager.register(Guard())
     if config.option.notes:
         config.pluginmanager.register(Notes(config))

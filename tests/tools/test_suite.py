@@ -200,3 +200,13 @@ def test_no_file_imports_from_a_test_module() -> None:
 def test_each_path_that_shares_a_server_exists():
     """`TOGETHER` has the path prefixes of tests that one worker must run together."""
     assert [start for start in TOGETHER if not any(ROOT.glob(f"{start}*"))] == []
+
+
+@pytest.mark.variants
+@pytest.mark.parametrize(("strict_python", "expected"), [((3, 0), 0), (sys.version_info[:2], 1)])
+def test_a_deprecation_fails_no_test_on_a_newer_python(strict_python, expected, tmp_path: Path) -> None:
+    conftest = f"from tests.tools import suite\nsuite.STRICT_PYTHON = {strict_python}"
+    (tmp_path / "conftest.py").write_text(conftest)
+    source = "import warnings\ndef test_it(): warnings.warn('old', DeprecationWarning)"
+    status, output = run(tmp_path, "test", source, "-o", "filterwarnings=error")
+    assert status == expected, output

@@ -57,6 +57,10 @@ def inside(root: Path, *command: str) -> subprocess.CompletedProcess[str]:
     )
 
 
+def list_names(requirements: str) -> set[str]:
+    return set(re.findall(r"^[\w-]+", requirements.lower(), re.MULTILINE))
+
+
 def test_the_image_is_small(image: Path) -> None:
     size = sum(path.lstat().st_size for path in files(image))
     assert 50_000_000 < size < LARGEST, f"{size / 1e6:.0f} MB"  # a smaller one is incomplete
@@ -126,12 +130,12 @@ def test_the_installed_python_packages_are_exactly_the_pinned_ones(image: Path) 
     assert installed == pinned
     assert pinned.items() <= packages("constraints.txt").items(), "run `make hashes`"
     # The image's programs do not import scapy, whose licence is the GPL.
-    required = {*CONFIG["options"]["install_requires"].lower().split()} - {"scapy"}
+    required = list_names(CONFIG["options"]["install_requires"]) - {"scapy"}
     assert required <= pinned.keys(), "run `make hashes`"
 
 
 def test_the_image_has_neither_the_lab_nor_packages_for_the_lab_and_the_tests(image: Path) -> None:
-    extras = {name.lower() for group in CONFIG["options.extras_require"].values() for name in group.split()}
+    extras = list_names("\n".join(CONFIG["options.extras_require"].values()))
     installed = {
         distribution.metadata["Name"].lower() for distribution in distributions(path=[str(image / SITE)])
     }
