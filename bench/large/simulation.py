@@ -29,9 +29,8 @@ from speaker.dataplane.effects import Command, Effect, Effects
 from speaker.dataplane.l2.gratuitous import GratuitousSchedule
 from speaker.dataplane.ownership.effects import StartResponding, StopResponding
 from speaker.dataplane.ownership.record import Record
-from speaker.dataplane.peers.away_nodes import Target
 from speaker.ipc.messages import Vip
-from tests.speaker.speaker_simulation import Speaker, SpeakerSimulation
+from tests.speaker.speaker_simulation import Speaker, SpeakerSimulation, count_gratuitous_frames
 
 EVENTS: Final = ("update", "crash", "power-off", "cut off")
 """After a cut, owners defend their VIPs for more than ten seconds, so it comes last."""
@@ -92,7 +91,7 @@ class LargeCluster(SpeakerSimulation):
     def end_announcements(self) -> None:
         """Drop the repetitions that the last event has left."""
         for speaker in self.speakers.values():
-            speaker.announcements = GratuitousSchedule()
+            speaker.announcements = GratuitousSchedule(speaker.ownership.budget, count_gratuitous_frames)
 
     def _make_vips(self, count: int, tiers: tuple[int, ...]) -> tuple[Vip, ...]:
         shuffle = partial(self._chance.sample, self._names, len(self._names))
@@ -135,9 +134,6 @@ class LargeCluster(SpeakerSimulation):
         for name in self._names:
             if name != sender:
                 self.charge(self.hosts[name], partial(self._frame, name, vip, sender), packets=1)
-
-    def _node_answered(self, speaker: Speaker, target: Target, interface: str) -> None:
-        speaker.core.handle_node_reply(target, interface)  # a real speaker reads frames before its timers
 
     def _kernel_answers(self, name: str) -> bool:
         self.frames += 1

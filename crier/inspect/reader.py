@@ -53,6 +53,8 @@ POD_SELECTORS: Final = ("app=metallb", "app.kubernetes.io/component in (controll
 """Label selectors that find the pods of the controller and the speakers, of Crier or MetalLB.  The first one
 fits an installation from the manifests, the second one an installation with Helm."""
 EVENT_SOURCES: Final = ("metallb-speaker", "metallb-controller")
+LAN_CHECKERS: Final = 4
+"""Number of speakers that ask the LAN for a VIP at once.  A switch may limit the owner's ARP replies."""
 EVENTS_TIMEOUT: Final = 1.5
 """Seconds for which the status page waits for the Events of each source.  It is useful without them."""
 MAX_EVENTS: Final = 32 * 1024 * 1024
@@ -282,11 +284,12 @@ class ClusterReader:
     async def _read_speakers(self, pods: list[ProgramPod], options: ReadOptions) -> None:
         """Fetch the view `all` from the first few speakers, and the view `own` from the rest."""
         pods = sorted(pods, key=lambda pod: (not pod.ready, pod.name))
-        waiting = enumerate(pods)
+        waiting, without_lan = enumerate(pods), replace(options, recheck_lan=False)
 
         async def read_next() -> None:  # one speaker after the other, so that its requests share a connection
             for number, pod in waiting:
-                await self._read_speaker(pod, options, "all" if number < FULL_VIEW_SPEAKERS else "own")
+                view = "all" if number < FULL_VIEW_SPEAKERS else "own"
+                await self._read_speaker(pod, options if number < LAN_CHECKERS else without_lan, view)
 
         async with trio.open_nursery() as nursery:
             for _ in range(MAX_AT_ONCE):

@@ -64,25 +64,11 @@ def ranges(blocks: Iterable[int]) -> Ranges:
     return tuple((first * BLOCK, (last + 1) * BLOCK - 1) for first, last in zip(firsts, lasts, strict=True))
 
 
-def arp(interface: int, addresses: Ranges, *, probe_replies: bool = False) -> bytes:
-    """Return a program that accepts ARP messages with one of these addresses as target or sender.
-
-    With `probe_replies`, it also accepts all replies to ARP probes, whose target is 0.0.0.0.  So a probe for
-    any address needs no new program, which would take half a millisecond to attach.
-    """
+def arp(interface: int, addresses: Ranges) -> bytes:
+    """Return a program that accepts ARP messages with one of these addresses as target or sender."""
     operation, sender, target = 20, 28, 38  # the offsets
-    probe_reply: list[Instruction] = [
-        (LOAD_HALF, operation, None, None),
-        (EQUAL, _ARP_REPLY, None, "tests"),
-        (LOAD_WORD, target, None, None),
-        (EQUAL, 0, "take", None),
-    ]
-    return _program(
-        interface,
-        [(LOAD_HALF, operation, (_ARP_REQUEST, _ARP_REPLY))],
-        [(target, addresses), (sender, addresses)],
-        prelude=probe_reply if probe_replies else (),
-    )
+    tests = [(LOAD_HALF, operation, (_ARP_REQUEST, _ARP_REPLY))]
+    return _program(interface, tests, [(target, addresses), (sender, addresses)])
 
 
 def neighbour_discovery(interface: int, addresses: Ranges) -> bytes:

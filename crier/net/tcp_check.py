@@ -38,6 +38,12 @@ def find_family(address: str) -> int:
     return trio.socket.AF_INET6 if ":" in address else trio.socket.AF_INET
 
 
+def make_half_open(sock: socket.socket | trio.socket.SocketType) -> None:
+    """Let a socket delay the ACK of its handshake by 0.2 s, and close with a reset (Linux)."""
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT, 1)
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+
+
 async def find_connect_error(
     address: str, port: int, timeout: float, *, half_open: bool = False
 ) -> OSError | None:
@@ -48,9 +54,8 @@ async def find_connect_error(
     with trio.move_on_after(timeout):
         try:
             with trio.socket.socket(find_family(address)) as sock:
-                if half_open:  # the first option delays the handshake's ACK, the second closes with a reset
-                    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT, 1)
-                    sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+                if half_open:
+                    make_half_open(sock)
                 await sock.connect((address, port))
         except OSError as problem:
             return problem

@@ -23,6 +23,7 @@ from crier.diagnosis.checks.vip.all_vips import vip_lines
 from crier.diagnosis.vips import VipLine
 from crier.inspect.cluster import ClusterState, Speaker
 from crier.inspect.lan_document import LanDocument
+from crier.inspect.reader import LAN_CHECKERS
 from crier.inspect.speaker_documents import WhyDocument
 from crier.kube.model.service import Service
 from crier_cli.common.cluster import fetch_from_speakers
@@ -103,8 +104,9 @@ def choose_speakers(cluster: ClusterState, vips: list[VipLine]) -> list[Speaker]
         for vip in vips
         for node in (vip.owner, *vip.answering, *vip.bgp_nodes[: MAX_TESTING_SPEAKERS // 2])
     ]
-    nodes += [node for vip in vips for node in vip.candidates]
     speakers = {speaker.node: speaker for speaker in cluster.speakers if speaker.document}
+    for vip in vips:
+        nodes += islice((node for node in vip.candidates if node in speakers), LAN_CHECKERS)
     chosen = (speakers[node] for node in dict.fromkeys(nodes) if node in speakers)
     return list(islice(chosen, MAX_TESTING_SPEAKERS))
 

@@ -56,7 +56,9 @@ _ICMP: Final = _Protocol(socket.AF_INET, socket.IPPROTO_ICMP, 8, 0, b"\x03\x03")
 _ICMPV6: Final = _Protocol(socket.AF_INET6, socket.IPPROTO_ICMPV6, 128, 129, b"\x01\x04")
 
 
-class _Received(Enum):
+class Received(Enum):
+    """The kinds of packets that a `PingSocket` reads."""
+
     ECHO_REPLY = auto()
     PORT_CLOSED = auto()
     """The host has refused a packet of this member, because no process has the port."""
@@ -64,7 +66,7 @@ class _Received(Enum):
     """There is no packet, or an unrelated one."""
 
 
-class _PingSocket:
+class PingSocket:
     """The raw socket for one host.  The kernel gives it only packets from this host."""
 
     def __init__(self, address: str, local: Address) -> None:
@@ -107,18 +109,18 @@ class _PingSocket:
         except OSError:
             return  # there is no route, or the host does not reply to ARP requests
 
-    def read(self) -> _Received:
+    def read(self) -> Received:
         """Read one packet."""
         try:
             packet = self.socket.recv(_MAX_PACKET)
         except OSError:
-            return _Received.NOTHING  # or the kernel reports that it cannot reach the host
+            return Received.NOTHING  # or the kernel reports that it cannot reach the host
         if packet.endswith(self._identity):
-            return _Received.ECHO_REPLY
+            return Received.ECHO_REPLY
         message = packet[_ipv4_header(packet) :] if self._protocol is _ICMP else packet
         # An ICMP error has 8 bytes of header, and then quotes the refused packet.
         is_error = message.startswith(self._protocol.port_closed) and self._is_own_packet(message[8:])
-        return _Received.PORT_CLOSED if is_error else _Received.NOTHING
+        return Received.PORT_CLOSED if is_error else Received.NOTHING
 
     def _is_own_packet(self, quoted: bytes) -> bool:
         """Return whether the packet that an ICMP error quotes came from the local member's port."""
@@ -140,8 +142,8 @@ def _wait(readable: select.poll, seconds: float) -> list[tuple[int, int]]:
 
 
 def _plan_rounds(
-    hosts: Collection[_PingSocket], timings: Mapping[str, HostTiming], interval: float
-) -> list[list[_PingSocket]]:
+    hosts: Collection[PingSocket], timings: Mapping[str, HostTiming], interval: float
+) -> list[list[PingSocket]]:
     """Return the hosts to ping in each of several rounds, which follow each other after `interval`."""
     # Each host is pinged in every n-th round.  0.01 makes up for rounding errors.
     period = {host: int(timings[host.address].interval / interval + 0.01) for host in hosts}
@@ -157,7 +159,7 @@ class HostPings:
         Raises OSError without the capability CAP_NET_RAW.
         """
         self._local, self._report = local, report
-        _PingSocket("127.0.0.1", ("0.0.0.0", 0)).socket.close()  # raises OSError if it is not allowed
+        PingSocket("127.0.0.1", ("0.0.0.0", 0)).socket.close()  # raises OSError if it is not allowed
         self._closed = False
         self._timings: Mapping[str, HostTiming] = {}
         self._wakeup = os.eventfd(0)
@@ -201,7 +203,7 @@ class HostPings:
             os.sched_setscheduler(0, policy, priority)
         monitor, readable = HostMonitor(), select.poll()
         readable.register(wakeup, select.POLLIN)
-        hosts: dict[int, _PingSocket] = {}
+        hosts: dict[int, PingSocket] = {}
         timings: Mapping[str, HostTiming] = {}
         packet_count = 0
         while not self._closed:
@@ -230,7 +232,7 @@ class HostPings:
         os.close(wakeup)
         self._notify.close()
 
-    def _ping_due(self, monitor: HostMonitor, hosts: Collection[_PingSocket]) -> None:
+    def _ping_due(self, monitor: HostMonitor, hosts: Collection[PingSocket]) -> None:
         due, reports = monitor.tick(self._now())
         for report in reports:
             self._forward(report)
@@ -241,7 +243,7 @@ class HostPings:
     def _ping_while_all_reply(
         self,
         monitor: HostMonitor,
-        hosts: Collection[_PingSocket],
+        hosts: Collection[PingSocket],
         timings: Mapping[str, HostTiming],
         readable: select.poll,
     ) -> None:
@@ -262,14 +264,14 @@ class HostPings:
                 is_readable = host.readable.poll(reply_timeout_ms)
                 if not is_readable and not reply_timeout_ms:  # `poll` cannot wait for a part of a millisecond
                     is_readable = _wait(host.readable, reply_timeout)
-                received = host.read() if is_readable else _Received.NOTHING
+                received = host.read() if is_readable else Received.NOTHING
                 # The monitor has seen none of these pings.  Tell it when the next round is due, and which
                 # pings have no reply yet, and leave this loop.
-                if received is not _Received.ECHO_REPLY:
+                if received is not Received.ECHO_REPLY:
                     monitor.skip_to(pinged_at + self._clock_offset + interval)
                     for unread in due[number:]:
                         monitor.record_missed_ping(unread.address, pinged_at + self._clock_offset)
-                    if received is _Received.PORT_CLOSED:
+                    if received is Received.PORT_CLOSED:
                         self._forward(monitor.port_unreachable_received(host.address))
                     return
             # This waits for the next round.  Any other packet, or a wake-up, ends the fast loop.
@@ -277,7 +279,7 @@ class HostPings:
                 monitor.skip_to(pinged_at + self._clock_offset + interval)
                 return
 
-    def _open(self, addresses: Collection[str], hosts: dict[int, _PingSocket], readable: select.poll) -> None:
+    def _open(self, addresses: Collection[str], hosts: dict[int, PingSocket], readable: select.poll) -> None:
         """Open sockets for the hosts with these addresses, and close all others."""
         for fd, host in tuple(hosts.items()):
             if host.address not in addresses:
@@ -285,12 +287,12 @@ class HostPings:
                 hosts.pop(fd).socket.close()
         for address in set(addresses) - {host.address for host in hosts.values()}:
             with suppress(OSError):  # IPv6 is disabled
-                host = _PingSocket(address, self._local)
+                host = PingSocket(address, self._local)
                 hosts[host.socket.fileno()] = host
                 readable.register(host.socket, select.POLLIN)
 
     def _read_all(
-        self, ready: list[tuple[int, int]], wakeup: int, hosts: dict[int, _PingSocket], monitor: HostMonitor
+        self, ready: list[tuple[int, int]], wakeup: int, hosts: dict[int, PingSocket], monitor: HostMonitor
     ) -> None:
         """Read one packet from each descriptor that is ready."""
         for fd, _event in ready:
@@ -298,9 +300,9 @@ class HostPings:
                 os.eventfd_read(fd)
                 continue
             received = hosts[fd].read()
-            if received is _Received.ECHO_REPLY:
+            if received is Received.ECHO_REPLY:
                 self._forward(monitor.reply_received(hosts[fd].address))
-            elif received is _Received.PORT_CLOSED:
+            elif received is Received.PORT_CLOSED:
                 self._forward(monitor.port_unreachable_received(hosts[fd].address))
 
     def _now(self) -> float:

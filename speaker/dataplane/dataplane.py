@@ -19,6 +19,7 @@ import trio
 
 from crier.net.bpf import block
 from crier.net.ethernet import render_mac
+from crier.net.neighbors import read_neighbor
 from crier.net.packets import ip_to_bytes
 from crier.ops import logs
 from crier.ops.pacing import Wakeup
@@ -36,11 +37,12 @@ from speaker.dataplane.effects import (
     SendSelfCheck,
     SetMemberMacs,
     SetPacketFilter,
+    SetPingedAddresses,
     Snapshot,
 )
 from speaker.dataplane.feature import GuardedFeature
-from speaker.dataplane.l2.carrier import IPV6
 from speaker.dataplane.l2.driver import Layer2Driver
+from speaker.dataplane.l2.gratuitous import Series
 from speaker.dataplane.l2.link_state import LinkState
 from speaker.dataplane.l2.links import Excluded, Link
 from speaker.dataplane.l2.respond import Use
@@ -59,7 +61,9 @@ from speaker.dataplane.ownership.effects import (
 from speaker.dataplane.ownership.messages import BadPeerMessage
 from speaker.dataplane.peers.away_nodes import Target
 from speaker.dataplane.peers.gossip import Gossip
+from speaker.dataplane.peers.kernel_pings import KernelPings
 from speaker.dataplane.peers.mac_table import MacTable
+from speaker.dataplane.peers.view import PingNode
 from speaker.dataplane.precise_wakeup import PreciseWakeup
 from speaker.dataplane.reports.snapshots import StatusReports
 from speaker.dataplane.settings import DataPlaneSettings
@@ -103,8 +107,12 @@ class DataPlane:
         look_up = self.gossip.node if self.gossip is not None else None
         self.core = core = DataPlaneCore(settings, look_up, trio.current_time(), random.SystemRandom())
         self.ownership = core.ownership
+        if config is not None:
+            core.own.gossip_address = (config.advertise or config.bind)[0]
+        self.pings = KernelPings()
         self.l2 = Layer2Driver(
             excluded,
+            core.ownership.budget,
             on_used=self._on_vip_used,
             on_link_event=self._on_link_event,
             on_links_changed=self._on_links_changed,
@@ -208,7 +216,9 @@ class DataPlane:
     def reconnecting(self, address: str) -> None:
         """Refresh the kernel's neighbor entry of a silent peer, to which gossip is about to send."""
         with contextlib.suppress(ValueError):
-            self.l2.refresh_neighbour(ip_to_bytes(address), self._macs.macs(address))
+            interface = self.l2.subnets.find_interface(packed := ip_to_bytes(address))
+            if interface is not None and read_neighbor(interface, packed).is_resolving:
+                self._perform(self.core.handle_unresolved_peer(packed, interface, trio.current_time()))
 
     def inform_first(self, name: str) -> AbstractSet[str]:
         """Return the nodes that would take over the VIPs of `name`, and must learn of its failure first."""
@@ -239,8 +249,8 @@ class DataPlane:
             self._perform(self.core.handle_vip_frame(vip, sender, use, now))
 
     def _on_node_replied(self, address: bytes, mac: bytes, interface: str) -> None:
-        """Handle the reply to an *ARP ping*, a unicast ARP or NDP request that tests another node."""
-        self.core.handle_node_reply(Target(address, mac), interface)
+        """Handle the reply to a self-check's *control*, a request for another node's own address."""
+        self.core.handle_control_reply(Target(address, mac), interface)
 
     def _on_node_addresses(self, addresses: Mapping[str, str]) -> None:
         """Handle a change of the node's own IP addresses.  `addresses`: the interface of each."""
@@ -294,7 +304,7 @@ class DataPlane:
             case StartResponding():
                 self._start_responding(effect)
             case AnnounceTakeover():
-                self.l2.schedule_gratuitous(ip_to_bytes(effect.address), rounds=None)  # the full series
+                self.l2.schedule_gratuitous(ip_to_bytes(effect.address), effect.series)
             case ReportEvent(what, subject, why, mac):
                 self.reports.events.report(what, subject, why, mac)
             case Command():
@@ -329,6 +339,9 @@ class DataPlane:
                 self.l2.flush_gratuitous()
             case Command.REPLY_TO_PENDING:
                 self.l2.reply_to_pending()
+            case Command.READ_PING_REPLIES:
+                for target, interface in self.pings.take_replies():
+                    self.core.handle_ping_reply(target, interface)
             case Command.READ_FRAME_COUNTER:
                 self.core.handle_frame_count(self.l2.count_frames(), trio.current_time())
             case Command.READ_LINKS:
@@ -336,15 +349,19 @@ class DataPlane:
 
     def _perform_on_lan(self, effect: Effect) -> None:
         match effect:
+            case PingNode(target, interface, port):
+                self.pings.send(target, interface, port)
+            case SetPingedAddresses(addresses):
+                self.pings.keep_only(addresses)
             case ResolveNode(target, interfaces):
-                self.l2.resolve_node(target.address, target.mac, interfaces)
+                self.l2.resolve(target.address, interfaces, target.mac)
             case StopGratuitous(address):
                 self.l2.stop_gratuitous(ip_to_bytes(address))
             case StopResponding(address):
                 self.l2.stop_responding(ip_to_bytes(address))
                 self._on_responding(address, False)
-            case RepeatGratuitous(address, rounds):
-                self.l2.schedule_gratuitous(ip_to_bytes(address), rounds)
+            case RepeatGratuitous(address, series):
+                self.l2.schedule_gratuitous(ip_to_bytes(address), series)
             case SendProbe(address, interfaces):  # to find another host with the address
                 self.l2.probe(ip_to_bytes(address), interfaces)
             case ResolveVip(address, interfaces):  # to see whether the VIP's successor responds
@@ -356,35 +373,37 @@ class DataPlane:
                 self._set_filter(effect)
 
     def _set_filter(self, effect: SetPacketFilter) -> None:
-        """Let the kernel pass only frames about VIPs, and the replies to ARP pings of other nodes.
+        """Let the kernel pass only frames about VIPs, and the replies to the self-checks' controls.
 
         The filter works with *blocks*: small, aligned ranges of addresses, by the address length in bytes.
         """
         blocks = {length: set(numbers) for length, numbers in effect.vip_blocks.items()}
-        # With IPv4, the pings are ARP probes, whose replies always pass.
-        for address in effect.pinged_nodes:
-            if len(address) == IPV6:
-                blocks.setdefault(IPV6, set()).add(block(address))
-        self.l2.layer2.set_pinged_nodes(effect.pinged_nodes)
+        for address in effect.control_addresses:
+            blocks.setdefault(len(address), set()).add(block(address))
+        self.l2.layer2.set_control_addresses(effect.control_addresses)
         self.l2.set_filter(AddressFilter.of(blocks))
 
     # ----------------------------------------------------------------------------------------- tasks
 
     async def run_timers(self) -> None:
         """Call the core at each of its deadlines.  Never returns."""
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._wakeup.run)
-            while True:
-                await self._wakeup.wait(self.core.next_deadline())
-                for effect in self.core.tick(trio.current_time()):
-                    self._perform_one(effect)
-                self._performed.set()
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._wakeup.run)
+                while True:
+                    await self._wakeup.wait(self.core.next_deadline())
+                    for effect in self.core.tick(trio.current_time()):
+                        self._perform_one(effect)
+                    self._performed.set()
+        finally:
+            self.pings.keep_only(frozenset())
 
     async def repeat_announcements(self, interval: float, rng: random.Random) -> None:
         """Announce all VIPs of this node every `interval` seconds, plus or minus 10 %.  Never returns."""
         while True:
             await trio.sleep(interval * rng.uniform(0.9, 1.1))
-            await self._perform_in_batches(self.core.send_all_gratuitous())
+            self.ownership.announce_all(Series.ONCE)
+            self._wakeup.set()
 
     async def leave(self) -> None:
         """Let other speakers respond for all VIPs, and wait until they confirm it, or for a timeout."""

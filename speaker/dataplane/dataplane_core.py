@@ -13,7 +13,7 @@ lets `Ownership` decide about the first batch of VIPs.  `_emit` yields `StartRes
 `AnnounceTakeover`, which queues the gratuitous ARP, for each VIP that this node takes.  Then
 `Command.FLUSH_GRATUITOUS` sends the queued frames.  Further ticks handle the remaining batches.
 
-If only the node's speaker has died, its kernel still replies to *ARP pings* for the node's own addresses.
+If only the node's speaker has died, its kernel still replies to pings of the node's own addresses.
 Such a node is *away*: it keeps its VIPs, and a peer stands in for its speaker with proxy ARP.
 """
 
@@ -25,6 +25,7 @@ from typing import Final
 
 import msgspec
 
+from crier.net.packets import ip_to_bytes
 from memberlist import (
     Conflict,
     Died,
@@ -48,8 +49,10 @@ from speaker.dataplane.effects import (
     SendSelfCheck,
     SetMemberMacs,
     SetPacketFilter,
+    SetPingedAddresses,
     Snapshot,
 )
+from speaker.dataplane.l2.gratuitous import Series
 from speaker.dataplane.l2.link_state import LinkState
 from speaker.dataplane.l2.respond import Use
 from speaker.dataplane.own_state import OwnState
@@ -57,7 +60,6 @@ from speaker.dataplane.ownership.all_vips import BATCH_SIZE, Ownership
 from speaker.dataplane.ownership.effects import (
     CheckVipReplies,
     NoteVipReply,
-    RepeatGratuitous,
     ReportEvent,
     SendGossip,
 )
@@ -68,8 +70,10 @@ from speaker.dataplane.ownership.timers import AT_ONCE
 from speaker.dataplane.peers import metadata as member_metadata
 from speaker.dataplane.peers.away_nodes import Target
 from speaker.dataplane.peers.failover_time import FailoverTimes
+from speaker.dataplane.peers.neighbor_refresh import NeighborRefresh
 from speaker.dataplane.peers.sender import Sender
 from speaker.dataplane.peers.view import Peers
+from speaker.dataplane.reminders import Reminders
 from speaker.dataplane.self_check.monitor import Query
 from speaker.dataplane.self_check.rounds import SelfChecks
 from speaker.dataplane.settings import DataPlaneSettings
@@ -121,12 +125,13 @@ class DataPlaneCore:
             now=now,
             rng=fast_rng,
         )
+        self._reminders = Reminders(fast_rng)
+        self._neighbor_refresh = NeighborRefresh(self.ownership.budget)
         self.leaves_gossip = False
         """True if the driver must announce that this member leaves."""
         self._handled_view = self.peers.view
         """The last *view*, a snapshot of which nodes work, that `_handle_new_view` has handled."""
-        self._pinged_nodes: frozenset[bytes] = frozenset()
-        """The IP addresses of other nodes whose ARP replies the packet filter lets through."""
+        self._pinged_addresses: frozenset[bytes] = frozenset()
         self._next_generation = 0
         """The serial number of the desired state, the control plane's list of VIPs, that is being applied."""
         self._reported_decisions = 0
@@ -146,6 +151,7 @@ class DataPlaneCore:
             self.peers.away_nodes.next_deadline(),
             self.own.interfaces.carrier.next_deadline(),
             self.ownership.next_deadline(),
+            self._reminders.due_at,
             self.self_checks.next_round_at,
         )
 
@@ -156,17 +162,20 @@ class DataPlaneCore:
         yield from self._ping_nodes(now)
         if now >= self.own.interfaces.carrier.next_deadline():
             yield Command.READ_LINKS
+        if now >= self._reminders.due_at and self._reminders.take_due(self.peers.view):
+            self.ownership.announce_all(Series.REMINDER)
         if now >= self.ownership.next_deadline():
             yield from self._emit(self.ownership.tick(now), now)
         if now >= self.self_checks.next_round_at:
             yield from self._run_self_checks(now)
 
     def _ping_nodes(self, now: float) -> Effects:
-        """Send the ARP pings that are due to nodes whose speaker is silent, and act on the results."""
+        """Send the pings that are due to nodes whose speaker is silent, and act on the results."""
         if now >= self.peers.away_nodes.next_deadline():
-            targets = self.peers.tick(now)
-            yield from self._update_pinged_nodes()  # first, or the replies would be dropped
-            yield from map(ResolveNode, targets)
+            yield Command.READ_PING_REPLIES
+            yield from self.peers.tick(now)
+            yield from self._apply_member_changes(now)
+            yield from self._update_pinged_addresses()
         yield from self._apply_member_changes(now)
 
     def _run_self_checks(self, now: float) -> Effects:
@@ -176,21 +185,15 @@ class DataPlaneCore:
             yield from self._publish_metadata(now)
         if self.self_checks.finish_requests(now):  # a self-check that was asked for has its result
             yield Snapshot.VIP_CHANGES
+        filtered = self.self_checks.control_addresses
         queries = self.self_checks.choose_queries(self.own.interfaces.subnets, now)
-        yield from self._update_pinged_nodes()  # first, or the packet filter would drop the replies
+        if self.self_checks.control_addresses != filtered:  # first, or the filter would drop the replies
+            yield SetPacketFilter(self.desired.blocks, self.self_checks.control_addresses)
         yield from map(SendSelfCheck, queries)
-        # Also ping some nodes' own addresses.  If these get no reply either, the VIP is not at fault.
-        pings = [ResolveNode(node, query.interfaces) for query in queries for node in query.control]
-        yield from dict.fromkeys(pings)  # each only once
+        # Also ask for some nodes' own addresses.  If these get no reply either, the VIP is not at fault.
+        controls = [ResolveNode(node, query.interfaces) for query in queries for node in query.control]
+        yield from dict.fromkeys(controls)  # each only once
         self.self_checks.schedule_round(now)
-
-    def send_all_gratuitous(self) -> Effects:
-        """Send one gratuitous ARP for each VIP that this node owns.  Yields checkpoints."""
-        for number, address in enumerate(tuple(self.ownership.addresses()), 1):
-            if self.ownership.owns(address):
-                yield RepeatGratuitous(address, rounds=1)
-            if number % BATCH_SIZE == 0:
-                yield Command.CHECKPOINT
 
     def stop(self, now: float) -> Effects:
         """Hand all VIPs over to peers.  The process may exit when `ownership.is_responding` is False.
@@ -212,7 +215,9 @@ class DataPlaneCore:
         old_blocks, blocks = self.desired.blocks, state.blocks
         self.desired, self.peer_protocol.vip_text_by_bytes = state, state.vip_text_by_bytes
         if blocks != old_blocks:  # the packet filter passes VIPs in blocks of 8 addresses
-            yield SetPacketFilter(blocks, self._pinged_nodes)
+            yield SetPacketFilter(blocks, self.self_checks.control_addresses)
+        if state.node_count:  # without Kubernetes, only gossip shows the candidates
+            self.ownership.trust_candidates()
         # The metadata lists the networks of VIPs on which this node has no working interface.  While the VIPs
         # are applied in batches, the list must cover old and new VIPs.  If it covered only the new ones, a
         # node that has lost its interface would seem to work again, and take an old VIP beside its new owner.
@@ -286,6 +291,8 @@ class DataPlaneCore:
 
     def handle_gossip_open(self, now: float) -> Effects:
         timeout = LARGE_JOIN_TIMEOUT if self._has_many_nodes else JOIN_TIMEOUT
+        if self.desired.node_count == 1:
+            timeout = 0.0
         self.ownership.handle_gossip_start(now, timeout)  # after `timeout`, respond even without a peer
         for name in (self._settings.node_name, *self.peers.view.members):
             self.peers.mark_member_changed(name)
@@ -316,7 +323,7 @@ class DataPlaneCore:
         elif what := _MEMBER_EVENTS.get(type(event)):
             yield ReportEvent(what, event.node.name, f"{event.node.address}:{event.node.port}")
         yield from self._emit(self.peer_protocol.handle(event, now, unix_time), now)
-        # A peer misses gossip's pings, and the takeover waits for ARP pings to its node.  With a failover
+        # A peer misses gossip's pings, and the takeover waits for pings to its node.  With a failover
         # time below the default, these cannot wait for `tick`.
         if isinstance(event, Silent) and self.failover.is_short:
             yield from self._ping_nodes(now)
@@ -328,6 +335,11 @@ class DataPlaneCore:
             yield from self._emit(effects, clock())
             yield Command.CHECKPOINT
             yield from self._reply_to_pending()
+
+    def handle_unresolved_peer(self, address: bytes, interface: str, now: float) -> Effects:
+        """Handle gossip's attempt to reach a peer for whose MAC address the kernel is waiting."""
+        if self._neighbor_refresh.take_request(address, now, is_alone=self.peers.view.is_alone):
+            yield ResolveNode(Target(address, b""), frozenset({interface}))
 
     def _reply_to_pending(self) -> Effects:
         """Reply to the waiting ARP requests first, because a peer's message may take their VIP away."""
@@ -342,8 +354,10 @@ class DataPlaneCore:
             self.self_checks.monitor.handle_reply(vip, sender)
         yield from self._emit(self.ownership.handle_frame(vip, sender, now, probing=use is Use.PROBED), now)
 
-    def handle_node_reply(self, target: Target, interface: str) -> None:
-        self.peers.away_nodes.handle_arp_reply(target, interface)
+    def handle_ping_reply(self, target: Target, interface: str) -> None:
+        self.peers.away_nodes.handle_reply(target, interface)
+
+    def handle_control_reply(self, target: Target, interface: str) -> None:
         self.self_checks.monitor.handle_control_reply(target, interface)
 
     def handle_self_check_sent(self, query: Query, now: float) -> None:
@@ -361,14 +375,14 @@ class DataPlaneCore:
         `has_lost_gossip_address`: gossip's address was replaced, so this speaker responds for no VIP.
         """
         self.own.addresses = addresses
+        self.peers.own_addresses = frozenset(map(ip_to_bytes, addresses))
         if self._has_gossip:
             self.peers.is_disabled, self.peers.is_outdated = has_lost_gossip_address, True
         yield from self._emit(self.ownership.update_node_addresses(addresses, now), now)
         yield Snapshot.ADDRESSES
 
     def set_links(self, interfaces: LinkState, now: float) -> Effects:
-        self.own.interfaces = interfaces
-        self.peers.find_interface = interfaces.subnets.find_interface
+        self.own.interfaces = self.peers.interfaces = interfaces
         yield from self._publish_metadata(now)
         yield from self._emit(self.ownership.update_subnets(interfaces.subnets, now), now)
 
@@ -450,20 +464,19 @@ class DataPlaneCore:
         self._update_failover_time()
         if view.macs is not before.macs:
             yield SetMemberMacs(view.macs.values())  # to tell speakers' frames from those of other hosts
-        yield from self._update_pinged_nodes()
+        yield from self._update_pinged_addresses()
+        self._reminders.handle_view(before, view, now)
         for name in sorted(view.away - before.away):  # a switch may drop the replies of the stand-in
             self.self_checks.check_vip_of_away_node(name, now)
 
-    def _update_pinged_nodes(self) -> Effects:
-        """Let the packet filter pass the replies of all nodes that get ARP pings."""
-        pinged = self.peers.away_nodes.pinged_addresses | self.self_checks.control_addresses
-        if pinged != self._pinged_nodes:
-            self._pinged_nodes = pinged
-            yield SetPacketFilter(self.desired.blocks, pinged)
+    def _update_pinged_addresses(self) -> Effects:
+        if (pinged := self.peers.away_nodes.pinged_addresses) != self._pinged_addresses:
+            self._pinged_addresses = pinged
+            yield SetPingedAddresses(pinged)
 
     def _update_failover_time(self) -> None:
-        """Choose the time within which a dead node is detected, and time the ARP pings to match."""
+        """Choose the time within which a dead node is detected, and time the pings to match."""
         # `in_use` is the `setting`, but a short one risks false alarms, and needs the BPF program everywhere.
         self.failover.update(self.peers.view)
-        self.peers.away_nodes.times = self.failover.derive_arp_ping_times()
+        self.peers.away_nodes.times = self.failover.derive_ping_times()
         self.own.failover_time = FailoverTime(self.failover.setting, self.failover.in_use)

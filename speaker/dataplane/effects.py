@@ -2,8 +2,8 @@
 
 The core does no I/O.  An effect is its instruction to do some, which `dataplane.py` carries out.
 
-Methods named below belong to the core.  A *self-check* is an ARP request for a VIP.  An *ARP ping* is a
-unicast request for another node's own address, which shows whether its kernel runs.  A *snapshot* is the
+Methods named below belong to the core.  A *self-check* is an ARP request for a VIP.  Its *control* is a
+unicast request for another node's own address, which shows whether the LAN carries ARP.  A *snapshot* is the
 complete present state of one kind, for the control plane.
 """
 
@@ -20,6 +20,7 @@ from speaker.dataplane.l2.links import Interfaces
 from speaker.dataplane.ownership.effects import Effect as OwnershipEffect
 from speaker.dataplane.peers.away_nodes import Target
 from speaker.dataplane.peers.mac_table import MemberMacs
+from speaker.dataplane.peers.view import PingNode
 from speaker.dataplane.self_check.monitor import Query
 
 
@@ -32,6 +33,8 @@ class Command(Enum):
     """
     REPLY_TO_PENDING = auto()
     """Reply to the ARP and NDP requests that wait in the sockets."""
+    READ_PING_REPLIES = auto()
+    """Pass the replies to `PingNode` that have arrived to `handle_ping_reply`."""
     READ_FRAME_COUNTER = auto()
     """Pass the number of received frames to `handle_frame_count`.  It shows whether this node is cut off."""
     READ_LINKS = auto()
@@ -56,10 +59,17 @@ class PublishMetadata(Struct, frozen=True):
     encoded: bytes
 
 
+class SetPingedAddresses(Struct, frozen=True):
+    """Close the sockets of `PingNode` for all addresses but these."""
+
+    addresses: frozenset[bytes]
+
+
 class ResolveNode(Struct, frozen=True):
-    """Send a unicast ARP or NDP request to another node.  Pass the reply to `handle_node_reply`."""
+    """Send an ARP or NDP request for another node.  Pass a control's reply to `handle_control_reply`."""
 
     target: Target
+    """Without a MAC address, all hosts get the request."""
     interfaces: Interfaces = None
     """The interfaces to send on; None means all."""
 
@@ -71,12 +81,12 @@ class SendSelfCheck(Struct, frozen=True):
 
 
 class SetPacketFilter(Struct, frozen=True):
-    """Let the kernel drop all frames that are neither about VIPs nor replies to ARP pings."""
+    """Let the kernel drop all frames that are neither about VIPs nor replies to controls."""
 
     vip_blocks: Mapping[int, AbstractSet[int]]
     """The blocks of 8 addresses with VIPs, each as its last 32 bits // 8, by the address length in bytes."""
-    pinged_nodes: frozenset[bytes]
-    """The IP addresses of the nodes that get a `ResolveNode`."""
+    control_addresses: frozenset[bytes]
+    """The IP addresses of the nodes that get a control."""
 
 
 class SetMemberMacs(Struct, frozen=True):
@@ -96,6 +106,8 @@ Effect: TypeAlias = (
     | Command
     | Snapshot
     | PublishMetadata
+    | PingNode
+    | SetPingedAddresses
     | ResolveNode
     | SendSelfCheck
     | SetPacketFilter

@@ -25,7 +25,7 @@ from speaker.dataplane.dataplane import DataPlane
 from speaker.dataplane.feature import GuardedFeature
 from speaker.dataplane.gossip_pings import GossipPings
 from speaker.dataplane.l2.links import Excluded
-from speaker.dataplane.peers import gossip_config, key_rotation
+from speaker.dataplane.peers import gossip_config, kernel_pings, key_rotation
 from speaker.dataplane.peers.gossip import Gossip
 from speaker.dataplane.settings import DataPlaneSettings
 from speaker.dataplane.supervisor import Supervisor
@@ -98,6 +98,7 @@ async def serve(
 
 async def start_tasks(program: trio.Nursery, dataplane: DataPlane) -> None:
     """Start ARP and NDP (layer 2), timers and reports.  Raises OSError if layer 2 is not available."""
+    kernel_pings.raise_descriptor_limit()
     await program.start(dataplane.l2.run)
     program.start_soon(dataplane.run_timers)
     program.start_soon(dataplane.reports.run)

@@ -33,6 +33,8 @@ class OwnState:
         self.interfaces = LinkState()
         self.addresses: Mapping[str, str] = {}
         """The interface of each IP address that this node has."""
+        self.gossip_address = ""
+        """The one of these addresses at which firewalls admit the other nodes."""
         self.bpf_program = ConnectionRules(ready=True, keeps=False, spreads=False)
         """The BPF program's state.  It starts as `ready`, in case there is no program to wait for."""
         self.kube_proxy = KubeProxyState(works=False)
@@ -55,11 +57,13 @@ class OwnState:
         # One example stands for all VIPs of a network.
         failed = {vip.network_id for vip in examples if self.interfaces.has_failed(vip, now)}
         missing = {vip.network_id for vip in examples if subnets.lacks_all_named_interfaces(vip.interfaces)}
-        ipv4 = {name: ip_to_bytes(text) for text, name in self.addresses.items() if ":" not in text}
         # While this speaker is down, a peer responds with the node's first MAC address in each subnet.
         preferred = {names[0] for names in subnets.interfaces.values()}
         links = sorted(self.interfaces.links, key=lambda link: link.name not in preferred)
-        macs = member_metadata.list_macs(links, ipv4)  # maps each MAC address to an IP address of its link
+        addresses = self._choose_addresses()
+        macs = member_metadata.list_macs(links, addresses)  # each with an IP address of one of its links
+        pairs = ((addresses[link.name], link.mac) for link in links if link.name in addresses)
+        vlans = tuple((address, mac) for address, mac in pairs if macs[mac] != address)
         return MemberMetadata(
             macs=tuple(macs)[: member_metadata.MAX_MACS],
             # The failed network IDs or, if these are too many, a marker and the working ones.
@@ -69,8 +73,20 @@ class OwnState:
             stopping=self.stopping,
             ranks=self.ranks,
             bid=self.bid,
+            vlans=vlans[: member_metadata.MAX_MACS],
             abilities=int(self._list_abilities()),
         )
+
+    def _choose_addresses(self) -> dict[str, bytes]:
+        """Return the address of each interface that peers ping: that of gossip, or the first IPv4 address.
+
+        Later addresses may float between nodes.
+        """
+        chosen: dict[str, bytes] = {}
+        for text, name in self.addresses.items():
+            if text == self.gossip_address or (":" not in text and name not in chosen):
+                chosen[name] = ip_to_bytes(text)
+        return chosen
 
     def _list_abilities(self) -> Ability:
         # Until its BPF program is ready, this node would reset the connections of other nodes.  It claims to

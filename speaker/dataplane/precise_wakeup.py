@@ -1,7 +1,7 @@
 """Wakes the data plane's timer task on time, also for deadlines that are less than a millisecond away.
 
 trio waits with epoll, which rounds each timeout up to whole milliseconds.  With `--failover-time=10ms`, a
-takeover waits for three ARP pings 0.5 ms apart, so the rounding would delay it by up to 3 ms.
+takeover waits for three pings 0.5 ms apart, so the rounding would delay it by up to 3 ms.
 
 A `Wakeup` is an event that one task waits for, with a deadline.
 """

@@ -354,7 +354,7 @@ class Members(_Message, frozen=True):
     macs: dict[str, tuple[bytes, ...]] = {}
     """The MAC addresses that each member reports."""
     problem: str = ""
-    """Why gossip does not run, so that this speaker responds for no VIP; "" if gossip runs or is disabled."""
+    """Why gossip does not run, so that this speaker takes no VIP over; "" if gossip runs or is disabled."""
     connectivity: Connectivity = Connectivity()
     """How many of the speakers that gossip knows this speaker reaches."""
     shutting_down: tuple[str, ...] = ()

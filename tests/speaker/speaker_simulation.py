@@ -32,7 +32,7 @@ from speaker.dataplane.effects import (
     SendSelfCheck,
     SetPacketFilter,
 )
-from speaker.dataplane.l2.gratuitous import ROUNDS, GratuitousSchedule
+from speaker.dataplane.l2.gratuitous import GratuitousSchedule
 from speaker.dataplane.l2.link_state import LinkState
 from speaker.dataplane.l2.links import Link
 from speaker.dataplane.l2.respond import Use
@@ -48,6 +48,7 @@ from speaker.dataplane.ownership.effects import (
 from speaker.dataplane.peers.away_nodes import Target
 from speaker.dataplane.peers.gossip import LIST_TIMEOUT
 from speaker.dataplane.peers.sender import Sender
+from speaker.dataplane.peers.view import PingNode
 from speaker.dataplane.settings import DataPlaneSettings
 from speaker.ipc.availability import Serving
 from speaker.ipc.messages import ConnectionRules, DesiredState, KubeProxyState, Vip
@@ -83,10 +84,10 @@ class Speaker(Delegate):
         self.reached = self.stops = self.must_leave = False
         self.answering: dict[str, str] = {}
         """For each VIP the node whose MAC address the speaker responds with."""
-        self.announcements: GratuitousSchedule[str] = GratuitousSchedule()
+        self.announcements = GratuitousSchedule(self.ownership.budget, count_gratuitous_frames)
         self.frames: list[tuple[str, str, Use]] = []
         """VIP, sender and kind of each frame that waits while the process is frozen."""
-        self.pinged_nodes: frozenset[bytes] = frozenset()
+        self.control_addresses: frozenset[bytes] = frozenset()
         """The packet filter drops the replies of all other nodes."""
         self.wake_at = float("inf")
         self.received = 0
@@ -162,6 +163,8 @@ class SpeakerSimulation(Simulation):
         """VIP, time and node whenever the ARP replies name another node than before."""
         self.last_heard: dict[str, dict[str, str]] = {}
         """By VIP, the sender of the last announcement that each node has received."""
+        self.arp_frames: list[tuple[str, float]] = []
+        """Sender and time of each ARP or NDP frame that a speaker has started or drawn."""
         self.tcp_delay = 0.0
         """Additional seconds for each TCP exchange."""
         self._silent: dict[_View, float] = {}
@@ -202,6 +205,8 @@ class SpeakerSimulation(Simulation):
         self.dead_nodes.discard(name)
         speaker = self.speakers[name] = self._launched
         speaker.host = host
+        if speaker.answering:  # a VIP without other candidates does not wait for gossip
+            self._look()
         self._act(speaker, speaker.core.handle_gossip_open(self.now))
         if self.bpf_delay:
             self.at(self.bpf_delay, partial(self._when_awake, self._set_bpf_program, speaker, BPF_READY))
@@ -439,14 +444,14 @@ class SpeakerSimulation(Simulation):
     def _perform_effect(self, speaker: Speaker, effect: Effect) -> None:
         host = speaker.host
         match effect:
-            case SendGossip(names, payload) if host.running:
+            case SendGossip(names, payload) if host is not None and host.running:
                 self._perform(host, host.core.send_user(names, payload))
             case PublishMetadata(encoded):
                 speaker.metadata = encoded
                 if host is not None:
                     self._perform(host, host.core.update(self.now + host.clock)[1])
             case SetPacketFilter(_, nodes):
-                speaker.pinged_nodes = nodes
+                speaker.control_addresses = nodes
             case Command.READ_FRAME_COUNTER:
                 speaker.received += speaker.name not in self.unplugged
                 speaker.core.handle_frame_count(speaker.received, self.now)
@@ -457,19 +462,19 @@ class SpeakerSimulation(Simulation):
         match effect:
             case StartResponding(vip, _, away):
                 speaker.answering[vip] = away or speaker.name
-            case AnnounceTakeover(vip):
-                speaker.announcements.start(vip, self.now)
             case StopGratuitous(vip):
                 speaker.announcements.stop(vip)
             case StopResponding(vip):
                 speaker.answering.pop(vip, None)
                 speaker.announcements.stop(vip)
-            case RepeatGratuitous(vip, rounds):
-                speaker.announcements.start(vip, self.now, rounds or ROUNDS)
+            case AnnounceTakeover(vip, series) | RepeatGratuitous(vip, series):
+                speaker.announcements.start(vip, self.now, series)
             case Command.FLUSH_GRATUITOUS:
                 self._announce(speaker)
+            case PingNode(target):
+                self._ping_node(speaker, target)
             case ResolveNode(target):
-                self._query_node(speaker, target)
+                self._send_control(speaker, target)
             case SendSelfCheck(query):
                 speaker.core.handle_self_check_sent(query, self.now)
                 self._query_vip(speaker, query.address)
@@ -489,28 +494,39 @@ class SpeakerSimulation(Simulation):
         is_cut = (sender, receiver) in self.network.cut or self._is_cut_off(sender, receiver)
         return sender != receiver and not is_lost and not is_cut
 
-    def _query_node(self, speaker: Speaker, target: Target) -> None:
+    def _ping_node(self, speaker: Speaker, target: Target) -> None:
         name, me = target.mac.decode().strip(), speaker.name
         is_cut = self.network.cut & {(name, me), (me, name)} or self._is_cut_off(name, me)
         is_lost = min(self._chance.random(), self._chance.random()) < self.network.loss
         interfaces = [self._gossip_interface] * (not is_cut) + ["eth1"] * self.has_second_lan
-        if self._kernel_answers(name) and not is_lost and target.address in speaker.pinged_nodes:
+        if self._kernel_answers(name) and not is_lost:
             for interface in interfaces:
-                self.at(self._delay(), partial(self._node_answered, speaker, target, interface))
+                self.at(self._delay(), partial(speaker.core.handle_ping_reply, target, interface))
 
     def _kernel_answers(self, name: str) -> bool:
         return name not in self.dead_nodes and self.hosts[name].paused_until <= self.now
 
-    def _node_answered(self, speaker: Speaker, target: Target, interface: str) -> None:
-        self._when_awake(lambda _: speaker.core.handle_node_reply(target, interface), speaker)
+    def _send_control(self, speaker: Speaker, target: Target) -> None:
+        name, me = target.mac.decode().strip(), speaker.name
+        self._count_frames(me)
+        if self._kernel_answers(name) and self._passes(me, name):
+            self._count_frames(name)
+            if self._passes(name, me) and target.address in speaker.control_addresses:
+                self.at(self._delay(), partial(speaker.core.handle_control_reply, target, "eth0"))
+
+    def _count_frames(self, sender: str, count: int = 1) -> None:
+        self.arp_frames += [(sender, self.now)] * count
 
     def _query_vip(self, asker: Speaker, vip: str) -> None:
+        self._count_frames(asker.name)
         for other in self.speakers.values():
             if vip in other.answering and self._passes(asker.name, other.name):
+                self._count_frames(other.name)
                 self._when_awake(self._send_frame, other, asker.name, vip, Use.ANSWERED)
 
     def _announce(self, speaker: Speaker) -> None:
         for vip in speaker.announcements.due(self.now, 64):
+            self._count_frames(speaker.name, count_gratuitous_frames(vip))
             for name in self._names:
                 self._send_frame(speaker, name, vip, Use.ANNOUNCED)
 
@@ -588,6 +604,10 @@ class SpeakerSimulation(Simulation):
         for _ in range(SEGMENTS):
             late += RETRANSMIT if self._chance.random() < loss else 0.0
         return late
+
+
+def count_gratuitous_frames(vip: str) -> int:
+    return 1 if ":" in vip else 2
 
 
 def _mac(name: str) -> bytes:

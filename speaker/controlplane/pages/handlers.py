@@ -108,17 +108,18 @@ class Documents:
     async def _status_with_query(self, query: Mapping[str, str]) -> Response:
         """Return a view of `/status`.  With `lan`, first send ARP requests for VIPs, and see who replies.
 
-        If there are many VIPs, only those with the oldest results are tested.  With `connections`, the
+        Only the first round of requests is awaited, with one VIP of each node.  With `connections`, the
         document also has the number of open connections of each VIP.
         """
         connections = await self._features.count_connections() if "connections" in query else None
         # An interval of 0 disables all ARP requests for VIPs.
         if "lan" in query and self._settings.self_check_interval:
-            vips = find_vips_to_query(self._dataplane.vip_statuses, unix_time())
-            await request_arp_checks(self._dataplane, self._send, vips)
+            vips = find_vips_to_query(self._dataplane.vip_statuses, began := unix_time())
+            await request_arp_checks(self._dataplane, self._send, vips, awaited=1)
             # A single ARP request can get lost, so repeat those without a reply.
-            silent = {each.address for each in self._dataplane.vip_statuses if not each.answered_by}
-            await request_arp_checks(self._dataplane, self._send, [vip for vip in vips if vip in silent])
+            tested = (each for each in self._dataplane.vip_statuses if each.answered_at >= began)
+            silent = [each.address for each in tested if not each.answered_by]
+            await request_arp_checks(self._dataplane, self._send, silent)
         return self._status(query.get("view", ""), connections)
 
     def _why(self, query: Mapping[str, str], tried: tuple[Connection, ...] = ()) -> Response:

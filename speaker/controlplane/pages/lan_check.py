@@ -30,6 +30,7 @@ from crier.kube.model.errors import DecodeError
 from crier.kube.model.service import Service
 from crier.kube.resources import SERVICES
 from crier.net.lan_client import USUAL_TTL, AddressQuery, SynSender, hardware_address
+from crier.net.neighbors import read_neighbor
 from crier.ops.http.server import Queried, Response
 from speaker.controlplane.l2.plan import L2Plan, PlannedService
 from speaker.controlplane.pages.client_flows import read_client_flows
@@ -38,6 +39,8 @@ from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.sorted_vips import find_entries
 
 RESOLVE_ATTEMPTS: Final = 3
+MAX_RESOLVED: Final = 4
+"""Of more addresses, only those that the kernel does not know get a request.  A switch may limit ARP."""
 RESOLVE_TIMEOUT: Final = 0.3
 SYN_TIMEOUT: Final = 1.0
 SERVE_HERE_TTL: Final = 9
@@ -189,6 +192,9 @@ async def connect(
 async def _find_macs(interface: str, addresses: Collection[str]) -> dict[str, str]:
     """Resolve the addresses by ARP or NDP.  Those that get no reply are missing in the result."""
     macs: dict[str, str] = {}
+    if len(addresses) > MAX_RESOLVED:
+        known = {address: read_neighbor(interface, ip_address(address).packed).mac for address in addresses}
+        macs = {address: mac.hex(":") for address, mac in known.items() if mac}
 
     async def resolve(address: str) -> None:
         with suppress(OSError), closing(AddressQuery(interface, ip_address(address))) as query:
@@ -199,6 +205,6 @@ async def _find_macs(interface: str, addresses: Collection[str]) -> dict[str, st
                     return
 
     async with trio.open_nursery() as nursery:
-        for address in addresses:
+        for address in set(addresses) - macs.keys():
             nursery.start_soon(resolve, address)
     return macs

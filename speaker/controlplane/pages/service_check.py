@@ -13,7 +13,6 @@ import socket
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from ipaddress import ip_address
 from itertools import chain, cycle, islice, zip_longest
-from operator import attrgetter
 from typing import Final
 
 import msgspec
@@ -52,18 +51,25 @@ MAX_POD_TESTS: Final = 32
 
 
 def find_vips_to_query(statuses: Iterable[VipStatus], now: float) -> list[str]:
-    """Return the VIPs that this node has not tested by ARP lately, the oldest results first."""
-    old = (status for status in statuses if status.owner and status.answered_at < now - RECENT)
-    return [status.address for status in sorted(old, key=attrgetter("answered_at"))[:MAX_VIPS]]
+    """Return the VIPs that this node has not tested by ARP lately: the faulty first, then the oldest."""
+    old = [status for status in statuses if status.owner and status.answered_at < now - RECENT]
+    old.sort(key=lambda status: (not status.anomaly, status.answered_at))
+    return [status.address for status in old[:MAX_VIPS]]
 
 
 async def request_arp_checks(
-    dataplane: DataPlaneState, send: Callable[[AskLan], None], addresses: Sequence[str]
+    dataplane: DataPlaneState,
+    send: Callable[[AskLan], None],
+    addresses: Sequence[str],
+    awaited: int | None = None,
 ) -> None:
-    """Have the data plane send ARP requests or neighbor solicitations for these VIPs, and wait for it."""
+    """Have the data plane send ARP requests or neighbor solicitations for these VIPs.
+
+    Wait for the results of the first `awaited` VIPs, by default of all.  The data plane paces the requests.
+    """
     if not addresses:
         return
-    began, wanted = unix_time(), frozenset(addresses)
+    began, wanted = unix_time(), frozenset(addresses[:awaited])
     send(AskLan(tuple(addresses)))
     with trio.move_on_after(LAN_TIMEOUT):
         while True:

@@ -6,6 +6,7 @@ In this package, "gratuitous ARP" includes the unsolicited neighbor advertisemen
     responder.py    decides for which VIPs each interface responds
     respond.py      decides how to react to one frame
     gratuitous.py   schedules gratuitous ARP
+    budget.py       limits all ARP and NDP frames that the speaker starts
     links.py        tracks the interfaces; `topology.py` says which lead to a LAN, `carrier.py` which work
     subnets.py      chooses the interfaces for a VIP by its subnet
 """

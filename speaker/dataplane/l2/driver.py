@@ -1,9 +1,9 @@
 """Reads frames from the interfaces, and sends ARP and NDP replies and gratuitous ARP.
 
 `Layer2` has the state and builds the frames; this driver owns the sockets.  "Gratuitous ARP" includes the
-unsolicited neighbor advertisement of IPv6.  An *ARP ping* is a unicast request for another node's own
-address, which shows whether its kernel runs.  An argument `interfaces` has names or patterns; None means all
-interfaces.  `IPV4` and `IPV6` are the lengths of addresses in bytes.
+unsolicited neighbor advertisement of IPv6.  A *control* is a unicast request for another node's own
+address, which shows whether the LAN carries ARP.  An argument `interfaces` has names or patterns; None means
+all interfaces.  `IPV4` and `IPV6` are the lengths of addresses in bytes.
 """
 
 from __future__ import annotations
@@ -23,7 +23,9 @@ from crier.net.ethernet import BROADCAST, MAX_FRAME
 from crier.net.frame_counters import count_received
 from crier.ops import logs
 from crier.ops.pacing import Wakeup, sleep_as_long_as_worked
+from speaker.dataplane.l2.budget import FrameBudget
 from speaker.dataplane.l2.carrier import IPV4, IPV6, CarrierMonitor
+from speaker.dataplane.l2.gratuitous import Series
 from speaker.dataplane.l2.link_watch import watch_links
 from speaker.dataplane.l2.links import Excluded, Interfaces, Link, LinkTable, Subnet
 from speaker.dataplane.l2.respond import (
@@ -71,7 +73,7 @@ OnUsed = Callable[[bytes, bytes, Use], None]
 announced the VIP, replied for it, or probed for it."""
 
 OnNodeReplied = Callable[[bytes, bytes, str], None]
-"""Called when another node replies to an ARP ping, with the IP address, the MAC address and the interface."""
+"""Called when another node replies to a control, with the IP address, the MAC address and the interface."""
 
 OnLinksChanged = Callable[[], None]
 """Called when the interfaces, their carriers or their subnets may have changed."""
@@ -93,6 +95,7 @@ class Layer2Driver:
     def __init__(
         self,
         excluded: Excluded,
+        budget: FrameBudget,
         *,
         on_used: OnUsed,
         on_link_event: OnLinkEvent,
@@ -100,7 +103,7 @@ class Layer2Driver:
         on_addresses: OnAddresses = lambda _: None,
         on_node_replied: OnNodeReplied = lambda *_: None,
     ) -> None:
-        self.layer2 = Layer2()
+        self.layer2 = Layer2(budget)
         self.carrier = CarrierMonitor()
         self.subnets = Subnets()
         self.lan_links: tuple[Link, ...] = ()
@@ -182,9 +185,8 @@ class Layer2Driver:
     def stop_gratuitous(self, address: bytes) -> None:
         self.layer2.stop_gratuitous(address)
 
-    def schedule_gratuitous(self, address: bytes, rounds: int | None) -> None:
-        """Schedule `rounds` transmissions of a VIP's gratuitous ARP; None: all seven of a takeover."""
-        self.layer2.schedule_gratuitous(address, rounds, trio.current_time())
+    def schedule_gratuitous(self, address: bytes, series: Series) -> None:
+        self.layer2.schedule_gratuitous(address, series, trio.current_time())
         self._gratuitous_due.set()
 
     def probe(self, address: bytes, interfaces: Interfaces) -> None:
@@ -193,46 +195,26 @@ class Layer2Driver:
         self._apply(effects)
         self._send_once(sends)
 
-    def resolve(self, address: bytes, interfaces: Interfaces) -> bool:
-        """Send an ARP request, whose replies `on_used` reports.  Return False if nothing was sent.
+    def resolve(self, address: bytes, interfaces: Interfaces, receiver: bytes = b"") -> bool:
+        """Send an ARP request to all hosts, or to the MAC address `receiver`.  Return False if that failed.
 
-        The request must also detect routers that do proxy ARP for the address, and these ignore probes.  So
-        it has this node's address as its sender, if the node has one in the subnet.
+        `on_used` reports the replies for a VIP, and `on_node_replied` those to a control.  Routers that do
+        proxy ARP ignore probes, and port security drops them.  So the request has this node's address as its
+        sender, if the node has one in the subnet.  The kernel then learns from the reply, too.
         """
         is_sent = False
-        for send in self.layer2.build_requests(address, interfaces):
+        for send in self.layer2.build_requests(address, interfaces, receiver):
             # If no normal request is possible, send the prepared ARP probe or neighbor solicitation.
-            if (len(address) == IPV4 and self._request(address, send.link)) or self._send_once([send]):
-                is_sent = True
+            is_requested = len(address) == IPV4 and self._request(address, send.link, receiver or BROADCAST)
+            is_sent |= is_requested or self._send_once([send])
         return is_sent
 
-    def _request(self, address: bytes, link: Link) -> bool:
-        """Send a normal ARP request to all hosts.  Return False if that was not possible."""
+    def _request(self, address: bytes, link: Link, receiver: bytes) -> bool:
+        """Send a normal ARP request.  Return False if that was not possible."""
         sockets = self._find_sockets(link)
         with contextlib.suppress(Full, OSError):
-            return sockets is not None and sockets.request_from_kernel_address(address, BROADCAST)
+            return sockets is not None and sockets.request_from_kernel_address(address, receiver)
         return False
-
-    def resolve_node(self, address: bytes, mac: bytes, interfaces: Interfaces = None) -> None:
-        """Send an ARP ping to another node.  `on_node_replied` reports the reply."""
-        self._send_once(self.layer2.build_requests(address, interfaces, mac))
-
-    def refresh_neighbour(self, address: bytes, macs: Iterable[bytes]) -> None:
-        """Let this kernel learn the MAC address of a returning node at once.
-
-        Otherwise, after a lost ARP request, the kernel would wait a second before its next request.  With
-        IPv4, the other node learns this node's address from the same request.  With IPv6 it does not, so its
-        speaker also calls this method.
-
-        `address`, `macs`: that node's IP address and its last known MAC addresses.
-        """
-        if len(address) != IPV4:
-            self.resolve(address, interfaces=None)
-            return
-        for sockets in self._sockets.values():
-            for mac in macs:
-                with contextlib.suppress(Full, OSError):  # the caller tries again
-                    sockets.request_from_kernel_address(address, mac)
 
     def _send_once(self, sends: Iterable[Transmission]) -> bool:
         """Send these frames without a second attempt.  Return False if none was sent."""

@@ -1,57 +1,68 @@
 """Schedules the gratuitous ARP of each VIP, and the unsolicited neighbor advertisements for IPv6.
 
-As in MetalLB, the first frame leaves at once and then one every 1.1 s, five in all.  Linux accepts one update
-of a neighbor entry per second (`locktime`), so it accepts each of these frames.  Two more frames follow soon
-after the first.  Otherwise, if the first was lost, traffic would go to a dead node for another second.
-
-A request to repeat the gratuitous ARP takes effect at once.  While a VIP has rounds left, the request joins
-them, and its frame leaves at least `MIN_INTERVAL` seconds after the last one.
+A *round* is one transmission for one VIP on one interface, and a `Series` says when its rounds are due.  The
+first round of a move leaves at once.  All others wait for the speaker's `FrameBudget`, and a late round
+replaces those that have become due meanwhile.
 """
 
 from __future__ import annotations
 
 import heapq
 import itertools
+from bisect import bisect_left
 from collections import deque
-from collections.abc import Hashable
+from collections.abc import Callable, Hashable
+from enum import Enum
 from typing import Final, Generic, TypeVar
 
 from msgspec import Struct
 
-INTERVAL: Final = 1.1
-GAPS: Final = (0.05, 0.15, 0.9, INTERVAL, INTERVAL, INTERVAL)
-"""Seconds between the rounds of gratuitous ARP after a takeover."""
-ROUNDS: Final = 1 + len(GAPS)
-"""Number of these rounds."""
-MIN_INTERVAL: Final = 0.05
-"""Seconds after a round before which a request cannot bring the next round forward.  Ten peers that return
-together request ten rounds, but one is enough.
+from speaker.dataplane.l2.budget import WINDOW, FrameBudget, FrameKind
+
+MIN_INTERVAL: Final = 0.025
+"""Shortest time in seconds between two rounds of a VIP.  Ten peers that return together request ten rounds,
+but one is enough.
 """
 
 Key = TypeVar("Key", bound=Hashable)
 """Identifies one schedule.  The caller uses a VIP and an interface."""
 
 
-class _Run(Struct):
-    """The remaining rounds of one key.  A *round* is one transmission of its gratuitous ARP."""
+class Series(Enum):
+    """The reasons for gratuitous ARP.  A value has the seconds from the request until each round."""
 
-    left: int
-    """Number of rounds that are still to be sent."""
-    due_at: float
-    ticket: int
+    MOVE = (0.0, 0.05, 0.2, 1.1, 2.2, 4.4, 8.0, 16.0, 24.0, 32.0, 42.0, 52.0, 62.0)
+    """Hosts send to another node.  The early rounds make up for a lost frame.  The late ones are for a port
+    that the spanning tree blocks, which takes 30 to 50 s with the defaults of IEEE 802.1D.
+    """
+    REMINDER = (0.0, 2.2, 32.0, 62.0)
+    """The VIP has not moved now, but a host may have missed an earlier move."""
+    ONCE = (0.0,)
+
+
+class _Run(Struct):
+    """The remaining rounds of one key."""
+
+    began_at: float
+    offsets: tuple[float, ...] = ()
+    """The seconds from `began_at` until each remaining round."""
+    due_at: float = float("inf")
+    ticket: int = -1
     """Identifies the key's valid entry in the queues.  Its entries with other tickets are ignored."""
     sent_at: float = -float("inf")
 
 
 class GratuitousSchedule(Generic[Key]):
-    """The rounds of gratuitous ARP that are still to be sent.  First rounds leave before repetitions."""
+    """The rounds of gratuitous ARP that are still to be sent."""
 
-    def __init__(self) -> None:
+    def __init__(self, budget: FrameBudget, count_frames: Callable[[Key], int]) -> None:
+        """`count_frames` returns the number of frames in a round of a key."""
+        self._budget, self._count_frames = budget, count_frames
         self._runs: dict[Key, _Run] = {}
-        self._fresh: deque[tuple[int, Key]] = deque()
-        """Ticket and key of each first round.  These are due at once."""
-        self._repeats: list[tuple[float, int, Key]] = []
-        """A heap of time, ticket and key for all later rounds."""
+        self._urgent: deque[tuple[int, Key]] = deque()
+        """Ticket and key of each round that does not wait for the budget."""
+        self._paced: list[tuple[float, int, Key]] = []
+        """A heap of time, ticket and key for all other rounds."""
         self._tickets = itertools.count()
 
     def __contains__(self, key: Key) -> bool:
@@ -60,61 +71,57 @@ class GratuitousSchedule(Generic[Key]):
     def __len__(self) -> int:
         return len(self._runs)
 
-    def start(self, key: Key, now: float, rounds: int = ROUNDS) -> None:
-        """Schedule `rounds` rounds for `key`, from 1 to `ROUNDS`.  The first is due now."""
-        run = self._runs.get(key)
-        if run is not None:
-            # The key has rounds left: extend them, and bring the next one forward if `MIN_INTERVAL` allows.
-            run.left = max(run.left, rounds)
-            earliest = max(now, run.sent_at + MIN_INTERVAL)
-            if earliest < run.due_at:
-                run.due_at, run.ticket = earliest, next(self._tickets)
-                heapq.heappush(self._repeats, (run.due_at, run.ticket, key))
-            return
-        run = self._runs[key] = _Run(rounds, now, next(self._tickets))
-        self._fresh.append((run.ticket, key))
+    def start(self, key: Key, now: float, series: Series = Series.MOVE) -> None:
+        """Make a round due now.  The rest of `series` follows, unless the key has more rounds left."""
+        run = self._runs.setdefault(key, _Run(now))
+        if len(series.value) > len(run.offsets):
+            run.began_at, run.offsets = now, series.value
+        # The end of a split brain causes several requests, and only the first may exceed the budget.
+        if series is Series.MOVE and now >= run.sent_at + WINDOW:
+            run.due_at, run.ticket = now, next(self._tickets)
+            self._urgent.append((run.ticket, key))
+        elif (earliest := max(now, run.sent_at + MIN_INTERVAL)) < run.due_at:
+            self._plan(key, run, earliest)
 
     def stop(self, key: Key) -> None:
         self._runs.pop(key, None)
 
     def due(self, now: float, limit: int) -> list[Key]:
-        """Return at most `limit` keys whose next round is due.  The caller must send their frames."""
+        """Return at most `limit` keys whose next round may leave.  The caller must send their frames."""
         keys: list[Key] = []
-        while self._fresh and len(keys) < limit:
-            ticket, key = self._fresh.popleft()
-            self._take(key, ticket, now, keys)
-        while self._repeats and self._repeats[0][0] <= now and len(keys) < limit:
-            _, ticket, key = heapq.heappop(self._repeats)
-            self._take(key, ticket, now, keys)
+        while len(keys) < limit and self.next_deadline() <= now:
+            key = self._urgent.popleft()[-1] if self._urgent else heapq.heappop(self._paced)[-1]
+            keys.append(key)
+            self._finish_round(key, now)
         return keys
 
-    def _take(self, key: Key, ticket: int, now: float, keys: list[Key]) -> None:
-        """Append the key of a valid queue entry to `keys`, and schedule its next round."""
-        run = self._runs.get(key)
-        if run is None or run.ticket != ticket:
-            return  # stopped or rescheduled
-        keys.append(key)
+    def _finish_round(self, key: Key, now: float) -> None:
+        """Count a round's frames, and plan the next round."""
+        self._budget.spend(FrameKind.ANNOUNCEMENT, now, self._count_frames(key))
+        run = self._runs[key]
         run.sent_at = now
-        run.left -= 1
-        if run.left <= 0:
+        run.offsets = run.offsets[bisect_left(run.offsets, now + MIN_INTERVAL - run.began_at) :]
+        if run.offsets:
+            self._plan(key, run, run.began_at + run.offsets[0])
+        else:
             del self._runs[key]
-            return
-        # Count from the planned time, so that delays do not add up, but keep half of the gap.
-        # `GAPS` is indexed from its end, so a run with fewer than `ROUNDS` rounds skips the short gaps first.
-        gap = GAPS[-run.left]
-        run.due_at = max(run.due_at + gap, now + gap / 2)
-        heapq.heappush(self._repeats, (run.due_at, ticket, key))
+
+    def _plan(self, key: Key, run: _Run, at: float) -> None:
+        run.due_at, run.ticket = at, next(self._tickets)
+        heapq.heappush(self._paced, (at, run.ticket, key))
 
     def next_deadline(self) -> float:
         """Return the time of the next round, which may be in the past; infinity if there is none."""
-        while self._fresh and not self._valid(*self._fresh[0]):
-            self._fresh.popleft()
-        if self._fresh:
+        while self._urgent and not self._is_valid(*self._urgent[0]):
+            self._urgent.popleft()
+        if self._urgent:
             return -float("inf")
-        while self._repeats and not self._valid(self._repeats[0][1], self._repeats[0][2]):
-            heapq.heappop(self._repeats)
-        return self._repeats[0][0] if self._repeats else float("inf")
+        while self._paced and not self._is_valid(*self._paced[0][1:]):
+            heapq.heappop(self._paced)
+        if not self._paced:
+            return float("inf")
+        return max(self._paced[0][0], self._budget.free_at(FrameKind.ANNOUNCEMENT))
 
-    def _valid(self, ticket: int, key: Key) -> bool:
+    def _is_valid(self, ticket: int, key: Key) -> bool:
         run = self._runs.get(key)
         return run is not None and run.ticket == ticket

@@ -22,6 +22,11 @@ class LinkState(msgspec.Struct, frozen=True):
     subnets: Subnets = msgspec.field(default_factory=Subnets)
     carrier: CarrierMonitor = msgspec.field(default_factory=CarrierMonitor)
 
+    def list_siblings(self, interface: str) -> set[str]:
+        """Return an interface and all others with its MAC address, such as the VLANs of one port."""
+        macs = {link.mac for link in self.links if link.name == interface}
+        return {interface, *(link.name for link in self.links if link.mac in macs)}
+
     def has_failed(self, vip: Vip, now: float) -> bool:
         """Return whether the interfaces of this node for a VIP have failed.
 

@@ -7,7 +7,7 @@ their order are MetalLB's, with two additions:
   Hosts send it to check that an address is still reachable (RFC 4861 section 7.3).
 - If another host runs duplicate address detection for a VIP, this node answers that the address is in use.
 
-An *ARP ping* is a unicast request for another node's own address, which shows whether its kernel runs.  A
+A *control* is a unicast request for another node's own address, which shows whether the LAN carries ARP.  A
 *probe* is the duplicate address detection for a new VIP.
 """
 
@@ -63,7 +63,7 @@ class UsedByOther(NamedTuple):
 
 
 class NodeReplied(NamedTuple):
-    """Another node has replied to an ARP ping."""
+    """Another node has replied to a control."""
 
     address: bytes
     mac: bytes
@@ -86,8 +86,8 @@ class ReplyTables(Struct):
     """All VIPs of the cluster.  Messages in which other senders use them are reported."""
     probed: AbstractSet[bytes] = frozenset()
     """Addresses for which this node sends probes."""
-    pinged_nodes: AbstractSet[bytes] = frozenset()
-    """Addresses of the nodes that get ARP pings."""
+    control_addresses: AbstractSet[bytes] = frozenset()
+    """Addresses of the nodes that get a control."""
     own_macs: AbstractSet[bytes] = frozenset()
     """MAC addresses of all interfaces of this node, since two may be on one network."""
 
@@ -115,7 +115,7 @@ def respond_arp(frame: bytes, tables: ReplyTables) -> Response:
         )
     if isinstance(reply, bytes):
         return Reply(message.target_ip, reply)
-    if reply is Drop.ARP_REPLY and message.sender_ip in tables.pinged_nodes:
+    if reply is Drop.ARP_REPLY and message.sender_ip in tables.control_addresses:
         return NodeReplied(message.sender_ip, message.sender_mac)
     is_probe = message.operation == arp.Operation.REQUEST and not any(message.sender_ip)
     if is_probe and message.target_ip in tables.probed:
@@ -158,9 +158,9 @@ def respond_ndp(frame: bytes, tables: ReplyTables) -> Response:
 
 
 def _used_by_advertiser(message: ndp.NeighbourAdvertisement, tables: ReplyTables) -> Response:
-    """Classify a neighbor advertisement: a reply to a ping, another sender's use of a VIP, or irrelevant."""
+    """Classify a neighbor advertisement: a control's reply, another sender's use of a VIP, or irrelevant."""
     to_group = is_group(message.ether_destination)
-    if message.target in tables.pinged_nodes and message.ether_destination == tables.mac:
+    if message.target in tables.control_addresses and message.ether_destination == tables.mac:
         return NodeReplied(message.target, message.target_link_layer or message.ether_source)
     if message.target not in tables.vips or not (to_group or message.ether_destination == tables.mac):
         return Drop.MESSAGE_TYPE

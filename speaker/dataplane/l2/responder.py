@@ -6,8 +6,8 @@ back, or is newly selected.  A stand-in, which responds with the MAC address of 
 sends no gratuitous ARP.
 
 The methods return instructions (`LinkEffect`) and frames, which `driver.py` performs and sends.  An argument
-`interfaces` has names or patterns; None means all interfaces.  An *ARP ping* is a unicast request for another
-node's own address, which shows whether its kernel runs.
+`interfaces` has names or patterns; None means all interfaces.  A *control* is a unicast request for another
+node's own address, which shows whether the LAN carries ARP.
 """
 
 from __future__ import annotations
@@ -19,7 +19,8 @@ from typing import Final, TypeAlias
 from msgspec import Struct, field
 
 from crier.net import arp, ndp
-from speaker.dataplane.l2.gratuitous import ROUNDS, GratuitousSchedule
+from speaker.dataplane.l2.budget import FrameBudget
+from speaker.dataplane.l2.gratuitous import GratuitousSchedule, Series
 from speaker.dataplane.l2.links import Interfaces, Link, is_selected
 from speaker.dataplane.l2.respond import ReplyTables
 
@@ -83,21 +84,27 @@ class _Interface(Struct):
     """For each solicited-node multicast group, the addresses that need it."""
 
 
+def _count_gratuitous_frames(key: tuple[bytes, int]) -> int:
+    """Return 2 for the request and the reply of an IPv4 address, and 1 for a neighbor advertisement."""
+    address, _ = key
+    return 2 if len(address) == _IPV4 else 1
+
+
 class Layer2:
     """Keeps the reply tables and the gratuitous ARP schedule of all interfaces.  Addresses are packed."""
 
-    def __init__(self) -> None:
+    def __init__(self, budget: FrameBudget) -> None:
         self._interfaces: dict[int, _Interface] = {}
         self._responding: dict[bytes, Interfaces] = {}
         """The VIPs for which this speaker responds, each with its selected interfaces."""
         self._vips: set[bytes] = set()
         self._owner_macs: dict[bytes, Mapping[str, bytes]] = {}
         """For the VIPs for which this speaker stands in: the owner's MAC address on each local interface."""
-        self._pinged_nodes: set[bytes] = set()
+        self._control_addresses: set[bytes] = set()
         self._probed: dict[bytes, Interfaces] = {}
         """The VIPs in duplicate address detection, each with its selected interfaces."""
         self._own_macs: set[bytes] = set()
-        self._schedule: GratuitousSchedule[tuple[bytes, int]] = GratuitousSchedule()
+        self._schedule = GratuitousSchedule(budget, _count_gratuitous_frames)
         """Its keys are a VIP and the index of an interface."""
         self.counters: dict[bytes, VipCounters] = {}
 
@@ -136,10 +143,10 @@ class Layer2:
             if address not in self._responding:
                 del self.counters[address]
 
-    def set_pinged_nodes(self, addresses: Iterable[bytes]) -> None:
-        """Set the addresses of the nodes that get ARP pings.  The driver reports their replies."""
-        self._pinged_nodes.clear()
-        self._pinged_nodes.update(addresses)
+    def set_control_addresses(self, addresses: Iterable[bytes]) -> None:
+        """Set the addresses of the nodes that get a control.  The driver reports their replies."""
+        self._control_addresses.clear()
+        self._control_addresses.update(addresses)
 
     def start_responding(
         self,
@@ -187,18 +194,15 @@ class Layer2:
         for index in self._interfaces:
             self._schedule.stop((address, index))
 
-    def schedule_gratuitous(self, address: bytes, rounds: int | None, now: float) -> None:
-        """Schedule the gratuitous ARP of a VIP on each interface that responds for it.
-
-        `rounds`: number of transmissions.  None: the full series of a takeover.
-        """
+    def schedule_gratuitous(self, address: bytes, series: Series, now: float) -> None:
+        """Schedule the gratuitous ARP of a VIP on each interface that responds for it."""
         for interface in self._interfaces.values():
             if address in interface.arp or address in interface.ndp:
-                self._announce(interface.link, address, now, ROUNDS if rounds is None else rounds)
+                self._announce(interface.link, address, now, series)
 
-    def _announce(self, link: Link, address: bytes, now: float, rounds: int = ROUNDS) -> None:
+    def _announce(self, link: Link, address: bytes, now: float, series: Series = Series.MOVE) -> None:
         if link.carrier and address not in self._owner_macs:
-            self._schedule.start((address, link.index), now, rounds)
+            self._schedule.start((address, link.index), now, series)
 
     # ---------------------------------------------------------------------------------------- queries
 
@@ -250,7 +254,7 @@ class Layer2:
         return self._schedule.next_deadline()
 
     def pop_due_gratuitous(self, now: float, limit: int) -> list[Transmission]:
-        """Return at most `limit` transmissions of gratuitous ARP that are due, new VIPs first."""
+        """Return at most `limit` transmissions of gratuitous ARP that are due, moved VIPs first."""
         sends: list[Transmission] = []
         for address, index in self._schedule.due(now, limit):
             link = self._interfaces[index].link
@@ -297,7 +301,7 @@ class Layer2:
             responding=self._responding.keys(),
             vips=self._vips,
             probed=self._probed.keys(),
-            pinged_nodes=self._pinged_nodes,
+            control_addresses=self._control_addresses,
             own_macs=self._own_macs,
         )
         return _Interface(link, tables, replies, advertisements)

@@ -77,8 +77,7 @@ class PacketSockets:
 
     @property
     def _arp_program(self) -> bytes:
-        # `probe_replies`: also accept all replies to ARP probes, with which the speaker pings other nodes.
-        return bpf.arp(self.link.index, self._addresses.ipv4, probe_replies=True)
+        return bpf.arp(self.link.index, self._addresses.ipv4)
 
     @property
     def _ndp_program(self) -> bytes:

@@ -27,6 +27,7 @@ from functools import cache
 from itertools import filterfalse
 from typing import Final
 
+from speaker.dataplane.l2.gratuitous import Series
 from speaker.dataplane.l2.links import Interfaces
 from speaker.dataplane.l2.subnets import Subnets
 from speaker.dataplane.ownership import machine
@@ -87,6 +88,8 @@ class Ownership:
         self._vips: dict[str, VipState] = {}
         self._election = OwnerElection(me, has_gossip=has_gossip)
         self._context = Context(self._election, policy, probe_time / PROBES)
+        self.budget = self._context.budget
+        """Limits all ARP and NDP frames that this speaker starts.  It grows with the speaker's VIPs."""
         self._may_respond_at = NEVER if has_gossip else AT_ONCE
         """When this starting speaker stops waiting for peers or for the BPF program."""
         self._join_timeout = JOIN_TIMEOUT
@@ -101,6 +104,7 @@ class Ownership:
         """The VIPs that wait for a decision, each with the reason."""
         self._changes: WorkQueue[tuple[Vip, ...]] = WorkQueue()
         """The VIPs whose new entries are not applied yet; () removes a VIP."""
+        self._unannounced: WorkQueue[Series] = WorkQueue()
         self.unreported_vips: set[str] = set()
         """The VIPs whose state may have changed.  The report to the control plane empties this set."""
 
@@ -110,6 +114,15 @@ class Ownership:
         """Handle the start of gossip.  After `timeout` seconds, this speaker responds even without a peer."""
         if self._may_respond_at == NEVER:
             self._may_respond_at, self._join_timeout = now + timeout, timeout
+
+    def trust_candidates(self) -> None:
+        """Respond for a VIP without other candidates even before gossip has reached a peer."""
+        self._context.knows_all_candidates = True
+
+    def announce_all(self, series: Series) -> None:
+        """Let `tick` repeat the gratuitous ARP of all VIPs that this node owns."""
+        for address in self._context.responding:
+            self._unannounced.put(address, series)
 
     def wait_for_bpf_program(self, now: float) -> None:
         """Delay all responses until the program is ready, a peer fails, or `BPF_READY_TIMEOUT` has passed.
@@ -232,7 +245,8 @@ class Ownership:
         # own record, and after it has stopped, this speaker's.  The hosts on its side still have its MAC
         # address, so repeat the gratuitous ARP.
         interfaces = vip.phase.interfaces if isinstance(vip.phase, Owned) else None
-        names_sender_or_me = record.speaker in (sender, self.me)
+        was_stand_in = (record.node, record.speaker) == (self.me, sender)  # with this node's MAC address
+        names_sender_or_me = record.speaker in (sender, self.me) and not was_stand_in
         if names_sender_or_me and self._election.was_missing_recently(sender, now, interfaces):
             self._context.schedule_gratuitous(vip, now)
         # The sender may still respond, because it has missed the newer record.
@@ -367,15 +381,16 @@ class Ownership:
         for address, reason in self._context.timers.pop_due(now, BATCH_SIZE):
             self._handle(self._vips[address], reason, now, effects)
         self._context.retransmitter.tick(now, effects, BATCH_SIZE)  # sends records again, in case of loss
-        # Repeated gratuitous ARP is the least urgent.  `rounds=None`: as many frames as after a takeover.
-        if not effects:
-            again = self._context.gratuitous_timers.pop_due(now, BATCH_SIZE)
-            effects += [RepeatGratuitous(address, rounds=None) for address in again if self.owns(address)]
-        return effects
+        return effects or self._repeat_gratuitous(now)  # which is the least urgent
+
+    def _repeat_gratuitous(self, now: float) -> list[Effect]:
+        due = dict(self._unannounced.take(BATCH_SIZE))
+        due |= dict.fromkeys(self._context.gratuitous_timers.pop_due(now, BATCH_SIZE), Series.MOVE)
+        return [RepeatGratuitous(address, series) for address, series in due.items() if self.owns(address)]
 
     def next_deadline(self) -> float:
         """Return the time at which to call `tick`: `NEVER` if there is nothing to do."""
-        if self.has_queued_work:
+        if self.has_queued_work or self._unannounced:
             return AT_ONCE
         first = self._context.next_deadline()
         return first if self.has_joined else min(first, self._may_respond_at)

@@ -3,7 +3,8 @@
 The probes are those of RFC 5227 section 2.1.1 and RFC 4862 section 5.4, but take less time.  RFC 5227 takes 4
 to 9 seconds, because a switch port may still be blocked by the spanning tree, and wireless hosts may sleep.
 Here the interfaces have been up for a long time, hosts on a LAN reply within milliseconds, and the user waits
-for the new Service.  So the same three probes are sent within 600 ms (`--probe-time`).
+for the new Service.  So the same three probes are sent within 600 ms (`--probe-time`), or as soon as the
+speaker's budget of frames allows.
 
 The node probes an address that becomes a VIP while its speaker runs, unless it was one in the last minute
 (`UnknownVipRecords`).  After a restart or a failover, clients are waiting, so it does not.  The exception is
@@ -19,6 +20,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from speaker.dataplane.l2.gratuitous import Series
 from speaker.dataplane.ownership.effects import Effect, RepeatGratuitous, ReportEvent
 from speaker.dataplane.peers.sender import Sender
 from speaker.settings import ConflictPolicy
@@ -59,4 +61,4 @@ def defend(address: str, sender: Sender, policy: ConflictPolicy) -> Iterator[Eff
         mac = f", MAC address {sender.mac}," if sender.mac else ""
         yield ReportEvent("conflict", address, f"{host}{mac} also announced it", sender.mac)
     if not sender.is_other_host or policy is not ConflictPolicy.REPORT:
-        yield RepeatGratuitous(address, rounds=1)
+        yield RepeatGratuitous(address, Series.ONCE)

@@ -11,11 +11,12 @@ from collections.abc import Mapping, Sequence
 from typing import Final, get_args
 
 from crier.net.packets import ip_to_bytes
+from speaker.dataplane.l2.budget import FrameBudget
 from speaker.dataplane.l2.links import Interfaces
 from speaker.dataplane.l2.subnets import Subnets, parse_subnets
 from speaker.dataplane.ownership.election import OwnerElection
 from speaker.dataplane.ownership.retransmits import RecordRetransmitter
-from speaker.dataplane.ownership.state import Owned, Timer, VipState
+from speaker.dataplane.ownership.state import NextProbe, Owned, Timer, VipState
 from speaker.dataplane.ownership.timers import LONG_AGO, NEVER, TimerQueue, Timers
 from speaker.ipc.messages import Vip
 from speaker.settings import ConflictPolicy
@@ -37,6 +38,9 @@ class Context:
         """False while this speaker starts: until it has reached a peer, or has waited long enough."""
         self.awaits_records_until = NEVER if election.has_gossip else LONG_AGO
         """Until when peers may still send their records to this speaker, which has just started."""
+        self.knows_all_candidates = False
+        """True if the candidates come from the API, so that gossip cannot bring further ones."""
+        self.budget = FrameBudget()
         self.subnets = Subnets()
         self.node_addresses: Mapping[str, str] = {}
         """The addresses that this node has itself, with their interfaces."""
@@ -65,6 +69,17 @@ class Context:
         if isinstance(vip.phase, Owned) and vip.address not in self.gratuitous_timers:
             self.gratuitous_timers.set(vip.address, now + RETURN_DELAY)
 
+    def resize_budget(self) -> None:
+        self.budget.resize(responding=len(self.responding), probing=self.timers.count(NextProbe))
+
+    def knows_rivals(self, vip: VipState) -> bool:
+        """Return whether this speaker has joined gossip, or need not, as no other node can have the VIP."""
+        return self.has_joined or self.is_only_candidate(vip)
+
+    def is_only_candidate(self, vip: VipState) -> bool:
+        only_me = (self.election.me,)
+        return self.knows_all_candidates and all(entry.candidates == only_me for entry in vip.entries)
+
     def is_untried(self, vip: VipState) -> bool:
         """Return whether the controller replaces the address if an ARP probe finds another host with it."""
         # `untried`: the controller has just chosen the address.  Without a record, no speaker has used it.
@@ -78,7 +93,7 @@ class Context:
         # `vip.entry` is the entry whose candidates count: the first for which some speaker can respond.
         me = self.election.me
         return (
-            self.has_joined
+            self.knows_rivals(vip)
             and me in vip.entry.candidates
             and self.election.can_respond(me, vip.entry)
             and vip.address not in self.node_addresses

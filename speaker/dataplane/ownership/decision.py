@@ -14,7 +14,7 @@ that may own the VIP, best first.  With the candidates node-1, node-2 and node-3
     hands the VIP over to node-2     RESPOND          FOLLOW
 
 node-3 waits for its *turn* and not forever, because node-2 may know another order of the candidates, and wait
-for node-3.
+for node-3.  If node-1 is away and no candidate's speaker runs, any other speaker on its LAN stands in.
 
 A speaker cannot tell a partition from a failure, so each side gets an owner.  Afterwards, each of the two has
 a *rival*.  The one with the lower record stops, unless its side has won (`_wins_partition`).  Then it
@@ -36,6 +36,7 @@ from speaker.dataplane.ownership.record import NO_RECORD, Record
 from speaker.dataplane.ownership.state import (
     Cause,
     HandingOver,
+    Idle,
     InUse,
     Probing,
     Responding,
@@ -48,6 +49,10 @@ from speaker.ipc.connectivity import Side
 TURN_TIMEOUT: Final = 0.5
 """Seconds after a failure in which the first candidate must respond.  Then it is the second candidate's turn,
 and so on.  Turns are needed because speakers may know different orders of the candidates.
+"""
+STAND_IN_TURN_TIMEOUT: Final = 0.05
+"""The same among speakers that are no candidates, and can only stand in.  They do not know which of them are
+on the VIP's LAN.  Their turns can be short, because two stand-ins give the same replies.
 """
 
 
@@ -102,9 +107,9 @@ class Facts(msgspec.Struct, kw_only=True, gc=False):
     awaits_records_until: float = LONG_AGO
     """Until when peers may still send their records to this speaker, which has just started."""
     stays_out_until: float
-    """The time before which this speaker takes no VIP, because it reaches too few peers."""
+    """The time before which this speaker takes no VIP, because it may itself be cut off."""
     may_start: bool
-    """True if this speaker is a candidate, `has_joined`, `can_send` on the VIP's LAN, and is not stopping."""
+    """True if this speaker is a candidate, knows its rivals, `can_send` on the LAN, and is not stopping."""
     can_send: bool
     """False if this node has no interface for the VIP, or if its kernel responds because it has the address.
     """
@@ -134,11 +139,14 @@ class Facts(msgspec.Struct, kw_only=True, gc=False):
     desired_node_is_away: bool = False
     """True if the desired node works without its speaker."""
     desired_node_is_on_lan: bool = False
-    """True if the desired node is away, and its kernel replies to ARP on one of the VIP's interfaces."""
+    """True if the desired node is away, and its kernel replies on one of the VIP's interfaces."""
     elected_speaker: str | None = None
     """The speaker that should respond."""
     turn: int = 0
     """Number of peers that get the chance to respond before this speaker."""
+    may_stand_in: bool = False
+    """True if the owner is away on this node's LAN, and no candidate's speaker can stand in."""
+    is_only_candidate: bool = False
     successor: str | None = None
     """The peer to which this speaker can hand the VIP over."""
 
@@ -180,6 +188,10 @@ def _decide_while_not_responding(vip: VipState, facts: Facts, cause: Cause, now:
     if facts.responder_runs:
         # Even the first candidate waits for a handover.  Otherwise two nodes would respond.
         return Decision(Result.FOLLOW, record.node, why, facts.responder_runs_until)
+    if facts.may_stand_in:
+        if now < (turn_at := _find_turn(vip, facts.turn, now, STAND_IN_TURN_TIMEOUT)):
+            return Decision(Result.AWAIT_TURN, record.node, why, turn_at)
+        return _respond_or_stand_in(facts, why)
     if record.speaker == facts.me:
         return _resume(vip, facts, cause, now)
     if now < facts.stays_out_until:
@@ -246,7 +258,8 @@ def _decide_while_responding(facts: Facts, why: str) -> Decision:
     if not facts.owner_works and facts.may_start:
         # This speaker stands in for a node that has failed.  Take over at once: no node gets the packets now.
         return Decision(Result.RESPOND, facts.me, why)
-    if not facts.can_send:
+    is_useless_stand_in = facts.desired_node_is_away and not (facts.desired_node_is_on_lan or facts.may_start)
+    if not facts.can_send or (is_useless_stand_in and not facts.is_stopping):
         return Decision(Result.RELEASE, facts.desired_node, why)  # a handover would only delay the successor
     if not facts.is_stopping and (facts.desired_node == facts.me or facts.desired_node_is_away):
         return _respond_or_stand_in(facts, why)
@@ -265,6 +278,8 @@ def _resolve_split_brain(vip: VipState, facts: Facts, now: float) -> Decision:
     rival, node = facts.record.speaker, vip.stand_in_for or facts.me
     if rival == facts.me:
         return Decision(Result.REASSERT, node, "the record is from before this speaker's last start")
+    if facts.is_only_candidate and facts.record.node == facts.me and facts.may_start:
+        return Decision(Result.REASSERT, node, "this speaker needs no stand-in")
     if not facts.responder_runs:
         # The rival has failed again, or gossip has not noticed its return yet.  If this speaker stopped,
         # perhaps no speaker would respond.  If it reasserted at once, it could take the VIP from a working
@@ -297,12 +312,12 @@ def _wins_partition(vip: VipState, facts: Facts, now: float) -> bool:
     return facts.side is Side.MAJORITY
 
 
-def _find_turn(vip: VipState, turn: int, now: float) -> float:
+def _find_turn(vip: VipState, turn: int, now: float, timeout: float = TURN_TIMEOUT) -> float:
     """Return the time at which this speaker acts in place of the peer that it waits for.
 
-    `turn`: the number of peers that get `TURN_TIMEOUT` each to act first, counted from the start of the wait.
+    `turn`: the number of peers that get `timeout` each to act first, counted from the start of the wait.
     """
-    return (now if vip.awaits_turn_since is None else vip.awaits_turn_since) + turn * TURN_TIMEOUT
+    return (now if vip.awaits_turn_since is None else vip.awaits_turn_since) + turn * timeout
 
 
 # -------------------------------------------------------------------------------------- collecting the facts
@@ -314,12 +329,11 @@ def collect_facts(context: Context, vip: VipState, now: float) -> Facts:
     me, peers, network_id = election.me, election.peers, vip.entry.network_id
     owner_works = peers.can_get_packets(record.node, network_id)
     has_other_responder = record.speaker not in ("", me)  # "" means that there is no responder
-    # A starting speaker has no list of members yet, so it must not replace an owner that only seems dead.
-    may_elect = context.has_joined or owner_works
     facts = Facts(
         me=me,
         has_joined=context.has_joined,
-        stays_out_until=election.takeover_blocked_until(vip.entry) if may_elect else NEVER,
+        stays_out_until=_find_end_of_block(context, vip, record, now),
+        is_only_candidate=context.is_only_candidate(vip),
         may_start=context.may_start_responding(vip),
         can_send=vip.address not in context.node_addresses and election.has_interface(vip.entries),
         is_stopping=election.is_stopping,
@@ -344,6 +358,21 @@ def collect_facts(context: Context, vip: VipState, now: float) -> Facts:
     return facts
 
 
+def _find_end_of_block(context: Context, vip: VipState, record: Record, now: float) -> float:
+    """Return the time before which this speaker must not start to respond.  Normally it is in the past."""
+    election = context.election
+    if context.is_only_candidate(vip):
+        return LONG_AGO
+    # A starting speaker has no list of members yet, so it must not replace an owner that only seems dead.
+    if not context.has_joined and not election.peers.can_get_packets(record.node, vip.entry.network_id):
+        return NEVER
+    until = election.takeover_blocked_until(vip.entry)
+    may_wait = max(now, until) < election.hiccups.wait_until
+    if may_wait and election.seems_cut_off_from(record.node, context.select_own_interfaces(vip), now):
+        return election.hiccups.wait_until
+    return until
+
+
 def _may_still_get_record(context: Context, vip: VipState, now: float) -> bool:
     """Return whether this speaker has just started, and another candidate runs that could send a record."""
     election, has_just_started = context.election, now < context.awaits_records_until
@@ -366,6 +395,10 @@ def _add_election(facts: Facts, context: Context, vip: VipState, desired_node: s
     lacks_responder = not (facts.responder_runs or vip.is_responding)
     if lacks_responder and facts.may_start and facts.elected_speaker != facts.me:
         facts.turn = _count_turn(election, vip, facts.elected_speaker)
+    elif lacks_responder and facts.elected_speaker is None and facts.desired_node_is_on_lan:
+        is_ready = facts.has_joined and facts.can_send and not facts.is_stopping
+        facts.may_stand_in = is_ready and isinstance(vip.phase, Idle) and desired_node == facts.record.node
+        facts.turn = election.count_speakers_after(facts.record.node)
 
 
 def _count_turn(election: OwnerElection, vip: VipState, first: str | None) -> int:

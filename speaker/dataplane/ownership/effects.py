@@ -14,6 +14,7 @@ from typing import TypeAlias
 
 from msgspec import Struct
 
+from speaker.dataplane.l2.gratuitous import Series
 from speaker.dataplane.l2.links import Interfaces
 
 
@@ -34,10 +35,11 @@ class StartResponding(Struct, frozen=True):
 class AnnounceTakeover(Struct, frozen=True):
     """Send the gratuitous ARP that moves the clients to this node, which has just become the VIP's owner.
 
-    This is the frame of a failover.  It follows `StartResponding`, and is repeated for some seconds.
+    This is the frame of a failover.  It follows `StartResponding`, and is repeated for a minute.
     """
 
     address: str
+    series: Series = Series.MOVE
 
 
 class StopGratuitous(Struct, frozen=True):
@@ -56,8 +58,7 @@ class RepeatGratuitous(Struct, frozen=True):
     """Repeat the gratuitous ARP of a VIP that this node owns."""
 
     address: str
-    rounds: int | None
-    """Number of frames on each interface.  If None, as many as after a takeover."""
+    series: Series
 
 
 class SendProbe(Struct, frozen=True):

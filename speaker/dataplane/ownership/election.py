@@ -26,9 +26,11 @@ None means all.  The view of the peers has three tests for a node on a LAN:
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import replace
+from functools import lru_cache
 from itertools import islice
 from typing import Final
 
@@ -37,6 +39,7 @@ from msgspec import Struct
 from crier.election.owner import find_owner, find_responding_candidate
 from crier.ops.text import short_list
 from speaker.dataplane.l2.links import Interfaces
+from speaker.dataplane.ownership.hiccups import Hiccups
 from speaker.dataplane.ownership.lan_activity import LanActivity
 from speaker.dataplane.ownership.partitions import CONVERGENCE_TIME, NodeHistory, is_on_lan
 from speaker.dataplane.ownership.provisional import ProvisionalTakeovers
@@ -109,6 +112,7 @@ class OwnerElection:
         """For some VIPs, the node on which the controller would place them next, such as that of the pods."""
         self.provisional = ProvisionalTakeovers()
         """The VIPs that this node has taken over although it may itself be cut off.  They can fail back."""
+        self.hiccups = Hiccups()
         self.lan_activity = LanActivity()
         """Shows whether frames still arrive while this speaker reaches no peer."""
         self.peers = PeerView(frozenset({me}) if has_gossip else None)
@@ -128,12 +132,16 @@ class OwnerElection:
         lost, returned = before.reachable - peers.reachable, peers.reachable - before.reachable
         was_away, away = before.away_macs.keys(), peers.away_macs.keys()
         no_longer_away = was_away - away
-        # `away_macs[node]` maps each local interface on which an away node replies to ARP to that node's MAC.
+        # `away_macs[node]` maps each local interface on which an away node replies to that node's MAC.
         replies_elsewhere = {name for name in away if before.away_macs.get(name) != peers.away_macs[name]}
         for name in lost | returned | no_longer_away | replies_elsewhere:
             interfaces = peers.away_macs.get(name, ())
             self.history.note(name, now, speaker_runs=name in peers.reachable, interfaces=interfaces)
         self._block_takeovers_while_alone(peers.connectivity, now, has_grown=bool(returned))
+        if peers.is_alone and not before.is_alone:
+            self.hiccups.handle_isolation(now)
+        elif before.is_alone and not peers.is_alone:
+            self.hiccups.handle_return(now)
         self._store_view(peers)
         is_alone = peers.reachable == {self.me}
         if is_alone and (lost or no_longer_away):
@@ -189,6 +197,13 @@ class OwnerElection:
         """Count the speakers on this side, and on both sides, of the partition that has cut `rival` off."""
         known_speakers = self.peers.abilities.keys()
         return self.history.count_side(known_speakers, rival, interfaces, now)
+
+    def seems_cut_off_from(self, owner: str, interfaces: Interfaces, now: float) -> bool:
+        """Return whether a lone speaker has lost an owner with a further node, and no kernel replies."""
+        if not owner or self.peers.is_reachable(owner):
+            return False
+        has_reply = any(is_on_lan(replying, interfaces) for replying in self.peers.away_macs.values())
+        return not has_reply and self.count_side(owner, interfaces, now).known > 2
 
     def has_ability(self, speaker: str, ability: Ability) -> bool:
         """Return whether a speaker advertises a feature flag by gossip.  Older versions lack some flags."""
@@ -255,6 +270,11 @@ class OwnerElection:
         # The first that can respond, preferring nodes that pass their tests of kube-proxy and of the LAN.
         return find_responding_candidate(self.peers, others, vip.network_id)
 
+    def count_speakers_after(self, node: str) -> int:
+        """Return how many running speakers lie between a node and this one, in the ring of their names."""
+        names = _sort_names(frozenset(self.peers.reachable or (self.me,)))
+        return (bisect_left(names, self.me) - bisect_right(names, node)) % len(names)
+
     def find_successor(self, vip: Vip) -> str | None:
         """Return the candidate that gets a VIP because this speaker stops; None if there is none."""
         preferred = self.preferred_successors.get(vip.address)
@@ -282,6 +302,11 @@ class OwnerElection:
         return find_owner(
             self.peers, vip.candidates, vip.network_id, vip.tiers, owner, prefer_first=prefer_first
         )
+
+
+@lru_cache(maxsize=1)
+def _sort_names(names: frozenset[str]) -> list[str]:
+    return sorted(names)
 
 
 def _reaches_few_peers(connectivity: Connectivity) -> bool:

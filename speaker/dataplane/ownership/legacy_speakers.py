@@ -65,7 +65,7 @@ def adapt_decision(
             return Decision(Result.AWAIT_RECORD, decision.owner, cause.why, now + HANDOVER_TIMEOUT, queried)
         return decision
     acts_out_of_turn = facts.me not in (facts.elected_speaker, facts.record.speaker)
-    if acts_out_of_turn and is_legacy(election, facts.elected_speaker or ""):
+    if acts_out_of_turn and facts.elected_speaker and is_legacy(election, facts.elected_speaker):
         # The elected speaker seems to have missed its turn only because it writes no record.  ASSIGN writes
         # the record on its behalf.
         return Decision(Result.ASSIGN, facts.elected_speaker, cause.why)

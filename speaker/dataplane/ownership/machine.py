@@ -23,6 +23,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from speaker.dataplane.l2.gratuitous import Series
 from speaker.dataplane.ownership import legacy_speakers
 from speaker.dataplane.ownership.conflicts import PROBES, RETRY_INTERVAL, find_first_probe_delay
 from speaker.dataplane.ownership.context import Context
@@ -94,6 +95,7 @@ def advance(context: Context, vip: VipState, cause: Cause, now: float, effects: 
     context.retransmitter.set_peer_to_remind(vip.address, _find_peer_to_remind(context, vip, facts), now)
     _include(context.responding, vip.address, vip.is_responding)
     _include(context.without_responder, vip.address, not (vip.is_responding or facts.responder_runs))
+    context.resize_budget()
     # Returned peers may lack the record.  If one has responded meanwhile, gratuitous ARP wins the clients.
     if returned_peers and vip.is_responding:
         effects += [SendRecord(vip.address, name) for name in sorted(returned_peers)]
@@ -108,6 +110,7 @@ def remove(context: Context, vip: VipState, now: float, effects: list[Effect]) -
     context.responding.pop(vip.address, None)
     context.without_responder.pop(vip.address, None)
     Actions(context, now, effects).remove(vip)
+    context.resize_budget()
 
 
 def _remember(step: Step, now: float) -> None:
@@ -221,11 +224,14 @@ class Actions:
         self._effects.append(StartResponding(vip.address, vip.phase.interfaces, vip.stand_in_for))
 
     def announce_takeover(self, step: Step) -> None:
-        """Send the gratuitous ARP of a new owner.
-
-        An owner whose handover is cancelled sends it, too: the successor may have attracted the clients.
-        """
-        self._effects.append(AnnounceTakeover(step.vip.address))
+        """Send the gratuitous ARP of a new owner.  It waits for the budget if the VIP has not moved."""
+        facts = step.facts
+        has_restarted = facts.record.node == self._me or not facts.has_joined
+        # If a handover is cancelled, the successor may have attracted the clients.
+        has_moved = not has_restarted or isinstance(step.before, HandingOver)
+        self._effects.append(
+            AnnounceTakeover(step.vip.address, Series.MOVE if has_moved else Series.REMINDER)
+        )
 
     def stop_responding(self, step: Step) -> None:
         """End the ARP replies or the ARP probes, if there were any."""
@@ -250,9 +256,12 @@ class Actions:
             self.send_probe(vip, vip.phase)
 
     def send_probe(self, vip: VipState, phase: Probing) -> None:
-        phase.left -= 1
+        """Send the next ARP probe if the budget has room, and set the timer for the next attempt."""
         self._timers.set(vip.address, self._now + self._context.probe_interval, NextProbe())
-        self._effects.append(SendProbe(vip.address, phase.interfaces))
+        self._context.resize_budget()
+        if self._context.budget.take_request(self._now):
+            phase.left -= 1
+            self._effects.append(SendProbe(vip.address, phase.interfaces))
 
     def probe_later(self, step: Step) -> None:
         self._timers.set(step.vip.address, self._now + RETRY_INTERVAL, NextProbe())
@@ -292,7 +301,7 @@ class Actions:
         phase.successor, phase.queries = successor, PendingQueries(step.decision.queried, self._now + timeout)
         self._effects.append(StopGratuitous(vip.address))  # or the clients would return to this node
         self.send_queries(vip, phase.queries)
-        if ignores_queries:
+        if ignores_queries and self._context.budget.take_request(self._now):
             self._effects.append(ResolveVip(vip.address, phase.interfaces))  # an ARP request for the VIP
 
     def send_queries(self, vip: VipState, queries: PendingQueries) -> None:
@@ -316,6 +325,13 @@ class Actions:
         if is_other_node and not self._election.reaches_on_lan(node, vip.entry, vip.phase.interfaces):
             vip.taken_from = node
             self._election.note_takeover(vip.address, node, vip.phase.interfaces, self._now)
+
+    def note_wrong_takeover(self, step: Step) -> None:
+        """Note if this node loses a VIP that it has taken while it was cut off."""
+        facts = step.facts
+        was_taken_meanwhile = facts.partitioned_at is not None and step.vip.written_at >= facts.partitioned_at
+        if facts.is_alone and was_taken_meanwhile and step.vip.taken_from:
+            self._election.hiccups.note_wrong_takeover(self._now)
 
     def note_placement(self, step: Step) -> None:
         """Note that the controller has made the present owner the first candidate.
@@ -345,8 +361,8 @@ class Actions:
             vip.first_candidate_at_takeover = vip.owner
         if step.facts.record.speaker != self._me:
             step.vip.reasserted_at = self._now  # so that two rivals do not outbid each other forever
-            # None: as many frames as after a takeover.
-            self._effects.append(RepeatGratuitous(step.vip.address, rounds=None))
+            was_stand_in = step.facts.record.node == self._me
+            self._effects.append(RepeatGratuitous(vip.address, Series.ONCE if was_stand_in else Series.MOVE))
 
     def mark_record_alone(self, step: Step) -> None:
         """Note in the record that this speaker is alone.  It may have lost its last peer only now."""
@@ -370,7 +386,9 @@ class Actions:
 
     def broadcast_record(self, step: Step) -> None:
         """Broadcast the record after losing a split brain, so that the winner repeats its gratuitous ARP."""
-        self._context.retransmitter.broadcast(step.vip.address, self._now, self._effects)
+        had_same_mac = isinstance(step.before, StandingIn) and step.before.node == step.facts.record.node
+        if not had_same_mac:
+            self._context.retransmitter.broadcast(step.vip.address, self._now, self._effects)
 
     def write_next_record(self, vip: VipState, node: str, speaker: str, *, was_alone: bool = False) -> None:
         """Replace the record by the next version, and broadcast it."""
@@ -494,10 +512,10 @@ TABLE: Final = (
         (Actions.query_successor,),
         "This speaker waits for a successor that has failed."),
     Row((HandingOver,), (Result.FOLLOW,), Idle,
-        (*_STOP, Actions.decide_later),
+        (Actions.note_wrong_takeover, *_STOP, Actions.decide_later),
         "Split brain after a handover."),
     Row((Owned, StandingIn), (Result.FOLLOW,), Idle,
-        (Actions.broadcast_record, *_STOP, Actions.decide_later),
+        (Actions.note_wrong_takeover, Actions.broadcast_record, *_STOP, Actions.decide_later),
         "Split brain after a partition, or hosts keep the loser's MAC address."),
     Row(_RESPONDING, (Result.RELEASE,), Idle,
         (*_STOP, Actions.release_record),

@@ -67,7 +67,7 @@ class AwayNodeUnreachable(msgspec.Struct, frozen=True, array_like=True, tag=3):
 
 
 class SilentSpeaker(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """Reports that a speaker does not ack pings.  The receiver should check by ARP whether its node works."""
+    """Reports that a speaker does not ack pings.  The receiver should check whether its node works."""
 
     name: str
 

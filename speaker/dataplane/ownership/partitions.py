@@ -7,7 +7,7 @@ For example, of five nodes, node-5 has been dead for a minute when a switch sepa
 node-3 and node-4.  `count_side` on node-1 returns 2 of 4, because node-5 belongs to neither side.
 
 The count is about the LAN of one VIP.  A node whose speaker is down counts as reached only if its kernel
-replies to ARP on that LAN, because a node that has lost its cable may still reach all kernels on a second
+replies on that LAN, because a node that has lost its cable may still reach all kernels on a second
 LAN.  An argument `interfaces` selects the local interfaces on the VIP's LAN; None means all.  `LONG_AGO` and
 `NEVER` are minus and plus infinity.
 """

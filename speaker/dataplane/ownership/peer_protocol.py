@@ -73,8 +73,8 @@ class PeerProtocol:
                 return self._receive(messages.decode(payload), now, unix_time)
             case Silent(node):
                 # A member has missed pings, and may be declared dead soon.  This node and those that would
-                # take its VIPs start to ping its kernel by ARP now, to know by then whether only the speaker
-                # has failed.  The call returns False if no ARP pings are needed.
+                # take its VIPs start to ping its kernel now, to know by then whether only the speaker
+                # has failed.  The call returns False if no pings are needed.
                 effects = self.apply_member_changes(now)
                 if self._peers.away_nodes.handle_silent_speaker(node.name, now):
                     successors = self._ownership.list_successors(node.name) - {self._me}
@@ -176,7 +176,7 @@ class PeerProtocol:
                 yield self._handle_records(part, None, clock())
 
     def _list_away(self, names: Iterable[str]) -> tuple[AwayNode, ...]:
-        """Return these away nodes for a message, each with one address at which it replies to ARP."""
+        """Return these away nodes for a message, each with one address at which it replies to pings."""
         targets = self._peers.away_nodes.list_replying_targets
         away = (AwayNode(name, *target) for name in sorted(names) for target in targets(name)[:1])
         return tuple(islice(away, MAX_AWAY_REPORTS))

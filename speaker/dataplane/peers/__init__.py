@@ -1,7 +1,7 @@
-"""Tracks the peers, which are the other speakers: by gossip, and by ARP pings to their nodes.
+"""Tracks the peers, which are the other speakers: by gossip, and by pings to their nodes.
 
 A node whose speaker is down may still forward packets.  Such a node is *away*, and keeps its VIPs while a
-peer stands in for its speaker with proxy ARP.  All speakers send it ARP pings (`away_nodes`).  An away node
+peer stands in for its speaker with proxy ARP.  All speakers send it pings (`away_nodes`).  An away node
 counts as failed if
 
 - its kernel is silent for 0.1 s,
@@ -10,12 +10,12 @@ counts as failed if
   pod for it, for example because of a taint (`controlplane/cluster/missing_speakers.py`),
 - with `--balance`: another node dies.  Without its speaker, the away node would go on passing new connections
   to the dead one,
-- it replies only in gossip's network, although other nodes reach each other on the LAN of the VIP,
+- it replies neither to pings nor to ARP on the LAN of the VIP, although other nodes reach each other there,
 - or the stand-in's ARP replies do not arrive.  Some switches drop an ARP reply whose sender address differs
   from the frame's source.  Speakers regularly send ARP requests for each VIP (`self_check`), and two requests
   in a row without a reply show the fault.
 
-A host on the LAN can forge the ARP replies of a dead node.  That delays the failover until Kubernetes reports
+A host on the LAN can forge the replies of a dead node.  That delays the failover until Kubernetes reports
 the node as not ready, or `--stand-in-time` is over.
 
 A speaker that stops says so in its gossip metadata, and does not leave gossip.  If the metadata gets lost,

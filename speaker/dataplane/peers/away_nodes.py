@@ -1,15 +1,14 @@
 """Finds out whether a node still works although its speaker is down.  Does no I/O.
 
 Such a node is *away*: its speaker has crashed or is being replaced, but its kernel may still forward packets.
-Then the node keeps its VIPs, and no connection is reset.  To find out, this node sends *ARP pings*: unicast
-ARP requests or neighbor solicitations for one of the node's own addresses.  No ping is sent while all
-speakers run.
+Then the node keeps its VIPs, and no connection is reset.  To find out, this node pings the node's own
+addresses over IP (`kernel_pings.py`).  No ping is sent while all speakers run.
 
 A starting speaker does not know the away nodes.  Its peers report them when they tell it the VIPs' owners,
 and it then pings them itself.
 
-If the kernel stops replying, the node loses its VIPs until its speaker runs again.  New ARP replies are not
-enough, because a machine that boots replies to ARP long before it forwards packets.  A host that forges the
+If the kernel stops replying, the node loses its VIPs until its speaker runs again.  New replies are not
+enough, because a machine that boots replies long before it forwards packets.  A host that forges the
 replies can delay a failover, but at most for the *stand-in time*: the longest time for which a peer, the
 *stand-in*, does proxy ARP for the node's VIPs.
 
@@ -21,7 +20,7 @@ Each node has one state:
     Suspected             Running    `MAX_EARLY_PINGS` were sent, and gossip still reaches its speaker
     Running, Suspected    Away       gossip loses its speaker, or the speaker stops
     Away                  Failed     its kernel is silent, the stand-in time is over, or it leaves the cluster
-    Away                  Unknown    its kernel has not replied to a single ARP ping; only the first time
+    Away                  Unknown    its kernel has not replied to a single ping; only the first time
     Failed                Unknown    any speaker returns
     Unknown               Away       a peer reports it as away
 """
@@ -40,13 +39,13 @@ from speaker.dataplane.peers import metadata as member_metadata
 from speaker.dataplane.peers.metadata import Ability
 
 FIRST_PINGS: Final = 3
-"""Number of ARP pings before the first decision whether a node works."""
+"""Number of pings before the first decision whether a node works."""
 MAX_LOST_PINGS: Final = 6
-"""Number of lost ARP pings in a row after which a node that has replied before counts as dead.  If the LAN
+"""Number of lost pings in a row after which a node that has replied before counts as dead.  If the LAN
 loses 3 % of the frames, this happens to a working node once in eight days without its speaker.
 """
 MAX_EARLY_PINGS: Final = 25
-"""Largest number of ARP pings to a node while gossip only suspects that its speaker has failed."""
+"""Largest number of pings to a node while gossip only suspects that its speaker has failed."""
 MAX_PINGERS: Final = 32
 """Number of speakers that may all ping one node at the full rate.  In a larger cluster, only the stand-ins
 do.  The other speakers ping less often, so that together they send as many pings as 32 would.  A node that is
@@ -58,8 +57,8 @@ AWAY_REPORT_TTL: Final = 1.0
 MAX_AWAY_REPORTS: Final = 1024
 
 
-class ArpPingTimes(Struct, frozen=True):
-    """The timing of the ARP pings to another node, in seconds.
+class PingTimes(Struct, frozen=True):
+    """The timing of the pings to another node, in seconds.
 
     A node that has lost power counts as failed `FIRST_PINGS * first_interval` after the first ping.  A node
     that dies while it is away needs at most `interval + MAX_LOST_PINGS * retry_interval`.
@@ -73,10 +72,6 @@ class ArpPingTimes(Struct, frozen=True):
     """Time from a lost ping to the next ping."""
     interval: float = 0.03
     """Time between two pings to a node that replies."""
-    late: float = 0.02
-    """If this process is late by more than this, replies may wait in the socket, and it reads them first."""
-    read_time: float = 0.002
-    """Time for which it reads these frames."""
 
 
 class Target(NamedTuple):
@@ -84,6 +79,11 @@ class Target(NamedTuple):
 
     address: bytes
     mac: bytes
+
+    @property
+    def is_link_local(self) -> bool:
+        """True for an IPv6 link-local address."""
+        return len(self.address) == 16 and self.address.startswith(b"\xfe\x80")
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,7 +110,7 @@ class Peer:
     def of(cls, node: Node) -> Peer:
         metadata = member_metadata.decode_or_default(node.meta)
         # Two parallel lists.  An interface's address can be empty, and overlong metadata omits them all.
-        interfaces = zip(metadata.addresses, metadata.macs, strict=False)
+        interfaces = (*zip(metadata.addresses, metadata.macs, strict=False), *metadata.vlans)
         return cls(
             name=node.name,
             targets=tuple(Target(address, mac) for address, mac in interfaces if address),
@@ -132,8 +132,8 @@ class Peer:
         return self.stopping
 
 
-class _ArpPinger(Struct):
-    """The ARP pings to one node, and its replies."""
+class _Pinger(Struct):
+    """The pings to one node, and its replies."""
 
     targets: tuple[Target, ...]
     due_at: float
@@ -143,8 +143,6 @@ class _ArpPinger(Struct):
     """For each local interface, the MAC addresses that have replied there, and the number of the last ping to
     which each has replied.
     """
-    is_postponed: bool = False
-    """True if the last decision was postponed, because this process was late."""
     has_stand_in: bool = False
     """True if this speaker stands in for the node's speaker."""
 
@@ -179,19 +177,19 @@ class _ArpPinger(Struct):
 
 
 class _Running(Struct, frozen=True):
-    """Gossip reaches the node's speaker.  The node gets no ARP pings."""
+    """Gossip reaches the node's speaker.  The node gets no pings."""
 
 
 class _Suspected(Struct, frozen=True):
-    """The speaker has missed a gossip ping.  ARP pings start now, to have a result when gossip decides."""
+    """The speaker has missed a gossip ping.  Pings start now, to have a result when gossip decides."""
 
-    pinger: _ArpPinger
+    pinger: _Pinger
 
 
 class _Away(Struct, frozen=True):
     """The speaker is down.  The node keeps its VIPs while its kernel replies."""
 
-    pinger: _ArpPinger
+    pinger: _Pinger
     since: float
 
 
@@ -231,7 +229,7 @@ class AwayNodes:
     def __init__(self, me: str, stand_in_time: float) -> None:
         """Let a node keep its VIPs without its speaker for at most `stand_in_time` seconds."""
         self._me, self._stand_in_time = me, stand_in_time
-        self.times = ArpPingTimes()
+        self.times = PingTimes()
         """May be replaced at any moment.  The new times apply from each node's next ping."""
         self.are_stand_ins_possible = False
         """True if away nodes can keep their VIPs, which all speakers must support.  Otherwise VIPs move as
@@ -253,12 +251,17 @@ class AwayNodes:
     def running_speakers(self) -> frozenset[str]:
         """The speakers that count as running.
 
-        A speaker that gossip has just lost still counts, until the first ARP pings have shown whether its
+        A speaker that gossip has just lost still counts, until the first pings have shown whether its
         node is away or has failed.
         """
         waiting = {name for name, state in self._pinged.items() if not state.pinger.is_conclusive}
         reached = self._running_speakers
         return reached if waiting <= reached else reached | waiting  # avoids copying 1,000 names
+
+    @property
+    def is_alone(self) -> bool:
+        """True if gossip reaches no other speaker, even if the first pings to their nodes are not over."""
+        return len(self._running_speakers) == 1
 
     @property
     def macs_by_away_node(self) -> Mapping[str, Mapping[str, bytes]]:
@@ -271,19 +274,19 @@ class AwayNodes:
 
     @property
     def pinged_addresses(self) -> frozenset[bytes]:
-        """The IP addresses of other nodes that get ARP pings now."""
+        """The IP addresses of other nodes that get pings now."""
         pingers = (state.pinger for state in self._pinged.values())
         return frozenset(target.address for pinger in pingers for target in pinger.targets)
 
     def list_replying_targets(self, name: str) -> tuple[Target, ...]:
-        """Return the addresses at which an away node replies to ARP pings."""
+        """Return the addresses at which an away node replies to pings."""
         if (state := self._pinged.get(name)) is None:
             return ()
         macs = set(state.pinger.macs.values())
         return tuple(target for target in state.pinger.targets if target.mac in macs)
 
     def list_own_addresses(self, name: str) -> tuple[Target, ...]:
-        """Return all addresses of a node that get ARP pings."""
+        """Return all addresses of a node that get pings."""
         return state.pinger.targets if (state := self._pinged.get(name)) is not None else ()
 
     # -- news from gossip ----------------------------------------------------------------------------------
@@ -315,7 +318,7 @@ class AwayNodes:
             self._drop_if_unused(node)
 
     def handle_silent_speaker(self, name: str, now: float) -> bool:
-        """Start ARP pings to a node whose speaker is silent, before gossip declares the speaker unreachable.
+        """Start pings to a node whose speaker is silent, before gossip declares the speaker unreachable.
 
         Return True if the speakers that would take over its VIPs should do the same.  Most of them do not
         watch the node, so they do not know that it is silent.
@@ -347,7 +350,7 @@ class AwayNodes:
 
     def _may_keep_vips(self, node: _Node, leaving: AbstractSet[str]) -> bool:
         """Return True if a node may keep its VIPs without its speaker."""
-        # If a node leaves the cluster, its speaker never returns, but its kernel may reply to ARP for a long
+        # If a node leaves the cluster, its speaker never returns, but its kernel may reply for a long
         # time.  So such a node must lose its VIPs at once.
         has_left = node.peer is not None and node.peer.has_left
         return self.are_stand_ins_possible and node.name not in leaving and not has_left
@@ -364,7 +367,7 @@ class AwayNodes:
         return self._is_unknown(name)
 
     def _adopt_reports(self, now: float) -> None:
-        """Start ARP pings to unknown nodes that may be away.
+        """Start pings to unknown nodes that may be away.
 
         Otherwise a speaker that has just started would take over the VIPs of working nodes.
         """
@@ -381,13 +384,13 @@ class AwayNodes:
     def _adopt_report(self, name: str, targets: tuple[Target, ...], now: float) -> None:
         # No report revives a failed node.  Otherwise two speakers could keep it alive by telling each other.
         if self._is_unknown(name):
-            self._enter(self._find_or_add(name), _Away(_ArpPinger(targets, now), now))
+            self._enter(self._find_or_add(name), _Away(_Pinger(targets, now), now))
 
     def _is_unknown(self, name: str) -> bool:
         node = self._nodes.get(name)
         return name not in self._running_speakers and (node is None or isinstance(node.state, _Unknown))
 
-    # -- ARP pings -----------------------------------------------------------------------------------------
+    # -- pings ---------------------------------------------------------------------------------------------
 
     def ping_at_full_rate(self, name: str, now: float) -> None:
         """Ping a node at the full rate, because this speaker stands in for it."""
@@ -395,8 +398,8 @@ class AwayNodes:
             state.pinger.has_stand_in = True
             state.pinger.due_at = min(state.pinger.due_at, now + self.times.interval)
 
-    def handle_arp_reply(self, target: Target, interface: str) -> None:
-        """Note that a node has replied to an ARP ping on a local interface."""
+    def handle_reply(self, target: Target, interface: str) -> None:
+        """Note that a node has replied to a ping on a local interface."""
         for state in self._pinged.values():
             if target in state.pinger.targets:
                 state.pinger.replies.setdefault(interface, {})[target.mac] = state.pinger.pings
@@ -409,31 +412,28 @@ class AwayNodes:
         if isinstance(self._pinged.get(name), _Away):
             self._enter(self._nodes[name], _Failed())
 
-    def tick(self, now: float) -> list[Target]:
-        """Decide which nodes still work, and return the targets of the ARP pings that are due."""
-        pings: list[Target] = []
+    def tick(self, now: float) -> dict[str, tuple[Target, ...]]:
+        """Decide which nodes still work, and return those whose next ping is due, with their addresses.
+
+        Pass all replies that have arrived to `handle_reply` first.
+        """
+        pings: dict[str, tuple[Target, ...]] = {}
         for name, state in tuple(self._pinged.items()):
             pinger = state.pinger
             if now < pinger.due_at:
                 continue
-            if now - pinger.due_at > self.times.late and not pinger.is_postponed:
-                # The replies may wait in the socket.  A pause of this process must not move VIPs.
-                pinger.is_postponed = True
-                pinger.due_at = now + self.times.read_time
-                continue
-            pinger.is_postponed = False
             pinger.pings += 1
             self._judge(self._nodes[name], now)
             if name in self._pinged:
                 pinger.due_at = self._schedule_ping(state, now)
-                pings += pinger.targets
+                pings[name] = pinger.targets
         return pings
 
     def next_deadline(self) -> float:
         return min((state.pinger.due_at for state in self._pinged.values()), default=float("inf"))
 
     def _schedule_ping(self, state: _Suspected | _Away, now: float) -> float:
-        """Return the time of the next ARP ping."""
+        """Return the time of the next ping."""
         pinger, times = state.pinger, self.times
         if not pinger.is_conclusive:
             # Delays of this process must not add up, or the decision comes too late.
@@ -453,7 +453,7 @@ class AwayNodes:
         state = node.state
         is_trusted_by_gossip = node.peer is not None and not node.peer.suspected
         if is_trusted_by_gossip:
-            # A watcher notices a silence before gossip does, so the ARP pings that it has requested go on.
+            # A watcher notices a silence before gossip does, so the pings that it has requested go on.
             if not isinstance(state, _Suspected):
                 self._enter(node, _Running())
         elif not may_keep_vips:
@@ -462,12 +462,12 @@ class AwayNodes:
             self._enter(node, _Suspected(state.pinger))
         else:
             self._enter(node, _Running())
-            # In a large cluster, one lost gossip ping would make all speakers send ARP pings.
+            # In a large cluster, one lost gossip ping would make all speakers send pings.
             if len(self._running_speakers) <= MAX_PINGERS:
                 self._suspect(node, now)
 
     def _suspect(self, node: _Node, now: float) -> None:
-        """Start ARP pings to a node whose speaker may have failed."""
+        """Start pings to a node whose speaker may have failed."""
         if (pinger := _start_pinger(node, now)) is not None:
             self._enter(node, _Suspected(pinger))
 
@@ -490,7 +490,7 @@ class AwayNodes:
         """Decide from the replies so far whether a node still works, and needs more pings."""
         match node.state:
             case _Suspected(pinger) if pinger.pings > MAX_EARLY_PINGS:
-                self._enter(node, _Running())  # a lost gossip ping must not cause endless ARP pings
+                self._enter(node, _Running())  # a lost gossip ping must not cause endless pings
             case _Away(pinger) if not pinger.is_conclusive:
                 pass  # one lost frame must not move the VIPs of a node that works
             case _Away(pinger) if not pinger.replies and not node.had_second_chance:
@@ -527,6 +527,6 @@ class AwayNodes:
             del self._nodes[node.name]
 
 
-def _start_pinger(node: _Node, now: float) -> _ArpPinger | None:
+def _start_pinger(node: _Node, now: float) -> _Pinger | None:
     """Return a pinger for a node, or None if none of its addresses is known."""
-    return _ArpPinger(node.peer.targets, now) if node.peer is not None and node.peer.targets else None
+    return _Pinger(node.peer.targets, now) if node.peer is not None and node.peer.targets else None

@@ -10,7 +10,7 @@ Gossip derives all timeouts of its failure detector from the result (`memberlist
 
 *Connection persistence* is the BPF feature that keeps connections alive when a VIP moves.  A node's
 *watchers* are the peers that ping it, and *vote* on whether it is dead.  A node is *away* if it works while
-its speaker is down: *ARP pings* to its kernel show that, and a *stand-in* does proxy ARP for it.
+its speaker is down: pings to its kernel show that, and a *stand-in* does proxy ARP for it.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from collections.abc import Callable
 from memberlist import Node
 from memberlist.failover_time import DEFAULT_FAILOVER_TIME, MAX_FAILOVER_TIME, MIN_FAILOVER_TIME, HostTiming
 from speaker.dataplane.peers import metadata as member_metadata
-from speaker.dataplane.peers.away_nodes import ArpPingTimes
+from speaker.dataplane.peers.away_nodes import PingTimes
 from speaker.dataplane.peers.metadata import Ability
 from speaker.dataplane.peers.view import PeerView
 
@@ -61,16 +61,16 @@ class FailoverTimes:
             return None
         return None if seconds == DEFAULT_FAILOVER_TIME else seconds
 
-    def derive_arp_ping_times(self) -> ArpPingTimes:
-        """Return the timing of the ARP pings to a node whose speaker is silent.
+    def derive_ping_times(self) -> PingTimes:
+        """Return the timing of the pings to a node whose speaker is silent.
 
         The first pings start when the node counts as silent, and must end before the votes are counted.  They
         never take longer than by default, because the stand-in of a crashed speaker waits for them.  The
         later pings detect the failure of an away node, and are never faster than by default.
         """
-        default = ArpPingTimes()
+        default = PingTimes()
         stretch = max(1.0, self.in_use / DEFAULT_FAILOVER_TIME)
-        return ArpPingTimes(
+        return PingTimes(
             # `HostTiming` has the intervals of gossip's own pings of a host, for this failover time.
             first_interval=min(HostTiming.derive(self.in_use).retry_interval, default.first_interval),
             retry_interval=stretch * default.retry_interval,

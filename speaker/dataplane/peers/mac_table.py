@@ -21,9 +21,6 @@ MAX_SIZE: Final = 1 << 20
 CACHE_TIME: Final = 1.0
 """Seconds until the ARP table may be read again, so that a flood of frames does not cause many readings."""
 
-MAX_REMEMBERED: Final = 4096
-"""Largest number of IP addresses of speakers that are remembered, including dead speakers."""
-
 _MIN_COLUMNS: Final = 4
 
 
@@ -45,9 +42,6 @@ class MacTable(Struct):
     """False if no speaker can report its MAC addresses.  Then any sender may be one."""
     _names: Mapping[bytes, str] = field(default_factory=dict)
     """Names of the speakers, by the MAC addresses that they report."""
-    _macs: dict[str, tuple[bytes, ...]] = field(default_factory=dict)
-    """The MAC addresses of each speaker, by its IP address.  Dead speakers stay, so that the kernel's
-    neighbor entry can be refreshed when gossip tries to reach one again."""
     _reported: frozenset[str] = frozenset()
     """The keys of `_names` as text."""
     _unreported: tuple[MemberMacs, ...] = ()
@@ -64,16 +58,9 @@ class MacTable(Struct):
         """Apply the current members of the gossip cluster."""
         peers = tuple(peers)
         self._names = {mac: peer.name for peer in peers for mac in peer.macs}
-        self._macs.update((peer.address, peer.macs) for peer in peers if peer.macs)
-        while len(self._macs) > MAX_REMEMBERED:
-            del self._macs[next(iter(self._macs))]
         self._reported = frozenset(map(render_mac, self._names))
         self._unreported = tuple(peer for peer in peers if not peer.macs)
         self._read_at = -float("inf")
-
-    def macs(self, address: str) -> tuple[bytes, ...]:
-        """Return the MAC addresses that a speaker at this IP address reported last."""
-        return self._macs.get(address, ())
 
     def is_speaker(self, mac: str) -> bool:
         """Return whether a member reports this MAC address."""

@@ -101,7 +101,7 @@ class AwayNode(msgspec.Struct, frozen=True, array_like=True):
 
     name: Annotated[str, msgspec.Meta(max_length=253)]
     address: _Address
-    """One of the node's own IP addresses, for ARP pings."""
+    """One of the node's own IP addresses, for pings."""
     mac: _Mac
     """MAC address of the interface that has this IP address."""
 
@@ -118,7 +118,7 @@ class MemberMetadata(msgspec.Struct, frozen=True, array_like=True):
     is inverted: all networks have failed but the listed ones.  See `list_unable`.
     """
     addresses: Annotated[tuple[_Address, ...], msgspec.Meta(max_length=MAX_MACS)] = ()
-    """For each of `macs`, an IP address of that interface, for ARP pings."""
+    """For each of `macs`, an IP address of that interface, for pings."""
     stopping: bool = False
     """True if the speaker is about to stop, but its node keeps its VIPs.  Then a peer must stand in."""
     away_nodes: Annotated[tuple[AwayNode, ...], msgspec.Meta(max_length=MAX_AWAY_NODES)] = ()
@@ -155,6 +155,8 @@ class MemberMetadata(msgspec.Struct, frozen=True, array_like=True):
     """The speaker's `--failover-time` in milliseconds; 0 for the default."""
     bid: MedBid = MedBid()
     """The MED of the speaker's BGP routes.  When a node dies, its peers lower theirs to beat its routes."""
+    vlans: Annotated[tuple[tuple[_Address, _Mac], ...], msgspec.Meta(max_length=MAX_MACS)] = ()
+    """The IP and MAC addresses of further interfaces that share one of `macs`."""
 
 
 _encoder: Final = msgspec.msgpack.Encoder()
@@ -164,9 +166,12 @@ _decoder: Final = msgspec.msgpack.Decoder(MemberMetadata)
 def encode(metadata: MemberMetadata) -> bytes:
     """Encode the metadata.
 
-    If it is too long, leave out the IP addresses, then the end of `missing`, and then that of `macs`.
+    If it is too long, leave out the end of `vlans`, the IP addresses, the end of `missing`, and that of
+    `macs`.
     """
     encoded = _MAGIC + _encoder.encode(metadata)
+    if len(encoded) > MAX_SIZE and metadata.vlans:
+        return encode(msgspec.structs.replace(metadata, vlans=metadata.vlans[:-1]))
     if len(encoded) > MAX_SIZE and metadata.addresses:
         return encode(msgspec.structs.replace(metadata, addresses=()))
     if len(encoded) > MAX_SIZE and metadata.missing:
@@ -218,9 +223,9 @@ def decode_or_default(data: bytes | None) -> MemberMetadata:
 def list_macs(links: Sequence[Link], addresses: Mapping[str, bytes]) -> dict[bytes, bytes]:
     """Return the MAC addresses of these interfaces, and an IP address for each.
 
-    `addresses`: the IPv4 address of each interface that has one.  The ports of bonds come last.
+    `addresses`: an address of each interface that has one.  The ports of bonds come last.
     """
-    # Without an IPv4 address, use `source`, the IPv6 link-local address.
+    # Without one, use `source`, the IPv6 link-local address.
     macs = {link.mac: addresses.get(link.name, link.source) for link in links}
     ports = {mac: addresses.get(link.name, link.source) for link in links for mac in link.ports}
     return macs | {mac: address for mac, address in ports.items() if mac not in macs}

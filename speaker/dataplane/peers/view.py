@@ -1,10 +1,10 @@
-"""Builds this speaker's view of its peers, from gossip and from ARP pings to their nodes.  Does no I/O.
+"""Builds this speaker's view of its peers, from gossip and from pings to their nodes.  Does no I/O.
 
 An event only marks a member as changed.  `Peers.refresh` then reads only the changed members.  So many events
 cause one decision, and an event costs nearly the same in a cluster of any size.
 
-For example, gossip loses node-2's speaker, and this node sends ARP requests (*ARP pings*) for node-2's own
-address.  If its kernel replies, the view lists node-2 as *away*, and it keeps its VIPs.  The view also has
+For example, gossip loses node-2's speaker, and this node pings node-2's own addresses.  If its kernel
+replies, the view lists node-2 as *away*, and it keeps its VIPs.  The view also has
 each speaker's gossip metadata: its feature flags (`Ability`), and the IDs of the LANs on which it has faults.
 """
 
@@ -13,10 +13,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from crier.net.packets import ip_to_bytes
 from memberlist import Node, State
+from speaker.dataplane.l2.link_state import LinkState
 from speaker.dataplane.l2.links import Interfaces, is_selected
 from speaker.dataplane.peers import metadata as member_metadata
 from speaker.dataplane.peers.away_nodes import AwayNodes, Peer, Target
@@ -36,6 +37,15 @@ _INDEXED_ABILITIES: Final = (
 """The abilities for which `Peers` keeps the set of speakers that have them."""
 
 
+class PingNode(NamedTuple):
+    """An effect: ping one address of another node, on the LAN of a local interface."""
+
+    target: Target
+    interface: str
+    port: int
+    """The node's gossip port."""
+
+
 @dataclass(frozen=True, slots=True)
 class PeerView(Availability):
     """The state of all nodes at one moment.  A node runs a speaker, is away, or has failed."""
@@ -53,6 +63,8 @@ class PeerView(Availability):
     """The MAC addresses of the other nodes.  It is the same object until one of them changes."""
     connectivity: Connectivity = field(default_factory=Connectivity)
     """How many of the speakers in `abilities` this speaker reaches.  It says whether this node is cut off."""
+    is_alone: bool = False
+    """True if gossip reaches no other speaker.  `reachable` shows that only after the first pings."""
 
     def list_shutting_down(self) -> tuple[str, ...]:
         """Return the nodes that have announced their shutdown.
@@ -84,8 +96,8 @@ class Peers:
         """The quorum: this speaker responds for no VIP while it reaches fewer nodes, including its own."""
         self.is_disabled = False
         """True if this speaker must respond for no VIP, because its node has lost its gossip address."""
-        self.find_interface: Callable[[bytes], str | None] = lambda _: None
-        """Returns this node's interface in the subnet of an address, or None."""
+        self.interfaces = LinkState()
+        self.own_addresses: AbstractSet[bytes] = frozenset()
         self._replying_macs: Mapping[str, Mapping[str, bytes]] = {}
         """Like `view.away_macs`, but only with the interfaces on which each node has really replied."""
         self._changed: set[str] = set()
@@ -129,19 +141,41 @@ class Peers:
         self.away_nodes.mark_failed(name)
         self.is_outdated = True
 
-    def tick(self, now: float) -> list[Target]:
-        """Return the targets of the ARP pings that are due."""
-        pings = self.away_nodes.tick(now)
+    def tick(self, now: float) -> list[PingNode]:
+        """Return the pings that are due."""
+        due = self.away_nodes.tick(now)
         self.is_outdated |= (
             self.away_nodes.running_speakers != self.view.reachable
             or self.away_nodes.macs_by_away_node != self._replying_macs
         )
-        return pings
+        return [ping for name, targets in due.items() for ping in self._plan_pings(name, targets)]
 
-    def replies_only_on_other_lans(self, name: str, interfaces: Interfaces) -> bool:
-        """Return whether an away node is silent on `interfaces`, and only `_assume_macs` puts it there."""
-        present = {each for each in self.view.away_macs.get(name, ()) if is_selected(each, interfaces)}
-        return bool(present) and present.isdisjoint(self._replying_macs[name])
+    def _plan_pings(self, name: str, targets: Iterable[Target]) -> list[PingNode]:
+        """Return a ping for each address that a node has on one of this node's LANs."""
+        member = self._members.get(name) or self._members.get(self._me)
+        port, links = member.port if member else 0, self.interfaces.links
+        # All nodes may have the same address, as on docker0.  Then this node's own kernel would reply.
+        own = self.own_addresses | {link.source for link in links}
+        targets = [target for target in targets if target.address not in own]
+        pings = [PingNode(each, lan, port) for each in targets if (lan := self._find_interface(each.address))]
+        # An IPv6 link-local address does not show its LAN, so try those that have no ping yet.
+        remaining = {link.name for link in links if link.on_lan and link.ndp}
+        remaining -= {ping.interface for ping in pings}
+        link_local = [target for target in targets if target.is_link_local]
+        return pings + [PingNode(target, lan, port) for target in link_local for lan in sorted(remaining)]
+
+    def _find_interface(self, address: bytes) -> str | None:
+        return self.interfaces.subnets.find_interface(address)
+
+    def list_assumed_targets(self, name: str, interfaces: Interfaces) -> tuple[Target, ...]:
+        """Return an away node's addresses on `interfaces`, if only `_assume_macs` puts the node there."""
+        macs = self.view.away_macs.get(name, {})
+        present = {each: mac for each, mac in macs.items() if is_selected(each, interfaces)}
+        if not present.keys().isdisjoint(self._replying_macs.get(name, ())):
+            return ()
+        return tuple(
+            each for each in self.away_nodes.list_own_addresses(name) if each.mac in present.values()
+        )
 
     def refresh(self, now: float) -> PeerView:
         """Read the members that have changed, and return the new view."""
@@ -217,17 +251,20 @@ class Peers:
     def _assume_macs(self, name: str) -> dict[str, bytes]:
         """Return the MAC addresses that an away node has published, by this node's interface on the same LAN.
 
-        For example, gossip uses eth1, and the VIPs are on eth0, where the switch isolates the nodes' ports
-        from each other.  The node's kernel replies only on eth1, but clients still reach it on eth0.  So a
-        node that replies in gossip's network counts as present on all its LANs.  For any other node, return
-        {}.
+        For example, gossip uses eth1, and the VIPs are on eth0, where a firewall or isolated ports stop the
+        pings.  Clients still reach the node there.  So a node that replies in gossip's network counts as
+        present on all its LANs.  For any other node, return {}.
         """
-        own = self._members.get(self._me)
-        if own is None or self.find_interface(ip_to_bytes(own.address)) not in self._replying_macs[name]:
+        own, replying = self._members.get(self._me), self._replying_macs[name]
+        gossip_interface = own and self._find_interface(ip_to_bytes(own.address))
+        if not gossip_interface or self.interfaces.list_siblings(gossip_interface).isdisjoint(replying):
             return {}
         # Of several interfaces in one subnet, the node's speaker lists the interface in use first.
         targets = reversed(self.away_nodes.list_own_addresses(name))
-        return {interface: each.mac for each in targets if (interface := self.find_interface(each.address))}
+        known = {lan: each.mac for each in targets if (lan := self._find_interface(each.address))}
+        # VLANs share the MAC address of their port, and the node may have published no address for one.
+        on_ports = (known | dict(replying)).items()
+        return {vlan: mac for lan, mac in on_ports for vlan in self.interfaces.list_siblings(lan)} | known
 
     def _update_macs(self, away: Mapping[str, Mapping[str, bytes]]) -> None:
         """Keep the MAC addresses of members and of away nodes, which gossip may not know (any more)."""
@@ -263,6 +300,7 @@ class Peers:
             members=dict(self._members),
             macs=self.view.macs if self._macs == self.view.macs else dict(self._macs),
             connectivity=connectivity,
+            is_alone=self.away_nodes.is_alone,
         )
 
 

@@ -21,7 +21,6 @@ MAX_NODES: Final = 3
 """Largest number of nodes that one control queries."""
 MAX_EXAMINED: Final = 32
 """Largest number of nodes that are examined to find such nodes."""
-_IPV4: Final = 4
 
 
 def choose_control(
@@ -50,6 +49,6 @@ def _list_on_lan(peer: Peer, subnets: Subnets, interfaces: Interfaces) -> Iterat
         name = subnets.find_interface(target.address)
         # A peer publishes its IPv6 link-local address only for an interface without an IPv4 address.  Such an
         # address does not show its LAN, so it is always tried.
-        is_link_local = len(target.address) != _IPV4
+        is_link_local = target.is_link_local
         if is_link_local or (name is not None and is_selected(name, interfaces)):
             yield target

@@ -33,18 +33,18 @@ from speaker.dataplane.peers.sender import Sender
 
 ROUND_INTERVAL: Final = 5.0
 """Seconds between two rounds of queries, plus or minus 20 %.  Each round wakes up all speakers of the
-cluster, so it has many queries."""
+cluster."""
 SHORT_ROUND_INTERVAL: Final = 0.7
 """Replaces `ROUND_INTERVAL` while replies are awaited, or a VIP must be queried soon."""
 REPLY_TIMEOUT: Final = 0.5
 """Seconds that hosts have to reply.  No round begins before they have passed."""
-MAX_RATE: Final = 5.0
+MAX_RATE: Final = 2.0
 """Largest number of regular queries per second.  They are broadcasts, which every host of the LAN has to
 process."""
 MAX_SPEAKERS_AT_FULL_RATE: Final = 10
 """In a larger cluster, all speakers together send as many regular queries as this number of speakers."""
-MAX_QUERIES: Final = int(MAX_RATE * ROUND_INTERVAL)
-"""Largest number of queries in one round."""
+MAX_QUERIES: Final = 25
+"""Largest number of VIPs that get an early query for one reason."""
 MAX_EXAMINED: Final = 512
 """Largest number of VIPs among which one round looks for those of which this speaker is a witness."""
 RECHECK_AFTER: Final = 2 * HANDOVER_TIMEOUT
@@ -139,6 +139,8 @@ class VipMonitor:
         self._tokens = 0.0
         """The token bucket that spreads the regular queries over the interval."""
         self._refilled_at = -math.inf
+        self._is_behind = False
+        """True if a regular query waits for the budget of frames."""
         self._open_queries: dict[str, _OpenQuery] = {}
         self._recheck_at: dict[str, float] = {}
         self._histories: dict[str, _History] = {}
@@ -153,7 +155,8 @@ class VipMonitor:
 
     def time_to_next_round(self) -> float:
         """Return the seconds until the next round.  They are random, so that not all nodes query at once."""
-        seconds = SHORT_ROUND_INTERVAL if self._open_queries or self._recheck_at else self._round_interval
+        is_busy = self._open_queries or self._recheck_at or self._is_behind
+        seconds = SHORT_ROUND_INTERVAL if is_busy else self._round_interval
         return seconds * self._rng.uniform(0.8, 1.2)
 
     @property
@@ -173,32 +176,42 @@ class VipMonitor:
         now: float,
         speakers: int = 1,
         is_witness: Callable[[str], bool] = lambda _: True,
+        admit: Callable[[str], bool] = lambda _: True,
     ) -> list[str]:
-        """Return the VIPs to query in this round, suspected faults first.
+        """Return the VIPs to query in this round: first the early queries, the newest reason first.
 
         `speakers`: the number of running speakers.  `is_witness` returns whether this speaker monitors a VIP.
+        `admit` charges a query to the budget of frames, or returns False if it must wait for a later round.
         """
-        chosen = [address for address, at in self._recheck_at.items() if at <= now][:MAX_QUERIES]
+        due = [address for address, at in self._recheck_at.items() if at <= now]
+        due.sort(key=self._recheck_at.__getitem__, reverse=True)
+        chosen = list(filter(admit, due[:MAX_QUERIES]))
         for address in chosen:
             del self._recheck_at[address]
-        elapsed = min(now - self._refilled_at, 2 * ROUND_INTERVAL)
-        # This is an early round, for rechecks only.
-        if elapsed < self._round_interval / 2:
-            return chosen
-        self._refilled_at = now
-        share = min(1, MAX_SPEAKERS_AT_FULL_RATE / speakers)
-        rate = min(len(addresses) / self._interval, MAX_RATE) * share
-        self._tokens = min(self._tokens + rate * elapsed, MAX_QUERIES)
+        self._refill(len(addresses), speakers, now)
+        self._is_behind = False
         for _ in range(MAX_EXAMINED):
-            if self._tokens < 1 or len(chosen) >= MAX_QUERIES or not addresses:
+            if self._tokens < 1 or not addresses:
                 break
             if not self._still_to_query:
                 self._begin_interval(addresses)
-            if is_witness(address := self._still_to_query.popleft()):
-                self._tokens -= 1
+            if is_witness(address := self._still_to_query[0]):
                 if address not in self._open_queries and address not in chosen:
+                    if not admit(address):
+                        self._is_behind = True
+                        break
                     chosen.append(address)
+                self._tokens -= 1
+            self._still_to_query.popleft()
         return chosen
+
+    def _refill(self, vips: int, speakers: int, now: float) -> None:
+        """Add the tokens for regular queries, unless this is an early round."""
+        elapsed = min(now - self._refilled_at, 2 * ROUND_INTERVAL)
+        if elapsed >= self._round_interval / 2:
+            rate = min(vips / self._interval, MAX_RATE) * min(1, MAX_SPEAKERS_AT_FULL_RATE / speakers)
+            self._tokens = min(self._tokens + rate * elapsed, 2 * MAX_RATE * ROUND_INTERVAL)
+            self._refilled_at = now
 
     def _begin_interval(self, addresses: AbstractSet[str]) -> None:
         """Queue all VIPs in a new random order, and forget the VIPs that no longer exist."""
@@ -212,6 +225,7 @@ class VipMonitor:
 
     def check_soon(self, address: str, now: float, *, with_control: bool = False) -> None:
         """Request a query for this VIP in the first round at or after the time `now`."""
+        self._recheck_at.pop(address, None)  # VIPs with the same time keep the order of the calls
         self._recheck_at[address] = now
         if with_control:
             self._needs_control.add(address)

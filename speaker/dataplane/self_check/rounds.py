@@ -5,6 +5,9 @@ data plane runs a *round*: it evaluates the replies to the last queries, and sen
 has its regular query, and gets an early one if it has moved, if a peer misses its replies, or if a user asks.
 Only its *witnesses* query it: the first ten running speakers that could own it.
 
+Queries wait for the speaker's budget of frames.  The replies count at the responder's switch port, so a
+speaker asks each responder only once a second, and only `EARLY_CHECKERS` speakers react to the same event.
+
 A node is *away* if it works while its speaker is down.  It keeps its VIPs then, and a peer, its *stand-in*,
 replies to ARP with the node's MAC address.  If the queries show that this fails, the node loses its VIPs.
 
@@ -19,11 +22,12 @@ import random
 from collections.abc import Iterable
 from typing import Final
 
+from speaker.dataplane.l2.budget import WINDOW
 from speaker.dataplane.l2.subnets import Subnets
 from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.effects import Effect, ReportEvent
 from speaker.dataplane.ownership.peer_protocol import PeerProtocol
-from speaker.dataplane.ownership.timers import NEVER
+from speaker.dataplane.ownership.timers import LONG_AGO, NEVER
 from speaker.dataplane.peers.view import Peers
 from speaker.dataplane.self_check.control import choose_control
 from speaker.dataplane.self_check.monitor import MAX_QUERIES, RECHECK_AFTER, CheckResult, Query, VipMonitor
@@ -31,6 +35,8 @@ from speaker.dataplane.self_check.own_node import OwnNodeTests
 
 MAX_VIPS_FOR_MOVE_CHECKS: Final = 1000
 """With more VIPs than this, a new or moved VIP gets no early query."""
+EARLY_CHECKERS: Final = 3
+"""Number of speakers, beside the owner, that send a VIP's early query."""
 REQUEST_TIMEOUT: Final = 10.0
 """Seconds for which `check_on_request` waits for a result."""
 
@@ -64,22 +70,43 @@ class SelfChecks:
         """The addresses of the last call of `check_vips_that_nodes_list_as_own`."""
         self._owners: dict[str, str | None] = {}
         """The owner of each VIP at the last round."""
+        self._asked_at: dict[tuple[str, bool], float] = {}
+        """The time of each recent query, by its responder and by whether the VIP is an IPv6 address."""
+        self._silent_on_lan: set[str] = set()
+        """The away nodes that have missed their last control."""
 
     # ------------------------------------------------------------------- the steps of a round, in order
 
     def evaluate(self, now: float) -> list[Effect]:
         """Report faults, and tell other speakers which replies are missing."""
         effects: list[Effect] = []
+        self._silent_on_lan &= self._peers.view.away
         for finding in self.monitor.evaluate(now, self._expected_owner):
             effects.append(ReportEvent(finding.result.value, finding.address, finding.why, finding.mac))
             if finding.result is CheckResult.UNANSWERED and (owner := self._expected_owner(finding.address)):
                 effects += self._peer_protocol.fail_away_node(owner)  # no effect unless the owner is away
         for query in self.monitor.replied_by_speaker:
-            # The stand-in's reply arrives on eth0, but the owner's kernel replies only on eth1.  So the
-            # switch does not isolate the nodes: the owner has lost its link to the VIP's LAN.
-            if self._peers.replies_only_on_other_lans(query.owner, query.interfaces):
+            if self._has_lost_lan(query, now):
                 effects += self._peer_protocol.fail_away_node(query.owner)
         return effects + self.own_node.evaluate(now)
+
+    def _has_lost_lan(self, query: Query, now: float) -> bool:
+        """Return whether an away owner has lost its link to the LAN on which its stand-in has just replied.
+
+        That reply shows that the switch does not isolate the nodes.  A firewall may drop the pings there, so
+        the owner must also miss two controls.
+        """
+        if not query.control or query.control != self._peers.list_assumed_targets(
+            query.owner, query.interfaces
+        ):
+            return False
+        if self.monitor.has_working_control(query.address, since=LONG_AGO):
+            self._silent_on_lan.discard(query.owner)
+            return False
+        was_silent = query.owner in self._silent_on_lan
+        self._silent_on_lan.add(query.owner)
+        self.monitor.check_soon(query.address, now)
+        return was_silent
 
     def finish_requests(self, now: float) -> bool:
         """Forget the requests that have a result or have timed out.  Return whether one has a result."""
@@ -98,12 +125,30 @@ class SelfChecks:
             return []
         # In a large cluster, each speaker sends fewer queries.
         speakers = len(self._ownership.peers.reachable or ()) or 1
-        chosen = self.monitor.choose_vips_to_query(
-            self._ownership.addresses(), now, speakers, self._ownership.is_witness
-        )
-        queries = [query for address in chosen if (query := self._make_query(address, subnets))]
+        self._asked_at = {key: at for key, at in self._asked_at.items() if now < at + WINDOW}
+        queries: list[Query] = []
+
+        def admit(address: str) -> bool:
+            if (query := self._make_query(address, subnets)) is None:
+                return True  # nothing is sent
+            if has_room := self._charge(query, queries, now):
+                queries.append(query)
+            return has_room
+
+        ownership = self._ownership
+        self.monitor.choose_vips_to_query(ownership.addresses(), now, speakers, ownership.is_witness, admit)
         self.control_addresses = frozenset(target.address for query in queries for target in query.control)
         return queries
+
+    def _charge(self, query: Query, same_round: Iterable[Query], now: float) -> bool:
+        """Count the frames of a query and the reply that it draws.  Return False if it must wait."""
+        responder = self._ownership.record(query.address).speaker or query.owner
+        key = responder, ":" in query.address
+        controls = set(query.control).difference(*(other.control for other in same_round))
+        if key in self._asked_at or not self._ownership.budget.take_request(now, 1 + len(controls)):
+            return False
+        self._asked_at[key] = now
+        return True
 
     def schedule_round(self, now: float) -> None:
         self.next_round_at = now + self.monitor.time_to_next_round()
@@ -123,12 +168,25 @@ class SelfChecks:
     def check_vip_of_away_node(self, owner: str, now: float) -> None:
         """Query a VIP of a node that has just become away.  A switch may drop the replies of its stand-in."""
         vips = filter(None, map(self._ownership.vip_state, self._ownership.addresses()))
-        if (vip := next((vip for vip in vips if vip.owner == owner), None)) is not None:
-            self._check_as_witness(vip.address, now)
+        vip = next((vip for vip in vips if vip.owner == owner), None)
+        if vip is not None and self._is_enabled and self._is_early_checker(vip.address):
+            self._check_soon(vip.address, now)
 
-    def _check_as_witness(self, address: str, now: float) -> None:
-        if self._is_enabled and self._ownership.is_witness(address):
-            self._check_soon(address, now)
+    def _is_early_checker(self, address: str) -> bool:
+        """Return whether this speaker owns a VIP, or is one of the first running ones, candidates first."""
+        vip, me, running = (
+            self._ownership.vip_state(address),
+            self._ownership.me,
+            self._ownership.peers.reachable,
+        )
+        if vip is None or vip.owner == me or running is None:
+            return True
+        candidates = vip.entry.candidates
+        others = (name for name in sorted(running) if name not in candidates)
+        order = (
+            name for name in itertools.chain(candidates, others) if name in running and name != vip.owner
+        )
+        return me in itertools.islice(order, EARLY_CHECKERS)
 
     def _check_soon(self, address: str, now: float) -> None:
         """Query a VIP in the next round, and bring that round forward."""
@@ -139,10 +197,11 @@ class SelfChecks:
         """Query soon the VIPs that another node newly lists as its own addresses, to see who replies."""
         before, self._claimed = self._claimed, frozenset(addresses)
         for address in sorted(self._claimed - before):
-            self._check_as_witness(address, now)
+            if self._is_enabled and self._ownership.is_witness(address):
+                self._check_soon(address, now)
 
     def _check_moved(self, now: float) -> None:
-        """Check soon who responds for VIPs that are new or have moved, if one round can query them all."""
+        """Check soon who responds for VIPs that are new or have moved, unless there are many."""
         addresses = self._ownership.addresses()
         if len(addresses) > MAX_VIPS_FOR_MOVE_CHECKS:
             return
@@ -153,12 +212,13 @@ class SelfChecks:
         if len(moved) > MAX_QUERIES:
             return
         for address in moved:
-            if self._ownership.is_witness(address):
+            if self._is_early_checker(address):
                 # The time is the earliest for the query.  By then, the old owner has stopped replying.
                 self.monitor.check_soon(address, now + RECHECK_AFTER)
 
     def check_on_request(self, addresses: Iterable[str], now: float) -> None:
         """Check which hosts respond for these VIPs, without the random pause, because a user waits."""
+        self._asked_at.clear()  # rounds are still `REPLY_TIMEOUT` apart
         for address in itertools.islice(addresses, MAX_QUERIES):
             self._request(address, now)
         # Without the pause, two queries could fall into one handover, and confirm it as a fault.
@@ -187,7 +247,8 @@ class SelfChecks:
         interfaces = self._ownership.select_interfaces(own_entries or entries)
         # A control is needed after an unanswered query, or if `OwnNodeTests` has asked for one.
         if not self.monitor.needs_control(address):
-            return Query(address, owner, candidates, interfaces)
+            assumed = self._peers.list_assumed_targets(owner, interfaces)  # see `_has_lost_lan`
+            return Query(address, owner, candidates, interfaces, assumed)
         others = (name for name in candidates if name != self._ownership.me)
         control = choose_control(others, self._ownership.peers, subnets, interfaces)
         return Query(address, owner, candidates, interfaces, control)

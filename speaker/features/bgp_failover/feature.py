@@ -26,7 +26,7 @@ from crier.ops.text import short_list
 from speaker.controlplane.feature import Context, Feature
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.controlplane.status import events
-from speaker.features.bgp_failover.bidder import HIGHEST_MED, Bidder, find_first_med
+from speaker.features.bgp_failover.bidder import HIGHEST_MED, UNSEEN_START_TIME, Bidder, find_first_med
 from speaker.features.bgp_failover.participants import NO_PEERS, Participants, hash_names
 from speaker.features.bgp_failover.publisher import Publisher
 from speaker.ipc.messages import MedBid, PublishBid
@@ -44,6 +44,7 @@ class BgpFailover(Feature):
         self._bidder: Bidder | None = None  # None until the other speakers are known
         self._publisher = Publisher(self._me, context.dataplane.own_med_bid)
         self._has_plan = False
+        self._awaits_gossip_until = trio.current_time() + UNSEEN_START_TIME
         self._unsupported = ""
         """Why this speaker cannot take part; "" if it can."""
         self._meds: dict[str, int] = {}
@@ -57,6 +58,8 @@ class BgpFailover(Feature):
     async def _run_timer(self) -> None:
         while True:
             deadline = min(self._bidder.next_deadline if self._bidder else math.inf, self._publisher.due_at)
+            if self._bidder is None and trio.current_time() < self._awaits_gossip_until:
+                deadline = min(deadline, self._awaits_gossip_until)
             await self._deadline_changed.wait(deadline)
             if trio.current_time() >= deadline:
                 self._update()
@@ -105,7 +108,7 @@ class BgpFailover(Feature):
         peers = NO_PEERS if self._unsupported else participants.names
         is_first = self._bidder is None  # the routes may still have the MEDs from after a failure
         if self._bidder is None:
-            if not dataplane.knows_members:  # the MED depends on the bids of all other speakers
+            if self._awaits_bids(now):
                 self._publish_first_bid(hash_names(peers), now)
                 return
             # The last bid survives a control plane's restart.
@@ -124,6 +127,16 @@ class BgpFailover(Feature):
         if self._publisher.publish_if_due(self._bidder.bid, speakers, now):
             context.send(PublishBid(self._publisher.published))
         self._deadline_changed.set()
+
+    def _awaits_bids(self, now: float) -> bool:
+        """Return whether the routes must wait for the other speakers' bids, on which the MED depends.
+
+        A speaker whose gossip cannot start, as behind a blocked port, goes on like one that reaches no peer.
+        Its node may have the only pod of a Service.
+        """
+        dataplane = self._context.dataplane
+        is_closed = dataplane.members is not None and bool(dataplane.members.problem)
+        return not dataplane.knows_members and not (is_closed and now >= self._awaits_gossip_until)
 
     def _publish_first_bid(self, peers_hash: int, now: float) -> None:
         """Say that this speaker is ready while it still joins gossip, or the others would drop their MED."""

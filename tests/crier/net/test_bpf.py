@@ -3,8 +3,7 @@
 To stay short, the filter compares only the last 32 bits of an address with a few ranges, which consist of
 *blocks* of 8 addresses.  `lan` connects network namespaces by a bridge.  `bpf.block` returns the number of an
 address's block, and `bpf.ranges` covers blocks with at most `MAX_RANGES` ranges.  A filter passes ARP and NDP
-whose target or sender is in a range.  With `probe_replies`, it also passes each reply to an ARP probe, whose
-target is 0.0.0.0.
+whose target or sender is in a range.
 """
 
 from __future__ import annotations
@@ -111,9 +110,8 @@ def test_the_kernel_drops_frames_about_other_addresses() -> None:
         index = int(a.run("cat", "/sys/class/net/eth0/ifindex"))
         for protocol, program, wanted, foreign in (
             (ETH_P_ARP, bpf.arp(index, narrow4), wanted4, [*foreign4, probe_reply]),
-            (ETH_P_ARP, bpf.arp(index, narrow4, probe_replies=True), [*wanted4, probe_reply], foreign4),
-            (ETH_P_ARP, bpf.arp(index, ranges4, probe_replies=True), wanted4, []),  # wide: others may pass
-            (ETH_P_ARP, bpf.arp(index, (), probe_replies=True), [probe_reply], [*wanted4, *foreign4]),
+            (ETH_P_ARP, bpf.arp(index, ranges4), wanted4, []),  # wide: others may pass
+            (ETH_P_ARP, bpf.arp(index, ()), [], [*wanted4, *foreign4]),
             (ETH_P_IPV6, bpf.neighbour_discovery(index, ranges6), wanted6, foreign6),
             (ETH_P_IPV6, bpf.neighbour_discovery(index, ()), [], [*wanted6, *foreign6]),
         ):

@@ -16,8 +16,9 @@ from __future__ import annotations
 import pytest
 
 from memberlist import State
-from speaker.dataplane.effects import MarkNodesLost, ResolveNode, Snapshot
+from speaker.dataplane.effects import MarkNodesLost, Snapshot
 from speaker.dataplane.ownership.all_vips import BPF_READY_TIMEOUT
+from speaker.dataplane.peers.view import PingNode
 from speaker.dataplane.self_check.monitor import REPLY_TIMEOUT
 from speaker.ipc.availability import Serving
 from tests.speaker.speaker_simulation import SpeakerSimulation
@@ -120,8 +121,8 @@ def test_a_silent_node_is_pinged_before_the_view_of_the_peers_is_updated() -> No
     lan.power_off(lan.owner)
     lan.run(0.02)
     kinds = [type(effect) for effect in lan.effects]
-    # `ResolveNode` is an ARP ping to the node's own address, and `MarkNodesLost` follows each new view.
-    assert kinds.index(ResolveNode) < kinds.index(MarkNodesLost)
+    # `MarkNodesLost` follows each new view.
+    assert kinds.index(PingNode) < kinds.index(MarkNodesLost)
 
 
 def test_a_short_failover_time_waits_for_the_bpf_programs_of_all_speakers() -> None:

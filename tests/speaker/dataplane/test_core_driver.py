@@ -18,7 +18,9 @@ import trio
 from memberlist import Config, Joined, Node, State, Unreachable
 from speaker.dataplane import dataplane
 from speaker.dataplane.dataplane import DataPlane
-from speaker.dataplane.l2.links import Excluded
+from speaker.dataplane.l2.link_state import LinkState
+from speaker.dataplane.l2.links import Excluded, Subnet
+from speaker.dataplane.l2.subnets import Subnets
 from speaker.dataplane.ownership.record import Record
 from speaker.dataplane.peers import metadata
 from speaker.dataplane.peers.away_nodes import FIRST_PINGS
@@ -83,9 +85,10 @@ async def send_desired_state(plane: DataPlane, cordoned: tuple[str, ...] = ()) -
 
 
 async def test_a_takeover_pings_the_lost_node_sends_gratuitous_arp_and_reads_the_frame_counter(plane) -> None:
-    arp_pings, announced = [], []
-    plane.l2.resolve_node = lambda address, mac, interfaces: arp_pings.append((address, mac))
-    plane.l2.schedule_gratuitous = lambda address, rounds: announced.append(str(ip_address(address)))
+    pings, announced = [], []
+    plane.core.peers.interfaces = LinkState(subnets=Subnets({Subnet.of(ADDRESS, 24): ("eth0",)}))
+    plane.pings.send = lambda target, interface, port: pings.append((*target, interface, port))
+    plane.l2.schedule_gratuitous = lambda address, series: announced.append(str(ip_address(address)))
     plane.l2.count_frames = lambda: int(1000 * trio.current_time())  # frames keep arriving
     plane.gossip.report_list_of_members()
     await trio.sleep(1.0)
@@ -93,7 +96,7 @@ async def test_a_takeover_pings_the_lost_node_sends_gratuitous_arp_and_reads_the
     lost = plane.gossip.members["b"] = replace(plane.gossip.members["b"], reachable=False)
     plane.gossip.report_event(Unreachable(lost))
     await trio.sleep(0.1)
-    assert arp_pings == [(ADDRESS, MAC)] * FIRST_PINGS  # does its kernel still reply?
+    assert pings == [(ADDRESS, MAC, "eth0", 7946)] * FIRST_PINGS  # does its kernel still reply?
     assert plane.ownership.owns(VIP)
     assert announced == [VIP]
 

@@ -5,7 +5,7 @@
 reports.  `arping` asks once and `wait_for_arp` until a host replies; both return the MAC addresses.  A
 `Prober` sends ARP `requests`, each from a new IP address; its `replies` are (that address, replying MAC), and
 `last_replies_from` checks the last 20.  The control plane is a fake child process, and `controlplane()` waits
-for its PID.  A new VIP is announced in `ROUNDS` rounds, each with an ARP request and an ARP reply for IPv4,
+for its PID.  A new VIP is announced in several rounds, each with an ARP request and an ARP reply for IPv4,
 or one advertisement for IPv6.  `wait_for_gratuitous` returns `ALL_GRATUITOUS` if it has seen all three.
 """
 
@@ -24,7 +24,6 @@ from pathlib import Path
 import pytest
 from scapy.layers.l2 import ARP, Dot1Q, Ether
 
-from speaker.dataplane.l2.gratuitous import INTERVAL, ROUNDS
 from speaker.ipc.messages import PROTOCOL, DataPlaneEvent, DataPlaneHealth, Hello, VipChanges, VipStatuses
 from tests.speaker.dataplane.on_lan import (
     ALL_GRATUITOUS,
@@ -82,7 +81,7 @@ def test_a_request_causes_a_report_about_its_vip_alone(pair: tuple[Station, Stat
 
     def announced() -> bool:
         vips = [running.vip(vip) for vip in (V4, V6)]
-        return [vip["gratuitous_sent"] for vip in vips] == [2 * ROUNDS, ROUNDS] and all(
+        return all(
             # Set by the first self-check, in which the speaker itself asks the LAN for the VIP.
             vip["answered_by"]
             for vip in vips
@@ -94,9 +93,9 @@ def test_a_request_causes_a_report_about_its_vip_alone(pair: tuple[Station, Stat
             [vip["address"] for vip in vips] for vips in reports if any(v["responses_sent"] for v in vips)
         ]
 
-    wait_until(announced)  # until then, both VIPs cause reports
-    wait_for_arp(client)
-    assert wait_until(answered)[0] == [V4]
+    wait_until(announced)
+    # A round of gratuitous ARP causes a report about both VIPs, so one request may not be enough.
+    wait_until(lambda: wait_for_arp(client) and [V4] in answered())
 
 
 def reachable(client: Station, address: str) -> bool:
@@ -111,7 +110,7 @@ def test_a_neighbor_stays_reachable_by_unicast(pair: tuple[Station, Station, Dat
         wait_until(partial(reachable, client, address))
 
 
-def test_a_new_vip_is_announced_in_all_rounds_and_then_no_more(tmp_path: Path) -> None:
+def test_a_new_vip_is_announced_repeatedly_by_a_request_and_a_reply(tmp_path: Path) -> None:
     with (
         lan(["client", "a"]) as (client, a),
         client.packet_socket() as sock,
@@ -121,13 +120,12 @@ def test_a_new_vip_is_announced_in_all_rounds_and_then_no_more(tmp_path: Path) -
         running.until_responding(V4)
         running.set_vips(*vips("a", "b"))  # a second candidate changes nothing for a
         ours = (frame for frame in frames(sock) if ARP in frame and frame[ARP].psrc == V4)
-        rounds = list(itertools.islice(ours, 2 * ROUNDS))
-        assert [frame[ARP].op for frame in rounds] == [1, 2] * ROUNDS
+        rounds = list(itertools.islice(ours, 6))
+        assert [frame[ARP].op for frame in rounds] == [1, 2] * 3
         assert {frame[ARP].hwsrc for frame in rounds} == {a.mac()}
-        more = [frame for frame in frames(sock, 2 * INTERVAL) if ARP in frame and frame[ARP].psrc == V4]
-        assert more == []
-        sent = {V4: 2 * ROUNDS, V6: ROUNDS}
-        wait_until(lambda: {address: running.vip(address)["gratuitous_sent"] for address in sent} == sent)
+        wait_until(
+            lambda: running.vip(V4)["gratuitous_sent"] >= 6 and running.vip(V6)["gratuitous_sent"] >= 3
+        )
 
 
 def test_an_interface_added_later_responds_and_announces(pair: tuple[Station, Station, DataPlane]) -> None:

@@ -217,6 +217,7 @@ class Processes:
             away_macs=away,
             abilities=dict.fromkeys(self._names, ABILITIES),
             connectivity=Connectivity(len(running) + len(away), len(self._names)),
+            is_alone=len(running) == 1,
         )
 
     def _perform(
@@ -250,8 +251,8 @@ class Processes:
         return known
 
 
-IGNORED = frozenset({"decision_count", "unreported_vips", "why", "_heap"})
-"""Attributes that change no decision: those for reports, texts for the log, and an index of the timers."""
+IGNORED = frozenset({"decision_count", "unreported_vips", "why", "_heap", "budget"})
+"""Attributes that change no decision: reports, texts for the log, an index of the timers, and the budget."""
 PLAIN = frozenset({str, float, int, bool, bytes, type(None), Record, frozenset, type})
 
 

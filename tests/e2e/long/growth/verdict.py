@@ -11,7 +11,6 @@ from crier.kube.model import node_facts
 from memberlist.driver import tcp
 from speaker.dataplane.l2 import carrier
 from speaker.dataplane.ownership import partitions, record
-from speaker.dataplane.peers import mac_table
 from speaker.dataplane.reports import loop_latency
 from speaker.metrics import FailoverTimes
 
@@ -32,7 +31,6 @@ BOUNDS: Final[Mapping[str, int]] = {
     "CarrierMonitor._reaches": carrier.MAX_KNOWN,
     "NodeHistory._changes": partitions.MAX_NODES,
     "FailoverTimes._unexplained": FailoverTimes.MAX_UNEXPLAINED,
-    "MacTable._macs": mac_table.MAX_REMEMBERED,
     "LoopLatency._recent": round(loop_latency.WINDOW / loop_latency.PERIOD) + 2,
     # These hold recent work, so they rise and fall.  A leak would pass the limit.
     "Recorder.run.events": events.BATCH,

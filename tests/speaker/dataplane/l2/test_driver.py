@@ -1,9 +1,8 @@
 """Tests `Layer2Driver` with full send queues, failing interfaces and lost netlink events.
 
 Most tests have `FakeSockets` for packet sockets.  The others run a script in a network namespace of `lan`.  A
-`Link` is (index, name, MAC address, ARP, NDP, carrier).  A VIP is announced in `ROUNDS` rounds, at 0, 0.05,
-0.2, 1.1, 2.2, 3.3 and 4.4 s, with two frames each for IPv4.  As an argument, None means all interfaces, or
-all rounds.
+`Link` is (index, name, MAC address, ARP, NDP, carrier).  Each round of gratuitous ARP has two frames for
+IPv4.  As an argument, None means all interfaces.
 """
 
 from __future__ import annotations
@@ -27,8 +26,9 @@ from crier.net.packets import ip_to_bytes
 from memberlist import Config, UserMessage
 from speaker.dataplane.dataplane import DataPlane
 from speaker.dataplane.l2 import driver as module
+from speaker.dataplane.l2.budget import FrameBudget
 from speaker.dataplane.l2.driver import MAX_SENDS, Layer2Driver
-from speaker.dataplane.l2.gratuitous import ROUNDS
+from speaker.dataplane.l2.gratuitous import Series
 from speaker.dataplane.l2.link_watch import LinkFollower, read_messages
 from speaker.dataplane.l2.links import Excluded, Link, LinkTable
 from speaker.dataplane.l2.sockets import AddressFilter, Full
@@ -98,6 +98,7 @@ def driving(nursery: trio.Nursery, *links: Link) -> Iterator[tuple[Layer2Driver,
     reported: list[str] = []
     driver = Layer2Driver(
         Excluded([]),
+        FrameBudget(),
         on_used=lambda address, mac, kind: None,
         on_link_event=lambda what, link: reported.append(f"{what} {link.name}"),
         on_links_changed=lambda: None,
@@ -166,7 +167,7 @@ async def test_announcements_wait_while_an_interface_is_full(fake_sockets, autoj
             fake_sockets.errors["eth0"] = Full()  # the socket's send buffer is full
             for number in range(200):
                 driver.start_responding(ip_to_bytes(f"192.0.2.{number}"), None)
-                driver.schedule_gratuitous(ip_to_bytes(f"192.0.2.{number}"), None)
+                driver.schedule_gratuitous(ip_to_bytes(f"192.0.2.{number}"), Series.MOVE)
             for _ in range(5):
                 # Each call tries the same `MAX_SENDS` announcements again, and returns their number.
                 assert driver.flush_gratuitous() == MAX_SENDS, "what waits is bounded"
@@ -184,15 +185,15 @@ async def test_a_failing_interface_does_not_delay_the_others(fake_sockets, autoj
             nursery.start_soon(driver._repeat_gratuitous)
             fake_sockets.errors["eth0"] = OSError(errno.ENETDOWN, "down")
             driver.start_responding(V4, None)
-            driver.schedule_gratuitous(V4, None)
+            driver.schedule_gratuitous(V4, Series.MOVE)
             driver.flush_gratuitous()
             assert [name for name, _ in fake_sockets.sent] == ["eth1", "eth1"]
             await trio.sleep(1.0)
             del fake_sockets.errors["eth0"]
-            await trio.sleep(9.0)
-            assert [name for name, _ in fake_sockets.sent].count("eth0") == 2 * 4  # the rounds after 1 s
-            assert [name for name, _ in fake_sockets.sent].count("eth1") == 2 * ROUNDS
-            assert driver.layer2.counters[V4].gratuitous_sent == 2 * (4 + ROUNDS)
+            await trio.sleep(99.0)
+            names, later = [name for name, _ in fake_sockets.sent], sum(at > 1 for at in Series.MOVE.value)
+            assert (names.count("eth0"), names.count("eth1")) == (2 * later, 2 + 2 * later)
+            assert driver.layer2.counters[V4].gratuitous_sent == len(names)
 
 
 async def test_an_interface_that_cannot_be_opened_is_tried_again(fake_sockets, autojump_clock):
@@ -310,7 +311,7 @@ async def test_an_ipv6_neighbor_is_refreshed_by_a_solicitation(fake_sockets: typ
     link = replace(ETH0, source=ip_to_bytes("fe80::1"))
     async with trio.open_nursery() as nursery:
         with driving(nursery, link) as (driver, _):
-            driver.refresh_neighbour(ip_to_bytes("fd77::2"), ())  # only IPv4 needs its last MAC addresses
+            driver.resolve(ip_to_bytes("fd77::2"), None)
             ((name, frame),) = fake_sockets.sent
             asked = Ether(frame)
             assert (name, asked.dst, asked[IPv6].src) == ("eth0", "33:33:ff:00:00:02", "fe80::1")

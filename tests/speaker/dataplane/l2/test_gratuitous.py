@@ -1,16 +1,12 @@
-"""Tests at which times a VIP gets gratuitous ARP.  `due(now, limit)` returns the VIPs whose turn it is.
-
-`start` schedules rounds after 0, 0.05, 0.2, 1.1, 2.2, 3.3 and 4.4 s.  With up to four `rounds`, they are
-`INTERVAL`, 1.1 s, apart.  A late round delays the next one only if less than half of their gap would remain.
-"""
+"""Tests at which times a VIP gets gratuitous ARP.  `due(now, limit)` returns the VIPs whose turn it is."""
 
 from __future__ import annotations
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from speaker.dataplane.l2.gratuitous import INTERVAL, ROUNDS, GratuitousSchedule
+from speaker.dataplane.l2.budget import MIN_SHARE, RESERVE, WINDOW, FrameBudget
+from speaker.dataplane.l2.gratuitous import GratuitousSchedule, Series
 
 
 def run_schedule(
@@ -24,63 +20,73 @@ def run_schedule(
     return sent
 
 
-def test_the_rounds_are_metallbs_every_1_1_s_and_two_early_ones() -> None:
-    schedule: GratuitousSchedule[str] = GratuitousSchedule()
+def new_schedule(frames=1, budget=None):
+    return GratuitousSchedule(budget or FrameBudget(), lambda _: frames)
+
+
+def test_a_move_is_repeated_until_a_spanning_tree_forwards_again() -> None:
+    schedule = new_schedule()
     schedule.start("a", 0.0)
-    assert [at for at, _ in run_schedule(schedule, 100.0)] == [0.0, 0.05, 0.2, 1.1, 2.2, 3.3, 4.4]
+    times = [at for at, _ in run_schedule(schedule, 1000.0)]
+    assert times == [0.0, 0.05, 0.2, 1.1, 2.2, 4.4, 8, 16, 24, 32, 42, 52, 62]
     assert len(schedule) == 0
-    assert schedule.next_deadline() == float("inf")
 
 
-def test_a_repeated_start_announces_at_once_and_extends_the_rounds() -> None:
-    schedule: GratuitousSchedule[str] = GratuitousSchedule()
+def test_a_shorter_series_adds_one_round_and_a_longer_one_starts_over() -> None:
+    schedule = new_schedule()
     schedule.start("a", 0.0)
-    assert schedule.due(0.0, 10) == ["a"]
-    assert [at for at, _ in run_schedule(schedule, 0.3)] == [0.05, 0.2]
-    schedule.start("a", 0.5)
-    assert [at for at, _ in run_schedule(schedule, 100.0, 0.5)] == [0.5, 0.55, 0.7, 1.6, 2.7, 3.8, 4.9]
+    run_schedule(schedule, 35.0)
+    schedule.start("a", 35.0, Series.ONCE)
+    assert [at for at, _ in run_schedule(schedule, 50.0, 35.0)] == [35, 42]
+    schedule.start("a", 50.0, Series.REMINDER)
+    assert [at for at, _ in run_schedule(schedule, 1000.0, 50.0)] == [50, 52.2, 82, 112]
 
 
 def test_many_starts_at_the_same_time_cause_one_announcement() -> None:
-    schedule: GratuitousSchedule[str] = GratuitousSchedule()
+    schedule = new_schedule()
     for number in range(10):
         schedule.start("a", number / 1000)
-    assert schedule.due(0.01, 10) == ["a"]  # the round for 0 s, sent late; the next stays at 0.05 s
-    for number in range(10):
-        schedule.start("a", 0.01 + number / 1000, rounds=1)
+    assert schedule.due(0.01, 10) == ["a"]
+    schedule.start("a", 0.015)
     assert schedule.due(0.02, 10) == []
-    assert [at for at, _ in run_schedule(schedule, 100.0, 0.02)] == [0.05, 0.2, 1.1, 2.2, 3.3, 4.4]
 
 
 def test_a_stopped_schedule_is_silent_and_a_new_start_is_immediate() -> None:
-    schedule: GratuitousSchedule[str] = GratuitousSchedule()
+    schedule = new_schedule()
     schedule.start("a", 0.0)
     schedule.due(0.0, 10)
     schedule.stop("a")
     assert "a" not in schedule
     assert schedule.due(5.0, 10) == []
-    schedule.start("a", 5.5, rounds=2)
-    assert run_schedule(schedule, 100.0, 5.5) == [(5.5, "a"), (6.6, "a")]
+    schedule.start("a", 5.5, Series.ONCE)
+    assert run_schedule(schedule, 100.0, 5.5) == [(5.5, "a")]
 
 
-def test_first_announcements_go_before_repeated_ones() -> None:
-    schedule: GratuitousSchedule[str] = GratuitousSchedule()
+def test_only_the_first_round_of_a_move_exceeds_the_budget() -> None:
+    schedule = new_schedule(frames=2)
+    schedule.start("old", 0.0, Series.REMINDER)
     for key in "abc":
-        schedule.start(key, 0.0, rounds=2)
-    schedule.due(0.0, 10)
-    schedule.start("new", 1.2)
-    assert schedule.due(1.2, 2) == ["new", "a"]
-    assert schedule.due(1.2, 2) == ["b", "c"]
+        schedule.start(key, 0.0)
+    assert schedule.due(0.0, 10) == [*"abc"]
+    schedule.start("a", 0.5)
+    assert run_schedule(schedule, 2.0, 0.5) == [(WINDOW, "old"), (WINDOW, "a")]
 
 
-def test_late_calls_neither_shift_nor_crowd_the_rounds() -> None:
-    schedule: GratuitousSchedule[str] = GratuitousSchedule()
-    schedule.start("a", 0.0, rounds=4)
+def test_announcements_and_requests_leave_room_for_each_other() -> None:
+    schedule = new_schedule(budget=(budget := FrameBudget()))
+    for key in range(100):
+        schedule.start(key, 0.0, Series.ONCE)
+    assert len(schedule.due(0.0, 100)) == MIN_SHARE
+    assert sum(budget.take_request(0.0) for _ in range(100)) == RESERVE
+    assert sum(budget.take_request(WINDOW) for _ in range(100)) == MIN_SHARE
+    assert len(schedule.due(WINDOW, 100)) == RESERVE
+
+
+def test_a_late_round_replaces_the_missed_ones() -> None:
+    schedule = new_schedule()
+    schedule.start("a", 0.0)
     schedule.due(0.0, 10)
-    assert schedule.due(1.3, 10) == ["a"]
-    assert schedule.next_deadline() == pytest.approx(2.2)
-    assert schedule.due(9.0, 10) == ["a"]
-    assert schedule.next_deadline() >= 9.0 + INTERVAL / 2
+    assert run_schedule(schedule, 20.0, 9.0) == [(9.0, "a"), (16.0, "a")]
 
 
 @given(
@@ -91,14 +97,14 @@ def test_late_calls_neither_shift_nor_crowd_the_rounds() -> None:
     st.integers(1, 3),
 )
 def test_the_number_of_rounds_is_bounded_and_none_follow_a_stop(steps, limit):
-    schedule: GratuitousSchedule[str] = GratuitousSchedule()
+    schedule = new_schedule()
     allowed = dict.fromkeys("abcd", 0)
     now = 0.0
     for key, action, wait in steps:
         now += wait
         if action == "start":
             schedule.start(key, now)
-            allowed[key] = ROUNDS
+            allowed[key] = len(Series.MOVE.value) + 1
         elif action == "stop":
             schedule.stop(key)
             allowed[key] = 0

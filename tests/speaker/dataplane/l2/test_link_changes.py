@@ -20,6 +20,7 @@ import pytest
 
 from bgp_lite.host.netlink import encode_attribute
 from crier.net.rtnetlink import AddressGone, AddressSeen
+from speaker.dataplane.l2.budget import FrameBudget
 from speaker.dataplane.l2.link_watch import LinkFollower
 from speaker.dataplane.l2.links import Excluded, Link, LinkTable
 from speaker.dataplane.l2.responder import Layer2
@@ -109,7 +110,7 @@ def test_other_speakers_and_this_one_know_the_mac_addresses_of_a_bonds_ports() -
     # For gossip: each MAC address with its interface's IPv4 address, else with `source` (link-local) or b"".
     found = list_macs([bond, other], {"bond0": OWN})
     assert list(found.items()) == [(mac(1), OWN), (mac(9), b""), (mac(2), OWN), (mac(3), OWN)]
-    layer2 = Layer2()
+    layer2 = Layer2(FrameBudget())
     layer2.set_links([bond, other], 0.0)
     assert layer2.tables(6).own_macs == {mac(1), mac(2), mac(3), mac(9)}  # 6 is eth9, which knows all
 

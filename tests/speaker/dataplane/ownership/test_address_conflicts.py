@@ -7,7 +7,7 @@ features (`ABILITIES`); any other peer runs MetalLB.  A *record* is the gossip t
 `receive_record_from` delivers a peer's claim, and the effect `SendRecord` sends the record to a peer.  Calls
 take the time, and return effects; `actions` leaves out events, gossip and the gratuitous ARP of a takeover.
 
-`RepeatGratuitous(VIP, 1)` is one defence, and None instead of 1 a whole series.  It waits for `DEFEND_DELAY`,
+`RepeatGratuitous(VIP, Series.ONCE)` is one defence.  It waits for `DEFEND_DELAY`,
 0.2 s, because gossip may yet name the sender as the new owner.  The `SENDERS` of ARP frames, all with `MAC`,
 are `OTHER_HOST`, `SPEAKER_B` and `UNKNOWN_SENDER`.  `claimed_by` names a host that is no speaker.
 """
@@ -18,6 +18,7 @@ import itertools
 
 import pytest
 
+from speaker.dataplane.l2.gratuitous import Series
 from speaker.dataplane.ownership.conflicts import DEFEND_DELAY, DEFEND_INTERVAL
 from speaker.dataplane.ownership.context import RETURN_DELAY
 from speaker.dataplane.ownership.effects import RepeatGratuitous, SendRecord
@@ -59,9 +60,9 @@ def test_the_owner_defends_its_vip_once_every_ten_seconds_without_end(sender: Se
 @pytest.mark.parametrize(
     ("policy", "reaction"),
     [
-        (ConflictPolicy.DEFEND, [RepeatGratuitous(VIP, 1)]),
+        (ConflictPolicy.DEFEND, [RepeatGratuitous(VIP, Series.ONCE)]),
         # A speaker yields only during its ARP probes, before it uses a new address.  This VIP is in use.
-        (ConflictPolicy.YIELD, [RepeatGratuitous(VIP, 1)]),
+        (ConflictPolicy.YIELD, [RepeatGratuitous(VIP, Series.ONCE)]),
         (ConflictPolicy.REPORT, []),
     ],
 )
@@ -81,7 +82,7 @@ def test_the_vip_is_always_defended_against_a_sender_that_may_be_a_speaker(polic
     ownership = joined_speaker("a", policy=policy)
     ownership.handle_frame(VIP, sender, 10.0)
     effects = ownership.tick(10.0 + DEFEND_DELAY)
-    assert (actions(effects), events(effects)) == ([RepeatGratuitous(VIP, 1)], [(event, MAC)])
+    assert (actions(effects), events(effects)) == ([RepeatGratuitous(VIP, Series.ONCE)], [(event, MAC)])
     vip = ownership.vip_state(VIP)
     assert vip.claimed_by == ""
 
@@ -118,7 +119,7 @@ def test_the_owner_announces_again_when_a_competitor_returns(b_is: str) -> None:
     assert actions(set_reachable(ownership, {"b"}, 5.0, speakers=speakers)) == []
     # b may have owned the VIP during the partition.  After `RETURN_DELAY`, 0.2 s, a wins b's clients back.
     assert ownership.next_deadline() == 5.0 + RETURN_DELAY
-    assert ownership.tick(5.0 + RETURN_DELAY) == [RepeatGratuitous(VIP, None)]
+    assert ownership.tick(5.0 + RETURN_DELAY) == [RepeatGratuitous(VIP, Series.MOVE)]
     # A peer that cannot have owned the VIP only gets the record.
     assert set_reachable(ownership, {"b", "no candidate"}, 6.0) == [SendRecord(VIP, "no candidate")]
     assert ownership.next_deadline() == float("inf")

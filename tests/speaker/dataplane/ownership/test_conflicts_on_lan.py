@@ -19,7 +19,7 @@ import pytest
 from scapy.layers.inet6 import ICMPv6ND_NA, ICMPv6NDOptDstLLAddr, IPv6
 from scapy.layers.l2 import ARP, Ether
 
-from speaker.dataplane.l2.gratuitous import ROUNDS
+from speaker.dataplane.l2.gratuitous import Series
 from speaker.ipc.messages import NodeAddresses
 from tests.speaker.dataplane.on_lan import BROADCAST, V4, V6, arrived, vips, wait_for_arp, wait_for_ndp
 from tests.speaker.lan import Station, lan
@@ -115,10 +115,10 @@ def test_the_kernel_of_another_host_finds_the_vip_taken(tmp_path: Path) -> None:
 def test_owned_vips_are_announced_regularly_if_configured(tmp_path: Path) -> None:
     with (
         lan(["a"]) as (a,),
-        dataplane(a, tmp_path / "a", environ={"CRIER_GRATUITOUS_INTERVAL": "2"}) as running,
+        dataplane(a, tmp_path / "a", environ={"CRIER_GRATUITOUS_INTERVAL": "1"}) as running,
     ):
         running.set_vips(*vips("a"))
-        wait_until(lambda: running.vip(V6).get("gratuitous_sent", 0) > ROUNDS)  # a takeover sends `ROUNDS`
+        wait_until(lambda: running.vip(V6).get("gratuitous_sent", 0) > len(Series.MOVE.value))
 
 
 @pytest.mark.parametrize("policy", ["defend", "yield"])

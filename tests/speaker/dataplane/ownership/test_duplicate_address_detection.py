@@ -14,6 +14,8 @@ from collections.abc import Iterable
 
 import pytest
 
+from speaker.dataplane.l2.budget import WINDOW
+from speaker.dataplane.l2.gratuitous import Series
 from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.conflicts import RETRY_INTERVAL
 from speaker.dataplane.ownership.effects import (
@@ -138,7 +140,7 @@ def test_an_address_left_to_another_host_is_probed_for_again_whatever_arrives_me
         assert ownership.next_deadline() == retry
     assert until_idle(ownership, retry + PROBE_TIME + 1.0)[-1] == (round(retry + PROBE_TIME, 6), *STARTS)
     assert ownership.handle_frame(VIP, OTHER_HOST, 70.0) == [], "an owner defends the VIP"
-    assert RepeatGratuitous(VIP, 1) in ownership.tick(71.0)  # the defence: one gratuitous ARP, after a delay
+    assert RepeatGratuitous(VIP, Series.ONCE) in ownership.tick(71.0)  # the defence, after a delay
 
 
 def test_an_address_left_to_another_host_can_be_removed_or_move() -> None:
@@ -241,4 +243,6 @@ def test_many_new_vips_are_probed_for_in_groups() -> None:
     # A group of 64 starts every 0.02 s, and can coincide with the later probes of another group.
     assert max(probes.values()) <= 2 * 64
     assert all(answered[address] >= first[address] + PROBE_TIME - 1e-6 for address in first)
-    assert max(answered.values()) < 1.0 + PROBE_TIME + 1000 / 64 * 0.03
+    # The budget has one frame for each VIP in a window.
+    assert all(sum(count for at, count in probes.items() if 0 <= at - start < 1) <= 1000 for start in probes)
+    assert max(answered.values()) < 1.0 + PROBE_TIME + 4 * WINDOW

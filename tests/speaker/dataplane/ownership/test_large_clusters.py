@@ -12,7 +12,7 @@ The speaker under test is "a", and its peers are n0, n1 and so on.  `Ownership` 
 above `LARGE`, 50 nodes.  There a node that is alone takes no VIPs, and one that reaches less than a tenth
 takes a VIP only as one of its first `WITNESSES`, 10 candidates.  Only the first 10 running candidates test a
 VIP and remind its owner (`is_witness`).  Gossip shares a VIP's `Record`: (version, owner, responder).  At
-each `refresh`, `Peers` reads the members of `mark_member_changed`; its `tick` returns ARP pings to their
+each `refresh`, `Peers` reads the members of `mark_member_changed`; its `tick` returns pings to their
 nodes.  A node is `away` if only its speaker is down.  `speakers` are the peers that gossip knows, reachable
 or not.  To *watch* a member is to ping it.  `decision_count` counts how often a VIP's owner was considered.
 """
@@ -84,7 +84,8 @@ def test_the_packets_for_an_event_of_one_node_grow_no_faster_than_the_cluster(ev
         packets = cluster.happen(event, node, seconds=4.0) - 4 * per_idle_second
         moved_vips = cluster.taken.keys()  # an update restarts only the speaker, so its node keeps the VIPs
         assert moved_vips == (its_vips if event == "power-off" else set())
-        assert cluster.announced <= its_vips, "no other VIP gets gratuitous ARP"
+        # A cache may point to a failed node for any VIP.
+        assert cluster.announced == (cluster.places.keys() if event == "power-off" else its_vips)
         return packets
 
     assert count_packets(48) < 1.5 * 4 * count_packets(12)  # four times the nodes, and a margin
@@ -192,16 +193,16 @@ def test_a_member_that_gossip_has_removed_no_longer_counts():
 
 
 @pytest.mark.parametrize(("size", "pings_suspect"), [(5, True), (100, False)])
-def test_a_large_cluster_sends_arp_pings_to_a_lost_node_but_not_to_a_suspected_one(size, pings_suspect):
+def test_a_large_cluster_sends_pings_to_a_lost_node_but_not_to_a_suspected_one(size, pings_suspect):
     members, peers = start_with_peers(*peer_names(size))
     members["n0"] = replace(members["n0"], state=State.SUSPECT)
     peers.mark_member_changed("n0")
     peers.refresh(1.0)
-    assert bool(peers.tick(1.0)) is pings_suspect
+    assert bool(peers.away_nodes.tick(1.0)) is pings_suspect
     members["n0"] = replace(members["n0"], reachable=False)
     peers.mark_member_changed("n0")
     peers.refresh(2.0)
-    assert peers.tick(2.0) or peers.tick(2.01)
+    assert peers.away_nodes.tick(2.0) or peers.away_nodes.tick(2.01)
 
 
 def test_the_report_of_members_shows_faults_that_arise_after_it_was_cached():
@@ -310,7 +311,7 @@ def test_a_node_whose_kernel_replies_to_arp_counts_as_reached_without_its_speake
     peers.refresh(1.0)
     while (now := peers.away_nodes.next_deadline()) < 2.0:
         peers.tick(now)
-        peers.away_nodes.handle_arp_reply(Target(bytes(4), b"b".ljust(6)), "eth0")  # b's IP and MAC
+        peers.away_nodes.handle_reply(Target(bytes(4), b"b".ljust(6)), "eth0")  # b's IP and MAC
     assert peers.refresh(2.0).connectivity == Connectivity(reached=3, known=4)  # a, b and d
 
 

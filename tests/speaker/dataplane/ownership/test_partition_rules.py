@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import pytest
 
+from speaker.dataplane.l2.gratuitous import Series
 from speaker.dataplane.ownership import partitions
 from speaker.dataplane.ownership.effects import QuerySuccessor, RepeatGratuitous
 from speaker.dataplane.ownership.partitions import NodeHistory
@@ -24,7 +25,7 @@ from speaker.ipc.connectivity import Connectivity
 from tests.speaker.dataplane.ownership.one_speaker import STOPS, Node, settled_speaker
 from tests.speaker.ownership_helpers import VIP, actions, set_reachable
 
-INSISTS = RepeatGratuitous(VIP, None)
+INSISTS = RepeatGratuitous(VIP, Series.MOVE)
 
 
 def read_frames(node: Node, *frames: int) -> None:

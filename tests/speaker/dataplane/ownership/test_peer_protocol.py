@@ -17,6 +17,7 @@ import pytest
 
 from crier.net.packets import ip_to_bytes
 from memberlist import UserMessage
+from speaker.dataplane.l2.gratuitous import Series
 from speaker.dataplane.ownership.context import RETURN_DELAY
 from speaker.dataplane.ownership.effects import CheckVipReplies, RepeatGratuitous, SendGossip, SendRecord
 from speaker.dataplane.ownership.messages import (
@@ -159,7 +160,7 @@ def test_a_vip_is_announced_again_only_if_a_returning_speaker_has_responded(rece
         for now in (5.0, 5.0 + RETURN_DELAY / 2):  # a repetition does not delay the announcement
             a.receive(Records("b", group_records({PACKED: received})), now + delay)
     # The gratuitous ARP is due `RETURN_DELAY` after b's first record.  None: as many rounds as in a takeover.
-    assert (RepeatGratuitous(VIP, None) in a.ownership.tick(5.0 + delay + RETURN_DELAY)) is announces
+    assert (RepeatGratuitous(VIP, Series.MOVE) in a.ownership.tick(5.0 + delay + RETURN_DELAY)) is announces
 
 
 def test_an_empty_record_counts_as_none_whether_it_comes_before_or_after_its_vip():
@@ -201,9 +202,9 @@ def test_a_node_that_a_peer_reports_as_away_fails_when_any_speaker_finds_its_vip
     a = Speaker(joined_speaker("a"))
     assert a.peer_protocol.fail_away_node("d") == []  # d is not away yet, so no peer is told
     a.receive(Records("b", (), (AwayNode("d", address=bytes(4), mac=bytes(6)),)))
-    while (now := a.peers.away_nodes.next_deadline()) < 1.1:  # d replies to each of a's ARP pings
-        for target in a.peers.tick(now):
-            a.peers.away_nodes.handle_arp_reply(target, "eth0")
+    while (now := a.peers.away_nodes.next_deadline()) < 1.1:  # d replies to each of a's pings
+        for target in a.peers.away_nodes.tick(now)["d"]:
+            a.peers.away_nodes.handle_reply(target, "eth0")
     assert a.peers.refresh(now).away == {"d"}
     if finder == "a":
         assert a.messages_for(a.peer_protocol.fail_away_node("d")) == [AwayNodeUnreachable("d")]

@@ -21,8 +21,8 @@ from memberlist import Unreachable
 from tests.speaker.dataplane.ownership.kills import DETECTION_TIME, DOWNTIMES, EXTRA_TIME, seeds
 from tests.speaker.speaker_simulation import SpeakerSimulation
 
-ARP_PING_TIME = 0.04
-"""Seconds that the ARP pings to a node's kernel take after its speaker was found unreachable."""
+PING_TIME = 0.04
+"""Seconds that the pings to a node's kernel take after its speaker was found unreachable."""
 STAND_IN_TIMEOUT = 0.16
 """Seconds until the stand-in finds out that a node died that had lived without its speaker."""
 MAX_OVERLAP = 1.1
@@ -81,7 +81,7 @@ def test_no_vip_moves_while_only_speakers_die_and_return(seed: int, size: int) -
     assert story.lan.moves == [], f"seed {seed}"
     for address, since, until in story.lan.outages:
         assert since in story.killed, f"seed {seed}: {address} at {since:.3f}, a stop causes no outage"
-        assert until - since < DETECTION_TIME + EXTRA_TIME + ARP_PING_TIME, (
+        assert until - since < DETECTION_TIME + EXTRA_TIME + PING_TIME, (
             f"seed {seed}: {address} at {since:.3f}"
         )
     check_end(story.lan)
@@ -141,7 +141,7 @@ def test_a_node_without_power_loses_its_vips_at_once(seed: int, loss: float, lat
     bound = (
         DETECTION_TIME
         + EXTRA_TIME
-        + max(ARP_PING_TIME, STAND_IN_TIMEOUT)
+        + max(PING_TIME, STAND_IN_TIMEOUT)
         + 8 * lateness  # a margin: several timers in a row can each be late
         + (0.1 if loss else 0.0)  # a margin for repeating lost packets
     )
@@ -156,7 +156,7 @@ def test_a_node_without_power_loses_its_vips_at_once(seed: int, loss: float, lat
 @seeds
 @pytest.mark.parametrize("size", [3, 10])
 def test_the_new_owner_responds_as_soon_as_gossip_has_lost_the_old_one(seed: int, size: int) -> None:
-    """Its ARP pings, which tell a dead node from a dead speaker, are over by then.  With 10 nodes, that also
+    """Its pings, which tell a dead node from a dead speaker, are over by then.  With 10 nodes, that also
     holds if it is not one of the three peers that watch the old owner by gossip pings.
     """
     lan = SpeakerSimulation(seed=seed, size=size, vips=3, stand_in_time=300.0)

@@ -21,6 +21,7 @@ from collections.abc import Callable
 
 import pytest
 
+from speaker.dataplane.l2.gratuitous import Series
 from speaker.dataplane.ownership.all_vips import RECORD_SYNC_TIME
 from speaker.dataplane.ownership.conflicts import PROBES, RETRY_INTERVAL
 from speaker.dataplane.ownership.decision import TURN_TIMEOUT
@@ -220,7 +221,7 @@ def test_the_owner_on_the_larger_side_of_a_partition_keeps_the_vip() -> None:
     node.set_reachable("acd")  # b is cut off, and takes the VIP on its side
     node.wait(5)
     node.set_reachable("abcd")
-    assert actions(node.receive_record("b", "b", "b")) == [RepeatGratuitous(VIP, None)]
+    assert actions(node.receive_record("b", "b", "b")) == [RepeatGratuitous(VIP, Series.MOVE)]
     assert node.recorded == ("a", "a")
 
 

@@ -26,6 +26,7 @@ from math import inf
 
 import pytest
 
+from speaker.dataplane.l2.gratuitous import Series
 from speaker.dataplane.l2.subnets import Subnets, parse_subnets
 from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.decision import TURN_TIMEOUT
@@ -70,7 +71,7 @@ def test_an_owner_waits_for_gossip_if_a_record_names_a_speaker_that_it_does_not_
     node.wait(2)
     for _ in range(2):  # b waits one turn for c to appear, and then insists
         assert node.receive_record("c", "c") + node.wait(0.9 * TURN_TIMEOUT) == []
-        assert actions(node.wait(2)) == [RepeatGratuitous(VIP, None)]
+        assert actions(node.wait(2)) == [RepeatGratuitous(VIP, Series.MOVE)]
         assert node.recorded == ("b", "b")
 
 
@@ -86,7 +87,7 @@ def test_a_vip_is_defended_only_while_this_node_has_it(loses: bool) -> None:
     node.receive_arp(OTHER_HOST)  # the defence follows 0.2 s later
     if loses:
         node.receive_record("c", "d")
-    assert actions(node.wait(1)) == ([] if loses else [RepeatGratuitous(VIP, 1)])
+    assert actions(node.wait(1)) == ([] if loses else [RepeatGratuitous(VIP, Series.ONCE)])
     assert node.vip.owner == ("c" if loses else "a")
 
 
@@ -215,7 +216,7 @@ def test_after_a_partition_only_a_speaker_that_stays_insists(leaves: bool) -> No
         node.ownership.leave(node.now)
     node.set_reachable("abcd")
     assert actions(node.receive_record("c", "c", sender="c")) == [
-        STOPS if leaves else RepeatGratuitous(VIP, None)
+        STOPS if leaves else RepeatGratuitous(VIP, Series.MOVE)
     ]
 
 
@@ -224,7 +225,7 @@ def test_an_old_handover_does_not_count_after_a_later_partition() -> None:
     node.receive_record("b", "b")
     assert actions(node.set_reachable("acd")) == [STARTS]
     node.wait(5)
-    assert actions(node.receive_record("b", "b", sender="b")) == [RepeatGratuitous(VIP, None)]
+    assert actions(node.receive_record("b", "b", sender="b")) == [RepeatGratuitous(VIP, Series.MOVE)]
 
 
 def test_probes_end_when_another_node_becomes_the_first_candidate() -> None:
@@ -296,7 +297,7 @@ def test_a_handover_ends_when_the_kube_proxy_of_the_successor_fails() -> None:
 def test_nodes_without_a_speaker_count_for_the_larger_side_of_a_partition() -> None:
     node = settled_speaker("a")
     node.set_reachable("a", away="bd")
-    assert actions(node.receive_record("c", "c", sender="c")) == [RepeatGratuitous(VIP, None)]
+    assert actions(node.receive_record("c", "c", sender="c")) == [RepeatGratuitous(VIP, Series.MOVE)]
 
 
 def test_a_vip_does_not_move_to_a_node_without_a_speaker() -> None:

@@ -1,4 +1,4 @@
-"""Tests the ARP pings with which speaker a finds out whether node b works although its speaker is down.
+"""Tests the pings with which speaker a finds out whether node b works although its speaker is down.
 
 Such a node is *away*, and keeps its VIPs.  `macs_by_away_node` has the away nodes with their MAC address on
 each interface.  `update` takes the changed peers (others stay as they were), the `leaving` (e.g. cordoned)
@@ -24,14 +24,14 @@ from speaker.dataplane.peers.away_nodes import (
     AWAY_REPORT_TTL,
     MAX_EARLY_PINGS,
     MAX_LOST_PINGS,
-    ArpPingTimes,
     AwayNodes,
     Peer,
+    PingTimes,
     Target,
 )
 
 B = Target(b"\x0a\x00\x00\x02", b"bbbbbb")
-DETECTION_TIME = MAX_LOST_PINGS * ArpPingTimes().interval + 0.02
+DETECTION_TIME = MAX_LOST_PINGS * PingTimes().interval + 0.02
 
 
 def peers(
@@ -47,13 +47,13 @@ def away_nodes(stand_in_time: float = 300.0) -> AwayNodes:
 
 
 def run_pings(nodes: AwayNodes, begin: float, end: float, gets_reply: Callable[[float], bool]) -> int:
-    """Let time pass, and return the number of ARP pings.  `gets_reply(now)`: whether node b replies."""
+    """Let time pass, and return the number of pings.  `gets_reply(now)`: whether node b replies."""
     now, count = begin, 0
     while (now := max(now, nodes.next_deadline())) < end:
-        for target in nodes.tick(now):
+        for target in nodes.tick(now).get("b", ()):
             count += 1
             if gets_reply(now):
-                nodes.handle_arp_reply(target, "eth0")
+                nodes.handle_reply(target, "eth0")
     return count
 
 
@@ -90,7 +90,7 @@ def test_of_two_interfaces_in_one_subnet_the_first_counts_while_it_replies() -> 
         while (now := nodes.next_deadline()) < until:
             if nodes.tick(now):
                 for target in order:
-                    nodes.handle_arp_reply(target, "eth0")
+                    nodes.handle_reply(target, "eth0")
 
     for order in ((B, second), (second, B)):
         reply_in_order(nodes.next_deadline() + DETECTION_TIME, *order)
@@ -105,7 +105,7 @@ def test_a_mac_address_counts_only_on_the_interface_where_it_replies() -> None:
         nodes.update([Peer("b", (B, second), reachable)], frozenset(), now)
     while not nodes.macs_by_away_node:
         nodes.tick(nodes.next_deadline())
-        nodes.handle_arp_reply(second, "eth1")
+        nodes.handle_reply(second, "eth1")
     assert nodes.macs_by_away_node == {"b": {"eth1": second.mac}}
     assert nodes.list_replying_targets("b") == (second,)
 
@@ -249,26 +249,24 @@ def test_a_reply_counts_only_from_the_mac_address_that_gossip_names() -> None:
     nodes.update(peers(reachable=False), frozenset(), 1.0)
     for now in (1.0, 1.01, 1.02, 1.03):
         nodes.tick(now)
-        nodes.handle_arp_reply(Target(B.address, b"forged"), "eth0")
+        nodes.handle_reply(Target(B.address, b"forged"), "eth0")
     assert nodes.macs_by_away_node == {}
 
 
-@given(st.floats(ArpPingTimes().late * 1.1, 60.0))
+@given(st.floats(0.02, 60.0))
 def test_a_pause_of_this_process_does_not_make_a_node_look_dead(pause: float) -> None:
-    """A timer that is overdue by more than `late` decides nothing, as replies may wait in the socket."""
+    """Only pings that were sent can be lost."""
     nodes = away_nodes(1000.0)
     nodes.update(peers(reachable=False), frozenset(), 1.0)
     run_pings(nodes, 1.0, 2.0, replies)
     now = nodes.next_deadline() + pause
-    assert nodes.tick(now) == []
-    nodes.handle_arp_reply(B, "eth0")
     run_pings(nodes, now, now + 1.0, replies)
     assert "b" in nodes.macs_by_away_node
 
 
-def test_a_lost_gossip_ping_causes_few_arp_pings() -> None:
+def test_a_lost_gossip_ping_causes_few_pings() -> None:
     nodes = away_nodes()
-    nodes.handle_silent_speaker("b", 1.0)  # starts ARP pings, although gossip still reaches b
+    nodes.handle_silent_speaker("b", 1.0)  # starts pings, although gossip still reaches b
     assert 0 < run_pings(nodes, 1.0, 60.0, replies) <= MAX_EARLY_PINGS
     assert nodes.running_speakers == {"a", "b", "c"}
     assert nodes.next_deadline() == float("inf")
@@ -302,7 +300,7 @@ def test_new_times_count_from_the_next_ping() -> None:
     nodes = away_nodes()
     nodes.update(peers(reachable=False), frozenset(), 1.0)
     run_pings(nodes, 1.0, 2.0, replies)
-    nodes.times = ArpPingTimes(interval=1.0, retry_interval=0.5)
+    nodes.times = PingTimes(interval=1.0, retry_interval=0.5)
     assert run_pings(nodes, 2.0, 12.0, replies) == 10
     run_pings(nodes, 12.0, 15.0, is_silent)  # too short for six lost pings, 0.5 s apart
     assert "b" in nodes.macs_by_away_node

@@ -4,7 +4,7 @@ Each speaker publishes its `--failover-time`, 0.01 to 10 s, by gossip.  `for_mem
 default, 0.1 s.  A shorter time causes false alarms and costs CPU.  So it is `in_use` only if all speakers
 have connection persistence (`persistent`), and applies only to nodes with VIPs.
 
-A node gets three ARP pings (`FIRST_PINGS`) from `host.silent_after` on.  At `silent_host.timeout`, the peers
+A node gets three pings (`FIRST_PINGS`) from `host.silent_after` on.  At `silent_host.timeout`, the peers
 that watch the node suspect it, and vote for `VOTING_TIME`.
 """
 
@@ -13,7 +13,7 @@ import pytest
 from memberlist import Node, State
 from memberlist.failover_time import VOTING_TIME, Timing
 from speaker.dataplane.peers import metadata
-from speaker.dataplane.peers.away_nodes import FIRST_PINGS, ArpPingTimes
+from speaker.dataplane.peers.away_nodes import FIRST_PINGS, PingTimes
 from speaker.dataplane.peers.failover_time import FailoverTimes
 from speaker.dataplane.peers.metadata import Ability, MemberMetadata
 from speaker.dataplane.peers.view import PeerView
@@ -53,7 +53,7 @@ def test_a_short_time_needs_all_speakers_to_keep_connections(persistent: str) ->
     times = speaker(0.02, persistent=persistent)
     assert times.in_use == 0.1
     assert times.for_member(member("b", 0.02)) is None
-    assert times.derive_arp_ping_times() == ArpPingTimes()
+    assert times.derive_ping_times() == PingTimes()
 
 
 def test_a_long_time_needs_no_persistence_and_no_vips() -> None:
@@ -72,14 +72,14 @@ def test_a_published_time_outside_the_range_counts_as_its_end() -> None:
 
 
 @pytest.mark.parametrize("setting", [0.02, 0.035, 0.1, 1.0, 10.0])
-def test_the_first_arp_pings_to_a_silent_node_end_before_gossip_suspects_it(setting: float) -> None:
+def test_the_first_pings_to_a_silent_node_end_before_gossip_suspects_it(setting: float) -> None:
     timing = Timing.derive(setting, 0.08)  # the default interval of the watchers' pings
-    queries = FIRST_PINGS * speaker(setting).derive_arp_ping_times().first_interval
+    queries = FIRST_PINGS * speaker(setting).derive_ping_times().first_interval
     assert timing.host.silent_after + queries < timing.silent_host.timeout
 
 
-def test_with_the_shortest_time_the_first_arp_pings_end_while_the_watchers_vote() -> None:
+def test_with_the_shortest_time_the_first_pings_end_while_the_watchers_vote() -> None:
     """Shorter intervals would leave a kernel too little time to reply."""
     timing = Timing.derive(0.01, 0.08)
-    queries = FIRST_PINGS * speaker(0.01).derive_arp_ping_times().first_interval
+    queries = FIRST_PINGS * speaker(0.01).derive_ping_times().first_interval
     assert timing.host.silent_after + queries < timing.silent_host.timeout + VOTING_TIME / 4

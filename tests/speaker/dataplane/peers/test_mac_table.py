@@ -36,10 +36,6 @@ def test_a_speaker_that_joins_later_is_identified(tmp_path: Path) -> None:
     assert peers.is_speaker(render_mac(B))
     assert not peers.is_speaker(render_mac(STRANGER))
     assert not peers.is_speaker("")
-    assert peers.macs("10.0.0.2") == (B,)
-    assert peers.macs("10.0.0.3") == ()
-    peers.update([])  # the last reported addresses stay
-    assert peers.macs("10.0.0.2") == (B,), "gossip has forgotten it"
 
 
 def test_speakers_that_report_nothing_are_found_in_the_arp_table(tmp_path: Path) -> None:

@@ -69,6 +69,22 @@ def test_isolated_ports_are_no_fault_and_a_crash_moves_nothing(cluster) -> None:
     wait_until(lambda: a.station.mac() in client.ip("neighbour", "show", V4))
 
 
+def test_a_firewall_that_admits_only_gossip_on_its_own_lan_moves_nothing(cluster) -> None:
+    client, (a, b, c) = cluster
+    accept = "ct state established accept; iifname eth1 th dport 7946 accept;"
+    chain = f"chain input {{ type filter hook input priority 0; policy drop; {accept} }};"
+    for node in (a, b, c):
+        node.station.run("nft", f"table inet firewall {{ {chain} }}")
+    a.process.kill()
+    wait_until(lambda: b.vip(V4)["answering"])
+    for _ in range(3):
+        before = c.vip(V4)["answered_at"]
+        wait_until(lambda before=before: c.vip(V4)["answered_at"] > before)
+    assert b.vip(V4)["stand_in_for"] == "a"
+    run("ip", "-n", client.lan.bridge, "link", "set", "a-eth0", "nomaster")
+    wait_until(lambda: b.vip(V4)["answering"] and not b.vip(V4)["stand_in_for"])
+
+
 def test_a_node_that_loses_its_speaker_and_its_port_loses_the_vip(cluster) -> None:
     client, (a, b, _) = cluster
     run("ip", "-n", client.lan.bridge, "link", "set", "a-eth0", "nomaster")

@@ -20,6 +20,7 @@ from hypothesis import strategies as st
 from speaker.dataplane.peers.sender import Sender
 from speaker.dataplane.self_check.monitor import (
     MAX_QUERIES,
+    MAX_RATE,
     MAX_REPLIES,
     RECHECK_AFTER,
     REPLY_TIMEOUT,
@@ -147,7 +148,7 @@ def test_all_vips_are_queried_in_turn_at_a_bounded_rate(count: int, interval: fl
     monitor = VipMonitor("a", interval, random.Random(seed))
     addresses = {f"10.0.{n >> 8}.{n & 255}" for n in range(count)}
     asked: dict[str, int] = dict.fromkeys(addresses, 0)
-    round_takes = max(interval / ROUND_INTERVAL, count / MAX_QUERIES)  # rounds for one query of each VIP
+    round_takes = max(interval, count / MAX_RATE) / ROUND_INTERVAL  # rounds for one query of each VIP
     for tick in range(int(2 * round_takes) + 3):
         chosen = monitor.choose_vips_to_query(addresses, tick * ROUND_INTERVAL)
         assert len(chosen) <= MAX_QUERIES
@@ -235,11 +236,11 @@ def test_another_host_that_no_longer_replies_has_given_the_vip_up() -> None:
 def test_the_speakers_of_a_large_cluster_share_the_queries_and_ask_for_their_own_vips() -> None:
     monitor, vips = VipMonitor("b", 60.0, random.Random(1)), {str(number) for number in range(5000)}
     mine = {str(number) for number in range(50)}
-    # 1000 speakers share 50 queries a second, so each sends 50 in 1000 s.  This one monitors only `mine`.
+    # 1000 speakers share 20 queries a second, so each sends 20 in 1000 s.  This one monitors only `mine`.
     chosen = [
         vip
         for now in range(0, 1000, 5)
         for vip in monitor.choose_vips_to_query(vips, now, 1000, mine.__contains__)
     ]
-    assert 40 <= len(chosen) <= 51, "1,000 speakers send 50 queries a second"
+    assert 16 <= len(chosen) <= 21, "1,000 speakers send 20 queries a second"
     assert len(set(chosen) & mine) == min(len(chosen), len(mine))

@@ -1,0 +1,114 @@
+"""Sends the pings that show whether another node's kernel runs, and reads the replies.
+
+A ping is an ICMP echo request.  While that gets no reply, it is also a TCP SYN to the gossip port, which each
+firewall between the nodes admits.  The kernel replies with a reset or a SYN-ACK, with or without its speaker.
+ARP would prove nothing: switches answer it from their caches, filter it, and limit it.
+
+No task waits for the replies.  `AwayNodes` gets them just before it decides, so a pause of this process
+cannot make a node look dead.
+"""
+
+from __future__ import annotations
+
+import errno
+import resource
+import socket
+from collections import deque
+from collections.abc import Iterator
+from collections.abc import Set as AbstractSet
+from contextlib import suppress
+from ipaddress import ip_address
+from typing import Final
+
+from crier.net.tcp_check import make_half_open
+from memberlist.driver.host_pings import PingSocket, Received
+from memberlist.driver.sockets import tcp_socket
+from speaker.dataplane.peers.away_nodes import FIRST_PINGS, Target
+
+_MAX_READS: Final = 16
+"""Largest number of ICMP packets that are read from one address between two pings."""
+_REPLIED: Final = (0, errno.EISCONN, errno.ECONNREFUSED)
+"""The results of `connect` after a SYN-ACK or a reset."""
+
+
+def raise_descriptor_limit() -> None:
+    """Allow as many sockets as possible.  A node that loses 1,000 peers needs 4,000 for a moment."""
+    _, highest = resource.getrlimit(resource.RLIMIT_NOFILE)
+    with suppress(OSError, ValueError):
+        resource.setrlimit(resource.RLIMIT_NOFILE, (highest, highest))
+
+
+class _Path:
+    """The sockets for one address of another node, on one local interface."""
+
+    def __init__(self, address: bytes, interface: str, port: int) -> None:
+        """Open the ICMP socket.  Raises OSError."""
+        ip = ip_address(address)
+        self._to = str(ip), port
+        self._device = interface.encode() if ip.is_link_local else b""
+        self._echo = PingSocket(str(ip), ("0.0.0.0", 0))
+        self._has_echo_reply = False
+        self._syns: deque[socket.socket] = deque()
+        """The connection attempts without a reply, the oldest first."""
+
+    def ping(self) -> None:
+        """Send one ping.  Raises OSError."""
+        self._keep_on_link(self._echo.socket)
+        self._echo.ping()
+        if not self._has_echo_reply:
+            self._close_syns(keep=FIRST_PINGS - 1)
+            self._syns.append(syn := tcp_socket(self._to))
+            make_half_open(syn)
+            self._keep_on_link(syn)
+            syn.connect_ex(self._to)
+        self._has_echo_reply = False
+
+    def _keep_on_link(self, sock: socket.socket) -> None:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_DONTROUTE, 1)
+        if self._device:
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, self._device)
+
+    def take_reply(self) -> bool:
+        """Return whether a reply has arrived since the last call."""
+        has_replied = False
+        for _ in range(_MAX_READS):
+            if not self._echo.readable.poll(0):
+                break
+            if self._echo.read() is Received.ECHO_REPLY:
+                has_replied = self._has_echo_reply = True
+        # A repeated `connect` returns the state of the attempt.
+        if has_replied := has_replied or any(syn.connect_ex(self._to) in _REPLIED for syn in self._syns):
+            self._close_syns()
+        return has_replied
+
+    def _close_syns(self, keep: int = 0) -> None:
+        while len(self._syns) > keep:
+            self._syns.popleft().close()
+
+    def close(self) -> None:
+        self._close_syns()
+        self._echo.socket.close()
+
+
+class KernelPings:
+    """Owns the sockets of all nodes that get pings.  There are none while all speakers run."""
+
+    def __init__(self) -> None:
+        self._paths: dict[tuple[Target, str], _Path] = {}
+
+    def send(self, target: Target, interface: str, port: int) -> None:
+        """Ping an address on the LAN of an interface.  A ping that cannot be sent counts as lost."""
+        with suppress(OSError):
+            if (target, interface) not in self._paths:
+                self._paths[target, interface] = _Path(target.address, interface, port)
+            self._paths[target, interface].ping()
+
+    def take_replies(self) -> Iterator[tuple[Target, str]]:
+        """Yield each target that has replied since the last call, with the interface."""
+        return (key for key, path in self._paths.items() if path.take_reply())
+
+    def keep_only(self, addresses: AbstractSet[bytes]) -> None:
+        """Close the sockets of all other addresses."""
+        for target, interface in tuple(self._paths):
+            if target.address not in addresses:
+                self._paths.pop((target, interface)).close()
