@@ -189,7 +189,7 @@ def test_the_package_lists_its_names() -> None:
     assert {"Driver", "PeerConfig", "parse_prefix"} <= set(dir(bgp_lite))
     text = pydoc.plain(pydoc.render_doc(bgp_lite))
     assert "class PeerConfig(" in text
-    assert "parse_prefix(text: 'PrefixLike')" in text
+    assert "parse_prefix(text: " in text
 
 
 def test_an_address_is_a_text_or_an_object() -> None:

@@ -78,9 +78,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     config.args = config.option.only or config.args
     gc.set_threshold(GC_THRESHOLD)
-    if sys.version_info[:2] > STRICT_PYTHON:
+    if sys.version_info[:2] == STRICT_PYTHON:
         for category in ("DeprecationWarning", "PendingDeprecationWarning", "FutureWarning"):
-            config.addinivalue_line("filterwarnings", f"default::{category}")
+            config.addinivalue_line("filterwarnings", f"error::{category}")
     config.pluginmanager.register(Guard())
     if config.option.notes:
         config.pluginmanager.register(Notes(config))

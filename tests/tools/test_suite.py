@@ -204,9 +204,12 @@ def test_each_path_that_shares_a_server_exists():
 
 @pytest.mark.variants
 @pytest.mark.parametrize(("strict_python", "expected"), [((3, 0), 0), (sys.version_info[:2], 1)])
-def test_a_deprecation_fails_no_test_on_a_newer_python(strict_python, expected, tmp_path: Path) -> None:
-    conftest = f"from tests.tools import suite\nsuite.STRICT_PYTHON = {strict_python}"
+def test_a_deprecation_fails_no_test_on_a_newer_python(strict_python, expected, tmp_path, pytestconfig):
+    warn = "import warnings; warnings.warn('old', DeprecationWarning)"
+    conftest = f"{warn}\nfrom tests.tools import suite\nsuite.STRICT_PYTHON = {strict_python}"
     (tmp_path / "conftest.py").write_text(conftest)
-    source = "import warnings\ndef test_it(): warnings.warn('old', DeprecationWarning)"
-    status, output = run(tmp_path, "test", source, "-o", "filterwarnings=error")
+    filters = "\n".join(
+        line for line in pytestconfig.getini("filterwarnings") if not line.startswith("error:")
+    )
+    status, output = run(tmp_path, "test", f"def test_it(): {warn}", "-o", f"filterwarnings={filters}")
     assert status == expected, output

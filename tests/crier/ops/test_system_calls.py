@@ -15,9 +15,9 @@ from crier.ops import system_calls
 def python(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     """Run each test also as in a Python without these functions."""
     if request.param == "without":
-        monkeypatch.delattr(os, "memfd_create")
-        monkeypatch.delattr(os, "pidfd_open")
-        monkeypatch.delattr(signal, "pidfd_send_signal")
+        monkeypatch.delattr(os, "memfd_create", raising=False)
+        monkeypatch.delattr(os, "pidfd_open", raising=False)
+        monkeypatch.delattr(signal, "pidfd_send_signal", raising=False)
 
 
 def test_a_file_in_memory() -> None:
