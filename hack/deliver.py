@@ -11,6 +11,7 @@ from __future__ import annotations
 import argparse
 import importlib.util
 import json
+import re
 import shlex
 import shutil
 import subprocess
@@ -107,8 +108,11 @@ def build(made: Release, arch: str, scratch: Path, engine: str) -> Path:
     if is_debian_12():
         release.image(made, arch, scratch / "cache", scratch / arch)
     else:
+        # Podman 4.3 does not define BUILDPLATFORM.  Docker does without it, and prints no such line.
+        own_platform = re.findall(r"OsArch: (linux/\S+)", run(engine, "info"))
         run(
             engine, "build", f"--platform=linux/{arch}", f"--build-arg=TARGETARCH={arch}",
+            *(f"--build-arg=BUILDPLATFORM={each}" for each in own_platform),
             f"--build-arg=SOURCE_DATE_EPOCH={made.moment}",
             "--target=crier", f"--tag={made.reference}", str(made.source),
         )  # fmt: skip

@@ -15,6 +15,7 @@ echo "${0##*/} $*" >>"$HOME/calls"
 for last; do :; done
 case $1 in
 --version) echo "podman version 5.6.2" ;;
+info) echo "  OsArch: linux/arm64" ;;
 build) [ "$last" = . ] || cp -RL "$last/bgp_lite/cli" "$HOME/built" ;;
 save) set -o noclobber; echo image >"${2#--output=}" ;;
 esac
@@ -86,6 +87,7 @@ def test_podman_builds_again_and_again_if_docker_does_not_run(laptop):
     laptop.install(podman=ENGINE)
     laptop.run(f"cd origin; {MAKE_IMAGE}; {MAKE_IMAGE}")
     assert laptop.last_call().startswith("podman push registry.example.org/crier:")
+    assert "BUILDPLATFORM=linux/arm64" in (laptop.home / "calls").read_text()
 
 
 @pytest.mark.system
