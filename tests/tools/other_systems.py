@@ -58,8 +58,8 @@ def _keep_libraries_on_linux() -> None:
     socket = sys.modules["socket"]
     socket.socketpair = partial(socket.socketpair, socket.AF_UNIX)
     for name, module in list(sys.modules.items()):
-        if name.partition(".")[0] in ("rich", "ssl", "trio", "_colorize"):
-            for used in vars(module).keys() & {"select", "sys"}:
+        if name.partition(".")[0] in ("rich", "shutil", "ssl", "trio", "_colorize"):
+            for used in vars(module).keys() & {"os", "select", "sys"}:
                 setattr(module, used, SimpleNamespace(**vars(sys.modules[used])))
 
 
