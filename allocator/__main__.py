@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import signal
 import sys
 
 from allocator.settings import PROGRAM, parse
@@ -17,6 +18,7 @@ def main() -> int:
         settings = parse(sys.argv[1:], os.environ)
     except SettingsError as problem:
         exit_with_usage_error(PROGRAM, problem)
+    signal.signal(signal.SIGINT, signal.SIG_DFL)  # no traceback for Ctrl-C during the imports
     heap.limit_growth()  # makes all threads share one malloc arena, so it must precede the first thread
     # On a busy node the import takes many seconds.  With the port open, a probe waits instead of failing.
     early_port.listen(settings.health_host, settings.health_port)

@@ -19,8 +19,10 @@ from allocator.term import Terms
 from crier import __version__
 from crier.kube import metrics_server
 from crier.kube.access import SHORT_CONNECTION_TIMEOUT, NoCluster
-from crier.kube.client import Api
+from crier.kube.client import Api, find_access
 from crier.kube.events import Recorder, Reference
+from crier.kube.official_client import ClientAccess, ClientPodAccess
+from crier.kube.transport import Transport
 from crier.ops import logs
 from crier.ops.containment import Failures
 from crier.ops.http.server import Guard, Handler, Request, Response, serve
@@ -60,15 +62,22 @@ def main(argv: Sequence[str] | None = None) -> int:
     warn_of_mistakes(settings, os.environ)
     gc.set_threshold(GC_THRESHOLD)
     try:
-        # The timeout ends a connection to an API server that has died.
-        api = Api.connect(kubeconfig=settings.kubeconfig).with_dead_timeout(SHORT_CONNECTION_TIMEOUT)
+        api = connect(settings.kubeconfig)
     except NoCluster as problem:
         _exit_with_error(str(problem))
+    gc.freeze()  # collections need not scan the imported modules
     try:
         trio.run(run, api, settings)
     except* OSError as problems:
         _exit_with_error("; ".join(str(problem) for problem in problems.exceptions))
     return 0
+
+
+def connect(kubeconfig: str) -> Api:
+    """Return the API, reached through the official client.  Raises NoCluster."""
+    access = ClientAccess(find_access(kubeconfig, ClientPodAccess))
+    # The timeout ends a connection to an API server that has died.
+    return Api(Transport(access, dead_timeout=SHORT_CONNECTION_TIMEOUT))
 
 
 def _exit_with_error(reason: str) -> NoReturn:

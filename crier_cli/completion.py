@@ -1,7 +1,7 @@
 """`crier completion SHELL`: prints the script that lets a shell complete subcommands, flags and object names.
 
 At each Tab, the script runs `crier` with the command line in the environment, as argcomplete defines it.
-`main.py` then calls `complete_line`.
+`common/dispatch.py` then calls `complete_line`.
 """
 
 from __future__ import annotations
@@ -21,11 +21,13 @@ from argcomplete.lexers import split_line
 from crier.kube import resources
 from crier.kube.errors import ApiError
 from crier.kube.transport import NoCluster
-from crier_cli.common.command import Completing, Exit, Parser, connect, subcommand_parser, usual_namespace
+from crier_cli.common.command import Completing, Exit, Parser, subcommand_parser, usual_namespace
+from crier_cli.common.connection_flags import connect
+from crier_cli.common.dispatch import module_of, split_subcommand
 from crier_cli.common.names import list_names
 from crier_cli.common.output import Output
 from crier_cli.common.subcommands import SUMMARIES
-from crier_cli.main import module_of, split_subcommand, verbs
+from crier_cli.main import verbs
 
 KINDS: Final = {
     "[NAMESPACE/]SERVICE": resources.SERVICES,

@@ -58,7 +58,7 @@ UNUSED: Final = (
     # Python's own build tools
     "usr/lib/python3.11/lib2to3", "usr/lib/python3.11/pydoc_data", "usr/lib/python3.11/ensurepip",
     "usr/lib/python3.11/distutils", "usr/lib/python3.11/turtle.py", "usr/lib/python3.11/venv",
-    # the official client, except its configuration and its connection pool (crier/kube/transport.py)
+    # the official client, except its configuration and its REST layer (crier/kube/official_client.py)
     f"{SITE}/kubernetes/aio", f"{SITE}/kubernetes/client/api", f"{SITE}/kubernetes/client/apis",
     f"{SITE}/kubernetes/client/models",
     # other libraries' tests and unused parts

@@ -1,29 +1,30 @@
 """Finds the address of the Kubernetes API in a pod, and the credentials of the pod's service account.
 
-`kubeconfig.py` does the same with a kubeconfig file, and `official_client.py` behind a proxy.
+`kubeconfig.py` does the same with a kubeconfig file, and `official_client.py` for the controller.
 """
 
 from __future__ import annotations
 
 import json
 import os
-import socket
-import ssl
+import re
 import threading
 import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final, Protocol
 
-import urllib3
+from urllib3.util import Url
+
+from crier.kube.connections import Pool, open_pool
+from crier.kube.proxies import choose_proxy
+from crier.kube.tls import Tls
 
 SERVICE_ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 SERVICE_HOST: Final = "KUBERNETES_SERVICE_HOST"
 SERVICE_PORT: Final = "KUBERNETES_SERVICE_PORT"
 TOKEN_LIFETIME: Final = 60.0
 """Seconds after which the file with the token is read again, because the kubelet replaces it regularly."""
-POOL_SIZE: Final = 32
-"""Limit for idle connections that are kept open."""
 
 DEAD_CONNECTION_TIMEOUT: Final = 20.0
 """Seconds without a packet from the API server after which the kernel closes a connection."""
@@ -39,52 +40,38 @@ class NoCredentials(Exception):
     """The credentials cannot be read now. The caller can try again later."""
 
 
-def socket_options(dead_timeout: float) -> list[tuple[int, int, int]]:
-    """Return the TCP keepalive options with which the kernel closes a connection to a dead API server.
-
-    `dead_timeout` is the time without a packet from the server, in seconds, and at least 2.  An idle
-    connection sends its first keepalive probe after half of this time.
-    Options that this operating system lacks are left out.
-    """
-    tcp_options = {
-        "TCP_NODELAY": 1,
-        "TCP_KEEPIDLE": int(dead_timeout / 2),
-        "TCP_KEEPALIVE": int(dead_timeout / 2),  # macOS's name for TCP_KEEPIDLE
-        "TCP_KEEPINTVL": max(int(dead_timeout / 4), 1),
-        "TCP_USER_TIMEOUT": int(dead_timeout * 1000),  # replaces TCP_KEEPCNT
-    }
-    return [(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)] + [
-        (socket.IPPROTO_TCP, getattr(socket, name), value)
-        for name, value in tcp_options.items()
-        if hasattr(socket, name)
-    ]
-
-
 class Access(Protocol):
     """The address of a Kubernetes API, and the credentials for it."""
 
     host: str
     """URL of the API server, without a path."""
 
-    def open_pool(self, dead_timeout: float) -> urllib3.PoolManager:
+    def open_pool(self, dead_timeout: float) -> Pool:
         """Return a pool that opens connections to the API.  For `dead_timeout`, see `socket_options`."""
 
     def credentials(self) -> Mapping[str, str]:
         """Return the HTTP headers with the credentials. Can be called in any thread. Raises NoCredentials."""
 
+    def note_refusal(self) -> bool:
+        """Handle a response with status 401.  Return whether to repeat the request with new credentials."""
+
 
 class AnonymousAccess:
-    """Access to an API that needs no credentials."""
+    """Access to an API without credentials.  Subclasses add them."""
 
-    def __init__(self, url: str) -> None:
+    def __init__(self, url: str, tls: Tls | None = None, proxy: Url | None = None) -> None:
         self.host = url.rstrip("/")
+        self._tls = tls or Tls()
+        self._proxy = proxy
 
-    def open_pool(self, dead_timeout: float) -> urllib3.PoolManager:
-        options = socket_options(dead_timeout)
-        return urllib3.PoolManager(retries=False, maxsize=POOL_SIZE, socket_options=options)
+    def open_pool(self, dead_timeout: float) -> Pool:
+        return open_pool(lambda: self._tls, self._proxy, dead_timeout)
 
     def credentials(self) -> Mapping[str, str]:
         return {}
+
+    def note_refusal(self) -> bool:
+        return False
 
 
 def decode_text(data: bytes) -> str:
@@ -121,7 +108,15 @@ class TokenFile:
         return token
 
 
-class PodAccess:
+def find_server_in_pod(environ: Mapping[str, str]) -> str:
+    """Return the URL of the API server that the kubelet gives each pod.  Raises NoCluster."""
+    name, port = environ.get(SERVICE_HOST, ""), environ.get(SERVICE_PORT, "")
+    if not name or not port:
+        raise NoCluster(f"{SERVICE_HOST} and {SERVICE_PORT} are not both set")
+    return f"https://[{name}]:{port}" if ":" in name else f"https://{name}:{port}"
+
+
+class PodAccess(AnonymousAccess):
     """Access to the API from a pod, with the pod's service account."""
 
     def __init__(
@@ -131,31 +126,14 @@ class PodAccess:
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         """Raises NoCluster if the service account or the API's address is missing."""
-        name, port = environ.get(SERVICE_HOST, ""), environ.get(SERVICE_PORT, "")
-        if not name or not port:
-            raise NoCluster(f"{SERVICE_HOST} and {SERVICE_PORT} are not both set")
-        self.host = f"https://[{name}]:{port}" if ":" in name else f"https://{name}:{port}"
+        server = find_server_in_pod(environ)
         self._token = TokenFile(directory / "token", clock)
-        self._authorities = str(directory / "ca.crt")
         try:
-            ssl.create_default_context(cafile=self._authorities)
-        except OSError as problem:  # ssl.SSLError is one
-            raise NoCluster(f"{self._authorities}: {problem}") from None
-        try:
+            super().__init__(server, Tls(directory / "ca.crt"), choose_proxy(server, environ))
+            self._tls.load_context()
             self.credentials()
-        except NoCredentials as problem:
+        except (OSError, ValueError, NoCredentials) as problem:
             raise NoCluster(str(problem)) from None
-
-    def open_pool(self, dead_timeout: float) -> urllib3.PoolManager:
-        # Each connection reads the file again, because the kubelet replaces it when the cluster gets new
-        # certificate authorities.
-        return urllib3.PoolManager(
-            retries=False,
-            maxsize=POOL_SIZE,
-            socket_options=socket_options(dead_timeout),
-            cert_reqs="CERT_REQUIRED",
-            ca_certs=self._authorities,
-        )
 
     def credentials(self) -> Mapping[str, str]:
         return {"authorization": f"Bearer {self._token.read()}"}
@@ -166,9 +144,4 @@ def is_header_value(text: str) -> bool:
 
     Check values with secrets before a request: the texts of later errors would contain them.
     """
-    return all(" " <= character <= "\xff" and character != "\x7f" for character in text)
-
-
-def is_proxied(environ: Mapping[str, str], scheme: str = "https") -> bool:
-    """Return True if an environment variable sets a proxy for URLs of this scheme."""
-    return any(environ.get(name) or environ.get(name.upper()) for name in (f"{scheme}_proxy", "all_proxy"))
+    return re.fullmatch(r"[ -~\x80-\xff]*", text) is not None

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import copy
 import functools
+import os
 from collections.abc import AsyncGenerator, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from enum import Enum
@@ -18,11 +19,11 @@ from typing import Any, Final, TypeVar
 import msgspec
 import trio
 
-from crier.kube.access import AnonymousAccess
+from crier.kube.access import SERVICE_HOST, Access, AnonymousAccess, NoCluster, PodAccess
 from crier.kube.errors import unavailable
 from crier.kube.pages import PAGE, Page, Pager
 from crier.kube.resources import Resource
-from crier.kube.transport import Transport, find_access
+from crier.kube.transport import Transport
 
 T = TypeVar("T")
 
@@ -58,6 +59,28 @@ def decode_document(data: bytes) -> dict[str, Any]:
 def _with_kind(resource: Resource, body: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return an object with its apiVersion and kind, so that no caller needs to write them."""
     return {"apiVersion": resource.api_version, "kind": resource.kind, **body}
+
+
+def find_access(file: str = "", load_pod: Callable[[], Access] = PodAccess) -> Access:
+    """Find the address of the API and the credentials of a speaker or controller, in MetalLB's order.
+
+    Use the first of these that exists: the kubeconfig `file`, the one in the variable KUBECONFIG, the pod's
+    service account, the user's own kubeconfig. Raises NoCluster if it is invalid or if there is none.
+    """
+    given = file or os.environ.get("KUBECONFIG")  # kubectl ignores an empty variable, too
+    in_cluster = not given and bool(os.environ.get(SERVICE_HOST))
+    if given:
+        tried = f"--kubeconfig {given}" if file else f"KUBECONFIG={given}"
+    else:
+        tried = "the pod's service account" if in_cluster else "kubeconfig"
+    try:
+        if not in_cluster:
+            from crier.kube.kubeconfig import from_kubeconfig  # pods save the memory of PyYAML
+
+            return from_kubeconfig(given)
+        return load_pod()
+    except NoCluster as problem:
+        raise NoCluster(f"no Kubernetes API from {tried}: {problem}") from problem
 
 
 class Api:

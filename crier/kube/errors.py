@@ -59,6 +59,10 @@ class Unavailable(ApiError):
     """There was no valid response. Try again later."""
 
 
+class LoginFailed(Unavailable):
+    """The request was not sent, because a token file is missing or an exec plugin has failed."""
+
+
 class _DetailsWire(msgspec.Struct, frozen=True, rename="camel"):
     retry_after_seconds: float | None = None
 

@@ -1,139 +1,164 @@
-"""Finds the address of the Kubernetes API and the credentials for it in a kubeconfig file.
-
-This module handles certificates and tokens. A context with anything else, such as an exec plugin or a proxy,
-goes to `official_client.py`, whose import takes as long as all the rest of `crier status`.
-"""
+"""Reaches the Kubernetes API as kubectl would with the same kubeconfig, environment and flags."""
 
 from __future__ import annotations
 
-import atexit
-import base64
-import ipaddress
 import os
-import tempfile
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager, nullcontext, suppress
 from pathlib import Path
-from typing import Any, Final
-from urllib.parse import quote, urlsplit
+from urllib.parse import quote
+from weakref import WeakSet
 
 import urllib3
 
-from crier.kube.access import POOL_SIZE, Access, NoCluster, TokenFile, is_proxied, socket_options
+from crier.kube.access import Access, AnonymousAccess, NoCluster, NoCredentials, TokenFile
+from crier.kube.connections import Pool, basic_authorization
+from crier.kube.kubeconfig_context import Flags, needs_kubeconfig, select_cluster_and_user
 from crier.kube.kubeconfig_files import Entry, Files, find_files
+from crier.kube.logins import CachedLogin, Credential
+from crier.kube.proxies import choose_proxy
+from crier.kube.tls import Tls
 
-_OTHER_LOGINS: Final = ("exec", "auth-provider", "username")
-"""The fields of a user that need the official client."""
-
-
-class _StaticAccess:
-    """Direct access to the API, with the certificates and the token that a kubeconfig contains."""
-
-    def __init__(self, cluster: Entry, user: Entry) -> None:
-        self.host = str(cluster.fields["server"]).rstrip("/")
-        self._token = str(user.fields.get("token") or "").strip()
-        self._tls: dict[str, Any] = {}
-        if urlsplit(self.host).scheme == "https":
-            is_insecure = cluster.fields.get("insecure-skip-tls-verify") is True
-            self._tls = {
-                "cert_reqs": "CERT_NONE" if is_insecure else "CERT_REQUIRED",
-                "server_hostname": cluster.fields.get("tls-server-name") or None,
-                "ca_certs": _provide_pem_file(cluster, "certificate-authority"),
-                "cert_file": _provide_pem_file(user, "client-certificate"),
-                "key_file": _provide_pem_file(user, "client-key"),
-            }
-
-    def open_pool(self, dead_timeout: float) -> urllib3.PoolManager:
-        options = socket_options(dead_timeout)
-        return urllib3.PoolManager(retries=False, maxsize=POOL_SIZE, socket_options=options, **self._tls)
-
-    def credentials(self) -> Mapping[str, str]:
-        return {"authorization": f"Bearer {self._token}"} if self._token else {}
+LendTerminal = Callable[[], AbstractContextManager[None]]
+"""Returns the context in which an exec plugin may use the terminal."""
 
 
-class _UserAccess:
-    """Adds a user's impersonation and `tokenFile` to another access."""
-
-    def __init__(self, inner: Access, user: Entry) -> None:
-        self.host = inner.host
-        self._inner = inner
-        self._headers = _impersonate(user.fields)
-        self._token = TokenFile(file) if (file := user.find_file("tokenFile")) else None
-
-    def open_pool(self, dead_timeout: float) -> urllib3.PoolManager:
-        return self._inner.open_pool(dead_timeout)
-
-    def credentials(self) -> Mapping[str, str]:
-        if self._token is not None:
-            return self._headers | {"authorization": f"Bearer {self._token.read()}"}
-        return self._headers | self._inner.credentials()
-
-
-def from_kubeconfig(path: str | Path | None = None, context: str | None = None) -> Access:
-    """Read a kubeconfig file. Raises NoCluster if it is missing or invalid.
+def from_kubeconfig(
+    path: str | Path | None = None,
+    context: str | None = None,
+    flags: Flags | None = None,
+    lend_terminal: LendTerminal | None = None,
+) -> Access:
+    """Read a kubeconfig, and log in. Raises NoCluster if it is missing or invalid, or if the login fails.
 
     Args:
-        path: one file, or several separated by ":". If None, those that kubectl reads.
+        path: one file, or several as in KUBECONFIG. If None, those that kubectl reads.
         context: name of the context in the file. If None, its current context.
+        lend_terminal: if None, a plugin cannot prompt.
     """
+    flags = flags or {}
     try:
-        files = Files(find_files(path))
-        return _open_context(files, context or files.current_context)
-    except (OSError, ValueError, KeyError, TypeError) as problem:
-        raise NoCluster(str(problem)) from problem
+        files = Files(find_files(path, required=bool(path) or needs_kubeconfig(flags)))
+        cluster, user = select_cluster_and_user(files, context or "", flags)
+        return _UserAccess(cluster, user, _find_login(files, cluster, user, lend_terminal))
+    except (OSError, ValueError, TypeError, RecursionError, NoCredentials) as problem:
+        raise NoCluster(str(problem)) from None
 
 
-def _open_context(files: Files, context: str) -> Access:
-    cluster, user = files.find_cluster_and_user(context)
-    server = str(cluster.fields["server"])
-    # kubectl never uses the proxy of the environment for a loopback address.
-    has_proxy = bool(cluster.fields.get("proxy-url")) or (
-        is_proxied(os.environ, urlsplit(server).scheme) and not _is_loopback(server)
+class _UserAccess(AnonymousAccess):
+    """Access to a cluster as a user of a kubeconfig."""
+
+    def __init__(self, cluster: Entry, user: Entry, login: CachedLogin | None) -> None:
+        server = _read_server(cluster)
+        proxy = choose_proxy(server, os.environ, cluster.read("proxy-url", str))
+        super().__init__(server, _read_tls(cluster, user), proxy)
+        self._configured_tls = self._tls
+        self._login = login
+        self._pools: WeakSet[Pool] = WeakSet()
+        self._headers = _impersonate(user)
+        self._token = user.read("token", str).strip()
+        file = user.find_file("tokenFile")
+        self._token_file = TokenFile(file) if file and (file.exists() or not self._token) else None
+        if name := user.read("username", str):
+            if self._token or file:
+                raise NoCluster("the user has both a token and a username")
+            self._headers["authorization"] = basic_authorization(name, user.read("password", str))
+        self.credentials()  # a prompt must not count towards the timeout of a request
+        if server.startswith("https://"):
+            self._tls.load_context()
+
+    def open_pool(self, dead_timeout: float) -> Pool:
+        pool = super().open_pool(dead_timeout)
+        self._pools.add(pool)
+        return pool
+
+    def credentials(self) -> Mapping[str, str]:
+        if self._login:
+            credential = self._login.get()
+            self._use_certificate(credential)
+            token = credential.token
+        else:
+            token = self._token_file.read() if self._token_file else self._token
+        return self._headers | {"authorization": f"Bearer {token}"} if token else self._headers
+
+    def note_refusal(self) -> bool:
+        if self._login:
+            self._login.renew()
+        return self._login is not None
+
+    def _use_certificate(self, credential: Credential) -> None:
+        tls = self._configured_tls
+        if credential.certificate:
+            tls = tls._replace(certificate=credential.certificate, key=credential.key)
+        if tls != self._tls:
+            self._tls = tls
+            for pool in self._pools:  # an open connection would keep the old certificate
+                pool.clear()
+
+
+def _find_login(
+    files: Files, cluster: Entry, user: Entry, lend_terminal: LendTerminal | None
+) -> CachedLogin | None:
+    """Return the user's exec plugin or auth-provider; None if there is none, or other credentials win."""
+    if any(map(user.fields.get, ("token", "tokenFile", "username"))):
+        return None
+    if user.fields.get("auth-provider") is not None:
+        from crier.kube.oidc import OidcProvider
+
+        return CachedLogin(OidcProvider(user, files.save_changes).log_in)
+    has_certificate = any(map(user.fields.get, ("client-certificate", "client-certificate-data")))
+    if user.fields.get("exec") is None or has_certificate:
+        return None
+    from crier.kube.exec_plugin import ExecPlugin
+
+    plugin = ExecPlugin(cluster, user, may_prompt=lend_terminal is not None)
+
+    def log_in() -> Credential:
+        with lend_terminal() if lend_terminal else nullcontext():
+            return plugin.log_in()
+
+    return CachedLogin(log_in)
+
+
+def _read_server(cluster: Entry) -> str:
+    server = cluster.read("server", str)
+    with suppress(ValueError):  # its text may show a password
+        url = urllib3.util.parse_url(server if "://" in server else f"http://{server}")
+        if url.host and url.scheme in ("http", "https"):
+            return url._replace(auth=None, query=None, fragment=None).url
+    raise NoCluster("server: not an https or http URL")
+
+
+def _read_tls(cluster: Entry, user: Entry) -> Tls:
+    certificate = user.find_pem("client-certificate")
+    tls = Tls(
+        cluster.find_pem("certificate-authority"),
+        certificate,
+        user.find_pem("client-key") if certificate else None,
+        cluster.read("insecure-skip-tls-verify", bool),
+        cluster.read("tls-server-name", str),
     )
-    if not has_proxy and not any(map(user.fields.get, _OTHER_LOGINS)):
-        return _UserAccess(_StaticAccess(cluster, user), user)
-    from crier.kube.official_client import from_context
-
-    return _UserAccess(from_context(files, context, may_use_proxy=has_proxy), user)
+    if tls.is_insecure and tls.authorities:
+        raise NoCluster("certificate-authority and insecure-skip-tls-verify exclude each other")
+    return tls
 
 
-def _provide_pem_file(entry: Entry, field: str) -> str | None:
-    """Return the path of a certificate or key; None if the entry has none. Raises NoCluster and ValueError.
-
-    `ssl` loads a key only from a file, so embedded data get one that only this user can read, until the exit.
-    """
-    if data := entry.fields.get(f"{field}-data"):
-        with tempfile.NamedTemporaryFile(delete=False) as copy:
-            atexit.register(Path(copy.name).unlink, missing_ok=True)
-            copy.write(base64.b64decode(data))
-        return copy.name
-    file = entry.find_file(field)
-    if file and not file.is_file():
-        raise NoCluster(f"{field}: no such file: {file}")
-    return str(file) if file else None
-
-
-def _impersonate(user: Mapping[str, Any]) -> urllib3.HTTPHeaderDict:
+def _impersonate(user: Entry) -> urllib3.HTTPHeaderDict:
     """Return the headers with which kubectl asks the API server to act as another user."""
     headers = urllib3.HTTPHeaderDict()
     for field, header in (("as", "Impersonate-User"), ("as-uid", "Impersonate-Uid")):
-        if user.get(field):
-            headers.add(header, _encode(user[field]))
-    for group in user.get("as-groups") or ():
+        if value := user.read(field, str):
+            headers.add(header, _encode(value))
+    for group in user.read("as-groups", list[str]):
         headers.add("Impersonate-Group", _encode(group))
-    for key, values in (user.get("as-user-extra") or {}).items():
+    for key, values in user.read("as-user-extra", dict[str, list[str]]).items():
         for value in values:
             headers.add(f"Impersonate-Extra-{quote(key, safe='')}", _encode(value))
+    if headers and "Impersonate-User" not in headers:
+        raise NoCluster("impersonation needs a user: add --as")
     return headers
 
 
-def _encode(value: object) -> str:
+def _encode(value: str) -> str:
     """Return a text that the HTTP library sends as UTF-8."""
-    return str(value).encode().decode("latin-1")
-
-
-def _is_loopback(url: str) -> bool:
-    host = urlsplit(url).hostname or ""
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"
+    return value.encode().decode("latin-1")

@@ -2,19 +2,26 @@
 
 from __future__ import annotations
 
+import base64
 import copy
 import json
 import os
 import shlex
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 
+import msgspec
 import yaml
 
 from crier.kube.access import NoCluster, decode_text
 from crier.kube.model.distributions import DISTRIBUTIONS
+from crier.kube.tls import Pem
 
+T = TypeVar("T")
+
+MAX_FILE: Final = 64 * 1024 * 1024
+"""Limit for the size of a kubeconfig, in bytes."""
 DEFAULT: Final = "~/.kube/config"
 _KINDS: Final = ("cluster", "context", "user")
 """The kinds of entries.  The list `users` has entries with the keys `name` and `user`, and so on."""
@@ -27,21 +34,56 @@ class Entry(NamedTuple):
     path: str
     """The kubeconfig file that has the entry."""
 
+    @property
+    def directory(self) -> Path:
+        """The directory at which relative paths begin."""
+        return Path(os.path.abspath(self.path)).parent
+
+    def read(self, field: str, kind: type[T]) -> T:
+        """Return a field; an empty value if it is missing.  Raises ValueError if it has another type."""
+        value = self.fields.get(field)
+        try:
+            return kind() if value is None else msgspec.convert(without_nulls(value), kind)
+        except msgspec.ValidationError as problem:
+            raise ValueError(f"{field}: {problem}") from None
+
     def find_file(self, field: str) -> Path | None:
-        """Return the file that a field names, relative to the kubeconfig; None if it names none."""
-        name = self.fields.get(field)
-        return Path(os.path.abspath(self.path)).parent / name if name else None
+        """Return the file that a field names; None if it names none."""
+        name = self.read(field, str)
+        return self.directory / name if name else None
+
+    def find_pem(self, field: str) -> Pem:
+        """Return a certificate or key that is embedded or in a file.  Raises OSError and ValueError."""
+        file, data = self.find_file(field), self.read(f"{field}-data", str)
+        if file and data:
+            raise ValueError(f"{field} and {field}-data exclude each other")
+        if file and not file.exists():
+            raise ValueError(f"{field}: no such file: {file}")
+        if file and not file.is_file():  # a pipe can be read only once
+            return _read_bytes(file)
+        try:
+            return base64.b64decode("".join(data.split()), validate=True) if data else file
+        except ValueError:
+            raise ValueError(f"{field}-data: not valid base64") from None
 
 
-def find_files(given: str | Path | None = None) -> list[str]:
+def without_nulls(value: Any, depth: int = 2) -> Any:
+    """Return a decoded value without the fields that are null, which Go takes for missing."""
+    if not isinstance(value, dict) or not depth:
+        return value
+    return {name: without_nulls(each, depth - 1) for name, each in value.items() if each is not None}
+
+
+def find_files(given: str | Path | None = None, *, required: bool = True) -> list[str]:
     """Return the kubeconfig files to read: those in `given`, in the variable KUBECONFIG, or the user's own.
 
-    Several files are separated by ":". Files that do not exist are left out. Raises NoCluster if none exists.
+    Several files are separated as in PATH, and may be pipes. Files that do not exist are left out. Raises
+    NoCluster if none exists although one is `required`.
     """
     text = str(given or os.environ.get("KUBECONFIG") or DEFAULT)
-    names = [text] if Path(text).is_file() else text.split(os.pathsep)
-    files = [file for name in names if name and os.path.isfile(file := os.path.expanduser(name))]
-    if not files:
+    names = [text] if os.path.exists(text) else text.split(os.pathsep)
+    files = [file for name in names if name and os.path.exists(file := os.path.expanduser(name))]
+    if required and not files:
         raise NoCluster(f"no such file: {', '.join(filter(None, names))}; {_suggest_file()}")
     return files
 
@@ -83,32 +125,27 @@ class Files:
                 for entry in content.get(f"{kind}s") or ():
                     entries.setdefault(entry["name"], Entry(entry.get(kind) or {}, path))
         self._saved = copy.deepcopy(self._contents)
-        """The contents as they are on disk.  The official client changes `_contents` in place."""
-
-    def find_cluster_and_user(self, context: str) -> tuple[Entry, Entry]:
-        """Return the cluster and the user of a context.  The user may be empty.  Raises NoCluster."""
-        if not context:
-            raise NoCluster("no current-context is set; `kubectl config use-context` sets one")
-        if context not in self.entries["context"]:
-            raise NoCluster(f"there is no context {context}; `kubectl config get-contexts` lists them")
-        names, missing = self.entries["context"][context].fields, Entry({}, "")
-        cluster = self.entries["cluster"].get(names.get("cluster", ""), missing)
-        if not cluster.fields.get("server"):
-            raise NoCluster(f"the context {context} has no cluster with a server")
-        return cluster, self.entries["user"].get(names.get("user", ""), missing)
+        """The contents as they are on disk.  A renewed OIDC token changes `_contents` in place."""
 
     def save_changes(self) -> None:
-        """Write new credentials into their files. The official client calls this after it has renewed
-        them."""
+        """Write renewed credentials into their files."""
         for path, content in self._contents.items():
-            if content != self._saved[path]:
+            if content != self._saved[path] and os.path.isfile(path):
                 Path(path).write_text(yaml.safe_dump(content, default_flow_style=False), encoding="utf-8")
         self._saved = copy.deepcopy(self._contents)
 
 
+def _read_bytes(path: Path) -> bytes:
+    with path.open("rb") as file:
+        data = file.read(MAX_FILE + 1)
+    if len(data) > MAX_FILE:
+        raise ValueError(f"more than {MAX_FILE} bytes")
+    return data
+
+
 def _read(path: str) -> dict[str, Any]:
     try:
-        content = read_document(Path(path).read_bytes())
+        content = read_document(_read_bytes(Path(path)))
     except (OSError, ValueError) as problem:
         raise NoCluster(f"{path}: {problem}") from None
     except yaml.YAMLError as problem:  # its text shows a part of the file, in which there may be a password

@@ -1,99 +1,109 @@
-"""Gets access to the Kubernetes API through the official client, for exec plugins, OIDC and proxies.
+"""Connects the controller to the API through the official client, the package `kubernetes`.
 
-Its import takes half a second and 18 MiB. So import this module only if it is needed.
+The client loads the pod's configuration, refreshes its token, and sends all requests.  Its connections follow
+our rules for TLS and proxies.  Speakers and the command save the time and memory of this import.
 """
 
 from __future__ import annotations
 
+import os
 import threading
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any
 
+import msgspec
 import urllib3
 from kubernetes.client.configuration import Configuration
+from kubernetes.client.exceptions import ApiException
 from kubernetes.client.rest import RESTClientObject
 from kubernetes.config.config_exception import ConfigException
-from kubernetes.config.incluster_config import load_incluster_config
-from kubernetes.config.kube_config import ConfigNode, KubeConfigLoader
+from kubernetes.config.incluster_config import InClusterConfigLoader
 
-from crier.kube.access import POOL_SIZE, NoCluster, NoCredentials, socket_options
-from crier.kube.kubeconfig_files import Entry, Files
+from crier.kube.access import SERVICE_ACCOUNT, Access, AnonymousAccess, NoCluster, NoCredentials
+from crier.kube.connections import Pool
+from crier.kube.proxies import choose_proxy
+from crier.kube.tls import Tls
 
-# The library has no types.
-_ConfigNode: Any = ConfigNode
-_KubeConfigLoader: Any = KubeConfigLoader
+# The library has no types for these.
+_InClusterConfigLoader: Any = InClusterConfigLoader
+_RESTClientObject: Any = RESTClientObject
+
+
+class ClientPodAccess(AnonymousAccess):
+    """Access with the pod's service account, whose token the client reads again every minute."""
+
+    def __init__(self, environ: Mapping[str, str] = os.environ, directory: Path = SERVICE_ACCOUNT) -> None:
+        """Raises NoCluster if the service account or the API's address is missing."""
+        self._configuration = _new_configuration()
+        self._loader = _InClusterConfigLoader(
+            str(directory / "token"), str(directory / "ca.crt"), environ=environ
+        )
+        self._lock = threading.Lock()
+        self._was_refused = False
+        try:
+            self._loader.load_and_set(self._configuration)
+            host, authorities = self._configuration.host, Path(self._loader.ssl_ca_cert)
+            super().__init__(host, Tls(authorities), choose_proxy(host, environ))
+            self._tls.load_context()
+        except (ConfigException, OSError, ValueError) as problem:
+            raise NoCluster(f"{directory}: {problem}") from None
+
+    def credentials(self) -> Mapping[str, str]:
+        with self._lock:
+            try:
+                if self._was_refused:
+                    self._was_refused = False
+                    self._loader.load_and_set(self._configuration)
+                settings: Mapping[str, Any] = self._configuration.auth_settings()
+            except (ConfigException, OSError, ValueError) as problem:
+                raise NoCredentials(str(problem)) from None
+        return {each["key"]: each["value"].strip() for each in settings.values()}
+
+    def note_refusal(self) -> bool:
+        self._was_refused = True
+        return False  # the controller repeats a request itself, if it still leads
 
 
 class ClientAccess:
-    """Access to the API with a configuration of the official Kubernetes client."""
+    """Sends the requests of another access through the client."""
 
-    def __init__(self, configuration: Configuration) -> None:
-        configuration.retries = False  # only the caller knows if a request may be repeated
-        configuration.connection_pool_maxsize = POOL_SIZE
-        self.host: str = configuration.host.rstrip("/")
-        self._configuration = configuration
-        self._refreshing = threading.Lock()
+    def __init__(self, inner: Access) -> None:
+        self.host = inner.host
+        self._inner = inner
 
-    def open_pool(self, dead_timeout: float) -> urllib3.PoolManager:
-        """Return a pool whose connections end after `dead_timeout` seconds without a packet from the API."""
-        self._configuration.socket_options = socket_options(dead_timeout)
-        return RESTClientObject(self._configuration).pool_manager
+    def open_pool(self, dead_timeout: float) -> Pool:
+        return _ClientPool(self._inner.open_pool(dead_timeout))
 
     def credentials(self) -> Mapping[str, str]:
-        # If the token is old, the client reads its file again or runs the exec plugin. Only one thread may do
-        # this.
-        with self._refreshing:
-            try:
-                auth: Mapping[str, Any] = self._configuration.auth_settings()
-            except (ConfigException, OSError) as problem:
-                raise NoCredentials(str(problem)) from None
-        headers = {}
-        for setting in auth.values():
-            scheme, _, secret = (setting["value"] or "").partition(" ")
-            if secret.strip():  # exec plugins and editors put a newline behind a token
-                headers[setting["key"]] = f"{scheme} {secret.strip()}"
-        return headers
+        return self._inner.credentials()
+
+    def note_refusal(self) -> bool:
+        return self._inner.note_refusal()
 
 
-def from_context(files: Files, context: str, *, may_use_proxy: bool) -> ClientAccess:
-    """Load a context of a kubeconfig, and run its plugin. Raises NoCluster."""
-    lists = {
-        f"{kind}s": [_wrap(kind, name, entry) for name, entry in entries.items()]
-        for kind, entries in files.entries.items()
-    }
-    configuration = _new_configuration()
-    try:
-        loader = _KubeConfigLoader(
-            config_dict=lists,
-            active_context=context,
-            config_base_path=None,
-            config_persister=files.save_changes,
-        )
-        loader.load_and_set(configuration)
-    except ConfigException as problem:
-        raise NoCluster(str(problem)) from problem
-    if not may_use_proxy:
-        configuration.proxy = None
-    return ClientAccess(configuration)
+class _ClientPool:
+    """The client's REST layer, which leaves the responses undecoded."""
 
+    def __init__(self, connections: Pool) -> None:
+        self._client = _RESTClientObject(_new_configuration())
+        self._client.pool_manager = connections
 
-def _wrap(kind: str, name: str, entry: Entry) -> Any:
-    """Return an entry in the client's form, without `tokenFile`, which the client would read only once."""
-    fields = {key: value for key, value in entry.fields.items() if key != "tokenFile"}
-    return _ConfigNode(f"{entry.path}/{kind}s", {"name": name, kind: fields}, entry.path)
+    def request(self, method: str, url: str, **options: Any) -> urllib3.BaseHTTPResponse:
+        headers, body, timeout = options["headers"], options["body"], options["timeout"]
+        if body is not None and headers["Content-Type"].endswith("json"):
+            body = msgspec.json.decode(body)  # the client insists on encoding JSON itself
+        try:
+            response: urllib3.BaseHTTPResponse = self._client.request(
+                method, url, headers, body, _request_timeout=(timeout.connect_timeout, timeout.read_timeout)
+            ).response
+        except ApiException as problem:  # how the client reports an error of TLS
+            raise OSError(str(problem.reason).replace("\n", ": ")) from None
+        return response
 
-
-def from_service_account() -> ClientAccess:
-    """Read the pod's service account. Raises NoCluster if there is none."""
-    configuration = _new_configuration()
-    try:
-        load_incluster_config(client_configuration=configuration)  # type: ignore[no-untyped-call]
-    except (ConfigException, OSError, ValueError) as problem:
-        raise NoCluster(str(problem)) from problem
-    return ClientAccess(configuration)
+    def clear(self) -> None:
+        self._client.close()
 
 
 def _new_configuration() -> Configuration:
-    configuration = Configuration()
-    configuration.api_key.clear()
-    return configuration
+    return Configuration(proxy="", no_proxy="")  # `choose_proxy` decides

@@ -6,65 +6,30 @@
 from __future__ import annotations
 
 import contextlib
-import os
-import socket
-import ssl
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager
 from typing import Any, Final
 from urllib.parse import urlencode
 
 import urllib3
-from urllib3.connection import HTTPSConnection
-from urllib3.util import create_urllib3_context, resolve_cert_reqs
 
 from crier.kube.access import (
     DEAD_CONNECTION_TIMEOUT,
-    SERVICE_HOST,
     Access,
     NoCluster,
     NoCredentials,
-    PodAccess,
     is_header_value,
-    is_proxied,
 )
-from crier.kube.errors import TooLarge, api_error, unavailable
+from crier.kube.connections import CONNECT_TIMEOUT
+from crier.kube.errors import LoginFailed, TooLarge, api_error, unavailable
 
-__all__ = ["NoCluster", "Stream", "Transport", "WrappedTransport", "find_access"]
+__all__ = ["NoCluster", "Stream", "Transport", "WrappedTransport"]
 
 MAX_RESPONSE: Final = 128 * 1024 * 1024
 """Limit for the size of one response, in bytes. `crier.kube.pages` requests lists in smaller pieces."""
 MAX_LINE: Final = 16 * 1024 * 1024
 """Limit for the size of one watch event, in bytes."""
-CONNECT_TIMEOUT: Final = 5.0
-"""Longest time in seconds for a TCP connection, and for each step of the TLS handshake after it."""
 _CHUNK: Final = 256 * 1024
-
-
-def find_access(file: str = "") -> Access:
-    """Find the address of the API and the credentials for it.
-
-    Use the first of these that exists: the kubeconfig `file`, the one in the variable KUBECONFIG, the pod's
-    service account, the user's own kubeconfig. Raises NoCluster if it is invalid or if there is none.
-    """
-    given = file or os.environ.get("KUBECONFIG")  # kubectl ignores an empty variable, too
-    in_cluster = not given and bool(os.environ.get(SERVICE_HOST))
-    if given:
-        tried = f"--kubeconfig {given}" if file else f"KUBECONFIG={given}"
-    else:
-        tried = "the pod's service account" if in_cluster else "kubeconfig"
-    try:
-        if not in_cluster:
-            from crier.kube.kubeconfig import from_kubeconfig  # pods save the memory of PyYAML
-
-            return from_kubeconfig(given)
-        if is_proxied(os.environ):
-            from crier.kube.official_client import from_service_account
-
-            return from_service_account()
-        return PodAccess()
-    except NoCluster as problem:
-        raise NoCluster(f"no Kubernetes API from {tried}: {problem}") from problem
 
 
 def _check(headers: urllib3.HTTPHeaderDict) -> None:
@@ -75,36 +40,6 @@ def _check(headers: urllib3.HTTPHeaderDict) -> None:
             raise NoCredentials(f"the value of the header {name} contains invalid characters")
 
 
-class _Connection(HTTPSConnection):
-    """A TLS connection to the API server."""
-
-    def connect(self) -> None:
-        """Accept the certificates that kubectl accepts.  Chain, dates and name are verified.
-
-        `VERIFY_X509_STRICT`, the default from Python 3.13 on, refuses a CA without key usage, as MicroK8s
-        made them.  The context is not shared, because urllib3 loads the current certificate files into it.
-        """
-        self.ssl_context = create_urllib3_context(cert_reqs=resolve_cert_reqs(self.cert_reqs))
-        self.ssl_context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-        if not self.ca_certs and not self.ca_cert_data:
-            self.ssl_context.load_default_certs()
-        super().connect()
-
-    def _new_conn(self) -> socket.socket:
-        """Give the TLS handshake all of `CONNECT_TIMEOUT`, even if the TCP connection got a shorter timeout.
-
-        The host's kernel accepts the TCP connection at once.  The handshake needs the API server, which may
-        be slow.  If the host dies meanwhile, TCP keepalives end the connection.
-        """
-        connected = super()._new_conn()
-        connected.settimeout(CONNECT_TIMEOUT)
-        return connected
-
-
-class _ConnectionPool(urllib3.HTTPSConnectionPool):
-    ConnectionCls = _Connection
-
-
 class Transport:
     """Sends requests to one API server. Several threads can use it at the same time."""
 
@@ -113,7 +48,6 @@ class Transport:
         self.host = access.host
         self._access = access
         self._pool = access.open_pool(dead_timeout)
-        self._pool.pool_classes_by_scheme = {"http": urllib3.HTTPConnectionPool, "https": _ConnectionPool}
         # A client that must notice a dead server early must not wait long for a connection either.
         self._connect_timeout = min(CONNECT_TIMEOUT, dead_timeout / 2)
 
@@ -182,7 +116,8 @@ class Transport:
         extra: Mapping[str, str] | None = None,
     ) -> urllib3.response.BaseHTTPResponse:
         url = self.host + path + (f"?{urlencode(query)}" if query else "")
-        try:
+
+        def attempt() -> urllib3.response.BaseHTTPResponse:
             headers = urllib3.HTTPHeaderDict({"User-Agent": "crier"})
             headers.extend(self._access.credentials())
             headers.extend(extra or {})
@@ -200,10 +135,17 @@ class Transport:
                 redirect=False,
                 timeout=urllib3.Timeout(connect=min(self._connect_timeout, timeout), read=timeout),
             )
-        except (urllib3.exceptions.HTTPError, OSError) as problem:
+
+        try:
+            response = attempt()
+            if response.status == 401 and self._access.note_refusal():
+                response.close()
+                response = attempt()
+        except (urllib3.exceptions.HTTPError, OSError, ValueError) as problem:  # ValueError: an invalid name
             raise unavailable(f"{method} {path}: {problem}") from problem
-        except NoCredentials as problem:  # the token file is missing for a moment
-            raise unavailable(f"{method} {path}: credentials: {problem}") from problem
+        except NoCredentials as problem:
+            raise LoginFailed(0, "Unavailable", f"no credentials: {problem}") from problem
+        return response
 
 
 class WrappedTransport(Transport):

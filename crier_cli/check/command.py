@@ -28,6 +28,7 @@ from crier_cli.common.command import (
     stop_if_tab_completing,
     subcommand_parser,
 )
+from crier_cli.common.connection_flags import has_connection_flags
 from crier_cli.common.output import MAX_TEXT, Output
 
 
@@ -82,8 +83,8 @@ def main(argv: list[str]) -> int:
         flags.error("give either FILE|DIR|- or --cluster")
     if options.cluster:
         return run_subcommand(options, flags.prog, check_cluster)
-    if options.kubeconfig or options.context:
-        flags.error("--kubeconfig and --context have no effect without --cluster")
+    if has_connection_flags(options):
+        flags.error("--kubeconfig, --context and the like have no effect without --cluster")
     return _check_files(flags, options)
 
 

@@ -24,9 +24,9 @@ import trio
 
 from crier.inspect.pod_client import PodClient, Via
 from crier.kube.client import Api
-from crier.kube.errors import ApiError, Forbidden, NotFound, Unavailable
-from crier.kube.kubeconfig import from_kubeconfig
-from crier.kube.transport import NoCluster, Transport
+from crier.kube.errors import ApiError, Forbidden, LoginFailed, NotFound, Unavailable
+from crier.kube.transport import NoCluster
+from crier_cli.common.connection_flags import CONNECTION_FLAGS_WITH_VALUE, add_connection_flags, connect
 from crier_cli.common.names import find_crier_namespace
 from crier_cli.common.output import CannotWrite, Output, Styled, Table, has_reader
 from crier_cli.common.progress import LINE, waiting_for
@@ -36,7 +36,7 @@ DEFAULT_NAMESPACE: Final = "metallb-system"
 WATCH_INTERVAL: Final = 5.0
 """Seconds between the end of one round of --watch and the start of the next."""
 FLAGS_WITH_VALUE: Final = frozenset(
-    {"-o", "--output", "--kubeconfig", "--context", "-n", "--namespace", "--via", "--timeout"}
+    {"-o", "--output", "-n", "--namespace", "--via", "--timeout", *CONNECTION_FLAGS_WITH_VALUE}
 )
 """The common flags that take a value.  The word after one of them is not the name of the subcommand."""
 VERSION: Final = "crier.dev/v1"
@@ -148,7 +148,7 @@ def subcommand_parser(subcommand: str, *, epilog: str = "", watch: bool = False)
         epilog=epilog,
         allow_abbrev=False,
         formatter_class=argparse.RawDescriptionHelpFormatter,
-        conflict_handler="resolve",  # --output of support-bundle names a file
+        conflict_handler="resolve",  # support-bundle has its own --output, and check its own --cluster
     )
     add_basic_flags(flags)
     flags.set_defaults(watch=False)
@@ -157,8 +157,6 @@ def subcommand_parser(subcommand: str, *, epilog: str = "", watch: bool = False)
             "-w", "--watch", action="store_true", help=f"repeat every {WATCH_INTERVAL:g} s, until Ctrl-C"
         )
     flags.add_argument("--no-color", action="store_true", help="print without colours")
-    flags.add_argument("--kubeconfig", metavar="FILE", help="default: KUBECONFIG, then ~/.kube/config")
-    flags.add_argument("--context", metavar="NAME", help="default: the kubeconfig's current context")
     flags.add_argument(
         "--via",
         choices=[via.value for via in Via],
@@ -168,6 +166,7 @@ def subcommand_parser(subcommand: str, *, epilog: str = "", watch: bool = False)
     flags.add_argument(
         "--timeout", type=parse_seconds, default=10.0, metavar="SECONDS", help="for each request; default: 10"
     )
+    add_connection_flags(flags)
     return flags
 
 
@@ -243,8 +242,8 @@ async def _run(options: argparse.Namespace, work: Callable[[Command], Awaitable[
 
 
 async def _connect_and_work(options: argparse.Namespace, work: Callable[[Command], Awaitable[Exit]]) -> int:
-    with waiting_for("the credentials of your kubeconfig"):  # an exec plugin can take seconds
-        api = await trio.to_thread.run_sync(connect, options, abandon_on_cancel=True)
+    with waiting_for("the credentials of your kubeconfig"):
+        api = await trio.to_thread.run_sync(connect, options, LINE.paused, abandon_on_cancel=True)
     out = Output(sys.stderr if options.json else sys.stdout, color=not options.no_color)
     try:
         scope = await _apply_namespace(api, options)
@@ -253,7 +252,7 @@ async def _connect_and_work(options: argparse.Namespace, work: Callable[[Command
             LINE.pods = pods
             status = await (repeat(command, work) if options.watch else work(command))
     except* Unavailable as group:
-        raise CliError(Exit.NO_CLUSTER, _explain_outage(api.transport.host, str(_first(group)))) from None
+        raise CliError(Exit.NO_CLUSTER, _explain_outage(api.transport.host, _first(group))) from None
     finally:
         api.close()
     return status
@@ -288,32 +287,31 @@ async def repeat(command: Command, work: Callable[[Command], Awaitable[Exit]]) -
         try:
             await work(command)
         except* Unavailable as group:
-            command.say(_explain_outage(command.api.transport.host, str(_first(group))))
+            if group.subgroup(LoginFailed):
+                raise
+            command.say(_explain_outage(command.api.transport.host, _first(group)))
         with waiting_for(""):
             await trio.sleep(WATCH_INTERVAL)
     return Exit.OK
 
 
-def connect(options: argparse.Namespace) -> Api:
-    """Connect to the cluster that the flags or the environment select.  Raises NoCluster."""
-    if not (options.kubeconfig or options.context):
-        return Api.connect(timeout=options.timeout)
-    try:
-        access = from_kubeconfig(options.kubeconfig or os.environ.get("KUBECONFIG") or None, options.context)
-    except NoCluster as problem:
-        flag = f"--kubeconfig {options.kubeconfig}" if options.kubeconfig else f"--context {options.context}"
-        raise NoCluster(f"{flag}: {problem}") from None
-    return Api(Transport(access), timeout=options.timeout)
-
-
-def _explain_outage(host: str, reason: str) -> str:
-    """Return the text for an API server that does not respond.  `reason` is the HTTP library's error.
+def _explain_outage(host: str, problem: BaseException) -> str:
+    """Return the text for an API server that cannot be reached.
 
     "Addresses keep working" in the text means the Services' addresses: the speakers go on announcing them
     without the API.
     """
-    if found := re.search(r"\[Errno -?\d+\] ([^)]+)", reason):
-        reason = found[1]
+    if isinstance(problem, LoginFailed):
+        return problem.message
+    reason = str(problem)
+    found = re.search(r"(?:\[(?:Errno|WinError) -?\d+\]|connection failed:|verify failed:) ([^()]+)", reason)
+    cause = found[1].rstrip("'\". ") if found else reason
+    if "verify failed" in reason and "connect to proxy" not in reason:
+        return f"the certificate of the Kubernetes API at {host} is not trusted: {cause}"
+    if "connect to proxy" in reason or "SOCKS" in reason:
+        return f"the proxy for the Kubernetes API at {host} fails: {cause}. Check proxy-url or HTTPS_PROXY"
+    if found:
+        reason = cause
     elif "timed out" in reason:
         reason = "it accepts connections, but it may hang"
     return (

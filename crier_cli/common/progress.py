@@ -7,6 +7,7 @@ Requests to Crier's pods and to the Kubernetes API appear by themselves.  Put ea
 from __future__ import annotations
 
 import shutil
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Final, TextIO
@@ -32,6 +33,8 @@ class ProgressLine:
         self._terminal: TextIO | None = None
         self._shown = ""
         self._waits: list[str] = []
+        self._is_paused = False
+        self._drawing = threading.RLock()
         self.pods: PodClient | None = None
 
     async def run(self, terminal: TextIO) -> None:
@@ -56,10 +59,21 @@ class ProgressLine:
         finally:
             self._waits.remove(what)
 
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Leave the terminal to another program, such as an exec plugin.  Can be used in any thread."""
+        self._is_paused = True
+        try:
+            self.erase()
+            yield
+        finally:
+            self._is_paused = False
+
     def erase(self) -> None:
-        if self._shown:
-            self._write(f"\r{' ' * len(self._shown)}\r")
-            self._shown = ""
+        with self._drawing:
+            if self._shown:
+                self._write(f"\r{' ' * len(self._shown)}\r")
+                self._shown = ""
 
     def _update(self) -> None:
         if self._terminal is None:
@@ -67,10 +81,11 @@ class ProgressLine:
         what = self._describe_wait()
         width = shutil.get_terminal_size().columns - 1  # a line that wraps could not be erased
         text = escape_and_cut(f"waiting for {what}")[:width] if what else ""
-        if text != self._shown:
-            self.erase()
-            self._write(text)
-            self._shown = text
+        with self._drawing:
+            if text != self._shown and not self._is_paused:
+                self.erase()
+                self._write(text)
+                self._shown = text
 
     def _describe_wait(self) -> str:
         # A named wait may poll the pods.  Only a slow pod replaces its name, so that the line is steady.

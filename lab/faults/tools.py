@@ -85,7 +85,7 @@ class Tools:
         self._processes.set_forkserver_preload(
             [
                 "__main__",
-                "crier.kube.kubeconfig",
+                "crier_cli.common.dispatch",
                 "crier_cli.status",
                 "crier_cli.why.command",
                 "crier_cli.doctor",

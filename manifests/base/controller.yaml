@@ -89,8 +89,8 @@ spec:
           resources:
             requests:
               cpu: 100m
-              memory: 64Mi
-            # With 10,000 Services the controller needs 90 MB, and a little more for the status page.
+              memory: 96Mi
+            # With 10,000 Services the controller needs about 110 MB, and a little more for the status page.
             limits:
               memory: 512Mi
           securityContext:

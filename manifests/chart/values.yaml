@@ -135,7 +135,7 @@ controller:
   resources:
     requests:
       cpu: 100m
-      memory: 64Mi
+      memory: 96Mi
     limits:
       memory: 512Mi
   nodeSelector: {}

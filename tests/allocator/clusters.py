@@ -20,11 +20,12 @@ from allocator.events import COMPONENT
 from allocator.status.writer import ConfigStatusWriter
 from allocator.writes.queue import is_at_least
 from crier.election.candidates import ServiceOptions
-from crier.kube.access import SERVICE_HOST, SERVICE_PORT, Access, PodAccess
+from crier.kube.access import SERVICE_HOST, SERVICE_PORT, Access
 from crier.kube.client import Api
 from crier.kube.events import Recorder
 from crier.kube.kubeconfig import from_kubeconfig
 from crier.kube.model.annotations import ALLOCATED_FROM, NODE_ANNOTATION
+from crier.kube.official_client import ClientAccess, ClientPodAccess
 from crier.kube.resources import (
     BFD_PROFILES,
     BGP_ADVERTISEMENTS,
@@ -233,7 +234,8 @@ def as_in_a_pod(kube: Kube, account: Path) -> Access:
     (directory / "token").write_text(user["user"]["token"])
     (directory / "ca.crt").write_bytes(kube.keys.authority.read_bytes())
     place = urlsplit(kube.url)
-    return PodAccess({SERVICE_HOST: place.hostname or "", SERVICE_PORT: str(place.port)}, directory)
+    environ = {SERVICE_HOST: place.hostname or "", SERVICE_PORT: str(place.port)}
+    return ClientAccess(ClientPodAccess(environ, directory))
 
 
 def clear(kube: Kube) -> None:

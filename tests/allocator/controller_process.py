@@ -8,7 +8,7 @@ import signal
 import subprocess
 import sys
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -46,11 +46,13 @@ class Program:
 
 
 @contextmanager
-def program(kubeconfig: Path | None, *arguments: str, **environ: str) -> Iterator[Program]:
+def program(
+    kubeconfig: Path | None, *arguments: str, prefix: Sequence[str] = (), **environ: str
+) -> Iterator[Program]:
     port = free_port()
     process = subprocess.Popen(
         [
-            *(sys.executable, "-m", "allocator.main", f"--health-probe-port={port}"),
+            *(*prefix, sys.executable, "-m", "allocator.main", f"--health-probe-port={port}"),
             *("--health-bind-address=127.0.0.1", f"--port={free_port()}", "--leader-elect"),
             *("--webhook-mode=disabled", *arguments),
         ],

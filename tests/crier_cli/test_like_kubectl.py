@@ -31,8 +31,9 @@ from crier_cli.common.command import (
     repeat,
     subcommand_parser,
 )
+from crier_cli.common.dispatch import split_subcommand
 from crier_cli.common.output import Output
-from crier_cli.main import split_subcommand, verbs
+from crier_cli.main import verbs
 from tests.crier_cli.command import TIMEOUT, crier, crier_json
 from tests.crier_cli.conftest import Stage
 from tests.tools.waiting import PATIENCE
@@ -47,6 +48,7 @@ def test_flags_may_stand_before_the_subcommand() -> None:
     )
     assert split_subcommand(["--context=a", "-ojson", "pools"]) == ("pools", ["--context=a", "-ojson"])
     assert split_subcommand(["-n", "status"])[0] == ""  # "status" is the value of -n
+    assert split_subcommand(["--cluster", "check"]) == ("check", ["--cluster"])
     # To find the subcommand, `split_subcommand` must know all common flags that take a value.
     actions = subcommand_parser("")._actions
     assert {flag for each in actions if each.nargs != 0 for flag in each.option_strings} == FLAGS_WITH_VALUE

@@ -27,8 +27,8 @@ import trio.testing
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crier.kube import access, transport
-from crier.kube.client import MAX_CONCURRENT, Api, PatchType
+from crier.kube import access, connections, transport
+from crier.kube.client import MAX_CONCURRENT, Api, PatchType, find_access
 from crier.kube.errors import (
     AlreadyExists,
     ApiError,
@@ -42,7 +42,7 @@ from crier.kube.errors import (
     api_error,
 )
 from crier.kube.resources import NAMESPACES, NODES, SERVICES, Resource
-from crier.kube.transport import NoCluster, Transport, find_access
+from crier.kube.transport import NoCluster, Transport
 from crier.ops.http.server import Handler, serve
 from crier.ops.http.server import Response as HttpResponse
 from lab.api import FaultRule, open_api
@@ -341,7 +341,7 @@ async def test_a_slow_tls_handshake_ends_no_connection(
 ) -> None:
     """The TCP handshake gets half of `dead_timeout`, here 1 s.  The TLS handshake gets `CONNECT_TIMEOUT`."""
     context = service_account(tmp_path)  # writes token and CA, and returns the server's TLS context
-    monkeypatch.setattr(transport, "CONNECT_TIMEOUT", 60.0)
+    monkeypatch.setattr(connections, "CONNECT_TIMEOUT", 60.0)
 
     def answer(listener: socket.socket) -> None:
         with listener.accept()[0] as accepted:
@@ -391,9 +391,9 @@ async def test_a_pod_verifies_the_certificate_of_the_api(
         nursery.cancel_scope.cancel()
 
 
-def test_a_pod_does_not_import_the_official_client() -> None:
+def test_a_speaker_does_not_import_the_official_client() -> None:
     """Its import takes 0.2 s and 18 MiB."""
-    program = "import sys, allocator.main, speaker.controlplane.main; sys.exit('kubernetes' in sys.modules)"
+    program = "import sys, speaker.controlplane.main; sys.exit('kubernetes' in sys.modules)"
     done = subprocess.run([sys.executable, "-c", program], timeout=120, check=False)
     assert done.returncode == 0
 

@@ -13,9 +13,8 @@ import os
 import ssl
 import subprocess
 import sys
-import threading
+import tempfile
 from contextlib import closing, nullcontext
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
@@ -24,12 +23,14 @@ import yaml
 
 from crier.kube import access, kubeconfig_files
 from crier.kube.access import AnonymousAccess, NoCluster, NoCredentials, PodAccess
+from crier.kube.client import find_access
 from crier.kube.errors import Unavailable
 from crier.kube.kubeconfig import from_kubeconfig
-from crier.kube.kubeconfig_files import Files
 from crier.kube.model.distributions import Distribution
-from crier.kube.transport import Transport, find_access
+from crier.kube.official_client import ClientAccess
+from crier.kube.transport import Transport
 from tests.crier.kube.credentials import authority_and_key, service_account
+from tests.crier.kube.recording_server import serve
 from tests.tools.waiting import PATIENCE
 
 SECRET = "NOT-A-REAL-TOKEN"
@@ -119,39 +120,6 @@ def test_impersonation(home: Path) -> None:
     ]
 
 
-class serve:  # noqa: N801 - a context manager
-    """An HTTP server that accepts everything, and the headers that it got."""
-
-    def __init__(self, port: int = 0, certificate: Path | None = None) -> None:
-        self.requests: list[list[tuple[str, str]]] = []
-        requests = self.requests
-
-        class Handler(BaseHTTPRequestHandler):
-            def do_GET(self) -> None:
-                requests.append(list(self.headers.items()))
-                self.send_response(200)
-                self.send_header("Content-Length", "2")
-                self.end_headers()
-                self.wfile.write(b"{}")
-
-            def log_message(self, *_: object) -> None:
-                pass
-
-        self.server = ThreadingHTTPServer(("127.0.0.1", port), Handler)
-        if certificate:
-            context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-            context.load_cert_chain(certificate)
-            self.server.socket = context.wrap_socket(self.server.socket, server_side=True)
-
-    def __enter__(self) -> tuple[str, list[list[tuple[str, str]]]]:
-        threading.Thread(target=self.server.serve_forever, daemon=True).start()
-        return f"http://127.0.0.1:{self.server.server_address[1]}", self.requests
-
-    def __exit__(self, *_: object) -> None:
-        self.server.shutdown()
-        self.server.server_close()
-
-
 @pytest.mark.parametrize("content", [f"{SECRET}\n", f"\r\n{SECRET}\r\n", f"{SECRET}\n".encode("utf-16")])
 def test_a_token_file_that_ends_with_a_newline(content: str | bytes, home: Path) -> None:
     (home / "token").write_bytes(content.encode() if isinstance(content, str) else content)
@@ -198,16 +166,31 @@ def test_an_invalid_file_is_named_without_its_content(home: Path) -> None:
         find_access("config")
 
 
-def test_renewed_credentials_are_saved(home: Path) -> None:
-    """An identity provider may accept each refresh token only once."""
-    provider = {"name": "oidc", "config": {"refresh-token": "old"}}
-    (home / "config").write_text(yaml.safe_dump(kubeconfig(**{"auth-provider": provider})))
-    files = Files([str(home / "config")])
-    user = files.entries["user"]["a"].fields
-    user["auth-provider"]["config"]["refresh-token"] = "new"  # as the official client does after a renewal
-    files.save_changes()
-    saved = yaml.safe_load((home / "config").read_text())
-    assert saved["users"][0]["user"]["auth-provider"]["config"] == {"refresh-token": "new"}
+def test_a_pipe() -> None:
+    reading, writing = os.pipe()
+    with open(reading, "rb"):
+        with open(writing, "wb") as pipe:
+            pipe.write(TEXT.encode())
+        assert from_kubeconfig(f"/dev/fd/{reading}").host == "http://a.example"
+
+
+@pytest.mark.parametrize("server", ["http://a.example", "a.example"])
+def test_a_flag_does_not_make_a_token_travel_unencrypted(server: str, home: Path) -> None:
+    (home / "config").write_text(yaml.safe_dump(kubeconfig(token=SECRET)).replace("http:", "https:"))
+    assert not from_kubeconfig("config", flags={"server": server}).credentials()
+
+
+@pytest.mark.parametrize("is_linux", [True, False])
+def test_no_key_stays_in_a_file(is_linux: bool, home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    if not is_linux:
+        monkeypatch.delattr(os, "memfd_create", raising=False)
+    (scratch := home / "tmp").mkdir()
+    monkeypatch.setattr(tempfile, "tempdir", str(scratch))
+    certificate, key = (base64.b64encode(each).decode() for each in authority_and_key())
+    config = kubeconfig(**{"client-certificate-data": certificate, "client-key-data": key})
+    (home / "config").write_text(yaml.safe_dump(config).replace("http:", "https:"))
+    with closing(Transport(from_kubeconfig("config"))):
+        assert list(scratch.iterdir()) == []
 
 
 def test_a_proxy_is_not_used_for_this_machine(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -260,7 +243,7 @@ def test_without_a_kubeconfig_that_of_a_distribution_is_named(
     assert str(raised.value).endswith(advice.format(file=file))
 
 
-@pytest.mark.parametrize("login", [{}, {"username": "a", "password": "b"}], ids=["own", "official client"])
+@pytest.mark.parametrize("wrap", [lambda access: access, ClientAccess], ids=["own", "official client"])
 @pytest.mark.parametrize(
     ("cluster", "error"),
     [
@@ -271,19 +254,19 @@ def test_without_a_kubeconfig_that_of_a_distribution_is_named(
     ],
 )
 @pytest.mark.filterwarnings("ignore::urllib3.exceptions.InsecureRequestWarning")
-def test_both_sides_verify_certificates(cluster: dict, error: str, login: dict, home: Path) -> None:
+def test_both_sides_verify_certificates(cluster: dict, error: str, wrap: Any, home: Path) -> None:
     certificate, key = authority_and_key()
     (pem := home / ".kube/both.pem").write_bytes(certificate + key)
     server = serve(certificate=pem)
     server.server.socket.context.verify_mode = ssl.CERT_REQUIRED
     server.server.socket.context.load_verify_locations(pem)
     user = {"client-certificate": "both.pem", "client-key-data": base64.b64encode(key).decode()}
-    config = kubeconfig(**user, **login)
+    config = kubeconfig(**user)
     with server as (url, _):
-        config["clusters"][0]["cluster"] = {"server": url.replace("http", "https"), **cluster}
+        config["clusters"][0]["cluster"] = {"server": url, **cluster}
         (home / ".kube/config").write_text(yaml.safe_dump(config))
         outcome = pytest.raises(Unavailable, match=error) if error else nullcontext()
-        with outcome, closing(Transport(find_access())) as transport:
+        with outcome, closing(Transport(wrap(find_access()))) as transport:
             assert transport.request("GET", "/", timeout=PATIENCE) == b"{}"
 
 
@@ -299,19 +282,12 @@ def test_an_exec_plugin_and_a_proxy(home: Path, monkeypatch: pytest.MonkeyPatch)
     assert {("Host", "127.0.0.2:1"), ("authorization", f"Bearer {SECRET}")} <= set(requests[0])
 
 
-def test_a_command_imports_no_slow_library_and_leaves_no_key_behind(home: Path) -> None:
-    config = kubeconfig(**{"client-key-data": "a2V5"})
-    config["clusters"][0]["cluster"]["server"] = "https://127.0.0.1:1"
-    (home / ".kube/config").write_text(yaml.safe_dump(config))
-    (scratch := home / "tmp").mkdir()
+def test_a_command_imports_no_slow_library(home: Path) -> None:
     program = """if True:
         import sys
         from crier_cli.why import command, local_probes
         from crier.kube.client import Api
         Api.connect(), local_probes.read_routes()
         print(*sys.modules)"""
-    modules = subprocess.check_output(
-        [sys.executable, "-c", program], env=os.environ | {"TMPDIR": str(scratch)}
-    )
+    modules = subprocess.check_output([sys.executable, "-c", program])
     assert not {b"kubernetes", b"pyroute2", b"scapy"} & set(modules.split())
-    assert list(scratch.iterdir()) == []

@@ -1,6 +1,6 @@
-"""The client accepts a CA without key usage, as kubectl does, and still verifies chain and name.
+"""The client accepts the CAs that kubectl accepts, and still verifies chain and name.
 
-MicroK8s has such a CA, and urllib3 refuses it by default from Python 3.13 on.  `make_keys` writes a CA
+MicroK8s has a CA without key usage, which urllib3 refuses from Python 3.13 on.  `make_keys` writes a CA
 (ca.crt) and a server certificate for the addresses.  `authority_and_key` creates an unrelated CA.
 """
 
@@ -18,10 +18,12 @@ from cryptography import x509
 from crier.kube.access import SERVICE_HOST, SERVICE_PORT, PodAccess
 from crier.kube.errors import Unavailable
 from crier.kube.kubeconfig import from_kubeconfig
+from crier.kube.official_client import ClientAccess, ClientPodAccess
 from crier.kube.transport import Transport
 from lab.kube.pki import make_keys
 from lab.kubeconfig import write_kubeconfig
-from tests.crier.kube.credentials import authority_and_key
+from tests.crier.kube.credentials import Certificate, authority_and_key
+from tests.crier.kube.recording_server import serve
 from tests.tools.waiting import PATIENCE
 
 
@@ -32,7 +34,7 @@ class Handler(BaseHTTPRequestHandler):
         self.wfile.write(b"ok")
 
 
-@pytest.fixture(autouse=True)
+@pytest.fixture
 def python_3_13_and_microk8s(monkeypatch):
     """Let urllib3 choose its strict defaults, and leave the key usage out of new certificates."""
     monkeypatch.setattr(urllib3.util.ssl_, "sys", SimpleNamespace(version_info=(3, 13)))
@@ -55,9 +57,25 @@ def in_a_pod(directory, port):
     return PodAccess({SERVICE_HOST: "127.0.0.1", SERVICE_PORT: str(port)}, directory)
 
 
-@pytest.mark.parametrize("connect", [with_kubeconfig, in_a_pod])
+def as_controller(directory, port):
+    (directory / "token").write_text("a")
+    return ClientAccess(ClientPodAccess({SERVICE_HOST: "127.0.0.1", SERVICE_PORT: str(port)}, directory))
+
+
+@pytest.mark.parametrize("connect", [with_kubeconfig, in_a_pod, as_controller])
+def test_an_intermediate_ca(connect, tmp_path):
+    ca = Certificate("cluster", Certificate("company", is_ca=True), is_ca=True)
+    leaf = Certificate("server", ca, "localhost")
+    (tmp_path / "ca.crt").write_bytes(ca.pem)
+    (tmp_path / "server.pem").write_bytes(leaf.pem + leaf.key)
+    api = serve(tmp_path / "server.pem")
+    with api, closing(Transport(connect(tmp_path, api.server.server_port))) as transport:
+        assert transport.request("GET", "/", timeout=PATIENCE) == b"{}"
+
+
+@pytest.mark.parametrize("connect", [with_kubeconfig, in_a_pod, as_controller])
 @pytest.mark.parametrize("error", [None, "address mismatch", "local issuer"])
-def test_a_ca_without_key_usage(connect, error, tmp_path):
+def test_a_ca_without_key_usage(connect, error, tmp_path, python_3_13_and_microk8s):
     address = "127.0.0.2" if error == "address mismatch" else "127.0.0.1"
     keys = make_keys(tmp_path, [address], datetime.datetime.now(datetime.UTC))
     if error == "local issuer":

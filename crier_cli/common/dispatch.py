@@ -1,0 +1,104 @@
+"""Finds the subcommand in the arguments of `crier`, and runs it.
+
+Each subcommand has a line in `common/subcommands.py`, and a `main(argv) -> int` in its module or in the
+`command.py` of its folder.  Only the subcommand that runs is imported, so it may need packages that another
+installation does not have.
+"""
+
+from __future__ import annotations
+
+import importlib
+import os
+import sys
+from itertools import pairwise
+from typing import Any
+
+import crier
+from crier.ops.settings.flags import undo_typographic_dashes
+from crier_cli.common.command import FLAGS_WITH_VALUE, Exit
+from crier_cli.common.output import CannotWrite, Output, replace_closed_streams
+from crier_cli.common.subcommands import GROUPS, SUMMARIES
+
+
+def dispatch(arguments: list[str]) -> int:
+    """Run a command line, and return the exit status."""
+    replace_closed_streams()
+    try:
+        status = _run(arguments)
+    except BrokenPipeError:  # from a subcommand that does not write with `Output`
+        status = Exit.OK
+    except KeyboardInterrupt:
+        status = Exit.INTERRUPTED
+    except CannotWrite as problem:
+        Output(sys.stderr).say(f"crier: {problem}")
+        status = Exit.WRONG
+    except SystemExit as end:  # argparse has printed its help, or an error
+        if not end.code:
+            raise SystemExit(_flush(Exit.OK)) from None
+        raise
+    return _flush(status)
+
+
+def _flush(status: int) -> int:
+    """Write what standard output still buffers, and return the exit status.
+
+    Otherwise Python prints a traceback at its end if the disk is full or the pipe is closed.
+    """
+    try:
+        Output(sys.stdout).write("")
+    except CannotWrite as problem:
+        if status == Exit.OK:
+            Output(sys.stderr).say(f"crier: {problem}")
+            return Exit.WRONG
+    return status
+
+
+def split_subcommand(arguments: list[str]) -> tuple[str, list[str]]:
+    """Return the subcommand, or "", and the other arguments.  As with kubectl, flags may come before it."""
+    for index, (before, word) in enumerate(pairwise(["", *arguments])):
+        if not word.startswith("-") and before not in FLAGS_WITH_VALUE:
+            return word, arguments[:index] + arguments[index + 1 :]
+    if ("--cluster", "check") in pairwise(arguments):  # only this subcommand's --cluster takes no value
+        return "check", [word for word in arguments if word != "check"]
+    return "", arguments
+
+
+def _run(arguments: list[str]) -> int:
+    # A shell has started this process to complete a word.  `complete_line` prints the choices, and exits.
+    if "_ARGCOMPLETE" in os.environ:
+        module_of("completion").complete_line()
+    subcommand, rest = split_subcommand(undo_typographic_dashes(arguments))
+    if arguments[:1] == ["--version"]:
+        Output(sys.stdout).say(crier.__version__)
+        return Exit.OK
+    if not subcommand and {"-h", "--help"} & set(rest):
+        _usage(Output(sys.stdout))
+        return Exit.OK
+    if subcommand not in SUMMARIES:
+        errors = Output(sys.stderr)
+        if subcommand:
+            errors.say(f"crier: there is no subcommand {subcommand}")
+        _usage(errors)
+        return Exit.USAGE
+    return int(module_of(subcommand).main(rest))
+
+
+def module_of(subcommand: str) -> Any:
+    """Import and return the module that has the `main` of a subcommand."""
+    module = importlib.import_module(f"crier_cli.{subcommand.replace('-', '_')}")
+    is_package = hasattr(module, "__path__")
+    return importlib.import_module(".command", module.__name__) if is_package else module
+
+
+def _usage(out: Output) -> None:
+    out.say("usage: crier SUBCOMMAND [options]")
+    out.say()
+    out.say("`crier status` shows what is wrong in the cluster of your kubeconfig, and what to do.")
+    out.say("`crier why web` tests the Service web.")
+    for title, group in GROUPS.items():
+        out.say()
+        out.say(f"{title}:")
+        for subcommand, summary in group.items():
+            out.say(f"  {subcommand:<16}{summary}")
+    out.say()
+    out.say("crier SUBCOMMAND --help shows the options of a subcommand.")
