@@ -22,7 +22,7 @@ from tests.speaker.speaker_simulation import SpeakerSimulation
 NOT_READY_AFTER: Final = 40.0
 """Seconds after which Kubernetes reports a silent node as not ready."""
 BOOT_TIME: Final = 5.0
-"""Shortest time in seconds from a power-off until the node's kernel replies to ARP again."""
+"""Shortest time in seconds from a power-off until the node's kernel replies to pings again."""
 NOTICE_TIME: Final = 0.1
 """Seconds until a speaker notices that another one goes on after a pause, or that a partition has ended."""
 UPDATE_TIME: Final = 0.5
@@ -53,7 +53,7 @@ class Story(SpeakerSimulation):
         self.away: set[str] = set()
         """Nodes without a running speaker."""
         self.booting: set[str] = set()
-        """Nodes whose kernel replies to ARP, but forwards no packets yet."""
+        """Nodes whose kernel replies to pings, but forwards no packets yet."""
         self.cordoned: set[str] = set()
         self._left_while_away: set[str] = set()
         """Nodes that were cordoned while their speaker stopped or did not run.  They may lose their VIPs

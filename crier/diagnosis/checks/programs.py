@@ -187,8 +187,8 @@ def _explain_unreachable_node(node: NodeLine, pod: ProgramPod, ports: Sequence[P
     was_tested = any(port.node_answers is not None for port in ports)  # older speakers try no further ports
     is_silent_on_all_ports = was_tested and not any(port.node_answers for port in ports)
     causes = ["it has no power", "its network cable or switch port"]
-    if is_silent_on_all_ports and node.away:  # an away node replies to ARP or NDP, so it has power
-        text = "answers on no port, only by ARP or NDP: it is cut off from the network of the nodes"
+    if is_silent_on_all_ports and node.away:  # an away node replies to pings, so it has power
+        text = "answers on no port, only to pings: it is cut off from the network of the nodes"
         causes = ["one of its cables or switch ports", "a firewall"]
     elif is_silent_on_all_ports:
         text = "answers on no port: it is down, or cut off from the network"

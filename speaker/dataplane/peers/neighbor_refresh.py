@@ -13,6 +13,7 @@ from speaker.dataplane.l2.budget import FrameBudget, FrameKind
 
 INTERVAL: Final = 0.4
 """Shortest time in seconds between two requests, for all peers together."""
+MAX_REMEMBERED: Final = 4096
 
 
 class NeighborRefresh:
@@ -26,7 +27,8 @@ class NeighborRefresh:
     def take_request(self, address: bytes, now: float, *, is_alone: bool) -> bool:
         """Return whether to send a request for this address now.  `is_alone`: gossip reaches no peer."""
         if is_alone:
-            self._missed_while_alone.add(address)
+            if len(self._missed_while_alone) < MAX_REMEMBERED:
+                self._missed_while_alone.add(address)
         elif address in self._missed_while_alone:
             # The link works again, so this request only replaces the kernel's next one.
             self._missed_while_alone.remove(address)

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import math
 import time
+from typing import Final
 
 import trio
 from msgspec.structs import replace
@@ -26,12 +27,15 @@ from crier.ops.text import short_list
 from speaker.controlplane.feature import Context, Feature
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.controlplane.status import events
-from speaker.features.bgp_failover.bidder import HIGHEST_MED, UNSEEN_START_TIME, Bidder, find_first_med
-from speaker.features.bgp_failover.participants import NO_PEERS, Participants, hash_names
+from speaker.features.bgp_failover.bidder import HIGHEST_MED, Bidder, find_first_med
+from speaker.features.bgp_failover.participants import NO_PEERS, Participants, PeerNames, hash_names
 from speaker.features.bgp_failover.publisher import Publisher
 from speaker.ipc.messages import MedBid, PublishBid
 
 log = logs.get(__name__)
+
+GOSSIP_TIMEOUT: Final = 3.0
+"""Seconds for which the first routes wait for gossip to start.  An ordinary restart must change no MED."""
 
 
 class BgpFailover(Feature):
@@ -44,7 +48,9 @@ class BgpFailover(Feature):
         self._bidder: Bidder | None = None  # None until the other speakers are known
         self._publisher = Publisher(self._me, context.dataplane.own_med_bid)
         self._has_plan = False
-        self._awaits_gossip_until = trio.current_time() + UNSEEN_START_TIME
+        self._awaits_gossip_until = math.inf
+        self._is_last_resort = False
+        """True once routes are announced without gossip."""
         self._unsupported = ""
         """Why this speaker cannot take part; "" if it can."""
         self._meds: dict[str, int] = {}
@@ -72,7 +78,9 @@ class BgpFailover(Feature):
         self._participants.set_peers(objects)
         has_gossip = context.dataplane.hello.membership
         self._unsupported = context.bgp.explain_no_med() if has_gossip else "gossip is disabled"
-        self._has_plan = True
+        if not self._has_plan:
+            self._has_plan, self._awaits_gossip_until = True, trio.current_time() + GOSSIP_TIMEOUT
+            self._deadline_changed.set()
         self._update()
         warnings = {(peer.uid, why): peer for peer in objects if (why := self._explain_no_effect(peer))}
         for uid, why in warnings.keys() - self._warned:
@@ -84,7 +92,7 @@ class BgpFailover(Feature):
 
     def may_announce_routes(self) -> bool:
         """Hold the first routes back until the MED is known."""
-        return self._bidder is not None
+        return self._bidder is not None or self._is_last_resort
 
     def add_status(self, document: SpeakerDocument) -> SpeakerDocument:
         problem = self._unsupported
@@ -108,8 +116,9 @@ class BgpFailover(Feature):
         peers = NO_PEERS if self._unsupported else participants.names
         is_first = self._bidder is None  # the routes may still have the MEDs from after a failure
         if self._bidder is None:
-            if self._awaits_bids(now):
+            if not dataplane.knows_members:  # the MED depends on the bids of all other speakers
                 self._publish_first_bid(hash_names(peers), now)
+                self._announce_as_last_resort(peers, now)
                 return
             # The last bid survives a control plane's restart.
             self._bidder = Bidder(self._me, dataplane.own_med_bid, find_first_med(time.time()), now)
@@ -128,15 +137,19 @@ class BgpFailover(Feature):
             context.send(PublishBid(self._publisher.published))
         self._deadline_changed.set()
 
-    def _awaits_bids(self, now: float) -> bool:
-        """Return whether the routes must wait for the other speakers' bids, on which the MED depends.
+    def _announce_as_last_resort(self, peers: PeerNames, now: float) -> None:
+        """Release the routes with the worst MED if gossip cannot start, as behind a blocked port.
 
-        A speaker whose gossip cannot start, as behind a blocked port, goes on like one that reaches no peer.
-        Its node may have the only pod of a Service.
+        Routers then use them only for the Services that no other node announces.
         """
-        dataplane = self._context.dataplane
-        is_closed = dataplane.members is not None and bool(dataplane.members.problem)
-        return not dataplane.knows_members and not (is_closed and now >= self._awaits_gossip_until)
+        members = self._context.dataplane.members
+        if now < self._awaits_gossip_until or members is None or not members.problem:
+            return
+        meds = dict.fromkeys(peers, HIGHEST_MED)
+        if not self._is_last_resort or meds != self._meds:
+            self._is_last_resort, self._meds = True, meds
+            self._context.bgp.set_meds(meds)
+            self._context.replan()
 
     def _publish_first_bid(self, peers_hash: int, now: float) -> None:
         """Say that this speaker is ready while it still joins gossip, or the others would drop their MED."""

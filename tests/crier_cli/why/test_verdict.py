@@ -182,7 +182,7 @@ def test_a_node_that_answers_arp_only_on_another_lan_is_named() -> None:
     )
     running = change_documents(replace(state, speakers=state.speakers[:2]), members=members).speakers
     state = replace(state, speakers=(replace(running[0], why=why_document), running[1], state.speakers[2]))
-    assert "iris3: answers on no port, only by ARP or NDP" in why(state).conclusion
+    assert "iris3: answers on no port, only to pings" in why(state).conclusion
 
 
 def test_replies_may_be_older_than_an_error_of_their_node() -> None:

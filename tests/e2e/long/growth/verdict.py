@@ -11,6 +11,7 @@ from crier.kube.model import node_facts
 from memberlist.driver import tcp
 from speaker.dataplane.l2 import carrier
 from speaker.dataplane.ownership import partitions, record
+from speaker.dataplane.peers import neighbor_refresh
 from speaker.dataplane.reports import loop_latency
 from speaker.metrics import FailoverTimes
 
@@ -31,11 +32,14 @@ BOUNDS: Final[Mapping[str, int]] = {
     "CarrierMonitor._reaches": carrier.MAX_KNOWN,
     "NodeHistory._changes": partitions.MAX_NODES,
     "FailoverTimes._unexplained": FailoverTimes.MAX_UNEXPLAINED,
+    "NeighborRefresh._missed_while_alone": neighbor_refresh.MAX_REMEMBERED,
     "LoopLatency._recent": round(loop_latency.WINDOW / loop_latency.PERIOD) + 2,
     # These hold recent work, so they rise and fall.  A leak would pass the limit.
     "Recorder.run.events": events.BATCH,
     "VipMonitor._histories": 1000,
     "VipMonitor._still_to_query": 1000,
+    "FrameBudget._expiries": 1000,
+    "GratuitousSchedule._paced": 5000,
     "L2Plan.history": 1000,
     "Framer._buffer": 65536,
     "DhcpLeases.leases": 24,

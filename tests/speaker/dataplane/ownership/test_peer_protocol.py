@@ -5,7 +5,7 @@ candidate should own it; without candidates, `me`.  `set_reachable` changes the 
 candidates.  A `Record` is (version, owner, responder).  Peers of the `OLDER_RELEASE` keep no records, and
 confirm a handover by an `OwnershipReply`.  An `OwnershipQuery` (number, sender, VIPs) asks for which VIPs the
 receiver responds; the sender either `wants_to_start`, or offers its own.  `bytes(4)` is an unknown VIP.  A
-*push/pull* is gossip's full state sync.  Node d is *away* if it replies to ARP while its speaker is down.
+*push/pull* is gossip's full state sync.  Node d is *away* if it replies to pings while its speaker is down.
 """
 
 from __future__ import annotations

@@ -116,11 +116,11 @@ def test_abilities_are_those_of_the_speaker_and_not_of_the_program() -> None:
 
 
 def test_fields_of_later_versions_are_ignored() -> None:
-    # Append the abilities (7), four empty fields, the BGP MED (`bid`) with an extra element, and a new field.
+    # Append the abilities (7), four empty fields, `bid` with an extra element, no `vlans`, and a new field.
     longer = bytearray(
-        EIGHT_FIELDS + b"\x07\x90\x90\x90\x00" + b"\x97\x01\x02\xc3\x00\xc2\x90\x09" + b"\x81\x01\x02"
+        EIGHT_FIELDS + b"\x07\x90\x90\x90\x00" + b"\x97\x01\x02\xc3\x00\xc2\x90\x09" + b"\x90\x81\x01\x02"
     )
-    longer[len(b"\xc1crier\x01")] += 7  # the length of the array
+    longer[len(b"\xc1crier\x01")] += 8  # the length of the array
     read = member_metadata.decode(bytes(longer))
     assert (read.macs, read.abilities) == ((b"\x02\xc7\x1e\x07\x00\x0b",), 7)
     assert read.bid == MedBid(1, 2, is_sent=True)

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from crier.kube import resources
 from crier.kube.model.annotations import GOSSIP_FAILOVER_ANNOTATION
 from speaker.controlplane.bgp.peer_session import PeerSession
-from speaker.features.bgp_failover.bidder import HIGHEST_MED, UNSEEN_START_TIME
+from speaker.features.bgp_failover.bidder import HIGHEST_MED
 from speaker.features.bgp_failover.participants import MIN_STALE_TIME, hash_names
 from speaker.ipc.messages import MedBid, Members, MemberStatus, PublishBid
 from tests.speaker.controlplane.lab import SPACE, open_cluster, running
@@ -93,11 +93,11 @@ async def test_the_med_falls_when_a_node_fails(cluster):
         assert (await read_meds(speaker))["tor"] == (0, "")
 
 
-async def test_a_speaker_whose_gossip_port_is_blocked_sends_its_routes(cluster):
+async def test_a_speaker_whose_gossip_port_is_blocked_sends_its_routes_with_the_worst_med(cluster):
     async with running(cluster) as speaker:
         await speaker.dataplane.send(Members((), joined=False, problem="the port is blocked"))
-        await trio.sleep(UNSEEN_START_TIME)
         await until(lambda: speaker.program.bgp.routes.by_peer)
+        assert await read_meds(speaker) == {"plain": (0, ""), "tor": (HIGHEST_MED, "")}
 
 
 async def test_the_status_says_that_the_node_is_held_down(cluster):
