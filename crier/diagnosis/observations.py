@@ -117,13 +117,14 @@ class Observations:
 
     @property
     def responders(self) -> tuple[str, ...]:
-        """The nodes whose speakers respond to ARP or NDP for the VIP, on at least one interface."""
-        nodes = (
-            node
-            for node, report in self.reports.items()
-            if report.answering and not report.missing_interfaces
-        )
-        return tuple(sorted(nodes))
+        """The nodes whose speakers respond to ARP or NDP for the VIP, on at least one interface.
+
+        A stand-in does not count beside the owner's own speaker, because both give the same replies.
+        """
+        nodes = {
+            node for node, each in self.reports.items() if each.answering and not each.missing_interfaces
+        }
+        return tuple(sorted(node for node in nodes if self.reports[node].stand_in_for not in nodes))
 
     @property
     def route_problem(self) -> str:

@@ -411,6 +411,7 @@ class SpeakerSimulation(Simulation):
         if not speaker.reached and speaker.host.running:
             self._act(speaker, speaker.core.handle_joined(self.now, has_list=has_list))
             speaker.reached = speaker.core.own.knows_members
+            self._look()
 
     def _arm(self, speaker: Speaker) -> None:
         due_at = min(speaker.core.next_deadline(), speaker.announcements.next_deadline())

@@ -15,7 +15,7 @@ from typing import Final
 from speaker.dataplane.ownership.partitions import CONVERGENCE_TIME
 from speaker.dataplane.ownership.timers import LONG_AGO
 
-HICCUP_WAIT: Final = 5.0
+HICCUP_WAIT: Final = 4.0
 """Seconds for which such a node takes no VIP.  MetalLB needs about as long to notice a failure."""
 MEMORY: Final = 600.0
 """Seconds after its last isolation for which a node distrusts its own link."""

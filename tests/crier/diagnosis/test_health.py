@@ -191,6 +191,10 @@ def test_a_stand_in_keeps_the_vip_healthy() -> None:
     assert result.note == "it stays on n1, whose speaker is away; n2 answers for it"
 
 
+def test_a_stand_in_beside_an_owner_without_gossip_is_no_split_brain() -> None:
+    assert judge({"n2": {"answering": True, "stand_in_for": "n1"}}).health == "ok"
+
+
 # A `silent` kube-proxy accepts a connection on its health port, but does not respond.
 BROKEN = {"n1": KubeProxyStatus("silent", NOW - 1), "n2": KubeProxyStatus("works", NOW - 1)}
 
