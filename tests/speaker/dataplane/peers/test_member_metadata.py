@@ -120,7 +120,8 @@ def test_fields_of_later_versions_are_ignored() -> None:
     longer = bytearray(
         EIGHT_FIELDS + b"\x07\x90\x90\x90\x00" + b"\x97\x01\x02\xc3\x00\xc2\x90\x09" + b"\x90\x81\x01\x02"
     )
-    longer[len(b"\xc1crier\x01")] += 8  # the length of the array
+    start = len(b"\xc1crier\x01")
+    longer[start : start + 1] = b"\xdc\x00\x10"  # an array of 16
     read = member_metadata.decode(bytes(longer))
     assert (read.macs, read.abilities) == ((b"\x02\xc7\x1e\x07\x00\x0b",), 7)
     assert read.bid == MedBid(1, 2, is_sent=True)
