@@ -30,6 +30,8 @@ class VipHealth:
     """The observation which shows that the VIP works, with its age."""
     is_barred_from_announcing: bool = False
     """True if the cause is that the speakers may not announce the VIP, for example without a ready pod."""
+    has_stale_cache: bool = False
+    """True if the cause is that the network answers ARP or NDP with another host than the owner."""
     further_causes: tuple[Finding, ...] = ()
     """The causes for the ports that fail in another way than those of `cause`."""
 

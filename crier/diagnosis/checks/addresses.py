@@ -127,6 +127,8 @@ def _find_conflicting_hosts(survey: Survey) -> Iterator[tuple[str, Finding]]:
     nodes, routers = survey.cluster.node_macs, survey.cluster.routers
     without_speaker = survey.cluster.nodes_without_speaker
     for vip, vip_health in survey.vips_with_health:
+        if vip_health.has_stale_cache:
+            continue  # the replies come from a switch
         # `answered_by` has the names of nodes and, with colons, the MAC addresses of other hosts.
         for mac in vip.answered_by:
             if ":" in mac and mac not in nodes:

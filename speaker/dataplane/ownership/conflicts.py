@@ -55,7 +55,7 @@ def defend(address: str, sender: Sender, policy: ConflictPolicy) -> Iterator[Eff
     `--conflict-policy=report`, send none against a host that is certainly no speaker (`is_other_host`).
     """
     if sender.speaker:
-        yield ReportEvent("contradicted", address, f"speaker {sender.speaker} also announced it", sender.mac)
+        yield ReportEvent("contradicted", address, f"a frame says that {sender.speaker} has it", sender.mac)
     else:
         host = "a host that is not a speaker" if sender.is_other_host else "another host"
         mac = f", MAC address {sender.mac}," if sender.mac else ""

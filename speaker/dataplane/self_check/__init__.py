@@ -12,6 +12,10 @@ speakers compare their results by gossip, and each judges only its own node.  A 
 fault says so in its gossip metadata, and other nodes take its VIPs on that LAN.  If the fault could be
 elsewhere, no VIP moves.
 
+A reply shows what the network believes, not who sent it.  A switch with ARP suppression that has missed a
+move answers with the former owner's MAC address, and does not answer that node and its neighbors at all.  So
+while replies name another host than the owner, missing replies for that VIP count against no node.
+
 A worked case
 -------------
 

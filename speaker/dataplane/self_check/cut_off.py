@@ -5,7 +5,8 @@ Its switch port may be in the wrong VLAN, while gossip uses another network.  Th
 cut off if all of this holds:
 
 1. Two of its queries in a row for another node's VIP get no reply.
-2. A third speaker gets a reply for that VIP.  So neither the VIP's owner nor the whole LAN has failed.
+2. A third speaker gets the owner's reply for that VIP, and no other.  So neither the owner nor the whole LAN
+   has failed, and the network has learned where the VIP is.
 3. This node gets no reply for the VIPs of some further nodes.
 4. If this node owns a VIP on that LAN, a peer reports that the replies are missing, and no peer gets them.
    Otherwise the LAN may have split, with the clients on this node's side.
@@ -211,11 +212,11 @@ class CutOffTest:
         self._requesters.setdefault(address, {})[speaker] = now
 
     def take_answered_requests(self, now: float) -> dict[str, list[str]]:
-        """Return the VIPs for which this node has got a reply, and the speakers that wait for this news."""
+        """Return the VIPs for which this node has got the owner's reply, and the speakers that asked."""
         replies: dict[str, list[str]] = {}
         for address, requesters in tuple(self._requesters.items()):
             for speaker, since in tuple(requesters.items()):
-                if self._find_replying_vip([address], since):
+                if self._monitor.is_confirmed(address, since) and not self._ownership.owns(address):
                     replies.setdefault(address, []).append(speaker)
                 elif now < since + SUSPICION_TIMEOUT:
                     continue

@@ -7,7 +7,9 @@ they *query* a VIP with an ARP request.  For example, node-2 reports that it get
 1. A second peer reports the same.  Otherwise the fault may be node-2's.
 2. This node gets a reply for another node's VIP or, if there is none, for another node's own address.
    Otherwise the whole LAN has the fault, and no move helps.
-3. More than half of the speakers still serve the LAN afterwards.
+3. Its own query for 192.0.2.10 gets no reply.  Otherwise the network has another host in its ARP cache, and
+   the peers' requests may never have arrived.
+4. More than half of the speakers still serve the LAN afterwards.
 
 A node without VIPs gets no queries, so nothing would show that the fault is gone.  So the decision holds
 until the speaker ends or calls `forget`.  The node still responds for a VIP until another node does.
@@ -104,15 +106,9 @@ class LostRepliesTest:
         for network_id, suspicion in tuple(self._suspicions.items()):
             metadata_has_room = len(self.network_ids) < MAX_FAULTY_NETWORKS
             majority_remains = may_give_up(self._ownership.me, network_id, speakers, given_up_by_node)
-            is_confirmed = len(suspicion.reporters) >= MIN_REPORTERS
             if now >= suspicion.since + SUSPICION_TIMEOUT:
                 del self._suspicions[network_id]
-            elif (
-                metadata_has_room
-                and majority_remains
-                and is_confirmed
-                and self._lan_carries_replies(suspicion)
-            ):
+            elif metadata_has_room and majority_remains and self._is_proven(suspicion):
                 del self._suspicions[network_id]
                 self.network_ids += (network_id,)
                 return suspicion.address
@@ -121,6 +117,14 @@ class LostRepliesTest:
     def forget(self, network_id: int) -> None:
         """Undo the decision about a network from which this node was cut off, and which it reaches again."""
         self.network_ids = tuple(each for each in self.network_ids if each != network_id)
+
+    def _is_proven(self, suspicion: _Suspicion) -> bool:
+        """Return whether conditions 1 to 3 hold."""
+        return (
+            len(suspicion.reporters) >= MIN_REPORTERS
+            and self._lan_carries_replies(suspicion)
+            and self._monitor.is_confirmed(suspicion.address, suspicion.since)
+        )
 
     def _lan_carries_replies(self, suspicion: _Suspicion) -> bool:
         """Return whether condition 2 holds: this node gets replies from other nodes."""

@@ -61,9 +61,9 @@ class CheckResult(Enum):
     OK = "answered_well"
     UNANSWERED = "unanswered"
     TWICE = "answered_twice"
-    """Several hosts respond for the VIP."""
+    """The replies name several hosts, or the owner itself gets one."""
     WRONG_HOST = "answered_by_wrong_host"
-    """One host responds, but it is not the owner."""
+    """The replies name one host, which is not the owner."""
 
 
 class Query(Struct, frozen=True):
@@ -151,7 +151,7 @@ class VipMonitor:
         self.unanswered_queries: list[Query] = []
         """The queries of the last `evaluate` that have found or confirmed the fault `UNANSWERED`."""
         self.replied_by_speaker: list[Query] = []
-        """The queries of the last `evaluate` that got a reply with the MAC address of another speaker."""
+        """The queries of the last `evaluate` that got a reply with the MAC address of the owner."""
 
     def time_to_next_round(self) -> float:
         """Return the seconds until the next round.  They are random, so that not all nodes query at once."""
@@ -292,6 +292,15 @@ class VipMonitor:
         history = self._histories.get(address)
         return history is not None and history.evaluated_at > since and bool(history.answered_by)
 
+    def is_confirmed(self, address: str, since: float) -> bool:
+        """Return True if the last query was evaluated after `since`, and has found only the owner.
+
+        Only then do the replies that other speakers miss show a fault of a node.  A switch that has another
+        host in its ARP cache answers some nodes with that host, and drops the requests of others.
+        """
+        history = self._histories.get(address)
+        return history is not None and history.evaluated_at > since and history.latest is CheckResult.OK
+
     def has_working_control(self, address: str, since: float) -> bool:
         """Return True if the last query was evaluated after `since`, and its control has worked."""
         history = self._histories.get(address)
@@ -322,7 +331,7 @@ class VipMonitor:
         history = self._histories.setdefault(address, _History())
         history.add(open_query, result, self._me, now)
         self.newly_checked_vips.add(address)
-        if any(sender.speaker for sender in replies):
+        if any(sender.speaker == owner for sender in replies):
             self.replied_by_speaker.append(query)
         if result is not CheckResult.OK and history.count < CONFIRMATIONS:
             self._recheck_at[address] = now + RECHECK_AFTER
@@ -339,7 +348,7 @@ class VipMonitor:
         """Return the result of one query.  None: it shows nothing."""
         names = {sender.name for sender in replies}
         if query.owner == self._me:
-            # This node does not receive its own reply, so any reply comes from a second responder.
+            # This node does not receive its own reply, so any reply comes from another host or a cache.
             return CheckResult.TWICE if names else CheckResult.OK
         if not names:
             # A node that is not a candidate may be on another network, where it receives no reply.
@@ -355,9 +364,7 @@ def _explain(result: CheckResult, owner: str, answered_by: tuple[str, ...]) -> s
     match result:
         case CheckResult.UNANSWERED:
             return f"no host answers; {owner} should"
-        case CheckResult.TWICE:
-            return f"answered by {names}; only {owner} should"
-        case CheckResult.WRONG_HOST:
-            return f"answered by {names}; {owner} should"
+        case CheckResult.TWICE | CheckResult.WRONG_HOST:
+            return f"the replies name {names}, but only {owner} has it: a stale ARP cache, or a second host"
         case CheckResult.OK:
             return f"answered by {names} alone again"

@@ -112,7 +112,9 @@ def test_a_router_that_answers_queries_is_named() -> None:
     state = with_host(cluster(), "iris2", routes=routes(LAN))
     state = with_report(state, answered_by=("iris1", MAC), anomaly="answered_twice")
     check = only_problem(doctor_checks(state), "duplicates")
-    assert check.text == f"{WEB} (default/web): router 10.20.30.254 ({MAC}) answers, too, as iris1 reports"
+    assert (
+        check.text == f"{WEB} (default/web): replies also name router 10.20.30.254 ({MAC}), as iris1 reports"
+    )
 
 
 def test_a_node_that_answers_is_no_other_host() -> None:

@@ -149,6 +149,35 @@ def test_another_host_that_answers_is_named(host: str, about: str) -> None:
     assert result.cause.about == about
 
 
+def names(*hosts: str) -> dict[str, Any]:
+    """Return the fields of a report whose self-checks have twice got these wrong replies."""
+    return {"anomaly": "answered_by_wrong_host" if hosts else "unanswered", "answered_by": hosts}
+
+
+@pytest.mark.parametrize(
+    ("reports", "cached"),
+    [
+        ({"n1": names("n1", "n3"), "n2": names("n3"), "n3": names()}, "n3"),
+        ({"n1": names("n1", "n3"), "n3": names()}, "n3"),
+        ({"n2": {**names(STRANGER), "claimed_by": STRANGER}}, STRANGER),
+        ({"n2": {"answered_by": (STRANGER,), "claimed_by": STRANGER}}, STRANGER),
+        (
+            {"n1": {"answering": False}, "n2": names("n3"), "n3": {"answering": True, "stand_in_for": "n1"}},
+            "n3",
+        ),
+    ],
+    ids=["moved", "only the owner hears it", "forgotten former owner", "first self-check", "stand-in"],
+)
+def test_a_reply_instead_of_the_owners_is_a_stale_cache(
+    reports: dict[str, dict[str, Any]], cached: str
+) -> None:
+    cause = judge(reports).cause
+    assert cause
+    assert cause.text.startswith("the network has not learned the move to n1")
+    assert cause.text.endswith(cached)
+    assert not cause.about, "no host is accused"
+
+
 def test_an_interface_that_no_node_has() -> None:
     lacks = {"missing_interfaces": True, "wanted_interfaces": ("eth9",)}  # as the L2Advertisement names it
     result = judge({"n1": lacks})

@@ -18,6 +18,7 @@ from dataclasses import replace
 from typing import Final
 
 from crier.diagnosis.checks.vip.conflicts import explain_other_host
+from crier.diagnosis.checks.vip.stale_cache import STALE_CACHE, explain_stale_cache
 from crier.diagnosis.finding import Finding, Symptom, step_finding
 from crier.diagnosis.step_names import StepName
 from crier.diagnosis.vips import VipLine
@@ -85,6 +86,8 @@ def judge_replies(cluster: ClusterState, vip: VipLine, answer: Answer, location:
         return step_finding(StepName.LAN, "ok", f"{address}: {text}")
     if nodes and foreign_macs:
         return _explain_conflict(cluster, address, nodes, foreign_macs[0])
+    if len(nodes) == 1 and vip.owner and nodes != [vip.owner]:
+        return replace(explain_stale_cache(vip.owner, nodes[0]), about=address, check=StepName.LAN)
     if len(nodes) == 1:
         return step_finding(
             StepName.LAN, "ok", f"{address}: {nodes[0]} ({short_list(answer.macs)}) answers {THIS_MACHINE}"
@@ -128,7 +131,7 @@ def _judge_foreign_reply(
     # With BGP alone, the host is a router.  Or it is an owner whose speaker has not reported its interfaces.
     if vip.is_bgp_only or (vip.owner and vip.owner not in cluster.host_reports):
         return step_finding(StepName.LAN, "ok", text)
-    causes = "another host has the address", "a router or access point does proxy ARP"
+    causes = "another host has the address", "a router or access point does proxy ARP", STALE_CACHE
     return Finding(
         "warning",
         f"{text}, and is not a node",

@@ -11,7 +11,7 @@ reports, `answered_by` lists who has replied, and `anomaly` is set after a wrong
 is:
 
 - `ok` if they have lately got the reply of node-1, and `unknown` without a recent self-check;
-- `unanswered` if neither gets a reply, and `anomaly` if only one does, or if a second host replies;
+- `unanswered` if neither gets a reply, and `anomaly` if only one does, or if replies name another host;
 - `several` if two speakers say that they respond, and `moving` if the responder is not the owner that
   speakers name.
 
@@ -28,6 +28,7 @@ from fnmatch import fnmatchcase
 
 from crier.diagnosis.checks.vip.conflicts import explain_other_host, find_conflict
 from crier.diagnosis.checks.vip.serving_nodes import judge_serving_nodes
+from crier.diagnosis.checks.vip.stale_cache import STALE_CACHE, find_stale_cache
 from crier.diagnosis.finding import Finding, Symptom, make_subjects
 from crier.diagnosis.observations import Observations
 from crier.diagnosis.vip_health import VipHealth, symptom_between, symptom_finding, unhealthy
@@ -52,8 +53,8 @@ def judge_health(observed: Observations) -> VipHealth:
 
 def _judge_path(observed: Observations) -> VipHealth:
     """Judge whether the VIP's packets reach exactly one node in layer 2, or a node with a BGP route."""
-    if conflict := find_conflict(observed):
-        return conflict
+    if fault := find_stale_cache(observed) or find_conflict(observed):
+        return fault
     responders = observed.responders
     if len(responders) > 1:
         next_step = Remedy("test the gossip between them", DOCTOR_COMMAND)
@@ -189,7 +190,9 @@ def _explain_anomaly(
     testers = observed.nodes_with_anomaly
     if hosts := {host for node in testers for host in observed.reports[node].answered_by} - expected:
         cause = _explain_second_responder(observed, owner, min(hosts))
-        return unhealthy("anomaly", cause, f"{cause.about} answers, too, as {short_list(testers)} reports")
+        return unhealthy(
+            "anomaly", cause, f"replies also name {cause.about}, as {short_list(testers)} reports"
+        )
     note = f"{short_list(testers)} {'gets' if len(testers) == 1 else 'get'} no answer from {owner}"
     if not confirming:
         return unhealthy("unanswered", _explain_no_reply(observed, owner, testers), note)
@@ -198,12 +201,12 @@ def _explain_anomaly(
         f"see whether the requests of {short_list(testers)} arrive", owner, observed.address
     )
     cause = symptom_between(owner, testers, note, next_step, Symptom.NO_ARP_REPLY)
-    causes = f"a switch port or VLAN between {owner} and {short_list(testers)}", "a filter there"
+    causes = f"a switch port or VLAN between {owner} and {short_list(testers)}", "a filter there", STALE_CACHE
     return unhealthy("anomaly", replace(cause, causes=causes))
 
 
 def _explain_second_responder(observed: Observations, owner: str, host: str) -> Finding:
-    """Return the finding for a second host that replies.  `host` is a node's name, or else a MAC address."""
+    """Return the finding for a second host in replies.  `host` is a node's name, or else a MAC address."""
     if ":" in host:
         return explain_other_host(
             host, observed.address, observed.routers, observed.nodes_without_speaker, observed.namespace
@@ -212,13 +215,13 @@ def _explain_second_responder(observed: Observations, owner: str, host: str) -> 
         "see whether an interface has it", host, "ip", "address", "show", "to", observed.address
     )
     cause = symptom_finding(
-        f"it also answers for addresses of {owner}",
+        f"replies for addresses of {owner} also have its MAC address",
         next_step,
         Symptom.SECOND_RESPONDER | Symptom.SPLIT_BRAIN,
         host,
     )
     causes = "one of its interfaces has the address", "it does proxy ARP", "it has the MAC address of another"
-    return replace(cause, about=host, causes=causes)
+    return replace(cause, about=host, causes=(*causes, STALE_CACHE))
 
 
 def _explain_no_reply(observed: Observations, owner: str, testers: Sequence[str]) -> Finding:
@@ -227,6 +230,7 @@ def _explain_no_reply(observed: Observations, owner: str, testers: Sequence[str]
     causes = [
         "the switch or hypervisor drops replies for addresses other than the node's own (port security)",
         "Wi-Fi without promiscuous mode",
+        STALE_CACHE,
     ]
     if ":" in observed.address:
         causes.insert(0, "MLD snooping without a querier")

@@ -56,6 +56,8 @@ class Lan:
         self.now, self.queries = 1.0, 0
         self.owners = {f"192.0.2.{number}": node for number, node in enumerate(owners, 10)}
         self.speakers = {name: Speaker(name, nodes, self.owners) for name in nodes}
+        self.cached_replies: dict[str, str] = {}
+        """For a node, whom its switch names in place of the first VIP's owner; "" if it drops the query."""
 
     def run(self, seconds: float, *vlans: str) -> str:
         """Let only nodes in the same VLAN hear each other.  Return those that are cut off in the end."""
@@ -82,7 +84,10 @@ class Lan:
             self.queries += 1
             owner = self.owners[vip]
             speaker.monitor.note_query_sent(Query(vip, owner, tuple(self.speakers)), self.now)
-            if owner in vlan and owner != name:
+            if vip == min(self.owners) and name in self.cached_replies:
+                for named in self.cached_replies[name]:
+                    speaker.monitor.handle_reply(vip, Sender(MAC, named))
+            elif owner in vlan and owner != name:
                 speaker.monitor.handle_reply(vip, Sender(MAC, owner))
 
     def _deliver(self, effects: Iterable[Effect]) -> None:
@@ -151,3 +156,22 @@ def test_a_port_that_flaps_stays_out_until_it_is_steady() -> None:
         while_it_works.append(lan.run(30, "abc"))
     assert while_it_works == ["", "a", "a", "a", "a"]
     assert lan.run(45, "abc") == ""
+
+
+@pytest.mark.parametrize(
+    ("owners", "cached_replies"),
+    [
+        ("a", {"a": "b", "b": "", "c": "b", "d": "b"}),
+        ("a", {"a": "b", "b": "", "c": "ab", "d": "ab"}),
+        ("ad", {"a": "b", "b": "", "c": "", "d": "b"}),
+    ],
+    ids=["a leaf for each node", "others on the owner's leaf", "another on the former owner's leaf"],
+)
+def test_a_cache_that_still_has_the_former_owner_bars_no_node(
+    owners: str, cached_replies: dict[str, str]
+) -> None:
+    lan = Lan("abcd", owners)
+    lan.cached_replies = cached_replies  # the first VIP has moved from b to a
+    for _ in range(60):
+        lan.run(3, "abcd")
+        assert not any(speaker.tests.faulty_networks for speaker in lan.speakers.values())
