@@ -59,6 +59,7 @@ from speaker.dataplane.own_state import OwnState
 from speaker.dataplane.ownership.all_vips import BATCH_SIZE, Ownership
 from speaker.dataplane.ownership.effects import (
     CheckVipReplies,
+    NoteStaleCache,
     NoteVipReply,
     ReportEvent,
     SendGossip,
@@ -438,6 +439,8 @@ class DataPlaneCore:
                     yield effect
                 case CheckVipReplies(address, speaker):
                     yield from self.self_checks.handle_peer_got_no_reply(address, speaker, now)
+                case NoteStaleCache(address):
+                    self.self_checks.stand_in.handle_objection(address)
                 case NoteVipReply(address):
                     self.self_checks.own_node.handle_peer_got_reply(address)
                 case _:

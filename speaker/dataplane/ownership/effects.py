@@ -120,6 +120,12 @@ class NoteVipReply(Struct, frozen=True):
     address: str
 
 
+class NoteStaleCache(Struct, frozen=True):
+    """Note that the network has not learned where the VIP is, which explains missing ARP replies."""
+
+    address: str
+
+
 class ReportEvent(Struct, frozen=True):
     """Log the event and send it to the control plane."""
 
@@ -144,5 +150,6 @@ Effect: TypeAlias = (
     | SendGossip
     | CheckVipReplies
     | NoteVipReply
+    | NoteStaleCache
     | ReportEvent
 )

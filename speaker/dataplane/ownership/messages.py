@@ -99,6 +99,14 @@ class VipRepliesArrive(msgspec.Struct, frozen=True, array_like=True, tag=7):
     address: Annotated[bytes, msgspec.Meta(min_length=4, max_length=16)]
 
 
+class VipCacheIsStale(msgspec.Struct, frozen=True, array_like=True, tag=8):
+    """A stand-in's answer to `VipRepliesMissing`: the network has another host than the owner for the VIP.
+    Earlier releases ignore it.
+    """
+
+    address: Annotated[bytes, msgspec.Meta(min_length=4, max_length=16)]
+
+
 PeerMessage: TypeAlias = (
     OwnershipQuery
     | OwnershipReply
@@ -107,6 +115,7 @@ PeerMessage: TypeAlias = (
     | Records
     | VipRepliesMissing
     | VipRepliesArrive
+    | VipCacheIsStale
 )
 
 _encoder: Final = msgspec.msgpack.Encoder()

@@ -23,6 +23,7 @@ from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.effects import (
     CheckVipReplies,
     Effect,
+    NoteStaleCache,
     NoteVipReply,
     QueryPredecessor,
     QuerySuccessor,
@@ -113,6 +114,8 @@ class PeerProtocol:
             # A peer has sent an ARP request for a VIP as a test, and got no reply, or got one.
             case messages.VipRepliesMissing(sender, address):
                 return [CheckVipReplies(vip, sender) for vip in self._to_texts([address])]
+            case messages.VipCacheIsStale(address):
+                return [NoteStaleCache(vip) for vip in self._to_texts([address])]
             case messages.VipRepliesArrive(address):
                 return [NoteVipReply(vip) for vip in self._to_texts([address])]
         return []

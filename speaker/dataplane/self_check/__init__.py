@@ -39,6 +39,7 @@ Where to read
     own_node.py       exchanges the results with the peers, for two tests:
     lost_replies.py     do this node's replies get lost? (steps 2 to 4)
     cut_off.py          is this node cut off?
+    stand_in.py       do the replies get lost that a peer sends for a node whose speaker is down?
 
 In this package, "ARP request" includes the neighbor solicitation of IPv6.
 """

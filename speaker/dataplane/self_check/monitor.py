@@ -72,7 +72,7 @@ class Query(Struct, frozen=True):
     address: str
     owner: str
     candidates: tuple[str, ...]
-    """The nodes that may own the VIP."""
+    """The nodes that must get a reply, because they may own the VIP."""
     interfaces: Interfaces = None
     """Where to send the query; None means all."""
     control: tuple[Target, ...] = ()
@@ -105,6 +105,8 @@ class _History(Struct):
     """Time at which the replies to the last query were evaluated."""
     owner: str = ""
     """The node that should have replied to it."""
+    heard_owner: str = ""
+    """The owner at the last query without a fault."""
     reported: CheckResult = CheckResult.OK
     latest: CheckResult = CheckResult.OK
     count: int = 0
@@ -120,6 +122,8 @@ class _History(Struct):
         self.had_control, self.control_works = bool(open_query.query.control), open_query.control_works
         self.count = self.count + 1 if result is self.latest else 1
         self.latest = result
+        if result is CheckResult.OK:
+            self.heard_owner = self.owner
 
 
 class VipMonitor:
@@ -300,6 +304,11 @@ class VipMonitor:
         """
         history = self._histories.get(address)
         return history is not None and history.evaluated_at > since and history.latest is CheckResult.OK
+
+    def has_heard(self, address: str, owner: str) -> bool:
+        """Return True if an earlier query has shown that the network knows this owner of the VIP."""
+        history = self._histories.get(address)
+        return history is not None and history.heard_owner == owner
 
     def has_working_control(self, address: str, since: float) -> bool:
         """Return True if the last query was evaluated after `since`, and its control has worked."""

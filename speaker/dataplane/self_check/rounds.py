@@ -32,6 +32,7 @@ from speaker.dataplane.peers.view import Peers
 from speaker.dataplane.self_check.control import choose_control
 from speaker.dataplane.self_check.monitor import MAX_QUERIES, RECHECK_AFTER, CheckResult, Query, VipMonitor
 from speaker.dataplane.self_check.own_node import OwnNodeTests
+from speaker.dataplane.self_check.stand_in import StandInTest
 
 MAX_VIPS_FOR_MOVE_CHECKS: Final = 1000
 """With more VIPs than this, a new or moved VIP gets no early query."""
@@ -59,6 +60,7 @@ class SelfChecks:
         self._is_enabled = interval > 0
         self.monitor = VipMonitor(ownership.me, interval or NEVER, rng)
         self.own_node = OwnNodeTests(ownership, self.monitor)
+        self.stand_in = StandInTest(ownership, self.monitor, peer_protocol)
         self.next_round_at = now + self.monitor.time_to_next_round() if self._is_enabled else NEVER
         self.control_addresses: frozenset[bytes] = frozenset()
         """Other nodes' own addresses, for which this round sends ARP requests as a control experiment.  If
@@ -84,11 +86,11 @@ class SelfChecks:
         for finding in self.monitor.evaluate(now, self._expected_owner):
             effects.append(ReportEvent(finding.result.value, finding.address, finding.why, finding.mac))
             if finding.result is CheckResult.UNANSWERED and (owner := self._expected_owner(finding.address)):
-                effects += self._peer_protocol.fail_away_node(owner)  # no effect unless the owner is away
+                effects += self.stand_in.handle_missing_reply(finding.address, owner, now)
         for query in self.monitor.replied_by_speaker:
             if self._has_lost_lan(query, now):
                 effects += self._peer_protocol.fail_away_node(query.owner)
-        return effects + self.own_node.evaluate(now)
+        return effects + self.stand_in.evaluate(now) + self.own_node.evaluate(now)
 
     def _has_lost_lan(self, query: Query, now: float) -> bool:
         """Return whether an away owner has lost its link to the LAN on which its stand-in has just replied.
@@ -151,7 +153,7 @@ class SelfChecks:
         return True
 
     def schedule_round(self, now: float) -> None:
-        self.next_round_at = now + self.monitor.time_to_next_round()
+        self.next_round_at = min(now + self.monitor.time_to_next_round(), self.stand_in.next_deadline)
         if self._requested and (due_at := self.monitor.replies_due_at) is not None:
             self.next_round_at = due_at  # somebody waits for the result
 
@@ -162,6 +164,7 @@ class SelfChecks:
         if not self._is_enabled:
             return []
         effects = self.own_node.handle_peer_got_no_reply(address, speaker, now)
+        self.stand_in.handle_question(address, speaker, now)
         self._request(address, now)
         return effects
 
@@ -245,6 +248,8 @@ class SelfChecks:
         own_entries = [entry for entry in entries if self._ownership.me in entry.candidates]
         # The query uses the interfaces on which this node would respond for the VIP.
         interfaces = self._ownership.select_interfaces(own_entries or entries)
+        if (vip := self._ownership.vip_state(address)) is not None and vip.stand_in_for:
+            return Query(address, owner, (), interfaces)  # a stand-in does not get its own reply
         # A control is needed after an unanswered query, or if `OwnNodeTests` has asked for one.
         if not self.monitor.needs_control(address):
             assumed = self._peers.list_assumed_targets(owner, interfaces)  # see `_has_lost_lan`
@@ -256,12 +261,13 @@ class SelfChecks:
     def _expected_owner(self, address: str) -> str | None:
         """Return the node that should respond for a VIP.
 
-        Return None while this node takes the VIP over or hands it over, and while it responds in place of the
-        owner's speaker.
+        Return None while this node takes the VIP over or hands it over.
         """
         vip = self._ownership.vip_state(address)
-        if vip is None or vip.stand_in_for:
+        if vip is None:
             return None
+        if vip.stand_in_for:
+            return vip.stand_in_for
         is_elected = vip.owner == self._ownership.me
         responds_as_owner = self._ownership.owns(address)
         return vip.owner if is_elected == responds_as_owner else None

@@ -17,6 +17,7 @@ import pytest
 
 from memberlist import State
 from speaker.dataplane.effects import MarkNodesLost, Snapshot
+from speaker.dataplane.l2.respond import Use
 from speaker.dataplane.ownership.all_vips import BPF_READY_TIMEOUT
 from speaker.dataplane.peers.view import PingNode
 from speaker.dataplane.self_check.monitor import REPLY_TIMEOUT
@@ -155,6 +156,33 @@ def test_a_node_without_a_speaker_loses_its_vip_if_the_lan_drops_the_replies_of_
     assert lan.owners(lan.vip) == {lan.owner}
     lan.run(6.0)  # until self-checks have confirmed the fault
     assert lan.owners(lan.vip) == {lan.second}  # the next candidate, although it still has the fault
+
+
+class ClusterWithCache(Cluster):
+    """If `cached` names a node, its own queries get no reply, and those of all others get its MAC address."""
+
+    cached = ""
+
+    def _query_vip(self, asker, vip) -> None:
+        if self.cached:
+            self.at(0.001, lambda: self._frame(asker.name, vip, self.cached, Use.ANSWERED))
+        else:
+            super()._query_vip(asker, vip)
+
+
+@pytest.mark.parametrize("is_stale", [True, False], ids=["stale cache", "lost replies"])
+def test_a_new_speaker_that_gets_no_reply_fails_an_away_node_unless_a_cache_is_stale(is_stale: bool) -> None:
+    lan = ClusterWithCache(self_check_interval=3600.0)
+    if is_stale:
+        lan.cached = lan.third
+    else:
+        lan.set_fault(lan.second, Serving.UNHEARD)
+    lan.crash(lan.third)
+    lan.start(lan.third)
+    lan.run(2.0)
+    lan.crash(lan.owner)
+    lan.run(12.0)
+    assert (lan.owners(lan.vip) == {lan.owner}) is is_stale
 
 
 def test_a_vip_that_is_new_or_has_moved_does_not_wait_for_its_regular_self_check() -> None:
