@@ -176,7 +176,7 @@ class DataPlaneCore:
             yield Command.READ_PING_REPLIES
             yield from self.peers.tick(now)
             yield from self._apply_member_changes(now)
-            yield from self._update_pinged_addresses()
+            yield from self._update_pinged_addresses()  # after the takeover, which must not wait
         yield from self._apply_member_changes(now)
 
     def _run_self_checks(self, now: float) -> Effects:

@@ -98,9 +98,8 @@ class SelfChecks:
         That reply shows that the switch does not isolate the nodes.  A firewall may drop the pings there, so
         the owner must also miss two controls.
         """
-        if not query.control or query.control != self._peers.list_assumed_targets(
-            query.owner, query.interfaces
-        ):
+        assumed = self._peers.list_assumed_targets(query.owner, query.interfaces)
+        if not assumed or query.control != assumed:
             return False
         if self.monitor.has_working_control(query.address, since=LONG_AGO):
             self._silent_on_lan.discard(query.owner)
@@ -177,19 +176,14 @@ class SelfChecks:
 
     def _is_early_checker(self, address: str) -> bool:
         """Return whether this speaker owns a VIP, or is one of the first running ones, candidates first."""
-        vip, me, running = (
-            self._ownership.vip_state(address),
-            self._ownership.me,
-            self._ownership.peers.reachable,
-        )
+        vip = self._ownership.vip_state(address)
+        me, running = self._ownership.me, self._ownership.peers.reachable
         if vip is None or vip.owner == me or running is None:
             return True
         candidates = vip.entry.candidates
         others = (name for name in sorted(running) if name not in candidates)
-        order = (
-            name for name in itertools.chain(candidates, others) if name in running and name != vip.owner
-        )
-        return me in itertools.islice(order, EARLY_CHECKERS)
+        order = itertools.chain(filter(running.__contains__, candidates), others)
+        return me in itertools.islice((name for name in order if name != vip.owner), EARLY_CHECKERS)
 
     def _check_soon(self, address: str, now: float) -> None:
         """Query a VIP in the next round, and bring that round forward."""
