@@ -39,6 +39,13 @@ class Hooks:
         self.states.append(state)
 
 
+@pytest.fixture
+def autojump_clock(autojump_clock: object, monkeypatch: pytest.MonkeyPatch) -> object:
+    """Do without timerfd.  After a pause of the machine it stays readable, so the clock would never jump."""
+    monkeypatch.setattr("memberlist.driver.poller.has_kernel_timers", lambda: False)
+    return autojump_clock
+
+
 async def test_a_speaker_joins_its_seeds_and_those_that_start_late() -> None:
     opened, joined = trio.Event(), trio.Event()
     events: list[Event] = []
