@@ -54,7 +54,6 @@ class Bench:
         await cluster.start(lambda text: print(text, file=sys.stderr))
         with capture(cluster.lan.switch, self._record):
             cluster.kubelet.api.merge(POOL, {"spec": {"addresses": RANGES}})
-            self._vips = {address for (address,) in (await cluster.addresses()).values()}
             await self._wait_until_announced()
             print("| event | frames in the busiest second | without the kernels' own |\n|---|---|---|")
             await self._count("start")
@@ -69,10 +68,11 @@ class Bench:
 
     async def _wait_until_announced(self) -> None:
         deadline = time.monotonic() + PATIENCE
-        while not all(vip in self._owners for vip in self._vips):
+        while sum(vip in self._owners for vip in self._vips) < len(self._cluster.settings.services):
             if time.monotonic() > deadline:
                 raise LabError(f"not every VIP was announced after {PATIENCE:g} s")
-            await trio.sleep(0.2)
+            await trio.sleep(1)
+            self._vips = {vip for vips in self._cluster.kubelet.addresses().values() for vip in vips}
 
     async def _cause(self, event: str) -> None:
         cluster = self._cluster
