@@ -23,7 +23,7 @@ from crier.inspect import speaker_documents
 from crier.inspect.cluster import ClusterState
 from crier.inspect.objects import ProgramPod
 from crier.inspect.pod_client import Unreachable
-from crier.inspect.reader import ClusterReader, ReadOptions
+from crier.inspect.reader import LAN_CHECKERS, ClusterReader, ReadOptions
 from crier.inspect.short_documents import FULL_VIEW_SPEAKERS
 from crier.inspect.speaker_documents import SpeakerDocument, WhyDocument
 from crier.kube.model.node_facts import NodeFacts
@@ -159,8 +159,8 @@ async def test_twice_the_cluster_needs_twice_the_bytes() -> None:
     small, large = Speakers(30), Speakers(60)
     for speakers in (small, large):
         await speakers.read(why=True, why_only="s5", recheck_lan=True)  # as `crier why s5` does
-        # Only the speakers with the full view are told to send new ARP requests.
-        assert sum("lan=now" in path for path in speakers.paths) == FULL_VIEW_SPEAKERS
+        # Only a few speakers are told to send new ARP requests.
+        assert sum("lan=now" in path for path in speakers.paths) == LAN_CHECKERS
     assert large.size < 2.2 * small.size
 
 
