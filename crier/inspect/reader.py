@@ -53,7 +53,7 @@ POD_SELECTORS: Final = ("app=metallb", "app.kubernetes.io/component in (controll
 """Label selectors that find the pods of the controller and the speakers, of Crier or MetalLB.  The first one
 fits an installation from the manifests, the second one an installation with Helm."""
 EVENT_SOURCES: Final = ("metallb-speaker", "metallb-controller")
-LAN_CHECKERS: Final = 4
+LAN_CHECKERS: Final = 3
 """Number of speakers that ask the LAN for a VIP at once.  A switch may limit the owner's ARP replies."""
 EVENTS_TIMEOUT: Final = 1.5
 """Seconds for which the status page waits for the Events of each source.  It is useful without them."""

@@ -106,7 +106,8 @@ def choose_speakers(cluster: ClusterState, vips: list[VipLine]) -> list[Speaker]
     ]
     speakers = {speaker.node: speaker for speaker in cluster.speakers if speaker.document}
     for vip in vips:
-        nodes += islice((node for node in vip.candidates if node in speakers), LAN_CHECKERS)
+        others = (node for node in vip.candidates if node in speakers and node != vip.owner)
+        nodes += islice(others, LAN_CHECKERS)
     chosen = (speakers[node] for node in dict.fromkeys(nodes) if node in speakers)
     return list(islice(chosen, MAX_TESTING_SPEAKERS))
 

@@ -22,6 +22,9 @@ class LinkState(msgspec.Struct, frozen=True):
     subnets: Subnets = msgspec.field(default_factory=Subnets)
     carrier: CarrierMonitor = msgspec.field(default_factory=CarrierMonitor)
 
+    def list_ipv6_lans(self) -> set[str]:
+        return {link.name for link in self.links if link.on_lan and link.ndp}
+
     def list_siblings(self, interface: str) -> set[str]:
         """Return an interface and all others with its MAC address, such as the VLANs of one port."""
         macs = {link.mac for link in self.links if link.name == interface}

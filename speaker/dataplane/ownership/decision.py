@@ -392,12 +392,18 @@ def _add_election(facts: Facts, context: Context, vip: VipState, desired_node: s
     if election.has_gossip:
         # The node of a stopping speaker may keep the VIP.  Then the successor is a stand-in on another node.
         facts.successor = election.find_successor(vip.entry) if election.is_stopping else desired_node
-    lacks_responder = not (facts.responder_runs or vip.is_responding)
-    if lacks_responder and facts.may_start and facts.elected_speaker != facts.me:
+    if not (facts.responder_runs or vip.is_responding):
+        _add_turn(facts, election, vip)
+
+
+def _add_turn(facts: Facts, election: OwnerElection, vip: VipState) -> None:
+    """Add when this speaker steps in for a missing responder: as a candidate, or only as a stand-in."""
+    if facts.may_start and facts.elected_speaker != facts.me:
         facts.turn = _count_turn(election, vip, facts.elected_speaker)
-    elif lacks_responder and facts.elected_speaker is None and facts.desired_node_is_on_lan:
+    elif facts.elected_speaker is None and facts.desired_node_is_on_lan:
         is_ready = facts.has_joined and facts.can_send and not facts.is_stopping
-        facts.may_stand_in = is_ready and isinstance(vip.phase, Idle) and desired_node == facts.record.node
+        is_recorded = facts.desired_node == facts.record.node
+        facts.may_stand_in = is_ready and is_recorded and isinstance(vip.phase, Idle)
         facts.turn = election.count_speakers_after(facts.record.node)
 
 

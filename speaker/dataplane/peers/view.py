@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
+from itertools import product
 from typing import Final, NamedTuple, TypeVar
 
 from crier.net.packets import ip_to_bytes
@@ -159,10 +160,10 @@ class Peers:
         targets = [target for target in targets if target.address not in own]
         pings = [PingNode(each, lan, port) for each in targets if (lan := self._find_interface(each.address))]
         # An IPv6 link-local address does not show its LAN, so try those that have no ping yet.
-        remaining = {link.name for link in links if link.on_lan and link.ndp}
-        remaining -= {ping.interface for ping in pings}
-        link_local = [target for target in targets if target.is_link_local]
-        return pings + [PingNode(target, lan, port) for target in link_local for lan in sorted(remaining)]
+        if link_local := [target for target in targets if target.is_link_local]:
+            remaining = self.interfaces.list_ipv6_lans() - {ping.interface for ping in pings}
+            pings += [PingNode(target, lan, port) for target, lan in product(link_local, sorted(remaining))]
+        return pings
 
     def _find_interface(self, address: bytes) -> str | None:
         return self.interfaces.subnets.find_interface(address)

@@ -10,6 +10,7 @@ from bisect import bisect
 
 import pytest
 
+from crier.inspect.reader import LAN_CHECKERS
 from speaker.dataplane.ownership.effects import AnnounceTakeover
 from speaker.dataplane.ownership.hiccups import HICCUP_WAIT, MEMORY
 from speaker.ipc.availability import Serving
@@ -75,7 +76,7 @@ class Cluster(SpeakerSimulation):
         self.power_off("n0")
 
     def run_status(self) -> None:
-        for speaker in list(self.speakers.values())[:4]:
+        for speaker in list(self.speakers.values())[-LAN_CHECKERS:]:
             speaker.core.self_checks.check_on_request([vip.address for vip in self.state.vips], self.now)
             self._arm(speaker)
 
