@@ -32,6 +32,7 @@ from speaker.dataplane.effects import (
     Effect,
     Effects,
     MarkNodesLost,
+    NoteOverwritten,
     PublishMetadata,
     ResolveNode,
     SendSelfCheck,
@@ -307,6 +308,8 @@ class DataPlane:
                 self.l2.schedule_gratuitous(ip_to_bytes(effect.address), effect.series)
             case ReportEvent(what, subject, why, mac):
                 self.reports.events.report(what, subject, why, mac)
+            case PingNode(target, interface, port):
+                self.pings.send(target, interface, port)
             case Command():
                 self._run_command(effect)
             case Snapshot():
@@ -349,12 +352,12 @@ class DataPlane:
 
     def _perform_on_lan(self, effect: Effect) -> None:
         match effect:
-            case PingNode(target, interface, port):
-                self.pings.send(target, interface, port)
             case SetPingedAddresses(addresses):
                 self.pings.keep_only(addresses)
             case ResolveNode(target, interfaces):
                 self.l2.resolve(target.address, interfaces, target.mac)
+            case NoteOverwritten(address):
+                self.l2.layer2.note_overwritten(ip_to_bytes(address))
             case StopGratuitous(address):
                 self.l2.stop_gratuitous(ip_to_bytes(address))
             case StopResponding(address):

@@ -44,6 +44,7 @@ from speaker.dataplane.effects import (
     Command,
     Effects,
     MarkNodesLost,
+    NoteOverwritten,
     PublishMetadata,
     ResolveNode,
     SendSelfCheck,
@@ -353,6 +354,8 @@ class DataPlaneCore:
         """Handle an ARP or NDP frame in which another sender uses a VIP."""
         if use is Use.ANSWERED:
             self.self_checks.monitor.handle_reply(vip, sender)
+        elif use is Use.ANNOUNCED and sender.speaker and self.ownership.owns(vip):
+            yield NoteOverwritten(vip)
         yield from self._emit(self.ownership.handle_frame(vip, sender, now, probing=use is Use.PROBED), now)
 
     def handle_ping_reply(self, target: Target, interface: str) -> None:

@@ -59,6 +59,12 @@ class PublishMetadata(Struct, frozen=True):
     encoded: bytes
 
 
+class NoteOverwritten(Struct, frozen=True):
+    """Send a VIP's next `RepeatGratuitous` at once, because another speaker has announced the VIP."""
+
+    address: str
+
+
 class SetPingedAddresses(Struct, frozen=True):
     """Close the sockets of `PingNode` for all addresses but these."""
 
@@ -106,6 +112,7 @@ Effect: TypeAlias = (
     | Command
     | Snapshot
     | PublishMetadata
+    | NoteOverwritten
     | PingNode
     | SetPingedAddresses
     | ResolveNode

@@ -27,6 +27,7 @@ from speaker.dataplane.desired_state import DecodedState
 from speaker.dataplane.effects import (
     Command,
     Effect,
+    NoteOverwritten,
     PublishMetadata,
     ResolveNode,
     SendSelfCheck,
@@ -463,6 +464,8 @@ class SpeakerSimulation(Simulation):
         match effect:
             case StartResponding(vip, _, away):
                 speaker.answering[vip] = away or speaker.name
+            case NoteOverwritten(vip):
+                speaker.announcements.note_overwritten(vip)
             case StopGratuitous(vip):
                 speaker.announcements.stop(vip)
             case StopResponding(vip):

@@ -50,6 +50,8 @@ class _Run(Struct):
     ticket: int = -1
     """Identifies the key's valid entry in the queues.  Its entries with other tickets are ignored."""
     sent_at: float = -float("inf")
+    is_overwritten: bool = False
+    """True if another speaker has announced the VIP since the last round."""
 
 
 class GratuitousSchedule(Generic[Key]):
@@ -77,11 +79,16 @@ class GratuitousSchedule(Generic[Key]):
         if len(series.value) > len(run.offsets):
             run.began_at, run.offsets = now, series.value
         # The end of a split brain causes several requests, and only the first may exceed the budget.
-        if series is Series.MOVE and now >= run.sent_at + WINDOW:
+        if run.is_overwritten or (series is Series.MOVE and now >= run.sent_at + WINDOW):
             run.due_at, run.ticket = now, next(self._tickets)
             self._urgent.append((run.ticket, key))
         elif (earliest := max(now, run.sent_at + MIN_INTERVAL)) < run.due_at:
             self._plan(key, run, earliest)
+
+    def note_overwritten(self, key: Key) -> None:
+        """Let the next `start` count as a move.  A paced round could leave the hosts misled for seconds."""
+        if (run := self._runs.get(key)) is not None:
+            run.is_overwritten = True
 
     def stop(self, key: Key) -> None:
         self._runs.pop(key, None)
@@ -99,7 +106,7 @@ class GratuitousSchedule(Generic[Key]):
         """Count a round's frames, and plan the next round."""
         self._budget.spend(FrameKind.ANNOUNCEMENT, now, self._count_frames(key))
         run = self._runs[key]
-        run.sent_at = now
+        run.sent_at, run.is_overwritten = now, False
         run.offsets = run.offsets[bisect_left(run.offsets, now + MIN_INTERVAL - run.began_at) :]
         if run.offsets:
             self._plan(key, run, run.began_at + run.offsets[0])

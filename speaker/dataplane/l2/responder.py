@@ -194,6 +194,10 @@ class Layer2:
         for index in self._interfaces:
             self._schedule.stop((address, index))
 
+    def note_overwritten(self, address: bytes) -> None:
+        for index in self._interfaces:
+            self._schedule.note_overwritten((address, index))
+
     def schedule_gratuitous(self, address: bytes, series: Series, now: float) -> None:
         """Schedule the gratuitous ARP of a VIP on each interface that responds for it."""
         for interface in self._interfaces.values():

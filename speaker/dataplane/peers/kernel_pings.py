@@ -17,7 +17,6 @@ from collections import deque
 from collections.abc import Iterator
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
-from ipaddress import ip_address
 from typing import Final
 
 from crier.net.tcp_check import make_half_open
@@ -41,12 +40,13 @@ def raise_descriptor_limit() -> None:
 class _Path:
     """The sockets for one address of another node, on one local interface."""
 
-    def __init__(self, address: bytes, interface: str, port: int) -> None:
+    def __init__(self, target: Target, interface: str, port: int) -> None:
         """Open the ICMP socket.  Raises OSError."""
-        ip = ip_address(address)
-        self._to = str(ip), port
-        self._device = interface.encode() if ip.is_link_local else b""
-        self._echo = PingSocket(str(ip), ("0.0.0.0", 0))
+        family = socket.AF_INET if len(target.address) == 4 else socket.AF_INET6
+        address = socket.inet_ntop(family, target.address)
+        self._to = address, port
+        self._device = interface.encode() if target.is_link_local else b""
+        self._echo = PingSocket(address, ("0.0.0.0", 0))
         self._has_echo_reply = False
         self._syns: deque[socket.socket] = deque()
         """The connection attempts without a reply, the oldest first."""
@@ -100,7 +100,7 @@ class KernelPings:
         """Ping an address on the LAN of an interface.  A ping that cannot be sent counts as lost."""
         with suppress(OSError):
             if (target, interface) not in self._paths:
-                self._paths[target, interface] = _Path(target.address, interface, port)
+                self._paths[target, interface] = _Path(target, interface, port)
             self._paths[target, interface].ping()
 
     def take_replies(self) -> Iterator[tuple[Target, str]]:

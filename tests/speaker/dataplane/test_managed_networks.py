@@ -122,6 +122,16 @@ def test_owners_announce_again_when_a_node_without_vips_stops_forwarding(end):
     assert lan.last_heard[VIP]["n1"] == "n0"
 
 
+def test_a_rivals_announcement_is_corrected_although_a_move_has_used_up_the_budget():
+    lan = Cluster(vips=6)
+    lan.power_off("n0")
+    lan.run(0.2)
+    for receiver in ("n1", "n2"):
+        lan._frame(receiver, VIP, sender="n2")
+    lan.run(0.3)
+    assert lan.last_heard[VIP]["n2"] == "n1"
+
+
 def test_a_node_that_is_back_at_once_causes_no_announcement():
     lan = Cluster(candidates=["n0", "n1"])
     lan.hiccup("n2", 0.2)
