@@ -11,7 +11,7 @@ counts, so all others wait longer.  The budget covers all interfaces, because VL
 from __future__ import annotations
 
 from collections import deque
-from enum import Enum, auto
+from enum import IntEnum, auto
 from typing import Final
 
 WINDOW: Final = 1.1
@@ -22,7 +22,7 @@ RESERVE: Final = 2
 """Number of further frames that each kind leaves to the other, so that neither starves."""
 
 
-class FrameKind(Enum):
+class FrameKind(IntEnum):
     """The two kinds of frames that share the budget."""
 
     ANNOUNCEMENT = auto()

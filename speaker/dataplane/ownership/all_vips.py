@@ -211,6 +211,7 @@ class Ownership:
             self._decide_later(changed, Cause("there is a new record"))
         for address in changed[:BATCH_SIZE]:
             self._decide_now_if_queued(address, now, effects)
+        self._context.resize_budget()
         return effects
 
     def _keep_for_unknown_vip(
@@ -536,6 +537,7 @@ class Ownership:
             self._advance(self._vips[address], cause, now, effects)
         for address, entries in self._changes.take(left):
             self._apply_entries(address, entries, now, effects)
+        self._context.resize_budget()
         return effects
 
     def _decide_now_if_queued(self, address: str, now: float, effects: list[Effect]) -> VipState | None:

@@ -78,7 +78,9 @@ class Context:
 
     def is_only_candidate(self, vip: VipState) -> bool:
         only_me = (self.election.me,)
-        return self.knows_all_candidates and all(entry.candidates == only_me for entry in vip.entries)
+        if not self.knows_all_candidates or len(vip.entry.candidates) > 1:
+            return False
+        return all(entry.candidates == only_me for entry in vip.entries)
 
     def is_untried(self, vip: VipState) -> bool:
         """Return whether the controller replaces the address if an ARP probe finds another host with it."""

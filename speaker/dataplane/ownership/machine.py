@@ -95,7 +95,6 @@ def advance(context: Context, vip: VipState, cause: Cause, now: float, effects: 
     context.retransmitter.set_peer_to_remind(vip.address, _find_peer_to_remind(context, vip, facts), now)
     _include(context.responding, vip.address, vip.is_responding)
     _include(context.without_responder, vip.address, not (vip.is_responding or facts.responder_runs))
-    context.resize_budget()
     # Returned peers may lack the record.  If one has responded meanwhile, gratuitous ARP wins the clients.
     if returned_peers and vip.is_responding:
         effects += [SendRecord(vip.address, name) for name in sorted(returned_peers)]
@@ -110,7 +109,6 @@ def remove(context: Context, vip: VipState, now: float, effects: list[Effect]) -
     context.responding.pop(vip.address, None)
     context.without_responder.pop(vip.address, None)
     Actions(context, now, effects).remove(vip)
-    context.resize_budget()
 
 
 def _remember(step: Step, now: float) -> None:

@@ -1,7 +1,7 @@
 """Sends the pings that show whether another node's kernel runs, and reads the replies.
 
-A ping is an ICMP echo request.  While that gets no reply, it is also a TCP SYN to the gossip port, which each
-firewall between the nodes admits.  The kernel replies with a reset or a SYN-ACK, with or without its speaker.
+A ping is an ICMP echo request.  If the last one got no reply, it is also a TCP SYN to the gossip port, which
+each firewall between the nodes admits.  The kernel replies with a reset or a SYN-ACK, even without a speaker.
 ARP would prove nothing: switches answer it from their caches, filter it, and limit it.
 
 No task waits for the replies.  `AwayNodes` gets them just before it decides, so a pause of this process
@@ -13,6 +13,7 @@ from __future__ import annotations
 import errno
 import resource
 import socket
+import time
 from collections import deque
 from collections.abc import Iterator
 from collections.abc import Set as AbstractSet
@@ -24,6 +25,8 @@ from memberlist.driver.host_pings import PingSocket, Received
 from memberlist.driver.sockets import tcp_socket
 from speaker.dataplane.peers.away_nodes import FIRST_PINGS, Target
 
+_SYN_INTERVAL: Final = 0.003
+"""Shortest time in seconds between two SYNs.  Each costs a socket, which would slow a failover of 10 ms."""
 _MAX_READS: Final = 16
 """Largest number of ICMP packets that are read from one address between two pings."""
 _REPLIED: Final = (0, errno.EISCONN, errno.ECONNREFUSED)
@@ -47,7 +50,8 @@ class _Path:
         self._to = address, port
         self._device = interface.encode() if target.is_link_local else b""
         self._echo = PingSocket(address, ("0.0.0.0", 0))
-        self._has_echo_reply = False
+        self._is_echo_unanswered = False
+        self._next_syn_at = 0.0
         self._syns: deque[socket.socket] = deque()
         """The connection attempts without a reply, the oldest first."""
 
@@ -55,13 +59,14 @@ class _Path:
         """Send one ping.  Raises OSError."""
         self._keep_on_link(self._echo.socket)
         self._echo.ping()
-        if not self._has_echo_reply:
+        if self._is_echo_unanswered and (now := time.monotonic()) >= self._next_syn_at:
+            self._next_syn_at = now + _SYN_INTERVAL
             self._close_syns(keep=FIRST_PINGS - 1)
             self._syns.append(syn := tcp_socket(self._to))
             make_half_open(syn)
             self._keep_on_link(syn)
             syn.connect_ex(self._to)
-        self._has_echo_reply = False
+        self._is_echo_unanswered = True
 
     def _keep_on_link(self, sock: socket.socket) -> None:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_DONTROUTE, 1)
@@ -75,7 +80,7 @@ class _Path:
             if not self._echo.readable.poll(0):
                 break
             if self._echo.read() is Received.ECHO_REPLY:
-                has_replied = self._has_echo_reply = True
+                has_replied, self._is_echo_unanswered = True, False
         # A repeated `connect` returns the state of the attempt.
         if has_replied := has_replied or any(syn.connect_ex(self._to) in _REPLIED for syn in self._syns):
             self._close_syns()
