@@ -28,7 +28,7 @@ Key = TypeVar("Key", bound=Hashable)
 """Identifies one schedule.  The caller uses a VIP and an interface."""
 
 
-class Series(tuple[float, ...], Enum):
+class Series(Enum):
     """The reasons for gratuitous ARP.  A value has the seconds from the request until each round."""
 
     MOVE = (0.0, 0.05, 0.2, 1.1, 2.2, 4.4, 8.0, 16.0, 24.0, 32.0, 42.0, 52.0, 62.0)
@@ -76,8 +76,8 @@ class GratuitousSchedule(Generic[Key]):
     def start(self, key: Key, now: float, series: Series = Series.MOVE) -> None:
         """Make a round due now.  The rest of `series` follows, unless the key has more rounds left."""
         run = self._runs.setdefault(key, _Run(now))
-        if len(series) > len(run.offsets):
-            run.began_at, run.offsets = now, series
+        if len(offsets := series.value) > len(run.offsets):
+            run.began_at, run.offsets = now, offsets
         # The end of a split brain causes several requests, and only the first may exceed the budget.
         if run.is_overwritten or (series is Series.MOVE and now >= run.sent_at + WINDOW):
             run.due_at, run.ticket = now, next(self._tickets)
