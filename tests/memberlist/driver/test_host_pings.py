@@ -79,10 +79,10 @@ async def test_old_answers_do_not_hide_that_a_host_is_silent(monkeypatch: pytest
         pings = HostPings(("127.0.0.1", 1), reports.add)
     except PermissionError as problem:
         pytest.skip(f"CAP_NET_RAW: {problem}")
-    ping = host_pings._PingSocket.ping
+    ping = host_pings.PingSocket.ping
     is_responsive, rounds_since_responsive = False, 0
 
-    def ping_until_answered(host: host_pings._PingSocket) -> None:
+    def ping_until_answered(host: host_pings.PingSocket) -> None:
         """Ping as usual until the host is responsive.  Then send 50 pings at once, and then none."""
         nonlocal rounds_since_responsive
         if not is_responsive:
@@ -94,7 +94,7 @@ async def test_old_answers_do_not_hide_that_a_host_is_silent(monkeypatch: pytest
                 ping(host)
 
     with contextlib.closing(pings):
-        monkeypatch.setattr(host_pings._PingSocket, "ping", ping_until_answered)
+        monkeypatch.setattr(host_pings.PingSocket, "ping", ping_until_answered)
         pings.set_hosts(with_default_timing("127.0.0.1"))
         await reports.wait_for(pings, "127.0.0.1", HostState.RESPONSIVE)
         is_responsive = True

@@ -195,9 +195,10 @@ def test_an_owner_gives_up_only_if_another_one_is_heard(b_is_heard: bool) -> Non
     # No regular query is due (`set()`), but after a report, node a tests the LAN with b's VIP.
     assert OTHER_VIP in monitor.choose_vips_to_query(set(), 1.0)
     monitor.note_query_sent(Query(OTHER_VIP, "b", tuple("abc")), 1.0)
+    monitor.note_query_sent(Query(VIP, "a", tuple("abc")), 1.0)  # no stale cache answers for its own VIP
     if b_is_heard:
         monitor.handle_reply(OTHER_VIP, Sender(MAC, "b"))
-    monitor.evaluate(1.0 + REPLY_TIMEOUT, lambda _: "b")
+    monitor.evaluate(1.0 + REPLY_TIMEOUT, {VIP: "a", OTHER_VIP: "b"}.get)
     assert bool(test.decide(SPEAKERS, set(), 2.0)) is b_is_heard
 
 
