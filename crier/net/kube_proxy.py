@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final, Literal, NamedTuple, TypeAlias
 
 import h11
@@ -59,8 +60,15 @@ async def _get(stream: trio.SocketStream, path: str, limit: int) -> Reply:
     return Reply("works" if status == 200 else "unhealthy", body.decode("utf-8", "replace"))
 
 
-async def is_healthy(host: str, port: int, path: str) -> bool:
-    return (await http_get(host, port, path)).state == "works"
+async def has_local_endpoint(hosts: Iterable[str], port: int) -> bool | None:
+    """Ask a Service's `healthCheckNodePort` at a node's addresses.  Return None if nothing responds.
+
+    kube-proxy writes the rules of each IP family separately, and responds for the family of the address.
+    """
+    states = {(await http_get(host, port, "/")).state for host in hosts}
+    if "unhealthy" in states:
+        return False
+    return True if "works" in states else None
 
 
 async def kube_proxy_mode() -> str:

@@ -29,7 +29,7 @@ MAX_WAIT: Final = 30.0
 
 class _HealthCheck(NamedTuple):
     hosts: tuple[str, ...]
-    """The node's addresses.  kube-proxy writes the rules of each IP family separately."""
+    """The node's addresses."""
     port: int
     deadline: float
 
@@ -82,11 +82,11 @@ class NewPods:
 
     async def _ask_kube_proxy(self, key: str, check: _HealthCheck) -> None:
         """End the wait unless the reply is "no pod".  Some replacements of kube-proxy never reply."""
-        states = [(await kube_proxy.http_get(host, check.port, "/")).state for host in check.hosts]
+        has_pod = await kube_proxy.has_local_endpoint(check.hosts, check.port)
         if self._checks.get(key) is not check:  # the pod has gone meanwhile
             return
         del self._checks[key]
-        if "unhealthy" in states and trio.current_time() < check.deadline:
+        if has_pod is False and trio.current_time() < check.deadline:
             self._checks[key] = check  # at the end, so that all Services get their turn
         else:
             self._replan()

@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 
 import trio
 
+from crier.kube.model.node import Node
 from crier.net import kube_proxy
 from crier.ops.pacing import Wakeup
 from speaker.controlplane.l2.plan import L2Plan
@@ -74,6 +75,10 @@ class Balancer:
         self._statuses: VipStatuses | None = None
         self._owners: dict[str, str | None] = {}
         self._checks_due = Wakeup()
+        self._nodes: Mapping[str, Node] = {}
+
+    def set_nodes(self, nodes: Mapping[str, Node]) -> None:
+        self._nodes = nodes
 
     def plan(self, l2_plan: L2Plan, *, serves: bool) -> Shares:
         """Return the shares of all ports.  `serves`: this node may get new connections itself."""
@@ -127,13 +132,15 @@ class Balancer:
             addresses = {member.name: member.address for member in self._dataplane.member_statuses}
             results: dict[ServiceOnNode, bool] = {}
 
-            async def check(endpoint: ServiceOnNode, host: str, port: int) -> None:
-                results[endpoint] = await kube_proxy.is_healthy(host, port, "/")  # noqa: B023
+            async def check(endpoint: ServiceOnNode, hosts: set[str], port: int) -> None:
+                results[endpoint] = bool(await kube_proxy.has_local_endpoint(hosts, port))  # noqa: B023
 
             async with trio.open_nursery() as nursery:
                 for endpoint in sorted(self._new_endpoints.waiting)[:MAX_HEALTH_CHECKS]:
                     if endpoint in ports and (host := addresses.get(endpoint.node)):
-                        nursery.start_soon(check, endpoint, host, ports[endpoint])
+                        node = self._nodes.get(endpoint.node)  # gossip has the address of only one IP family
+                        hosts = {host, *(node.internal_ips[:2] if node else ())}
+                        nursery.start_soon(check, endpoint, hosts, ports[endpoint])
             before = self._new_endpoints.waiting  # a copy
             self._new_endpoints.handle_health_checks(results, trio.current_time())
             if self._new_endpoints.waiting != before:

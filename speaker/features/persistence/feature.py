@@ -47,6 +47,8 @@ class ConnectionPersistence(Feature):
 
     def handle_plan(self, plan: L2Plan, view: ClusterView) -> None:
         self._plan = plan
+        if self.manager.balancer is not None:
+            self.manager.balancer.set_nodes(view.nodes)
         if view.configuration is not None:
             node = view.nodes.get(self._context.settings.node_name)
             has_routers = self._context.bgp.has_peers(node)
