@@ -186,6 +186,25 @@ def test_a_new_mac_address_replaces_the_old_one():
     assert list(lan.map_entries()["members"]) == [mac("new")]
 
 
+def test_the_program_still_replies_to_the_latest_dead_nodes(monkeypatch):
+    """Such a node may return while this speaker is down, and would reset this node's connections."""
+    monkeypatch.setattr("speaker.features.persistence.paths.MAX_DEAD_MACS", 2)
+    lan = Lan(["b", "c", "d", "e"])
+    lan.run(1.0)
+    for name in "bcd":
+        lan.cut(name)
+        lan.names.remove(name)  # gossip forgets the node
+        lan.gossip()
+        lan.run(WAIT + 1.0)
+    assert lan.search_order() == ["e"]
+    assert lan.map_entries()["members"] == {mac(name): node_id(name) for name in "cde"}
+
+    lan.names.append("renamed")
+    lan.macs["renamed"] = (mac("c"),)
+    lan.gossip()
+    assert lan.map_entries()["members"][mac("c")] == node_id("renamed")
+
+
 def test_a_cut_of_this_node_does_not_add_to_the_silence_of_another():
     lan = Lan()
     lan.run(1.0)
