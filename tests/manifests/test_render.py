@@ -206,11 +206,12 @@ def test_containers_are_confined(documents: tuple[Document, ...]) -> None:
         assert host_paths(spec) == (HOST_PATHS if component == "speaker" else {})
 
 
-def list_privileges(documents):
+def list_privileges(documents, programs):
     """Return the rows that docs/reference/permissions.md needs for these objects, without their names."""
     reference = import_hack("permission_reference")
     rules = {
         (
+            programs.get(grant.holder.removeprefix("Service account ")),
             grant.scope,
             json.dumps(
                 grant.rule | {"resourceNames": len(grant.rule.get("resourceNames", ()))}, sort_keys=True
@@ -224,11 +225,13 @@ def list_privileges(documents):
 @pytest.fixture(scope="session")
 def documented_privileges():
     components = import_hack("permission_reference").read_components()
-    return set().union(*map(list_privileges, components.values()))
+    programs = {"controller": "controller", "speaker": "speaker"}
+    return set().union(*(list_privileges(each, programs) for each in components.values()))
 
 
 def test_no_template_or_patch_grants_more_than_the_manual_lists(documents, documented_privileges):
-    assert list_privileges(documents) - documented_privileges == set()
+    programs = {pod["serviceAccountName"]: program for program, pod in pods(documents).items()}
+    assert list_privileges(documents, programs) - documented_privileges == set()
 
 
 def test_the_network_policy_opens_only_the_controllers_ports(documents: tuple[Document, ...]) -> None:
