@@ -22,7 +22,7 @@ import metric_reference
 import permission_reference
 import phases
 import yaml
-from markdown_tables import code, text
+from markdown_tables import code, table, text
 
 from allocator.settings import Settings as ControllerSettings
 from crier.ops.settings.common import CommonSettings
@@ -92,30 +92,33 @@ def chapter(kind: str, spec: dict[str, Any]) -> Iterator[str]:
     yield f". {text(schema.get('description', ''))}\n"
     for part in ("spec", "status"):
         if fields := list(rows(schema["properties"].get(part, {}), part)):
-            yield "\n| field | type | meaning |\n|---|---|---|\n"
-            yield from fields
+            yield from table(("field", "type", "meaning"), fields)
 
 
 def settings(title: str, declaration: type[Any]) -> Iterator[str]:
-    yield f"\n### {title}\n\n| flag | variable | default | meaning |\n|---|---|---|---|\n"
+    yield f"\n### {title}\n"
+    yield from table(("flag", "variable", "default", "meaning"), list_flags(declaration))
+
+
+def list_flags(declaration: type[Any]) -> Iterator[tuple[str, ...]]:
     shared = () if declaration is CommonSettings else declared(CommonSettings).values()
     for flag in sorted(set(declared(declaration).values()).difference(shared), key=lambda flag: flag.name):
         if flag.name in INTERNAL:
             continue
         default = "required" if flag.required else code(flag.default)
-        yield f"| {code(flag.name)} | {code(flag.env)} | {default} | {text(flag.help)} |\n"
+        yield code(flag.name), code(flag.env), default, flag.help
 
 
-def rows(schema: dict[str, Any], path: str) -> Iterator[str]:
+def rows(schema: dict[str, Any], path: str) -> Iterator[tuple[str, ...]]:
     required = set(schema.get("required", ()))
     for name, field in sorted(schema.get("properties", {}).items(), key=lambda each: each[0]):
         inner = field.get("items", field) if field.get("type") == "array" else field
         place = f"{path}.{name}" + ("[]" if field.get("type") == "array" else "")
-        notes = [text(field.get("description", ""))]
+        notes = [field.get("description", "")]
         if name in required:
             notes.append("Required.")
         notes += limits(field)
-        yield f"| `{place}` | {kind_of(field)} | {' '.join(note for note in notes if note)} |\n"
+        yield code(place), kind_of(field), " ".join(notes)
         if "properties" in inner and "matchLabels" not in inner["properties"]:
             yield from rows(inner, place)
 
