@@ -45,6 +45,8 @@ class PathState(Struct):
     mac: bytes = b""
     """The peer's MAC address; b"" before the first reply, and after the peer's death."""
     silent_since: float | None = None
+    tested_at: float = -math.inf
+    """The time of the last test frame.  Unlike `frame_test`, news from gossip does not reset it."""
     frames_at_silence: int = 0
     """The number of frames that the interface had received when the path fell silent; 0 if it is unknown."""
     frames_at_last_test: int = 0
@@ -90,6 +92,13 @@ class PathState(Struct):
         # Measure up to the last unanswered test, not up to the present: if this process was paused, the peer
         # had no test to reply to.
         return self.frame_test.sent_at + self.retry_interval >= self.silent_since + wait
+
+    def note_test(self, now: float) -> None:
+        """Note a test frame.  If it is late, the delay is no silence: the peer may have worked meanwhile."""
+        if self.silent_since is not None:
+            due = max(self.tested_at, self.silent_since) + self.retry_interval
+            self.silent_since += max(0.0, now - due)
+        self.tested_at = now
 
     def discount_own_outage(self, received: int, now: float, *, are_all_silent: bool) -> None:
         """Move `silent_since` forward by the time in which this node or the switch may have been down.

@@ -325,6 +325,7 @@ class Paths:
         if not path.mac and not _runs_persistence(self._members.get(node)):
             del self._paths[index, node]
             return []
+        path.note_test(now)
         schedule = path.frame_test
         if path.mac:
             pause = path.retry_interval

@@ -205,6 +205,23 @@ def test_the_program_still_replies_to_the_latest_dead_nodes(monkeypatch):
     assert lan.map_entries()["members"][mac("c")] == node_id("renamed")
 
 
+@pytest.mark.parametrize("gossip_sees_the_return", [False, True])
+def test_a_pause_of_this_node_does_not_join_two_short_outages_of_another(gossip_sees_the_return):
+    lan = Lan()
+    lan.run(1.0)
+    lan.cut("b")
+    lan.gossip(unreachable="b")
+    lan.run(1.0)
+    lan.now += 2 * WAIT  # meanwhile, b returns and fails again
+    if gossip_sees_the_return:
+        lan.gossip()
+        lan.gossip(unreachable="b")
+    lan.run(WAIT - 2.0)
+    assert lan.search_order() == ["c", "b"]
+    lan.run(2.0)
+    assert lan.search_order() == ["c"]
+
+
 def test_a_cut_of_this_node_does_not_add_to_the_silence_of_another():
     lan = Lan()
     lan.run(1.0)
