@@ -55,7 +55,8 @@ class Flow:
 
     def list_hops(self, request: Frame) -> list[Frame]:
         """Return the hops of a request.  Return none if nodes have passed on only its retransmission."""
-        soon = (each for each in self.frames if request.at <= each.at <= request.at + FORWARDING_TIME)
+        until = self.find_end_of_search(request)
+        soon = (each for each in self.frames if request.at <= each.at <= until)
         same = [each for each in soon if each.number == request.number]
         before_hops = takewhile(lambda each: not each.is_hop, same)
         if any(each.is_request and each.at > request.at + TAIL_LOSS_PROBE_TIME for each in before_hops):
@@ -70,8 +71,10 @@ class Flow:
         """Return until when the owner has held a request.  Each silent node that it asks prolongs that."""
         from_owner = (frame for frame in self.frames if frame.is_hop and frame.sender == request.receiver)
         hops = [frame for frame in from_owner if frame.number == request.number]
-        is_waiting = bool(hops) and hops[-1].ttl == CONFIRM_TTL
-        return (hops[-1].at + COPY_TIME if is_waiting else request.at) + FORWARDING_TIME
+        if all(hop.ttl != CONFIRM_TTL for hop in hops):
+            return request.at + FORWARDING_TIME
+        is_waiting = hops[-1].ttl == CONFIRM_TTL
+        return hops[-1].at + (COPY_TIME if is_waiting else 0.0) + FORWARDING_TIME
 
     def list_replies(self, until: float) -> list[Frame]:
         """Return the frames from the VIP up to a time, without TCP resets."""

@@ -112,6 +112,15 @@ def test_a_new_flow_may_fail_with_another_node_only_if_balancing_chose_that_node
     assert story.judge() == found
 
 
+@pytest.mark.parametrize(("chosen", "found"), [(B, [HarmKind.LOST]), (C, [])])
+def test_a_new_flow_needs_the_node_that_gets_it_after_a_slow_search(chosen, found):
+    story = Story("UDP", balance=True)
+    story.fail(C, 0.5, 2)
+    story.lose(1, A, (A, B, ASK), (A, C, CONFIRM), (A, chosen, TAKE_TTL))
+    story.history.frames[-1] = story.history.frames[-1]._replace(at=1.3)
+    assert story.judge() == found
+
+
 @pytest.mark.parametrize(("small", "found"), [(A, []), (C, [HarmKind.LOST])])
 def test_a_small_mtu_excuses_only_a_node_that_the_flow_needs(small, found):
     story = Story("UDP", mtu=9000, small_node=small)  # that node has 1500
