@@ -140,6 +140,7 @@ def list_manifests(version: str, directory: Path) -> tuple[Path, ...]:
 
 
 @pytest.mark.long
+@pytest.mark.timeout(3600)  # the first run builds MetalLB
 @pytest.mark.parametrize("version", [*metallb.OLD_VERSIONS, metallb.VERSION])
 async def test_connections_are_reset_twice_at_most_and_survive_the_way_back(
     version: str, kube_programs: KubePrograms, progress: Callable[[str], None], tmp_path: Path
