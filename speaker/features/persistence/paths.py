@@ -39,8 +39,6 @@ MAX_ASKED: Final = int(Bound.MAX_ASKED)
 """Largest number of nodes that a *search*, the forwarding of one packet from peer to peer, visits."""
 MAX_LISTENING: Final = 4096
 """The size of the BPF map `listening`, which has the peers' further MAC addresses."""
-MAX_DEAD_MACS: Final = 1024
-"""The number of dead paths whose MAC addresses the BPF program still accepts as those of peers."""
 MAX_MISSES: Final = 2
 """A path is silent after this many misses in a row.  Test SYNs are allowed one miss more."""
 TEST_INTERVAL: Final = 10.0
@@ -99,9 +97,10 @@ class Paths:
         self._own: MemberStatus | None = None
         self._macs: dict[bytes, tuple[bytes, ...]] = {}
         """The MAC addresses that each peer has published in gossip, without the shared ones."""
-        self._dead_macs: dict[bytes, bytes] = {}
-        """The node of each MAC address whose path has died, the oldest first.  The node may return while this
-        speaker is down.  If the program ignored its tests then, it would reset this node's connections.
+        self._existing_nodes: frozenset[bytes] = frozenset()
+        self._dead_macs: dict[tuple[int, bytes], bytes] = {}
+        """The last MAC address of each path that has died, while its Node exists.  The node may return while
+        this speaker is down.  If the program ignored its tests then, it would reset this node's connections.
         """
         self._ports: Mapping[bytes, Sequence[Port]] = {}
         """For each peer, the Service ports to which a test SYN may go."""
@@ -137,6 +136,11 @@ class Paths:
         if interfaces != self._used_interfaces:
             self._used_interfaces = interfaces
             self._update_paths()
+
+    def set_nodes(self, names: Iterable[str]) -> None:
+        """Apply the names of the cluster's Node objects."""
+        self._existing_nodes = frozenset(map(node_id, names))
+        self._update_paths()
 
     def set_members(
         self,
@@ -192,6 +196,11 @@ class Paths:
             (index, node): path
             for (index, node), path in self._paths.items()
             if index in tested and not self._is_shared(path.mac)
+        }
+        self._dead_macs = {
+            (index, node): mac
+            for (index, node), mac in self._dead_macs.items()
+            if index in tested and node in self._existing_nodes
         }
         for node, member in self._members.items():
             for index in tested if _runs_persistence(member) else ():
@@ -319,7 +328,8 @@ class Paths:
             path.silent_since = now
             self.version += 1
         if path.is_dead(self._dead_after):
-            self._remember_dead_mac(path.mac, node)
+            if node in self._existing_nodes:
+                self._dead_macs[index, node] = path.mac
             self._paths[index, node] = path = PathState()
             self.version += 1
         if not path.mac and not _runs_persistence(self._members.get(node)):
@@ -337,12 +347,6 @@ class Paths:
         return [
             self._send(index, mac, path, now) for mac in dict.fromkeys((path.mac, *published_macs)) if mac
         ]
-
-    def _remember_dead_mac(self, mac: bytes, node: bytes) -> None:
-        self._dead_macs.pop(mac, None)
-        self._dead_macs[mac] = node
-        if len(self._dead_macs) > MAX_DEAD_MACS:
-            del self._dead_macs[next(iter(self._dead_macs))]
 
     def _test_service(self, index: int, ports: Sequence[Port], path: PathState, now: float) -> Probe:
         """Return the next test SYN.  After too many misses, the peer no longer serves."""
@@ -420,7 +424,7 @@ class Paths:
         # `members`: the node of each MAC address.  `listening`: further MAC addresses that reply to tests.
         # `peers`: the state of each path.  `orders`: the order of a search on each interface.  `traffic`: an
         # empty counter for each peer, which the program fills.
-        members = {mac: node for mac, node in self._dead_macs.items() if not self._is_shared(mac)}
+        members = {mac: node for (_, node), mac in self._dead_macs.items() if not self._is_shared(mac)}
         members |= {mac: node for node, macs in self._macs.items() for mac in macs}
         peers = {}
         counted = {}

@@ -90,6 +90,8 @@ class MapWriter:
         self._due.set()
 
     def set_plan(self, plan: L2Plan) -> None:
+        if self._plan is None or plan.grouped.nodes != self._plan.grouped.nodes:
+            self.paths.set_nodes(plan.grouped.nodes)
         self._plan = plan
         self.wake()
 

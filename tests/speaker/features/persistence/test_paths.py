@@ -186,10 +186,10 @@ def test_a_new_mac_address_replaces_the_old_one():
     assert list(lan.map_entries()["members"]) == [mac("new")]
 
 
-def test_the_program_still_replies_to_the_latest_dead_nodes(monkeypatch):
+def test_the_program_still_replies_to_a_dead_node_until_that_is_deleted():
     """Such a node may return while this speaker is down, and would reset this node's connections."""
-    monkeypatch.setattr("speaker.features.persistence.paths.MAX_DEAD_MACS", 2)
     lan = Lan(["b", "c", "d", "e"])
+    lan.paths.set_nodes(frozenset("acde"))
     lan.run(1.0)
     for name in "bcd":
         lan.cut(name)
@@ -198,6 +198,8 @@ def test_the_program_still_replies_to_the_latest_dead_nodes(monkeypatch):
         lan.run(WAIT + 1.0)
     assert lan.search_order() == ["e"]
     assert lan.map_entries()["members"] == {mac(name): node_id(name) for name in "cde"}
+    lan.paths.set_nodes(frozenset("ace"))
+    assert lan.map_entries()["members"].keys() == {mac("c"), mac("e")}
 
     lan.names.append("renamed")
     lan.macs["renamed"] = (mac("c"),)
