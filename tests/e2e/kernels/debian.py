@@ -132,14 +132,15 @@ class _Mirror:
     def list_kernels(self) -> dict[str, str]:
         """Return the newest package of each series, oldest series first."""
         pattern = re.compile(rf"linux-image-(\d+\.\d+)\..*-cloud-{self.architecture}")
-        by_age = sorted(self._list_packages(), key=lambda name: [int(n) for n in re.findall(r"\d+", name)])
+        offered = set(self._list_packages())
+        # Backports keeps the binary of a superseded kernel for longer than its modules.
+        installable = (name for name in offered if len(_name_parts(name) & offered) != 1)
+        by_age = sorted(installable, key=lambda name: [int(n) for n in re.findall(r"\d+", name)])
         return {found[1]: name for name in by_age if (found := pattern.fullmatch(name))}
 
     def unpack(self, package: str, scratch: Path) -> Path:
         """Return a new directory in `scratch` with the files of a kernel and of busybox."""
-        # Newer kernels have their binary and their modules in packages of their own.
-        parts = {package.replace("-image-", part) for part in ("-binary-", "-modules-")}
-        parts &= set(self._list_packages())
+        parts = _name_parts(package) & set(self._list_packages())
         # Both run with the libraries of Debian 12.
         wanted = f"{package}/bookworm" if package == _USER_MODE else package
         self._run_apt(
@@ -148,6 +149,11 @@ class _Mirror:
         for file in scratch.glob("*.deb"):
             _run("dpkg-deb", "--extract", str(file), str(scratch / "files"))
         return scratch / "files"
+
+
+def _name_parts(package: str) -> set[str]:
+    """Return the two packages in which a newer kernel has its binary and its modules."""
+    return {package.replace("-image-", part) for part in ("-binary-", "-modules-")}
 
 
 def _find_mirror() -> str:
