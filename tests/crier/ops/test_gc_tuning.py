@@ -26,16 +26,21 @@ def restore_collector() -> Iterator[None]:
     gc.freeze()  # as tests/tools/suite.py does, so that later collections are quick
 
 
+def is_frozen(container: object) -> bool:
+    """`gc.get_freeze_count` cannot tell, because Python 3.12 freezes its immortal objects by itself."""
+    return all(each is not container for each in gc.get_objects())
+
+
 def test_a_slow_collection_freezes_the_objects_that_survive_it() -> None:
     callback = freeze_after_slow_collections(limit=0.0)
     kept = [[number] for number in range(1000)]
     gc.collect()
-    assert gc.get_freeze_count() > len(kept)
+    assert is_frozen(kept)
     gc.callbacks.remove(callback)
     gc.unfreeze()
     freeze_after_slow_collections(limit=60.0)
     gc.collect()
-    assert gc.get_freeze_count() == 0
+    assert not is_frozen(kept)
 
 
 class Cycle:
