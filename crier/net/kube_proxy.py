@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from typing import Final, Literal, NamedTuple, TypeAlias
 
@@ -17,6 +18,7 @@ TIMEOUT: Final = 1.0
 MAX_RESPONSE: Final = 4096
 MAX_METRICS: Final = 512 * 1024
 """The bytes that are read of a response, and of the response for `/metrics`."""
+_NO_LOCAL_ENDPOINTS: Final = re.compile(r'"localEndpoints":\s*0\b')
 
 State: TypeAlias = Literal["works", "unhealthy", "silent", "absent"]
 
@@ -69,6 +71,16 @@ async def has_local_endpoint(hosts: Iterable[str], port: int) -> bool | None:
     if "unhealthy" in states:
         return False
     return True if "works" in states else None
+
+
+async def counts_no_local_endpoints(hosts: Iterable[str], port: int) -> bool:
+    """Return True if a Service's `healthCheckNodePort` counts no endpoint in any IP family.
+
+    The status alone does not prove that: it is also 503 if kube-proxy is unhealthy while its rules work.
+    """
+    replies = [await http_get(host, port, "/") for host in hosts]
+    bodies = [reply.text for reply in replies if reply.state != "absent"]
+    return bool(bodies) and all(_NO_LOCAL_ENDPOINTS.search(body) for body in bodies)
 
 
 async def kube_proxy_mode() -> str:

@@ -4,6 +4,9 @@ The speaker and kube-proxy learn of a ready pod separately.  kube-proxy writes i
 and much later if its watch hangs after an outage.  Until then it drops the packets that a route attracts.
 It says on the Service's `healthCheckNodePort` whether it has a pod, as it does for a cloud's load balancer.
 
+A speaker that starts cannot tell which pods are new, and routers may still use its predecessor's routes.
+So such a route waits only after kube-proxy has counted no pod.
+
 The route planner omits the route of a waiting Service only while another node announces that Service.
 """
 
@@ -32,6 +35,8 @@ class _HealthCheck(NamedTuple):
     """The node's addresses."""
     port: int
     deadline: float
+    delays_route: bool
+    """False until the first reply about a pod of unknown age."""
 
 
 class NewPods:
@@ -39,8 +44,8 @@ class NewPods:
 
     def __init__(self, me: str, replan: Callable[[], None]) -> None:
         self._me, self._replan = me, replan
-        self._services_without_pod: set[str] = set()
-        """The `Local` Services that have no pod on this node.  After a restart, no pod counts as new."""
+        self._has_pod: dict[str, bool] = {}
+        """For each `Local` Service, whether it has a pod on this node."""
         self._checks: dict[str, _HealthCheck] = {}
         self._view_number: int | None = None
         self._has_checks = Wakeup()
@@ -50,24 +55,28 @@ class NewPods:
         keys = view.changed_services(self._view_number)
         self._view_number = view.number
         if keys is None:  # the changes are unknown
-            keys = view.services.keys() | self._services_without_pod | self._checks.keys()
+            keys = view.services.keys() | self._has_pod.keys()
         for key in keys:
             self._update_service(key, view)
-        return frozenset(self._checks)
+        return frozenset(key for key, check in self._checks.items() if check.delays_route)
 
     def _update_service(self, key: str, view: ClusterView) -> None:
-        service, had_no_pod = view.services.get(key), key in self._services_without_pod
-        self._services_without_pod.discard(key)
+        service, had_pod = view.services.get(key), self._has_pod.pop(key, None)
         slices = view.slices.get(key, ())
         # None: nodes need no pod, as with the policy Cluster.
         if service is None or (pod_nodes := find_nodes_allowed_by_endpoints(service, slices)) is None:
             self._checks.pop(key, None)
-        elif self._me not in pod_nodes:
+            return
+        self._has_pod[key] = self._me in pod_nodes
+        if not self._has_pod[key]:
             self._checks.pop(key, None)
-            self._services_without_pod.add(key)
-        elif had_no_pod and service.health_check_node_port and (node := view.nodes.get(self._me)):
-            deadline = trio.current_time() + MAX_WAIT
-            self._checks[key] = _HealthCheck(node.internal_ips[:2], service.health_check_node_port, deadline)
+        elif not had_pod and service.health_check_node_port and (node := view.nodes.get(self._me)):
+            self._checks[key] = _HealthCheck(
+                node.internal_ips[:2],
+                service.health_check_node_port,
+                deadline=trio.current_time() + MAX_WAIT,
+                delays_route=had_pod is False,
+            )
             self._has_checks.set()
 
     async def run(self) -> None:
@@ -82,11 +91,15 @@ class NewPods:
 
     async def _ask_kube_proxy(self, key: str, check: _HealthCheck) -> None:
         """End the wait unless the reply is "no pod".  Some replacements of kube-proxy never reply."""
-        has_pod = await kube_proxy.has_local_endpoint(check.hosts, check.port)
+        if check.delays_route:
+            lacks_pod = await kube_proxy.has_local_endpoint(check.hosts, check.port) is False
+        else:
+            lacks_pod = await kube_proxy.counts_no_local_endpoints(check.hosts, check.port)
         if self._checks.get(key) is not check:  # the pod has gone meanwhile
             return
         del self._checks[key]
-        if has_pod is False and trio.current_time() < check.deadline:
-            self._checks[key] = check  # at the end, so that all Services get their turn
-        else:
+        delays_route = lacks_pod and trio.current_time() < check.deadline
+        if delays_route:  # at the end, so that all Services get their turn
+            self._checks[key] = check._replace(delays_route=True)
+        if delays_route != check.delays_route:
             self._replan()

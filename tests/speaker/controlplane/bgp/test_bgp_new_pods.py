@@ -24,12 +24,12 @@ NODE_ADDRESS, HEALTH_CHECK_PORT = "192.0.2.1", 30123
 
 @pytest.fixture
 def kube_proxy(monkeypatch):
-    fake = SimpleNamespace(state="unhealthy")
+    fake = SimpleNamespace(state="unhealthy", body="")
 
     async def http_get(host, port, path):
         await trio.sleep(0.01)
         return kube_proxy_client.Reply(
-            fake.state if (host, port) == (NODE_ADDRESS, HEALTH_CHECK_PORT) else "absent"
+            fake.state if (host, port) == (NODE_ADDRESS, HEALTH_CHECK_PORT) else "absent", fake.body
         )
 
     monkeypatch.setattr(kube_proxy_client, "http_get", http_get)
@@ -64,12 +64,14 @@ async def speaker(cluster):
     """The speaker of iris1, while the only pod is on iris2."""
     await set_pods(cluster, "iris2")
     async with running(cluster) as speaker:
-        members = (
-            MemberStatus(name, "192.0.2.9", 7946, "alive", reachable=True) for name in ("iris1", "iris2")
-        )
-        await speaker.dataplane.send(Members(tuple(members), joined=True))
+        await join_iris2(speaker)
         assert not await is_announced(speaker)
         yield speaker
+
+
+async def join_iris2(speaker):
+    members = (MemberStatus(name, "192.0.2.9", 7946, "alive", reachable=True) for name in ("iris1", "iris2"))
+    await speaker.dataplane.send(Members(tuple(members), joined=True))
 
 
 async def is_announced(speaker, after=3):
@@ -91,6 +93,37 @@ async def test_a_health_check_that_never_passes_only_delays_the_route(cluster, s
     await set_pods(cluster, "iris1", "iris2")
     assert not await is_announced(speaker, after=MAX_WAIT - 3)
     assert await is_announced(speaker, after=6)
+
+
+@pytest.mark.parametrize(
+    ("body", "waits"),
+    [
+        pytest.param('{"localEndpoints": 0, "serviceProxyHealthy": true}', True, id="no pod"),
+        pytest.param('{"localEndpoints": 1, "serviceProxyHealthy": false}', False, id="unhealthy kube-proxy"),
+        pytest.param("Not Found", False, id="another program"),
+    ],
+)
+async def test_after_a_start_a_route_waits_only_if_kube_proxy_counts_no_pod(cluster, kube_proxy, body, waits):
+    """Otherwise a rolling update could withdraw working routes on all nodes."""
+    kube_proxy.body = body
+    await set_pods(cluster, "iris1", "iris2")
+    async with running(cluster) as speaker:
+        await join_iris2(speaker)
+        assert await is_announced(speaker) != waits
+        kube_proxy.state = "works"
+        assert await is_announced(speaker)
+
+
+@pytest.mark.parametrize(("ipv6", "counts_none"), [("works", False), ("silent", False), ("absent", True)])
+async def test_a_pod_in_the_other_ip_family_keeps_the_route(monkeypatch, ipv6, counts_none):
+    async def http_get(host, port, path):
+        if host == NODE_ADDRESS:
+            return kube_proxy_client.Reply("unhealthy", '{"localEndpoints": 0}')
+        return kube_proxy_client.Reply(ipv6)
+
+    monkeypatch.setattr(kube_proxy_client, "http_get", http_get)
+    hosts = (NODE_ADDRESS, "2001:db8::1")
+    assert await kube_proxy_client.counts_no_local_endpoints(hosts, HEALTH_CHECK_PORT) == counts_none
 
 
 async def test_the_only_route_does_not_wait(cluster, speaker):
