@@ -102,9 +102,9 @@ def _close(named: Mapping[str, int]) -> None:
 
 
 def _find_earlier_maps(pin_dir: Path) -> dict[str, int]:
-    """Return the pinned maps if all are there, and their program has followed the flows until now."""
+    """Return the pinned maps if they are complete, and their program has followed the flows until now."""
     found = {name: fd for name in pins.PINNED_MAPS if (fd := pins.find(pin_dir, name)) is not None}
-    if len(found) == len(pins.PINNED_MAPS):
+    if found.keys() >= set(pins.REQUIRED_MAPS):
         # The map `lease` has the time at which the old program stops working, unless a speaker renews it.
         lease = Map(found["lease"]).get(bytes(4)) or b""
         if int.from_bytes(lease, "little") > time.monotonic_ns():

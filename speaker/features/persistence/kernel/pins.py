@@ -14,9 +14,14 @@ from typing import Final
 from crier.net.ebpf import calls
 
 FORMAT: Final = 1
-"""The version of `struct flow_key` and `struct flow`.  A speaker uses only pins of its own version."""
-PINNED_MAPS: Final = ("lease", "connections", "overflow", "streams", "clients", "recent", "fragments")
-"""The maps that the next speaker's program shares with the present one."""
+"""The version of the structs `flow_key`, `flow` and `limits`.  A speaker uses only pins of its version."""
+REQUIRED_MAPS: Final = ("lease", "connections", "overflow", "streams", "clients", "recent", "fragments")
+"""The maps that every release pins.  If one is missing, none is reused."""
+PINNED_MAPS: Final = (*REQUIRED_MAPS, "limits")
+"""The maps that the next speaker's program shares with the present one.
+
+`limits` says how far the flows can be trusted: whether a table was full, or a network plugin hides replies.
+"""
 MORE_CONNECTIONS: Final = "more_connections"
 MORE_STREAMS: Final = "more_streams"
 """The names of the second tables for TCP and UDP flows, which are added when the first ones fill up."""

@@ -122,34 +122,49 @@ def test_pinned_flows_are_reused_only_during_the_lease_of_their_program():
         assert load_next() != first.program.maps["connections"].id
 
 
+def load_pinned(bpffs, stack, *, balances=True):
+    """Load the program as a speaker that starts, and return its maps."""
+    descriptors = loader.load(bpffs / "crier", SMALL, balances=balances)
+    for fd in descriptors.list_all():
+        stack.callback(os.close, fd)
+    program = PersistenceProgram(descriptors)
+    program.renew_lease(program.read_settings(), 3600)
+    return program.maps
+
+
 @pytest.mark.root
 def test_the_maps_for_the_balance_flag_have_their_full_size_only_with_that_flag():
     with open_bpffs() as bpffs, ExitStack() as stack:
-
-        def load(*, balances):
-            descriptors = loader.load(bpffs / "crier", SMALL, balances=balances)
-            for fd in descriptors.list_all():
-                stack.callback(os.close, fd)
-            program = PersistenceProgram(descriptors)
-            program.renew_lease(program.read_settings(), 3600)
-            return program.maps
-
-        without, first, second = load(balances=False), load(balances=True), load(balances=True)
+        without, first, second = (load_pinned(bpffs, stack, balances=each) for each in (False, True, True))
         assert {without[name].max_entries for name in ("clients", "shares", "sharing")} == {1}
         assert first["clients"].max_entries == SMALL.clients
         assert second["clients"].id == first["clients"].id
         assert second["connections"].id == without["connections"].id  # the flows survive the new flag
 
 
+@pytest.mark.root
+def test_the_next_program_still_knows_that_a_plugin_hides_replies():
+    """Otherwise it would take hidden replies for a dead pod, and end the UDP flows that it has inherited."""
+    with open_bpffs() as bpffs, ExitStack() as stack:
+        oldest = load_pinned(bpffs, stack)
+        (bpffs / "crier" / "limits-v1").unlink(missing_ok=True)  # as with an earlier release
+        learned = layout.Limits(sees_answers=1, hides_until=1 << 62).pack()
+        load_pinned(bpffs, stack)["limits"].put(bytes(4), learned)
+        newest = load_pinned(bpffs, stack)
+        assert newest["limits"].get(bytes(4)) == learned
+        assert newest["streams"].id == oldest["streams"].id
+
+
 def test_the_format_of_the_pins_changes_with_the_structures_of_a_flow():
     """Otherwise a speaker would misread the pinned flows of its predecessor."""
     structures = (layout.FLOW_KEY.format, layout.FlowKey._fields, layout.FLOW.format, layout.Flow._fields)
-    assert (pins.FORMAT, *structures) == (
+    assert (pins.FORMAT, *structures, layout.LIMITS.size) == (
         1,
         "<16s 16s 2s 2s B 3x",
         ("client", "vip", "client_port", "vip_port", "protocol"),
         "<8s I I I H H",
         ("node", "expires", "since", "next_byte", "repeats", "flags"),
+        64,
     ), "raise FORMAT in pins.py, and write the new structures into this test"
 
 
