@@ -217,7 +217,10 @@ def _was_requested(reboot: Reboot, request: Frame, history: History) -> bool:
         )
         if is_move_there and reboot.begin <= run.end and run.begin <= request.at:
             return True
-    # The routine begins with the same request.  It stays open if the node cannot take the VIP at that time.
+    # Each reboot begins with the same request, and the node's next reboot may follow at once.
+    if any(each.node == reboot.node and reboot.begin < each.begin <= request.at for each in history.reboots):
+        return True
+    # This reboot's request stays open if the node cannot take the VIP at that time.
     ports = {start.port for start in history.flow_starts if history.services.get(start.vip) == "local"}
     during_placement = (frame for frame in history.frames if reboot.begin <= frame.at <= reboot.cordoned)
     receivers = {frame.receiver for frame in during_placement if frame.is_request and frame.port in ports}

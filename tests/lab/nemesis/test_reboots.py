@@ -124,6 +124,17 @@ def test_only_a_pending_move_to_the_node_may_be_ahead_of_kube_proxy(owner_before
     assert story.judge() == found
 
 
+@pytest.mark.parametrize(("node", "found"), [(A, ["new-pod"]), (B, [HarmKind.LOST])])
+def test_the_next_reboot_of_the_same_node_requests_such_a_move_too(node, found):
+    story = reboot_story(38)
+    story.history.services = {VIP: "local"}
+    story.history.reboots.append(Reboot(node, 37, *range(50, 58), busy=0.5))  # begins at 37, cordons at 50
+    story.send(38, A, flags="S")
+    story.send(39, A, flags="S")
+    story.answer(39.001, A, "S")
+    assert story.judge() == found
+
+
 def test_a_connection_that_hangs_for_ever_is_not_reset_in_time():
     story = reboot_story(5)
     story.exchange(5, A, pod=B)
