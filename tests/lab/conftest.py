@@ -80,7 +80,8 @@ class ApiServer:
         return Answer(reply.status, reply.headers, reply.data.decode())
 
     def watch(self, path: str, **query: str | int) -> list[dict[str, Any]]:
-        """Return the events of a watch.  `query` must have `timeoutSeconds`, which ends the watch."""
+        """Return the events of a watch.  It ends after `timeoutSeconds`."""
+        query.setdefault("timeoutSeconds", 1 if self.embedded else 2)  # the imitation never drops events
         text = "&".join(f"{name}={value}" for name, value in {"watch": "true", **query}.items())
         answer = self.call("GET", f"{path}?{text}")
         assert answer.status == 200, answer.text

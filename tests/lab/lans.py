@@ -35,8 +35,8 @@ def inside(host: Host, *argv: str) -> subprocess.CompletedProcess[str]:
 
 
 def pings(host: Host, address: object) -> bool:
-    """Return True if the address answers one ping within a second."""
-    return inside(host, "ping", "-q", "-c", "1", "-W", "1", str(address)).returncode == 0
+    """Return True if the address answers one ping.  Its kernel replies at once."""
+    return inside(host, "ping", "-q", "-c", "1", "-W", "0.3", str(address)).returncode == 0
 
 
 def reaches(host: Host, address: object) -> bool:

@@ -129,7 +129,7 @@ def test_a_watch_goes_on_where_the_list_ended(api_server: ApiServer, namespace: 
     api_server.call("PATCH", config_maps(namespace) + "/c000", {"data": {"a": "1"}}, content_type=MERGE)
     api_server.call("DELETE", config_maps(namespace) + "/c001")
     api_server.call("POST", config_maps(namespace), {"metadata": {"name": "new"}})
-    events = api_server.watch(config_maps(namespace), resourceVersion=revision, timeoutSeconds=2)
+    events = api_server.watch(config_maps(namespace), resourceVersion=revision)
     seen = [(event["type"], event["object"]["metadata"]["name"]) for event in events]
     assert seen == [("MODIFIED", "c000"), ("DELETED", "c001"), ("ADDED", "new")]
     revisions = [int(event["object"]["metadata"]["resourceVersion"]) for event in events]
@@ -143,7 +143,7 @@ def test_a_watch_without_revision_begins_with_all_objects(
     api_server: ApiServer, namespace: str, query: dict[str, int]
 ) -> None:
     fill(api_server, namespace, 3)
-    events = api_server.watch(config_maps(namespace), labelSelector="parity", timeoutSeconds=2, **query)
+    events = api_server.watch(config_maps(namespace), labelSelector="parity", **query)
     assert [(event["type"], event["object"]["metadata"]["name"]) for event in events] == [
         ("ADDED", "c000"), ("ADDED", "c001"), ("ADDED", "c002"),
     ]  # fmt: skip
@@ -158,7 +158,7 @@ def test_an_object_is_added_and_deleted_as_it_enters_and_leaves_a_selector(
     for parity in ("odd", "even", "other"):
         body = {"metadata": {"labels": {"parity": parity}}}
         assert api_server.call("PATCH", path, body, content_type=MERGE).status == 200
-    query = {"resourceVersion": revision, "labelSelector": quote("parity in (even)"), "timeoutSeconds": 2}
+    query = {"resourceVersion": revision, "labelSelector": quote("parity in (even)")}
     events = api_server.watch(config_maps(namespace), **query)
     labels = [(event["type"], event["object"]["metadata"]["labels"]["parity"]) for event in events]
     assert labels == [("DELETED", "even"), ("ADDED", "even"), ("DELETED", "even")], (
@@ -170,7 +170,7 @@ def test_an_object_is_added_and_deleted_as_it_enters_and_leaves_a_selector(
 
 def test_one_object_is_watched_by_name(api_server: ApiServer, namespace: str) -> None:
     fill(api_server, namespace, 3)
-    events = api_server.watch(config_maps(namespace), fieldSelector="metadata.name%3Dc001", timeoutSeconds=2)
+    events = api_server.watch(config_maps(namespace), fieldSelector="metadata.name%3Dc001")
     assert [event["object"]["metadata"]["name"] for event in events] == ["c001"]
 
 
@@ -181,7 +181,9 @@ def test_an_idle_watch_gets_bookmarks_before_its_timeout(api_server: ApiServer, 
     other = {"metadata": {"name": "other", "labels": {"seen": "no"}}}
     passed = api_server.call("POST", config_maps(namespace), other).json["metadata"]["resourceVersion"]
     query = {"resourceVersion": listed["metadata"]["resourceVersion"], "allowWatchBookmarks": "true"}
-    events = api_server.watch(config_maps(namespace), timeoutSeconds=4, labelSelector="seen=yes", **query)
+    if not api_server.embedded:
+        query["timeoutSeconds"] = 4  # it sends its bookmark 2 s before the end
+    events = api_server.watch(config_maps(namespace), labelSelector="seen=yes", **query)
     assert events or not api_server.embedded, "the real server promises none"
     for event in events:
         assert (event["type"], event["object"]["kind"]) == ("BOOKMARK", "ConfigMap")

@@ -26,7 +26,7 @@ from lab.host.process import Processes
 from lab.lan import Host, Lan
 from lab.node.host_files import MOUNTED, HostFiles, seeing_mounts_of
 from lab.node.plugin.kernel import list_programs
-from tests.lab.lans import ask_udp, inside, open_lan, pings, start_backend
+from tests.lab.lans import ask_udp, inside, open_lan, reaches, start_backend
 from tests.tools.waiting import PATIENCE, wait_until
 
 pytestmark = pytest.mark.root
@@ -143,7 +143,7 @@ def test_tcp_keeps_a_removed_backend_over_a_restart_but_udp_does_not(hook: str, 
 
         assert str(stage.client.ipv4) not in inside(there, "ss", "-tn").stdout, "the source is translated"
         assert inside(here, "nft", "list", "ruleset").stdout == ""  # BPF alone has done the NAT
-        assert pings(stage.client, here.ipv4), "other packets pass"
+        assert reaches(stage.client, here.ipv4), "other packets pass"
 
 
 def test_a_connection_ends_when_its_packets_reach_another_node(tmp_path: Path) -> None:

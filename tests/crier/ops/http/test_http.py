@@ -50,7 +50,7 @@ ROUTES: Mapping[str, Handler] = {
     "/healthz": lambda: Response.text("ok"),
     "/status": lambda: Response.json({"a": [1, None]}),
     "/big": lambda: Response.text("x" * 5_000_000),
-    "/endless.json": lambda: Response.long_json(repeat(b"0,")),
+    "/endless.json": lambda: Response.long_json(repeat(b"0," * 100)),
     "/bug": fail,
     "/endless": lambda: forever(),
     "/why": Queried(lambda: Response.text("all"), lambda query: echo_query(query)),

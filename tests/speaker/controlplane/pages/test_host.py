@@ -143,6 +143,7 @@ async def test_a_speaker_with_another_key_is_recognised(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("members", [(), (MemberStatus("iris2", "127.0.0.1", 1, "dead", reachable=False),)])
 async def test_a_speaker_that_gossip_has_lost_is_checked_on_its_own_port(monkeypatch, members) -> None:
+    monkeypatch.setattr(gossip_pings, "PING_TIMEOUT", 0.01)  # nothing listens
     monkeypatch.setattr(host, "CHECKS_TIMEOUT", PATIENCE)
     ours = settings("iris1", "--ml-bindaddr=127.0.0.1", "--ml-labels=a=b")
     # `--ml-bindaddr` and any `--ml-labels` turn gossip on.
