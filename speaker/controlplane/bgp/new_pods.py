@@ -20,6 +20,7 @@ import trio
 
 from crier.election.candidates import find_nodes_allowed_by_endpoints
 from crier.election.cluster_state import ClusterView
+from crier.election.moves import find_ready_nodes
 from crier.net import kube_proxy
 from crier.ops.pacing import Wakeup
 
@@ -70,6 +71,8 @@ class NewPods:
         self._has_pod[key] = self._me in pod_nodes
         if not self._has_pod[key]:
             self._checks.pop(key, None)
+        elif had_pod is None and self._me not in find_ready_nodes(slices):
+            return  # kube-proxy counts no terminating pod, but still serves its connections
         elif not had_pod and service.health_check_node_port and (node := view.nodes.get(self._me)):
             self._checks[key] = _HealthCheck(
                 node.internal_ips[:2],

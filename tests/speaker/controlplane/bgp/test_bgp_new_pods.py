@@ -126,6 +126,20 @@ async def test_a_pod_in_the_other_ip_family_keeps_the_route(monkeypatch, ipv6, c
     assert await kube_proxy_client.counts_no_local_endpoints(hosts, HEALTH_CHECK_PORT) == counts_none
 
 
+async def test_after_a_start_a_terminating_pod_keeps_its_route(cluster, kube_proxy):
+    """kube-proxy does not count that pod, but still serves its connections."""
+    kube_proxy.body = '{"localEndpoints": 0}'
+    terminating = {"ready": False, "serving": True, "terminating": True}
+    endpoints = [
+        {"addresses": ["10.1.0.1"], "nodeName": "iris1", "conditions": terminating},
+        {"addresses": ["10.1.0.2"], "nodeName": "iris2"},
+    ]
+    await cluster.api.patch(resources.ENDPOINT_SLICES, "web-1", {"endpoints": endpoints}, namespace="default")
+    async with running(cluster) as speaker:
+        await join_iris2(speaker)
+        assert await is_announced(speaker)
+
+
 async def test_the_only_route_does_not_wait(cluster, speaker):
     await set_pods(cluster, "iris1", "iris2")
     assert not await is_announced(speaker)
