@@ -141,7 +141,7 @@ def _has_new_filter(flow: Flow, request: Frame, harm: Harm, history: History, he
     """Return whether a network plugin has just restarted, so that its tc filter ran before Crier's."""
     if not history.network.plugin or history.network.hook != "tc":
         return False
-    actors = _list_involved_nodes(flow, request, harm)
+    actors = _list_involved_nodes(flow, request, harm) | harm.needed_nodes
     return any(health.has_event(node, Kind.PROXY, harm.at - REACTION_TIME, harm.at) for node in actors)
 
 

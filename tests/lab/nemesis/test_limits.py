@@ -191,3 +191,12 @@ def test_a_node_with_a_smaller_mtu_may_lose_a_segment_only_four_times(tries, fou
     for number in range(tries):
         story.send(10 + number, B, (B, C, ASK), size=1500)
     assert story.judge() == found  # the first four losses are excused, and any further ones are LOST
+
+
+@pytest.mark.parametrize(("restarted", "found"), [(A, ["new-filter"]), (C, [HarmKind.MOVED])])
+def test_a_restarted_plugin_serves_a_flow_that_no_later_search_finds(restarted, found):
+    story = Story("UDP", plugin=True, hook="tc")
+    story.act(Kind.PROXY, restarted, 4, 5)
+    story.exchange(5, A)
+    story.exchange(5.5, B)
+    assert story.judge() == found
