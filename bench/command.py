@@ -25,7 +25,7 @@ import trio
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from lab import kube
-from lab.cluster import Cluster, ClusterSettings, Programs, check_machine
+from lab.cluster import CONTROLLER_FLAGS, Cluster, ClusterSettings, Programs, check_machine
 from lab.errors import LabError
 from lab.host import netns, run_directory
 from lab.services import LabService, ServicePort
@@ -45,9 +45,7 @@ class Version:
     def __init__(self, source: Path, run: run_directory.Run) -> None:
         subprocess.run([sys.executable, "-m", "compileall", "-qq", *PACKAGES], cwd=source, check=True)
         self._python = ("env", "PYTHONSAFEPATH=1", f"PYTHONPATH={source}", sys.executable, "-m")
-        programs = Programs(
-            (*self._python, "allocator", "--webhook-mode=disabled"), (*self._python, "speaker")
-        )
+        programs = Programs((*self._python, "allocator", *CONTROLLER_FLAGS), (*self._python, "speaker"))
         settings = ClusterSettings(3, (WEB,), programs=programs, kube=kube.programs(print))
         self._cluster = Cluster(run, settings)
         self.seconds: dict[str, list[float]] = {row: [] for row in ROWS}

@@ -23,6 +23,7 @@ from typing import Any, Final
 
 import trio
 
+from crier.kube.model.lease import CONTROLLER_LEASE
 from lab import lan, router
 from lab.errors import LabError
 from lab.host import netns
@@ -55,6 +56,8 @@ START_TIMEOUT: Final = 60.0
 STATUS_TIMEOUT: Final = 1.0
 MAX_STATUS: Final = 4 * 1024 * 1024
 STOP_TIMEOUT: Final = 15.0
+CONTROLLER_FLAGS: Final = ("--leader-elect", "--webhook-mode=disabled")
+"""The flags by which the manifests of every release differ from the defaults."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -405,6 +408,7 @@ class Cluster:
             "METALLB_NODE_NAME": name,
             "METALLB_POD_NAME": speaker_pod(name),
             "METALLB_NAMESPACE": SYSTEM,
+            "METALLB_HOST": str(host.internal4),
             "METALLB_ML_BIND_ADDR": str(host.internal4),
             "METALLB_ML_LABELS": "app=metallb,component=speaker",
             "METALLB_ML_SECRET_KEY_PATH": str(self.kubelet.secret_directory(name)),
@@ -479,6 +483,14 @@ class Cluster:
         speaker.expected = True
         speaker.kill_tree()
 
+    def kill_controller(self) -> None:
+        """Kill the controller, and free its Lease, for which the next one would otherwise wait 15 s."""
+        controller = self.processes.all["controller"]
+        controller.expected = True
+        controller.kill_tree()
+        lease = f"/apis/coordination.k8s.io/v1/namespaces/{SYSTEM}/leases/{CONTROLLER_LEASE}"
+        self.kubelet.api.merge(lease, {"spec": {"holderIdentity": ""}})
+
     def power_off(self, node: str) -> None:
         for process in self._on(node):
             process.expected = True
@@ -536,9 +548,7 @@ class Cluster:
 
 
 def our_programs() -> Programs:
-    return Programs(
-        (entry_point("crier-controller"), "--webhook-mode=disabled"), (entry_point("crier-speaker"),)
-    )
+    return Programs((entry_point("crier-controller"), *CONTROLLER_FLAGS), (entry_point("crier-speaker"),))
 
 
 def check_machine() -> None:

@@ -145,17 +145,13 @@ def add_old_node(stage: Stage) -> None:
 
 
 async def end_controller(stage: Stage) -> None:
-    controller = stage.process("controller")
-    controller.expected = True
-    controller.kill_tree()
+    stage.cluster.kill_controller()
     stage.api.delete(stage.path(f"speaker/{CONTROLLER_POD}"))
 
 
 async def replace_controller(stage: Stage) -> None:
     """Start the new pod that the Deployment creates."""
-    controller = stage.process("controller")
-    controller.expected = True
-    controller.kill_tree()
+    stage.cluster.kill_controller()
     await stage.cluster.start_controller()
 
 

@@ -79,10 +79,8 @@ async def test_only_a_dead_node_loses_its_pods() -> None:
         api.send(signal.SIGSTOP)
         await trio.sleep(DURATION)
         api.send(signal.SIGCONT)
-        controller = cluster.processes.all["controller"]
-        controller.expected = True  # the lab must not report its end
-        controller.kill_tree()
-        await controller.wait(PATIENCE)
+        cluster.kill_controller()
+        await cluster.processes.all["controller"].wait(PATIENCE)
         await cluster.start_controller()
         await lab.runner.steady()
 

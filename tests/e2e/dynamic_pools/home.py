@@ -42,8 +42,11 @@ class Home(Stage):
 
     async def kill(self, name: str) -> None:
         process = self.process(name)
-        process.expected = True
-        process.kill_tree()
+        if name == "controller":
+            self.cluster.kill_controller()
+        else:
+            process.expected = True
+            process.kill_tree()
         await process.wait(PATIENCE)
 
     def create_pool(self, *addresses: str, annotations: dict[str, str] | None = None) -> None:

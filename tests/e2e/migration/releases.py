@@ -10,7 +10,7 @@ from typing import Final
 
 import pytest
 
-from lab.cluster import Programs
+from lab.cluster import CONTROLLER_FLAGS, Programs
 
 ROOT: Final = Path(__file__).parents[3]
 RELEASES: Final = (
@@ -55,4 +55,4 @@ def programs_in(directory: Path) -> Programs:
         # The current directory must not come before the old source.
         return ("env", "PYTHONSAFEPATH=1", f"PYTHONPATH={directory}", sys.executable, "-c", code)
 
-    return Programs((*command("crier-controller"), "--webhook-mode=disabled"), command("crier-speaker"))
+    return Programs((*command("crier-controller"), *CONTROLLER_FLAGS), command("crier-speaker"))
