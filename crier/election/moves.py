@@ -140,7 +140,7 @@ class Move(NamedTuple):
     is_held_by_affinity: bool = False
     """True if it has no targets, because clients would lose the pods that ClientIP affinity gave them."""
     needs_idle_vip: bool = False
-    """True if a Service has a port range, so that connection persistence does not make the move safe."""
+    """True if pods that stay have a port range, whose sessions connection persistence does not keep."""
 
     def rank_targets(self, vip_counts: Mapping[str, int]) -> list[str]:
         """Return the targets, best first: those with a ready pod, and then those with the fewest VIPs."""
@@ -180,17 +180,14 @@ def find_move(
         reason = _find_optional_reason(nodes[owner], ready_nodes, is_local=bool(local_members))
     if reason is None:
         return None
-    needs_idle_vip = any(member.service.range_ports for member in group)
+    # Sessions hold a VIP only while their pods stay.  Without a local pod, the owner loses the VIP anyway.
+    can_stay = owner in ready_nodes or not local_members
+    staying = [member for member in group if can_stay and not member.is_evicted]
+    needs_idle_vip = any(member.service.range_ports for member in staying)
     move = Move(reason, frozenset(), ready_nodes, needs_idle_vip=needs_idle_vip)
-    if not is_forced and _is_held_by_affinity(group, has_ready_pod=owner in ready_nodes):
+    if not is_forced and any(has_affinity(member.service, member.slices) for member in staying):
         return move._replace(is_held_by_affinity=True)
     return _add_targets(move, owner, group, nodes, now)
-
-
-def _is_held_by_affinity(group: Sequence[GroupMember], *, has_ready_pod: bool) -> bool:
-    if not has_ready_pod and any(map(_needs_local_pod, group)):
-        return False  # the owner is about to lose the VIP anyway
-    return any(has_affinity(each.service, each.slices) and not each.is_evicted for each in group)
 
 
 def _add_targets(

@@ -124,11 +124,13 @@ def test_routers_avoid_a_node_that_is_going_while_half_of_the_pods_remain(pods, 
 
 
 @pytest.mark.parametrize("fields", [{"session_affinity": "ClientIP"}, {"tcp_ports": (21, 30000)}], ids=str)
-def test_a_cordon_does_not_rehash_the_clients_of_a_service_with_sessions(fields) -> None:
-    pods = pods_on("abc")
-    assert not should_routers_avoid_node(
-        "a", replace(pods.service, **fields), pods.slices, frozenset("a"), ServiceOptions()
-    )
+@pytest.mark.parametrize(
+    ("pods", "is_avoided"),
+    [(pods_on("abc"), False), (pods_on("abc", local=True), False), (pods_on("bc", "a", local=True), True)],
+)
+def test_a_cordon_does_not_rehash_sessions_while_their_pods_stay(fields, pods, is_avoided) -> None:
+    situation = "a", replace(pods.service, **fields), pods.slices, frozenset("a")
+    assert should_routers_avoid_node(*situation, ServiceOptions()) is is_avoided
 
 
 def not_ready(message: str) -> dict:

@@ -329,9 +329,36 @@ def test_affinity_keeps_a_vip_without_local_pods_if_it_has_several(
     assert bool(a.run_tests().passed) == moves
 
 
-def test_affinity_does_not_hold_a_local_vip_whose_pod_terminates(a: NodeA) -> None:
-    a.put_service(ready="bc", terminating="a", session_affinity="ClientIP", local=True)
-    assert targets(a.run_tests().passed) == "b"
+SESSIONS = {
+    "affinity": {"session_affinity": "ClientIP"},
+    "TCP range": {"ports": tuple(ServicePort("TCP", each) for each in (9092, 9093, 9094))},
+    "UDP range": {"ports": tuple(ServicePort("UDP", each) for each in (5000, 5001, 5002))},
+}
+
+
+def list_immediate_targets(a: NodeA) -> str:
+    review = a.run_tests()
+    return targets(each for each in review.passed if each not in review.needs_idle)
+
+
+@pytest.mark.parametrize("kind", SESSIONS)
+@pytest.mark.parametrize(("local", "cordon"), [(True, ""), (True, "a"), (False, "a")])
+def test_sessions_hold_a_vip_only_while_their_pods_stay(a: NodeA, kind, local, cordon) -> None:
+    a.put_service(ready="abc", local=local, **SESSIONS[kind])
+    a.cordon(cordon)
+    assert not list_immediate_targets(a)
+    a.put_service(ready="bc", terminating="a", local=local, **SESSIONS[kind])
+    assert list_immediate_targets(a) == "b"
+
+
+@pytest.mark.parametrize("kind", SESSIONS)
+@pytest.mark.parametrize("local", [False, True])
+def test_sessions_yield_to_another_service_only_if_that_needs_a_local_pod(a: NodeA, kind, local) -> None:
+    a.put_service(ready="abc", local=local, **SESSIONS[kind])
+    a.put_service("mail", ready="abc", local=local)
+    a.cordon()
+    a.put_service("mail", ready="bc", terminating="a", local=local)
+    assert list_immediate_targets(a) == "b" * local
 
 
 @pytest.mark.parametrize(
