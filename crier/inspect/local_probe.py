@@ -52,6 +52,11 @@ class ClientLocation:
     gateway: str = ""
     """The next hop to the address; "" if there is none, or if it is unknown."""
 
+    @property
+    def may_be_routed(self) -> bool:
+        """True if this machine sends tests, and a gateway or a tunnel may lie between it and the nodes."""
+        return not self.obstacle and bool(self.gateway or self.doubt or not self.interface)
+
 
 @dataclass(frozen=True, slots=True)
 class LocalProbe:

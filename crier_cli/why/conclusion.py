@@ -21,7 +21,6 @@ from dataclasses import replace
 from itertools import chain
 from typing import Final, Literal, NamedTuple
 
-from crier.diagnosis.checks.client.connections import find_nodes_bypassing_router
 from crier.diagnosis.finding import Finding, Symptom
 from crier.diagnosis.scales import Grade, Verdict, decide_verdict
 from crier.diagnosis.step_names import StepName
@@ -134,17 +133,14 @@ def _find_stalls(results: Results) -> list[Finding]:
 
 def _find_handshake_only(results: Results) -> list[str]:
     """Return the addresses that accept this machine's SYNs, without proof that later packets pass."""
-    path, addresses = results.path, []
-    for probe in (each for each in results.local if each.open_ports and not each.has_tested_close):
-        flows = [each for each in results.replies if (each.address, each.protocol) == (probe.address, "TCP")]
-        # If this machine's path is asymmetric, only clients on its side of the router prove anything.
-        if find_nodes_bypassing_router(path.cluster, path.serving, probe.location):
-            flows = [each for each in flows if not each.is_routed]
-        elif probe.location.gateway and path.find_asymmetry(tested_from=()):
-            flows = [each for each in flows if each.is_routed]
-        if not flows:
-            addresses.append(probe.address)
-    return addresses
+    proven = {each.address for each in results.replies if each.protocol == "TCP"} - _find_routed(results)
+    connected = (each for each in results.local if each.open_ports and not each.has_tested_close)
+    return [each.address for each in connected if each.address not in proven]
+
+
+def _find_routed(results: Results) -> set[str]:
+    """Return the addresses for which other clients prove nothing here: they may pass other firewalls."""
+    return {each.address for each in results.local if each.location.may_be_routed}
 
 
 def _passes_any(results: Results) -> bool:
@@ -299,8 +295,9 @@ def _describe_success(results: Results, risks: Sequence[Finding], asymmetry: str
     """Name the proof, and the clients for which it does not hold."""
     connected = [each for each in results.local if each.open_ports]
     untested = tuple(_list_untested(results, asymmetry))
-    sentences = _describe_proof(results), _describe_idle_ports(results), asymmetry, _describe_flag(results)
-    text = " ".join(filter(None, sentences))
+    sentences = [_describe_proof(results), _describe_idle_ports(results)]
+    sentences += (f"Not tested: {each}." for each in _list_untested_on_route(results))
+    text = " ".join(filter(None, (*sentences, asymmetry, _describe_flag(results))))
     # A connection disproves a guess.
     problems = (risk for risk in risks if risk.is_problem and not (connected and risk.grade == "possible"))
     if risk := next(chain(_find_stalls(results), problems), None):
@@ -320,7 +317,7 @@ def _describe_proof(results: Results) -> str:
         if all(each.replied for each in results.replies):
             return f"It works: {clients}."
         return f"It works: {clients}, and nodes connect to it. Not tested: a new client."
-    if len(_find_handshake_only(results)) == len(connected):
+    if _find_handshake_only(results):
         return "It works from this machine, as far as a handshake shows."
     needs_clients = any(row.is_proven and not row.this_machine for row in results.rows)
     if all(each.has_tested_close for each in connected) and not needs_clients:
@@ -338,6 +335,13 @@ def _name_idle_ports(results: Results) -> Iterator[str]:
 def _describe_idle_ports(results: Results) -> str:
     names = " and ".join(_name_idle_ports(results))
     return f"Idle, which is normal for a range that opens on demand: {names}." if names else ""
+
+
+def _list_untested_on_route(results: Results) -> Iterator[str]:
+    """Yield the protocols that this machine cannot test, if other clients prove nothing for its route."""
+    routed = _find_routed(results)
+    if protocols := {row.protocol for row in results.rows if row.address in routed} - {"TCP"}:
+        yield f"{' and '.join(sorted(protocols))} on this machine's route"
 
 
 def _list_needing_flag(results: Results) -> Iterator[str]:
@@ -380,6 +384,7 @@ def _list_untested(results: Results, asymmetry: str) -> Iterator[str]:
     """Yield the parts of a client's path that no test has covered."""
     yield "requests (the test only opens connections)"
     yield from _list_needing_flag(results)
+    yield from _list_untested_on_route(results)
     yield from (f"sessions on the idle {ports}" for ports in _name_idle_ports(results))
     if results.local and not tcp_check.HAS_LINUX_TCP:
         yield "this machine's routes, ARP and NDP, and packets after the handshake (these tests need Linux)"

@@ -136,7 +136,41 @@ def test_clients_on_the_lan_do_not_vouch_for_an_asymmetric_path_through_a_router
     )
     assert HANDSHAKE_ONLY in why(state, location=far, iris1=[REPLIED]).conclusion
     assert why(state, location=far, iris1=[REPLIED, stalled]).verdict == "unconfirmed"
-    assert "Not tested" not in why(state, location=far, iris1=[replied]).conclusion
+    assert HANDSHAKE_ONLY in why(state, location=far, iris1=[replied]).conclusion
+
+
+ROUTED = {
+    "gateway": ClientLocation("192.0.2.2", gateway="192.0.2.1"),
+    "default route into a tunnel": ClientLocation("192.0.2.2"),
+    "subnet route into a tunnel": ClientLocation("192.0.2.2", "wg0", doubt="it may be another LAN"),
+}
+
+
+@pytest.mark.parametrize("route", ROUTED)
+@pytest.mark.parametrize("flows", [REPLIED, QUIET, ClientFlows(WEB, "TCP", 21, is_routed=True, replied=1)])
+def test_no_client_vouches_for_a_machine_behind_a_router(route, flows):
+    conclusion = why(serving(21), location=ROUTED[route], iris1=[flows]).conclusion
+    assert conclusion == f"It works from this machine, as far as a handshake shows. {HANDSHAKE_ONLY}."
+
+
+@pytest.mark.parametrize("tcp_ports", [(), (ServicePort("TCP", 21, "ftp"),)])
+def test_udp_clients_do_not_vouch_for_a_machine_behind_a_router(tcp_ports):
+    state = with_service_ports(serving(), ServicePort("UDP", 3478, "turn"), *tcp_ports)
+    result = why(state, location=ROUTED["gateway"], iris1=[UDP_REPLIED])
+    assert result.verdict == "works"
+    assert "Not tested: UDP on this machine's route." in result.conclusion
+    assert "route" not in why(state, iris1=[UDP_REPLIED]).conclusion
+
+
+def test_an_address_on_the_lan_does_not_vouch_for_a_routed_one():
+    state, web6 = serving(21), "2001:db8::1"
+    locations = {WEB: ON_LAN, web6: ClientLocation("2001:db8:1::2", gateway="fe80::1")}
+    local = [
+        LocalProbe(address, location, connections=(LanConnection("iris1", address, 21, 3, 3),))
+        for address, location in locations.items()
+    ]
+    flows = {"iris1": [ClientFlows(address, "TCP", 21, replied=1) for address in locations]}
+    assert "as far as a handshake shows" in explain(state, state.services[KEY], {}, local, flows).conclusion
 
 
 def test_udp_clients_on_a_former_owner_count_unless_new_ones_get_no_reply():
