@@ -1,8 +1,9 @@
 """Schedules the gratuitous ARP of each VIP, and the unsolicited neighbor advertisements for IPv6.
 
 A *round* is one transmission for one VIP on one interface, and a `Series` says when its rounds are due.  The
-first round of a move leaves at once.  All others wait for the speaker's `FrameBudget`, and a late round
-replaces those that have become due meanwhile.
+first round of a move leaves at once.  In case it is lost, another leaves exactly when the first stops
+counting in the speaker's `FrameBudget`, so a switch never counts both.  All others wait for the budget, and a
+late round replaces those that have become due meanwhile.
 """
 
 from __future__ import annotations
@@ -10,9 +11,9 @@ from __future__ import annotations
 import heapq
 import itertools
 from bisect import bisect_left
-from collections import deque
 from collections.abc import Callable, Hashable
 from enum import Enum
+from math import inf
 from typing import Final, Generic, TypeVar
 
 from msgspec import Struct
@@ -46,10 +47,12 @@ class _Run(Struct):
     began_at: float
     offsets: tuple[float, ...] = ()
     """The seconds from `began_at` until each remaining round."""
-    due_at: float = float("inf")
+    due_at: float = inf
     ticket: int = -1
-    """Identifies the key's valid entry in the queues.  Its entries with other tickets are ignored."""
-    sent_at: float = -float("inf")
+    """Identifies the key's valid entry among the paced rounds.  Those with other tickets are ignored."""
+    urgent_at: float = inf
+    """The time at which a round leaves whatever the budget; -inf for the first round of a move."""
+    sent_at: float = -inf
     is_overwritten: bool = False
     """True if another speaker has announced the VIP since the last round."""
 
@@ -61,10 +64,10 @@ class GratuitousSchedule(Generic[Key]):
         """`count_frames` returns the number of frames in a round of a key."""
         self._budget, self._count_frames = budget, count_frames
         self._runs: dict[Key, _Run] = {}
-        self._urgent: deque[tuple[int, Key]] = deque()
-        """Ticket and key of each round that does not wait for the budget."""
+        self._urgent: list[tuple[float, int, Key]] = []
+        """A heap of time, ticket and key for each round that does not wait for the budget."""
         self._paced: list[tuple[float, int, Key]] = []
-        """A heap of time, ticket and key for all other rounds."""
+        """The same for all other rounds."""
         self._tickets = itertools.count()
 
     def __contains__(self, key: Key) -> bool:
@@ -80,8 +83,7 @@ class GratuitousSchedule(Generic[Key]):
             run.began_at, run.offsets = now, offsets
         # The end of a split brain causes several requests, and only the first may exceed the budget.
         if run.is_overwritten or (series is Series.MOVE and now >= run.sent_at + WINDOW):
-            run.due_at, run.ticket = now, next(self._tickets)
-            self._urgent.append((run.ticket, key))
+            self._plan_urgent(key, run, -inf)
         elif (earliest := max(now, run.sent_at + MIN_INTERVAL)) < run.due_at:
             self._plan(key, run, earliest)
 
@@ -97,7 +99,7 @@ class GratuitousSchedule(Generic[Key]):
         """Return at most `limit` keys whose next round may leave.  The caller must send their frames."""
         keys: list[Key] = []
         while len(keys) < limit and self.next_deadline() <= now:
-            key = self._urgent.popleft()[-1] if self._urgent else heapq.heappop(self._paced)[-1]
+            *_, key = heapq.heappop(self._urgent if self._next_urgent_at() <= now else self._paced)
             keys.append(key)
             self._finish_round(key, now)
         return keys
@@ -107,6 +109,10 @@ class GratuitousSchedule(Generic[Key]):
         self._budget.spend(FrameKind.ANNOUNCEMENT, now, self._count_frames(key))
         run = self._runs[key]
         run.sent_at, run.is_overwritten = now, False
+        if run.urgent_at == -inf:
+            self._plan_urgent(key, run, now + WINDOW)
+        elif run.urgent_at < now + MIN_INTERVAL:
+            run.urgent_at = inf
         run.offsets = run.offsets[bisect_left(run.offsets, now + MIN_INTERVAL - run.began_at) :]
         if run.offsets:
             self._plan(key, run, run.began_at + run.offsets[0])
@@ -117,18 +123,26 @@ class GratuitousSchedule(Generic[Key]):
         run.due_at, run.ticket = at, next(self._tickets)
         heapq.heappush(self._paced, (at, run.ticket, key))
 
+    def _plan_urgent(self, key: Key, run: _Run, at: float) -> None:
+        run.urgent_at = at
+        heapq.heappush(self._urgent, (at, next(self._tickets), key))
+
     def next_deadline(self) -> float:
         """Return the time of the next round, which may be in the past; infinity if there is none."""
-        while self._urgent and not self._is_valid(*self._urgent[0]):
-            self._urgent.popleft()
-        if self._urgent:
-            return -float("inf")
-        while self._paced and not self._is_valid(*self._paced[0][1:]):
-            heapq.heappop(self._paced)
-        if not self._paced:
-            return float("inf")
-        return max(self._paced[0][0], self._budget.free_at(FrameKind.ANNOUNCEMENT))
+        return min(self._next_urgent_at(), self._next_paced_at())
 
-    def _is_valid(self, ticket: int, key: Key) -> bool:
-        run = self._runs.get(key)
-        return run is not None and run.ticket == ticket
+    def _next_urgent_at(self) -> float:
+        while self._urgent:
+            at, _, key = self._urgent[0]
+            if key in self._runs and self._runs[key].urgent_at == at:
+                return at
+            heapq.heappop(self._urgent)
+        return inf
+
+    def _next_paced_at(self) -> float:
+        while self._paced:
+            at, ticket, key = self._paced[0]
+            if key in self._runs and self._runs[key].ticket == ticket:
+                return max(at, self._budget.free_at(FrameKind.ANNOUNCEMENT))
+            heapq.heappop(self._paced)
+        return inf

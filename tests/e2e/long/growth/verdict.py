@@ -40,6 +40,7 @@ BOUNDS: Final[Mapping[str, int]] = {
     "VipMonitor._still_to_query": 1000,
     "FrameBudget._expiries": 1000,
     "GratuitousSchedule._paced": 5000,
+    "GratuitousSchedule._urgent": 1000,
     "L2Plan.history": 1000,
     "Framer._buffer": 65536,
     "DhcpLeases.leases": 24,

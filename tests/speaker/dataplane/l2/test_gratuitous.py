@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -62,14 +63,29 @@ def test_a_stopped_schedule_is_silent_and_a_new_start_is_immediate() -> None:
     assert run_schedule(schedule, 100.0, 5.5) == [(5.5, "a")]
 
 
-def test_only_the_first_round_of_a_move_exceeds_the_budget() -> None:
+def test_only_two_rounds_of_a_move_exceed_the_budget() -> None:
     schedule = new_schedule(frames=2)
     schedule.start("old", 0.0, Series.REMINDER)
     for key in "abc":
         schedule.start(key, 0.0)
     assert schedule.due(0.0, 10) == [*"abc"]
     schedule.start("a", 0.5)
-    assert run_schedule(schedule, 2.0, 0.5) == [(WINDOW, "old"), (WINDOW, "a")]
+    assert run_schedule(schedule, 2.0, 0.5) == [(WINDOW, key) for key in "abc"]
+    assert run_schedule(schedule, 3.0, 2.0) == [(2 * WINDOW, "old"), (2 * WINDOW, "a")]
+
+
+@pytest.mark.parametrize("frames", [1, 2], ids=["IPv6", "IPv4"])
+@pytest.mark.parametrize("vips", [4, 8, 500])
+@pytest.mark.parametrize("is_correction", [False, True])
+def test_each_move_is_repeated_as_soon_as_a_switch_has_forgotten_it(frames, vips, is_correction) -> None:
+    schedule = new_schedule(frames)
+    for key in range(vips):
+        if is_correction:
+            schedule.start(key, 0.0, Series.REMINDER)
+            schedule.note_overwritten(key)
+        schedule.start(key, 0.0, Series.ONCE if is_correction else Series.MOVE)
+    # The first round leaves 0.3 s late, and the second must keep its distance.
+    assert run_schedule(schedule, 2.4, 0.3) == [(at, key) for at in (0.3, 1.4) for key in range(vips)]
 
 
 def test_announcements_and_requests_leave_room_for_each_other() -> None:
