@@ -10,7 +10,9 @@ another node.  The test is named after Jepsen's nemesis.
   hunt.py      runs one seed, and returns everything that was recorded (history.py)
   checker.py   finds the violated guarantees in a history, with health.py and flows.py
   reboots.py   adds the guarantees of a planned reboot, and their exceptions
+  availability.py  adds the deadline of a failover, and the least amount of traffic
   limits.py    the exceptions that docs/reference/limits.md allows
+  verdict.py   decides whether the run has passed
   report.py    prints a violation
   topology.py  generates LANs, routes and firewalls, for the test of `crier why` in lab/faults
 

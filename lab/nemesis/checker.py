@@ -10,15 +10,12 @@ reply to the client's heartbeats.  The guarantees:
 3. After each round of faults, each VIP gets one owner that can serve it.
 
 Flows that pods open have the same guarantees, and must have the VIP as their source.  `reboots.py` adds
-the guarantees of a planned reboot.  Each breach is a `Harm`.  It counts as a violation unless one of the
-documented limits in `limits.py` allows it.
+the guarantees of a planned reboot.  Each breach is a `Harm`.  `verdict.py` decides which fail the run.
 """
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Final
 
@@ -27,7 +24,6 @@ from lab.nemesis.flows import FORWARDING_TIME, TAKE_TTL, Flow, gather_flows
 from lab.nemesis.harm import Harm, HarmKind
 from lab.nemesis.health import PATH_TEST_INTERVAL, Health
 from lab.nemesis.history import BrokenConnection, Frame, History, VipState
-from lab.nemesis.limits import find_limit
 from lab.nemesis.network import Network
 from lab.nemesis.reboots import find_reboot_harm, is_opened_during
 
@@ -37,24 +33,9 @@ FIRST_PACKET_TIMEOUT: Final = 1.5
 """Seconds within which a pod's first packet must reach the switch.  Its node may repeat an ARP request."""
 
 
-@dataclass(slots=True)
-class Verdict:
-    """The result of checking one history."""
-
-    violations: list[Harm] = field(default_factory=list)
-    allowed: Counter[str] = field(default_factory=Counter)
-    """For each documented limit, the number of harms that it has allowed."""
-
-
-def check(history: History) -> Verdict:
-    """Find all harm in a history, and sort it into violations and what the limits allow."""
-    health, verdict = Health(history), Verdict()
-    for harm in sorted(_Checker(history, health).find_harm(), key=lambda harm: harm.at):
-        if name := find_limit(harm, history, health):
-            verdict.allowed[name] += 1
-        else:
-            verdict.violations.append(harm)
-    return verdict
+def find_harm(history: History, health: Health) -> Iterator[Harm]:
+    """Yield each breach of a guarantee, whether or not a limit allows it."""
+    return _Checker(history, health).find_harm()
 
 
 def is_settled(state: VipState, network: Network) -> bool:
@@ -63,7 +44,7 @@ def is_settled(state: VipState, network: Network) -> bool:
 
 
 class _Checker:
-    """Finds each breach of a guarantee, whether or not a limit allows it."""
+    """Compares each flow of a history with the health of the nodes that it needs."""
 
     def __init__(self, history: History, health: Health) -> None:
         self._history, self._network, self._health = history, history.network, health
@@ -130,7 +111,8 @@ class _Checker:
         replies = flow.list_replies(broken.at)
         if not replies or (flow.is_outgoing and not flow.pod_changes):  # it was never open
             for request in requests[-1:]:
-                yield from self._judge_loss(flow, request, f"the SYN ({broken.reason})")
+                for harm in self._judge_loss(flow, request, broken.reason):
+                    yield harm._replace(kind=HarmKind.REFUSED)
             return
         needed_nodes = self._find_needed_nodes(flow, broken.at)
         if not self._may_break(flow, broken.at):

@@ -17,13 +17,17 @@ class HarmKind(StrEnum):
     """The guarantee that was broken.  The value is printed in the report."""
 
     ENDED = "a connection has ended, and no node that it needs was dead or silent for long"
+    REFUSED = "a new connection has failed, and its owner and serving node were healthy"
     MOVED = "a UDP flow has changed its pod, and its owner and serving node were healthy"
     LOST = "a packet is lost, and its owner and serving node were healthy"
     NEEDS_CORDONED = "a connection that was opened after a cordon has ended with that node, unlike its pod"
     LATE_RESET = "a connection has ended with a node that has shut down, and was not reset in time"
     NOT_OPENED = "a new connection has failed during a planned reboot"
+    LOST_SYN = "a new connection has needed a second SYN during a planned reboot"
     WRONG_SOURCE = "a pod has sent from another address than that of its Service"
     UNSETTLED = "at rest, a VIP has not one owner that serves it"
+    LATE_FAILOVER = "a VIP has not failed over in time, although another node could take it"
+    NO_TRAFFIC = "too few flows have got a reply, so the run proves nothing"
     DIED = "a program has ended by itself"
 
 

@@ -27,8 +27,6 @@ second.
 """
 RECONNECT_TIME: Final = 2.0
 """Seconds in which two speakers find each other and test their paths, also on a busy machine."""
-PROGRAM_REPLACEMENT_TIME: Final = 15.0
-"""Seconds in which a new speaker replaces its predecessor's BPF program, also on a busy machine."""
 FAULTS: Final = frozenset([Kind.PAUSE, Kind.UNPLUG, Kind.CUT, Kind.LOSSY, Kind.POWER, Kind.PODS])
 """The events that make a node unhealthy.  During all other events, the node must lose no packet."""
 
@@ -52,6 +50,13 @@ def _merge(spans: Iterable[Span]) -> list[Span]:
         else:
             joined.append(span)
     return joined
+
+
+def _measure_longest_gap(spans: Iterable[Span], begin: float, end: float) -> float:
+    """Return the seconds of the longest part of a period that none of the spans covers."""
+    # Each pair of borders encloses a gap between two spans.
+    borders = [begin, *(at for span in _merge(spans) if span.overlaps(begin, end) for at in span), end]
+    return max(after - before for before, after in zip(borders[::2], borders[1::2], strict=True))
 
 
 class Health:
@@ -124,19 +129,30 @@ class Health:
         """Return whether the speakers of these nodes have all run undisturbed for `RECONNECT_TIME` in this
         period.
         """
-        restarting = (Kind.POWER, Kind.UPGRADE, Kind.CRASH)
-        spans = (
-            span
-            for node in nodes
-            for span in (*self._unhealthy_spans[node], *self.list_restarts(node, *restarting))
-        )
-        disturbances = [span for span in _merge(spans) if span.overlaps(begin, end)]
-        # Each pair of borders encloses a calm period between two disturbances.
-        borders = [begin, *(at for span in disturbances for at in span), end]
-        return any(
-            after - before >= RECONNECT_TIME
-            for before, after in zip(borders[::2], borders[1::2], strict=True)
-        )
+        disturbances = (span for node in nodes for span in self._list_disturbances(node))
+        return _measure_longest_gap(disturbances, begin, end) >= RECONNECT_TIME
+
+    def measure_successor_time(self, begin: float, end: float) -> float:
+        """Return the longest time in this period for which one node could have taken any VIP over."""
+        longest = 0.0
+        for node in self._history.network.nodes:
+            unable = (*self._list_disturbances(node), *self.list_event_spans(node, Kind.DRAIN, Kind.REBOOT))
+            longest = max(longest, _measure_longest_gap(unable, begin, end))
+        return longest
+
+    def _list_disturbances(self, node: str) -> list[Span]:
+        """Return the periods in which a node was unhealthy, or its speaker restarted."""
+        return [*self._unhealthy_spans[node], *self.list_restarts(node, Kind.POWER, Kind.UPGRADE, Kind.CRASH)]
+
+    def list_outages(self, node: str) -> list[Span]:
+        """Return the periods in which an event has silenced a whole node, and not only its pods."""
+        # A cut spares the second LAN, so gossip goes on, and only the slow self-checks notice the fault.
+        cuts = () if self._history.network.fabric else (Kind.CUT,)
+        return [
+            Span(max(event.begin, silence.begin), silence.end)
+            for event in self.list_event_spans(node, Kind.PAUSE, Kind.UNPLUG, Kind.POWER, *cuts)
+            for silence in self.list_silences(node, *event)
+        ]
 
     def list_silences(self, node: str, begin: float, end: float) -> list[Span]:
         """Return the silences that overlap this period, cut off at `end`."""
@@ -147,15 +163,3 @@ class Health:
     def measure_silence(self, node: str, begin: float, end: float) -> float:
         """Return the seconds of the longest silence that overlaps this period, counted until `end`."""
         return max((span.end - span.begin for span in self.list_silences(node, begin, end)), default=0.0)
-
-    def runs_old_program(self, node: str, at: float) -> bool:
-        """Return whether the node may run the BPF program of the last release, instead of the one under test.
-
-        After an upgrade, the old program stays active until the new speaker has replaced it.
-        """
-        starts = [start for start in self._history.speaker_starts if start.node == node and start.at <= at]
-        return any(
-            start.is_old
-            for start in starts[-2:]
-            if start is starts[-1] or at < starts[-1].at + PROGRAM_REPLACEMENT_TIME
-        )

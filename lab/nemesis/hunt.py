@@ -23,10 +23,11 @@ from lab.errors import LabError
 from lab.host import run_directory
 from lab.host.process import LabProcess
 from lab.nemesis.actions import Actions, LoadMeter
+from lab.nemesis.availability import FAILOVER_DEADLINE
 from lab.nemesis.checker import is_settled
 from lab.nemesis.clients import UDP_TIMEOUT
 from lab.nemesis.cluster import POLL_INTERVAL, SPEAKER_START_TIMEOUT, NemesisCluster, Speakers
-from lab.nemesis.events import Event
+from lab.nemesis.events import Event, Kind
 from lab.nemesis.history import (
     BrokenConnection,
     CpuLoad,
@@ -89,7 +90,7 @@ async def _play(cluster: NemesisCluster, rounds: Sequence[Sequence[Event]]) -> N
                 assert program.popen.stdin is not None
                 inputs.enter_context(program.popen.stdin)
             await trio.sleep(WARM_UP)
-            for events in rounds:
+            for events in (_plan_failover(history), *rounds):
                 load = LoadMeter()
                 await actions.play(events)
                 history.loads.append(CpuLoad(len(events), load.read()))
@@ -101,6 +102,13 @@ async def _play(cluster: NemesisCluster, rounds: Sequence[Sequence[Event]]) -> N
                 raise LabError(f"the {program.name} have failed:\n{program.tail()}")
     for program in programs:
         _read_records(program.log, history)
+
+
+def _plan_failover(history: History) -> list[Event]:
+    """Return a round that pauses a VIP's owner for longer than the deadline, as few random events do."""
+    return [
+        Event(0.0, Kind.PAUSE, owner, FAILOVER_DEADLINE + 1) for owner in history.vip_states[-1].owners[:1]
+    ]
 
 
 def _start_clients(cluster: NemesisCluster) -> LabProcess:

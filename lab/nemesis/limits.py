@@ -1,7 +1,7 @@
 """Recognizes the harm that the chaos test (the nemesis) must tolerate, because it is a documented limit.
 
 `LIMITS` has a test for each entry of docs/reference/limits.md#when-can-a-healthy-connection-suffer.
-`checker.py` calls `find_limit` for each lost packet, broken connection or moved UDP flow.
+`verdict.py` calls `find_limit` for each lost packet, broken connection or moved UDP flow.
 
 A request is a client's packet.  The node that gets it first is the owner.  If the owner does not know the
 flow, its BPF program searches: it passes the packet from node to node until it reaches the serving node,
@@ -17,8 +17,8 @@ from lab.nemesis.events import Kind
 from lab.nemesis.flows import FORWARDING_TIME, TAKE_TTL, Flow
 from lab.nemesis.harm import Harm, HarmKind
 from lab.nemesis.health import PATH_TEST_INTERVAL, Health
-from lab.nemesis.history import Frame, History, Reboot
-from lab.nemesis.reboots import REBOOT_LIMITS
+from lab.nemesis.history import Frame, History
+from lab.nemesis.reboots import FAILED_OPENINGS, REBOOT_LIMITS
 
 REACTION_TIME: Final = 2.0
 """Seconds in which a speaker moves its tc filter to the front, or tests its paths, also on a busy machine."""
@@ -68,7 +68,7 @@ def _is_lost_in_search(flow: Flow, request: Frame, harm: Harm, history: History,
 def _has_no_spare(flow: Flow, request: Frame, harm: Harm, history: History, health: Health) -> bool:
     """Return whether a search has lost a datagram while the owner kept no copy of it to send again.
 
-    There is no copy while the owner's speaker restarts, or while a node runs the last release.
+    There is no copy while the owner's speaker restarts, nor for the node that --balance tries first.
     """
     if harm.kind is not HarmKind.LOST or not flow.is_udp:
         return False
@@ -76,8 +76,8 @@ def _has_no_spare(flow: Flow, request: Frame, harm: Harm, history: History, heal
     is_away = any(
         span.overlaps(request.at - REACTION_TIME, request.at + REACTION_TIME / 2) for span in restarts
     )
-    is_mixed = any(health.runs_old_program(node, request.at) for node in history.network.nodes)
-    return (is_away or is_mixed) and _passes_lossy_node(flow, request, history, health)
+    ends_at_share = history.network.balance and len(flow.list_hops(request)) == 1
+    return (is_away or ends_at_share) and _passes_lossy_node(flow, request, history, health)
 
 
 def _has_broken_handshake(flow: Flow, _: Frame, harm: Harm, __: History, ___: Health) -> bool:
@@ -103,21 +103,6 @@ def _moves_during_restart(flow: Flow, request: Frame, harm: Harm, history: Histo
         and not all(health.is_healthy(each, span.begin, harm.at) for each in history.network.nodes)
         for node in (*flow.find_servers(request.at), request.receiver)
         for span in health.list_restarts(node, Kind.UPGRADE, Kind.CRASH)
-    )
-
-
-def _has_old_program(flow: Flow, request: Frame, harm: Harm, history: History, health: Health) -> bool:
-    """Return whether a node with the last release's BPF program was involved during a fault or flooding."""
-    # The old program serves flooded frames, and does not know these flows later.
-    for reply in flow.list_replies(harm.at):
-        is_flooding = health.has_event("", Kind.FLOOD, reply.at, reply.at)
-        if is_flooding and health.runs_old_program(reply.sender, reply.at):
-            return True
-    nodes = history.network.nodes
-    has_trouble = not all(health.is_healthy(node, request.at - REACTION_TIME, harm.at) for node in nodes)
-    floods = health.has_event("", Kind.FLOOD, request.at - REACTION_TIME, harm.at)
-    return (has_trouble or floods or bool(history.network.small_node)) and any(
-        health.runs_old_program(node, request.at) for node in _list_involved_nodes(flow, request, harm)
     )
 
 
@@ -195,36 +180,31 @@ def _leaves_at_shutdown(flow: Flow, request: Frame, harm: Harm, history: History
 
 
 def _precedes_kube_proxy(flow: Flow, request: Frame, harm: Harm, history: History, _: Health) -> bool:
-    """Return whether a requested move has led to a node whose first pod is brand new."""
-    if harm.kind is not HarmKind.LOST or history.services.get(flow.start.vip) != "local":
+    """Return whether a new flow to a Local Service has reached a node whose first pod is brand new."""
+    is_local = history.services.get(flow.start.vip) == "local"
+    is_new_there = (
+        request.receiver not in flow.find_servers(request.at) if flow.is_udp else "S" in request.flags
+    )
+    if harm.kind is not HarmKind.LOST or history.network.bgp or not is_local or not is_new_there:
         return False
     # The pods return at the uncordon.  The speaker reacts first, and then kube-proxy.
     return any(
-        not history.network.bgp and _was_requested(reboot, request, history)
+        reboot.node == request.receiver and 0 <= request.at - reboot.uncordoned <= 2 * REACTION_TIME
         for reboot in history.reboots
-        if reboot.node == request.receiver
-        and reboot.uncordoned <= request.at <= reboot.uncordoned + 2 * REACTION_TIME
     )
 
 
-def _was_requested(reboot: Reboot, request: Frame, history: History) -> bool:
-    """Return whether `crier.dev/node` has asked for the Local Service on a node that did not have it yet."""
-    for run in history.event_runs:
-        is_move_there = (run.event.kind, run.event.service, run.event.node) == (
-            Kind.MOVE,
-            "local",
-            reboot.node,
-        )
-        if is_move_there and reboot.begin <= run.end and run.begin <= request.at:
-            return True
-    # Each reboot begins with the same request, and the node's next reboot may follow at once.
-    if any(each.node == reboot.node and reboot.begin < each.begin <= request.at for each in history.reboots):
-        return True
-    # This reboot's request stays open if the node cannot take the VIP at that time.
-    ports = {start.port for start in history.flow_starts if history.services.get(start.vip) == "local"}
-    during_placement = (frame for frame in history.frames if reboot.begin <= frame.at <= reboot.cordoned)
-    receivers = {frame.receiver for frame in during_placement if frame.is_request and frame.port in ports}
-    return bool(receivers) and reboot.node not in receivers
+def _misses_between_outages(flow: Flow, request: Frame, harm: Harm, history: History, health: Health) -> bool:
+    """Return whether each transmission of a segment has met a failed node, for all of --connection-wait."""
+    tries = [each.at for each in flow.list_requests() if each.number == request.number and "D" in each.flags]
+    if harm.kind is not HarmKind.ENDED or not tries:
+        return False
+    given_up_at = tries[0] + history.network.wait
+    return given_up_at < harm.at and all(
+        any(not health.is_healthy(node, at, at + FORWARDING_TIME) for node in harm.needed_nodes)
+        for at in tries
+        if at < max(given_up_at, request.at)
+    )
 
 
 LIMITS: Final[Mapping[str, Callable[[Flow, Frame, Harm, History, Health], bool]]] = {
@@ -235,10 +215,10 @@ LIMITS: Final[Mapping[str, Callable[[Flow, Frame, Harm, History, Health], bool]]
     "former-node": _returns_to_former_node,
     "booting": _is_booting,
     "new-filter": _has_new_filter,
-    "old-program": _has_old_program,
     "lost-path": _has_lost_path,
     "shutdown": _leaves_at_shutdown,
     "new-pod": _precedes_kube_proxy,
+    "outages": _misses_between_outages,
 }
 OUTGOING_FLOW_LIMITS: Final = ("booting", "new-filter", "lost-path")
 """The limits that also apply to flows that pods open.  Such flows need no search, and cannot move."""
@@ -263,7 +243,7 @@ def find_limit(harm: Harm, history: History, health: Health) -> str:
         for name, allows in REBOOT_LIMITS.items():
             if allows(harm.reboot, flow, harm, history, health):
                 return name
-        names = NEW_CONNECTION_LIMITS if harm.kind is HarmKind.NOT_OPENED else ()
+        names = NEW_CONNECTION_LIMITS if harm.kind in FAILED_OPENINGS else ()
     if request is None:
         return "booting" if flow.is_outgoing and _has_no_rules_yet(flow, health) else ""
     return next((name for name in names if LIMITS[name](flow, request, harm, history, health)), "")

@@ -19,7 +19,7 @@ from lab.nemesis.events import Kind
 from lab.nemesis.flows import Flow
 from lab.nemesis.harm import Harm, HarmKind
 from lab.nemesis.health import RECONNECT_TIME, Health
-from lab.nemesis.history import BUSY_SHARE, Frame, History, Reboot
+from lab.nemesis.history import BUSY_SHARE, History, Reboot
 
 CORDON_TIME: Final = 1.0
 """Seconds after the cordon from which new connections must avoid the node."""
@@ -31,6 +31,7 @@ IDLE_RESET_TIME: Final = 0.5
 """Seconds for the reset of a client that was idle until then.  They allow one retransmission."""
 BUSY_DELAY: Final = 2.0
 """Seconds by which these times grow if all cores were busy."""
+FAILED_OPENINGS: Final = (HarmKind.NOT_OPENED, HarmKind.LOST_SYN)
 
 
 def find_reboot_harm(reboot: Reboot, flow: Flow, history: History) -> Iterator[Harm]:
@@ -70,15 +71,15 @@ def _judge_opening(reboot: Reboot, flow: Flow, history: History) -> Harm | None:
     """Return the harm of a connection that has got no response at all, or only after a second SYN."""
     requests = flow.list_requests()
     lost_syns = [each for each in flow.find_retransmitted() if "S" in each.flags]
-    request: Frame | None
-    if lost_syns:
-        request, detail = lost_syns[0], "its SYN is lost"
-    elif not flow.pod_changes and flow.start.at + RESET_TIME < history.end:
-        request, detail = requests[-1] if requests else None, "it has got no response"
+    if not flow.pod_changes and flow.start.at + RESET_TIME < history.end:
+        kind, detail = HarmKind.NOT_OPENED, "it has got no response"
+    elif lost_syns:
+        kind, detail = HarmKind.LOST_SYN, "its SYN is lost"
     else:
         return None
+    request = next(iter(lost_syns or requests[-1:]), None)
     at, nodes = (request.at, frozenset([request.receiver])) if request else (flow.start.at, frozenset[str]())
-    return Harm(at, HarmKind.NOT_OPENED, detail, flow, nodes, request, reboot)
+    return Harm(at, kind, detail, flow, nodes, request, reboot)
 
 
 def _find_decisive_time(harm: Harm, flow: Flow) -> float:
@@ -124,19 +125,6 @@ def _has_no_candidate(reboot: Reboot, flow: Flow, harm: Harm, history: History, 
     )
 
 
-def _has_old_speaker(reboot: Reboot, flow: Flow, harm: Harm, history: History, health: Health) -> bool:
-    """Return whether a speaker of the last release had to act: the one that gets the client's packets, or the
-    one that must give a VIP or a route up.
-    """
-    nodes = {each.receiver for each in flow.list_requests() if reboot.cordoned <= each.at <= harm.at}
-    if harm.kind is not HarmKind.LATE_RESET:
-        nodes.add(reboot.node)
-    at = _find_decisive_time(harm, flow)
-    return any(
-        health.runs_old_program(node, min(at, reboot.off)) for node in nodes & set(history.network.nodes)
-    )
-
-
 def _exceeds_mtu(_: Reboot, flow: Flow, harm: Harm, history: History, __: Health) -> bool:
     """Return whether the segment that got no response was too large for a node to which it was sent."""
     if harm.kind is HarmKind.NEEDS_CORDONED or harm.request is None:
@@ -146,24 +134,15 @@ def _exceeds_mtu(_: Reboot, flow: Flow, harm: Harm, history: History, __: Health
     return any(each.size > history.network.mtu_of(each.receiver) for each in copies)
 
 
-def _has_stale_plugin_entry(_: Reboot, flow: Flow, harm: Harm, history: History, __: Health) -> bool:
-    """Return whether a late reset may be due to a plugin's entry for an earlier copy of the SYN."""
-    syns = [each for each in flow.list_requests() if "S" in each.flags]
-    final_nodes = {flow.list_handlers(syn)[-1] for syn in syns}
-    return harm.kind is HarmKind.LATE_RESET and history.network.plugin and len(final_nodes) > 1
-
-
 def _is_busy(reboot: Reboot, _: Flow, harm: Harm, __: History, ___: Health) -> bool:
     """Return whether a deadline was missed by little, while the speakers had to wait for a CPU."""
-    return harm.kind is not HarmKind.NOT_OPENED and reboot.busy >= BUSY_SHARE and harm.late <= BUSY_DELAY
+    return harm.kind not in FAILED_OPENINGS and reboot.busy >= BUSY_SHARE and harm.late <= BUSY_DELAY
 
 
 REBOOT_LIMITS: Final[Mapping[str, Callable[[Reboot, Flow, Harm, History, Health], bool]]] = {
     "pinned": _is_pinned,
     "no-candidate": _has_no_candidate,
     "second-fault": _has_other_fault,
-    "old-speaker": _has_old_speaker,
     "small-mtu": _exceeds_mtu,
-    "repeated-syn": _has_stale_plugin_entry,
     "busy": _is_busy,
 }

@@ -6,15 +6,15 @@ A violation is harm to traffic that no documented limit allows.  Times are secon
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import asdict
 from typing import Final
 
-from lab.nemesis.checker import Verdict
 from lab.nemesis.events import Kind
 from lab.nemesis.harm import Harm
 from lab.nemesis.history import BUSY_SHARE, EventRun, Frame, History
 from lab.nemesis.network import Network
+from lab.nemesis.verdict import Verdict, count_tolerable
 from speaker.features.persistence.kernel.layout import Signal
 
 MAX_SHOWN_VIOLATIONS: Final = 5
@@ -49,7 +49,8 @@ def summarize(history: History, verdict: Verdict) -> str:
         f"{outgoing} of them from pods, {len(history.frames)} frames; "
         f"{len(history.broken_connections)} connections ended, "
         f"{len(history.lost_datagrams)} datagrams lost; "
-        f"limits: {allowed}; violations: {len(verdict.violations)}"
+        f"limits: {allowed}; tolerated: {len(verdict.tolerated)} of at most {count_tolerable(history)}; "
+        f"violations: {len(verdict.violations)}"
     )
 
 
@@ -57,10 +58,15 @@ def describe_failure(history: History, verdict: Verdict) -> Iterator[str]:
     """Yield the lines that show the seed, its events, and the first violations of each kind."""
     yield f"seed {history.seed}: {describe_network(history.network)}"
     yield from (describe_event_run(run, history) for run in sorted(history.event_runs))
-    for kind, count in Counter(harm.kind for harm in verdict.violations).items():
+    yield from describe_harms(verdict.violations, history)
+
+
+def describe_harms(harms: Sequence[Harm], history: History) -> Iterator[str]:
+    """Yield the lines that count the harms of each kind, and show the first ones."""
+    for kind, count in Counter(harm.kind for harm in harms).items():
         yield f"{count} times: {kind}"
         shown: list[Harm] = []
-        for harm in verdict.violations:
+        for harm in harms:
             if (
                 harm.kind is kind
                 and len(shown) < MAX_SHOWN_VIOLATIONS

@@ -23,11 +23,11 @@ import trio
 from lab import router
 from lab.cluster import check_machine, our_programs
 from lab.nemesis import report
-from lab.nemesis.checker import check
 from lab.nemesis.cluster import Speakers
 from lab.nemesis.events import Kind, draw_rounds
 from lab.nemesis.hunt import hunt
 from lab.nemesis.network import draw_network
+from lab.nemesis.verdict import check
 from tests.e2e.migration import releases
 
 LAST_RELEASE: Final = releases.RELEASES[-1]
@@ -60,6 +60,8 @@ def run_seed(seed: int, speakers: Speakers, options: argparse.Namespace) -> bool
     if logs:
         (logs / "history.pickle").write_bytes(pickle.dumps(history))
     verdict = check(history)
+    if verdict.tolerated:
+        print("tolerated:", *report.describe_harms(verdict.tolerated, history), sep="\n")
     if verdict.violations:
         print("\n".join(report.describe_failure(history, verdict)))
         other = f" --speakers {options.speakers}" if options.speakers else ""

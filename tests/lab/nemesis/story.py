@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from lab.nemesis.checker import check
 from lab.nemesis.events import Event, Kind
+from lab.nemesis.health import Health
 from lab.nemesis.history import (
     BrokenConnection,
     EventRun,
@@ -16,6 +16,7 @@ from lab.nemesis.history import (
     Restart,
 )
 from lab.nemesis.network import Network
+from lab.nemesis.verdict import explain_harm
 
 VIP = "192.0.2.1"
 PORT = 2000
@@ -75,6 +76,6 @@ class Story:
         self.history.broken_connections.append(BrokenConnection(at + 0.01, PORT, "Connection reset by peer"))
 
     def judge(self):
-        """Return the kinds of the violations, and then the names of the limits that were needed."""
-        verdict = check(self.history)
-        return [*(harm.kind for harm in verdict.violations), *verdict.allowed]
+        """Return the kinds of the unexplained harms, and then the names of the limits that were needed."""
+        unexplained, allowed = explain_harm(self.history, Health(self.history))
+        return [*(harm.kind for harm in unexplained), *allowed]

@@ -13,10 +13,10 @@ from __future__ import annotations
 import pytest
 
 from lab.nemesis import report
-from lab.nemesis.checker import check
 from lab.nemesis.events import Kind
 from lab.nemesis.harm import HarmKind
 from lab.nemesis.history import UnexpectedExit, VipState
+from lab.nemesis.verdict import check
 from tests.lab.nemesis.story import VIP, A, B, C, Story
 
 TAKE_TTL, ASK = 9, 10  # between nodes, the TTL is a signal: "serve this" and "is this flow yours?"
@@ -187,7 +187,8 @@ def test_a_failure_shows_its_seed_its_events_and_the_last_frames():
     lines = [" ".join(line.split()) for line in report.describe_failure(story.history, check(story.history))]
     assert lines[0].startswith("seed 7: size 3")  # each `Story` has this seed and three nodes
     assert lines[1] == "10.000 to 11.000 pause node-3"
-    assert lines[-3:] == [  # D: data, R: reset, 101: the sequence number
+    last_frames = [line for line in lines if " > " in line][-3:]
+    assert last_frames == [  # D: data, R: reset, 101: the sequence number
         "12.0001 node-2 > node-3 ASK_LAST 100 bytes D 101",
         "12.0002 node-3 > node-2 NO_LAST 100 bytes D 101",
         "12.0010 node-2 > client answer 99 bytes R ack 101",

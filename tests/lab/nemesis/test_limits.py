@@ -18,7 +18,6 @@ import pytest
 
 from lab.nemesis.events import Kind
 from lab.nemesis.harm import HarmKind
-from lab.nemesis.history import SpeakerStart
 from lab.nemesis.limits import LIMITS
 from lab.nemesis.reboots import REBOOT_LIMITS
 from tests.lab.nemesis.story import A, B, C, Story
@@ -32,16 +31,14 @@ ENTRIES = {
     "former-node": "A UDP flow returns to its former pod",
     "booting": "A booting node resets connections",
     "new-filter": "A restart of an eBPF network plugin",
-    "old-program": "During an upgrade",
     "lost-path": "A pod's egress connections pause",
     "shutdown": "A node that shuts down",
     "new-pod": "New connections wait for a second",
+    "outages": "Several short outages can end a connection",
     "pinned": "You have pinned the VIP",
     "no-candidate": "No other node may take the VIP",
     "second-fault": "Something else fails",
-    "old-speaker": "An earlier release runs",
     "small-mtu": "A node has a smaller MTU",
-    "repeated-syn": "The connection had opened during a move",
     "busy": "All cores are busy",
 }
 """For each exception of the checker, the first words of its entry in that document."""
@@ -143,20 +140,6 @@ def test_a_reset_is_excused_only_while_the_owner_boots(kind, node, at, found):
 
 
 @pytest.mark.parametrize(
-    ("old", "fails", "found"),
-    [(B, True, "old-program"), (C, True, HarmKind.ENDED), (B, False, HarmKind.ENDED)],
-)
-def test_an_owner_with_an_old_release_may_reset_only_if_a_third_node_fails(old, fails, found):
-    story = Story("TCP")
-    story.history.speaker_starts.append(SpeakerStart(0.0, old, is_old=True))  # this node runs the old release
-    story.exchange(9, A)
-    if fails:
-        story.fail(C, 10, 11)
-    story.reset(11, B)
-    assert story.judge() == [found]
-
-
-@pytest.mark.parametrize(
     ("first", "at", "found"), [(C, 11, "handshake"), (A, 11, HarmKind.ENDED), (C, 20, HarmKind.ENDED)]
 )
 def test_a_new_connection_may_be_reset_if_its_syns_have_reached_two_nodes(first, at, found):
@@ -200,3 +183,29 @@ def test_a_restarted_plugin_serves_a_flow_that_no_later_search_finds(restarted, 
     story.exchange(5, A)
     story.exchange(5.5, B)
     assert story.judge() == found
+
+
+@pytest.mark.parametrize(("balance", "found"), [(True, "no-spare"), (False, HarmKind.LOST)])
+def test_with_balancing_a_datagram_may_be_lost_at_a_failed_node_that_is_tried_first(balance, found):
+    story = Story("UDP", balance=balance)
+    story.exchange(9, A)
+    story.fail(C, 10, 11)
+    story.lose(10.1, B, (B, C, ASK))
+    assert story.judge() == [found]
+
+
+@pytest.mark.parametrize(
+    ("outages", "reset_at", "is_excused"),
+    [((10, 12, 14), 18, True), ((10, 14), 18, False), ((10, 12, 14), 14.8, False)],
+)
+def test_a_connection_may_end_if_each_retransmission_meets_an_outage_of_its_pod(
+    outages, reset_at, is_excused
+):
+    story = Story("TCP", any_pod=True)
+    story.exchange(9, A, pod=C)
+    for at in outages:
+        story.fail(C, at - 0.2, at + 0.2)
+    for at in (10, 12, 14):
+        story.send(at, A)
+    story.reset(reset_at, A)
+    assert (HarmKind.ENDED not in story.judge()) == is_excused

@@ -15,7 +15,7 @@ import pytest
 
 from lab.nemesis.events import Event, Kind
 from lab.nemesis.harm import HarmKind
-from lab.nemesis.history import EventRun, Frame, Reboot, SpeakerStart
+from lab.nemesis.history import EventRun, Reboot
 from lab.nemesis.network import Network
 from tests.lab.nemesis.story import VIP, A, B, C, Story
 
@@ -89,16 +89,6 @@ def test_a_client_with_a_long_retransmission_timeout_gets_its_reset_when_it_retr
     assert end_with_the_node(5, sent_at=20.1, reset_at=23.1).judge() == []
 
 
-@pytest.mark.parametrize(("plugin", "found"), [(True, ["repeated-syn"]), (False, [HarmKind.LATE_RESET])])
-def test_a_network_plugins_stale_entry_for_the_first_syn_excuses_a_late_reset(plugin, found):
-    story = end_with_the_node(5, sent_at=21.1, reset_at=23.1)
-    story.history.network = Network(plugin=plugin)
-    story.fail(C, 3.9, 4.5)
-    story.send(4, C, flags="S")
-    story.send(4.9, A, flags="S")  # the repeated SYN reaches another node
-    assert story.judge() == found
-
-
 @pytest.mark.parametrize("small_node", [B, C], ids=["the owner", "the node that it asks"])
 @pytest.mark.parametrize(("size", "found"), [(1500, ["small-mtu"]), (100, [HarmKind.LATE_RESET])])
 def test_a_segment_that_exceeds_the_mtu_of_a_node_can_get_no_reset(small_node, size, found):
@@ -109,30 +99,21 @@ def test_a_segment_that_exceeds_the_mtu_of_a_node_can_get_no_reset(small_node, s
     assert story.judge() == found
 
 
-@pytest.mark.parametrize(("owner_before_cordon", "found"), [(B, ["new-pod"]), (A, [HarmKind.LOST])])
-def test_only_a_pending_move_to_the_node_may_be_ahead_of_kube_proxy(owner_before_cordon, found):
-    # Before the cordon, the chaos test pins the VIP to A.  If a request of another flow (from port 1) shows
-    # that B still had it then, it moves at the uncordon, and A may lose SYNs until kube-proxy knows its pod.
-    story = reboot_story(38)
-    story.history.services = {VIP: "local"}
-    earlier_request = Frame(REBOOT.cordoned - 1, 1, "client", owner_before_cordon, True, 64, 60)  # to the VIP
-    story.history.flow_starts.append(story.history.flow_starts[0]._replace(port=1))
-    story.history.frames.append(earlier_request)
-    story.send(38, A, flags="S")
-    story.send(39, A, flags="S")
-    story.answer(39.001, A, "S")
-    assert story.judge() == found
-
-
-@pytest.mark.parametrize(("node", "found"), [(A, ["new-pod"]), (B, [HarmKind.LOST])])
-def test_the_next_reboot_of_the_same_node_requests_such_a_move_too(node, found):
-    story = reboot_story(38)
-    story.history.services = {VIP: "local"}
-    story.history.reboots.append(Reboot(node, 37, *range(50, 58), busy=0.5))  # begins at 37, cordons at 50
-    story.send(38, A, flags="S")
-    story.send(39, A, flags="S")
-    story.answer(39.001, A, "S")
-    assert story.judge() == found
+@pytest.mark.parametrize(
+    ("service", "at", "flags", "found"),
+    [
+        ("local", 38, "S", "new-pod"),
+        ("local", 38, "D", HarmKind.LOST),
+        ("local", 40, "S", HarmKind.LOST),
+        ("cluster", 38, "S", HarmKind.LOST),
+    ],
+)
+def test_a_syn_may_be_lost_until_kube_proxy_knows_the_nodes_first_pod(service, at, flags, found):
+    story = reboot_story(at)
+    story.history.services = {VIP: service}
+    story.send(at, A, flags=flags)
+    story.exchange(at + 1, A, flags=flags)
+    assert story.judge() == [found]
 
 
 def test_a_connection_that_hangs_for_ever_is_not_reset_in_time():
@@ -161,7 +142,7 @@ def test_a_lost_syn_is_harm_although_the_next_one_works():
     story = reboot_story(22)
     story.send(22, B, flags="S")
     story.exchange(23, B, flags="S")
-    assert story.judge() == [HarmKind.NOT_OPENED]
+    assert story.judge() == [HarmKind.LOST_SYN]
 
 
 @pytest.mark.parametrize(
@@ -217,15 +198,6 @@ def test_only_a_second_fault_at_the_same_time_suspends_the_guarantees(fault, at,
         story.fail(C, at, at + 0.5)
     else:
         story.restart(Kind.UPGRADE, C, at, at + 0.5)
-    assert story.judge() == [found]
-
-
-@pytest.mark.parametrize(
-    ("node", "found"), [(B, "old-speaker"), (A, HarmKind.LATE_RESET), (C, HarmKind.LATE_RESET)]
-)
-def test_an_old_speaker_on_the_new_owner_excuses_a_late_reset(node, found):
-    story = end_with_the_node(5, reset_at=26)
-    story.history.speaker_starts.append(SpeakerStart(0.0, node, is_old=True))
     assert story.judge() == [found]
 
 
