@@ -27,6 +27,7 @@ from crier.ops.settings.flags import SettingsError
 
 PROGRAM: Final = "crier-speaker"
 DEFAULT_GOSSIP_PORT: Final = 7946
+DEFAULT_HICCUP_TIME: Final = "2s"
 PROBES_HOST: Final = "127.0.0.1"
 """Address on which the speaker serves its probes, which need no token.  The speaker uses the node's network,
 and other hosts must not reach the probes."""
@@ -199,6 +200,15 @@ class Settings(CommonSettings):
         needs="--ml-watch",
         help="target for the time from a node's failure until others take its VIPs; a shorter time than the"
         " default applies only while all speakers keep connections",
+    )
+    hiccup_time: float = flags.duration(
+        "--hiccup-time",
+        env="CRIER_HICCUP_TIME",
+        default=DEFAULT_HICCUP_TIME,
+        minimum="0s",
+        maximum="10s",
+        help="for how long a node may be silent before its pods become unready, or a takeover may reset its"
+        " connections; 0s: no wait",
     )
     stand_in_time: int = flags.integer(
         "--stand-in-time",

@@ -200,6 +200,8 @@ speaker:
   optionalMoves: true
   # target for the time from a node's failure until others take its VIPs, 10ms to 10s; below 100ms it needs keepConnections
   failoverTime: 100ms
+  # for how long a node may be silent before its pods become unready, or a takeover may reset its connections, 0s to 10s
+  hiccupTime: 2s
   # open connections stay with their node when a VIP moves; false leaves the capabilities, so that speakers remove their program
   keepConnections: true
   # seconds for which open TCP connections wait for a silent node, 0 to 3600

@@ -60,10 +60,10 @@ from speaker.dataplane.ownership.effects import (
     StopResponding,
 )
 from speaker.dataplane.ownership.messages import BadPeerMessage
-from speaker.dataplane.peers.away_nodes import Target
 from speaker.dataplane.peers.gossip import Gossip
 from speaker.dataplane.peers.kernel_pings import KernelPings
 from speaker.dataplane.peers.mac_table import MacTable
+from speaker.dataplane.peers.pinger import Target
 from speaker.dataplane.peers.view import PingNode
 from speaker.dataplane.precise_wakeup import PreciseWakeup
 from speaker.dataplane.reports.snapshots import StatusReports
@@ -75,6 +75,7 @@ from speaker.ipc.messages import (
     KubeProxyState,
     LazyControlPlaneMessage,
     LazyDesiredState,
+    PeersWithoutPath,
     PublishBid,
     Seeds,
     Successors,
@@ -179,6 +180,8 @@ class DataPlane:
                 self.ownership.prefer_successors(message.nodes)
             case PublishBid(bid):  # the MED of this node's BGP routes, for the gossip metadata
                 self._perform(self.core.set_bid(bid, trio.current_time()))
+            case PeersWithoutPath(nodes):
+                self.core.set_peers_without_path(nodes)
             case ConnectionRules():  # the state of the BPF program that keeps connections when a VIP moves
                 self._perform(self.core.set_bpf_program(message, trio.current_time()))
 

@@ -21,6 +21,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Mapping, Sequence
+from itertools import islice
 from typing import Final
 
 import msgspec
@@ -70,17 +71,18 @@ from speaker.dataplane.ownership.handover import JOIN_TIMEOUT, LARGE_JOIN_TIMEOU
 from speaker.dataplane.ownership.peer_protocol import PeerProtocol
 from speaker.dataplane.ownership.timers import AT_ONCE
 from speaker.dataplane.peers import metadata as member_metadata
-from speaker.dataplane.peers.away_nodes import Target
 from speaker.dataplane.peers.failover_time import FailoverTimes
 from speaker.dataplane.peers.neighbor_refresh import NeighborRefresh
+from speaker.dataplane.peers.pinger import Target
 from speaker.dataplane.peers.sender import Sender
+from speaker.dataplane.peers.takeover_wait import TakeoverWait
 from speaker.dataplane.peers.view import Peers
 from speaker.dataplane.reminders import Reminders
 from speaker.dataplane.self_check.monitor import Query
 from speaker.dataplane.self_check.rounds import SelfChecks
 from speaker.dataplane.settings import DataPlaneSettings
 from speaker.ipc.connectivity import LARGE
-from speaker.ipc.messages import ConnectionRules, FailoverTime, KubeProxyState, MedBid, Vip
+from speaker.ipc.messages import MAX_WATCHED, ConnectionRules, FailoverTime, KubeProxyState, MedBid, Vip
 
 _FLUSH_FIRST: Final = 24
 """Number of effects after which the first gratuitous ARP is sent, so that it does not wait for a whole batch.
@@ -114,9 +116,18 @@ class DataPlaneCore:
         self.ownership = Ownership(
             me, has_gossip=self._has_gossip, policy=settings.conflict_policy, probe_time=settings.probe_time
         )
-        self.peers = Peers(me, look_up or (lambda _: None), settings.stand_in_time, balances=settings.balance)
-        self.peer_protocol = PeerProtocol(self.ownership, self.peers, rng)
         self.failover = FailoverTimes(settings.failover_time, self.ownership.has_vips)
+        self.takeover_wait = TakeoverWait(
+            settings.hiccup_time, would_reset=self._would_reset, has_vips=self.ownership.has_vips
+        )
+        self.peers = Peers(
+            me,
+            look_up or (lambda _: None),
+            settings.stand_in_time,
+            self.takeover_wait,
+            balances=settings.balance,
+        )
+        self.peer_protocol = PeerProtocol(self.ownership, self.peers, rng)
         # `rng` may cost a system call for each number, and the self-checks shuffle all VIPs.
         fast_rng = random.Random(rng.getrandbits(64))
         self.self_checks = SelfChecks(
@@ -273,6 +284,10 @@ class DataPlaneCore:
         if self.own.knows_members and state.ready:
             yield from self.handle_joined(now)
 
+    def set_peers_without_path(self, nodes: frozenset[str]) -> None:
+        self.failover.peers_without_path = nodes
+        self._update_failover_time()
+
     def set_ranks(self, ranks: Mapping[int, int], now: float) -> Effects:
         """Publish this node's rank among the candidates of each VIP.  Used only without Kubernetes."""
         self.own.ranks = tuple(sorted(ranks.items()))
@@ -423,8 +438,11 @@ class DataPlaneCore:
     def _emit(self, effects: Sequence[OwnershipEffect], now: float) -> Effects:
         """Yield the effects of a decision and all that follows from it, the most urgent first."""
         if self.peers.view is not self._handled_view:
-            # The BPF program must learn first which nodes have failed.
-            yield MarkNodesLost(self._handled_view.working_nodes - self.peers.view.working_nodes)
+            # The BPF program must learn first which nodes have fallen silent.
+            before, view = self._handled_view, self.peers.view
+            yield MarkNodesLost(
+                (before.working_nodes - view.working_nodes) | (view.in_hiccup - before.in_hiccup)
+            )
             yield Snapshot.MEMBERS  # before the VIPs, whose entries in the BPF maps refer to the members
         yield from self._report_decisions()
         if effects:
@@ -485,4 +503,13 @@ class DataPlaneCore:
         # `in_use` is the `setting`, but a short one risks false alarms, and needs the BPF program everywhere.
         self.failover.update(self.peers.view)
         self.peers.away_nodes.times = self.failover.derive_ping_times()
-        self.own.failover_time = FailoverTime(self.failover.setting, self.failover.in_use)
+        hiccup_time, view = self._settings.hiccup_time, self.peers.view
+        awaited = (
+            self.failover.select_awaited(self.ownership.me, view.working_nodes, view) if hiccup_time else ()
+        )
+        self.own.failover_time = FailoverTime(
+            self.failover.setting, self.failover.in_use, hiccup_time, tuple(islice(awaited, MAX_WATCHED))
+        )
+
+    def _would_reset(self, peer: str) -> bool:
+        return any(self.failover.select_awaited(self.ownership.me, {peer}, self.peers.view))

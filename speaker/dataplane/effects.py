@@ -18,8 +18,8 @@ from msgspec import Struct
 
 from speaker.dataplane.l2.links import Interfaces
 from speaker.dataplane.ownership.effects import Effect as OwnershipEffect
-from speaker.dataplane.peers.away_nodes import Target
 from speaker.dataplane.peers.mac_table import MemberMacs
+from speaker.dataplane.peers.pinger import Target
 from speaker.dataplane.peers.view import PingNode
 from speaker.dataplane.self_check.monitor import Query
 

@@ -26,6 +26,8 @@ class DataPlaneSettings(msgspec.Struct, frozen=True):
     """True if owners are elected by MetalLB's hash alone, without the controller's placement."""
     balance: bool = False
     """True if the owner of a VIP passes a part of the new connections on to other nodes."""
+    hiccup_time: float = 0.0
+    """For how long a node's silence causes only steps that can be undone."""
 
     @classmethod
     def from_flags(cls, flags: Settings) -> DataPlaneSettings:
@@ -38,4 +40,5 @@ class DataPlaneSettings(msgspec.Struct, frozen=True):
             failover_time=flags.failover_time,
             metallb_election=flags.metallb_election,
             balance=flags.balance,
+            hiccup_time=flags.hiccup_time,
         )

@@ -70,6 +70,8 @@ class Availability:
     """The pairs in `unheard` in which the peers' ARP replies do not reach the node either."""
     missing: AbstractSet[tuple[str, int]] = frozenset()
     """Pairs of a node and a network ID whose L2Advertisements name only interfaces that it never had."""
+    hung: AbstractSet[str] = frozenset()
+    """The away nodes whose speaker has vanished seconds ago without a word.  Their pods may hang, too."""
 
     @property
     def working_nodes(self) -> AbstractSet[str]:
@@ -153,6 +155,7 @@ class Availability:
             reachable=select(lambda member: member.reachable),
             unable={member.name: frozenset(member.unable) for member in available if member.unable},
             away=select(lambda member: member.away),
+            hung=select(lambda member: member.hung),
             without_kube_proxy=select(lambda member: member.lacks_kube_proxy),
             kube_proxy_failed=select(lambda member: member.kube_proxy_failed),
             unheard=to_node_network_pairs((member.name, member.unheard) for member in available),

@@ -26,7 +26,7 @@ from bgp_lite.errors import Explanation
 from crier.ops.containment import Failure
 from speaker.ipc.connectivity import Connectivity
 
-PROTOCOL: Final = 20
+PROTOCOL: Final = 21
 """Version of these messages.  A control plane does not talk to a data plane with another version."""
 
 MAX_FRAME: Final = 32 * 1024 * 1024
@@ -234,6 +234,12 @@ class ConnectionRules(_Message, frozen=True):
     """True if this node also serves new connections that other nodes pass on."""
 
 
+class PeersWithoutPath(_Message, frozen=True):
+    """The nodes that have connection persistence, but do not return this node's test frames."""
+
+    nodes: frozenset[str]
+
+
 class KubeProxyState(_Message, frozen=True):
     """Says whether this node's kube-proxy works and has written its rules.  Before the first message, it
     does not."""
@@ -341,6 +347,13 @@ class MemberStatus(msgspec.Struct, frozen=True):
     stopping: bool = False
     """True if the speaker has said that it stops although its node stays."""
     bid: MedBid = MedBid()
+    in_hiccup: bool = False
+    """True during the first `--hiccup-time` of the node's silence.  If the takeover of its VIPs waits that
+    long, `reachable` and `away` keep their values meanwhile."""
+    down: bool = False
+    """True if even the node's kernel has been silent for longer than that."""
+    hung: bool = False
+    """True if the node is away, and its speaker has vanished seconds ago without announcing its stop."""
 
 
 class Members(_Message, frozen=True):
@@ -528,6 +541,9 @@ class FailoverTime(msgspec.Struct, frozen=True):
     in_use: float = 0.0
     """The setting; but at least the default while some speaker lacks connection persistence, because a short
     time causes false alarms, which would then reset connections."""
+    hiccup_time: float = 0.0
+    awaited_nodes: tuple[str, ...] = ()
+    """Up to `MAX_WATCHED` nodes whose takeover would wait for `hiccup_time`, as it resets connections."""
 
 
 class DataPlaneHealth(_Message, frozen=True):
@@ -594,6 +610,7 @@ ControlPlaneMessage: TypeAlias = (
     | DesiredStateChanges
     | Seeds
     | ConnectionRules
+    | PeersWithoutPath
     | KubeProxyState
     | Successors
     | AskLan
@@ -605,6 +622,7 @@ LazyControlPlaneMessage: TypeAlias = (
     | DesiredStateChanges
     | Seeds
     | ConnectionRules
+    | PeersWithoutPath
     | KubeProxyState
     | Successors
     | AskLan

@@ -46,8 +46,8 @@ from speaker.dataplane.ownership.effects import (
     StopGratuitous,
     StopResponding,
 )
-from speaker.dataplane.peers.away_nodes import Target
 from speaker.dataplane.peers.gossip import LIST_TIMEOUT
+from speaker.dataplane.peers.pinger import ROUTED, Target
 from speaker.dataplane.peers.sender import Sender
 from speaker.dataplane.peers.view import PingNode
 from speaker.dataplane.settings import DataPlaneSettings
@@ -127,6 +127,7 @@ class SpeakerSimulation(Simulation):
         vips: int,
         stand_in_time: float = 0.0,
         failover_time: float = DEFAULT_FAILOVER_TIME,
+        hiccup_time: float = 0.0,
         self_check_interval: float = 60.0,
         equal: bool = False,
         has_isolated_ports: bool = False,
@@ -137,6 +138,7 @@ class SpeakerSimulation(Simulation):
             "",
             stand_in_time=stand_in_time,
             failover_time=failover_time,
+            hiccup_time=hiccup_time,
             self_check_interval=self_check_interval,
         )
         self.bpf_delay = 0.0
@@ -475,6 +477,8 @@ class SpeakerSimulation(Simulation):
                 speaker.announcements.start(vip, self.now, series)
             case Command.FLUSH_GRATUITOUS:
                 self._announce(speaker)
+            case PingNode(target, interface) if interface == ROUTED:
+                self._ping_gossip_address(speaker, target)
             case PingNode(target):
                 self._ping_node(speaker, target)
             case ResolveNode(target):
@@ -506,6 +510,14 @@ class SpeakerSimulation(Simulation):
         if self._kernel_answers(name) and not is_lost:
             for interface in interfaces:
                 self.at(self._delay(), partial(speaker.core.handle_ping_reply, target, interface))
+
+    def _ping_gossip_address(self, speaker: Speaker, target: Target) -> None:
+        name, me = (
+            self._by_address[str(IPv4Address(target.address))],
+            speaker.name,
+        )
+        if self._kernel_answers(name) and not self.network.cut & {(name, me), (me, name)}:
+            speaker.core.handle_ping_reply(target, ROUTED)
 
     def _kernel_answers(self, name: str) -> bool:
         return name not in self.dead_nodes and self.hosts[name].paused_until <= self.now

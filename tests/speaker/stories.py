@@ -415,7 +415,7 @@ class Story(SpeakerSimulation):
                 False  # after a cold start, the others wait while the first candidate loads its BPF program
             )
         return any(
-            self.now >= max(speaker.host.frozen_until, speaker.ownership._election.hiccups.wait_until)
+            self.now >= speaker.host.frozen_until
             and speaker.ownership.has_joined
             and not speaker.stops
             for name, speaker in running.items()

@@ -258,6 +258,10 @@ spec:
 - name: CRIER_FAILOVER_TIME
   value: {{ $values.failoverTime | quote }}
 {{- end }}
+{{- if ne $values.hiccupTime "2s" }}
+- name: CRIER_HICCUP_TIME
+  value: {{ $values.hiccupTime | quote }}
+{{- end }}
 {{- if not $values.answerPings }}
 - name: CRIER_ANSWER_PINGS
   value: "false"

@@ -332,7 +332,7 @@ def collect_facts(context: Context, vip: VipState, now: float) -> Facts:
     facts = Facts(
         me=me,
         has_joined=context.has_joined,
-        stays_out_until=_find_end_of_block(context, vip, record, now),
+        stays_out_until=_find_end_of_block(context, vip, record),
         is_only_candidate=context.is_only_candidate(vip),
         may_start=context.may_start_responding(vip),
         can_send=vip.address not in context.node_addresses and election.has_interface(vip.entries),
@@ -358,7 +358,7 @@ def collect_facts(context: Context, vip: VipState, now: float) -> Facts:
     return facts
 
 
-def _find_end_of_block(context: Context, vip: VipState, record: Record, now: float) -> float:
+def _find_end_of_block(context: Context, vip: VipState, record: Record) -> float:
     """Return the time before which this speaker must not start to respond.  Normally it is in the past."""
     election = context.election
     if context.is_only_candidate(vip):
@@ -366,11 +366,7 @@ def _find_end_of_block(context: Context, vip: VipState, record: Record, now: flo
     # A starting speaker has no list of members yet, so it must not replace an owner that only seems dead.
     if not context.has_joined and not election.peers.can_get_packets(record.node, vip.entry.network_id):
         return NEVER
-    until = election.takeover_blocked_until(vip.entry)
-    may_wait = max(now, until) < election.hiccups.wait_until
-    if may_wait and election.seems_cut_off_from(record.node, context.select_own_interfaces(vip), now):
-        return election.hiccups.wait_until
-    return until
+    return election.takeover_blocked_until(vip.entry)
 
 
 def _may_still_get_record(context: Context, vip: VipState, now: float) -> bool:

@@ -39,7 +39,6 @@ from msgspec import Struct
 from crier.election.owner import find_owner, find_responding_candidate
 from crier.ops.text import short_list
 from speaker.dataplane.l2.links import Interfaces
-from speaker.dataplane.ownership.hiccups import Hiccups
 from speaker.dataplane.ownership.lan_activity import LanActivity
 from speaker.dataplane.ownership.partitions import CONVERGENCE_TIME, NodeHistory, is_on_lan
 from speaker.dataplane.ownership.provisional import ProvisionalTakeovers
@@ -112,7 +111,6 @@ class OwnerElection:
         """For some VIPs, the node on which the controller would place them next, such as that of the pods."""
         self.provisional = ProvisionalTakeovers()
         """The VIPs that this node has taken over although it may itself be cut off.  They can fail back."""
-        self.hiccups = Hiccups()
         self.lan_activity = LanActivity()
         """Shows whether frames still arrive while this speaker reaches no peer."""
         self.peers = PeerView(frozenset({me}) if has_gossip else None)
@@ -138,10 +136,6 @@ class OwnerElection:
             interfaces = peers.away_macs.get(name, ())
             self.history.note(name, now, speaker_runs=name in peers.reachable, interfaces=interfaces)
         self._block_takeovers_while_alone(peers.connectivity, now, has_grown=bool(returned))
-        if peers.is_alone and not before.is_alone:
-            self.hiccups.handle_isolation(now)
-        elif before.is_alone and not peers.is_alone:
-            self.hiccups.handle_return(now)
         self._store_view(peers)
         is_alone = peers.reachable == {self.me}
         if is_alone and (lost or no_longer_away):
@@ -197,13 +191,6 @@ class OwnerElection:
         """Count the speakers on this side, and on both sides, of the partition that has cut `rival` off."""
         known_speakers = self.peers.abilities.keys()
         return self.history.count_side(known_speakers, rival, interfaces, now)
-
-    def seems_cut_off_from(self, owner: str, interfaces: Interfaces, now: float) -> bool:
-        """Return whether a lone speaker has lost an owner with a further node, and no kernel replies."""
-        if not owner or self.peers.is_reachable(owner):
-            return False
-        has_reply = any(is_on_lan(replying, interfaces) for replying in self.peers.away_macs.values())
-        return not has_reply and self.count_side(owner, interfaces, now).known > 2
 
     def has_ability(self, speaker: str, ability: Ability) -> bool:
         """Return whether a speaker advertises a feature flag by gossip.  Older versions lack some flags."""

@@ -324,13 +324,6 @@ class Actions:
             vip.taken_from = node
             self._election.note_takeover(vip.address, node, vip.phase.interfaces, self._now)
 
-    def note_wrong_takeover(self, step: Step) -> None:
-        """Note if this node loses a VIP that it has taken while it was cut off."""
-        facts = step.facts
-        was_taken_meanwhile = facts.partitioned_at is not None and step.vip.written_at >= facts.partitioned_at
-        if facts.is_alone and was_taken_meanwhile and step.vip.taken_from:
-            self._election.hiccups.note_wrong_takeover(self._now)
-
     def note_placement(self, step: Step) -> None:
         """Note that the controller has made the present owner the first candidate.
 
@@ -510,10 +503,10 @@ TABLE: Final = (
         (Actions.query_successor,),
         "This speaker waits for a successor that has failed."),
     Row((HandingOver,), (Result.FOLLOW,), Idle,
-        (Actions.note_wrong_takeover, *_STOP, Actions.decide_later),
+        (*_STOP, Actions.decide_later),
         "Split brain after a handover."),
     Row((Owned, StandingIn), (Result.FOLLOW,), Idle,
-        (Actions.note_wrong_takeover, Actions.broadcast_record, *_STOP, Actions.decide_later),
+        (Actions.broadcast_record, *_STOP, Actions.decide_later),
         "Split brain after a partition, or hosts keep the loser's MAC address."),
     Row(_RESPONDING, (Result.RELEASE,), Idle,
         (*_STOP, Actions.release_record),

@@ -32,8 +32,9 @@ from speaker.dataplane.ownership.effects import (
     StartResponding,
 )
 from speaker.dataplane.ownership.record import Record, group_records, ungroup_records
-from speaker.dataplane.peers.away_nodes import MAX_AWAY_REPORTS, Target
+from speaker.dataplane.peers.away_nodes import MAX_AWAY_REPORTS
 from speaker.dataplane.peers.metadata import AwayNode
+from speaker.dataplane.peers.pinger import Target
 from speaker.dataplane.peers.view import Peers
 
 REPLY_TIMEOUT: Final = 1.0

@@ -1,4 +1,4 @@
-"""Finds out whether a node still works although its speaker is down.  Does no I/O.
+"""Finds out whether a node still lives although its speaker is down.  Does no I/O.
 
 Such a node is *away*: its speaker has crashed or is being replaced, but its kernel may still forward packets.
 Then the node keeps its VIPs, and no connection is reset.  To find out, this node pings the node's own
@@ -12,17 +12,27 @@ enough, because a machine that boots replies long before it forwards packets.  A
 replies can delay a failover, but at most for the *stand-in time*: the longest time for which a peer, the
 *stand-in*, does proxy ARP for the node's VIPs.
 
+All other parts of the speaker use the three further results of these pings:
+
+- A node is *in a hiccup* during the first `--hiccup-time` of a silence.  Only reversible steps may follow.
+- It is *down* if its kernel has not replied at all in that time.  Then its pods may leave their Services.
+- An away node is *hung* if its speaker has not announced its stop, and is not back after `HUNG_TIME`.  Its
+  pods may stand still, too, so its traffic goes to pods on other nodes where there are any.
+
 Each node has one state:
 
     from                  to         when
     any                   Running    gossip reaches its speaker
-    Running               Suspected  its speaker misses a gossip ping
+    Running               Suspected  its speaker misses a gossip ping; in a roll call, another speaker does
     Suspected             Running    `MAX_EARLY_PINGS` were sent, and gossip still reaches its speaker
-    Running, Suspected    Away       gossip loses its speaker, or the speaker stops
-    Away                  Failed     its kernel is silent, the stand-in time is over, or it leaves the cluster
-    Away                  Unknown    its kernel has not replied to a single ping; only the first time
+    Running, Suspected    Lost       gossip loses its speaker, or the speaker stops
+    Lost                  Away       its kernel replies to the first pings
+    Lost                  Unknown    its kernel has not replied to a single ping; only the first time
+    Lost, Away            Failed     its kernel is silent, the stand-in time is over, or it leaves the cluster
     Failed                Unknown    any speaker returns
-    Unknown               Away       a peer reports it as away
+    Unknown               Lost       a peer reports it as away
+
+If a takeover must wait (`takeover_wait.py`), the node stays Lost or Away until the end of its hiccup.
 """
 
 from __future__ import annotations
@@ -30,20 +40,20 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
-from typing import Final, NamedTuple, TypeAlias
+from enum import Enum, auto
+from math import inf
+from typing import Final, NamedTuple
 
-from msgspec import Struct, field
+from msgspec import Struct
 
+from crier.net.packets import ip_to_bytes
 from memberlist import Node, State
 from speaker.dataplane.peers import metadata as member_metadata
 from speaker.dataplane.peers.metadata import Ability
+from speaker.dataplane.peers.pinger import FIRST_PINGS, MAX_LOST_PINGS, Pinger, PingTimes, Target
+from speaker.dataplane.peers.takeover_wait import LAST_TEST_TIME, TakeoverWait
+from speaker.ipc.connectivity import Connectivity
 
-FIRST_PINGS: Final = 3
-"""Number of pings before the first decision whether a node works."""
-MAX_LOST_PINGS: Final = 6
-"""Number of lost pings in a row after which a node that has replied before counts as dead.  If the LAN
-loses 3 % of the frames, this happens to a working node once in eight days without its speaker.
-"""
 MAX_EARLY_PINGS: Final = 25
 """Largest number of pings to a node while gossip only suspects that its speaker has failed."""
 MAX_PINGERS: Final = 32
@@ -52,38 +62,17 @@ do.  The other speakers ping less often, so that together they send as many ping
 only suspected is then pinged only by its *watchers*, the few peers that ping its speaker in gossip, and by
 the nodes that would take its VIPs.
 """
+ROLL_CALL_SIZES: Final = range(5, 17)
+"""With so many speakers, one silent node causes pings to all, which show whether the majority is lost.  In a
+smaller cluster gossip watches all nodes anyway, and in a larger one the pings would delay the failover.
+"""
+SLOW_INTERVAL: Final = 0.1
+"""Least seconds between two pings when no takeover depends on the next reply."""
+HUNG_TIME: Final = 4.0
+"""Seconds after the loss of a speaker until its node is hung.  Gossip needs up to 1.2 s for that loss."""
 AWAY_REPORT_TTL: Final = 1.0
 """Seconds for which a peer's report that a node is away counts."""
 MAX_AWAY_REPORTS: Final = 1024
-
-
-class PingTimes(Struct, frozen=True):
-    """The timing of the pings to another node, in seconds.
-
-    A node that has lost power counts as failed `FIRST_PINGS * first_interval` after the first ping.  A node
-    that dies while it is away needs at most `interval + MAX_LOST_PINGS * retry_interval`.
-    """
-
-    first_interval: float = 0.008
-    """Time between the first pings.  A kernel replies within a millisecond.  So the node has had enough time
-    when gossip declares its speaker unreachable, which is at least 28 ms after the first ping.
-    """
-    retry_interval: float = 0.01
-    """Time from a lost ping to the next ping."""
-    interval: float = 0.03
-    """Time between two pings to a node that replies."""
-
-
-class Target(NamedTuple):
-    """An IP address of another node, and the MAC address of the interface that has it."""
-
-    address: bytes
-    mac: bytes
-
-    @property
-    def is_link_local(self) -> bool:
-        """True for an IPv6 link-local address."""
-        return len(self.address) == 16 and self.address.startswith(b"\xfe\x80")
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +94,9 @@ class Peer:
     """The away nodes that the speaker's metadata names.  Only earlier releases name any."""
     stopping: bool = False
     """True if the speaker is reachable by gossip, but about to stop.  Its node keeps its VIPs."""
+    has_announced_stop: bool = False
+    """True from the speaker's stop or leave until a new speaker runs."""
+    gossip_address: bytes = b""
 
     @classmethod
     def of(cls, node: Node) -> Peer:
@@ -120,6 +112,8 @@ class Peer:
             stands_in=Ability.STANDS_IN in member_metadata.find_abilities(node.meta),
             away_nodes=tuple((away.name, Target(away.address, away.mac)) for away in metadata.away_nodes),
             stopping=node.reachable and metadata.stopping,
+            has_announced_stop=metadata.stopping or node.state is State.LEFT,
+            gossip_address=ip_to_bytes(node.address),
         )
 
     @property
@@ -132,88 +126,48 @@ class Peer:
         return self.stopping
 
 
-class _Pinger(Struct):
-    """The pings to one node, and its replies."""
-
-    targets: tuple[Target, ...]
-    due_at: float
-    pings: int = 0
-    """Number of pings that were sent to the node."""
-    replies: dict[str, dict[bytes, int]] = field(default_factory=dict)
-    """For each local interface, the MAC addresses that have replied there, and the number of the last ping to
-    which each has replied.
-    """
-    has_stand_in: bool = False
-    """True if this speaker stands in for the node's speaker."""
-
-    @property
-    def is_conclusive(self) -> bool:
-        """True if the node has had enough time to reply to the first pings."""
-        return self.pings > FIRST_PINGS
-
-    @property
-    def lost_pings(self) -> int:
-        """Number of lost pings in a row, on the interface that has lost the most."""
-        last_answered = min((max(by_mac.values()) for by_mac in self.replies.values()), default=0)
-        # The newest ping does not count, because its reply may be on its way.
-        return self.pings - 1 - last_answered
-
-    @property
-    def macs(self) -> Mapping[str, bytes]:
-        """For each local interface, the node's MAC address that replies there.
-
-        If the node has several interfaces in one subnet, its speaker lists the interface in use first.
-        """
-        macs = {}
-        for interface, last_answered in self.replies.items():
-            newest = max(last_answered.values())
-            still_replying = {mac for mac, ping in last_answered.items() if ping > newest - MAX_LOST_PINGS}
-            macs[interface] = next(target.mac for target in self.targets if target.mac in still_replying)
-        return macs
-
-    @property
-    def is_alive(self) -> bool:
-        return bool(self.replies) and self.lost_pings < MAX_LOST_PINGS
-
-
-class _Running(Struct, frozen=True):
+class _State(Enum):
+    RUNNING = auto()
     """Gossip reaches the node's speaker.  The node gets no pings."""
-
-
-class _Suspected(Struct, frozen=True):
+    SUSPECTED = auto()
     """The speaker has missed a gossip ping.  Pings start now, to have a result when gossip decides."""
-
-    pinger: _Pinger
-
-
-class _Away(Struct, frozen=True):
+    LOST = auto()
+    """Gossip has lost the speaker.  It counts as running until this speaker has decided about its node."""
+    AWAY = auto()
     """The speaker is down.  The node keeps its VIPs while its kernel replies."""
-
-    pinger: _Pinger
-    since: float
-
-
-class _Failed(Struct, frozen=True):
+    FAILED = auto()
     """The node keeps no VIP, whatever peers report.  The state lasts until its speaker or another returns."""
-
-
-class _Unknown(Struct, frozen=True):
+    UNKNOWN = auto()
     """The node keeps no VIP, unless a peer reports it as away."""
-
-
-_State: TypeAlias = _Running | _Suspected | _Away | _Failed | _Unknown
 
 
 class _Node(Struct):
     """Another node."""
 
     name: str
-    state: _State = field(default_factory=_Unknown)
+    state: _State = _State.UNKNOWN
     """Only `AwayNodes._enter` changes it."""
     peer: Peer | None = None
     """Its speaker.  None if gossip has never known it, or has removed it."""
     had_second_chance: bool = False
-    """True if it went from `_Away` to `_Unknown` since its speaker last ran."""
+    """True if it went from `LOST` to `UNKNOWN` since its speaker last ran."""
+    may_keep_vips: bool = True
+    """False if it loses its VIPs without its speaker, even if its kernel replies."""
+    lost_at: float = inf
+    """When it has last entered `LOST`."""
+    was_lost_suddenly: bool = False
+    """True if this speaker has seen the node's speaker vanish without an announcement."""
+
+    @property
+    def has_left(self) -> bool:
+        return self.peer is not None and self.peer.has_left
+
+
+class _Hiccup(NamedTuple):
+    """The first seconds of a node's silence."""
+
+    until: float
+    takeover_waits: bool
 
 
 class _AwayReport(NamedTuple):
@@ -226,9 +180,9 @@ class _AwayReport(NamedTuple):
 class AwayNodes:
     """Decides which nodes keep their VIPs although their speakers do not run."""
 
-    def __init__(self, me: str, stand_in_time: float) -> None:
+    def __init__(self, me: str, stand_in_time: float, wait: TakeoverWait | None = None) -> None:
         """Let a node keep its VIPs without its speaker for at most `stand_in_time` seconds."""
-        self._me, self._stand_in_time = me, stand_in_time
+        self._me, self._stand_in_time, self._wait = me, stand_in_time, wait or TakeoverWait()
         self.times = PingTimes()
         """May be replaced at any moment.  The new times apply from each node's next ping."""
         self.are_stand_ins_possible = False
@@ -237,10 +191,15 @@ class AwayNodes:
         """
         self._nodes: dict[str, _Node] = {}
         self._reports: dict[str, _AwayReport] = {}
+        self._pingers: dict[str, Pinger] = {}
+        self._hiccups: dict[str, _Hiccup] = {}
+        self.down: frozenset[str] = frozenset()
+        self.hung: frozenset[str] = frozenset()
+        self._side: Connectivity | None = None
+        """The result of `_count_side`, during one call of `update` or `tick`."""
 
         # Indexes of `_nodes`, so that no event needs a loop over the whole cluster.
-        self._pinged: dict[str, _Suspected | _Away] = {}
-        self._failed: set[str] = set()
+        self._names: dict[_State, set[str]] = {state: set() for state in _State}
         self._unsettled_peers: dict[str, Peer] = {}
         """The peers for which `Peer.needs_each_update` holds."""
         self._running_speakers = frozenset({me})
@@ -249,45 +208,44 @@ class AwayNodes:
 
     @property
     def running_speakers(self) -> frozenset[str]:
-        """The speakers that count as running.
-
-        A speaker that gossip has just lost still counts, until the first pings have shown whether its
-        node is away or has failed.
-        """
-        waiting = {name for name, state in self._pinged.items() if not state.pinger.is_conclusive}
-        reached = self._running_speakers
-        return reached if waiting <= reached else reached | waiting  # avoids copying 1,000 names
+        """The speakers that count as running: those that gossip reaches, and those in the state `LOST`."""
+        reached, lost = self._running_speakers, self._names[_State.LOST]
+        return reached | lost if lost else reached  # avoids copying 1,000 names
 
     @property
     def is_alone(self) -> bool:
-        """True if gossip reaches no other speaker, even if the first pings to their nodes are not over."""
+        """True if gossip reaches no other speaker, even if some still count as running."""
         return len(self._running_speakers) == 1
+
+    @property
+    def in_hiccup(self) -> AbstractSet[str]:
+        return self._hiccups.keys()
 
     @property
     def macs_by_away_node(self) -> Mapping[str, Mapping[str, bytes]]:
         """The away nodes, each with the local interfaces on which it replies, and its MAC address there."""
-        return {
-            name: state.pinger.macs
-            for name, state in self._pinged.items()
-            if isinstance(state, _Away) and state.pinger.is_conclusive
-        }
+        return {name: self._pingers[name].macs for name in sorted(self._names[_State.AWAY])}
 
     @property
     def pinged_addresses(self) -> frozenset[bytes]:
         """The IP addresses of other nodes that get pings now."""
-        pingers = (state.pinger for state in self._pinged.values())
-        return frozenset(target.address for pinger in pingers for target in pinger.targets)
+        pingers = self._pingers.values()
+        on_lans = frozenset(target.address for pinger in pingers for target in pinger.targets)
+        return on_lans | {pinger.gossip_address for pinger in pingers if pinger.gossip_address}
 
     def list_replying_targets(self, name: str) -> tuple[Target, ...]:
         """Return the addresses at which an away node replies to pings."""
-        if (state := self._pinged.get(name)) is None:
+        if (pinger := self._pingers.get(name)) is None:
             return ()
-        macs = set(state.pinger.macs.values())
-        return tuple(target for target in state.pinger.targets if target.mac in macs)
+        macs = set(pinger.macs.values())
+        return tuple(target for target in pinger.targets if target.mac in macs)
 
     def list_own_addresses(self, name: str) -> tuple[Target, ...]:
-        """Return all addresses of a node that get pings."""
-        return state.pinger.targets if (state := self._pinged.get(name)) is not None else ()
+        """Return the addresses of a node that get pings on LANs."""
+        return pinger.targets if (pinger := self._pingers.get(name)) is not None else ()
+
+    def find_gossip_address(self, name: str) -> bytes:
+        return self._pingers[name].gossip_address
 
     # -- news from gossip ----------------------------------------------------------------------------------
 
@@ -303,16 +261,20 @@ class AwayNodes:
         self._reports = {name: report for name, report in self._reports.items() if now < report.until}
         if self.are_stand_ins_possible:
             self._adopt_reports(now)
-        for name in sorted({*peers, *self._unsettled_peers, *self._pinged}):
+        for name in sorted({*peers, *self._unsettled_peers, *self._pingers}):
             node = self._nodes[name]
+            # If a node leaves the cluster, its speaker never returns, but its kernel may reply for long.
+            node.may_keep_vips = self.are_stand_ins_possible and name not in leaving and not node.has_left
             if name in self._running_speakers:
-                self._handle_running_speaker(node, self._may_keep_vips(node, leaving), now)
+                self._handle_running_speaker(node, now)
             else:
-                self._handle_lost_speaker(node, self._may_keep_vips(node, leaving), now)
+                self._handle_lost_speaker(node, now)
+        self._judge_all(sorted(self._names[_State.LOST] | self._names[_State.AWAY]), now)
 
     def forget(self, name: str) -> None:
         """Drop a dead member that gossip has removed.  Its node may still keep its VIPs."""
         self._unsettled_peers.pop(name, None)
+        self._wait.forget(name)
         if (node := self._nodes.get(name)) is not None:
             node.peer, node.had_second_chance = None, False
             self._drop_if_unused(node)
@@ -324,9 +286,13 @@ class AwayNodes:
         watch the node, so they do not know that it is silent.
         """
         node = self._nodes.get(name)
-        if node is None or not isinstance(node.state, _Running) or not self.are_stand_ins_possible:
+        if node is None or node.state is not _State.RUNNING:
             return False
-        self._suspect(node, now)
+        self._ping_peer(node, _State.SUSPECTED, now)
+        has_time_for_roll_call = self.times.first_interval >= PingTimes().first_interval
+        if len(self._running_speakers) in ROLL_CALL_SIZES and has_time_for_roll_call:
+            for other in sorted(self._names[_State.RUNNING]):
+                self._ping_peer(self._nodes[other], _State.SUSPECTED, now)
         return True
 
     def _store(self, peer: Peer) -> None:
@@ -345,15 +311,8 @@ class AwayNodes:
         if returned:
             # A partition may have ended.  A node that this side saw fail may be away on the other side, with
             # a stand-in.  Without new pings, the two sides would disagree about the owner of its VIPs.
-            for name in tuple(self._failed):
-                self._enter(self._nodes[name], _Unknown())
-
-    def _may_keep_vips(self, node: _Node, leaving: AbstractSet[str]) -> bool:
-        """Return True if a node may keep its VIPs without its speaker."""
-        # If a node leaves the cluster, its speaker never returns, but its kernel may reply for a long
-        # time.  So such a node must lose its VIPs at once.
-        has_left = node.peer is not None and node.peer.has_left
-        return self.are_stand_ins_possible and node.name not in leaving and not has_left
+            for name in tuple(self._names[_State.FAILED]):
+                self._enter(self._nodes[name], _State.UNKNOWN)
 
     # -- news from other speakers --------------------------------------------------------------------------
 
@@ -384,135 +343,197 @@ class AwayNodes:
     def _adopt_report(self, name: str, targets: tuple[Target, ...], now: float) -> None:
         # No report revives a failed node.  Otherwise two speakers could keep it alive by telling each other.
         if self._is_unknown(name):
-            self._enter(self._find_or_add(name), _Away(_Pinger(targets, now), now))
+            node = self._find_or_add(name)
+            node.lost_at = now
+            self._pingers[name] = Pinger.start(targets, node.peer.gossip_address if node.peer else b"", now)
+            self._enter(node, _State.LOST)
 
     def _is_unknown(self, name: str) -> bool:
         node = self._nodes.get(name)
-        return name not in self._running_speakers and (node is None or isinstance(node.state, _Unknown))
+        return name not in self._running_speakers and (node is None or node.state is _State.UNKNOWN)
 
     # -- pings ---------------------------------------------------------------------------------------------
 
     def ping_at_full_rate(self, name: str, now: float) -> None:
         """Ping a node at the full rate, because this speaker stands in for it."""
-        if (state := self._pinged.get(name)) is not None and not state.pinger.has_stand_in:
-            state.pinger.has_stand_in = True
-            state.pinger.due_at = min(state.pinger.due_at, now + self.times.interval)
+        if (pinger := self._pingers.get(name)) is not None and not pinger.has_stand_in:
+            pinger.has_stand_in = True
+            pinger.due_at = min(pinger.due_at, now + self.times.interval)
 
     def handle_reply(self, target: Target, interface: str) -> None:
         """Note that a node has replied to a ping on a local interface."""
-        for state in self._pinged.values():
-            if target in state.pinger.targets:
-                state.pinger.replies.setdefault(interface, {})[target.mac] = state.pinger.pings
+        for pinger in self._pingers.values():
+            pinger.handle_reply(target, interface)
 
     def mark_failed(self, name: str) -> None:
         """Let an away node lose its VIPs, although it may still work.
 
         A stand-in responds for it, but the hosts on the LAN do not get these ARP replies.
         """
-        if isinstance(self._pinged.get(name), _Away):
-            self._enter(self._nodes[name], _Failed())
+        if name in self._names[_State.LOST] or name in self._names[_State.AWAY]:
+            self._enter(self._nodes[name], _State.FAILED)
 
     def tick(self, now: float) -> dict[str, tuple[Target, ...]]:
         """Decide which nodes still work, and return those whose next ping is due, with their addresses.
 
         Pass all replies that have arrived to `handle_reply` first.
         """
-        pings: dict[str, tuple[Target, ...]] = {}
-        for name, state in tuple(self._pinged.items()):
-            pinger = state.pinger
-            if now < pinger.due_at:
-                continue
-            pinger.pings += 1
-            self._judge(self._nodes[name], now)
-            if name in self._pinged:
-                pinger.due_at = self._schedule_ping(state, now)
-                pings[name] = pinger.targets
-        return pings
+        due = {name: pinger for name, pinger in self._pingers.items() if now >= pinger.due_at}
+        for pinger in due.values():
+            pinger.count_ping(now)
+        self._judge_all(due, now)
+        pinged = {name: pinger for name, pinger in due.items() if name in self._pingers}
+        for name, pinger in pinged.items():
+            pinger.due_at = self._schedule_ping(self._nodes[name], pinger, now)
+            if name in self._hiccups:
+                pinger.due_at = min(pinger.due_at, self._hiccups[name].until)
+        return {name: pinger.targets for name, pinger in pinged.items()}
 
     def next_deadline(self) -> float:
-        return min((state.pinger.due_at for state in self._pinged.values()), default=float("inf"))
+        return min((pinger.due_at for pinger in self._pingers.values()), default=inf)
 
-    def _schedule_ping(self, state: _Suspected | _Away, now: float) -> float:
+    def _schedule_ping(self, node: _Node, pinger: Pinger, now: float) -> float:
         """Return the time of the next ping."""
-        pinger, times = state.pinger, self.times
+        times = self.times
         if not pinger.is_conclusive:
             # Delays of this process must not add up, or the decision comes too late.
             return max(pinger.due_at + times.first_interval, now + times.first_interval / 2)
-        if pinger.lost_pings > 0:
-            return now + times.retry_interval
-        if pinger.has_stand_in or isinstance(state, _Suspected):
-            return now + times.interval
         # All speakers ping this node.  In a large cluster they would flood it.
-        return now + times.interval * max(1, len(self._running_speakers) / MAX_PINGERS)
+        shared_interval = times.interval * max(1, (len(self._nodes) + 1) / MAX_PINGERS)
+        if node.state in (_State.SUSPECTED, _State.AWAY) and pinger.lost_pings < MAX_LOST_PINGS:
+            if pinger.lost_pings > 0:
+                return now + times.retry_interval
+            is_urgent = pinger.has_stand_in or node.state is _State.SUSPECTED
+            return now + (times.interval if is_urgent else shared_interval)
+        slow_ping_at = now + max(shared_interval, SLOW_INTERVAL)
+        if not pinger.unanswered_pings or node.state is _State.SUSPECTED:
+            return slow_ping_at
+        last_test_at = pinger.heard_at + self._wait.seconds - LAST_TEST_TIME
+        return min(slow_ping_at, max(last_test_at, now + LAST_TEST_TIME / (MAX_LOST_PINGS + 1)))
 
     # -- transitions ---------------------------------------------------------------------------------------
 
-    def _handle_running_speaker(self, node: _Node, may_keep_vips: bool, now: float) -> None:
+    def _handle_running_speaker(self, node: _Node, now: float) -> None:
         """Choose the state of a node whose speaker gossip reaches."""
         node.had_second_chance = False
-        state = node.state
-        is_trusted_by_gossip = node.peer is not None and not node.peer.suspected
-        if is_trusted_by_gossip:
-            # A watcher notices a silence before gossip does, so the pings that it has requested go on.
-            if not isinstance(state, _Suspected):
-                self._enter(node, _Running())
-        elif not may_keep_vips:
-            self._enter(node, _Running())  # its VIPs move even if its kernel replies
-        elif isinstance(state, _Suspected | _Away):
-            self._enter(node, _Suspected(state.pinger))
-        else:
-            self._enter(node, _Running())
-            # In a large cluster, one lost gossip ping would make all speakers send pings.
-            if len(self._running_speakers) <= MAX_PINGERS:
-                self._suspect(node, now)
+        self._wait.handle_return(node.name, now)
+        self._hiccups.pop(node.name, None)
+        if node.state is _State.SUSPECTED:
+            return  # a watcher notices a silence before gossip does, so the pings that it has requested go on
+        is_suspected = node.peer is not None and node.peer.suspected
+        if is_suspected and node.state in (_State.LOST, _State.AWAY):
+            self._enter(node, _State.SUSPECTED)
+            return
+        self._enter(node, _State.RUNNING)
+        # In a large cluster, one lost gossip ping would make all speakers send pings.
+        if is_suspected and len(self._running_speakers) <= MAX_PINGERS:
+            self._ping_peer(node, _State.SUSPECTED, now)
 
-    def _suspect(self, node: _Node, now: float) -> None:
-        """Start pings to a node whose speaker may have failed."""
-        if (pinger := _start_pinger(node, now)) is not None:
-            self._enter(node, _Suspected(pinger))
+    def _handle_lost_speaker(self, node: _Node, now: float) -> None:
+        """Choose the state of a node whose speaker is unreachable or stops.
 
-    def _handle_lost_speaker(self, node: _Node, may_keep_vips: bool, now: float) -> None:
-        """Choose the state of a node whose speaker is unreachable or stops."""
-        state = node.state
-        if isinstance(state, _Failed | _Unknown):
-            return  # it may be booting: then its kernel replies, but forwards no packets
-        if not may_keep_vips:
-            self._enter(node, _Failed())
-        elif isinstance(state, _Suspected):
-            # The replies so far count.  Starting the pings again would delay the failover from a dead node.
-            self._enter(node, _Away(state.pinger, now))
-            self._judge(node, now)
-        elif isinstance(state, _Running):
-            pinger = _start_pinger(node, now)
-            self._enter(node, _Failed() if pinger is None else _Away(pinger, now))
+        A failed node stays so.  It may be booting: then its kernel replies, but forwards no packets.
+        """
+        if node.state in (_State.RUNNING, _State.SUSPECTED):
+            node.lost_at, node.was_lost_suddenly = now, True
+            self._ping_peer(node, _State.LOST, now)
+        if node.peer is not None and node.peer.has_announced_stop:
+            node.was_lost_suddenly = False
 
-    def _judge(self, node: _Node, now: float) -> None:
-        """Decide from the replies so far whether a node still works, and needs more pings."""
-        match node.state:
-            case _Suspected(pinger) if pinger.pings > MAX_EARLY_PINGS:
-                self._enter(node, _Running())  # a lost gossip ping must not cause endless pings
-            case _Away(pinger) if not pinger.is_conclusive:
-                pass  # one lost frame must not move the VIPs of a node that works
-            case _Away(pinger) if not pinger.replies and not node.had_second_chance:
-                # This node has got no reply at all, but a peer may have.  `_Unknown` lets a peer's report
-                # start the pings again.  Allow that only once: if the node is on another network than this
-                # one, the pings would start again and again.
-                node.had_second_chance = True
-                self._enter(node, _Unknown())
-            case _Away(pinger, since) if not pinger.is_alive or now >= since + self._stand_in_time:
-                self._enter(node, _Failed())
+    def _ping_peer(self, node: _Node, state: _State, now: float) -> None:
+        """Enter a state with pings.  The replies so far count: a new start would delay a failover."""
+        peer = node.peer or Peer(node.name)
+        self._pingers.setdefault(node.name, Pinger.start(peer.targets, peer.gossip_address, now))
+        self._enter(node, state)
+
+    def _judge_all(self, names: Iterable[str], now: float) -> None:
+        """Decide from the replies so far whether these nodes still work, and need more pings."""
+        self._side = None
+        for name in names:
+            node, pinger = self._nodes[name], self._pingers[name]
+            if name in self._hiccups and (now >= self._hiccups[name].until or node.has_left):
+                del self._hiccups[name]
+            if node.state is _State.SUSPECTED and pinger.pings > MAX_EARLY_PINGS:
+                self._enter(node, _State.RUNNING)  # a lost gossip ping must not cause endless pings
+            if node.state in (_State.LOST, _State.AWAY) and not self._takeover_waits(node, pinger, now):
+                self._enter(node, self._choose_state(node, pinger, now))
+            if node.state in (_State.FAILED, _State.UNKNOWN) and name in self._pingers:
+                self._check_whether_down(node, pinger, now)
+        self.hung = self._find_hung(now)
+
+    def _takeover_waits(self, node: _Node, pinger: Pinger, now: float) -> bool:
+        """Return whether a node keeps its state for now.  That is decided once, when its hiccup begins."""
+        if node.name not in self._hiccups and self._wait.is_enabled:
+            until = _find_start_of_silence(node, pinger) + self._wait.seconds
+            if now < until:
+                self._side = self._side or self._count_side()
+                self._hiccups[node.name] = _Hiccup(
+                    until, self._wait.handle_silence(node.name, self._side, now)
+                )
+        return node.name in self._hiccups and self._hiccups[node.name].takeover_waits
+
+    def _count_side(self) -> Connectivity:
+        """Count the nodes that still reply, among those that worked until a moment ago.
+
+        Gossip loses the nodes behind a partition one by one, so a node counts as missing before that.
+        """
+        working = self.running_speakers | self._names[_State.AWAY]
+        missing = set(self._hiccups)
+        for name in working & self._pingers.keys():
+            node, pinger = self._nodes[name], self._pingers[name]
+            has_vanished = (
+                node.state is _State.LOST and node.was_lost_suddenly and not pinger.last_gossip_reply
+            )
+            if has_vanished or pinger.incomplete_pings >= FIRST_PINGS - 1:
+                missing.add(name)
+        return Connectivity(reached=len(working - missing), known=len(working | missing))
+
+    def _choose_state(self, node: _Node, pinger: Pinger, now: float) -> _State:
+        """Return the next state of a node that is lost or away."""
+        if not node.may_keep_vips or not pinger.targets:
+            return _State.FAILED
+        if not pinger.is_conclusive:
+            return _State.LOST  # one lost frame must not move the VIPs of a node that works
+        if not pinger.replies and not node.had_second_chance:
+            # This node has got no reply at all, but a peer may have.  `UNKNOWN` lets a peer's report start
+            # the pings again.  Allow that only once: if the node is on another network than this one, the
+            # pings would start again and again.
+            node.had_second_chance = True
+            return _State.UNKNOWN
+        return _State.AWAY if pinger.is_alive and now < node.lost_at + self._stand_in_time else _State.FAILED
+
+    def _check_whether_down(self, node: _Node, pinger: Pinger, now: float) -> None:
+        """End the pings to a node without VIPs, once it has been silent for longer than a hiccup."""
+        if pinger.unanswered_pings >= MAX_LOST_PINGS and now >= pinger.heard_at + self._wait.seconds:
+            if _expects_replies(node, pinger):
+                self.down |= {node.name}
+            self._end_pings(node)
+        elif node.peer is None and pinger.is_conclusive and not pinger.unanswered_pings:
+            self._end_pings(node)  # it has left the cluster, and may reply for ever
+
+    def _find_hung(self, now: float) -> frozenset[str]:
+        away = (self._nodes[name] for name in self._names[_State.AWAY])
+        vanished = [node for node in away if node.was_lost_suddenly]
+        # If most speakers seem to hang, a firewall has rather blocked gossip, and they all still respond.
+        if len(vanished) > len(self._running_speakers):
+            return frozenset()
+        lost_before = now - max(HUNG_TIME, self._wait.seconds)
+        return frozenset(node.name for node in vanished if node.lost_at <= lost_before)
 
     def _enter(self, node: _Node, state: _State) -> None:
         """Change the state of a node, and the indexes with it."""
+        self._names[node.state].discard(node.name)
+        self._names[state].add(node.name)
         node.state = state
-        if isinstance(state, _Suspected | _Away):
-            self._pinged[node.name] = state
-        else:
-            self._pinged.pop(node.name, None)
-        if isinstance(state, _Failed):
-            self._failed.add(node.name)
-        else:
-            self._failed.discard(node.name)
+        if state in (_State.RUNNING, _State.AWAY) and node.name in self.down:
+            self.down -= {node.name}
+        if state is _State.RUNNING:
+            self._end_pings(node)
+        self._drop_if_unused(node)
+
+    def _end_pings(self, node: _Node) -> None:
+        self._pingers.pop(node.name, None)
+        self._hiccups.pop(node.name, None)
         self._drop_if_unused(node)
 
     def _find_or_add(self, name: str) -> _Node:
@@ -523,10 +544,21 @@ class AwayNodes:
 
     def _drop_if_unused(self, node: _Node) -> None:
         """Drop a node about which nothing is known, so that deleted nodes use no memory."""
-        if isinstance(node.state, _Unknown) and node.peer is None and not node.had_second_chance:
+        is_known = node.peer is not None or node.had_second_chance or node.name in self._pingers
+        if node.state is _State.UNKNOWN and not is_known:
             del self._nodes[node.name]
+            self._names[_State.UNKNOWN].discard(node.name)
+            self.down -= {node.name}
 
 
-def _start_pinger(node: _Node, now: float) -> _Pinger | None:
-    """Return a pinger for a node, or None if none of its addresses is known."""
-    return _Pinger(node.peer.targets, now) if node.peer is not None and node.peer.targets else None
+def _expects_replies(node: _Node, pinger: Pinger) -> bool:
+    """Return False if the only sign of a failure is that pings never had a reply, as behind a firewall."""
+    return node.was_lost_suddenly or pinger.last_reply > 0
+
+
+def _find_start_of_silence(node: _Node, pinger: Pinger) -> float:
+    """Return since when a node is silent in a way that costs it its VIPs; minus infinity if it is not."""
+    if node.may_keep_vips and pinger.targets:
+        return pinger.reached_at if pinger.is_silent and _expects_replies(node, pinger) else -inf
+    # Without a stand-in, the silence of the speaker alone is enough.
+    return min(node.lost_at, pinger.reached_at) if node.was_lost_suddenly else -inf

@@ -23,7 +23,7 @@ from typing import Final
 from crier.net.tcp_check import make_half_open
 from memberlist.driver.host_pings import PingSocket, Received
 from memberlist.driver.sockets import tcp_socket
-from speaker.dataplane.peers.away_nodes import FIRST_PINGS, Target
+from speaker.dataplane.peers.pinger import FIRST_PINGS, ROUTED, Target
 
 _SYN_INTERVAL: Final = 0.003
 """Shortest time in seconds between two SYNs.  Each costs a socket, which would slow a failover of 10 ms."""
@@ -49,6 +49,7 @@ class _Path:
         address = socket.inet_ntop(family, target.address)
         self._to = address, port
         self._device = interface.encode() if target.is_link_local else b""
+        self._is_routed = interface == ROUTED
         self._echo = PingSocket(address, ("0.0.0.0", 0))
         self._is_echo_unanswered = False
         self._next_syn_at = 0.0
@@ -69,7 +70,7 @@ class _Path:
         self._is_echo_unanswered = True
 
     def _keep_on_link(self, sock: socket.socket) -> None:
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_DONTROUTE, 1)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_DONTROUTE, not self._is_routed)
         if self._device:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, self._device)
 
@@ -102,7 +103,7 @@ class KernelPings:
         self._paths: dict[tuple[Target, str], _Path] = {}
 
     def send(self, target: Target, interface: str, port: int) -> None:
-        """Ping an address on the LAN of an interface.  A ping that cannot be sent counts as lost."""
+        """Ping an address on an interface's LAN, or `ROUTED`.  A ping that cannot be sent counts as lost."""
         with suppress(OSError):
             if (target, interface) not in self._paths:
                 self._paths[target, interface] = _Path(target, interface, port)

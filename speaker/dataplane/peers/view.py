@@ -21,9 +21,11 @@ from memberlist import Node, State
 from speaker.dataplane.l2.link_state import LinkState
 from speaker.dataplane.l2.links import Interfaces, is_selected
 from speaker.dataplane.peers import metadata as member_metadata
-from speaker.dataplane.peers.away_nodes import AwayNodes, Peer, Target
+from speaker.dataplane.peers.away_nodes import AwayNodes, Peer
 from speaker.dataplane.peers.mac_table import MemberMacs
 from speaker.dataplane.peers.metadata import Ability, MemberMetadata
+from speaker.dataplane.peers.pinger import ROUTED, Target
+from speaker.dataplane.peers.takeover_wait import TakeoverWait
 from speaker.ipc.availability import ALL_BUT, Availability, to_node_network_pairs
 from speaker.ipc.connectivity import Connectivity
 
@@ -31,6 +33,7 @@ Value = TypeVar("Value")
 
 _INDEXED_ABILITIES: Final = (
     Ability.KEEPS_RECORDS,
+    Ability.KEEPS_CONNECTIONS,
     Ability.HAS_KUBE_PROXY,
     Ability.LACKS_KUBE_PROXY,
     Ability.KUBE_PROXY_FAILED,
@@ -39,7 +42,7 @@ _INDEXED_ABILITIES: Final = (
 
 
 class PingNode(NamedTuple):
-    """An effect: ping one address of another node, on the LAN of a local interface."""
+    """An effect: ping one address of another node, on the LAN of a local interface or `ROUTED`."""
 
     target: Target
     interface: str
@@ -57,6 +60,8 @@ class PeerView(Availability):
     """The abilities of all of Crier's speakers that gossip knows, including those that failed recently."""
     record_keepers: AbstractSet[str] = frozenset()
     """The peers that must be told each VIP's new owner, even if they hang or are cut off at the moment."""
+    with_persistence: AbstractSet[str] = frozenset()
+    """The nodes whose BPF program keeps connections."""
     leaving: AbstractSet[str] = frozenset()
     """The nodes that are cordoned, not ready or being deleted."""
     members: Mapping[str, Node] = field(default_factory=dict)
@@ -66,6 +71,10 @@ class PeerView(Availability):
     """How many of the speakers in `abilities` this speaker reaches.  It says whether this node is cut off."""
     is_alone: bool = False
     """True if gossip reaches no other speaker.  `reachable` shows that only after the first pings."""
+    in_hiccup: AbstractSet[str] = frozenset()
+    """The nodes in the first seconds of a silence.  If the takeover waits, they still count as working."""
+    down: AbstractSet[str] = frozenset()
+    """The nodes whose kernel has been silent for longer."""
 
     def list_shutting_down(self) -> tuple[str, ...]:
         """Return the nodes that have announced their shutdown.
@@ -80,14 +89,20 @@ class Peers:
     """Collects the changes of the gossip members and of the away nodes, and turns them into a `PeerView`."""
 
     def __init__(
-        self, me: str, look_up: Callable[[str], Node | None], stand_in_time: float, *, balances: bool = False
+        self,
+        me: str,
+        look_up: Callable[[str], Node | None],
+        stand_in_time: float,
+        wait: TakeoverWait | None = None,
+        *,
+        balances: bool = False,
     ) -> None:
         """Start without peers.  `look_up` returns a member as gossip knows it.
 
         `stand_in_time`: the most seconds for which a node may be away.  `balances`: `--balance`.
         """
         self._me, self._look_up, self._balances = me, look_up, balances
-        self.away_nodes = AwayNodes(me, stand_in_time)
+        self.away_nodes = AwayNodes(me, stand_in_time, wait)
         self.view = PeerView(reachable=frozenset({me}))
         self.is_outdated = False
         """True if `refresh` must be called soon."""
@@ -148,11 +163,14 @@ class Peers:
         self.is_outdated |= (
             self.away_nodes.running_speakers != self.view.reachable
             or self.away_nodes.macs_by_away_node != self._replying_macs
+            or self.away_nodes.in_hiccup != self.view.in_hiccup
+            or self.away_nodes.down != self.view.down
+            or self.away_nodes.hung != self.view.hung
         )
         return [ping for name, targets in due.items() for ping in self._plan_pings(name, targets)]
 
     def _plan_pings(self, name: str, targets: Iterable[Target]) -> list[PingNode]:
-        """Return a ping for each address that a node has on one of this node's LANs."""
+        """Return a ping for each address that a node has on one of this node's LANs, or uses for gossip."""
         member = self._members.get(name) or self._members.get(self._me)
         port, links = member.port if member else 0, self.interfaces.links
         # All nodes may have the same address, as on docker0.  Then this node's own kernel would reply.
@@ -163,6 +181,9 @@ class Peers:
         if link_local := [target for target in targets if target.is_link_local]:
             remaining = self.interfaces.list_ipv6_lans() - {ping.interface for ping in pings}
             pings += [PingNode(target, lan, port) for target, lan in product(link_local, sorted(remaining))]
+        gossip_address = self.away_nodes.find_gossip_address(name)
+        if gossip_address and all(ping.target.address != gossip_address for ping in pings):
+            pings.append(PingNode(Target(gossip_address, b""), ROUTED, port))
         return pings
 
     def _find_interface(self, address: bytes) -> str | None:
@@ -297,11 +318,15 @@ class Peers:
             away_macs=away,
             abilities=dict(self._abilities),
             record_keepers=self._speakers_by_ability[Ability.KEEPS_RECORDS] - {self._me},
+            with_persistence=frozenset(self._speakers_by_ability[Ability.KEEPS_CONNECTIONS]),
             leaving=self.leaving,
             members=dict(self._members),
             macs=self.view.macs if self._macs == self.view.macs else dict(self._macs),
             connectivity=connectivity,
             is_alone=self.away_nodes.is_alone,
+            in_hiccup=frozenset(self.away_nodes.in_hiccup),
+            down=self.away_nodes.down,
+            hung=self.away_nodes.hung,
         )
 
 

@@ -47,16 +47,19 @@ class MemberReport:
         statuses = {name: described.status for name, described in self._cache.items()}
         # A node is away if it works while its speaker is down.  Gossip may have forgotten such a speaker, or
         # this speaker started after it had stopped.
-        for name in peers.away - statuses.keys():
+        for name in (peers.away | peers.in_hiccup | peers.down) - statuses.keys():
             statuses[name] = MemberStatus(name, address="", port=0, state="dead", reachable=False)
         # The cached statuses describe a reachable member whose kube-proxy works.  Correct all others.
         # `reachable` is None if gossip is disabled; `is_reachable` is True for all then.
-        healthy = (peers.reachable or frozenset()) - peers.without_kube_proxy
+        healthy = (peers.reachable or frozenset()) - peers.without_kube_proxy - peers.in_hiccup
         for name in statuses.keys() - healthy:
             statuses[name] = msgspec.structs.replace(
                 statuses[name],
                 reachable=peers.is_reachable(name),
                 away=name in peers.away,
+                in_hiccup=name in peers.in_hiccup,
+                down=name in peers.down,
+                hung=name in peers.hung,
                 lacks_kube_proxy=name in peers.without_kube_proxy,
                 kube_proxy_failed=name in peers.kube_proxy_failed,  # the lack is no short interruption
             )

@@ -28,7 +28,7 @@ from msgspec import Struct, field
 
 from speaker.dataplane.l2.links import Interfaces, is_selected
 from speaker.dataplane.ownership.handover import HANDOVER_TIMEOUT
-from speaker.dataplane.peers.away_nodes import Target
+from speaker.dataplane.peers.pinger import Target
 from speaker.dataplane.peers.sender import Sender
 
 ROUND_INTERVAL: Final = 5.0

@@ -43,7 +43,7 @@ from speaker.features.persistence.spares import SpareHolder
 from speaker.features.persistence.writer import MapWriter
 from speaker.installation import Installation
 from speaker.ipc.dataplane_state import DataPlaneState
-from speaker.ipc.messages import ConnectionRules, LanLink
+from speaker.ipc.messages import ConnectionRules, LanLink, PeersWithoutPath
 from speaker.settings import BpfHook, Settings
 
 log = logs.get(__name__)
@@ -63,7 +63,7 @@ class ProgramManager:
         dataplane: DataPlaneState,
         *,
         list_bgp_vips: Callable[[], Iterable[str]],
-        send: Callable[[ConnectionRules], None],
+        send: Callable[[ConnectionRules | PeersWithoutPath], None],
         record: Callable[[events.Event], None],
         on_ready: Callable[[], None],
     ) -> None:
@@ -99,6 +99,7 @@ class ProgramManager:
         self.error: BpfProblem | None = None
         """The reason why there is no program, or why its maps cannot be written."""
         self._has_interface = False
+        self._peers_without_path: frozenset[str] | None = None
         self._open_program()
 
     def _open_program(self) -> None:
@@ -164,6 +165,12 @@ class ProgramManager:
         else:
             text = f"Linux {os.uname().release} refuses the BPF program: {problem.strerror}"
             self._fail(BpfProblem(ProblemCode.KERNEL_REFUSES, text))
+        if (
+            self._writer.knows_members
+            and (nodes := self.paths.find_nodes_without_path()) != self._peers_without_path
+        ):
+            self._peers_without_path = nodes
+            self._send(PeersWithoutPath(nodes))
         self._changed.set()
 
     # ----------------------------------------------------------------------------------------------- results

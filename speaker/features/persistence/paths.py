@@ -377,15 +377,19 @@ class Paths:
         members = (self._members.get(node) for (_, node), path in self._paths.items() if path.is_up)
         return frozenset(each.name for each in members if each is not None and each.keeps)
 
+    def find_nodes_without_path(self) -> frozenset[str]:
+        """Return the nodes with connection persistence to which there is no path, not even a silent one."""
+        if not self._list_tested_links():
+            return frozenset()
+        reached = {node for (_, node), path in self._paths.items() if path.mac}
+        return frozenset(
+            each.name for node, each in self._members.items() if each.keeps and node not in reached
+        )
+
     def find_unreached_nodes(self) -> list[str]:
         """Return the working nodes with connection persistence to which there is no path."""
-        if not self._list_tested_links():
-            return []
-        reached = {node for (_, node), path in self._paths.items() if path.mac}
         return sorted(
-            each.name
-            for node, each in self._members.items()
-            if _runs_persistence(each) and node not in reached
+            name for name in self.find_nodes_without_path() if _is_working(self._members[node_id(name)])
         )
 
     def find_nodes_taking_new_flows(self) -> frozenset[str]:
@@ -485,4 +489,4 @@ def _runs_persistence(member: MemberStatus | None) -> bool:
 
 def _is_working(member: MemberStatus | None) -> bool:
     """Return whether the data plane counts a node as working, with or without its speaker."""
-    return member is not None and (member.reachable or member.away)
+    return member is not None and (member.reachable or member.away) and not member.in_hiccup

@@ -23,7 +23,7 @@ from speaker.dataplane.l2.links import Excluded, Subnet
 from speaker.dataplane.l2.subnets import Subnets
 from speaker.dataplane.ownership.record import Record
 from speaker.dataplane.peers import metadata
-from speaker.dataplane.peers.away_nodes import FIRST_PINGS
+from speaker.dataplane.peers.pinger import FIRST_PINGS
 from speaker.dataplane.settings import DataPlaneSettings
 from speaker.ipc import messages
 from speaker.ipc.messages import AskLan, ConnectionRules, DesiredState, Vip

@@ -1,4 +1,4 @@
-"""Simulated speakers on networks that limit ARP, miss it, or count the moves of an address.
+"""Simulated speakers on networks that limit ARP or miss it.
 
 `SpeakerSimulation` runs speakers in virtual time.  `crash` and `stop` end only a speaker, and `power_off` its
 node.  `owners(vip)` are the nodes that get the packets, and `responders(vip)` the speakers that reply to ARP.
@@ -6,80 +6,11 @@ node.  `owners(vip)` are the nodes that get the packets, and `responders(vip)` t
 
 from __future__ import annotations
 
-from bisect import bisect
-
 import pytest
 
-from crier.inspect.reader import LAN_CHECKERS
-from speaker.dataplane.ownership.effects import AnnounceTakeover
-from speaker.dataplane.ownership.hiccups import HICCUP_WAIT, MEMORY
 from speaker.ipc.availability import Serving
-from speaker.ipc.messages import Vip
-from tests.speaker.speaker_simulation import SpeakerSimulation
+from tests.speaker.dataplane.one_owner import VIP, Cluster
 from tests.tools.extended import extended
-
-VIP = "192.0.2.1"
-
-
-class Cluster(SpeakerSimulation):
-    """Speakers n0, n1 and so on.  n0 has all VIPs, and n1 would get them all."""
-
-    def __init__(self, size=3, vips=1, candidates=None, seed=1, **options) -> None:
-        self._candidates, self.takeovers = candidates, []
-        self.outside: set[str] = set()
-        """Nodes that take part in gossip, but are on another LAN."""
-        super().__init__(seed=seed, size=size, vips=vips, stand_in_time=300.0, equal=True, **options)
-        self.run(10.0)
-        for speaker in self.speakers.values():  # as if a minute had passed
-            for vip in speaker.answering:
-                speaker.announcements.stop(vip)
-        self.forget()
-
-    def forget(self) -> None:
-        for record in (self.outages, self.arp_frames, self.takeovers, self.last_heard):
-            record.clear()
-
-    def _make_vips(self, count, tiers):
-        names = tuple(self._candidates or self._names)
-        addresses = (f"192.0.2.{number + 1}" for number in range(count))
-        return tuple(
-            Vip(each, ("ns/svc",), names, ("eth0",), tiers=tiers, in_subnet=True) for each in addresses
-        )
-
-    def _perform_on_lan(self, speaker, effect) -> None:
-        if isinstance(effect, AnnounceTakeover):
-            self.takeovers.append(speaker.name)
-        super()._perform_on_lan(speaker, effect)
-
-    def _ping_node(self, speaker, target) -> None:
-        if speaker.name not in self.outside:
-            super()._ping_node(speaker, target)
-
-    def peak(self) -> int:
-        """Return the most ARP frames that one node has sent in a second."""
-        ports = ([at for sender, at in self.arp_frames if sender == name] for name in self._names)
-        return max(bisect(times, at + 1) - index for times in ports for index, at in enumerate(times))
-
-    def restart(self, name="n0") -> None:
-        self.stop(name)
-        self.run(3.0)
-        self.start(name)
-        self.run(3.0)
-
-    def hiccup(self, name="n1", seconds=1.0) -> None:
-        self.unplug(name)
-        self.run(seconds)
-        self.heal()
-        self.run(5.0)
-
-    def fail_owner(self) -> None:
-        self.power_off("n0")
-
-    def run_status(self) -> None:
-        for speaker in list(self.speakers.values())[-LAN_CHECKERS:]:
-            speaker.core.self_checks.check_on_request([vip.address for vip in self.state.vips], self.now)
-            self._arm(speaker)
-
 
 # ------------------------------------------------------------------------------------------------ few frames
 
@@ -136,56 +67,6 @@ def test_a_node_that_is_back_at_once_causes_no_announcement():
     lan = Cluster(candidates=["n0", "n1"])
     lan.hiccup("n2", 0.2)
     assert lan.last_heard == {}
-
-
-# --------------------------------------------------------------------------------------------------- hiccups
-
-
-@pytest.mark.parametrize("seed", range(3))
-@pytest.mark.parametrize(("nodes", "victim", "second_lan"), [(3, "n1", 0), (3, "n2", 1), (6, "n1", 0)])
-def test_a_node_takes_all_vips_only_in_its_first_hiccup(seed, nodes, victim, second_lan):
-    lan = Cluster(nodes, seed=seed)
-    lan.has_second_lan = second_lan
-    lan.hiccup(victim)
-    assert victim in lan.takeovers
-    lan.forget()
-    for seconds in (1.0, 0.3, 3.0):
-        lan.hiccup(victim, seconds)
-    assert (lan.takeovers, lan.owners(VIP)) == ([], {"n0"})
-
-
-@pytest.mark.parametrize("third_node", [None, Cluster.crash, Cluster.power_off])
-def test_after_a_hiccup_the_failure_of_one_node_is_handled_at_once(third_node):
-    lan = Cluster()
-    lan.hiccup()
-    if third_node:
-        third_node(lan, "n2")
-        lan.run(2.0)
-    lan.power_off("n0")
-    lan.run(0.3)
-    assert lan.owners(VIP) == {"n1"}
-
-
-def test_after_a_hiccup_a_lone_speaker_stands_in_at_once():
-    lan = Cluster()
-    lan.hiccup()
-    lan.crash("n2")
-    lan.crash("n0")
-    lan.run(0.3)
-    assert (lan.owners(VIP), lan.responders(VIP)) == ({"n0"}, ["n1"])
-
-
-@pytest.mark.parametrize(("memory", "waits"), [(MEMORY, True), (1.0, False)])
-def test_the_last_working_node_waits_only_after_a_recent_hiccup(memory, waits, monkeypatch):
-    monkeypatch.setattr("speaker.dataplane.ownership.hiccups.MEMORY", memory)
-    lan = Cluster()
-    lan.hiccup()
-    lan.power_off("n0")
-    lan.power_off("n2")
-    lan.run(1.5)
-    assert lan.owners(VIP) == (set() if waits else {"n1"})
-    lan.run(HICCUP_WAIT)
-    assert lan.owners(VIP) == {"n1"}
 
 
 # ---------------------------------------------------------------------------------------- only one candidate

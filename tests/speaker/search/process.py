@@ -129,8 +129,6 @@ class Process:
     has_joined: bool = False
     record: Record | None = None
     owner: str | None = None
-    waits_until: float = -math.inf
-    """The end of its wait in a repeated isolation."""
     deadline: float = math.inf
     pickled: bytes = b""
     reactions: dict[tuple[Input, float], Reaction] = field(default_factory=dict)
@@ -219,7 +217,6 @@ class Processes:
             away_macs=away,
             abilities=dict.fromkeys(self._names, ABILITIES),
             connectivity=Connectivity(len(running) + len(away), len(self._names)),
-            is_alone=len(running) == 1,
         )
 
     def _perform(
@@ -249,7 +246,6 @@ class Processes:
             )
             process.has_joined, process.record, process.owner = ownership.has_joined, vip.record, vip.owner
             process.deadline = math.ceil(deadline * TICKS) / TICKS if math.isfinite(deadline) else deadline
-            process.waits_until = ownership._election.hiccups.wait_until
             process.pickled = pickle.dumps(ownership)
         return known
 

@@ -45,8 +45,7 @@ def _check_side(state: State, side: frozenset[str]) -> None:
     owners, passed = _find_owners(state, side), state.now - state.event_at
     where = f" near {', '.join(sorted(side))}" if state.cut else ""
     is_starting = not all(each.has_joined for each in speakers)
-    waits_alone = len(side - state.off) == 1 and any(state.now <= each.waits_until for each in speakers)
-    if speakers and not owners and not waits_alone and passed > SILENT + JOIN_TIMEOUT * is_starting:
+    if speakers and not owners and passed > SILENT + JOIN_TIMEOUT * is_starting:
         raise BrokenPromise(f"no node answers{where}")
     if len(owners) > 1 and passed > SHARED:
         raise BrokenPromise(f"{' and '.join(sorted(owners))} have the VIP{where}")

@@ -21,8 +21,8 @@ import pytest
 from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.effects import Effect, QuerySuccessor, SendRecord
 from speaker.dataplane.ownership.record import Record
-from speaker.dataplane.peers.away_nodes import Target
 from speaker.dataplane.peers.metadata import ABILITIES, Ability
+from speaker.dataplane.peers.pinger import Target
 from speaker.dataplane.peers.sender import Sender
 from speaker.dataplane.self_check.lost_replies import SUSPICION_TIMEOUT, LostRepliesTest
 from speaker.dataplane.self_check.monitor import REPLY_TIMEOUT, Query, VipMonitor

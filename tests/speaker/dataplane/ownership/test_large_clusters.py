@@ -38,8 +38,8 @@ from speaker.dataplane.ownership.election import WITNESSES
 from speaker.dataplane.ownership.handover import JOIN_TIMEOUT, LARGE_JOIN_TIMEOUT
 from speaker.dataplane.ownership.peer_protocol import PeerProtocol
 from speaker.dataplane.ownership.record import Record
-from speaker.dataplane.peers.away_nodes import Target
 from speaker.dataplane.peers.metadata import ABILITIES, Ability, MemberMetadata
+from speaker.dataplane.peers.pinger import Target
 from speaker.dataplane.peers.view import PeerView
 from speaker.dataplane.reports.members import MemberReport
 from speaker.dataplane.settings import DataPlaneSettings

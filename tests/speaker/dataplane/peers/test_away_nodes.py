@@ -20,15 +20,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from speaker.dataplane.peers.away_nodes import (
-    AWAY_REPORT_TTL,
-    MAX_EARLY_PINGS,
-    MAX_LOST_PINGS,
-    AwayNodes,
-    Peer,
-    PingTimes,
-    Target,
-)
+from speaker.dataplane.peers.away_nodes import AWAY_REPORT_TTL, MAX_EARLY_PINGS, AwayNodes, Peer
+from speaker.dataplane.peers.pinger import MAX_LOST_PINGS, PingTimes, Target
 
 B = Target(b"\x0a\x00\x00\x02", b"bbbbbb")
 DETECTION_TIME = MAX_LOST_PINGS * PingTimes().interval + 0.02
@@ -78,7 +71,8 @@ def test_a_node_that_replies_keeps_its_vips_until_its_kernel_falls_silent() -> N
     assert nodes.macs_by_away_node == {"b": {"eth0": B.mac}}
     run_pings(nodes, 5.0, 5.0 + DETECTION_TIME, is_silent)
     assert nodes.macs_by_away_node == {}
-    assert nodes.next_deadline() == float("inf")
+    run_pings(nodes, 5.0 + DETECTION_TIME, 5.4, is_silent)
+    assert (nodes.down, nodes.next_deadline()) == ({"b"}, float("inf"))
 
 
 def test_of_two_interfaces_in_one_subnet_the_first_counts_while_it_replies() -> None:

@@ -13,9 +13,9 @@ import pytest
 from memberlist import Node, State
 from memberlist.failover_time import VOTING_TIME, Timing
 from speaker.dataplane.peers import metadata
-from speaker.dataplane.peers.away_nodes import FIRST_PINGS, PingTimes
 from speaker.dataplane.peers.failover_time import FailoverTimes
 from speaker.dataplane.peers.metadata import Ability, MemberMetadata
+from speaker.dataplane.peers.pinger import FIRST_PINGS, PingTimes
 from speaker.dataplane.peers.view import PeerView
 
 

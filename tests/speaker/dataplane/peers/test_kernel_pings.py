@@ -18,9 +18,9 @@ from speaker.dataplane.l2.links import Link, Subnet
 from speaker.dataplane.l2.subnets import Subnets
 from speaker.dataplane.own_state import OwnState
 from speaker.dataplane.peers import metadata
-from speaker.dataplane.peers.away_nodes import Target
 from speaker.dataplane.peers.kernel_pings import KernelPings
 from speaker.dataplane.peers.neighbor_refresh import INTERVAL, NeighborRefresh
+from speaker.dataplane.peers.pinger import Target
 from speaker.dataplane.peers.view import Peers
 from tests.speaker.lan import lan
 from tests.tools.waiting import wait_until
