@@ -1,8 +1,8 @@
 """Decides for which failed nodes the controller makes the pods unready.  Does no I/O.
 
-Kubernetes does this itself, but only 40 to 50 seconds after a node has failed.  The speakers notice it in
-less than a second, and each writes a *report* into its Lease.  `driver.py` calls `decide` after each change
-of the reports.
+Kubernetes does this itself, but only 40 to 50 seconds after a node has failed.  The speakers notice it after
+their `--hiccup-time`, and each writes a *report* into its Lease.  `driver.py` calls `decide` after each
+change of the reports.
 
 A wrong decision would take working pods out of all Services.  So it needs reports from a majority of all
 speakers: three of five.  With 1,000 nodes, that would be 501 writes to the API.  So in a large cluster, only
@@ -22,9 +22,9 @@ from crier.kube.model.node_report import REPORTERS
 REPORT_LIFETIME: Final = 15.0
 """Seconds for which a report that a node is down counts.  An older failure is left to Kubernetes."""
 MAX_TIME_DIFFERENCE: Final = 5.0
-"""Largest difference in seconds between the reports about one failure.  Speakers notice it within a second,
-but their clocks differ.  A speaker that is cut off from the API leaves its old report behind, which must not
-count together with the reports about a later failure."""
+"""Largest difference in seconds between the reports about one failure.  Speakers notice it within a second
+of each other, but their clocks differ.  A speaker that is cut off from the API leaves its old report behind,
+which must not count together with the reports about a later failure."""
 API_RECOVERY_DELAY: Final = 3.0
 """Seconds for which the API must have been available before the controller acts.  After an outage, the
 reports of speakers may be old.

@@ -25,9 +25,7 @@ class PodFailover(Feature):
     async def start(self, nursery: trio.Nursery) -> None:
         async def start_when_nodes_are_known() -> None:
             await self._knows_nodes.wait()
-            # One task connects to the nodes that gossip has lost.  The other reports those that stay silent.
-            nursery.start_soon(self.writer.probe_nodes)
-            nursery.start_soon(self.writer.run)
+            await self.writer.run()
 
         nursery.start_soon(start_when_nodes_are_known)
 

@@ -1,9 +1,7 @@
-"""Probes the nodes whose speakers gossip has lost, and reports those that are down in a Lease.
+"""Reports in a Lease the nodes that the data plane has found to be down.
 
 The controller then takes the pods of such a node out of all Services
-(`allocator/features/pod_failover/driver.py`).  A probe is a TCP connection to the node's gossip port;
-a live kernel accepts or refuses it even without a speaker.  `LostNodes` schedules the probes, and lists a
-node as down if its port has replied before and is now silent.
+(`allocator/features/pod_failover/driver.py`).
 """
 
 from __future__ import annotations
@@ -11,48 +9,17 @@ from __future__ import annotations
 import math
 from typing import Final
 
-import trio
-
 from crier.kube import resources
 from crier.kube.access import SHORT_CONNECTION_TIMEOUT
 from crier.kube.errors import NotFound
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.names import speaker_object_name
 from crier.kube.model.node_report import NodeReport, report_document
-from crier.net import tcp_check
 from crier.ops import logs
 from crier.ops.clock import unix_time
-from crier.ops.pacing import Wakeup
 from speaker.api_writer import Writer
 from speaker.controlplane.feature import Context
-from speaker.features.pod_failover.lost_nodes import ConnectResult, LostNodes, Probe, choose_nodes_to_report
-
-ATTEMPTS: Final = 8
-"""Number of connections for one probe.  If a fifth of all packets is lost, one attempt in three fails."""
-ATTEMPT_INTERVAL: Final = 0.025
-REPLY_TIMEOUT: Final = 0.25
-"""Seconds from the first connection until a node counts as silent."""
-
-
-async def connect(address: str, port: int) -> ConnectResult:
-    """Find out whether the kernel at an address replies.  Try several times, because packets may be lost."""
-    result = ConnectResult.TIMEOUT
-
-    async def attempt() -> None:
-        nonlocal result
-        problem = await tcp_check.find_connect_error(address, port, REPLY_TIMEOUT)
-        if problem is None or isinstance(problem, ConnectionRefusedError):
-            result = ConnectResult.REFUSED if problem else ConnectResult.ACCEPTED
-            nursery.cancel_scope.cancel()
-
-    async with trio.open_nursery() as nursery:
-        nursery.cancel_scope.deadline = trio.current_time() + REPLY_TIMEOUT
-        for _ in range(ATTEMPTS):
-            nursery.start_soon(attempt)
-            await trio.sleep(ATTEMPT_INTERVAL)
-        await trio.sleep(REPLY_TIMEOUT)
-    return result
-
+from speaker.features.pod_failover.lost_nodes import choose_nodes_to_report, update_report
 
 log = logs.get(__name__)
 
@@ -60,7 +27,7 @@ FIELD_MANAGER: Final = "crier-speaker"
 
 
 class NodeReportWriter(Writer):
-    """Runs the probes.  The base class calls `write` after each `wake`, and again after an error."""
+    """Keeps the report.  The base class calls `write` after each `wake`, and again after an error."""
 
     kind = resources.LEASES.kind
 
@@ -71,7 +38,7 @@ class NodeReportWriter(Writer):
         super().__init__(api, context.settings, context.count_api_error)
         self._dataplane = context.dataplane
         self._nodes, self._list_speakers = context.cluster.nodes, context.cluster.speaker_nodes
-        self._lost = LostNodes(self._node)
+        self._down_since: dict[str, float] = {}
         self._written: tuple[str, dict[str, float], bool] | None = None
         """The UID of the speaker's Node, the reported nodes and `is_chosen`, as this process wrote them; None
         before the first write."""
@@ -79,34 +46,21 @@ class NodeReportWriter(Writer):
         """In a large cluster, the nodes that this speaker reports; None for all."""
         self._is_read = False
         """True once the report that an earlier process has left in the Lease has been read."""
-        self._members_changed = Wakeup()
 
     def update(self) -> None:
-        """Request a check of the gossip members, because they or the speakers' pods have changed."""
-        self._members_changed.set()
-
-    async def probe_nodes(self) -> None:
-        """Probe the nodes of lost speakers, to see whether they still work.  Never returns."""
-        async with trio.open_nursery() as nursery:
-            while True:
-                await self._members_changed.wait(self._lost.next_deadline())
-                now = trio.current_time()
-                self._chosen = choose_nodes_to_report(self._node, self._list_speakers())
-                self._lost.update(self._dataplane.member_statuses, self._nodes.objects, now, self._chosen)
-                for probe in self._lost.take_due_probes(now):
-                    nursery.start_soon(self._probe, probe)
-                self.wake()
-
-    async def _probe(self, probe: Probe) -> None:
-        result = await connect(probe.address, probe.port)
-        self._lost.handle_result(probe, result, trio.current_time(), unix_time())
-        self._members_changed.set()
+        """Read the gossip members, because they or the speakers' pods have changed."""
+        self._chosen = choose_nodes_to_report(self._node, self._list_speakers())
+        self._down_since = update_report(
+            self._down_since, self._dataplane.member_statuses, self._nodes.objects, unix_time(), self._chosen
+        )
+        self.wake()
 
     async def write(self) -> float:
         """Write the report if it has changed.  Return the time of the next check: only after `wake`."""
         if not self._is_read:
             # A previous process may have reported nodes that gossip has forgotten since.
-            self._lost.down_since = {**await self._read(), **self._lost.down_since}
+            earlier = await self._read()
+            self._down_since = earlier | self._down_since
             self._is_read = True
             self.update()
         node = self._nodes.objects.get(self._node)
@@ -115,7 +69,7 @@ class NodeReportWriter(Writer):
         # The first Lease is written before any failure.  So the controller notices at once if a speaker may
         # not write, or runs without --pod-failover.
         # `is_chosen` tells the controller that only some speakers report each node, as in a large cluster.
-        down, is_chosen = dict(self._lost.down_since), self._chosen is not None
+        down, is_chosen = self._down_since, self._chosen is not None
         if (node.uid, down, is_chosen) != self._written:
             log.info("down_nodes_reported", nodes=sorted(down))
             lease = report_document(self._node, node.uid, down, unix_time(), is_chosen=is_chosen)

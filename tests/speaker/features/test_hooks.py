@@ -16,7 +16,6 @@ import sys
 from unittest.mock import MagicMock
 
 import pytest
-import trio
 
 from crier.kube import resources
 from crier.kube.model.gateways import GATEWAYS_ANNOTATION
@@ -207,10 +206,8 @@ async def test_egress_is_cleaned_up_after_a_restart_without_the_flag(cluster, mo
 async def test_the_hooks_of_pod_failover_are_called(cluster, monkeypatch):
     hooks = HookRecorder(monkeypatch, PodFailover)
     hooks.watch(NodeReportWriter, "update", "wake")
-    monkeypatch.setattr(NodeReportWriter, "probe_nodes", MagicMock(wraps=trio.sleep_forever))
     async with after_each_input(cluster, "--pod-failover"):
         await until(lambda: read_lease(cluster), lambda found: REPORT_ANNOTATION in found)
-    assert NodeReportWriter.probe_nodes.called
     hooks.check(
         handle_plan=[NodeReportWriter.wake],
         handle_members=[NodeReportWriter.update],

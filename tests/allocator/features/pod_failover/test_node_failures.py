@@ -23,7 +23,7 @@ from allocator.features.pod_failover.node_failures import (
     Evidence,
     decide,
 )
-from speaker.features.pod_failover.lost_nodes import ConnectResult, LostNodes, Probe, choose_nodes_to_report
+from speaker.features.pod_failover.lost_nodes import choose_nodes_to_report, update_report
 from speaker.ipc.messages import MemberStatus
 
 NOW: Final = 1e9
@@ -170,12 +170,10 @@ def test_pods_return_when_no_majority_reports_the_node_any_more() -> None:
 
 @dataclass
 class Node:
-    """A node with its speaker.  `core` reports a peer that gossip has lost if a TCP probe times out, too."""
+    """A node with its speaker."""
 
-    core: LostNodes
+    report: dict[str, float] = field(default_factory=dict)
     powered: bool = True
-    speaker: ConnectResult = ConnectResult.ACCEPTED
-    """The answer of the kernel at the gossip port."""
     gossips: bool = True
     has_api: bool = True
     lease: dict[str, float] = field(default_factory=dict)  # the published report
@@ -190,8 +188,8 @@ class Cluster:
     def __init__(self, seed: int, size: int, loss: float) -> None:
         self.rng = random.Random(seed)
         self.names = NAMES[:size]
-        self.nodes = {name: Node(LostNodes(name)) for name in self.names}
-        self.loss = loss  # the chance that a TCP probe is lost
+        self.nodes = {name: Node() for name in self.names}
+        self.loss = loss  # the chance in each step that a working node without a speaker seems down
         self.cut: frozenset[str] = frozenset()
         """Two nodes that do not reach each other."""
         self.handled: set[str] = set()
@@ -215,40 +213,28 @@ class Cluster:
         self.handled = self.handled.union(decision.make_unready) - set(decision.make_ready)
 
     def run_speaker(self, name: str, node: Node) -> None:
-        members = [
-            MemberStatus(other, "192.0.2.1", 7946, "alive", reachable=self.is_reachable(name, other))
-            for other in self.names
-        ]
-        node.core.update(members, self.names, self.now)  # `names`: the nodes that Kubernetes knows
-        for question in node.core.take_due_probes(self.now):  # the TCP probes to send
-            node.core.handle_result(question, self.answer(name, question), self.now, self.now)
+        members = [self.describe(name, other) for other in self.names if other != name]
+        node.report = update_report(node.report, members, self.names, self.now)
         if node.has_api:
-            node.lease = dict(node.core.down_since)
+            node.lease = node.report
 
-    def is_reachable(self, name: str, other: str) -> bool:
+    def describe(self, name: str, other: str) -> MemberStatus:
+        """Return what the data plane of `name` says about `other`."""
         peer = self.nodes[other]
         linked = peer.powered and {name, other} != self.cut
-        return linked and peer.gossips and self.rng.random() > 0.01
-
-    def answer(self, name: str, question: Probe) -> ConnectResult:
-        peer = self.nodes[question.node]
-        if not peer.powered or {name, question.node} == self.cut or self.rng.random() < self.loss:
-            return ConnectResult.TIMEOUT
-        return peer.speaker
+        reachable = linked and peer.gossips and self.rng.random() > 0.01
+        down = not linked or (not reachable and self.rng.random() < self.loss)
+        return MemberStatus(other, "192.0.2.1", 7946, "alive", reachable, down=down)
 
     def accident(self) -> None:
         """Do to one node or link what must not change any pod."""
         name, other = self.rng.sample(self.names, 2)
         node = self.nodes[name]
         match self.rng.randrange(6):
-            case 0:  # SIGKILL, or the pod is deleted
-                node.speaker, node.gossips = ConnectResult.REFUSED, False
-            case 1:  # SIGSTOP
-                node.speaker, node.gossips = ConnectResult.ACCEPTED, False
+            case 0 | 1:  # the speaker ends or hangs
+                node.gossips = False
             case 2:  # a new speaker, which reads its old report
-                node.core = LostNodes(name)
-                node.core.down_since = dict(node.lease)
-                node.speaker, node.gossips = ConnectResult.ACCEPTED, True
+                node.report, node.gossips = node.lease, True
             case 3:  # one link fails
                 self.cut = frozenset({name, other})
             case 4:  # the node loses or regains the API
@@ -260,7 +246,7 @@ class Cluster:
 @pytest.mark.parametrize("size", [3, 5, 6])
 @pytest.mark.parametrize("seed", range(5))
 def test_accidents_without_a_dead_node_change_no_pod(seed: int, size: int) -> None:
-    cluster = Cluster(seed, size, loss=0.0003)
+    cluster = Cluster(seed, size, loss=0.00003)
     for number in range(6000):
         if number % 60 == 59:
             cluster.accident()
@@ -271,9 +257,7 @@ def test_accidents_without_a_dead_node_change_no_pod(seed: int, size: int) -> No
 @pytest.mark.parametrize("size", [3, 5, 6])
 @pytest.mark.parametrize("seed", range(5))
 def test_a_dead_node_is_found_and_a_returned_one_restored(seed: int, size: int) -> None:
-    cluster = Cluster(seed, size, loss=0.0003)
-    for _ in range(20):  # a timeout counts only if the peer has replied to a probe before
-        cluster.step()
+    cluster = Cluster(seed, size, loss=0.00003)
     dead = cluster.rng.choice(cluster.names)
     cluster.nodes[dead].powered = False
     for _ in range(25):  # 2.5 s
