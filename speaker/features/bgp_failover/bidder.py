@@ -17,6 +17,8 @@ changes; third, the traffic is spread evenly.  Each speaker publishes a `MedBid`
    missing MED first and others last, but 0 loses nowhere.
 6. A node that keeps failing is *held down*: it stays one above the common MED, so its next failure changes
    nothing.  But it never stays behind a dead node.
+7. A silent node has failed only after its hiccup if an outbid would reset connections, or if this speaker's
+   own link may be flapping.  Two nodes need the latter, because neither can hold the other down.
 """
 
 from __future__ import annotations
@@ -36,8 +38,6 @@ MED_EPOCH: Final = 1_767_225_600
 """The Unix time at which a new cluster starts with `HIGHEST_MED`: the beginning of 2026."""
 CONVERGENCE_TIME: Final = 2.0
 """Seconds in which all speakers of a large cluster notice one failure."""
-HICCUP_TIME: Final = 3.0
-"""Seconds for which a speaker whose own link may be flapping waits before it outbids a node."""
 UNSEEN_START_TIME: Final = 3.0
 """Seconds after which an away node may have a new speaker that gossip does not reach, and that therefore
 sends the MED 0.  A starting speaker waits this long for the others (the data plane's `JOIN_TIMEOUT`)."""
@@ -68,8 +68,8 @@ class _Lost(NamedTuple):
     since: float
     until: float
     """The time by which the routers have removed its routes."""
-    outbid_at: float = math.inf
-    """The time from which it is outbid; infinity unless it has failed."""
+    is_outbid: bool = False
+    """True if it has failed, and had a MED."""
 
 
 class Bidder:
@@ -103,8 +103,8 @@ class Bidder:
 
     @property
     def is_outbidding(self) -> bool:
-        """True while routers may have the routes of a failed node that is outbid, or soon will be."""
-        return any(each.outbid_at < math.inf for each in self._lost.values())
+        """True while routers may have the routes of a failed node that is outbid."""
+        return any(each.is_outbid for each in self._lost.values())
 
     def update(
         self,
@@ -114,13 +114,17 @@ class Bidder:
         now: float,
         *,
         has_sessions: bool = True,
+        would_reset: bool = False,
     ) -> None:
         """Update `meds` and `bid`.  Routers keep a dead node's routes for at most `stale_time` seconds.
 
         Without `has_sessions`, this speaker only follows the others.  So nothing changes for them when an
-        edit of a BGPPeer selects its node.
+        edit of a BGPPeer selects its node.  `would_reset`: an outbid would reset connections.
         """
         peers_hash = self._remember(peers)
+        # A node that is held down bids nothing, and must not stay behind a dead one.
+        if would_reset or (self._flaps.is_often_isolated and not self._is_named_as_flapping()):
+            speakers = self._ignore_hiccups(speakers)
         self._follow(speakers, stale_time, now)
         if not peers:
             self._flaps = Flaps()
@@ -131,7 +135,7 @@ class Bidder:
         is_first_sender = agreed and not self._find_sender() and (has_sessions or not self._running)
         if is_first_sender and now < self._started_at + stale_time:
             self._lowest = self._previous_lowest = min(self._lowest, self._first_med)
-        med = self._find_held_down_med(now) if is_flapping and agreed else self._lowest
+        med = self._find_held_down_med() if is_flapping and agreed else self._lowest
         self.meds = dict.fromkeys(self._find_peers_at_risk(peers, peers_hash), 0) | dict.fromkeys(agreed, med)
         self.bid = MedBid(
             peers=self._remember(ready),
@@ -141,15 +145,20 @@ class Bidder:
             is_held_down=med > self._lowest,
             flapping=self._name_flapping_nodes(),
         )
-        times = (time for each in self._lost.values() for time in (each.until, each.outbid_at) if time > now)
-        self.next_deadline = min((self._flaps.next_deadline(), *times))
+        self.next_deadline = min((self._flaps.next_deadline(), *(each.until for each in self._lost.values())))
 
     # ------------------------------------------------------------------------------- what routers may hold
+
+    def _ignore_hiccups(self, speakers: Mapping[str, Speaker]) -> dict[str, Speaker]:
+        """Return the speakers, but those in a hiccup with their last state (rule 7)."""
+        return {
+            name: each._replace(state=self._speakers.get(name, each).state) if each.in_hiccup else each
+            for name, each in speakers.items()
+        }
 
     def _follow(self, speakers: Mapping[str, Speaker], stale_time: float, now: float) -> None:
         """Remember each speaker that does not run, for as long as routers may have its routes."""
         running = {name: each for name, each in speakers.items() if each.state is State.RUNNING}
-        delay = HICCUP_TIME if self._flaps.is_often_isolated or self._is_named_as_flapping() else 0.0
         lost, newly_failed = {}, []
         for name in (speakers.keys() | self._speakers.keys() | self._lost.keys()) - running.keys():
             seen, before = speakers.get(name, Speaker(State.UNKNOWN)), self._speakers.get(name)
@@ -158,8 +167,8 @@ class Bidder:
                     continue  # its routes have expired
                 entry = self._describe_lost(seen, before, now + stale_time, now)
             entry = _apply_state(entry, seen.state, stale_time, now)
-            if entry.state is State.FAILED and entry.med and entry.outbid_at == math.inf:
-                entry = entry._replace(outbid_at=now + delay)
+            if entry.state is State.FAILED and entry.med and not entry.is_outbid:
+                entry = entry._replace(is_outbid=True)
                 newly_failed.append(name)
             if now < entry.until:
                 lost[name] = entry
@@ -220,11 +229,10 @@ class Bidder:
         has_half = 2 * (sum(are_working) + 1) >= len(are_working) + 1
         # One last bid is allowed on falling below half, because the other side of the partition bids too.
         may_bid = may_bid and (has_half or self._had_half)
-        is_bid_delayed = any(now < each.outbid_at < math.inf for each in self._lost.values())
-        self._had_half = has_half or (self._had_half and is_bid_delayed)
+        self._had_half = has_half
         meds = [bid.med for bid in self._running.values() if bid.med]
         stale = (each for each in self._lost.values() if each.med)
-        meds += (_outbid(each.med) if may_bid and now >= each.outbid_at else each.med for each in stale)
+        meds += (_outbid(each.med) if may_bid and each.is_outbid else each.med for each in stale)
         if (lowest := min(meds, default=HIGHEST_MED)) < self._lowest:
             # The first MED that a starting speaker learns is no news for the others.
             self._previous_lowest = self._lowest if self.bid.sent_to else lowest
@@ -274,15 +282,16 @@ class Bidder:
             self._own_hash in bid.flapping and hash_names([name]) not in named for name, bid in bids.items()
         )
 
-    def _find_held_down_med(self, now: float) -> int:
+    def _find_held_down_med(self) -> int:
         """Return the MED of a node that keeps failing (rule 6)."""
         meds = [self._lowest + 1]
+        is_alone = not self._running and not any(each.in_hiccup for each in self._speakers.values())
         for each in self._lost.values():
             if not each.med or each.state is State.AWAY:
                 continue
             # As the last living node, it goes below the common MED.  It does not publish that, because its
             # own link has probably failed again, and the healthy nodes would have to follow afterwards.
-            is_last = not self._running and now >= each.outbid_at
+            is_last = is_alone and each.is_outbid
             meds.append(_outbid(each.med) if is_last else max(_outbid(each.med), self._lowest))
         return min(meds)
 
@@ -295,7 +304,7 @@ def _outbid(med: int) -> int:
 def _apply_state(entry: _Lost, seen: State, stale_time: float, now: float) -> _Lost:
     """Return the entry of a speaker that is still lost, given the state in which gossip sees it now."""
     if State.AWAY in (entry.state, seen):  # behind a partition, it would keep its sessions
-        entry = entry._replace(until=now + stale_time, outbid_at=math.inf)
+        entry = entry._replace(until=now + stale_time, is_outbid=False)
         may_have_restarted_unseen = now >= entry.since + UNSEEN_START_TIME
         if seen is not State.AWAY and entry.med and may_have_restarted_unseen:
             entry = entry._replace(safe_peers=NO_PEERS)

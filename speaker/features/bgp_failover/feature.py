@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import math
 import time
+from collections.abc import Mapping
 from typing import Final
 
 import trio
@@ -28,9 +29,9 @@ from speaker.controlplane.feature import Context, Feature
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.controlplane.status import events
 from speaker.features.bgp_failover.bidder import HIGHEST_MED, Bidder, find_first_med
-from speaker.features.bgp_failover.participants import NO_PEERS, Participants, PeerNames, hash_names
+from speaker.features.bgp_failover.participants import NO_PEERS, Participants, PeerNames, Speaker, hash_names
 from speaker.features.bgp_failover.publisher import Publisher
-from speaker.ipc.messages import MedBid, PublishBid
+from speaker.ipc.messages import MAX_WATCHED, MedBid, PublishBid
 
 log = logs.get(__name__)
 
@@ -127,7 +128,14 @@ class BgpFailover(Feature):
             dataplane.member_statuses, context.cluster.speaker_nodes() | {self._me}, nodes
         )
         has_sessions = speakers.pop(self._me).has_sessions
-        self._bidder.update(peers, speakers, participants.stale_route_time, now, has_sessions=has_sessions)
+        self._bidder.update(
+            peers,
+            speakers,
+            participants.stale_route_time,
+            now,
+            has_sessions=has_sessions,
+            would_reset=self._would_reset(speakers),
+        )
         context.bgp.set_outbidding(is_outbidding=self._bidder.is_outbidding)
         if is_first or self._bidder.meds != self._meds:
             self._meds = self._bidder.meds
@@ -137,6 +145,17 @@ class BgpFailover(Feature):
         if self._publisher.publish_if_due(self._bidder.bid, speakers, now):
             context.send(PublishBid(self._publisher.published))
         self._deadline_changed.set()
+
+    def _would_reset(self, speakers: Mapping[str, Speaker]) -> bool:
+        """Return whether connection persistence fails between this node and any other with sessions.
+
+        The path to the silent node is not enough: all speakers follow an outbid, and the router then sends
+        that node's connections to each of them.
+        """
+        health = self._context.dataplane.health
+        awaited = health.failover_time.awaited_nodes if health else ()
+        is_truncated = len(awaited) >= MAX_WATCHED
+        return is_truncated or any(speakers[name].has_sessions for name in awaited if name in speakers)
 
     def _announce_as_last_resort(self, peers: PeerNames, now: float) -> None:
         """Release the routes with the worst MED if gossip cannot start, as behind a blocked port.

@@ -23,7 +23,8 @@ class Flaps:
 
     def update(self, speakers: Mapping[str, Speaker], newly_failed: Iterable[str], now: float) -> None:
         """Count the new failures, and end the hold-downs whose time is over."""
-        has_majority = 2 * (sum(each.is_working for each in speakers.values()) + 1) > len(speakers) + 1
+        reached = sum(each.is_working and not each.in_hiccup for each in speakers.values())
+        has_majority = 2 * (reached + 1) > len(speakers) + 1
         if has_majority:
             self._isolation.record_success(now)
             self._nodes = {name: each for name, each in self._nodes.items() if name in speakers}

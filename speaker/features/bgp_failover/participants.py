@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 import zlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from enum import Enum, auto
 from typing import Final, NamedTuple, TypeAlias
@@ -45,6 +45,8 @@ class Speaker(NamedTuple):
     """None if gossip has no metadata of it."""
     has_sessions: bool = True
     """True if an annotated BGPPeer selects its node, or has done so."""
+    in_hiccup: bool = False
+    """True during the first `--hiccup-time` of its node's silence."""
 
     @property
     def is_working(self) -> bool:
@@ -86,7 +88,7 @@ class Participants:
         self.stale_route_time = max((self.stale_route_time, *times))
 
     def list_speakers(
-        self, members: Iterable[MemberStatus], with_pod: AbstractSet[str], nodes: Mapping[str, Node]
+        self, members: Sequence[MemberStatus], with_pod: AbstractSet[str], nodes: Mapping[str, Node]
     ) -> dict[str, Speaker]:
         """Return all speakers.  `with_pod`: the nodes that have a speaker's pod."""
         found: dict[str, tuple[State, MedBid | None]] = dict.fromkeys(with_pod, (State.UNKNOWN, None))
@@ -99,7 +101,11 @@ class Participants:
             if name in self._selected or self._is_newly_selected(nodes.get(name), bid)
         }
         self._checked_labels = {name: nodes[name].labels for name in found.keys() & nodes.keys()}
-        return {name: Speaker(state, bid, name in self._selected) for name, (state, bid) in found.items()}
+        in_hiccup = {each.name for each in members if each.in_hiccup}
+        return {
+            name: Speaker(state, bid, name in self._selected, name in in_hiccup)
+            for name, (state, bid) in found.items()
+        }
 
     def _is_newly_selected(self, node: Node | None, bid: MedBid | None) -> bool:
         if node is None:  # a speaker outlives its Node, but a tool such as `memberlist join` has no bid
@@ -115,6 +121,7 @@ class Participants:
 def _find_state(member: MemberStatus) -> State:
     if member.reachable:
         return State.RUNNING
-    if member.away:  # the speaker is down, but its node works
-        return State.AWAY
+    if member.away:
+        # An outbid node still gets the traffic of the Services that no other node announces.
+        return State.FAILED if member.hung else State.AWAY
     return State.STOPPED if member.stopping or member.state == "left" else State.FAILED

@@ -25,7 +25,7 @@ from speaker.controlplane.bgp.alternatives import Alternatives, OtherNodes
 from speaker.controlplane.bgp.config import BgpObjects
 from speaker.controlplane.bgp.routes import RoutePlanner
 from speaker.features.bgp_failover.feature import BgpFailover
-from speaker.ipc.messages import MedBid, MemberStatus
+from speaker.ipc.messages import FailoverTime, MedBid, MemberStatus
 from tests.speaker.controlplane.bgp.builders import WEB4, ad, bgp, cluster_view
 from tests.speaker.controlplane.builders import cordoned, endpoint, node, on_node, service, slice_of
 from tests.speaker.features.bgp_failover.router_model import Route, select_next_hops
@@ -34,6 +34,7 @@ ROUTERS = ("left", "right")
 START_TIME = 1_800_000_000.0
 GOSSIP_MEMORY = 30.0
 """Seconds after which gossip forgets a dead member."""
+HICCUP_TIME = 2.5
 MAX_STEPS = 2000
 
 
@@ -64,6 +65,7 @@ class SimulatedSpeaker:
         self.dataplane = SimpleNamespace(
             hello=SimpleNamespace(membership=True),
             members=(),
+            health=None,
             knows_members=False,
             member_statuses=self.members.values(),
             own_med_bid=MedBid(),
@@ -114,7 +116,7 @@ class Site:
         self.tables: dict[str, dict[str, Route]] = {router: {} for router in ROUTERS}
         self.updates: Counter[tuple[str, str]] = Counter()
         """How often each (router, node) has seen the MED change."""
-        self._silent = ""
+        self._silent, self._silent_since = "", -math.inf
         self._died_at: dict[str, float] = {}
         self._expiry: dict[tuple[str, str], float] = {}
         self._peers = self._make_peers()
@@ -142,11 +144,17 @@ class Site:
 
     def hiccup(self, names: str, seconds: float = 1.5) -> None:
         """Let these nodes lose all frames for a while.  Their BGP sessions survive that."""
-        self._silent = names
+        self._silent, self._silent_since = names, self.now
         self._settle()
         self.wait(seconds)
         self._silent = ""
         self._settle()
+
+    def turn_persistence_off(self, without: str) -> None:
+        """Let the data planes report that one node keeps no connections."""
+        for name, speaker in self.speakers.items():
+            awaited = tuple(self.names.replace(name, "") if name == without else without)
+            speaker.dataplane.health = SimpleNamespace(failover_time=FailoverTime(awaited_nodes=awaited))
 
     def toggle_cordon(self, name: str) -> None:
         self.nodes[name] = node(name) if self.nodes[name].cordoned else cordoned(name)
@@ -222,7 +230,10 @@ class Site:
                     other, "192.0.2.9", 7946, "alive", reachable=True, bid=self.speakers[other].bid
                 )
             elif known is not None and self.now < died_at + GOSSIP_MEMORY:
-                status = msgspec.structs.replace(known, state="dead", reachable=False)
+                in_hiccup = (
+                    self.now < (self._silent_since if other in self.speakers else died_at) + HICCUP_TIME
+                )
+                status = msgspec.structs.replace(known, state="dead", reachable=False, in_hiccup=in_hiccup)
             if status != known:
                 yield partial(speaker.learn, other, status)
 

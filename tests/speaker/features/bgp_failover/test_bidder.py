@@ -166,7 +166,11 @@ def test_the_med_follows_what_is_known_of_another_speaker(states: list[Speaker],
         pytest.param([{"b": ACCUSING, "c": AWAY}], MED + 1, id="an away node serves"),
         pytest.param([{"b": ACCUSING, "c": without_sessions(FAILED)[0]}], MED + 1, id="no stale route"),
         pytest.param([{"b": ACCUSING, "c": FAILED}] * 5, MED, id="only a healthy node bids"),
-        pytest.param([dict.fromkeys("bc", ACCUSING._replace(state=State.FAILED))], MED, id="its next hiccup"),
+        pytest.param(
+            [dict.fromkeys("bc", ACCUSING._replace(state=State.FAILED, in_hiccup=True))],
+            MED,
+            id="its next hiccup",
+        ),
         pytest.param([{"b": ACCUSING, "c": UNREADY}], 0, id="in doubt"),
     ],
 )

@@ -19,6 +19,7 @@ from crier.kube import resources
 from crier.kube.model.annotations import GOSSIP_FAILOVER_ANNOTATION
 from speaker.controlplane.bgp.peer_session import PeerSession
 from speaker.features.bgp_failover.bidder import HIGHEST_MED
+from speaker.features.bgp_failover.feature import BgpFailover
 from speaker.features.bgp_failover.participants import MIN_STALE_TIME, hash_names
 from speaker.ipc.messages import MedBid, Members, MemberStatus, PublishBid
 from tests.speaker.controlplane.lab import SPACE, open_cluster, running
@@ -91,6 +92,16 @@ async def test_the_med_falls_when_a_node_fails(cluster):
         await report_other_speaker(speaker, MedBid())
         await until(lambda: list_bids(speaker)[-1] == MedBid())
         assert (await read_meds(speaker))["tor"] == (0, "")
+
+
+async def test_an_away_node_is_outbid_once_it_hangs(cluster):
+    async with running(cluster) as speaker:
+        theirs = await join(cluster, speaker)
+        await report_other_speaker(speaker, theirs, reachable=False, away=True)
+        await trio.sleep(4)
+        assert speaker.find_feature(BgpFailover)._meds == {"tor": 5000}
+        await report_other_speaker(speaker, theirs, reachable=False, away=True, hung=True)
+        await until(lambda: speaker.find_feature(BgpFailover)._meds["tor"] < 5000)
 
 
 async def test_the_route_planner_knows_of_an_outbid_node_until_its_routes_have_expired(cluster):

@@ -11,10 +11,9 @@ from itertools import combinations
 import pytest
 
 from crier.ops.hold_down import FIRST_HOLD
-from speaker.features.bgp_failover.bidder import HICCUP_TIME
 from speaker.features.bgp_failover.participants import MIN_STALE_TIME
 from tests.speaker.features.bgp_failover.histories import draw_layout, play
-from tests.speaker.features.bgp_failover.routed_site import ROUTERS, Layout, Site, open_site
+from tests.speaker.features.bgp_failover.routed_site import HICCUP_TIME, ROUTERS, Layout, Site, open_site
 
 
 def check_routers(site: Site, story: str) -> None:
@@ -163,3 +162,28 @@ def test_a_speaker_that_was_often_alone_still_outbids_a_node_that_stays_dead() -
         site.power_off("bc")
         site.wait(HICCUP_TIME)
         assert site.via("left") == "a"
+
+
+def test_if_any_node_lacks_persistence_a_silent_one_is_outbid_only_after_its_hiccup() -> None:
+    with open_site() as site:
+        site.turn_persistence_off("b")
+        flap(site, "c", 3)
+        site.power_off("c")
+        assert not site.updates
+        site.wait(HICCUP_TIME)
+        assert site.via("left") == "ab"
+
+
+def test_a_node_without_annotated_sessions_needs_no_persistence() -> None:
+    with open_site(Layout("abc", "abcd", annotated=("left",))) as site:
+        site.turn_persistence_off("d")
+        site.power_off("c")
+        assert site.via("left") == "ab"
+
+
+def test_of_two_nodes_endless_hiccups_change_the_med_only_twice() -> None:
+    with open_site(Layout("ab", "ab")) as site:
+        for _ in range(20):
+            site.hiccup("b")
+            site.wait(FIRST_HOLD / 2)
+        assert site.updates["left", "a"] == 2
