@@ -75,7 +75,8 @@ class NodeLine:
     """The longest delay of the speaker's event loop since its start, in milliseconds."""
     failure_timeout_ms: float
     """Milliseconds of silence after which other nodes take over the node's VIPs; 0 if unknown.  The time is
-    longer for some minutes after the node's replies were late.
+    longer for some minutes after the node's replies were late, and at least `--hiccup-time` if a takeover
+    would reset connections.
     """
     away: bool = False
     """True if the speaker does not run, for example during an update, but the node keeps its VIPs."""
@@ -206,11 +207,13 @@ def node_lines(cluster: ClusterState, vips: Iterable[VipLine]) -> tuple[NodeLine
 
 
 def _find_longest_timeouts(cluster: ClusterState) -> dict[str, float]:
-    """Return for each node the longest failure timeout of the speakers that watch it, in seconds."""
+    """Return for each node the longest silence that a speaker bears before a takeover, in seconds."""
     timeouts: dict[str, float] = {}
     for document in cluster.speaker_reports.values():
         for name, seconds in document.dataplane.failure_timeouts.items():
             timeouts[name] = max(seconds, timeouts.get(name, 0.0))
+        for name in document.dataplane.awaited_nodes:
+            timeouts[name] = max(document.dataplane.hiccup_time, timeouts.get(name, 0.0))
     return timeouts
 
 

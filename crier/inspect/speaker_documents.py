@@ -74,6 +74,12 @@ class SpeakerMember(msgspec.Struct, frozen=True):
     """The network IDs in which ARP passes in neither direction between the member and other nodes."""
     missing: tuple[int, ...] = ()
     """The network IDs for which the member has never had an interface."""
+    in_hiccup: bool = False
+    """True during the first `--hiccup-time` of the node's silence."""
+    down: bool = False
+    """True if even the node's kernel has been silent for longer than that."""
+    hung: bool = False
+    """True if the node replies to pings, but its speaker has vanished without announcing its stop."""
 
 
 class CandidateGroup(msgspec.Struct, frozen=True):
@@ -224,6 +230,10 @@ class DataPlaneStatus(msgspec.Struct, frozen=True):
     """The failover time that applies.  A value below the default is used only if all nodes have connection
     persistence.
     """
+    hiccup_time: float = 0.0
+    """`--hiccup-time` in seconds; 0 if the speaker has no such flag."""
+    awaited_nodes: tuple[str, ...] = ()
+    """Up to 64 nodes whose VIPs this speaker takes only after `hiccup_time`, as that resets connections."""
 
 
 class ControlPlaneStatus(msgspec.Struct, frozen=True):

@@ -162,6 +162,9 @@ class Drill:
             is_routed=plan.is_routed,
             has_persistence=all(each.keeping.enabled and not each.keeping.problem for each in reports),
             failover_time=max(each.dataplane.failover_time_in_use for each in reports),
+            hiccup_time=max(
+                (each.dataplane.hiccup_time for each in reports if each.dataplane.awaited_nodes), default=0.0
+            ),
         )
         await self._measure(Steps(command, service, plan, judge), service, cluster, target.pool)
 

@@ -114,6 +114,8 @@ class Judge:
     has_persistence: bool = True
     """True if connection persistence works on all the drill's nodes."""
     failover_time: float = 0.1
+    hiccup_time: float = 0.0
+    """Seconds for which a failover waits on purpose, because it would reset connections."""
 
     def judge_move(self, step: DrillStep, owner: str, stale_ms: float) -> DrillStep:
         """Judge a move or the start.
@@ -167,7 +169,7 @@ class Judge:
         remedy = "use BFD or failover by gossip (docs/guides/bgp.md)" if self.is_routed else ASK_DOCTOR
         if not step.entry_nodes or step.node in step.entry_nodes:
             return step.fail(f"no node took over from {step.node} in {duration(step.outage_ms)}", remedy)
-        if step.outage_ms > max(MAX_FAILOVER_MS, 2 * 1000 * self.failover_time):
+        if step.outage_ms > max(MAX_FAILOVER_MS, 2 * 1000 * self.failover_time) + 1000 * self.hiccup_time:
             return step.fail(f"the failover from {step.node} took {duration(step.outage_ms)}", remedy)
         return step
 

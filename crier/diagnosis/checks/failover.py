@@ -36,20 +36,14 @@ def short_time_is_not_used(survey: Survey) -> Iterator[Finding]:
         for node, document in documents.items()
         if document.dataplane.failover_time < document.dataplane.failover_time_in_use
     }
-    # A speaker that has just started has no connection persistence yet, so the longer time is normal then.
-    # An uptime of 0 means that it was not reported.
-    if not slowed or any(
-        0 < document.dataplane.uptime < STARTUP_GRACE_PERIOD for document in documents.values()
-    ):
+    if not slowed or _has_new_speaker(survey):
         return
     first = next(iter(slowed.values()))
     text = (
         f"--failover-time is {_ms(first.failover_time)}, but the speakers use"
         f" {_ms(first.failover_time_in_use)}: a shorter time needs connection persistence on all nodes"
     )
-    without_persistence = [
-        node for node, each in documents.items() if not each.keeping.enabled or each.keeping.problem
-    ]
+    without_persistence = _list_without_persistence(survey)
     yield Finding(
         "hint",
         text,
@@ -59,6 +53,27 @@ def short_time_is_not_used(survey: Survey) -> Iterator[Finding]:
         evidence=f"no connection persistence on {short_list(without_persistence)}"
         if without_persistence
         else "",
+    )
+
+
+@check("failover-time")
+def takeover_waits_for_hiccups(survey: Survey) -> Iterator[Finding]:
+    """Report nodes whose failover waits for `--hiccup-time`, as a false alarm would reset connections."""
+    dataplanes = (document.dataplane for document in survey.cluster.speaker_reports.values())
+    waiting = [each for each in dataplanes if each.awaited_nodes]
+    if not waiting or _has_new_speaker(survey):
+        return
+    nodes = sorted({node for each in waiting for node in each.awaited_nodes})
+    without_persistence = _list_without_persistence(survey)
+    where = f"on {short_list(without_persistence)}" if without_persistence else "between some of these nodes"
+    yield Finding(
+        "hint",
+        f"a failover can take over {max(each.hiccup_time for each in waiting):g} s: it waits for a hiccup to"
+        f" end, because it would reset connections without connection persistence {where}",
+        Remedy("make connection persistence work between all nodes, or lower --hiccup-time"),
+        make_subjects("Node", *nodes),
+        grade="seen",
+        about=short_list(nodes),
     )
 
 
@@ -89,6 +104,17 @@ def pauses_delay_the_failover(survey: Survey) -> Iterator[Finding]:
             grade="seen",
             about=short_list(nodes),
         )
+
+
+def _has_new_speaker(survey: Survey) -> bool:
+    """Return whether a speaker may still be starting connection persistence.  An uptime of 0 is unknown."""
+    documents = survey.cluster.speaker_reports.values()
+    return any(0 < document.dataplane.uptime < STARTUP_GRACE_PERIOD for document in documents)
+
+
+def _list_without_persistence(survey: Survey) -> list[str]:
+    documents = survey.cluster.speaker_reports
+    return [node for node, each in documents.items() if not each.keeping.enabled or each.keeping.problem]
 
 
 def _ms(seconds: float) -> str:

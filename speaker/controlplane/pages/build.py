@@ -83,6 +83,8 @@ def describe_dataplane(dataplane: DataPlaneState, pid: int) -> DataPlaneStatus:
         times_for_pauses=health.gossip.times_for_pauses if health.gossip is not None else {},
         failover_time=health.failover_time.setting,
         failover_time_in_use=health.failover_time.in_use,
+        hiccup_time=health.failover_time.hiccup_time,
+        awaited_nodes=health.failover_time.awaited_nodes,
         gossip_problem=dataplane.members.problem if dataplane.members is not None else "",
     )
 

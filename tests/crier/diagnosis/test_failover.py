@@ -55,3 +55,18 @@ def test_the_hint_names_the_reporting_speaker_because_it_may_have_been_cut_off_i
     state = replace(others, speakers=(seeing.speakers[0], *others.speakers[1:]))
     (hint,) = hints(state, "failover")
     assert f"replies reached {NODES[0]} late; one of these nodes or the network" in hint
+
+
+def test_a_takeover_that_waits_gets_a_hint_with_the_cause_but_not_after_an_upgrade() -> None:
+    waiting = {"hiccup_time": 2.0, "awaited_nodes": (NODES[1],)}
+    (hint,) = hints(with_speakers(**waiting, not_keeping=NODES[1]), "over 2 s")
+    assert f"without connection persistence on {NODES[1]}" in hint
+    assert hints(with_speakers(**waiting), "between some of these nodes")
+    assert not hints(with_speakers(**waiting, uptime=2.0), "failover")
+    assert not hints(with_speakers(hiccup_time=2.0), "failover")
+
+
+def test_the_timeout_of_a_node_includes_that_wait() -> None:
+    timeouts = dict.fromkeys(NODES, 0.056)
+    state = with_speakers(hiccup_time=2.0, awaited_nodes=(NODES[1],), failure_timeouts=timeouts)
+    assert [node.failure_timeout_ms for node in overview(state).nodes] == [56, 2000, 56]

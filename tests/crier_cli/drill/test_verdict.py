@@ -66,6 +66,12 @@ def test_a_long_failover_time_is_allowed_for():
     assert not replace(JUDGE, failover_time=10).judge_power_off(replace(FAILOVER, outage_ms=9000)).problem
 
 
+def test_the_wait_for_a_hiccup_is_allowed_for():
+    steps = (replace(FAILOVER, outage_ms=outage) for outage in (2600, 5000))
+    judge = replace(JUDGE, hiccup_time=2)
+    assert [bool(judge.judge_power_off(step).problem) for step in steps] == [False, True]
+
+
 def test_a_return_must_do_no_harm():
     steps = MOVE, replace(MOVE, outage_ms=1500), replace(MOVE, connections_kept=0)
     assert [bool(JUDGE.judge_return(step).problem) for step in steps] == [False, True, True]
