@@ -18,6 +18,7 @@ candidates (node-1, node-2, node-3) and the tiers (2, 1):
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Set as AbstractSet
 from typing import Protocol
 
 
@@ -29,6 +30,10 @@ class _Judgement(Protocol):
 
 class Nodes(Protocol):
     """The state of the nodes in the network `network_id`.  See `speaker.ipc.availability.Availability`."""
+
+    @property
+    def hung(self) -> AbstractSet[str]:
+        """The nodes whose kernel replies, but whose programs seem to stand still."""
 
     def can_get_packets(self, node: str, network_id: int) -> bool:
         """Return whether the node can get the packets for a VIP, even if its speaker is restarting."""
@@ -48,6 +53,7 @@ def find_owner(
     recorded_owner: str | None = None,
     *,
     prefer_first: bool = False,
+    only_pod_node: str = "",
 ) -> str | None:
     """Return the node that should own a VIP; None if no candidate can respond for it.
 
@@ -56,6 +62,7 @@ def find_owner(
     `recorded_owner`: the node in the VIP's record, or None without a record.  This node keeps the VIP, unless
     it cannot serve the VIP, or a node of a better tier can.
     `prefer_first`: True if the first candidate shall replace an owner of the same tier.
+    `only_pod_node`: the node that has all ready pods.  If it hangs, no other node could serve better.
     """
     owner = recorded_owner if recorded_owner and nodes.can_get_packets(recorded_owner, network_id) else None
     # A node whose speaker is restarting still gets packets, but cannot send gratuitous ARP.  So it cannot
@@ -63,6 +70,8 @@ def find_owner(
     is_eligible = nodes.can_get_packets if recorded_owner is None else nodes.can_respond
     if not tiers:  # MetalLB's speakers have no health checks, and all speakers must elect the same node
         return next((name for name in candidates if name == owner or is_eligible(name, network_id)), None)
+    if owner == only_pod_node and owner in nodes.hung and owner in candidates:
+        return owner
     for tier in split_into_tiers(candidates, tiers):
         if owner and owner in tier and not _has_failed_check(nodes, owner, network_id):
             challengers = tier[:1] if prefer_first and tier[0] == candidates[0] else ()

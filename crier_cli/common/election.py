@@ -99,7 +99,15 @@ class Election:
         cannot serve them, or a node of a better tier can.
         """
         present = next(filter(None, map(self.owners.get, decision.addresses)), None)
-        owner = find_owner(self.speakers, decision.candidates, decision.network_id, decision.tiers, present)
+        pod_nodes = self.find_ready_nodes(decision) if present in self.speakers.hung else ()
+        owner = find_owner(
+            self.speakers,
+            decision.candidates,
+            decision.network_id,
+            decision.tiers,
+            present,
+            only_pod_node=min(pod_nodes) if len(pod_nodes) == 1 else "",
+        )
         return owner or ""
 
     def find_ready_nodes(self, decision: ServiceDecision) -> frozenset[str]:
@@ -356,6 +364,7 @@ def _find_majority(name: str, reports: Counter[SpeakerMember]) -> MemberStatus:
         reachable=any(majority(lambda each: [each.reachable])),
         unable=majority(lambda each: each.unable),
         away=any(majority(lambda each: [each.away])),
+        hung=any(majority(lambda each: [each.hung])),
         lacks_kube_proxy=any(majority(lambda each: [each.lacks_kube_proxy])),
         unheard=majority(lambda each: each.unheard),
         kube_proxy_failed=any(majority(lambda each: [each.kube_proxy_failed])),

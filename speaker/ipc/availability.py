@@ -22,6 +22,8 @@ ALL_BUT: Final = (1 << 32) - 1
 """In a node's list of failed network IDs, this number inverts the list: all networks have failed but the
 listed ones.  So the list stays short if an interface with many VLANs fails.
 """
+STAND_IN_ENDED: Final = "the stand-in has ended"
+"""Begins the reason for a takeover from an away node whose kernel may still reply."""
 
 
 class Serving(Enum):
@@ -40,6 +42,8 @@ class Serving(Enum):
     UNHEARD = "other nodes do not hear its answers for the address"
     """The node's ARP replies for VIPs do not reach its peers, as with some Wi-Fi chips and filters."""
     NO_KUBE_PROXY = "its kube-proxy does not work, but that of another node does"
+    HUNG = "its speaker has been silent for seconds, although its kernel replies"
+    """Its pods may stand still, too.  It keeps only the Services that have no pod elsewhere."""
 
     @property
     def can_serve(self) -> bool | None:
@@ -91,6 +95,8 @@ class Availability:
             return Serving.INTERFACE_DOWN
         if network_id is not None and (fault := self._find_lan_fault(node, network_id)):
             return fault
+        if node in self.hung:
+            return Serving.HUNG
         if node in self.kube_proxy_failed:
             return Serving.NO_KUBE_PROXY
         return Serving.UNCONFIRMED if node in self.without_kube_proxy else Serving.YES
@@ -103,9 +109,9 @@ class Availability:
         return Serving.UNHEARD if (node, network_id) in self.unheard else None
 
     def list_impaired(self) -> set[str]:
-        """Return the nodes that have reported a fault.  All others that work can serve in each network."""
+        """Return the nodes that have a fault.  All others that work can serve in each network."""
         in_networks = {node for node, _ in (*self.unheard, *self.missing)}
-        return in_networks | self.unable.keys() | set(self.without_kube_proxy)
+        return in_networks | self.unable.keys() | {*self.without_kube_proxy, *self.hung}
 
     def list_changed_test_results(self, before: Availability) -> set[str]:
         """Return the nodes whose tests of kube-proxy or of the LAN had another result in `before`."""

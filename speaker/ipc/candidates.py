@@ -41,6 +41,7 @@ def add_candidates(
         in_subnet=vip.in_subnet,
         subnets=group.subnets,
         untried=vip.untried,
+        only_pod_node=vip.only_pod_node,
     )
 
 

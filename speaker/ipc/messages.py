@@ -100,6 +100,8 @@ class Vip(msgspec.Struct, frozen=True, gc=False):
     contain the VIP."""
     untried: bool = False
     """True if the controller has chosen the address, and replaces it if a probe finds another host."""
+    only_pod_node: str = ""
+    """The node that has all ready pods of the Services, if any.  It keeps the VIP even while it hangs."""
 
 
 class NodeGroup(msgspec.Struct, frozen=True):
@@ -130,8 +132,9 @@ class GroupedVip(msgspec.Struct, frozen=True, gc=False, array_like=True):
     not_on: tuple[str, ...] = ()
     """Nodes of the group that are no candidates."""
     in_subnet: bool = False
-    """See `Vip`; the same for `untried`."""
+    """See `Vip`; the same for `untried` and `only_pod_node`."""
     untried: bool = False
+    only_pod_node: str = ""
 
 
 class GroupedVips(msgspec.Struct, frozen=True):

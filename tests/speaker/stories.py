@@ -415,9 +415,7 @@ class Story(SpeakerSimulation):
                 False  # after a cold start, the others wait while the first candidate loads its BPF program
             )
         return any(
-            self.now >= speaker.host.frozen_until
-            and speaker.ownership.has_joined
-            and not speaker.stops
+            self.now >= speaker.host.frozen_until and speaker.ownership.has_joined and not speaker.stops
             for name, speaker in running.items()
             if name in candidates
         ) and all(
@@ -442,7 +440,7 @@ class Story(SpeakerSimulation):
         return len({at for at, _ in self.diary if since <= at < until})
 
 
-FAULTS: Final = tuple(each for each in Serving if each is not Serving.NO_SPEAKER)
+FAULTS: Final = tuple(each for each in Serving if each not in (Serving.NO_SPEAKER, Serving.HUNG))
 LAN_FAULTS: Final = (Serving.UNHEARD, Serving.CUT_OFF)
 
 

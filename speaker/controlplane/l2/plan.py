@@ -28,11 +28,12 @@ from crier.election.candidates import (
     ServiceOptions,
     decide_candidates,
     find_nodes_allowed_by_endpoints,
+    find_usable_endpoint_nodes,
     format_unique_addresses,
     select_nodes,
 )
 from crier.election.cluster_state import ClusterView, Configuration, parse_status_addresses
-from crier.election.moves import find_cordoned_nodes
+from crier.election.moves import find_cordoned_nodes, find_ready_nodes
 from crier.election.node_order import sort_by_metallb_hash
 from crier.election.reasons import Limit, NotAnnounceable, Obstacle, find_pool_or_obstacle
 from crier.election.subnets import Zones
@@ -370,6 +371,7 @@ class L2Planner:
         # no existing node.
         allowed = find_nodes_allowed_by_endpoints(service, slices)  # None unless the policy is Local
         only_on = None if allowed is None else tuple(sorted(self._nodes.keys() & allowed))
+        pod_nodes = find_ready_nodes(slices) or find_usable_endpoint_nodes(slices)
         vips = tuple(
             GroupedVip(
                 address=text,
@@ -379,6 +381,7 @@ class L2Planner:
                 placed_on=placed_on if placed_on in self._nodes else "",
                 only_on=only_on,
                 untried=text in untried,  # the controller still replaces it if another host has it
+                only_pod_node=min(pod_nodes) if len(pod_nodes) == 1 else "",
             )
             for text in texts
         )

@@ -80,5 +80,6 @@ def _find_share(needed: Iterable[int], room: int) -> int:
 def size_of(vip: GroupedVip) -> int:
     """Return the largest size of an encoded VIP, in bytes."""
     # All its strings: two addresses, and the names of Services and nodes.
-    texts = (vip.address, vip.hashed, vip.placed_on, *vip.services, *(vip.only_on or ()), *vip.not_on)
+    nodes = (vip.placed_on, vip.only_pod_node, *(vip.only_on or ()), *vip.not_on)
+    texts = (vip.address, vip.hashed, *vip.services, *nodes)
     return _OVERHEAD + sum(map(len, texts)) + _HEAD * len(texts)

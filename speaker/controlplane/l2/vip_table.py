@@ -56,9 +56,12 @@ def _merge(by_service: Mapping[str, GroupedVip]) -> tuple[GroupedVip, ...]:
     """Return one entry for all Services whose VIPs differ in nothing else, sorted by the Services."""
     if len(by_service) == 1:
         return tuple(by_service.values())
+    pod_nodes = {vip.only_pod_node for vip in by_service.values()}
+    only_pod_node = min(pod_nodes) if len(pod_nodes) == 1 else ""
     services: dict[GroupedVip, list[str]] = {}
     for service, vip in sorted(by_service.items()):
-        services.setdefault(msgspec.structs.replace(vip, services=()), []).append(service)
+        rules = msgspec.structs.replace(vip, services=(), only_pod_node=only_pod_node)
+        services.setdefault(rules, []).append(service)
     return tuple(msgspec.structs.replace(vip, services=tuple(names)) for vip, names in services.items())
 
 

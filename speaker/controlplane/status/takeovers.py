@@ -10,7 +10,7 @@ from crier.kube.model.states import TAKEN_OVER_AT_ANNOTATION, TAKEOVER_REASON_AN
 from crier.kube.model.timestamps import format_time
 from speaker.controlplane.l2.announced_services import Assigned
 from speaker.controlplane.l2.plan import L2Plan, PlannedService
-from speaker.ipc.availability import Availability
+from speaker.ipc.availability import STAND_IN_ENDED, Availability
 
 
 def describe_takeover(
@@ -23,7 +23,7 @@ def describe_takeover(
         return {}
     why = change.why
     if former and not availability.is_reachable(former) and former not in availability.away:
-        why = f"no answer from {former}"
+        why = why if why.startswith(STAND_IN_ENDED) else f"no answer from {former}"
     elif former and (obstacle := _explain_obstacle(planned, plan, availability)):
         why = f"{former}: {obstacle}"
     if former in plan.cordoned:

@@ -46,6 +46,7 @@ from speaker.dataplane.ownership.state import VipState
 from speaker.dataplane.ownership.timers import LONG_AGO, NEVER
 from speaker.dataplane.peers.metadata import Ability
 from speaker.dataplane.peers.view import PeerView
+from speaker.ipc.availability import STAND_IN_ENDED, Serving
 from speaker.ipc.connectivity import Connectivity, Side
 from speaker.ipc.messages import Vip
 
@@ -64,8 +65,14 @@ class MembershipChange(Struct, frozen=True):
     """Speakers that have become reachable."""
     interfaces_changed: AbstractSet[str]
     """Nodes whose working interfaces have changed."""
-    kernel_silent: AbstractSet[str]
-    """Away nodes whose kernel has stopped replying, so that they lose their VIPs."""
+    no_longer_away: AbstractSet[str]
+    """Away nodes that lose their VIPs."""
+    kernel_silent: AbstractSet[str] = frozenset()
+    """Those of them whose kernel is known to have stopped replying."""
+    leaving: AbstractSet[str] = frozenset()
+    """Those of them that are cordoned, not ready or being deleted."""
+    hung: AbstractSet[str] = frozenset()
+    """Away nodes that have begun to count as hung."""
     test_results_changed: AbstractSet[str] = frozenset()
     """Nodes whose tests of kube-proxy or of the LAN have changed their result."""
     forgotten: AbstractSet[str] = frozenset()
@@ -82,7 +89,10 @@ class MembershipChange(Struct, frozen=True):
         for text, names in (
             ("no answer from {}", self.lost),
             ("the speaker of {} is reachable", self.returned),
+            (STAND_IN_ENDED + ": {} is cordoned, not ready or being deleted", self.leaving),
             ("no answer from the kernel of {}", self.kernel_silent),
+            (STAND_IN_ENDED + " before the speaker of {} was back", self.no_longer_away),
+            ("{}: " + Serving.HUNG.value, self.hung),
             ("{} lost or gained an interface", self.interfaces_changed),
             ("{} failed or passed a test of kube-proxy or of the LAN", self.test_results_changed),
             ("gossip has removed {}", self.forgotten),
@@ -93,7 +103,7 @@ class MembershipChange(Struct, frozen=True):
 
     @property
     def may_have_lost_vips(self) -> AbstractSet[str]:
-        return self.lost | self.kernel_silent | self.interfaces_changed
+        return self.lost | self.no_longer_away | self.hung | self.interfaces_changed
 
 
 class OwnerElection:
@@ -147,7 +157,10 @@ class OwnerElection:
             returned=returned,
             # `unable` has the network IDs for which each node has no working interface.
             interfaces_changed={name for name, _ in before.unable.items() ^ peers.unable.items()},
-            kernel_silent=no_longer_away - returned,
+            no_longer_away=no_longer_away - returned,
+            kernel_silent=no_longer_away & (peers.in_hiccup | peers.down),
+            leaving=no_longer_away & peers.leaving,
+            hung=peers.hung - before.hung,
             test_results_changed=peers.list_changed_test_results(before),
             # `abilities` has a key for each speaker that gossip knows, alive or dead.
             forgotten=before.abilities.keys() - peers.abilities.keys() if may_take_more else none,
@@ -287,7 +300,13 @@ class OwnerElection:
         prefer_first = has_new_first_candidate or is_provisional
         # The owner also loses the VIP if it cannot serve it, or if a node of a better tier can.
         return find_owner(
-            self.peers, vip.candidates, vip.network_id, vip.tiers, owner, prefer_first=prefer_first
+            self.peers,
+            vip.candidates,
+            vip.network_id,
+            vip.tiers,
+            owner,
+            prefer_first=prefer_first,
+            only_pod_node=vip.only_pod_node,
         )
 
 

@@ -44,6 +44,8 @@ class _ShareInputs(NamedTuple):
     """The nodes that accept forwarded connections, as tests have shown."""
     waiting: AbstractSet[ServiceOnNode]
     """New endpoints that get no connections until their node's kube-proxy knows them."""
+    hung: AbstractSet[str]
+    """The nodes whose programs seem to stand still.  Their kernels go on accepting test SYNs."""
 
 
 class _TestInputs(NamedTuple):
@@ -96,11 +98,13 @@ class Balancer:
     def _read_share_inputs(self, *, serves: bool) -> _ShareInputs:
         this_node = frozenset([self._dataplane.hello.node] if serves else [])
         serving = this_node | self._paths.find_nodes_taking_new_flows()
-        return _ShareInputs(self._services_version, serving, self._new_endpoints.waiting)
+        return _ShareInputs(
+            self._services_version, serving, self._new_endpoints.waiting, self._dataplane.availability.hung
+        )
 
     def _compute_shares(self, l2_plan: L2Plan, inputs: _ShareInputs) -> None:
         self._share_inputs = inputs
-        self._planner.plan(l2_plan, inputs.serving, inputs.waiting)
+        self._planner.plan(l2_plan, inputs.serving, inputs.waiting, inputs.hung)
         self._new_endpoints.update(self._planner.find_health_check_ports().keys(), trio.current_time())
         self._checks_due.set()
 

@@ -7,6 +7,7 @@ the weights node-1: 1 and node-2: 3, and a node's part of the flows is its *shar
 - if it is not *eligible*: the L2Advertisements or the Service's traffic policy exclude it;
 - if it is not *serving*: it has not accepted a test SYN that was forwarded to it;
 - while its endpoint is *waiting*: the pod is new, and the node's kube-proxy does not know it yet;
+- if it is *hung*, and the Service has a ready pod elsewhere;
 - if it is cordoned, and at least half of the ready pods get flows without it.  Its open connections continue.
 
 The input is the `L2Plan`, the speaker's list of Services and VIPs.  Its `grouped.groups` are the sets of
@@ -102,7 +103,13 @@ class SharePlanner:
         self._plan = plan
         return has_changed
 
-    def plan(self, plan: L2Plan, serving: AbstractSet[str], waiting: AbstractSet[ServiceOnNode]) -> None:
+    def plan(
+        self,
+        plan: L2Plan,
+        serving: AbstractSet[str],
+        waiting: AbstractSet[ServiceOnNode],
+        hung: AbstractSet[str] = frozenset(),
+    ) -> None:
         """Compute `shares` again.
 
         `serving`: the nodes that accept forwarded flows.  `waiting`: new endpoints that get no flows yet.
@@ -115,6 +122,9 @@ class SharePlanner:
         @cache  # most ports have the same arguments
         def share(vip_class: _VipClass, waiting_nodes: frozenset[str], sticky: bool) -> Share:
             nodes = self._eligible[vip_class].intersection(serving)
+            pod_nodes = {node for node, _ in vip_class.endpoints}  # empty if any node forwards to any pod
+            if not pod_nodes or pod_nodes - hung:
+                nodes = nodes - hung or nodes
             # A client with affinity loses its node, and so its pod, when that node loses its share.
             weights = _weigh_nodes(vip_class, nodes, waiting_nodes, frozenset() if sticky else plan.cordoned)
             return Share(self._weights.setdefault(weights, earlier.get(weights, weights)), sticky)

@@ -9,7 +9,7 @@ from crier.kube.model.states import TAKEOVER_REASON_ANNOTATION
 from speaker.controlplane.l2.announced_services import Assigned
 from speaker.controlplane.l2.plan import plan
 from speaker.controlplane.status.takeovers import describe_takeover
-from speaker.ipc.availability import ALL_BUT, Availability
+from speaker.ipc.availability import ALL_BUT, STAND_IN_ENDED, Availability
 from tests.speaker.controlplane.builders import (
     ad_object,
     configuration,
@@ -30,6 +30,7 @@ BOTH = Availability(frozenset("ab"))
         (node("a"), "b", Availability(frozenset("b")), "no answer from a"),
         (node("a"), "b", BOTH, "Local"),
         (node("a"), "ab", Availability(frozenset("ab"), {"a": {ALL_BUT}}), "a: none of its interfaces"),
+        (node("a"), "ab", Availability({"b"}, away={"a"}, hung={"a"}), "although its kernel replies"),
         (cordoned("a"), "ab", BOTH, "a hands it over; that node was cordoned"),
     ],
 )
@@ -44,3 +45,13 @@ def test_a_takeover_names_what_happened_to_the_former_node(former, pods, availab
     )
     assert why in describe_takeover(change, "b", planned, availability, 0)[TAKEOVER_REASON_ANNOTATION]
     assert not describe_takeover(change, "a", planned, availability, 0)
+
+
+def test_the_end_of_a_stand_in_is_not_described_as_silence() -> None:
+    web = service("web", "10.20.30.1", placed_on="a")
+    cluster = view(
+        [web], [slice_of("web", endpoint("b"))], [node("a"), node("b")], configuration(ad_object())
+    )
+    change = Assigned(web.key, web.ingress_ips, STAND_IN_ENDED)
+    found = describe_takeover(change, "b", plan(cluster, "b", ServiceOptions()), Availability({"b"}), 0)
+    assert found[TAKEOVER_REASON_ANNOTATION] == STAND_IN_ENDED

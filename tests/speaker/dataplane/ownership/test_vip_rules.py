@@ -205,7 +205,10 @@ def test_the_event_names_the_change_that_caused_a_takeover() -> None:
     )
     node = stand_in()
     node.set_reachable("b", away="ad")
-    assert event_reasons(node.set_reachable("b", away="d")) == "no answer from the kernel of a"
+    assert (
+        event_reasons(node.set_reachable("b", away="d"))
+        == "the stand-in has ended before the speaker of a was back"
+    )
 
 
 @pytest.mark.parametrize("leaves", [False, True])

@@ -61,15 +61,24 @@ def make_plan(
     )
 
 
-def shares(planned, able=ALL, waiting=frozenset()):
+def shares(planned, able=ALL, waiting=frozenset(), hung=frozenset()):
     planner = SharePlanner("a")
-    planner.plan(planned, able, waiting)
+    planner.plan(planned, able, waiting, hung)
     return planner.shares
 
 
 def test_with_policy_cluster_all_candidates_serve_all_ports():
     wanted = Share((("a", 1), ("b", 1), ("c", 1)))
     assert shares(make_plan(*SPREAD)) == {HTTP: wanted, Port(IP, "SCTP", 81): wanted}
+
+
+@pytest.mark.parametrize(
+    ("pods", "local", "serving"),
+    [("ab", True, "a"), ("ab", False, "ac"), ("b", True, "b"), ("b", False, "b")],
+)
+def test_a_hung_node_gets_new_flows_only_if_it_has_all_pods(pods, local, serving):
+    weights = shares(make_plan(*map(endpoint, pods), local=local), hung={"b"})[HTTP].weights
+    assert "".join(dict(weights)) == serving
 
 
 def test_the_only_node_with_ready_pods_serves_alone_if_it_can():
