@@ -50,7 +50,8 @@ def check_harmless_inbound(why: Object, topology: Topology, served: Served) -> I
     _, _, left_open = conclusion.partition(f"Not tested without {REACH_APPLICATION}: ")
     has_conntrack = topology.platform.plugin == "netfilter"
     if "after the handshake" in left_open and not topology.port_fault:
-        if has_conntrack and "TCP" in served.local:
+        # The client reaches a special pool through its gateway, and then no flow vouches for it.
+        if has_conntrack and "TCP" in served.local and not topology.pool:
             yield f"clients have completed connections, but: {conclusion}"
         # With conntrack, the clients' own flows must show a firewall that passes only handshakes.
         if verdict == "works" and "TCP" not in served.local and not has_conntrack:
