@@ -68,9 +68,13 @@ def test_a_cache_that_points_to_a_node_without_vips_is_corrected_when_it_dies(si
         wait_until(site.list_served_nodes)
     owner, other = site.settle()
     time.sleep(BURST_TIME)
-    point_client_to(site, other)
-    with site.dead_node(other):
-        wait_until(site.list_cached_nodes, lambda nodes: nodes == [owner, owner])
+    # Two announcements of the restart are still to come, so only a third correction proves anything.
+    for corrections in (2, 1):
+        site.settle()
+        with site.dead_node(other):
+            for _ in range(corrections):
+                point_client_to(site, other)
+                wait_until(site.list_cached_nodes, lambda nodes: nodes == [owner, owner])
 
 
 def test_a_host_behind_a_blocked_port_learns_a_move_afterwards(site: Site) -> None:
