@@ -373,6 +373,7 @@ class FlowFlag(enum.IntFlag):
     ADOPTED = 32
     RARELY_ANSWERED = 64
     AFTER_SYN = 128
+    PROVISIONAL = 256
 
 
 FLOW: Final = struct.Struct("<8s I I I H H")

@@ -305,6 +305,34 @@ def test_the_late_no_of_a_paused_node_delivers_no_second_datagram(cluster, spare
     spares_of_a.assert_nothing_else_arrives(vip)
 
 
+@both_versions
+def test_a_flow_returns_to_a_node_that_has_lost_the_first_questions(cluster, spares_of_a, vip):
+    cluster.move("c")
+    sock = cluster.udp_socket(vip)
+    sock.send(b"?")
+    assert cluster.receive(1) == "c"
+    cluster.move("a")
+    with cluster.silence("c"):
+        for size in (2, 3):
+            sock.send(bytes(size))
+            spares_of_a.resend()
+            assert cluster.receive(size) == "a"
+    sock.send(bytes(4))
+    assert cluster.receive(4) == "c"
+
+
+@both_versions
+def test_a_flow_returns_to_a_slow_node_that_confirms_it_after_the_spare(cluster, spares_of_a, vip):
+    datagram = UDP(sport=9, dport=PORT) / b"?"
+    with cluster.watch() as wire:
+        with cluster.silence("b"):
+            wire.send(ip_to(vip) / datagram)
+            spares_of_a.resend()
+            assert cluster.receive(1) == "a"
+        wire.send(ip_to(vip, Signal.TESTED) / datagram, source=cluster["b"].mac)
+    wait_until(lambda: [flow.node for flow in cluster["a"].read("streams").values()] == [node_id("b")])
+
+
 def test_a_forged_yes_or_spare_has_no_effect(cluster, spares_of_a):
     datagram = UDP(sport=9, dport=PORT) / b"?"
     with cluster.watch() as wire:

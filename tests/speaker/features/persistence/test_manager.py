@@ -49,7 +49,14 @@ from speaker.features.persistence.report import Report
 from speaker.features.persistence.scope import TrafficScope
 from speaker.installation import Installation
 from speaker.ipc.dataplane_state import DataPlaneState
-from speaker.ipc.messages import ConnectionRules, LanLink, Members, MemberStatus, NodeAddresses
+from speaker.ipc.messages import (
+    ConnectionRules,
+    LanLink,
+    Members,
+    MemberStatus,
+    NodeAddresses,
+    PeersWithoutPath,
+)
 from tests.e2e.image.image import CHECKOUT
 from tests.speaker.controlplane.builders import (
     ad_object,
@@ -89,12 +96,15 @@ def make_plan(protocol="TCP"):
 class Speaker:
     def __init__(self, cluster, chosen):
         self.cluster, self.sent, self.events = cluster, [], []
+        self.path_reports = []
         self.state = DataPlaneState(hello_of("a"))
         self.manager = ProgramManager(
             chosen,
             self.state,
             list_bgp_vips=tuple,
-            send=self.sent.append,
+            send=lambda each: (self.sent if isinstance(each, ConnectionRules) else self.path_reports).append(
+                each
+            ),
             record=self.events.append,
             on_ready=list,
         )
@@ -242,6 +252,7 @@ async def test_a_node_without_a_path_waits_only_for_a_moment_and_says_so(node, c
             assert speaker.sent[-1] == READY
             await until(lambda: "no test frame returns from b:" in speaker.problem)
             assert speaker.report.describe_persistence().silent == ("b",)
+            assert speaker.path_reports[-1] == PeersWithoutPath(frozenset("b"))
 
 
 @on_node_a

@@ -95,6 +95,11 @@ static __always_inline void clear_flags(struct flow *flow, __u16 flags)
         __sync_fetch_and_and((__u32 *)(void *)&flow->repeats, ~((__u32)flags << FLAGS_SHIFT));
 }
 
+static __always_inline bool is_provisional(const struct flow *flow)
+{
+    return flow && !flow->node && flow->flags & FLOW_PROVISIONAL;
+}
+
 /* Returns true for a while after a table was full: an unknown connection may then be this node's own. */
 static __always_inline bool is_in_doubt(const struct frame *frame)
 {

@@ -39,6 +39,8 @@ struct spare {
     __u16 version; /* of the order in which the nodes are searched */
     __u8 begins_again; /* 1 if that node was only a guess */
     __u8 rounds;
+    __u8 has_timed_out; /* 1 if a node has not replied before the spare returned */
+    __u8 unused[3];
 };
 
 /* Written by the speaker. */

@@ -9,6 +9,7 @@
 #pragma once
 
 #include "flows.h"
+#include "spares.h"
 
 #define BOTH_FINS (FLOW_CLIENT_FIN | FLOW_SERVER_FIN)
 #define MAX_IN_FLIGHT (4 << 20) /* bytes; the largest send buffer that Linux has by default */
@@ -225,6 +226,8 @@ static __always_inline void begin_flow(struct frame *frame)
     const struct packet *packet = &frame->packet;
     if (packet->kind == KIND_DATAGRAM && is_quiet_port(frame)) {
         struct flow flow = {.expires = after(frame, DATAGRAM_TIME), .since = frame->second};
+        if (has_timed_out(frame) || has_silent_peer(frame->link->interface))
+            flow.flags = FLOW_PROVISIONAL;
         add_flow(frame, &flow, &frame->counters->streams_full);
     }
     if ((packet->kind != KIND_FIRST && packet->kind != KIND_SEGMENT) || packet->tcp_flags & RST)

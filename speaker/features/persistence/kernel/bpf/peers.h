@@ -97,6 +97,20 @@ __noinline node_t find_next_node(__u32 link, __u32 first_place, enum reach reach
     return 0;
 }
 
+/* Returns whether a search for a datagram would skip a node that is not dead.  Such nodes are last in the order. */
+__noinline int has_silent_peer(__u32 link)
+{
+    const struct order *order = bpf_map_lookup_elem(&orders, &link);
+    if (!order)
+        return false;
+    for (int place = MAX_ASKED; place > 0; place--) {
+        node_t node = order->nodes[place - 1];
+        if (node && find_reach(link, node) == REACH_SILENT)
+            return true;
+    }
+    return false;
+}
+
 /* Returns true if the program must test a peer now, and counts the test. */
 static __always_inline bool begin_test(const struct frame *frame, struct peer *peer)
 {

@@ -16,6 +16,7 @@
 #include "hints.h"
 #include "own.h"
 #include "ping.h"
+#include "provisional.h"
 #include "search.h"
 #include "send.h"
 #include "senders.h"
@@ -106,7 +107,7 @@ static __noinline int handle_packet(struct frame *frame, struct flow *flow, node
             return DROP;
         return serve(frame, sender);
     }
-    /* A node that is asked never passes a packet on.  That is why no frame can circle. */
+    /* A node that is asked for an unknown flow never passes the packet on.  That is why no frame can circle. */
     if (is_asked && packet->kind != KIND_FIRST)
         return return_to_sender(frame, sender, packet->ip.ttl == SIGNAL_ASK ? SIGNAL_NO : SIGNAL_NO_LAST);
     if (packet->kind == KIND_PING && !sender && may_answer_ping(frame))
@@ -119,17 +120,17 @@ static __noinline int handle_packet(struct frame *frame, struct flow *flow, node
     return peer ? send_to_peer(frame, step.node, peer, step.signal) : serve_as_new(frame, sender);
 }
 
-#define NO_ANSWER (-2) /* the packet is no such reply; the kernel has no such verdict */
+#define UNHANDLED (-2) /* the packet is left to `handle_packet`; the kernel has no such verdict */
 
-/* Handles a reply to a pod that is SNATed to the VIP (--egress); returns NO_ANSWER for any other packet.  A node
+/* Handles a reply to a pod that is SNATed to the VIP (--egress); returns UNHANDLED for any other packet.  A node
  * without the table of source ports may have sent the reply in a search. */
 static __noinline int handle_answer(struct frame *frame, node_t sender)
 {
     node_t node = find_sending_node(&frame->packet);
     if (!node || frame->packet.kind == KIND_FIRST || frame->settings->mode == MODE_STANDBY)
-        return NO_ANSWER;
+        return UNHANDLED;
     if (node != frame->settings->node && may_be_signal(frame->packet.ip.ttl))
-        return NO_ANSWER;
+        return UNHANDLED;
     if (frame->packet.ip.fragment == FIRST_FRAGMENT)
         forget_fragments(frame);
     if (node != frame->settings->node) {
@@ -143,6 +144,14 @@ static __noinline int handle_answer(struct frame *frame, node_t sender)
     return GO_ON;
 }
 
+/* Sends a datagram of a provisional flow to a node that may have had the flow first, or returns UNHANDLED. */
+static __noinline int handle_provisional(struct frame *frame, struct flow *flow, node_t sender)
+{
+    struct step step = search_again(frame, flow, sender);
+    struct peer *peer = step.node ? find_peer(frame->link->interface, step.node) : NULL;
+    return peer ? send_to(frame, peer->mac, step.signal) : UNHANDLED;
+}
+
 /* Handles nearly all packets for VIPs, with a single look-up: those of a flow that this node serves, if nothing in
  * them needs a change.  `claim` would have the same result. */
 static __always_inline bool serve_at_once(struct frame *frame, struct flow *flow, __u8 hints)
@@ -151,6 +160,8 @@ static __always_inline bool serve_at_once(struct frame *frame, struct flow *flow
     if (!flow || flow->node || hints & (HINT_GONE | HINT_SENDS) || frame->skb->pkt_type != PACKET_HOST)
         return false;
     if ((packet->kind != KIND_SEGMENT && packet->kind != KIND_DATAGRAM) || packet->ip.fragment != WHOLE)
+        return false;
+    if (is_provisional(flow))
         return false;
     bool is_asked = packet->ip.ttl == SIGNAL_ASK; /* if the kernel routes it on, it becomes TAKE */
     if ((may_be_signal(packet->ip.ttl) && !is_asked) || frame->settings->mode != MODE_ACTIVE)
@@ -213,7 +224,9 @@ SEC("tc") int crier_ingress(struct __sk_buff *skb)
             return DROP;
     }
     int verdict = handle_answer(&frame, sender);
-    if (verdict != NO_ANSWER)
+    if (verdict == UNHANDLED && decides && is_provisional(flow))
+        verdict = handle_provisional(&frame, flow, sender);
+    if (verdict != UNHANDLED)
         return verdict;
     if (decides && !sender)
         flow = forget_guess(&frame, flow);

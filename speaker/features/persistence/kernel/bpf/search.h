@@ -59,7 +59,7 @@ static __always_inline bool may_ask(struct frame *frame)
 /* ---------------------------------------------------------------------------------------- whom to ask */
 
 /* A silent node swallows the packet, and the client repeats it until the node is back or dead.  UDP has no time for
- * that, and in doubt the connection may be this node's own. */
+ * that (provisional.h), and in doubt the connection may be this node's own. */
 static __always_inline enum reach find_needed_reach(const struct frame *frame)
 {
     return is_udp(frame) || frame->packet.kind == KIND_ERROR || is_in_doubt(frame) ? REACH_ANSWERS : REACH_SILENT;

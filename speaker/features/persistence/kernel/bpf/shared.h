@@ -214,6 +214,7 @@ enum flow_flag {
     FLOW_ADOPTED = 32, /* comes from conntrack, and the program has seen none of its packets */
     FLOW_RARELY_ANSWERED = 64, /* UDP: a reply has come after the flow had stalled */
     FLOW_AFTER_SYN = 128,      /* only in `recent`: this node has seen only the SYN, and perhaps the SYN-ACK */
+    FLOW_PROVISIONAL = 256,    /* UDP: a node that was silent may have had the flow first; see provisional.h */
 };
 
 /* A flow that this node serves.  If `node` is not 0, the same bytes are a `struct lead` (leads.h). */

@@ -116,6 +116,7 @@ static __always_inline node_t take_back(struct frame *frame, node_t sender)
     if (!stop_waiting(spare))
         return 0;
     frame->has_spare = sender != 0;
+    spare->has_timed_out |= !sender;
     frame->counters->rescued += !sender;
     return sender ? sender : spare->asked;
 }
@@ -124,6 +125,14 @@ static __always_inline node_t take_back(struct frame *frame, node_t sender)
 static __always_inline void note_confirmed(struct frame *frame, struct flow *flow, node_t sender)
 {
     struct spare *spare = find_spare(frame);
-    if (spare && stop_waiting(spare))
-        set_lead(frame, as_lead(flow) ? flow : NULL, sender);
+    /* A slow node confirms only after this node has begun to serve the flow. */
+    if (spare && (stop_waiting(spare) || (spare->has_timed_out && is_provisional(flow))))
+        set_lead(frame, as_lead(flow) || is_provisional(flow) ? flow : NULL, sender);
+}
+
+/* Returns true if a node has not replied in the search for this datagram. */
+static __always_inline bool has_timed_out(const struct frame *frame)
+{
+    const struct spare *spare = find_spare(frame);
+    return spare && spare->has_timed_out;
 }

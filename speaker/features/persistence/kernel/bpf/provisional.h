@@ -1,0 +1,40 @@
+/* Gives a UDP flow back to its node after a hiccup.
+ *
+ * A datagram cannot wait for a silent node, so another node serves its flow as a new one.  That flow is *provisional*.
+ * As soon as no peer is silent, this node searches again with the flow's next datagram (search.h).  If a peer confirms,
+ * the flow has its former pod and source address again.  If all say no, the flow was new or its node is dead, and it
+ * stays here for good.
+ */
+#pragma once
+
+#include "search.h"
+
+/* Returns the next question for a datagram of a provisional flow.  Without a node, this node serves the datagram.
+ * `sender`: the node that has sent the frame, or 0. */
+static __always_inline struct step search_again(struct frame *frame, struct flow *flow, node_t sender)
+{
+    const struct step here = make_step(0, SIGNAL_TAKE);
+    if (!uses_spares(frame) || frame->packet.ip.fragment != WHOLE || has_silent_peer(frame->link->interface))
+        return here;
+
+    __u8 ttl = frame->packet.ip.ttl;
+    struct step question;
+    if (sender && ttl == SIGNAL_NO_LAST)
+        question = find_next_for_datagram(frame, sender);
+    else if (sender ? ttl == SIGNAL_ASK : !may_be_signal(ttl))
+        question = begin_last_round(frame);
+    else /* This search sends only CONFIRM, so it never begins another one. */
+        return here;
+
+    if (!question.node) {
+        /* A full queue may have lost the question.  But a node with a small MTU loses each one. */
+        if (!has_timed_out(frame) || frame->second - flow->since > frame->settings->connection_wait)
+            clear_flags(flow, FLOW_PROVISIONAL);
+        return here;
+    }
+    frame->port = find_port(&frame->packet.key);
+    if (!may_ask(frame))
+        return here;
+    prepare_spare(frame, &question);
+    return question;
+}
