@@ -270,7 +270,9 @@ class FailureDetector:
             watched.is_host_responsive = report.address in self._responsive_hosts
             if report.state is HostState.SILENT:
                 effects += self._check_at_once(watched, report.since, now)
-            elif report.state is HostState.PORT_CLOSED and isinstance(watched.state, AwaitingAck):
+            elif report.state is not HostState.PORT_CLOSED:
+                watched.ignore_silence_of_host(now)
+            elif isinstance(watched.state, AwaitingAck):
                 effects += self._check_at_once(watched, watched.state.since, now, port_closed=True)
         return effects
 

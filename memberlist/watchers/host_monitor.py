@@ -45,6 +45,8 @@ class HostState(Enum):
     SILENT = auto()
     PORT_CLOSED = auto()
     """The host's kernel has refused a packet, because no process has the member's port."""
+    REPLIED_LATE = auto()
+    """A silent host has replied after all.  It is `RESPONSIVE` only after its probation."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +87,8 @@ class _Host:
     """Time since which the host has replied without a silence; None during one."""
     probation_time: float = PROBATION_TIME
     reported_silent_at: float = LONG_AGO
+    is_reported_silent: bool = False
+    """True from that report until the next reply."""
 
     def is_due(self, now: float, shortest_interval: float) -> bool:
         """Return whether to ping the host now.  A ping goes early along with another, to save a wake-up."""
@@ -109,16 +113,20 @@ class _Host:
         return report
 
     def record_reply(self) -> HostReport | None:
-        """Record an echo reply.  Report if the host counts as responsive from now on."""
+        """Record an echo reply.  Report if it ends a silence, or the host's probation."""
         self.unanswered_since = None
         self.retry_at = NEVER
+        ends_silence, self.is_reported_silent = self.is_reported_silent, False
+        if self._regains_trust():
+            self.trust = _Trust.RESPONSIVE
+            return HostReport(self.address, HostState.RESPONSIVE)
+        return HostReport(self.address, HostState.REPLIED_LATE) if ends_silence else None
+
+    def _regains_trust(self) -> bool:
         if self.trust is _Trust.RESPONSIVE or self.steady_since is None:
-            return None
-        # This method gets no time, so the time of the next ping serves as the present.
-        if self.trust is _Trust.ON_PROBATION and self.ping_at - self.steady_since < self.probation_time:
-            return None
-        self.trust = _Trust.RESPONSIVE
-        return HostReport(self.address, HostState.RESPONSIVE)
+            return False
+        # A reply comes without a time, so the time of the next ping serves as the present.
+        return self.trust is _Trust.BRIEFLY_SILENT or self.ping_at - self.steady_since >= self.probation_time
 
     def _classify_silence(self, since: float, now: float) -> HostReport | None:
         """Report a responsive host that has timed out, and start a probation unless this is jitter."""
@@ -129,7 +137,7 @@ class _Host:
         if self.trust is _Trust.RESPONSIVE:
             report = HostReport(self.address, HostState.SILENT, since)
             is_jitter = is_jitter and now - self.reported_silent_at >= JITTER_INTERVAL
-            self.trust, self.reported_silent_at = _Trust.BRIEFLY_SILENT, now
+            self.trust, self.reported_silent_at, self.is_reported_silent = _Trust.BRIEFLY_SILENT, now, True
         if not is_jitter:
             self._start_probation(now)
         return report

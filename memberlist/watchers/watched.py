@@ -245,6 +245,16 @@ class WatchedMember:
                 check.evidence.since = None
             check.until = now + self.indirect_timeout(check, now)
 
+    def ignore_silence_of_host(self, now: float) -> None:
+        """Stop counting the host's silence as evidence, because the host has replied after all."""
+        check = self.state
+        if not isinstance(check, IndirectCheck) or self.suspected or not self.has_evidence:
+            return
+        if not (check.evidence.connection_ended or check.evidence.port_closed):
+            self._learn_pause(check, now)
+            check.evidence.since = None
+            check.until = now + self.indirect_timeout(check, now)
+
     def delay(self, seconds: float, now: float) -> None:
         """Move all times forward by the time in which this process did not run, but at most to `now`."""
         state = self.state

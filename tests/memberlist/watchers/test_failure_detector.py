@@ -307,13 +307,15 @@ def test_after_one_lost_ping_an_answer_over_tcp_does_not_stop_the_pings() -> Non
     assert find_sent(Ping, run_timers(core, 0.033, 0.2))
 
 
-def time_of_vote_against_silent_host(core: Core, vote_at: float) -> float:
+def time_of_vote_against_silent_host(core: Core, vote_at: float, *later: HostState) -> float:
     """Return the time at which this member suspects n1, whose host is silent since 0.03.
 
-    Another watcher sends its suspicion at `vote_at`.
+    Another watcher sends its suspicion at `vote_at`.  `later`: further reports about the host.
     """
     now = 0.06
     sent = core.host_reported(HostReport("10.0.1.1", HostState.SILENT, 0.03), now)
+    for state in later:
+        core.host_reported(HostReport("10.0.1.1", state), now)
     while ("10.0.1.3", Suspect(1, "n1", "n0")) not in find_sent(Suspect, sent):  # n3 gets the vote of n0
         for _, ping in find_sent(Ping, sent):
             if ping.node != "n1":
@@ -331,6 +333,11 @@ def test_watchers_agree_at_once_if_the_host_is_silent_for_both() -> None:
     # Alone (n2's vote at 9.0 is too late), n0 votes 56 ms after 0.03.
     assert time_of_vote_against_silent_host(start_detector(5)[0], 9.0) == pytest.approx(0.086)
     assert time_of_vote_against_silent_host(start_detector(5)[0], 0.075) == pytest.approx(0.075)
+
+
+@pytest.mark.parametrize("reply", [HostState.REPLIED_LATE, HostState.RESPONSIVE])
+def test_after_a_late_echo_reply_a_member_gets_the_time_of_a_busy_process(reply: HostState) -> None:
+    assert time_of_vote_against_silent_host(start_detector(5)[0], 0.075, reply) == pytest.approx(0.06 + 0.16)
 
 
 def test_with_a_short_failover_time_one_helper_is_asked_and_the_tcp_ping_follows_the_vote() -> None:

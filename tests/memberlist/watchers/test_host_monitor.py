@@ -45,6 +45,7 @@ def test_a_host_is_reported_when_it_falls_silent_and_when_it_answers_again() -> 
         ("a", HostState.RESPONSIVE),
         ("b", HostState.RESPONSIVE),
         ("a", HostState.SILENT),
+        ("a", HostState.REPLIED_LATE),
         ("a", HostState.RESPONSIVE),
     ]
     at, silent = reports[2]
@@ -132,6 +133,7 @@ def test_a_host_that_falls_silent_again_and_again_must_answer_for_longer() -> No
     monitor.set_hosts(with_default_timing("a"), 0.0)
     reports = run(monitor, 1000.0, lambda _, now: now % 5 > 0.1)  # silent for 0.1 s in every 5 s
     # The probations take 0.5, 1, 2 and 4 s.  The next one, 8 s, never fits between two silences.
+    reports = [(at, report) for at, report in reports if report.state is not HostState.REPLIED_LATE]
     assert [report.state for _, report in reports] == 4 * [HostState.RESPONSIVE, HostState.SILENT]
 
 
