@@ -10,6 +10,7 @@ another node.  The test is named after Jepsen's nemesis.
   hunt.py      runs one seed, and returns everything that was recorded (history.py)
   checker.py   finds the violated guarantees in a history, with health.py and flows.py
   reboots.py   adds the guarantees of a planned reboot, and their exceptions
+  hiccups.py   adds that a short silence leaves no lasting harm
   availability.py  adds the deadline of a failover, and the least amount of traffic
   limits.py    the exceptions that docs/reference/limits.md allows
   verdict.py   decides whether the run has passed

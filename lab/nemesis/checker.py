@@ -23,6 +23,7 @@ from lab.nemesis.events import Kind
 from lab.nemesis.flows import FORWARDING_TIME, TAKE_TTL, Flow, gather_flows
 from lab.nemesis.harm import Harm, HarmKind
 from lab.nemesis.health import PATH_TEST_INTERVAL, Health
+from lab.nemesis.hiccups import find_hasty_reports, find_strayed_flows
 from lab.nemesis.history import BrokenConnection, Frame, History, VipState
 from lab.nemesis.network import Network
 from lab.nemesis.reboots import find_reboot_harm, is_opened_during
@@ -70,6 +71,8 @@ class _Checker:
             for reboot in history.reboots:
                 yield from find_reboot_harm(reboot, flow, history)
         yield from self._judge_first_packets(flows)
+        yield from find_strayed_flows(flows.values(), history, self._health)
+        yield from find_hasty_reports(history, self._health)
         for state in history.vip_states:
             if not is_settled(state, self._network):
                 owners = ", ".join(state.owners) or "no node"

@@ -80,6 +80,7 @@ class NemesisCluster(Cluster):
         self.history.speaker_starts.append(SpeakerStart(time.monotonic(), name, is_old))
         hook = "tc" if self.network.hook == "tc" else "auto"
         settings = {"CRIER_CONNECTION_WAIT": str(self.network.wait), "CRIER_BPF_HOOK": hook}
+        settings["CRIER_POD_FAILOVER"] = "true"  # only the reports; the controller does not act on them
         return super().start_speaker(name, {**settings, **(more or {})})
 
     def _backend_command(self, host: Host) -> list[str]:

@@ -24,6 +24,8 @@ class HarmKind(StrEnum):
     LATE_RESET = "a connection has ended with a node that has shut down, and was not reset in time"
     NOT_OPENED = "a new connection has failed during a planned reboot"
     LOST_SYN = "a new connection has needed a second SYN during a planned reboot"
+    STRAYED = "a UDP flow has not returned to its node after a hiccup"
+    HASTY_REPORT = "a node was reported as down during a hiccup"
     WRONG_SOURCE = "a pod has sent from another address than that of its Service"
     UNSETTLED = "at rest, a VIP has not one owner that serves it"
     LATE_FAILOVER = "a VIP has not failed over in time, although another node could take it"

@@ -132,11 +132,29 @@ class Health:
         disturbances = (span for node in nodes for span in self._list_disturbances(node))
         return _measure_longest_gap(disturbances, begin, end) >= RECONNECT_TIME
 
+    def is_undisturbed(self, node: str, begin: float, end: float) -> bool:
+        return not any(span.overlaps(begin, end) for span in self._list_disturbances(node))
+
+    def measure_fault(self, nodes: Iterable[str], begin: float, end: float) -> float:
+        """Return the seconds of the longest unbroken fault of these nodes in this period, until `end`."""
+        faults = _merge(span for node in nodes for span in self._unhealthy_spans[node])
+        return max(
+            (min(span.end, end) - span.begin for span in faults if span.overlaps(begin, end)), default=0.0
+        )
+
     def measure_successor_time(self, begin: float, end: float) -> float:
         """Return the longest time in this period for which one node could have taken any VIP over."""
-        longest = 0.0
-        for node in self._history.network.nodes:
-            unable = (*self._list_disturbances(node), *self.list_event_spans(node, Kind.DRAIN, Kind.REBOOT))
+        network, longest = self._history.network, 0.0
+        # A cut spares the second LAN.  Gossip goes on there, so the node keeps its VIPs, and may get more.
+        unnoticed = [
+            span for node in network.nodes if network.fabric for span in self.list_event_spans(node, Kind.CUT)
+        ]
+        for node in network.nodes:
+            unable = (
+                *unnoticed,
+                *self._list_disturbances(node),
+                *self.list_event_spans(node, Kind.DRAIN, Kind.REBOOT),
+            )
             longest = max(longest, _measure_longest_gap(unable, begin, end))
         return longest
 
@@ -146,11 +164,9 @@ class Health:
 
     def list_outages(self, node: str) -> list[Span]:
         """Return the periods in which an event has silenced a whole node, and not only its pods."""
-        # A cut spares the second LAN, so gossip goes on, and only the slow self-checks notice the fault.
-        cuts = () if self._history.network.fabric else (Kind.CUT,)
         return [
             Span(max(event.begin, silence.begin), silence.end)
-            for event in self.list_event_spans(node, Kind.PAUSE, Kind.UNPLUG, Kind.POWER, *cuts)
+            for event in self.list_event_spans(node, Kind.PAUSE, Kind.UNPLUG, Kind.CUT, Kind.POWER)
             for silence in self.list_silences(node, *event)
         ]
 

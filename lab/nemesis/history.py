@@ -176,6 +176,14 @@ class UnexpectedExit(NamedTuple):
     last_lines: str
 
 
+class DownReport(NamedTuple):
+    """A speaker's report for pod failover that another node is down."""
+
+    at: float
+    reporter: str
+    node: str
+
+
 class CpuLoad(NamedTuple):
     """The share of the machine's processor time (`busy`) that was used in a round of this many `events`."""
 
@@ -208,4 +216,5 @@ class History:
     frames: list[Frame] = field(default_factory=list)
     vip_states: list[VipState] = field(default_factory=list)
     unexpected_exits: list[UnexpectedExit] = field(default_factory=list)
+    down_reports: list[DownReport] = field(default_factory=list)
     loads: list[CpuLoad] = field(default_factory=list)

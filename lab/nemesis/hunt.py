@@ -11,8 +11,9 @@ import shutil
 import subprocess
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
+from datetime import datetime
 from pathlib import Path
 from typing import Any, Final
 
@@ -28,9 +29,11 @@ from lab.nemesis.checker import is_settled
 from lab.nemesis.clients import UDP_TIMEOUT
 from lab.nemesis.cluster import POLL_INTERVAL, SPEAKER_START_TIMEOUT, NemesisCluster, Speakers
 from lab.nemesis.events import Event, Kind
+from lab.nemesis.hiccups import HICCUP_TIME
 from lab.nemesis.history import (
     BrokenConnection,
     CpuLoad,
+    DownReport,
     FlowStart,
     Heartbeat,
     History,
@@ -90,7 +93,8 @@ async def _play(cluster: NemesisCluster, rounds: Sequence[Sequence[Event]]) -> N
                 assert program.popen.stdin is not None
                 inputs.enter_context(program.popen.stdin)
             await trio.sleep(WARM_UP)
-            for events in (_plan_failover(history), *rounds):
+            await _pause_owners(cluster, actions)
+            for events in rounds:
                 load = LoadMeter()
                 await actions.play(events)
                 history.loads.append(CpuLoad(len(events), load.read()))
@@ -102,13 +106,17 @@ async def _play(cluster: NemesisCluster, rounds: Sequence[Sequence[Event]]) -> N
                 raise LabError(f"the {program.name} have failed:\n{program.tail()}")
     for program in programs:
         _read_records(program.log, history)
+    for node in history.network.nodes:
+        history.down_reports += _read_down_reports(cluster.speaker(node).log, node)
 
 
-def _plan_failover(history: History) -> list[Event]:
-    """Return a round that pauses a VIP's owner for longer than the deadline, as few random events do."""
-    return [
-        Event(0.0, Kind.PAUSE, owner, FAILOVER_DEADLINE + 1) for owner in history.vip_states[-1].owners[:1]
-    ]
+async def _pause_owners(cluster: NemesisCluster, actions: Actions) -> None:
+    """Give a VIP's owner a hiccup, and then fail it over.  Few random events show either undisturbed."""
+    for seconds in (HICCUP_TIME / 2, FAILOVER_DEADLINE + 1):
+        for owner in cluster.history.vip_states[-1].owners[:1]:
+            await actions.play([Event(0.0, Kind.PAUSE, owner, seconds)])
+        await trio.sleep(WARM_UP)
+        await _wait_until_settled(cluster, SETTLE_TIMEOUT)
 
 
 def _start_clients(cluster: NemesisCluster) -> LabProcess:
@@ -151,6 +159,17 @@ async def _wait_until_settled(cluster: NemesisCluster, timeout: float) -> None:
     for process in cluster.processes.unexpected_deaths():
         last_lines = f"{process.tail()}\nexit status {process.popen.returncode}"
         cluster.history.unexpected_exits.append(UnexpectedExit(time.monotonic(), process.name, last_lines))
+
+
+def _read_down_reports(log: Path, reporter: str) -> Iterator[DownReport]:
+    """Yield each node that a speaker has added to its report, according to its log."""
+    clock_offset, reported = time.time() - time.monotonic(), set[str]()
+    for line in log.read_text(encoding="utf-8", errors="replace").splitlines():
+        if '"down_nodes_reported"' in line:
+            entry = json.loads(line)
+            at = datetime.fromisoformat(entry["ts"]).timestamp() - clock_offset
+            yield from (DownReport(at, reporter, node) for node in entry["nodes"] if node not in reported)
+            reported = set(entry["nodes"])
 
 
 def _read_records(log: Path, history: History) -> None:

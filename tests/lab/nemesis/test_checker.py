@@ -15,7 +15,7 @@ import pytest
 from lab.nemesis import report
 from lab.nemesis.events import Kind
 from lab.nemesis.harm import HarmKind
-from lab.nemesis.history import UnexpectedExit, VipState
+from lab.nemesis.history import DownReport, UnexpectedExit, VipState
 from lab.nemesis.verdict import check
 from tests.lab.nemesis.story import VIP, A, B, C, Story
 
@@ -171,6 +171,30 @@ def test_a_udp_flow_may_leave_only_a_node_that_has_failed(node, found):
 def test_at_rest_one_owner_serves_each_vip(bgp, owners, serves, found):
     story = Story("TCP", bgp=bgp)
     story.history.vip_states.append(VipState(50, VIP, owners, serves))
+    assert story.judge() == found
+
+
+@pytest.mark.parametrize(
+    ("seconds", "server", "others", "found"),
+    [(1, A, [], ["former-node"]), (1, B, [], [HarmKind.STRAYED]), (3, B, [], []), (1, B, [C], [])],
+)
+def test_a_udp_flow_must_return_after_a_lone_hiccup(seconds, server, others, found):
+    story = open_flow("UDP")
+    for node in (A, *others):
+        story.fail(node, 10, 10 + seconds)
+    story.exchange(10.5, B)
+    story.exchange(11.7 + seconds, server, owner=B)
+    assert story.judge() == found
+
+
+@pytest.mark.parametrize(
+    ("silent", "at", "found"),
+    [(A, 12.5, []), (B, 12.5, []), (A, 11, [HarmKind.HASTY_REPORT]), (C, 12.5, [HarmKind.HASTY_REPORT])],
+)
+def test_a_node_is_reported_as_down_only_after_the_hiccup_time(silent, at, found):
+    story = Story("TCP")
+    story.fail(silent, 10, 20)
+    story.history.down_reports.append(DownReport(at, reporter=B, node=A))
     assert story.judge() == found
 
 
