@@ -341,9 +341,9 @@ class DataPlane:
 
     def _run_command(self, command: Command) -> None:
         match command:
-            case Command.FLUSH_GRATUITOUS:
+            case Command.FLUSH_GRATUITOUS if not self.l2.has_just_stalled:
                 self.l2.flush_gratuitous()
-            case Command.REPLY_TO_PENDING:
+            case Command.REPLY_TO_PENDING if not self.l2.has_just_stalled:
                 self.l2.reply_to_pending()
             case Command.READ_PING_REPLIES:
                 for target, interface in self.pings.take_replies():

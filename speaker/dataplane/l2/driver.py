@@ -49,6 +49,7 @@ from speaker.dataplane.l2.responder import (
 )
 from speaker.dataplane.l2.routes import Gateway, read_routes
 from speaker.dataplane.l2.sockets import AddressFilter, Full, PacketSockets
+from speaker.dataplane.l2.stalls import Stalls
 from speaker.dataplane.l2.subnets import Subnets, find_lost
 
 log = logs.get(__name__)
@@ -129,6 +130,12 @@ class Layer2Driver:
         self._nursery: trio.Nursery | None = None
         self._gratuitous_due = Wakeup()
         self._wake_reopen = Wakeup()
+        self._stalls = Stalls()
+
+    @property
+    def has_just_stalled(self) -> bool:
+        """True while replies and gratuitous ARP wait for the peers' news.  The tasks send them afterwards."""
+        return self._stalls.find_quiet_time(trio.current_time()) > 0
 
     # --------------------------------------------------------------------------------------- requests
 
@@ -340,10 +347,16 @@ class Layer2Driver:
     async def _repeat_gratuitous(self) -> None:
         while True:
             deadline = trio.current_time() + _FULL_PAUSE if self._unsent else self.layer2.next_deadline()
-            await self._gratuitous_due.wait(deadline)
+            heartbeat = self._stalls.plan_wakeup(trio.current_time(), has_vips=self.layer2.is_responding)
+            await self._gratuitous_due.wait(min(deadline, heartbeat))
+            await self._keep_quiet_after_stall()
             began = trio.current_time()
             self.flush_gratuitous()
             await sleep_as_long_as_worked(began)
+
+    async def _keep_quiet_after_stall(self) -> None:
+        if seconds := self._stalls.find_quiet_time(trio.current_time()):
+            await trio.sleep(seconds)
 
     async def _reopen_failed(self) -> None:
         """Try again to open the interfaces that could not be opened, and to join their multicast groups."""
@@ -369,6 +382,7 @@ class Layer2Driver:
                 await trio.lowlevel.wait_readable(sock)
             except trio.ClosedResourceError:
                 return
+            await self._keep_quiet_after_stall()
             began = trio.current_time()
             try:
                 more = self._handle_frames(sockets, sock, tables, respond)

@@ -274,6 +274,10 @@ class Layer2:
     def links(self) -> tuple[Link, ...]:
         return tuple(interface.link for interface in self._interfaces.values())
 
+    @property
+    def is_responding(self) -> bool:
+        return bool(self._responding)
+
     def tables(self, index: int) -> ReplyTables:
         """Return the reply tables of an interface.  They are replaced when the interface is opened again."""
         return self._interfaces[index].tables
