@@ -110,6 +110,8 @@ class ClusterSettings:
     """
     failover_time: str | None = None
     """The speakers' --failover-time, such as `20ms`.  If None, their default."""
+    hiccup_time: str | None = None
+    """The same for --hiccup-time."""
     bpffs: bool = False
     """If True, each node has a BPF file system, as with systemd.  If False it has none, as with kind."""
     plugin: PluginSettings | None = None
@@ -420,6 +422,8 @@ class Cluster:
         }
         if self.settings.failover_time is not None:
             environment.setdefault("CRIER_FAILOVER_TIME", self.settings.failover_time)
+        if self.settings.hiccup_time is not None:
+            environment.setdefault("CRIER_HICCUP_TIME", self.settings.hiccup_time)
         if self.settings.gossip_port is not None:
             environment["METALLB_ML_BIND_PORT"] = str(self.settings.gossip_port)
         return self.processes.start(

@@ -271,6 +271,7 @@ def _plan_clusters(options: argparse.Namespace, *, has_bpf: bool) -> dict[str, C
         router=options.bgp,
         bgp_failover="gossip" if options.no_bfd else "bfd",
         failover_time=options.failover_time,
+        hiccup_time=None if has_bpf else "0s",
         balance=options.balance or (story and has_bpf and not options.bgp),
         # Behind a router, only the replying pod tells the client which node has its flow.  In a comparison,
         # the pods of a dead node would hide MetalLB's failover for 45 s.

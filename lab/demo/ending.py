@@ -25,7 +25,10 @@ HEADLINES: Final = (
     ("update", 0, "Speakers upgraded"),
 )
 """Each event of the story, with its scenario and the index of its phase."""
-WITHOUT_BPF: Final = "`sudo make demo` adds BPF, which keeps open connections when an address moves."
+WITHOUT_BPF: Final = (
+    "`sudo make demo` adds BPF, which keeps open connections when an address moves.\n"
+    "Without it, a failover normally waits out a 2 s hiccup; this demo did not wait."
+)
 MIN_IDLE: Final = 0.1
 """With a smaller share of idle CPU time, programs wait for each other."""
 DEAD_PODS: Final = (

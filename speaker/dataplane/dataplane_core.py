@@ -54,6 +54,7 @@ from speaker.dataplane.effects import (
     SetPingedAddresses,
     Snapshot,
 )
+from speaker.dataplane.l2.carrier import SETTLE_TIME
 from speaker.dataplane.l2.gratuitous import Series
 from speaker.dataplane.l2.link_state import LinkState
 from speaker.dataplane.l2.respond import Use
@@ -111,7 +112,7 @@ class DataPlaneCore:
         """Start without VIPs.  `look_up` returns a member as gossip knows it now; None disables gossip."""
         me = settings.node_name
         self._settings, self._has_gossip = settings, look_up is not None
-        self.own = OwnState()
+        self.own = OwnState(self._find_link_wait)
         self.desired = DecodedState()
         self.ownership = Ownership(
             me, has_gossip=self._has_gossip, policy=settings.conflict_policy, probe_time=settings.probe_time
@@ -163,6 +164,7 @@ class DataPlaneCore:
             self.ownership.frame_count_due_at,
             self.peers.away_nodes.next_deadline(),
             self.own.interfaces.carrier.next_deadline(),
+            self.own.link_hiccups.due_at,
             self.ownership.next_deadline(),
             self._reminders.due_at,
             self.self_checks.next_round_at,
@@ -175,6 +177,8 @@ class DataPlaneCore:
         yield from self._ping_nodes(now)
         if now >= self.own.interfaces.carrier.next_deadline():
             yield Command.READ_LINKS
+        if now >= self.own.link_hiccups.due_at:
+            yield from self._publish_metadata(now)
         if now >= self._reminders.due_at and self._reminders.take_due(self.peers.view):
             self.ownership.announce_all(Series.REMINDER)
         if now >= self.ownership.next_deadline():
@@ -510,6 +514,15 @@ class DataPlaneCore:
         self.own.failover_time = FailoverTime(
             self.failover.setting, self.failover.in_use, hiccup_time, tuple(islice(awaited, MAX_WATCHED))
         )
+
+    def _find_link_wait(self) -> float:
+        """Return the seconds for which this node keeps its VIPs although an interface has just failed."""
+        successors = self.ownership.list_successors(self.ownership.me)
+        if self.takeover_wait.is_enabled and any(map(self._would_reset, successors)):
+            return (
+                self.takeover_wait.seconds + SETTLE_TIME
+            )  # a link that is back counts as failed for so long
+        return 0.0
 
     def _would_reset(self, peer: str) -> bool:
         return any(self.failover.select_awaited(self.ownership.me, {peer}, self.peers.view))

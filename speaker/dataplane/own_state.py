@@ -10,11 +10,12 @@ connection persistence, which keeps connections alive when a VIP moves.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from crier.net.packets import ip_to_bytes
 from speaker.dataplane.desired_state import VipsByNetwork
 from speaker.dataplane.l2.link_state import LinkState
+from speaker.dataplane.link_hiccups import LinkHiccups
 from speaker.dataplane.peers import metadata as member_metadata
 from speaker.dataplane.peers.metadata import Ability, MemberMetadata
 from speaker.ipc.messages import ConnectionRules, FailoverTime, KubeProxyState, MedBid
@@ -23,7 +24,7 @@ from speaker.ipc.messages import ConnectionRules, FailoverTime, KubeProxyState, 
 class OwnState:
     """The local node's interfaces, addresses and abilities, which `DataPlaneCore` keeps up to date."""
 
-    def __init__(self) -> None:
+    def __init__(self, find_link_wait: Callable[[], float] = lambda: 0.0) -> None:
         self.generation = 0
         """Serial number of the desired state that is in use."""
         self.network_ids: list[VipsByNetwork] = []
@@ -31,6 +32,7 @@ class OwnState:
         self.knows_members = False
         """True after gossip has received the list of members."""
         self.interfaces = LinkState()
+        self.link_hiccups = LinkHiccups(find_link_wait)
         self.addresses: Mapping[str, str] = {}
         """The interface of each IP address that this node has."""
         self.gossip_address = ""
@@ -56,6 +58,8 @@ class OwnState:
         examples = [vip for by_version in by_network for vip in by_version.values()]
         # One example stands for all VIPs of a network.
         failed = {vip.network_id for vip in examples if self.interfaces.has_failed(vip, now)}
+        network_ids = {vip.network_id for vip in examples}
+        lasting = self.link_hiccups.select_lasting(network_ids, failed, now)
         missing = {vip.network_id for vip in examples if subnets.lacks_all_named_interfaces(vip.interfaces)}
         # While this speaker is down, a peer responds with the node's first MAC address in each subnet.
         preferred = {names[0] for names in subnets.interfaces.values()}
@@ -67,7 +71,7 @@ class OwnState:
         return MemberMetadata(
             macs=tuple(macs)[: member_metadata.MAX_MACS],
             # The failed network IDs or, if these are too many, a marker and the working ones.
-            unable=member_metadata.list_unable(failed, {vip.network_id for vip in examples}),
+            unable=member_metadata.list_unable(lasting, network_ids),
             addresses=tuple(macs.values())[: member_metadata.MAX_MACS],
             missing=tuple(sorted(missing - failed))[: member_metadata.MAX_MISSING],
             stopping=self.stopping,

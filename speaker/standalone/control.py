@@ -58,11 +58,11 @@ from speaker.standalone.status import Majority, StandaloneDocument, StandaloneVi
 
 log = logs.get(__name__)
 
-TICK_INTERVAL: Final = 0.5
+TICK_INTERVAL: Final = 0.25
 """Seconds after which the state is checked even without an event."""
 MAX_PAUSE: Final = 1.5
-"""If this process did not run for this many seconds, other machines have taken its VIPs over.  Then its
-checks count as failed until they succeed again."""
+"""If this process did not run for this many seconds, and for longer than other machines wait for a hiccup,
+they have taken its VIPs over.  Then its checks count as failed until they succeed again."""
 PROBE_TIME: Final = 0.6
 """Seconds for which ARP probes test whether another host uses a VIP."""
 SELF_CHECK_INTERVAL: Final = 60
@@ -103,6 +103,7 @@ class Standalone:
                 probe_time=PROBE_TIME,
                 self_check_interval=SELF_CHECK_INTERVAL,
                 failover_time=settings.failover_time,
+                hiccup_time=settings.hiccup_time,
             ),
             config,
             Excluded([f"^(?!{re.escape(interface)}$)"]),  # all other interfaces
@@ -152,7 +153,7 @@ class Standalone:
             while True:
                 await self._wakeup.wait(ran_at + TICK_INTERVAL)
                 now = trio.current_time()
-                if now - ran_at > MAX_PAUSE:
+                if now - ran_at > self._find_longest_pause():
                     log.warning("paused", seconds=now - ran_at)
                     self._failures.update((vip.address, "this process was paused") for vip in self._vips)
                 ran_at = now
@@ -161,6 +162,10 @@ class Standalone:
                     # A VIP without a check fails only for the one decision after a pause.
                     if vip.check is None:
                         self._failures.pop(vip.address, None)
+
+    def _find_longest_pause(self) -> float:
+        core = self.dataplane.core
+        return max(MAX_PAUSE, core.takeover_wait.seconds if core.own.failover_time.awaited_nodes else 0.0)
 
     async def _receive(self) -> None:
         """Store the reports of the data plane."""
@@ -248,7 +253,11 @@ class Standalone:
         for node in self.dataplane.gossip.nodes():
             if node.name != self._node:
                 ranks = dict(member_metadata.decode_or_default(node.meta).ranks)
-                yield Machine(node.name, ranks, node.reachable)
+                # The data plane still counts a silent machine while it waits for the end of a hiccup.
+                is_awaited = node.state is not State.LEFT and self.dataplane.core.peers.view.is_reachable(
+                    node.name
+                )
+                yield Machine(node.name, ranks, node.reachable or is_awaited)
 
     def _remember_majority(self) -> None:
         try:

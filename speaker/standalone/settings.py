@@ -21,7 +21,7 @@ from crier.ops import logs
 from crier.ops.settings import flags
 from crier.ops.settings.flags import SettingsError
 from crier.ops.settings.without_effect import find_mistakes
-from speaker.settings import PROGRAM
+from speaker.settings import DEFAULT_HICCUP_TIME, PROGRAM
 from speaker.standalone.kernel import Address
 
 GOSSIP_PORT: Final = 7947
@@ -128,6 +128,13 @@ class Settings:
         maximum="10s",
         help="target time from a machine's failure until another one takes its VIPs; a shorter time than the"
         " default has no effect, because each move ends the open connections",
+    )
+    hiccup_time: float = flags.duration(
+        "--hiccup-time",
+        default=DEFAULT_HICCUP_TIME,
+        minimum="0s",
+        maximum="10s",
+        help="for how long a silent machine keeps its VIPs, unless --failover-time is changed; 0s: no wait",
     )
     quorum: bool | None = flags.setting(
         "--quorum",

@@ -15,7 +15,7 @@ from tests.tools.waiting import eventually, wait_until
 
 pytestmark = pytest.mark.system
 
-ISOLATION_TIME = 1.0
+ISOLATION_TIME = 0.5
 """Seconds for which an uplink stays silent after its node has noticed that."""
 
 
@@ -57,19 +57,15 @@ def test_a_stale_cache_is_named_and_bars_no_node_and_the_remedy_works(site: Site
     wait_until(site.list_cached_nodes, lambda nodes: nodes == [former, former])
 
 
-def test_a_node_does_not_claim_the_vips_again_in_the_next_hiccup_of_its_uplink(site: Site) -> None:
+def test_a_node_does_not_claim_the_vips_in_a_hiccup_of_its_uplink(site: Site) -> None:
     _, node = site.settle()
     leaf = site.lan.leaf_of(node)
-    with block_port(site.lan, leaf.name):
-        wait_until(site.list_served_nodes, lambda nodes: node in nodes)
-    assert site.settle()[0] != node
-
     frames: list[Frame] = []
     with capture(leaf.netns, frames.append), block_port(site.lan, leaf.name):
         for attempt in eventually():
             with attempt:
                 assert {
-                    each["name"] for each in site.status(node).get("members", ()) if not each["reachable"]
+                    each["name"] for each in site.status(node).get("members", ()) if each["in_hiccup"]
                 } == set(NODES) - {node}
         time.sleep(ISOLATION_TIME)
     assert [frame for frame in frames if frame.port == node and frame.sender in site.vips] == []

@@ -9,6 +9,7 @@ from __future__ import annotations
 import pytest
 
 from speaker.dataplane.peers.takeover_wait import FALSE_ALARM_LIFETIME, TakeoverWait
+from speaker.ipc.availability import Serving
 from speaker.ipc.connectivity import Connectivity
 from speaker.ipc.messages import ConnectionRules
 from tests.speaker.dataplane.one_owner import VIP, Cluster
@@ -87,6 +88,20 @@ def test_a_user_can_choose_a_shorter_time(setting, seconds):
     turn_persistence_off(lan)
     assert lan.speakers["n1"].core.own.failover_time.awaited_nodes == ()
     assert fails_over_within(lan, seconds)
+
+
+@pytest.mark.parametrize(
+    ("has_persistence", "seconds", "owner"), [(0, 3.0, "n0"), (0, 3.6, "n1"), (1, 0.1, "n1")]
+)
+def test_a_failed_interface_gets_the_same_time(has_persistence, seconds, owner):
+    lan = Cluster()
+    if not has_persistence:
+        turn_persistence_off(lan)
+    lan.set_fault("n0", Serving.INTERFACE_DOWN)  # that includes the second in which a link must settle
+    lan.run(seconds)
+    lan.set_fault("n0", Serving.YES)
+    lan.run(4.0)
+    assert lan.owners(VIP) == {owner}
 
 
 def test_a_node_that_announces_its_shutdown_gets_no_wait():
