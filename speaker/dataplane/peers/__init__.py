@@ -4,7 +4,7 @@ A node whose speaker is down may still forward packets.  Such a node is *away*, 
 peer stands in for its speaker with proxy ARP.  All speakers send it pings (`away_nodes`).  An away node
 counts as failed if
 
-- its kernel is silent for 0.1 s,
+- its kernel is silent for 0.1 s, or for longer than a hiccup if the takeover must wait (`takeover_wait`),
 - `--stand-in-time` is over.  Each speaker counts from when it learned that the node is away,
 - it leaves the cluster: it is cordoned, not ready, shutting down or deleted, or the DaemonSet creates no new
   pod for it, for example because of a taint (`controlplane/cluster/missing_speakers.py`),
@@ -15,8 +15,8 @@ counts as failed if
   from the frame's source.  Speakers regularly send ARP requests for each VIP (`self_check`), and two requests
   in a row without a reply show the fault.
 
-A host on the LAN can forge the replies of a dead node.  That delays the failover until Kubernetes reports
-the node as not ready, or `--stand-in-time` is over.
+A host on the LAN can forge the replies of a dead node.  That delays the failover until the node counts as
+hung, Kubernetes reports it as not ready, or `--stand-in-time` is over.
 
 A speaker that stops says so in its gossip metadata, and does not leave gossip.  If the metadata gets lost,
 its peers detect that it is away, as after a crash.
