@@ -80,6 +80,8 @@ class NodeLine:
     """
     away: bool = False
     """True if the speaker does not run, for example during an update, but the node keeps its VIPs."""
+    hung: bool = False
+    """True if that speaker has vanished unannounced.  The node keeps only VIPs that no other can serve."""
 
     @property
     def is_reached_by_all(self) -> bool:
@@ -104,7 +106,9 @@ class NodeLine:
         if self.bgp:
             up = sum(session.state == ESTABLISHED for session in self.bgp)
             notes.append(f"BGP {up}/{len(self.bgp)} up")
-        if self.away or self.error:
+        if self.hung:
+            notes.append("its speaker has crashed or hangs")
+        elif self.away or self.error:
             notes.append("its speaker is away; the node serves" if self.away else self.error)
         return "; ".join(notes)
 
@@ -246,6 +250,7 @@ def _node_line(
         failure_timeout_ms=round(failure_timeout * 1000),
         # More than half of the other speakers must say so.
         away=2 * sum(count for member, count in reports.items() if member.away) > reports.total(),
+        hung=2 * sum(count for member, count in reports.items() if member.hung) > reports.total(),
     )
     return _add_own_report(line, document) if document else line
 

@@ -219,7 +219,7 @@ def _explain_pod(survey: Survey, node: NodeLine, pod: ProgramPod) -> Finding | N
             text += f", after {pod.restarts} restarts"
             next_step = Remedy("check its previous log for why it exited", f"{logs} --previous")
         return Finding("error", text, next_step, grade="possible", symptom=Symptom.SPLIT_BRAIN)
-    if node.away:
+    if node.away and not node.hung:
         return Finding("note", "its speaker is away; the node serves its addresses", grade="seen")
     if node.responding:
         return None

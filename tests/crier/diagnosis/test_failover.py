@@ -11,7 +11,7 @@ from typing import Any
 
 from crier.diagnosis.overview import overview
 from crier.inspect.cluster import ClusterState
-from crier.inspect.speaker_documents import DataPlaneStatus, KeepingStatus
+from crier.inspect.speaker_documents import DataPlaneStatus, KeepingStatus, SpeakerMember
 from tests.crier_cli.builders import NODES, change_documents, cluster
 
 
@@ -70,3 +70,11 @@ def test_the_timeout_of_a_node_includes_that_wait() -> None:
     timeouts = dict.fromkeys(NODES, 0.056)
     state = with_speakers(hiccup_time=2.0, awaited_nodes=(NODES[1],), failure_timeouts=timeouts)
     assert [node.failure_timeout_ms for node in overview(state).nodes] == [56, 2000, 56]
+
+
+def test_a_hung_node_is_not_said_to_serve() -> None:
+    hung = SpeakerMember(NODES[0], away=True, hung=True)
+    others = (SpeakerMember(name, state="alive", reachable=True) for name in NODES[1:])
+    summary = overview(change_documents(cluster(), members=(hung, *others)))
+    assert "hangs" in summary.nodes[0].note
+    assert not any("the node serves" in problem.text for problem in summary.problems)
