@@ -475,8 +475,8 @@ def test_a_shared_address_has_a_vip_for_each_set_of_candidates_and_the_local_one
     pair = [service("a", "10.20.30.1"), service("b", "10.20.30.1", local=True)]
     found = decide(pair, {"a": [endpoint("iris1")], "b": [endpoint("iris1")]}, nodes(*NAMES))
     assert found.vips == (
-        Vip("10.20.30.1", ("default/b",), ("iris1",)),
-        Vip("10.20.30.1", ("default/a",), ("iris2", "iris1")),
+        Vip("10.20.30.1", ("default/b",), ("iris1",), only_pod_node="iris1"),
+        Vip("10.20.30.1", ("default/a",), ("iris2", "iris1"), only_pod_node="iris1"),
     ), "the first entry counts, and only iris1 serves both Services"
 
 

@@ -84,7 +84,7 @@ def test_only_a_speaker_that_stops_on_a_cordoned_node_announces_a_shutdown(
 
 def test_a_stand_in_takes_the_vip_within_200_ms_after_the_owner_has_lost_power() -> None:
     lan = Cluster()
-    lan.crash(lan.owner)
+    lan.stop(lan.owner)
     lan.run(10.0)
     assert lan.owners(lan.vip) == {lan.owner}
     lan.power_off(lan.owner)
@@ -180,7 +180,7 @@ def test_a_new_speaker_that_gets_no_reply_fails_an_away_node_unless_a_cache_is_s
     lan.crash(lan.third)
     lan.start(lan.third)
     lan.run(2.0)
-    lan.crash(lan.owner)
+    lan.stop(lan.owner)
     lan.run(12.0)
     assert (lan.owners(lan.vip) == {lan.owner}) is is_stale
 

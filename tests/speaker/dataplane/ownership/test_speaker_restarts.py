@@ -211,14 +211,14 @@ def test_no_vip_moves_if_a_speaker_starts_while_the_stand_in_stops_or_fails(seed
     lan = SpeakerSimulation(seed=seed, size=4, vips=6, stand_in_time=300.0, equal=True)
     lan.run(5.0)
     owner, starting, *_ = lan.state.vips[0].candidates
-    lan.crash(starting)
-    lan.run(1.0)
-    lan.crash(owner)
-    lan.run(2.0)
+    lan.stop(starting)
+    lan.run(3.0)
+    lan.stop(owner)
+    lan.run(3.0)
     lan.moves.clear()
     (stand_in,) = lan.responders(lan.state.vips[0].address)
     end(lan, stand_in)
     lan.run(later)
     lan.start(starting)
-    lan.run(6.0)
+    lan.run(3.5)  # after 4 s, a node whose speaker has crashed counts as hung
     assert lan.moves == [], f"seed {seed}"
