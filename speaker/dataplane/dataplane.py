@@ -181,7 +181,7 @@ class DataPlane:
             case PublishBid(bid):  # the MED of this node's BGP routes, for the gossip metadata
                 self._perform(self.core.set_bid(bid, trio.current_time()))
             case PeersWithoutPath(nodes):
-                self.core.set_peers_without_path(nodes)
+                self._perform(self.core.set_peers_without_path(nodes))
             case ConnectionRules():  # the state of the BPF program that keeps connections when a VIP moves
                 self._perform(self.core.set_bpf_program(message, trio.current_time()))
 

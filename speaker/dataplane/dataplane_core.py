@@ -288,9 +288,9 @@ class DataPlaneCore:
         if self.own.knows_members and state.ready:
             yield from self.handle_joined(now)
 
-    def set_peers_without_path(self, nodes: frozenset[str]) -> None:
+    def set_peers_without_path(self, nodes: frozenset[str]) -> Effects:
         self.failover.peers_without_path = nodes
-        self._update_failover_time()
+        yield from self._report_failover_time()
 
     def set_ranks(self, ranks: Mapping[int, int], now: float) -> Effects:
         """Publish this node's rank among the candidates of each VIP.  Used only without Kubernetes."""
@@ -489,7 +489,7 @@ class DataPlaneCore:
         """Adapt to a new view of the peers.  This takes 0.3 ms, so it comes after the gratuitous ARP."""
         before, view = self._handled_view, self.peers.view
         self._handled_view = view
-        self._update_failover_time()
+        yield from self._report_failover_time()
         if view.macs is not before.macs:
             yield SetMemberMacs(view.macs.values())  # to tell speakers' frames from those of other hosts
         yield from self._update_pinged_addresses()
@@ -501,6 +501,13 @@ class DataPlaneCore:
         if (pinged := self.peers.away_nodes.pinged_addresses) != self._pinged_addresses:
             self._pinged_addresses = pinged
             yield SetPingedAddresses(pinged)
+
+    def _report_failover_time(self) -> Effects:
+        """Update the failover time.  BGP failover must know at once for which nodes a takeover waits."""
+        awaited_before = self.own.failover_time.awaited_nodes
+        self._update_failover_time()
+        if self.own.failover_time.awaited_nodes != awaited_before:
+            yield Snapshot.HEALTH
 
     def _update_failover_time(self) -> None:
         """Choose the time within which a dead node is detected, and time the pings to match."""

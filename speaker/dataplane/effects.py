@@ -48,6 +48,7 @@ class Snapshot(Enum):
 
     MEMBERS = "members"
     ADDRESSES = "addresses"
+    HEALTH = "health"
     VIPS = "vips"
     VIP_CHANGES = "vip_changes"
     """Only the VIPs whose frame counters or results of self-checks have changed."""

@@ -435,12 +435,12 @@ class SpeakerSimulation(Simulation):
     # -------------------------------------------------------------------------------- the core's effects
 
     def _act(self, speaker: Speaker, effects: Iterable[Effect]) -> None:
-        decided = speaker.ownership.decision_count
+        before = speaker.ownership.decision_count, speaker.peers.view.in_hiccup
         for effect in effects:
             self._perform_effect(speaker, effect)
         if speaker.host is None:
             return
-        if speaker.ownership.decision_count != decided:
+        if (speaker.ownership.decision_count, speaker.peers.view.in_hiccup) != before:
             self._look()
         self._end_if_stopped(speaker)
         self._arm(speaker)

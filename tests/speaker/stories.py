@@ -15,6 +15,7 @@ from typing import Final
 import msgspec
 
 from memberlist.failover_time import DEFAULT_FAILOVER_TIME
+from speaker.dataplane.peers.away_nodes import HUNG_TIME, Peer
 from speaker.ipc.availability import Serving
 from speaker.ipc.messages import DesiredState, Vip
 from tests.speaker.speaker_simulation import SpeakerSimulation
@@ -37,6 +38,7 @@ CONNECT_TIME: Final = 5.0
 PAUSES: Final = (0.05, 0.15, 0.3, 0.5, 1.0, 2.0, 5.0, 12.0)
 """Average seconds between two events of a story."""
 FAILOVER_TIMES: Final = (DEFAULT_FAILOVER_TIME, DEFAULT_FAILOVER_TIME, 0.02, 0.05, 0.3)
+HICCUP_TIMES: Final = (2.0, 0.0, 2.0)
 SELF_CHECK_INTERVAL: Final = 5.0
 """Much shorter than by default, so that self-checks meet the accidents."""
 BPF_DELAYS: Final = (0.0, 0.0, 0.3, 2.0, 7.0)
@@ -93,6 +95,7 @@ class Story(SpeakerSimulation):
             vips=2,
             stand_in_time=stand_in_time,
             failover_time=self.rng.choice(FAILOVER_TIMES),
+            hiccup_time=HICCUP_TIMES[seed % len(HICCUP_TIMES)],
             self_check_interval=SELF_CHECK_INTERVAL,
             lateness=self.rng.choice((0.0, 0.0, 0.02, 0.05)),
             equal=self.rng.random() < 0.5 or is_placed,
@@ -386,10 +389,16 @@ class Story(SpeakerSimulation):
     def _has_failed(self, node: str) -> bool:
         """Return whether a node keeps no VIP: it has no power, or must not keep VIPs without its speaker."""
         is_cordoned = node in self.leaving or self.now - self._uncordoned.get(node, -math.inf) < UPDATE_TIME
+        # The announcement of a stop counts only for the speakers that have got it.
+        views = (each.peers.view for each in self.speakers.values() if each.host.running)
+        is_announced = all(
+            Peer.of(view.members[node]).has_announced_stop for view in views if node in view.members
+        )
+        away_time = self.flags.stand_in_time if is_announced and self.speakers[node].stops else HUNG_TIME
         return (
             node in self.dead_nodes
             or node in self._left_while_away
-            or (node in self.away and self.now - self._gone.get(node, math.inf) >= self.flags.stand_in_time)
+            or (node in self.away and self.now - self._gone.get(node, math.inf) >= away_time)
             or (is_cordoned and self._is_absent(node))
         )
 
@@ -406,6 +415,8 @@ class Story(SpeakerSimulation):
         """
         candidates = next(set(vip.candidates) for vip in self.state.vips if vip.address == address)
         running = {name: one for name, one in self.speakers.items() if name in side and one.host.running}
+        if any(each.peers.view.in_hiccup & each.peers.view.working_nodes for each in running.values()):
+            return False  # a takeover waits for the end of a hiccup
         if not any(each.ownership.record(address).version for each in running.values()) and any(
             each.reached and not each.ownership.has_joined
             for each in running.values()

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import pytest
 
+from speaker.dataplane.effects import Snapshot
 from speaker.dataplane.peers.takeover_wait import FALSE_ALARM_LIFETIME, TakeoverWait
 from speaker.ipc.availability import Serving
 from speaker.ipc.connectivity import Connectivity
@@ -28,7 +29,7 @@ def turn_it_off_on_the_owner(lan):
 
 def filter_source_addresses(lan):
     for name, speaker in lan.speakers.items():
-        speaker.core.set_peers_without_path(frozenset(lan.speakers) - {name})
+        assert [*speaker.core.set_peers_without_path(frozenset(lan.speakers) - {name})] == [Snapshot.HEALTH]
 
 
 def cordon_without_persistence(lan):
