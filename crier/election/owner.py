@@ -68,10 +68,14 @@ def find_owner(
     # A node whose speaker is restarting still gets packets, but cannot send gratuitous ARP.  So it cannot
     # take a VIP over.  Without a record, however, it may already be the owner, and stays eligible.
     is_eligible = nodes.can_get_packets if recorded_owner is None else nodes.can_respond
-    if not tiers:  # MetalLB's speakers have no health checks, and all speakers must elect the same node
-        return next((name for name in candidates if name == owner or is_eligible(name, network_id)), None)
     if owner == only_pod_node and owner in nodes.hung and owner in candidates:
         return owner
+    if not tiers:  # MetalLB's speakers have no health checks, and all speakers must elect the same node
+        available = (name for name in candidates if name == owner or is_eligible(name, network_id))
+        # No node counts as hung while one of MetalLB's speakers runs.
+        return next(
+            (name for name in available if name not in nodes.hung), owner if owner in candidates else None
+        )
     for tier in split_into_tiers(candidates, tiers):
         if owner and owner in tier and not _has_failed_check(nodes, owner, network_id):
             challengers = tier[:1] if prefer_first and tier[0] == candidates[0] else ()

@@ -26,6 +26,10 @@ MAX_FALSE_ALARMS: Final = 2
 FALSE_ALARM_LIFETIME: Final = 180.0
 
 
+def _for_no_node(_: str) -> bool:
+    return False
+
+
 class TakeoverWait:
     """Knows how long a silence may be a hiccup, and for which nodes a takeover must wait that long."""
 
@@ -33,8 +37,8 @@ class TakeoverWait:
         self,
         hiccup_time: float = 0.0,
         *,
-        would_reset: Callable[[str], bool] = lambda _: False,
-        has_vips: Callable[[str], bool] = lambda _: False,
+        would_reset: Callable[[str], bool] = _for_no_node,
+        has_vips: Callable[[str], bool] = _for_no_node,
     ) -> None:
         """Take `--hiccup-time` in seconds.  `would_reset` says whether the first case applies to a node."""
         self.is_enabled = hiccup_time > 0

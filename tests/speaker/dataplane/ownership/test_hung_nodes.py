@@ -45,6 +45,14 @@ def test_a_hung_node_loses_its_vip_for_good(size):
     assert (lan.owners(VIP), lan.takeovers) == ({"n1"}, ["n1"])
 
 
+@pytest.mark.parametrize(("candidates", "owner"), [(("n0", "n1"), "n1"), (("n0",), "n0")])
+def test_the_same_holds_with_the_election_of_metallb(candidates, owner):
+    lan = Cluster(candidates=candidates, equal=False)
+    lan.crash("n0")
+    lan.run(6.0)
+    assert lan.owners(VIP) == {owner}
+
+
 def test_a_hung_node_keeps_its_vip_until_there_is_a_pod_elsewhere():
     lan = Cluster()
     set_only_pod_node(lan, "n0")
