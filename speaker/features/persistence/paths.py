@@ -22,7 +22,7 @@ import math
 import random
 import zlib
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from itertools import islice
 from typing import Final, NamedTuple
@@ -378,19 +378,28 @@ class Paths:
         return frozenset(each.name for each in members if each is not None and each.keeps)
 
     def find_nodes_without_path(self) -> frozenset[str]:
-        """Return the nodes with connection persistence to which there is no path, not even a silent one."""
-        if not self._list_tested_links():
-            return frozenset()
-        reached = {node for (_, node), path in self._paths.items() if path.mac}
-        return frozenset(
-            each.name for node, each in self._members.items() if each.keeps and node not in reached
+        """Return the nodes with connection persistence whose flows this node could not forward to them.
+
+        A silent path counts as a path only while its whole node is silent.
+        """
+        members = self._list_members_without(
+            lambda path, member: path.is_up or (bool(path.mac) and not _is_working(member))
         )
+        return frozenset(each.name for each in members if each.keeps)
 
     def find_unreached_nodes(self) -> list[str]:
         """Return the working nodes with connection persistence to which there is no path."""
-        return sorted(
-            name for name in self.find_nodes_without_path() if _is_working(self._members[node_id(name)])
-        )
+        members = self._list_members_without(lambda path, _: bool(path.mac))
+        return sorted(each.name for each in members if _runs_persistence(each))
+
+    def _list_members_without(
+        self, counts: Callable[[PathState, MemberStatus | None], bool]
+    ) -> list[MemberStatus]:
+        """Return the peers that have no path which `counts`; none if this node tests no interface."""
+        if not self._list_tested_links():
+            return []
+        reached = {node for (_, node), path in self._paths.items() if counts(path, self._members.get(node))}
+        return [each for node, each in self._members.items() if node not in reached]
 
     def find_nodes_taking_new_flows(self) -> frozenset[str]:
         """Return the peers that may get new flows.  A silent peer stays among them until it is dead."""

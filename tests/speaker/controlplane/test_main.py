@@ -60,7 +60,7 @@ async def test_a_service_with_an_address_is_in_the_desired_state(cluster: Cluste
         await cluster.make_service("web", "10.20.30.2")
         await until(lambda: speaker.dataplane.addresses)
         (vip,) = speaker.dataplane.desired_state.vips
-        assert vip == Vip("10.20.30.2", ("default/web",), ("iris1", "iris2"), interfaces=None)
+        assert vip == Vip("10.20.30.2", ("default/web",), ("iris1", "iris2"), only_pod_node="iris1")
 
 
 async def test_removed_services_leave_the_desired_state(cluster: Cluster) -> None:
@@ -481,6 +481,9 @@ async def test_the_status_document_lists_the_members_and_the_vips(cluster: Clust
             "state": "alive",
             "reachable": True,
             "unable": [],
+            "in_hiccup": False,
+            "down": False,
+            "hung": False,
             "living": False,
             "yields": False,
             "metallb_election": False,

@@ -96,7 +96,7 @@ async def test_a_takeover_pings_the_lost_node_sends_gratuitous_arp_and_reads_the
     lost = plane.gossip.members["b"] = replace(plane.gossip.members["b"], reachable=False)
     plane.gossip.report_event(Unreachable(lost))
     await trio.sleep(0.1)
-    assert pings == [(ADDRESS, MAC, "eth0", 7946)] * FIRST_PINGS  # does its kernel still reply?
+    assert pings[:FIRST_PINGS] == [(ADDRESS, MAC, "eth0", 7946)] * FIRST_PINGS  # does its kernel reply?
     assert plane.ownership.owns(VIP)
     assert announced == [VIP]
 

@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 import pytest
+from msgspec.structs import replace
 
 from memberlist import Unreachable
 from tests.speaker.dataplane.ownership.kills import DETECTION_TIME, DOWNTIMES, EXTRA_TIME, seeds
@@ -29,6 +30,15 @@ MAX_OVERLAP = 1.1
 """Seconds for which the old and the new owner may both respond during a handover."""
 
 
+class OnePodCluster(SpeakerSimulation):
+    """Each VIP's only pod is on its first candidate, which therefore keeps it even if it counts as hung."""
+
+    def _make_vips(self, count, tiers):
+        return tuple(
+            replace(vip, only_pod_node=vip.candidates[0]) for vip in super()._make_vips(count, tiers)
+        )
+
+
 @dataclass
 class Story:
     lan: SpeakerSimulation
@@ -39,7 +49,7 @@ class Story:
 def play_faults(seed: int, size: int, *, power: bool, loss: float = 0.0, lateness: float = 0.0) -> Story:
     """Simulate four accidents of random kinds, each with a return of the speaker."""
     rng = random.Random(f"living nodes {seed} {size} {power} {loss} {lateness}")
-    lan = SpeakerSimulation(seed=seed, size=size, vips=3, stand_in_time=300.0, lateness=lateness)
+    lan = OnePodCluster(seed=seed, size=size, vips=3, stand_in_time=300.0, lateness=lateness)
     lan.network.loss = loss
     lan.run(5.0)
     for record in (lan.outages, lan.moves, lan.overlaps):
@@ -92,7 +102,7 @@ def test_no_vip_moves_while_only_speakers_die_and_return(seed: int, size: int) -
 def test_no_vip_moves_while_one_speaker_runs(seed: int, size: int) -> None:
     """A starting speaker must learn from the running ones which nodes work without their speakers."""
     rng = random.Random(f"several away {seed} {size}")
-    lan = SpeakerSimulation(seed=seed, size=size, vips=3, stand_in_time=300.0)
+    lan = OnePodCluster(seed=seed, size=size, vips=3, stand_in_time=300.0)
     lan.run(5.0)
     lan.moves.clear()
     away: list[str] = []
@@ -118,7 +128,7 @@ def test_no_vip_moves_while_speakers_or_nodes_stand_still(seed: int, size: int, 
     stops the whole node, for less than the failover time of 0.1 s.
     """
     rng = random.Random(f"stand still {seed} {size} {whole}")
-    lan = SpeakerSimulation(seed=seed, size=size, vips=3, stand_in_time=300.0)
+    lan = OnePodCluster(seed=seed, size=size, vips=3, stand_in_time=300.0)
     lan.run(5.0)
     lan.moves.clear()
     for _ in range(10):
@@ -159,7 +169,7 @@ def test_the_new_owner_responds_as_soon_as_gossip_has_lost_the_old_one(seed: int
     """Its pings, which tell a dead node from a dead speaker, are over by then.  With 10 nodes, that also
     holds if it is not one of the three peers that watch the old owner by gossip pings.
     """
-    lan = SpeakerSimulation(seed=seed, size=size, vips=3, stand_in_time=300.0)
+    lan = OnePodCluster(seed=seed, size=size, vips=3, stand_in_time=300.0)
     lan.run(5.0)
     victim = lan.state.vips[0].candidates[0]
     lan.log.clear()
@@ -174,7 +184,7 @@ def test_the_new_owner_responds_as_soon_as_gossip_has_lost_the_old_one(seed: int
 
 @seeds
 def test_a_node_that_leaves_hands_over_without_an_outage(seed: int) -> None:
-    lan = SpeakerSimulation(seed=seed, size=3, vips=3, stand_in_time=300.0)
+    lan = OnePodCluster(seed=seed, size=3, vips=3, stand_in_time=300.0)
     lan.run(5.0)
     lan.outages.clear()
     owner, successor, _ = lan.state.vips[0].candidates
@@ -188,7 +198,7 @@ def test_a_node_that_leaves_hands_over_without_an_outage(seed: int) -> None:
 
 @seeds
 def test_a_living_node_loses_its_vips_in_one_move_when_the_api_says_that_it_leaves(seed: int) -> None:
-    lan = SpeakerSimulation(seed=seed, size=3, vips=3, stand_in_time=300.0)
+    lan = OnePodCluster(seed=seed, size=3, vips=3, stand_in_time=300.0)
     lan.run(5.0)
     owner, successor, _ = lan.state.vips[0].candidates
     lan.crash(owner)
@@ -208,7 +218,7 @@ def test_a_living_node_loses_its_vips_in_one_move_when_the_api_says_that_it_leav
 def test_no_vip_moves_if_a_speaker_starts_while_the_stand_in_stops_or_fails(seed, later, end):
     """The new speaker learns from the others which nodes work without their speakers."""
     # `equal`: all nodes are equally preferred, so no VIP moves back to a preferred one.
-    lan = SpeakerSimulation(seed=seed, size=4, vips=6, stand_in_time=300.0, equal=True)
+    lan = OnePodCluster(seed=seed, size=4, vips=6, stand_in_time=300.0, equal=True)
     lan.run(5.0)
     owner, starting, *_ = lan.state.vips[0].candidates
     lan.stop(starting)

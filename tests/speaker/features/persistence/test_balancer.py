@@ -35,6 +35,7 @@ def make_plan(pod_nodes, *, local=False):
 
 def make_balancer():
     dataplane = SimpleNamespace(
+        availability=SimpleNamespace(hung=frozenset()),
         hello=SimpleNamespace(node="a"),
         own_addresses=[SimpleNamespace(address="10.20.0.1")],  # the source of a test SYN
         member_statuses=[SimpleNamespace(name="b", address="10.20.0.2")],

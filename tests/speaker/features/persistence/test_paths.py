@@ -568,3 +568,13 @@ def test_a_node_looks_for_missing_paths_as_soon_as_its_interface_works_again(sig
         )
     lan.run(1.0)
     assert lan.paths.find_unreached_nodes() == []
+
+
+@pytest.mark.parametrize(("unreachable", "without_path"), [("", {"b"}), ("b", set())])
+def test_a_silent_path_speaks_against_persistence_only_while_its_node_works(unreachable, without_path):
+    lan = Lan()
+    lan.run(9.0)
+    lan.cut("b")
+    lan.gossip(unreachable)
+    lan.run(3.0)
+    assert lan.paths.find_nodes_without_path() == without_path
