@@ -57,7 +57,7 @@ class Network:
     mixed: bool = False
     """If True, each upgrade changes between the last release and the version under test."""
     egress: bool = False
-    """If True, pods open flows to the client, too.  That excludes `mixed`: the last release cannot do it."""
+    """If True, pods open flows to the client, too."""
 
     @property
     def nodes(self) -> tuple[str, ...]:
@@ -93,4 +93,4 @@ def draw_network(seed: int) -> Network:
         wait=rng.choice((2, 3, 5)),
         mixed=rng.random() < 0.25,
     )
-    return replace(network, egress=not network.mixed and random.Random(f"egress {seed}").random() < 0.5)
+    return replace(network, egress=random.Random(f"egress {seed}").random() < 0.35)

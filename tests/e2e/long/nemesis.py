@@ -50,7 +50,7 @@ def run_seed(seed: int, speakers: Speakers, options: argparse.Namespace) -> bool
     """Return True if all promises hold."""
     network = draw_network(seed)
     if options.egress:
-        network = replace(network, egress=True, mixed=False)
+        network = replace(network, egress=True)
     elif options.egress is False or options.speakers:
         network = replace(network, egress=False)
     print(f"{time.strftime('%T')} seed {seed}: {report.describe_network(network)}", flush=True)

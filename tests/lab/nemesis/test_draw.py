@@ -39,11 +39,6 @@ def test_each_setting_varies_and_each_event_happens():
     assert {event.kind for events in rounds for event in events} == set(Kind)
 
 
-def test_no_network_has_both_egress_and_mixed_releases():
-    """A `mixed` network also runs the last release, which lacks egress (SNAT to the VIP)."""
-    assert not any(network.egress and network.mixed for network in map(draw_network, SEEDS))
-
-
 def test_events_overlap_but_never_on_one_part_of_a_node_and_never_on_all_nodes():
     for seed in SEEDS:
         network = draw_network(seed)
