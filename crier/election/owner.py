@@ -17,7 +17,7 @@ candidates (node-1, node-2, node-3) and the tiers (2, 1):
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from collections.abc import Set as AbstractSet
 from typing import Protocol
 
@@ -70,12 +70,9 @@ def find_owner(
     is_eligible = nodes.can_get_packets if recorded_owner is None else nodes.can_respond
     if owner == only_pod_node and owner in nodes.hung and owner in candidates:
         return owner
-    if not tiers:  # MetalLB's speakers have no health checks, and all speakers must elect the same node
+    if not tiers:
         available = (name for name in candidates if name == owner or is_eligible(name, network_id))
-        # No node counts as hung while one of MetalLB's speakers runs.
-        return next(
-            (name for name in available if name not in nodes.hung), owner if owner in candidates else None
-        )
+        return _elect_as_metallb(nodes, available)
     for tier in split_into_tiers(candidates, tiers):
         if owner and owner in tier and not _has_failed_check(nodes, owner, network_id):
             challengers = tier[:1] if prefer_first and tier[0] == candidates[0] else ()
@@ -86,6 +83,25 @@ def find_owner(
     if owner and owner in candidates:
         return owner
     return find_responding_candidate(nodes, candidates, network_id)
+
+
+def _elect_as_metallb(nodes: Nodes, available: Iterable[str]) -> str | None:
+    """Return the first node, but a hung one only if there is no other.
+
+    MetalLB's speakers have no health checks, and all speakers must elect the same node.  While one of them
+    runs, no node counts as hung.
+    """
+    first_hung = None
+    for name in available:
+        if name not in nodes.hung:
+            return name
+        first_hung = first_hung or name
+    return first_hung
+
+
+def find_only_node(names: Collection[str]) -> str:
+    """Return the name if there is exactly one, as for `only_pod_node`; otherwise ""."""
+    return next(iter(names)) if len(names) == 1 else ""
 
 
 def _has_failed_check(nodes: Nodes, name: str, network_id: int) -> bool:

@@ -24,7 +24,7 @@ from crier.election.candidates import L2Objection, ServiceDecision, ServiceOptio
 from crier.election.cluster_state import ClusterView, Configuration, group_by_service
 from crier.election.moves import GroupMember, Move, MoveReason, find_move, find_ready_nodes
 from crier.election.own_addresses import without_foreign_addresses
-from crier.election.owner import find_owner, split_into_tiers
+from crier.election.owner import find_only_node, find_owner, split_into_tiers
 from crier.election.shared_addresses import SharedAddresses
 from crier.election.unready_senders import UnreadySenders
 from crier.inspect.cluster import ClusterState
@@ -106,7 +106,7 @@ class Election:
             decision.network_id,
             decision.tiers,
             present,
-            only_pod_node=min(pod_nodes) if len(pod_nodes) == 1 else "",
+            only_pod_node=find_only_node(pod_nodes),
         )
         return owner or ""
 

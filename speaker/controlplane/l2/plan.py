@@ -35,6 +35,7 @@ from crier.election.candidates import (
 from crier.election.cluster_state import ClusterView, Configuration, parse_status_addresses
 from crier.election.moves import find_cordoned_nodes, find_ready_nodes
 from crier.election.node_order import sort_by_metallb_hash
+from crier.election.owner import find_only_node
 from crier.election.reasons import Limit, NotAnnounceable, Obstacle, find_pool_or_obstacle
 from crier.election.subnets import Zones
 from crier.kube.model.addresses import Address
@@ -381,7 +382,7 @@ class L2Planner:
                 placed_on=placed_on if placed_on in self._nodes else "",
                 only_on=only_on,
                 untried=text in untried,  # the controller still replaces it if another host has it
-                only_pod_node=min(pod_nodes) if len(pod_nodes) == 1 else "",
+                only_pod_node=find_only_node(pod_nodes),
             )
             for text in texts
         )

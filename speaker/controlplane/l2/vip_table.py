@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
+from crier.election.owner import find_only_node
 from speaker.ipc.messages import GroupedVip
 from speaker.ipc.sorted_vips import replace_entries
 
@@ -56,8 +57,7 @@ def _merge(by_service: Mapping[str, GroupedVip]) -> tuple[GroupedVip, ...]:
     """Return one entry for all Services whose VIPs differ in nothing else, sorted by the Services."""
     if len(by_service) == 1:
         return tuple(by_service.values())
-    pod_nodes = {vip.only_pod_node for vip in by_service.values()}
-    only_pod_node = min(pod_nodes) if len(pod_nodes) == 1 else ""
+    only_pod_node = find_only_node({vip.only_pod_node for vip in by_service.values()})
     services: dict[GroupedVip, list[str]] = {}
     for service, vip in sorted(by_service.items()):
         rules = msgspec.structs.replace(vip, services=(), only_pod_node=only_pod_node)

@@ -172,18 +172,22 @@ class Peers:
     def _plan_pings(self, name: str, targets: Iterable[Target]) -> list[PingNode]:
         """Return a ping for each address that a node has on one of this node's LANs, or uses for gossip."""
         member = self._members.get(name) or self._members.get(self._me)
-        port, links = member.port if member else 0, self.interfaces.links
+        port = member.port if member else 0
+        pings = self._plan_pings_on_lans(targets, port)
+        gossip_address = self.away_nodes.find_gossip_address(name)
+        if gossip_address and all(ping.target.address != gossip_address for ping in pings):
+            pings.append(PingNode(Target(gossip_address, b""), ROUTED, port))
+        return pings
+
+    def _plan_pings_on_lans(self, targets: Iterable[Target], port: int) -> list[PingNode]:
         # All nodes may have the same address, as on docker0.  Then this node's own kernel would reply.
-        own = self.own_addresses | {link.source for link in links}
+        own = self.own_addresses | {link.source for link in self.interfaces.links}
         targets = [target for target in targets if target.address not in own]
         pings = [PingNode(each, lan, port) for each in targets if (lan := self._find_interface(each.address))]
         # An IPv6 link-local address does not show its LAN, so try those that have no ping yet.
         if link_local := [target for target in targets if target.is_link_local]:
             remaining = self.interfaces.list_ipv6_lans() - {ping.interface for ping in pings}
             pings += [PingNode(target, lan, port) for target, lan in product(link_local, sorted(remaining))]
-        gossip_address = self.away_nodes.find_gossip_address(name)
-        if gossip_address and all(ping.target.address != gossip_address for ping in pings):
-            pings.append(PingNode(Target(gossip_address, b""), ROUTED, port))
         return pings
 
     def _find_interface(self, address: bytes) -> str | None:
