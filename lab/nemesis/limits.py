@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
 from lab.nemesis.events import Kind
-from lab.nemesis.flows import FORWARDING_TIME, TAKE_TTL, Flow
+from lab.nemesis.flows import CONFIRM_TTL, FORWARDING_TIME, TAKE_TTL, Flow
 from lab.nemesis.harm import Harm, HarmKind
 from lab.nemesis.health import PATH_TEST_INTERVAL, Health
 from lab.nemesis.history import Frame, History
@@ -66,17 +66,20 @@ def _is_lost_in_search(flow: Flow, request: Frame, harm: Harm, history: History,
 
 
 def _has_no_spare(flow: Flow, request: Frame, harm: Harm, history: History, health: Health) -> bool:
-    """Return whether a search has lost a datagram while the owner kept no copy of it to send again.
+    """Return whether a search has lost a datagram while its node kept no copy to send again.
 
-    There is no copy while the owner's speaker restarts, nor for the node that --balance tries first.
+    There is no copy while that node's speaker restarts, nor for the node that --balance tries first.
     """
     if harm.kind is not HarmKind.LOST or not flow.is_udp:
         return False
-    restarts = health.list_restarts(request.receiver, Kind.UPGRADE, Kind.CRASH, Kind.POWER)
+    hops = flow.list_hops(request)
+    # The node that serves a provisional flow searches by itself.
+    searcher = hops[-1].sender if hops and hops[-1].ttl == CONFIRM_TTL else request.receiver
+    restarts = health.list_restarts(searcher, Kind.UPGRADE, Kind.CRASH, Kind.POWER)
     is_away = any(
         span.overlaps(request.at - REACTION_TIME, request.at + REACTION_TIME / 2) for span in restarts
     )
-    ends_at_share = history.network.balance and len(flow.list_hops(request)) == 1
+    ends_at_share = history.network.balance and len(hops) == 1
     return (is_away or ends_at_share) and _passes_lossy_node(flow, request, history, health)
 
 

@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 
 from lab.nemesis.events import Kind
+from lab.nemesis.flows import CONFIRM_TTL
 from lab.nemesis.harm import HarmKind
 from lab.nemesis.limits import LIMITS
 from lab.nemesis.reboots import REBOOT_LIMITS
@@ -209,3 +210,12 @@ def test_a_connection_may_end_if_each_retransmission_meets_an_outage_of_its_pod(
         story.send(at, A)
     story.reset(reset_at, A)
     assert (HarmKind.ENDED not in story.judge()) == is_excused
+
+
+@pytest.mark.parametrize(("restarts", "found"), [(A, "no-spare"), (B, HarmKind.LOST)])
+def test_the_spare_of_a_provisional_flow_needs_the_speaker_of_its_serving_node(restarts, found):
+    story = Story("UDP", small_node=C)
+    story.exchange(9, A)
+    story.restart(Kind.CRASH, restarts, 10, 12)
+    story.lose(10.1, B, (B, A, ASK), (A, C, CONFIRM_TTL), size=1500)
+    assert story.judge() == [found]
