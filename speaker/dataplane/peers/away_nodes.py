@@ -15,7 +15,7 @@ replies can delay a failover, but at most for the *stand-in time*: the longest t
 All other parts of the speaker use the three further results of these pings:
 
 - A node is *in a hiccup* during the first `--hiccup-time` of a silence.  Only reversible steps may follow.
-- It is *down* if its kernel has not replied at all in that time.  Then its pods may leave their Services.
+- It is *down* if its gossip address has not replied in that time.  Then its pods may leave their Services.
 - An away node is *hung* if its speaker has not announced its stop, and is not back after `HUNG_TIME`.  Its
   pods may stand still, too, so its traffic goes to pods on other nodes where there are any.
 
@@ -457,7 +457,7 @@ class AwayNodes:
                 self._enter(node, _State.RUNNING)  # a lost gossip ping must not cause endless pings
             if node.state in (_State.LOST, _State.AWAY) and not self._takeover_waits(node, pinger, now):
                 self._enter(node, self._choose_state(node, pinger, now))
-            if node.state in (_State.FAILED, _State.UNKNOWN) and name in self._pingers:
+            if node.state in (_State.AWAY, _State.FAILED, _State.UNKNOWN) and name in self._pingers:
                 self._check_whether_down(node, pinger, now)
         self.hung = self._find_hung(now)
 
@@ -503,13 +503,18 @@ class AwayNodes:
         return _State.AWAY if pinger.is_alive and now < node.lost_at + self._stand_in_time else _State.FAILED
 
     def _check_whether_down(self, node: _Node, pinger: Pinger, now: float) -> None:
-        """End the pings to a node without VIPs, once it has been silent for longer than a hiccup."""
-        if pinger.unanswered_pings >= MAX_LOST_PINGS and now >= pinger.heard_at + self._wait.seconds:
-            if _expects_replies(node, pinger):
-                self.down |= {node.name}
+        """Note a node that has been silent for longer than a hiccup, and end the pings that are needless."""
+        has_timed_out = (
+            pinger.unanswered_pings >= MAX_LOST_PINGS and now >= pinger.heard_at + self._wait.seconds
+        )
+        replies = pinger.is_conclusive and pinger.unanswered_pings <= 0
+        if has_timed_out and _expects_replies(node, pinger):
+            self.down |= {node.name}
+        elif replies and node.name in self.down:
+            self.down -= {node.name}
+        # A node that gossip has removed may have left the cluster, and reply for ever.
+        if node.state is not _State.AWAY and (has_timed_out or (replies and node.peer is None)):
             self._end_pings(node)
-        elif node.peer is None and pinger.is_conclusive and not pinger.unanswered_pings:
-            self._end_pings(node)  # it has left the cluster, and may reply for ever
 
     def _find_hung(self, now: float) -> frozenset[str]:
         away = (self._nodes[name] for name in self._names[_State.AWAY])
@@ -525,7 +530,7 @@ class AwayNodes:
         self._names[node.state].discard(node.name)
         self._names[state].add(node.name)
         node.state = state
-        if state in (_State.RUNNING, _State.AWAY) and node.name in self.down:
+        if state in (_State.RUNNING, _State.SUSPECTED) and node.name in self.down:
             self.down -= {node.name}
         if state is _State.RUNNING:
             self._end_pings(node)
@@ -553,7 +558,7 @@ class AwayNodes:
 
 def _expects_replies(node: _Node, pinger: Pinger) -> bool:
     """Return False if the only sign of a failure is that pings never had a reply, as behind a firewall."""
-    return node.was_lost_suddenly or pinger.last_reply > 0
+    return node.was_lost_suddenly or pinger.last_gossip_reply > 0
 
 
 def _find_start_of_silence(node: _Node, pinger: Pinger) -> float:

@@ -1,7 +1,8 @@
 """Counts the pings to the kernel of one node, and its replies.  Does no I/O.
 
 The pings go to the node's address on each shared LAN, and to its gossip address, which may lie behind a
-router.  Any reply shows that the node lives, but only one on a LAN shows that it gets packets for VIPs there.
+router.  A reply on a LAN shows that the node gets packets for VIPs there.  The gossip address is normally the
+node's address in Kubernetes, so its reply shows that other nodes can reach the node's pods.
 """
 
 from __future__ import annotations
@@ -58,12 +59,11 @@ class Pinger(Struct):
     """Empty if gossip does not know the node."""
     due_at: float
     heard_at: float
-    """The last time at which any address had just replied, or else the time of the first ping."""
+    """The last time at which that address had just replied, or else the time of the first ping."""
     reached_at: float
-    """The same for the gossip address together with all LANs in `replies`."""
-    last_reply: int = 0
-    """Number of the last ping that has got any reply; 0 if none has."""
+    """The same for that address together with all LANs in `replies`."""
     last_gossip_reply: int = 0
+    """Number of the last ping to which the gossip address has replied; 0 if it never has."""
     pings: int = 0
     """Number of pings that were sent to the node."""
     replies: dict[str, dict[bytes, int]] = field(default_factory=dict)
@@ -81,9 +81,9 @@ class Pinger(Struct):
         """Note a reply on a local interface, if it comes from this node."""
         is_on_lan = target in self.targets
         if is_on_lan:
-            self.replies.setdefault(interface, {})[target.mac] = self.last_reply = self.pings
+            self.replies.setdefault(interface, {})[target.mac] = self.pings
         if target.address == self.gossip_address or (is_on_lan and not self.gossip_address):
-            self.last_reply = self.last_gossip_reply = self.pings
+            self.last_gossip_reply = self.pings
 
     def count_ping(self, now: float) -> None:
         """Note the result of the last ping, and that the next one leaves."""
@@ -95,13 +95,13 @@ class Pinger(Struct):
 
     @property
     def unanswered_pings(self) -> int:
-        """Number of pings in a row to which no address has replied."""
-        return self.pings - 1 - self.last_reply
+        """Number of pings in a row to which the gossip address has not replied."""
+        return self.pings - 1 - self.last_gossip_reply
 
     @property
     def incomplete_pings(self) -> int:
         """Number of pings in a row that the gossip address has missed, or a LAN that had replied before."""
-        return max(self.pings - 1 - self.last_gossip_reply, self.lost_pings if self.replies else 0)
+        return max(self.unanswered_pings, self.lost_pings if self.replies else 0)
 
     @property
     def is_silent(self) -> bool:

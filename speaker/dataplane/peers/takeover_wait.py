@@ -7,8 +7,8 @@ flows back to a node that returns.  The takeover waits in three cases:
 1. It would reset connections, because persistence does not work between this node and the silent one.  A
    user who has changed `--failover-time` has chosen how long to wait instead.
 2. This speaker has just lost the majority, so the fault is probably on its own side.
-3. The node has lost VIPs in two hiccups lately.  Each may have moved a VIP there and back, and an EVPN fabric
-   freezes an address at its fifth move in 180 s (RFC 7432 section 15.1).
+3. The node has VIPs, and had two hiccups lately.  Each may have moved a VIP there and back, and an EVPN
+   fabric freezes an address at its fifth move in 180 s (RFC 7432 section 15.1).
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class TakeoverWait:
         """The silence after which a node is down."""
         self._would_reset, self._has_vips = would_reset, has_vips
         self._takeovers: dict[str, float] = {}
-        """For each node that has lost VIPs without a wait, the time."""
+        """For each node that was given up without a wait, the time."""
         self._false_alarms: dict[str, list[float]] = {}
         """The times of the last such takeovers after which each node was back soon."""
 
@@ -56,10 +56,9 @@ class TakeoverWait:
         has_lost_majority = side.known > 2 and side.side is not Side.MAJORITY
         if has_lost_majority or self._would_reset(node):
             return True
-        if not self._has_vips(node):
-            return False
-        if len(self._list_false_alarms(node, now)) >= MAX_FALSE_ALARMS:
+        if len(self._list_false_alarms(node, now)) >= MAX_FALSE_ALARMS and self._has_vips(node):
             return True
+        # This counts for any node, because a faster peer may have taken its VIPs a moment ago.
         self._takeovers[node] = now
         return False
 

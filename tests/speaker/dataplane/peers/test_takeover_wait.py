@@ -184,11 +184,13 @@ def test_the_hiccups_of_a_preferred_node_move_its_vip_only_twice(size):
         (1, FALSE_ALARM_LIFETIME + 2, True, False),
     ],
 )
-def test_only_recent_hiccups_of_an_owner_are_false_alarms(silence, later, has_vips, waits):
-    wait, majority = TakeoverWait(2.0, has_vips=lambda _: has_vips), Connectivity(2, 3)
+def test_an_owner_gets_the_wait_after_two_recent_hiccups(silence, later, has_vips, waits):
+    owners = set()  # in the first hiccups, the new owner's record has come before the verdict
+    wait, majority = TakeoverWait(2.0, has_vips=owners.__contains__), Connectivity(2, 3)
     for at in (0, 10):
         assert not wait.handle_silence("n0", majority, at)
         wait.handle_return("n0", at + silence)
+    owners.update(["n0", "n1"] if has_vips else [])
     assert not wait.handle_silence("n1", majority, later)
     assert wait.handle_silence("n0", majority, later) == waits
 
@@ -214,6 +216,19 @@ def test_a_node_is_down_only_if_its_kernel_is_silent_for_longer_than_a_hiccup(be
     lan.start("n0")
     lan.run(2.0)
     assert not view(lan, "n2").down
+
+
+def test_a_reply_on_a_second_lan_keeps_no_node_from_being_down():
+    lan = Cluster()
+    lan.has_second_lan = True
+    lan.unplug("n0")
+    lan.run(2.0)
+    assert not view(lan).down
+    lan.run(0.8)
+    assert view(lan).down == {"n0"}
+    lan.heal()
+    lan.run(1.0)
+    assert not view(lan).down
 
 
 def test_an_upgrade_behind_a_firewall_that_drops_all_pings_is_no_death():
