@@ -188,8 +188,8 @@ async def test_a_service_that_ends_loses_its_l2_status_and_its_metric(cluster: C
 async def test_many_changes_of_endpoints_cause_no_new_desired_state(cluster: Cluster) -> None:
     """With the default policy, Cluster, all nodes stay candidates as long as any endpoint is ready."""
     async with announcing(cluster) as speaker:
-        before = len(speaker.dataplane.desired_states)
-        for first in range(1, 200, 20):
+
+        async def replace_endpoints(first: int) -> None:
             endpoints = [
                 {"addresses": [f"10.1.0.{n}"], "nodeName": node, "conditions": {"ready": ready}}
                 for n, (node, ready) in enumerate(itertools.product(NODES, (True, False)), first)
@@ -197,6 +197,12 @@ async def test_many_changes_of_endpoints_cause_no_new_desired_state(cluster: Clu
             await cluster.api.patch(
                 resources.ENDPOINT_SLICES, "web-1", {"endpoints": endpoints}, namespace="default"
             )
+
+        await replace_endpoints(1)  # the data plane must learn that the pods are no longer all on one node
+        await cluster.rest()
+        before = len(speaker.dataplane.desired_states)
+        for first in range(21, 200, 20):
+            await replace_endpoints(first)
         await cluster.make_service("last", "10.20.30.3")
         await until(lambda: "10.20.30.3" in speaker.dataplane.addresses)
         # Only the new Service causes a desired state.

@@ -125,7 +125,8 @@ def test_a_host_that_rate_limits_pings_is_reported_silent_once_at_most(rate: int
         return True
 
     monitor.set_hosts(with_default_timing("a"), 0.0)
-    assert len(run(monitor, 600.0, answers)) <= 2  # responsive, then silent
+    states = [report.state for _, report in run(monitor, 600.0, answers)]
+    assert states == [HostState.RESPONSIVE, HostState.SILENT, HostState.REPLIED_LATE][: len(states)]
 
 
 def test_a_host_that_falls_silent_again_and_again_must_answer_for_longer() -> None:

@@ -103,7 +103,8 @@ def three_nodes(
         ):
             running = {"a": a, "b": b, "c": c}
             for each in running.values():
-                each.set_vips(*vips("a", "b", "c"), seeds=seeds, leaving=leaving)
+                # With a pod elsewhere, the VIPs would leave a few seconds after a crash of a's speaker.
+                each.set_vips(*vips("a", "b", "c", only_pod_node="a"), seeds=seeds, leaving=leaving)
             for each in running.values():
                 wait_until(partial(has_members, each, {"a", "b", "c"}))  # all nodes know each other
             a.until_responding(V4, V6)

@@ -39,6 +39,7 @@ def cluster(tmp_path: Path) -> Iterator[tuple[Station, list[DataPlane]]]:
     environ = {"CRIER_STAND_IN_TIME": "300", "CRIER_SELF_CHECK_INTERVAL": "1"}
     # One tier of three equally preferred nodes, so the VIP does not move back to a.
     vip = {"address": V4, "candidates": [*"abc"], "interfaces": ["eth0"], "tiers": [3], "in_subnet": True}
+    vip["only_pod_node"] = "a"  # with a pod elsewhere, the VIP would leave a few seconds after a crash
     with lan(["client", "a", "b", "c"]) as (client, *nodes), ExitStack() as stack:
         add_second_lan(nodes)
         speakers = [
