@@ -278,7 +278,7 @@ speaker:
   extraEnv: []
   extraContainers: []
 
-# if a node dies, take its pods out of all Services in about two seconds instead of 45; needs Kubernetes 1.30
+# if a node dies, take its pods out of all Services in a few seconds instead of 45; needs Kubernetes 1.30
 podFailover:
   enabled: false
   # do nothing while more nodes, or more than a third of all nodes, are down
