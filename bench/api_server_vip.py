@@ -41,7 +41,7 @@ CHECK: Final = f"https://127.0.0.1:{PORT}/livez"
 SCENARIOS: Final = ("power-off", "kill-api", "kill", "stop", "cut")
 SLOW: Final = 0.5
 """A request that takes longer counts as part of the outage: its first packet was lost."""
-OBSERVED: Final = {"power-off": 3.0, "kill-api": 3.0, "kill": 3.0, "stop": 3.0, "cut": 4.0}
+OBSERVED: Final = {"power-off": 5.0, "kill-api": 3.0, "kill": 5.0, "stop": 3.0, "cut": 5.0}
 """Seconds after each fault for which the requests count.  More for keepalived, which needs longer."""
 WARM_UP: Final = 100
 """Number of requests before the first fault."""

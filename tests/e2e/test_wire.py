@@ -185,6 +185,7 @@ def _events(lab: Lab, reason: str) -> list[tuple[str, int]]:
     return [(each["message"], each["count"]) for each in ours]
 
 
+@pytest.mark.alone  # the speaker must be back within 4 s, or its node counts as hung
 async def test_after_sigkill_another_speaker_answers_with_the_mac_of_the_living_node(
     shared: Shared,
 ) -> None:
