@@ -526,9 +526,8 @@ class DataPlaneCore:
         """Return the seconds for which this node keeps its VIPs although an interface has just failed."""
         successors = self.ownership.list_successors(self.ownership.me)
         if self.takeover_wait.is_enabled and any(map(self._would_reset, successors)):
-            return (
-                self.takeover_wait.seconds + SETTLE_TIME
-            )  # a link that is back counts as failed for so long
+            # A link that is back counts as failed until it has settled.
+            return self.takeover_wait.seconds + SETTLE_TIME
         return 0.0
 
     def _would_reset(self, peer: str) -> bool:
