@@ -176,6 +176,8 @@ def _container(
         "securityContext": {
             "allowPrivilegeEscalation": False,
             "readOnlyRootFilesystem": True,
+            # SELinux lets the default type neither read the key nor write the state on the host.
+            "seLinuxOptions": {"type": "spc_t"},
             "capabilities": {"drop": ["ALL"], "add": ["NET_ADMIN", "NET_RAW", "SYS_NICE"]},
         },
         "volumeMounts": [

@@ -30,6 +30,7 @@ def test_the_static_pod_checks_the_api_server(capsys: pytest.CaptureFixture[str]
     pod = yaml.safe_load(capsys.readouterr().out)
     (container,) = pod["spec"]["containers"]
     assert container["image"] == "registry.example.org/crier:1"
+    assert container["securityContext"]["seLinuxOptions"] == {"type": "spc_t"}
     assert container["args"] == [
         *FLAGS,
         f"--check={manifest.API_SERVER_CHECK}",
