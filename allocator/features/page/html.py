@@ -99,10 +99,15 @@ def page(
     )
 
 
+def _count(number: int, noun: str) -> str:
+    return f"{number} {noun}{'' if number == 1 else 's'}"
+
+
 def _sections_below_vips(
     overview: Overview, colours: Mapping[str, int], connections: Mapping[str, int]
 ) -> Iterable[str]:
-    yield section("Who served", "in the last hour", timeline.draw(overview, colours) or _NO_TIMELINE)
+    period = "in the last hour; before a Service's last five moves, some can be missing"
+    yield section("Who served", period, timeline.draw(overview, colours) or _NO_TIMELINE)
     if overview.moves:
         yield section("Moves", "the newest first", _moves(overview, colours))
     yield '<div class="two">'
@@ -119,14 +124,14 @@ def _head(overview: Overview) -> str:
     errors = sum(problem.severity == "error" for problem in overview.problems)
     warnings = sum(problem.severity == "warning" for problem in overview.problems)
     if errors:
-        tone, text = "bad", f"{errors} problem{'s' * (errors > 1)}"
+        tone, text = "bad", _count(errors, "problem")
     elif warnings:
-        tone, text = "warn", f"{warnings} warning{'s' * (warnings > 1)}"
+        tone, text = "warn", _count(warnings, "warning")
     else:
         tone, text = "good", "no problems found"
     return (
         f'<h1>Crier</h1><span class="tag {tone}" role="status">{text}</span>'
-        f"<p>{len(overview.vips)} VIPs on {len(overview.nodes)} nodes, "
+        f"<p>{_count(len(overview.vips), 'VIP')} on {_count(len(overview.nodes), 'node')}, "
         f"namespace {escape_html(overview.namespace)}"
         f"{'. ' if overview.untested_warning else ''}{overview.untested_warning}</p>"
         f'<p class="when">as of <time datetime="{overview.at}">{overview.at.replace("T", " ")}</time></p>'
@@ -234,7 +239,7 @@ def _nodes(nodes: Sequence[NodeLine], colours: Mapping[str, int], connections: M
 
 def _node_row(line: NodeLine, colours: Mapping[str, int], connections: int | None) -> Row:
     note = f"<br><small>{escape_html(line.note)}</small>" if line.note else ""
-    # `away`: the node serves while its speaker is down.  `asked` is the number of other speakers that have
+    # `away`: only the kernel replies, not the speaker.  `asked` is the number of other speakers that have
     # responded, and `reachable_for` the number of those that reach this node by gossip.
     state = "away" if line.away else line.state
     return (

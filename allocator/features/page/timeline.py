@@ -134,7 +134,9 @@ def find_announcements(overview: Overview, now: float) -> dict[str, list[Announc
             whole_hour = Announcement(owners.get(outage.service) or "?", now - HOUR, now)
             before = rows.get(outage.service) or [whole_hour]
             rows[outage.service] = list(_cut(before, Announcement(NO_NODE, begin, min(end, now))))
-    return dict(sorted(rows.items())[:MAX_SERVICES])
+    # Events outlive a deleted Service.
+    existing = {service for vip in overview.vips for service in vip.services}
+    return {service: rows[service] for service in sorted(rows.keys() & existing)[:MAX_SERVICES]}
 
 
 def _read_moves(overview: Overview, now: float) -> dict[str, list[Announcement]]:

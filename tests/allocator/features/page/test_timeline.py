@@ -40,3 +40,7 @@ def test_two_moves_in_one_second_are_both_shown() -> None:
     summary = overview_with_a_move()
     moves = tuple(replace(move, at=format_time(NOW - 100)) for move in summary.moves)
     assert row(replace(summary, moves=moves)) == [("iris1", 0), (moves[0].node, 100)]
+
+
+def test_a_deleted_service_gets_no_row():
+    assert find_announcements(replace(overview_with_a_move(), vips=()), NOW) == {}
